@@ -10,9 +10,11 @@ fn main() {
     println!("cargo:rerun-if-changed=proto");
     println!("cargo:rerun-if-changed=src/generated");
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let kept = std::fs::read_to_string(sum::file_of(root)).unwrap_or_default();
-    if sum::sum(root).ok() != Some(kept) {
-        eprintln!("error: proto/src/generated is out of date with the .proto files: run \"make proto\"");
+    let stored_sum = std::fs::read_to_string(sum::file_of(root)).unwrap_or_default();
+    if sum::sum(root).ok() != Some(stored_sum) {
+        eprintln!(
+            "error: proto/src/generated is out of date with the .proto files: run \"make proto\""
+        );
         std::process::exit(1);
     }
 }

@@ -7,8 +7,8 @@ use std::{fs, io};
 /// Computes the checksum for the crate directory `root`.
 pub(crate) fn sum(root: &Path) -> io::Result<String> {
     let mut files = Vec::new();
-    for folder in ["proto/shoal/v1", "src/generated"] {
-        for entry in fs::read_dir(root.join(folder))? {
+    for dir in ["proto/shoal/v1", "src/generated"] {
+        for entry in fs::read_dir(root.join(dir))? {
             files.push(entry?.path());
         }
     }

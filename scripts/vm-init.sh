@@ -1,5 +1,5 @@
 #!/bin/busybox sh
-# The first process of the virtual machine of vm.sh.
+# The init process of the virtual machine that vm.sh starts.
 export PATH=/bin
 if [ ! -d /tests ]; then
     /bin/busybox --install -s /bin
@@ -19,7 +19,8 @@ ln -s /proc/self/fd /dev/fd
 mount -t devpts devpts /dev/pts
 mount -t tmpfs tmpfs /dev/shm
 mount -t tmpfs tmpfs /run
-# Who has packed the disk need not be root, and agents want their folders to be root's with all above them.
+# The disk may have been built by a non-root user, but the agent requires root-owned parent
+# directories.
 chown 0:0 /tmp /var
 mount -t cgroup2 cgroup2 /sys/fs/cgroup
 ip link set lo up
@@ -34,7 +35,8 @@ set +a
 
 runtime() {
     mount -t tmpfs tmpfs /tmp
-    # This kernel's tmpfs has no ID-mapped mounts (Linux 6.3), and strace and perl are not here: the host runs these.
+    # Skip tests that need ID-mapped mounts on tmpfs (Linux 6.3), strace or perl. They run on the
+    # host.
     /tests/containers --skip user_namespace --skip every_failing_step --skip keyrings:: "$@" || stop "the runtime's tests failed"
     umount /tmp
 }
@@ -44,7 +46,7 @@ start() {
     agent=$!
     for i in $(seq 300); do ctl info >/dev/null 2>&1 && return; sleep 0.2; done
     cat /tmp/agent.log
-    stop "the agent does not answer"
+    stop "the agent is not responding"
 }
 
 example() {
@@ -55,48 +57,48 @@ example() {
     ctl image import /tests/hello.tar shoal-hello --cmd '["/hello","web"]' || stop "import failed"
     ctl stack deploy -f /tests/compose.yml hello --timeout 120s 2>&1 | cat
     [ "$(ctl stack ps -q -f state=running hello | grep -c .)" = 4 ] || { cat /tmp/agent.log; stop "deploy failed"; }
-    curl -fsS -m 20 http://127.0.0.1:8080/whoami || { cat /tmp/agent.log; stop "no answer"; }
+    curl -fsS -m 20 http://127.0.0.1:8080/whoami || { cat /tmp/agent.log; stop "no HTTP response"; }
     kill -9 $agent
     wait $agent
     start
     ctl stack ps hello
-    [ "$(ctl stack ps -q -f state=running hello | grep -c .)" = 4 ] || stop "not all run after a restart"
-    curl -fsS -m 20 http://127.0.0.1:8080/whoami || stop "no answer after a restart"
+    [ "$(ctl stack ps -q -f state=running hello | grep -c .)" = 4 ] || stop "some tasks are not running after the agent restart"
+    curl -fsS -m 20 http://127.0.0.1:8080/whoami || stop "no HTTP response after a restart"
     ctl stack rm hello || stop "rm failed"
     kill $agent
     wait $agent
-    [ -z "$(ls -d /sys/fs/cgroup/shoal 2>/dev/null)" ] || stop "a cgroup is left"
+    [ -z "$(ls -d /sys/fs/cgroup/shoal 2>/dev/null)" ] || stop "a cgroup was leaked"
     ip link del up0
 }
 
 isolation() {
     chmod 1777 /tmp
-    /tests/isolation --test-threads 1 "$@" || stop "the suite of escapes failed"
+    /tests/isolation --test-threads 1 "$@" || stop "the escape tests failed"
     [ $# != 0 ] || /tests/agents containers::kernel || stop "the tests of containers failed"
 }
 
 volumes() {
-    /tests/agents --ignored --test-threads 1 network_volumes:: "$@" || stop "the tests of volumes on servers failed"
+    /tests/agents --ignored --test-threads 1 network_volumes:: "$@" || stop "the network volume tests failed"
 }
 
-# WORD…: of the cases' names.
+# docker FILTER...: runs the matching cases of the comparison with Docker.
 docker() {
-    # Docker is made of programs in Go, which take much of their time to save memory: there is enough.
+    # Trade memory for less garbage collection in Docker's Go processes.
     export GOGC=400
-    # It looks at its own cgroup to see whether swap can be limited, and the root has no limits.
+    # dockerd detects swap limit support in its own cgroup, and the root cgroup has no limit files.
     echo +memory >/sys/fs/cgroup/cgroup.subtree_control
     mkdir /sys/fs/cgroup/tests && echo $$ >/sys/fs/cgroup/tests/cgroup.procs
-    SHOAL_DOCKER_CASES=$* /tests/agents --nocapture docker::fingers || stop "something differs from Docker"
+    SHOAL_DOCKER_CASES=$* /tests/agents --nocapture docker::cli_matches || stop "the comparison with Docker failed"
 }
 
 set -- $(cat /tests/wanted)
 if [ $# = 0 ]; then
-    # What is another with cgroup v2, or with AppArmor, which the host may lack. The rest has been tried on the host.
-    runtime a_container_is_alone a_lease privileges apparmor:: limits_hold exec_runs_inside a_new_agent a_killed_shim \
-        a_failed_create paused cgroups:: a_shim_that_hangs an_exec_holds_nothing what_can_be_opened no_device_opens covers_outlive \
-        what_tells_of_the_host
-    # An older kernel than the host's has to take the program in eBPF, and to mean the same by it.
-    /tests/network no_checksum_is_put || stop "the network's test failed"
+    # Run only the tests that depend on cgroup v2 or AppArmor. The others have run on the host.
+    runtime container_is_isolated expired_lease default_privileges apparmor:: limits_hold exec_runs_inside \
+        a_new_agent killing_shim a_failed_create pause_freezes cgroups:: hung_shim exec_does_not_hold \
+        mknod_is_limited cannot_open_devices protective_mounts_outlive host_information_is_masked
+    # Verify that the eBPF program also loads and works on this older kernel.
+    /tests/network drops_forged_checksum_offload || stop "the network's test failed"
     say "runtime: $(cut -d' ' -f1 /proc/uptime) s"
     example
     say "example: $(cut -d' ' -f1 /proc/uptime) s"

@@ -8,6 +8,6 @@ pub(crate) use auth::local_user;
 pub(crate) use grpc::builds::BuildsApi;
 pub(crate) use grpc::containers::ContainersApi;
 pub(crate) use grpc::images::ImagesApi;
-pub(crate) use grpc::unlock::{Attempt, LockApi};
+pub(crate) use grpc::unlock::{LockApi, UnlockAttempt};
 pub(crate) use grpc::volumes::VolumesApi;
 pub(crate) use route::Router;

@@ -152,7 +152,7 @@ pub(crate) struct Arguments {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
-struct File {
+struct ConfigFile {
     data_dir: Option<PathBuf>,
     run_dir: Option<PathBuf>,
     name: Option<String>,
@@ -216,7 +216,7 @@ pub(crate) struct Config {
     pub(crate) unlock_key: Option<UnlockKey>,
     pub(crate) force_new_cluster: bool,
     /// Certificate and key files of an operator-supplied root CA.
-    pub(crate) root: Option<(PathBuf, PathBuf)>,
+    pub(crate) root_ca: Option<(PathBuf, PathBuf)>,
     pub(crate) election_timeout: Option<Duration>,
     pub(crate) group: Option<String>,
     pub(crate) userns_remap: Option<String>,
@@ -239,7 +239,7 @@ impl Arguments {
         let file = match &self.config {
             Some(path) => read(path)?,
             None if Path::new(DEFAULT_FILE).exists() => read(Path::new(DEFAULT_FILE))?,
-            None => File::default(),
+            None => ConfigFile::default(),
         };
         let listen = self.listen.or(file.listen);
         let addresses = if self.join.is_empty() { file.join } else { self.join };
@@ -262,13 +262,13 @@ impl Arguments {
             restore: self.restore,
             unlock_key: self.unlock_key.map(|key| key.parse()).transpose()?,
             force_new_cluster: self.force_new_cluster,
-            root: self.ca_cert.zip(self.ca_key),
+            root_ca: self.ca_cert.zip(self.ca_key),
             election_timeout: election_timeout(self.election_timeout, file.election_timeout)?,
             group: self.group.or(file.group),
             userns_remap: self.userns_remap.or(file.userns_remap),
             firewall: firewall(self.firewall, file.firewall)?,
             generic_resources: generic_resources::parse(&generic_resources)?,
-            labels: labels.iter().map(|label| label_of(label)).collect::<anyhow::Result<_>>()?,
+            labels: labels.iter().map(|label| parse_label(label)).collect::<anyhow::Result<_>>()?,
             registry: self.registry.or(file.registry),
             registry_cert: registry_cert(
                 self.registry_cert.or(file.registry_cert),
@@ -293,7 +293,7 @@ fn registry_cert(
     }
 }
 
-fn label_of(text: &str) -> anyhow::Result<(String, String)> {
+fn parse_label(text: &str) -> anyhow::Result<(String, String)> {
     match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
         _ => {
@@ -306,16 +306,16 @@ fn firewall(
     flag: Option<FirewallKind>,
     file: Option<String>,
 ) -> anyhow::Result<Option<FirewallKind>> {
-    let written = file.map(|text| text.parse().map_err(anyhow::Error::msg)).transpose();
-    Ok(flag.or(written.context("firewall")?))
+    let from_file = file.map(|text| text.parse().map_err(anyhow::Error::msg)).transpose();
+    Ok(flag.or(from_file.context("firewall")?))
 }
 
 fn election_timeout(
     flag: Option<Duration>,
     file: Option<String>,
 ) -> anyhow::Result<Option<Duration>> {
-    let written = file.map(|text| duration::parse(&text)).transpose();
-    let timeout = flag.or(written.context("election-timeout")?);
+    let from_file = file.map(|text| duration::parse(&text)).transpose();
+    let timeout = flag.or(from_file.context("election-timeout")?);
     match timeout.filter(|timeout| *timeout < Duration::from_millis(200)) {
         Some(timeout) => {
             bail!("election timeout {timeout:?} is too short; the minimum is 200ms")
@@ -325,7 +325,7 @@ fn election_timeout(
 }
 
 /// Reads the join token from the first line of stdin, prompting on a terminal.
-fn ask_for_token() -> anyhow::Result<String> {
+fn prompt_for_token() -> anyhow::Result<String> {
     if std::io::stdin().is_terminal() {
         write!(std::io::stderr(), "token (from \"ctl cluster join-token\"): ")?;
     }
@@ -347,7 +347,7 @@ fn join(
     }
     let token = match token {
         Some(token) => token,
-        None => ask_for_token()?,
+        None => prompt_for_token()?,
     };
     let port = DEFAULT_LISTEN.port();
     let with_port = |address: String| match address.parse::<std::net::IpAddr>() {
@@ -358,14 +358,15 @@ fn join(
     Ok(Some((addresses.into_iter().map(with_port).collect(), token)))
 }
 
-fn read(path: &Path) -> anyhow::Result<File> {
+fn read(path: &Path) -> anyhow::Result<ConfigFile> {
     let text = std::fs::read_to_string(path)
         .with_context(|| format!("cannot read the configuration file {}", path.display()))?;
     toml::from_str(&text).with_context(|| format!("invalid configuration file {}", path.display()))
 }
 
 fn absolute(path: PathBuf) -> anyhow::Result<PathBuf> {
-    std::path::absolute(&path).with_context(|| format!("invalid directory path: {}", path.display()))
+    std::path::absolute(&path)
+        .with_context(|| format!("invalid directory path: {}", path.display()))
 }
 
 impl Config {

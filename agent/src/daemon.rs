@@ -20,39 +20,39 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::api::{Attempt, BuildsApi, ContainersApi, ImagesApi, LockApi, Router, VolumesApi};
+use crate::api::{BuildsApi, ContainersApi, ImagesApi, LockApi, Router, UnlockAttempt, VolumesApi};
 use crate::cluster::managers::Managers;
-use crate::cluster::membership::{self, Found, Keeper, Membership, NodeFolder};
-use crate::cluster::role::{OwnRole, Setup};
+use crate::cluster::membership::{self, LoadOutcome, Membership, MembershipReconciler, NodeDir};
+use crate::cluster::role::{ManagerSetup, RoleHandle};
 use crate::config::Config;
 use crate::distribution::image_p2p;
 use crate::distribution::registry::Registry;
-use crate::engine::build::Commands;
+use crate::engine::build::CommandRunner;
 use crate::engine::node::{
-    Checks, Fabric, Hosts, Lease, Node, Payloads, Ports, Records, Reports, Restarts, Shared,
-    StatusStore, Users, Volumes, WrittenFolders, disk,
+    Fabric, HealthResults, Lease, Node, Payloads, PeerAddresses, Ports, Reports, Restarts, Shared,
+    StateFiles, StatusStore, UsernsPolicy, Volumes, WritableDirStore, disk,
 };
-use crate::engine::standalone::Singles;
+use crate::engine::standalone::StandaloneContainers;
 use crate::engine::task::{Tasks, collect_garbage};
 use crate::host::identity::Identity;
 use crate::host::{data_version, dir_lock, private_dirs, systemd};
-use crate::server::registry::{self, Port};
+use crate::server::registry::{self, ListenerConfig};
 use crate::{host, server, session};
 
 /// Name of the local socket through which this node pulls from the cluster registry.
-const REGISTRY: &str = "registry.sock";
+const REGISTRY_SOCKET: &str = "registry.sock";
 /// Time allowed for open connections to finish at shutdown.
-const DRAIN: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     check_root()?;
-    host::make_room();
+    host::raise_sysctl_limits();
     // Fails only if a provider is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let _data = dir_lock::take(&config.data_dir, 0o700, "--data-dir and --run-dir")?;
-    let _run = dir_lock::take(&config.run_dir, 0o755, "--run-dir")?;
+    let _data = dir_lock::acquire(&config.data_dir, 0o700, "--data-dir and --run-dir")?;
+    let _run = dir_lock::acquire(&config.run_dir, 0o755, "--run-dir")?;
     data_version::check(&config.data_dir)?;
-    data_version::keep(&config.data_dir)?;
+    data_version::write_version(&config.data_dir)?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
 
@@ -63,36 +63,37 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     let identity = membership::establish(&config, &address).await?;
     let node = open_node(&config, &identity, &address).await?;
     let managers = Managers::new(address.clone());
-    let setup = Setup {
+    let setup = ManagerSetup {
         data_dir: config.data_dir.clone(),
         node: identity.node,
         info: node_info(&config, &node, listen, &address),
         address: address.clone(),
         election_timeout: config.election_timeout,
     };
-    let role = OwnRole::new(setup, managers.clone());
+    let role = RoleHandle::new(setup, managers.clone());
 
     let stop = CancellationToken::new();
     // Bind early, because tasks may pull from the cluster registry as soon as they resume.
-    let own_registry = server::bind_socket(&config.run_dir.join(REGISTRY), Some("root"))?;
+    let own_registry = server::bind_socket(&config.run_dir.join(REGISTRY_SOCKET), Some("root"))?;
     let socket = server::bind_socket(&config.run_dir.join("shoal.sock"), config.group.as_deref())?;
-    let singles =
-        Singles::open(node.clone(), role.clone()).context("cannot read the container state files")?;
+    let standalone = StandaloneContainers::open(node.clone(), role.clone())
+        .context("cannot read the container state files")?;
     let (attempts, mut attempted) = mpsc::channel(1);
-    let (known, credentials) = watch::channel(None);
-    let containers = ContainersApi::new(singles.clone());
-    let commands = Commands::new(singles.clone());
+    let (credentials_tx, credentials) = watch::channel(None);
+    let containers = ContainersApi::new(standalone.clone());
+    let commands = CommandRunner::new(standalone.clone());
     let builds = BuildsApi::new(node.clone(), commands.clone(), stop.clone());
-    let (images, volumes) = (ImagesApi::new(singles.clone()), VolumesApi::new(singles.clone()));
+    let (images, volumes) =
+        (ImagesApi::new(standalone.clone()), VolumesApi::new(standalone.clone()));
     let registry = Registry::new(node.clone(), role.clone(), managers.clone(), credentials.clone());
-    node.images.set_peers(image_p2p::Neighbours::new(&node.uplink, credentials.clone()));
-    let blobs = image_p2p::Giver::new(node.images.clone());
+    node.images.set_peers(image_p2p::PeerClient::new(&node.uplink, credentials.clone()));
+    let blobs = image_p2p::BlobServer::new(node.images.clone());
     let lock = LockApi::new(role.clone(), attempts);
     let apis = server::Apis { builds, images, containers, volumes, blobs, lock };
     let handlers = apis.into_handlers().await?;
     let router = Router::new(
         handlers.clone(),
-        singles.clone(),
+        standalone.clone(),
         role.clone(),
         managers.clone(),
         credentials.clone(),
@@ -102,21 +103,22 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     if node.statuses.has_lost_assignments() {
         tracing::error!("cannot read this node's task assignments; skipping garbage collection");
     } else {
-        let ids = tasks.kept().into_iter().chain(singles.ids());
-        let running = tasks.begun().into_iter().chain(singles.ids_of_runs());
+        let ids = tasks.saved_ids().into_iter().chain(standalone.ids());
+        let running = tasks.active_ids().into_iter().chain(standalone.running_ids());
         collect_garbage(&node, &ids.collect(), &running.collect()).await;
     }
     tokio::spawn(registry::serve_socket(registry.clone(), own_registry, stop.clone()));
     open_registry(&config, &registry, &node, &address, &stop).await?;
     let keeper = node.clone();
-    tokio::spawn(async move { keeper.statuses.catch_up().await });
+    tokio::spawn(async move { keeper.statuses.retry_failed_saves().await });
     tasks.resume().await;
     let tasks = Arc::new(tokio::sync::Mutex::new(tasks));
-    singles.resume().await;
+    standalone.resume().await;
     // Start serving only now. Anything created earlier would have been mistaken for a leftover of
     // the previous run.
-    let people = server::people(socket, router, managers.clone(), node.name.clone(), stop.clone());
-    let nodes = server::nodes(
+    let local_api =
+        server::serve_local(socket, router, managers.clone(), node.name.clone(), stop.clone());
+    let nodes = server::serve_nodes(
         listener,
         role.clone(),
         handlers,
@@ -125,19 +127,21 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
         credentials,
         stop.clone(),
     );
-    let (mut people, mut nodes) = (tokio::spawn(people), tokio::spawn(nodes));
-    node.network.settled();
-    systemd::tell_ready();
-    tokio::spawn(singles.clone().keep_told());
-    tokio::spawn(singles.clone().follow_networks());
+    let (mut local_api, mut nodes) = (tokio::spawn(local_api), tokio::spawn(nodes));
+    node.network.finish_recovery();
+    systemd::notify_ready();
+    tokio::spawn(standalone.clone().run_manager_sync());
+    tokio::spawn(standalone.clone().watch_networks());
 
     let part = async {
-        let membership = unlocked(&config, &identity, &address, &role, &mut attempted).await?;
-        take_part(&config, membership, &node, Arc::clone(&tasks), &role, &managers, known).await
+        let membership =
+            load_membership(&config, &identity, &address, &role, &mut attempted).await?;
+        run_member(&config, membership, &node, Arc::clone(&tasks), &role, &managers, credentials_tx)
+            .await
     };
-    let ended = tokio::select! {
-        ended = &mut people => ended.map_err(anyhow::Error::from).flatten(),
-        ended = &mut nodes => ended.map_err(anyhow::Error::from).flatten(),
+    let result = tokio::select! {
+        result = &mut local_api => result.map_err(anyhow::Error::from).flatten(),
+        result = &mut nodes => result.map_err(anyhow::Error::from).flatten(),
         failed = part => failed.map(|never| match never {}),
         _ = terminate.recv() => Ok(()),
         _ = interrupt.recv() => Ok(()),
@@ -147,20 +151,20 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     // Close node connections immediately so that they fail over to another manager.
     nodes.abort();
     // An open watch stream must not block shutdown.
-    if !people.is_finished() {
-        let _ = tokio::time::timeout(DRAIN, people).await;
+    if !local_api.is_finished() {
+        let _ = tokio::time::timeout(DRAIN_TIMEOUT, local_api).await;
     }
     commands.finish().await;
-    if let Err(error) = node.images.settle().await {
+    if let Err(error) = node.images.flush().await {
         tracing::error!(%error, "cannot sync images to disk; recent images may be lost if the host shuts down");
     }
     let tasks = tasks.lock().await;
-    if systemd::ends_host().await {
-        shutdown::end_containers(&tasks, &singles).await;
-        return ended;
+    if systemd::is_shutting_down().await {
+        shutdown::stop_containers(&tasks, &standalone).await;
+        return result;
     }
-    close(&config, &node, &tasks, &singles).await;
-    ended
+    close(&config, &node, &tasks, &standalone).await;
+    result
 }
 
 /// Starts blob replication for the cluster registry and, if configured, its external listener.
@@ -172,12 +176,12 @@ async fn open_registry(
     stop: &CancellationToken,
 ) -> anyhow::Result<()> {
     let keeper = registry.clone();
-    tokio::spawn(async move { keeper.keep().await });
+    tokio::spawn(async move { keeper.run_replication().await });
     let Some(listen) = config.registry else { return Ok(()) };
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let names =
         [host.trim_matches(['[', ']']), &host::name(), &node.name, "localhost", "127.0.0.1"];
-    let port = Port {
+    let port = ListenerConfig {
         listen,
         certificate: config.registry_cert.clone(),
         names: names.map(str::to_owned).to_vec(),
@@ -189,15 +193,15 @@ async fn open_registry(
 }
 
 /// Loads the stored membership. A locked manager waits for its unlock key.
-async fn unlocked(
+async fn load_membership(
     config: &Config,
     identity: &Identity,
     address: &str,
-    role: &OwnRole,
-    attempts: &mut mpsc::Receiver<Attempt>,
+    role: &RoleHandle,
+    attempts: &mut mpsc::Receiver<UnlockAttempt>,
 ) -> anyhow::Result<Membership> {
     let load = |key: Option<&UnlockKey>| membership::load(config, identity, address, key);
-    if let Found::Member(membership) = load(config.unlock_key.as_ref())? {
+    if let LoadOutcome::Member(membership) = load(config.unlock_key.as_ref())? {
         return Ok(*membership);
     }
     tracing::warn!("this manager is locked; unlock it with \"ctl cluster unlock\"");
@@ -205,49 +209,49 @@ async fn unlocked(
     loop {
         // The service lives as long as the agent.
         let Some((key, reply)) = attempts.recv().await else { std::future::pending().await };
-        let answer = match load(Some(&key)) {
-            Ok(Found::Member(membership)) => {
+        let message = match load(Some(&key)) {
+            Ok(LoadOutcome::Member(membership)) => {
                 role.unlock();
                 // The client may have disconnected.
                 let _ = reply.send(Ok(()));
                 return Ok(*membership);
             }
-            Ok(Found::Locked) => "the manager is still locked".to_owned(),
+            Ok(LoadOutcome::Locked) => "the manager is still locked".to_owned(),
             Err(error) => format!("{error:#}"),
         };
-        let _ = reply.send(Err(answer));
+        let _ = reply.send(Err(message));
     }
 }
 
 /// Runs the node as a worker or a manager. Returns only on failure.
-async fn take_part(
+async fn run_member(
     config: &Config,
     membership: Membership,
     node: &Node,
     tasks: Arc<tokio::sync::Mutex<Tasks>>,
-    role: &OwnRole,
+    role: &RoleHandle,
     managers: &Managers,
-    known: watch::Sender<Option<Credentials>>,
+    credentials_tx: watch::Sender<Option<Credentials>>,
 ) -> anyhow::Result<Infallible> {
     let Membership { certificate, managers: addresses, manager } = membership;
-    let folder = NodeFolder::new(&config.data_dir);
+    let dir = NodeDir::new(&config.data_dir);
     let credentials = Credentials::new(certificate);
     managers.set_addresses(addresses);
     match manager {
-        Some(part) => role.start_manager(&folder, &credentials, part).await?,
-        None => role.be_worker(),
+        Some(part) => role.start_manager(&dir, &credentials, part).await?,
+        None => role.set_worker(),
     }
-    known.send_replace(Some(credentials.clone()));
+    credentials_tx.send_replace(Some(credentials.clone()));
     tracing::info!(node.id = %node.id, manager = role.raft_id().is_some(), "ready");
     let keeper =
-        Keeper { folder: folder.clone(), credentials: credentials.clone(), managers, role };
+        MembershipReconciler { dir: dir.clone(), credentials: credentials.clone(), managers, role };
     tokio::select! {
-        () = session::run(node.clone(), tasks, managers, &credentials, &folder) => {}
+        () = session::run(node.clone(), tasks, managers, &credentials, &dir) => {}
         () = keeper.run() => {}
         () = disk::watch(node, role) => {}
-        () = disk::keep_room(node) => {}
-        () = node.hosts.run() => {}
-        () = role.manager_fails() => {}
+        () = disk::evict_images(node) => {}
+        () = node.peer_addresses.run() => {}
+        () = role.wait_for_failure() => {}
     }
     // Exit, so that the service manager restarts the agent.
     bail!("the manager on this node has stopped; see the log for the cause")
@@ -255,18 +259,18 @@ async fn take_part(
 
 /// Cleans up at shutdown. Host state is kept if containers remain or the node forwards traffic to
 /// other nodes, and is removed otherwise.
-async fn close(config: &Config, node: &Node, tasks: &Tasks, singles: &Singles) {
-    for socket in ["shoal.sock", REGISTRY] {
+async fn close(config: &Config, node: &Node, tasks: &Tasks, standalone: &StandaloneContainers) {
+    for socket in ["shoal.sock", REGISTRY_SOCKET] {
         if let Err(error) = std::fs::remove_file(config.run_dir.join(socket)) {
             tracing::warn!(socket, %error, "can't remove the socket");
         }
     }
     let left = node.runtime.list().unwrap_or_default();
-    if !left.is_empty() || !tasks.is_idle() || !singles.is_idle() {
+    if !left.is_empty() || !tasks.is_idle() || !standalone.is_idle() {
         tracing::info!(containers = left.len(), "stopping; containers keep running");
         return;
     }
-    if node.network.leads().await {
+    if node.network.is_forwarding().await {
         tracing::info!("stopping; published ports keep forwarding to other nodes");
         return;
     }
@@ -286,23 +290,25 @@ pub(crate) async fn end_containers(config: &Config) -> anyhow::Result<()> {
         return Ok(());
     }
     check_root()?;
-    let _data = dir_lock::take(&config.data_dir, 0o700, "--data-dir and --run-dir")?;
-    let _run = dir_lock::take(&config.run_dir, 0o755, "--run-dir")?;
+    let _data = dir_lock::acquire(&config.data_dir, 0o700, "--data-dir and --run-dir")?;
+    let _run = dir_lock::acquire(&config.run_dir, 0o755, "--run-dir")?;
     let (runtime, network) = open_host(config).await?;
     let containers = runtime.list()?;
     // Continue with the other containers if one fails.
-    let ended: Vec<_> = containers.iter().map(|container| runtime.delete(container)).collect();
+    let result: Vec<_> = containers.iter().map(|container| runtime.delete(container)).collect();
     let payloads = open_payloads(config)?.close().context("cannot unmount the secrets tmpfs");
     let network = network.remove_all().await;
     runtime.close();
-    ended.into_iter().collect::<Result<(), _>>()?;
+    result.into_iter().collect::<Result<(), _>>()?;
     network?;
     payloads
 }
 
 fn check_root() -> anyhow::Result<()> {
     if !nix::unistd::geteuid().is_root() {
-        bail!("the agent must run as root to create namespaces, mounts and firewall rules; try sudo");
+        bail!(
+            "the agent must run as root to create namespaces, mounts and firewall rules; try sudo"
+        );
     }
     Ok(())
 }
@@ -312,7 +318,7 @@ fn open_payloads(config: &Config) -> anyhow::Result<Payloads> {
 }
 
 /// Periodically protects binfmt emulators, which can be installed while containers run.
-async fn follow_emulators() {
+async fn watch_emulators() {
     while tokio::task::spawn_blocking(shoal_runtime::protect_emulators).await.is_ok() {
         tokio::time::sleep(std::time::Duration::from_secs(2)).await;
     }
@@ -327,12 +333,12 @@ async fn open_host(config: &Config) -> anyhow::Result<(Runtime, Engine)> {
     };
     let runtime =
         Runtime::open(RuntimeConfig { run_dir: config.run_dir.join("containers"), cgroup_parent })?;
-    tokio::spawn(follow_emulators());
+    tokio::spawn(watch_emulators());
     let network = Engine::open(EngineConfig {
         instance,
         state_dir: config.run_dir.join("network"),
         resolv_conf: PathBuf::from("/etc/resolv.conf"),
-        program: runtime.program(),
+        program: runtime.binary_path(),
         firewall: config.firewall,
         load_classifier: shoal_runtime::load_classifier,
     })
@@ -341,14 +347,14 @@ async fn open_host(config: &Config) -> anyhow::Result<(Runtime, Engine)> {
 }
 
 async fn open_node(config: &Config, identity: &Identity, address: &str) -> anyhow::Result<Node> {
-    private_dirs::close(config)?;
+    private_dirs::restrict_all(config)?;
     let (runtime, network) = open_host(config).await?;
-    let registries = config.registry_config(config.run_dir.join(REGISTRY))?;
+    let registries = config.registry_config(config.run_dir.join(REGISTRY_SOCKET))?;
     let images = ImageStore::open(&config.data_dir.join("images"), registries).await?;
     let builder = Builder::new(images.clone()).await?;
     let records = |name: &str, spare: &str| {
         let spare = config.run_dir.join("records").join(spare);
-        Records::open(config.data_dir.join(name), spare)
+        StateFiles::open(config.data_dir.join(name), spare)
             .with_context(|| format!("can't use {}", config.data_dir.join(name).display()))
     };
     let statuses = StatusStore::open(records("agent", "agent")?, records("agent/tasks", "tasks")?)
@@ -356,10 +362,11 @@ async fn open_node(config: &Config, identity: &Identity, address: &str) -> anyho
     let subnet = config.data_dir.join("agent/subnet");
     let fabric = Fabric::open(network.clone(), &subnet).await?;
     // Unlike build commands, registry requests are also blocked from the node-local network (SSRF).
-    let (is_apart, own) = (fabric.apart(), ipnet::IpNet::from(fabric.network().subnet));
-    images.set_apart(move |address| is_apart(address) || own.contains(&address));
-    let hosts = Hosts::open(config.data_dir.join("agent/hosts"));
-    let written = WrittenFolders::open(
+    let (is_isolated, own) =
+        (fabric.cluster_address_filter(), ipnet::IpNet::from(fabric.network().subnet));
+    images.set_isolated_addresses(move |address| is_isolated(address) || own.contains(&address));
+    let peer_addresses = PeerAddresses::open(config.data_dir.join("agent/hosts"));
+    let written = WritableDirStore::open(
         config.data_dir.join("agent/written.list"),
         config.run_dir.join(shoal_files::writable_dirs::FILE),
         server::socket_group(config.group.as_deref())?,
@@ -372,8 +379,8 @@ async fn open_node(config: &Config, identity: &Identity, address: &str) -> anyho
     Ok(Node::new(Shared {
         id: identity.node,
         name: config.name.clone().unwrap_or_else(host::name),
-        address: hosts.own(address),
-        hosts,
+        address: peer_addresses.resolve_own(address),
+        peer_addresses,
         data_dir: config.data_dir.clone(),
         run_dir: config.run_dir.clone(),
         runtime,
@@ -383,19 +390,19 @@ async fn open_node(config: &Config, identity: &Identity, address: &str) -> anyho
         fabric,
         generic_resources: config.generic_resources.clone(),
         labels: config.labels.clone(),
-        users: Users::of(config.userns_remap.as_deref())
+        userns: UsernsPolicy::from_setting(config.userns_remap.as_deref())
             .map_err(|error| anyhow::anyhow!("userns-remap: {error}"))?,
         ports: Ports::open(&statuses),
         volumes: Volumes::open(config.data_dir.join("volumes"))?,
-        written: written.context("cannot open the list of container-writable directories")?,
+        writable_dirs: written.context("cannot open the list of container-writable directories")?,
         payloads: open_payloads(config)?,
         reports: Reports::default(),
-        checks: Checks::default(),
+        health_results: HealthResults::default(),
         lease: Lease::default(),
         statuses,
         uplink: Arc::default(),
         cluster: watch::Sender::default(),
-        network_trouble: watch::Sender::default(),
+        network_error: watch::Sender::default(),
         unschedulable_reason: watch::Sender::default(),
         restarts: Restarts::default(),
         leaving: Mutex::default(),
@@ -427,7 +434,7 @@ fn advertise(config: &Config, listen: SocketAddr) -> String {
             Err(_) => format!("{address}:{port}"),
         },
         None if listen.ip().is_unspecified() => {
-            SocketAddr::new(host::outward_address(), port).to_string()
+            SocketAddr::new(host::outbound_address(), port).to_string()
         }
         None => listen.to_string(),
     }

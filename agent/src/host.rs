@@ -42,7 +42,7 @@ pub(crate) fn describe(
             pids: 0,
         }),
         agent_version: env!("CARGO_PKG_VERSION").to_owned(),
-        kernel_version: line("/proc/sys/kernel/osrelease"),
+        kernel_version: read_trimmed("/proc/sys/kernel/osrelease"),
         operating_system: operating_system(),
         host_routes: Vec::new(),
         trusted_roots: Vec::new(),
@@ -55,13 +55,13 @@ pub(crate) fn describe(
 /// Returns the host platform with the highest variant that the CPU supports.
 pub(crate) fn platform() -> Platform {
     let own = Platform::host();
-    let variant = variant(&own.architecture, &text("/proc/cpuinfo"));
+    let variant = variant(&own.architecture, &read_lossy("/proc/cpuinfo"));
     Platform { variant: variant.or(own.variant), ..own }
 }
 
 /// CPU flags that each amd64 level adds to the previous one (x86-64 psABI, "Micro-Architecture
 /// Levels").
-const LEVELS: [&[&str]; 3] = [
+const AMD64_LEVELS: [&[&str]; 3] = [
     &["cx16", "lahf_lm", "popcnt", "sse4_1", "sse4_2", "ssse3"],
     &["abm", "avx", "avx2", "bmi1", "bmi2", "f16c", "fma", "movbe", "xsave"],
     &["avx512bw", "avx512cd", "avx512dq", "avx512f", "avx512vl"],
@@ -77,7 +77,7 @@ fn variant(architecture: &str, cpuinfo: &str) -> Option<String> {
         "amd64" => {
             let flags: BTreeSet<&str> = value("flags")?.split_whitespace().collect();
             let has = |level: &&&[&str]| level.iter().all(|flag| flags.contains(flag));
-            let levels = LEVELS.iter().take_while(has).count();
+            let levels = AMD64_LEVELS.iter().take_while(has).count();
             (levels > 0).then(|| (levels + 1).to_string())?
         }
         "arm" => {
@@ -93,38 +93,38 @@ fn variant(architecture: &str, cpuinfo: &str) -> Option<String> {
 
 /// Reads a hand-edited host file, tolerating invalid UTF-8. Returns an empty string if it is
 /// unreadable.
-pub(crate) fn text(path: impl AsRef<Path>) -> String {
+pub(crate) fn read_lossy(path: impl AsRef<Path>) -> String {
     String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
 }
 
-fn line(path: &str) -> String {
+fn read_trimmed(path: &str) -> String {
     fs::read_to_string(path).unwrap_or_default().trim().to_owned()
 }
 
 /// Minimum values for limits that all containers share and whose defaults are too low: AIO slots,
 /// inotify instances and epoll watches. The agent and the proxy stop serving if epoll watches run
 /// out. The memory used is charged to the container.
-const COUNTS: [(&str, u64); 3] = [
+const SYSCTL_MINIMUMS: [(&str, u64); 3] = [
     ("/proc/sys/fs/aio-max-nr", 1 << 20),
     ("/proc/sys/fs/inotify/max_user_instances", 8192),
     ("/proc/sys/fs/epoll/max_user_watches", 1 << 30),
 ];
 
 /// Raises the shared sysctl limits that are below their minimum.
-pub(crate) fn make_room() {
-    for (path, least) in COUNTS {
+pub(crate) fn raise_sysctl_limits() {
+    for (path, minimum) in SYSCTL_MINIMUMS {
         let now = fs::read_to_string(path).ok().and_then(|text| text.trim().parse().ok());
-        if now.is_some_and(|now: u64| now < least)
-            && let Err(error) = fs::write(path, least.to_string())
+        if now.is_some_and(|now: u64| now < minimum)
+            && let Err(error) = fs::write(path, minimum.to_string())
         {
-            tracing::warn!(path, %error, "cannot raise the sysctl to {least}; containers may exhaust this shared limit");
+            tracing::warn!(path, %error, "cannot raise the sysctl to {minimum}; containers may exhaust this shared limit");
         }
     }
 }
 
 /// Returns the kernel's boot ID, which changes on every boot.
 pub(crate) fn boot_id() -> String {
-    line("/proc/sys/kernel/random/boot_id")
+    read_trimmed("/proc/sys/kernel/random/boot_id")
 }
 
 fn cpus() -> i64 {
@@ -147,7 +147,7 @@ fn operating_system() -> String {
 
 /// Returns the source address of outbound traffic. Connecting a UDP socket only looks up the route
 /// and sends nothing (192.0.2.1 is reserved for documentation, RFC 5737).
-pub(crate) fn outward_address() -> IpAddr {
+pub(crate) fn outbound_address() -> IpAddr {
     let route = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).and_then(|socket| {
         socket.connect((Ipv4Addr::new(192, 0, 2, 1), 9))?;
         socket.local_addr()

@@ -32,21 +32,21 @@ fn main() -> ExitCode {
             "cannot hide the token or key from other users on this host; pass it as SHOAL_TOKEN \
              or SHOAL_UNLOCK_KEY instead",
         );
-        complain(&error);
+        print_error(&error);
         return ExitCode::FAILURE;
     }
-    let kept = shoal_runtime::keep_descriptors().map_err(anyhow::Error::from);
+    let kept = shoal_runtime::set_inherited_fds_cloexec().map_err(anyhow::Error::from);
     match kept.and_then(|()| run(arguments)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            complain(&error);
+            print_error(&error);
             ExitCode::FAILURE
         }
     }
 }
 
 #[allow(clippy::print_stderr)] // fatal errors must be visible without logging
-fn complain(error: &anyhow::Error) {
+fn print_error(error: &anyhow::Error) {
     eprintln!("agent: {error:#}");
 }
 
@@ -58,7 +58,7 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
     }
     let ends_containers = arguments.end_containers;
     let config = arguments.resolve()?;
-    logging::begin(&config.log)?;
+    logging::init(&config.log)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let result = match ends_containers {
         true => runtime.block_on(daemon::end_containers(&config)),

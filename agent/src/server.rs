@@ -39,28 +39,28 @@ use tonic::transport::Server;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 use tower::{Service, ServiceExt};
 
-pub(crate) use detached_call::ToItsEnd;
+pub(crate) use detached_call::DetachedCalls;
 
-use self::connection::Strangers;
+use self::connection::UnauthenticatedConns;
 use crate::api::{BuildsApi, ContainersApi, ImagesApi, LockApi, Router, VolumesApi, local_user};
 use crate::cluster::managers::Managers;
-use crate::cluster::role::{OwnRole, Role};
+use crate::cluster::role::{Role, RoleHandle};
 use crate::config::Config;
-use crate::distribution::image_p2p::Giver;
+use crate::distribution::image_p2p::BlobServer;
 use crate::distribution::registry::Registry;
 
 /// HTTP/2 keepalive interval, for detecting dead hosts.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of concurrent requests per connection. Each may buffer a partial message.
-const STREAMS: u32 = 200;
+const MAX_STREAMS: u32 = 200;
 /// Maximum number of request headers: the registry port's limit plus those that a forwarding node
 /// adds.
-const HEADERS: usize = 110;
+const MAX_HEADER_COUNT: usize = 110;
 /// Default group with access to the socket.
 const DEFAULT_GROUP: &str = "shoal";
 /// Maximum HTTP/2 frame size in bytes, large enough for a whole archive chunk.
-const FRAME: u32 = 256 << 10;
+const MAX_FRAME_SIZE: u32 = 256 << 10;
 
 /// Binds the node port. Falls back to a free port if the default is in use and none was configured.
 pub(crate) async fn listen(config: &Config) -> anyhow::Result<TcpListener> {
@@ -100,12 +100,14 @@ pub(crate) fn socket_group(name: Option<&str>) -> anyhow::Result<u32> {
     let Some(name) = name else { return Ok(group_id(DEFAULT_GROUP).unwrap_or(0)) };
     match group_id(name) {
         Some(gid) => Ok(gid),
-        None => bail!("no such group: {name:?}; create it with groupadd, or choose another with --group"),
+        None => bail!(
+            "no such group: {name:?}; create it with groupadd, or choose another with --group"
+        ),
     }
 }
 
 fn group_id(name: &str) -> Option<u32> {
-    let groups = crate::host::text("/etc/group");
+    let groups = crate::host::read_lossy("/etc/group");
     groups.lines().find_map(|line| {
         let mut fields = line.split(':');
         (fields.next()? == name).then(|| fields.nth(1)?.parse().ok()).flatten()
@@ -118,7 +120,7 @@ pub(crate) struct Apis {
     pub(crate) images: ImagesApi,
     pub(crate) containers: ContainersApi,
     pub(crate) volumes: VolumesApi,
-    pub(crate) blobs: Giver,
+    pub(crate) blobs: BlobServer,
     pub(crate) lock: LockApi,
 }
 
@@ -142,7 +144,7 @@ impl Apis {
 }
 
 /// Serves local clients until `stop` is canceled, then waits for in-flight calls.
-pub(crate) async fn people(
+pub(crate) async fn serve_local(
     listener: UnixListener,
     router: Router,
     managers: Managers,
@@ -150,7 +152,7 @@ pub(crate) async fn people(
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
     let calls = TaskTracker::new();
-    let mut router = ToItsEnd::new(router, calls.clone());
+    let mut router = DetachedCalls::new(router, calls.clone());
     let service = tower::service_fn(move |mut request: Request<Body>| {
         let principal = local_user(&request, &node_name);
         match authorize(&mut request, principal, &managers) {
@@ -159,7 +161,7 @@ pub(crate) async fn people(
         }
     });
     Server::builder()
-        .max_frame_size(FRAME)
+        .max_frame_size(MAX_FRAME_SIZE)
         .serve_with_incoming_shutdown(service, UnixListenerStream::new(listener), stop.cancelled())
         .await
         .context("the local API server failed")?;
@@ -170,9 +172,9 @@ pub(crate) async fn people(
 
 /// Serves cluster nodes and joining hosts until `stop` is canceled. Workers serve only the
 /// node-local APIs and images.
-pub(crate) async fn nodes(
+pub(crate) async fn serve_nodes(
     listener: TcpListener,
-    role: OwnRole,
+    role: RoleHandle,
     handlers: Routes,
     registry: Registry,
     managers: Managers,
@@ -185,19 +187,19 @@ pub(crate) async fn nodes(
         () = stop.cancelled() => None,
     };
     let Some(credentials) = known else { return Ok(()) };
-    let strangers = Strangers::default();
-    let handlers = ToItsEnd::new(handlers, TaskTracker::new());
+    let unauthenticated = UnauthenticatedConns::default();
+    let handlers = DetachedCalls::new(handlers, TaskTracker::new());
     let handlers = PeerAuth::new(handlers, &credentials.current().identity().cluster, managers);
-    let service = AtNode { role, handlers, registry, strangers: strangers.clone() };
+    let service = NodeRouter { role, handlers, registry, unauthenticated: unauthenticated.clone() };
     let routes = axum::Router::new().fallback_service(service);
     Server::builder()
         .tcp_nodelay(true)
         .http2_keepalive_interval(Some(KEEP_ALIVE))
         .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT))
-        .max_concurrent_streams(STREAMS)
+        .max_concurrent_streams(MAX_STREAMS)
         .add_routes(Routes::from(routes))
         .serve_with_incoming_shutdown(
-            handshake::connections(listener, credentials, strangers),
+            handshake::connections(listener, credentials, unauthenticated),
             stop.cancelled(),
         )
         .await
@@ -205,7 +207,7 @@ pub(crate) async fn nodes(
 }
 
 /// Returns the client's address if the connection has no client certificate.
-fn stranger<B>(request: &Request<B>) -> Option<SocketAddr> {
+fn unauthenticated_addr<B>(request: &Request<B>) -> Option<SocketAddr> {
     let connection = request.extensions().get::<TlsConnectInfo<TcpConnectInfo>>()?;
     connection.get_ref().remote_addr().filter(|_| connection.peer_certs().is_none())
 }
@@ -213,14 +215,14 @@ fn stranger<B>(request: &Request<B>) -> Option<SocketAddr> {
 /// Routes requests on the node port to the node-local APIs, the registry, image sharing or the
 /// local manager.
 #[derive(Clone)]
-struct AtNode {
-    role: OwnRole,
-    handlers: PeerAuth<ToItsEnd<Routes>>,
+struct NodeRouter {
+    role: RoleHandle,
+    handlers: PeerAuth<DetachedCalls<Routes>>,
     registry: Registry,
-    strangers: Strangers,
+    unauthenticated: UnauthenticatedConns,
 }
 
-impl Service<Request<axum::body::Body>> for AtNode {
+impl Service<Request<axum::body::Body>> for NodeRouter {
     type Response = Response<Body>;
     type Error = Infallible;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Infallible>> + Send>>;
@@ -230,20 +232,20 @@ impl Service<Request<axum::body::Body>> for AtNode {
     }
 
     fn call(&mut self, request: Request<axum::body::Body>) -> Self::Future {
-        let Self { role, handlers, registry, strangers } = self.clone();
+        let Self { role, handlers, registry, unauthenticated } = self.clone();
         let request = request.map(Body::new);
         Box::pin(async move {
-            if stranger(&request).is_some_and(|from| !strangers.may_call(from)) {
+            if unauthenticated_addr(&request).is_some_and(|from| !unauthenticated.may_call(from)) {
                 return Ok(Status::resource_exhausted("too many calls").into_http());
             }
             // With HPACK, a one-byte header can take about 100 bytes of memory for the request's
             // lifetime (RFC 7541, section 6.1).
-            if request.headers().len() > HEADERS {
+            if request.headers().len() > MAX_HEADER_COUNT {
                 return Ok(Status::invalid_argument("too many headers").into_http());
             }
             // The registry speaks the OCI distribution protocol, not gRPC, and has its own users.
-            if Registry::expects(request.uri().path()) {
-                return Ok(registry.visit(request).await);
+            if Registry::handles(request.uri().path()) {
+                return Ok(registry.serve_node(request).await);
             }
             // Both services authorize the request before any handler runs. Neither routes it to
             // another node: the sender has already chosen this one.
@@ -251,7 +253,7 @@ impl Service<Request<axum::body::Body>> for AtNode {
                 Ok(Route::Local | Route::Node | Route::Container(_)) => {
                     handlers.oneshot(request).await
                 }
-                Ok(Route::Manager | Route::Leader) => match role.now().await {
+                Ok(Route::Manager | Route::Leader) => match role.current().await {
                     Role::Manager(running) => running.routes.clone().oneshot(request).await,
                     _ => Ok(Status::unavailable("this node is not a manager").into_http()),
                 },

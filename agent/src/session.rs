@@ -9,13 +9,13 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, bail};
 use shoal_manager::ca::Credentials;
-use shoal_proto::PROTOCOL;
+use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::api::time::std_duration;
 use shoal_proto::v1::dispatcher_client::DispatcherClient;
 use shoal_proto::v1::manager_message::Message;
 use shoal_proto::v1::{
-    AgentMessage, Assignments, AssignmentsAck, Heartbeat, Hello, Inventory, NodeRole, PortProtocol,
-    Standing, StatusUpdate, TakenPort, agent_message,
+    AgentMessage, Assignments, AssignmentsAck, Heartbeat, Hello, Inventory, NodeMembership,
+    NodeRole, PortConflict, PortProtocol, StatusUpdate, agent_message,
 };
 use shoal_rpc::dial::Dialer;
 use tokio::sync::{Mutex, mpsc, watch};
@@ -23,10 +23,10 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 
-use self::assignment_queue::{Followed, Orders};
+use self::assignment_queue::{AppliedSequence, AssignmentQueue};
 use crate::cluster::is_removed;
 use crate::cluster::managers::Managers;
-use crate::cluster::membership::NodeFolder;
+use crate::cluster::membership::NodeDir;
 use crate::distribution::image_p2p;
 use crate::engine::node::Node;
 use crate::engine::task::Tasks;
@@ -39,28 +39,28 @@ const DIALER: Dialer = Dialer {
     ping_timeout: Duration::from_secs(1),
     ping_while_idle: true,
 };
-const FIRST_RETRY: Duration = Duration::from_millis(50);
-const LAST_RETRY: Duration = Duration::from_millis(700);
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(50);
+const MAX_RETRY_DELAY: Duration = Duration::from_millis(700);
 /// Maximum retry delay once this node has been removed from the cluster.
-const LAST_RETRY_OF_REMOVED: Duration = Duration::from_secs(60);
+const MAX_RETRY_DELAY_REMOVED: Duration = Duration::from_secs(60);
 /// Maximum number of distinct errors remembered for log deduplication.
-const MOST_TOLD: usize = 32;
+const MAX_LOGGED_ERRORS: usize = 32;
 /// Time without an acknowledgement after which the manager is considered failed.
-const SILENCE: Duration = Duration::from_millis(2500);
+const ACK_TIMEOUT: Duration = Duration::from_millis(2500);
 /// Maximum message size in bytes. One message can hold all of a node's assignments, including
 /// configs.
 const MAX_MESSAGE: usize = 256 << 20;
 const MAX_REDIRECTS: usize = 3;
 /// Number of queued outbound messages.
 const BACKLOG: usize = 16;
-const RUN_OUT: &str = "this node's certificate has expired; if its clock is correct, remove it with \"ctl node \
+const EXPIRED_HINT: &str = "this node's certificate has expired; if its clock is correct, remove it with \"ctl node \
      rm\" and rejoin with an empty --data-dir";
-const HEARTBEAT: Duration = Duration::from_secs(1);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The reason that a session closed without an error.
-enum End {
+enum SessionEnd {
     /// The manager closed the session.
-    Over,
+    Closed,
     /// The manager redirected this node to another manager.
     Redirected,
     /// The node's certificate was renewed.
@@ -73,28 +73,28 @@ pub(crate) async fn run(
     tasks: Arc<Mutex<Tasks>>,
     managers: &Managers,
     credentials: &Credentials,
-    folder: &NodeFolder,
+    dir: &NodeDir,
 ) {
-    let mut pace = Pace { retry: FIRST_RETRY, told: BTreeSet::new() };
+    let mut backoff = Backoff { retry: MIN_RETRY_DELAY, logged: BTreeSet::new() };
     // Limit consecutive redirects, which may point to a manager that has just lost leadership.
     let mut redirects = 0;
     let mut tries = 0;
-    let orders = Orders::new(tasks);
+    let queue = AssignmentQueue::new(tasks);
     loop {
-        match hold(&node, &orders, managers, credentials, folder, &mut pace).await {
-            Ok(End::Redirected) if redirects < MAX_REDIRECTS => {
+        match run_session(&node, &queue, managers, credentials, dir, &mut backoff).await {
+            Ok(SessionEnd::Redirected) if redirects < MAX_REDIRECTS => {
                 redirects += 1;
                 continue;
             }
             // Fall back to the known managers, because the leader's advertised address may be
             // wrong.
-            Ok(End::Redirected) => managers.redirect(None),
-            Ok(End::Renewed) => continue,
-            Ok(End::Over) => tracing::info!("manager closed the session"),
+            Ok(SessionEnd::Redirected) => managers.redirect(None),
+            Ok(SessionEnd::Renewed) => continue,
+            Ok(SessionEnd::Closed) => tracing::info!("manager closed the session"),
             Err(error) => {
                 let error = format!("{error:#}");
-                let expired = has_run_out(credentials).then_some(RUN_OUT);
-                if pace.is_news(&error) {
+                let expired = is_expired(credentials).then_some(EXPIRED_HINT);
+                if backoff.should_log(&error) {
                     tracing::warn!(error, hint = expired, "no session with a manager");
                 }
             }
@@ -106,35 +106,35 @@ pub(crate) async fn run(
             continue;
         }
         tries = 0;
-        let last = if managers.is_removed() { LAST_RETRY_OF_REMOVED } else { LAST_RETRY };
-        tokio::time::sleep(pace.retry).await;
-        pace.retry = (pace.retry * 2).min(last);
+        let last = if managers.is_removed() { MAX_RETRY_DELAY_REMOVED } else { MAX_RETRY_DELAY };
+        tokio::time::sleep(backoff.retry).await;
+        backoff.retry = (backoff.retry * 2).min(last);
     }
 }
 
 /// Reconnect backoff and the errors that have already been logged.
-struct Pace {
+struct Backoff {
     retry: Duration,
-    told: BTreeSet<String>,
+    logged: BTreeSet<String>,
 }
 
-impl Pace {
+impl Backoff {
     /// Resets the state after a manager has accepted the session.
-    fn begin_anew(&mut self) {
-        *self = Self { retry: FIRST_RETRY, told: BTreeSet::new() };
+    fn reset(&mut self) {
+        *self = Self { retry: MIN_RETRY_DELAY, logged: BTreeSet::new() };
     }
 
     /// Returns whether `error` has not been logged since the last session.
-    fn is_news(&mut self, error: &str) -> bool {
-        if self.told.len() >= MOST_TOLD {
-            self.told.clear();
+    fn should_log(&mut self, error: &str) -> bool {
+        if self.logged.len() >= MAX_LOGGED_ERRORS {
+            self.logged.clear();
         }
-        self.told.insert(error.to_owned())
+        self.logged.insert(error.to_owned())
     }
 }
 
 /// Returns whether this node is a worker with an expired certificate. Managers can renew their own.
-fn has_run_out(credentials: &Credentials) -> bool {
+fn is_expired(credentials: &Credentials) -> bool {
     let certificate = credentials.current();
     certificate.identity().role == NodeRole::Worker && certificate.expires_at() <= SystemTime::now()
 }
@@ -151,23 +151,23 @@ async fn connect(
     Ok((session, endpoint))
 }
 
-async fn hold(
+async fn run_session(
     node: &Node,
-    orders: &Orders,
+    queue: &AssignmentQueue,
     managers: &Managers,
     credentials: &Credentials,
-    folder: &NodeFolder,
-    pace: &mut Pace,
-) -> anyhow::Result<End> {
+    dir: &NodeDir,
+    backoff: &mut Backoff,
+) -> anyhow::Result<SessionEnd> {
     let mut renewed = credentials.watch();
     renewed.mark_unchanged();
     let (channel, manager) = connect(managers, credentials).await?;
     let mut client = DispatcherClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE);
     let mut volumes = node.volumes.names();
     let mut unschedulable_reason = node.unschedulable_reason.subscribe();
-    let mut hosts = node.hosts.found();
-    let mut taken = node.network.taken_ports();
-    taken.mark_changed();
+    let mut hosts = node.peer_addresses.subscribe();
+    let mut conflicts = node.network.port_conflicts();
+    conflicts.mark_changed();
     let mut description = crate::host::describe(&node.generic_resources, &node.labels);
     description.volumes = volumes.borrow_and_update().iter().cloned().collect();
     description.host_routes =
@@ -179,22 +179,22 @@ async fn hold(
         node_name: node.name.clone(),
         advertise_address: managers.own_address().to_owned(),
         description: Some(description),
-        protocol: PROTOCOL,
+        protocol: PROTOCOL_VERSION,
         unschedulable_reason: unschedulable_reason.borrow_and_update().clone(),
     };
     let (outbound, stream) = mpsc::channel(BACKLOG);
     outbound.send(wrap(agent_message::Message::Hello(hello))).await?;
     let begun = client.session(ReceiverStream::new(stream));
-    let begun = tokio::time::timeout(SILENCE, begun).await;
+    let begun = tokio::time::timeout(ACK_TIMEOUT, begun).await;
     let mut inbound = match begun.context("the manager is not responding")? {
         Ok(inbound) => inbound.into_inner(),
         Err(status) => {
             if is_removed(&status) {
-                managers.note_removed(true);
+                managers.set_removed(true);
                 // Stop all tasks, because they have been rescheduled elsewhere.
-                orders.give(
+                queue.push(
                     Assignments { full: true, ..Assignments::default() },
-                    &Followed::default(),
+                    &AppliedSequence::default(),
                 );
             }
             bail!("the manager rejected the session: {}", status.message());
@@ -203,20 +203,20 @@ async fn hold(
     node.reports.resend_all();
     let _uplink = node.uplink.open(channel);
     let mut logs = logs::Publishers::new(node.clone(), manager);
-    let mut heartbeat = tokio::time::interval(HEARTBEAT);
+    let mut heartbeat = tokio::time::interval(HEARTBEAT_INTERVAL);
     heartbeat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut number = 0;
-    let mut images = image_p2p::Report::new(&node.images);
-    node.lease.begin();
-    let mut heard = Instant::now();
-    let (follower, mut followed) = watch::channel(0);
+    let mut images = image_p2p::ImageReporter::new(&node.images);
+    node.lease.start_session();
+    let mut last_ack = Instant::now();
+    let (applied_tx, mut applied) = watch::channel(0);
     // The last acknowledged heartbeat, and whether this session's first assignments have been
     // applied.
-    let (mut answered, mut is_in_step) = (None, false);
+    let (mut acked, mut is_synced) = (None, false);
     loop {
         tokio::select! {
             _ = heartbeat.tick() => {
-                if heard.elapsed() > SILENCE {
+                if last_ack.elapsed() > ACK_TIMEOUT {
                     bail!("the manager stopped acknowledging heartbeats");
                 }
                 number += 1;
@@ -228,61 +228,61 @@ async fn hold(
                 let update = StatusUpdate { updates };
                 outbound.send(wrap(agent_message::Message::Status(update))).await?;
             }
-            () = any(&mut volumes, &mut unschedulable_reason, &mut taken) => {
+            () = any_changed(&mut volumes, &mut unschedulable_reason, &mut conflicts) => {
                 let volumes = volumes.borrow_and_update().iter().cloned().collect();
                 let unschedulable_reason = unschedulable_reason.borrow_and_update().clone();
-                let taken_ports = taken.borrow_and_update().iter().map(taken_port).collect();
-                let inventory = Inventory { volumes, unschedulable_reason, taken_ports };
+                let port_conflicts = conflicts.borrow_and_update().iter().map(port_conflict).collect();
+                let inventory = Inventory { volumes, unschedulable_reason, port_conflicts };
                 outbound.send(wrap(agent_message::Message::Inventory(inventory))).await?;
             }
             report = images.next() => {
                 outbound.send(wrap(agent_message::Message::Images(report))).await?;
             }
             message = inbound.next() => {
-                let Some(message) = message.transpose()? else { return Ok(End::Over) };
+                let Some(message) = message.transpose()? else { return Ok(SessionEnd::Closed) };
                 match message.message {
                     Some(Message::Welcome(welcome)) => {
-                        pace.begin_anew();
-                        managers.note_removed(false);
-                        take_standing(managers, folder, node, welcome.standing);
+                        backoff.reset();
+                        managers.set_removed(false);
+                        update_membership(managers, dir, node, welcome.membership);
                         if let Some(period) = &welcome.heartbeat_period {
                             heartbeat = tokio::time::interval(std_duration(period).max(Duration::from_millis(100)));
                         }
                     }
-                    Some(Message::Assignments(assignments)) => orders.give(assignments.unpacked()?, &follower),
-                    Some(Message::LogSubscription(subscription)) => logs.take(subscription),
+                    Some(Message::Assignments(assignments)) => queue.push(assignments.decode_shared()?, &applied_tx),
+                    Some(Message::LogSubscription(subscription)) => logs.handle(subscription),
                     Some(Message::Redirect(redirect)) => {
                         managers.redirect(Some(redirect.address));
-                        return Ok(End::Redirected);
+                        return Ok(SessionEnd::Redirected);
                     }
-                    Some(Message::Standing(standing)) => {
-                        take_standing(managers, folder, node, Some(standing));
+                    Some(Message::Membership(membership)) => {
+                        update_membership(managers, dir, node, Some(membership));
                     }
                     Some(Message::HeartbeatAck(ack)) => {
-                        heard = Instant::now();
-                        answered = Some(ack.number);
+                        last_ack = Instant::now();
+                        acked = Some(ack.number);
                     }
                     None => {}
                 }
             }
-            Ok(()) = followed.changed() => {
-                let sequence = *followed.borrow_and_update();
-                is_in_step = true;
+            Ok(()) = applied.changed() => {
+                let sequence = *applied.borrow_and_update();
+                is_synced = true;
                 outbound.send(wrap(agent_message::Message::Ack(AssignmentsAck { sequence }))).await?;
             }
-            Ok(()) = hosts.changed() => orders.repeat(),
-            _ = renewed.changed() => return Ok(End::Renewed),
+            Ok(()) = hosts.changed() => queue.reapply(),
+            _ = renewed.changed() => return Ok(SessionEnd::Renewed),
         }
         // Renew an expired lease only after applying new assignments, because a fenced task may now
         // run elsewhere.
-        if let Some(number) = answered.take_if(|_| is_in_step || !node.lease.has_run_out()) {
-            node.lease.heard(number);
+        if let Some(number) = acked.take_if(|_| is_synced || !node.lease.is_expired()) {
+            node.lease.acknowledge(number);
         }
     }
 }
 
 /// Waits until any of the three channels changes. Their senders live as long as the node.
-async fn any<A, B, C>(
+async fn any_changed<A, B, C>(
     one: &mut watch::Receiver<A>,
     other: &mut watch::Receiver<B>,
     third: &mut watch::Receiver<C>,
@@ -294,30 +294,30 @@ async fn any<A, B, C>(
     }
 }
 
-fn taken_port(taken: &shoal_network::TakenPort) -> TakenPort {
-    let protocol = match taken.protocol {
+fn port_conflict(conflicts: &shoal_network::PortConflict) -> PortConflict {
+    let protocol = match conflicts.protocol {
         shoal_network::Protocol::Tcp => PortProtocol::Tcp,
         shoal_network::Protocol::Udp => PortProtocol::Udp,
         shoal_network::Protocol::Sctp => PortProtocol::Sctp,
     };
-    TakenPort {
-        port: taken.port.into(),
+    PortConflict {
+        port: conflicts.port.into(),
         protocol: protocol.into(),
-        holder: taken.holder.clone().unwrap_or_default(),
-        loopback: taken.loopback,
+        holder: conflicts.holder.clone().unwrap_or_default(),
+        loopback: conflicts.loopback,
     }
 }
 
-fn take_standing(
+fn update_membership(
     managers: &Managers,
-    folder: &NodeFolder,
+    dir: &NodeDir,
     node: &Node,
-    standing: Option<Standing>,
+    membership: Option<NodeMembership>,
 ) {
-    let Some(standing) = standing else { return };
-    node.lease.set_length(standing.lease.as_ref().map(std_duration));
-    if managers.take(&standing)
-        && let Err(error) = folder.keep_managers(&standing.managers)
+    let Some(membership) = membership else { return };
+    node.lease.set_length(membership.lease.as_ref().map(std_duration));
+    if managers.update(&membership)
+        && let Err(error) = dir.save_managers(&membership.managers)
     {
         tracing::warn!(error = format!("{error:#}"), "cannot save the manager addresses");
     }

@@ -7,12 +7,12 @@ use std::process::Command;
 
 #[test]
 fn mistyped_flag_does_not_bootstrap_cluster() {
-    let folder = std::env::temp_dir().join(format!("shoal-arguments-{}", std::process::id()));
+    let dir = std::env::temp_dir().join(format!("shoal-arguments-{}", std::process::id()));
     let mut agent = Command::new(env!("CARGO_BIN_EXE_agent"));
-    let ended = agent.arg("--data-dir").arg(&folder).args(["--joim", "192.0.2.1:2377"]).output();
-    let ended = ended.unwrap();
-    let said = String::from_utf8_lossy(&ended.stderr);
-    assert_eq!(ended.status.code(), Some(2), "{said}");
-    assert!(said.contains("--join"), "{said}");
-    assert!(!folder.exists());
+    let output = agent.arg("--data-dir").arg(&dir).args(["--joim", "192.0.2.1:2377"]).output();
+    let output = output.unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(2), "{stderr}");
+    assert!(stderr.contains("--join"), "{stderr}");
+    assert!(!dir.exists());
 }

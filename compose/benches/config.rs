@@ -55,11 +55,11 @@ fn compare(title: &str, ctl: &Path, files: &[PathBuf], runs: usize) {
 fn main() {
     let usual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/release/ctl");
     let ctl = env::var_os("SHOAL_CTL").map_or(usual, PathBuf::from);
-    let folder = env::temp_dir().join(format!("shoal-compose-bench-{}", std::process::id()));
+    let dir = env::temp_dir().join(format!("shoal-compose-bench-{}", std::process::id()));
     let all = files();
     let mut apps = Vec::new();
     for (path, content) in &all {
-        let own = folder.join(path.strip_prefix(ROOT).unwrap().trim_start_matches('/'));
+        let own = dir.join(path.strip_prefix(ROOT).unwrap().trim_start_matches('/'));
         fs::create_dir_all(own.parent().unwrap()).unwrap();
         fs::write(&own, content).unwrap();
         if path.starts_with(&format!("{ROOT}/apps/")) && path.ends_with("/case.json") {
@@ -76,9 +76,9 @@ fn main() {
         )
     };
     let services: String = (0..5_800).map(service).collect();
-    let large = folder.join("large.yml");
+    let large = dir.join("large.yml");
     fs::write(&large, format!("version: \"3\"\nservices:\n{services}volumes: {{data: }}\n"))
         .unwrap();
     compare("1 MB file", &ctl, &[large], 3);
-    fs::remove_dir_all(&folder).unwrap();
+    fs::remove_dir_all(&dir).unwrap();
 }

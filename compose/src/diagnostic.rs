@@ -3,19 +3,19 @@
 
 use std::collections::BTreeSet;
 
-use shoal_proto::text::diagnostic::MOST_SHOWN;
+use shoal_proto::text::diagnostic::MAX_DIAGNOSTICS;
 pub use shoal_proto::text::diagnostic::{Diagnostic, Errors};
 
 use crate::SourceFile;
-use crate::dotenv::Unset;
-use crate::tree::Place;
+use crate::dotenv::UnsetVariable;
+use crate::tree::SourceLocation;
 
 /// Maximum number of values in a project after expanding aliases, ranges, variables and `extends`.
 /// Prevents "billion laughs" attacks.
 const MAX_WEIGHT: usize = 320_000;
 /// Maximum length in bytes of a message or displayed source line, either of which could otherwise
 /// contain an entire file.
-const LONGEST_LINE: usize = 1000;
+const MAX_LINE_LEN: usize = 1000;
 
 /// Diagnostics collected during loading, with the source files needed to display them.
 #[derive(Debug, Clone, Default)]
@@ -24,15 +24,15 @@ pub(crate) struct Log {
     /// Byte offset of the start of each line, per file.
     lines: Vec<Vec<usize>>,
     weight: usize,
-    errors: Vec<(Place, String)>,
-    warnings: Vec<(Place, String)>,
+    errors: Vec<(SourceLocation, String)>,
+    warnings: Vec<(SourceLocation, String)>,
     /// Errors and warnings already reported, for deduplication.
-    said: BTreeSet<(Place, String)>,
+    reported: BTreeSet<(SourceLocation, String)>,
 }
 
 impl Log {
     /// Registers a source file and returns the index that source locations use to refer to it.
-    pub(crate) fn file(&mut self, file: SourceFile) -> u32 {
+    pub(crate) fn add_file(&mut self, file: SourceFile) -> u32 {
         let breaks = file.text.match_indices('\n').map(|(index, _)| index + 1);
         self.lines.push(std::iter::once(0).chain(breaks).collect());
         self.files.push(file);
@@ -45,7 +45,7 @@ impl Log {
 
     /// Charges `weight` nodes against the project size limit. Returns `None` if the limit is
     /// exceeded, and reports an error the first time.
-    pub(crate) fn admit(&mut self, place: Place, weight: usize) -> Option<()> {
+    pub(crate) fn charge(&mut self, location: SourceLocation, weight: usize) -> Option<()> {
         let was_full = self.is_too_large();
         self.weight = self.weight.saturating_add(weight);
         if self.weight <= MAX_WEIGHT {
@@ -55,93 +55,94 @@ impl Log {
             let rule = "the compose file is too large";
             let count = format!("more than {MAX_WEIGHT} values");
             let with = "counting expanded aliases, ranges and variables";
-            self.error(place, format!("{rule}: {count}, {with}"));
+            self.error(location, format!("{rule}: {count}, {with}"));
         }
         None
     }
 
-    pub(crate) fn diagnostic(&self, place: Place, message: String) -> Diagnostic {
-        let file = self.files.get(place.file as usize);
-        let line = file.zip(self.lines.get(place.file as usize)).and_then(|(file, starts)| {
-            let index = place.line.saturating_sub(1) as usize;
+    pub(crate) fn diagnostic(&self, location: SourceLocation, message: String) -> Diagnostic {
+        let file = self.files.get(location.file as usize);
+        let line = file.zip(self.lines.get(location.file as usize)).and_then(|(file, starts)| {
+            let index = location.line.saturating_sub(1) as usize;
             let end = starts.get(index + 1).copied().unwrap_or(file.text.len());
             let line = file.text.get(*starts.get(index)?..end)?;
-            (line.len() <= LONGEST_LINE).then(|| line.trim_end_matches(['\n', '\r']))
+            (line.len() <= MAX_LINE_LEN).then(|| line.trim_end_matches(['\n', '\r']))
         });
         Diagnostic {
             file: file.map(|file| file.path.clone()).unwrap_or_default(),
-            line: place.line as usize,
-            column: place.column as usize,
+            line: location.line as usize,
+            column: location.column as usize,
             message,
             source_line: line.unwrap_or_default().to_owned(),
         }
     }
 
-    pub(crate) fn error(&mut self, place: Place, message: impl Into<String>) {
+    pub(crate) fn error(&mut self, location: SourceLocation, message: impl Into<String>) {
         if self.is_full() {
             return;
         }
-        let message = cut(message.into());
-        if self.said.insert((place, message.clone())) {
-            self.errors.push((place, message));
+        let message = truncate(message.into());
+        if self.reported.insert((location, message.clone())) {
+            self.errors.push((location, message));
         }
     }
 
-    pub(crate) fn warn(&mut self, place: Place, message: impl Into<String>) {
-        let message = cut(message.into());
-        if self.said.insert((place, message.clone())) {
-            self.warnings.push((place, message));
+    pub(crate) fn warn(&mut self, location: SourceLocation, message: impl Into<String>) {
+        let message = truncate(message.into());
+        if self.reported.insert((location, message.clone())) {
+            self.warnings.push((location, message));
         }
     }
 
     /// Warns about unset variables referenced in an env file. Source lines are omitted because they
     /// may contain passwords.
-    pub(crate) fn unset(&mut self, path: &str, unset: Vec<Unset>) {
+    pub(crate) fn warn_unset(&mut self, path: &str, unset: Vec<UnsetVariable>) {
         if unset.is_empty() {
             return;
         }
-        let is_it = |file: &SourceFile| file.path == path && file.text.is_empty();
-        let known = self.files.iter().position(is_it).and_then(|index| u32::try_from(index).ok());
-        let file = known.unwrap_or_else(|| self.file(SourceFile::new(path, "")));
-        for Unset { line, column, rule } in unset {
-            self.warn(Place { file, line, column }, rule);
+        let is_match = |file: &SourceFile| file.path == path && file.text.is_empty();
+        let known =
+            self.files.iter().position(is_match).and_then(|index| u32::try_from(index).ok());
+        let file = known.unwrap_or_else(|| self.add_file(SourceFile::new(path, "")));
+        for UnsetVariable { line, column, message } in unset {
+            self.warn(SourceLocation { file, line, column }, message);
         }
     }
 
-    /// Returns whether the size limit enforced by [`Self::admit`] has been exceeded.
+    /// Returns whether the size limit enforced by [`Self::charge`] has been exceeded.
     pub(crate) fn is_too_large(&self) -> bool {
         self.weight > MAX_WEIGHT
     }
 
-    /// Returns whether an error has been reported at `place`.
-    pub(crate) fn has_error_at(&self, place: Place) -> bool {
-        self.errors.iter().any(|(own, _)| *own == place)
+    /// Returns whether an error has been reported at `location`.
+    pub(crate) fn has_error_at(&self, location: SourceLocation) -> bool {
+        self.errors.iter().any(|(own, _)| *own == location)
     }
 
     /// Returns whether the error limit has been reached, so that further errors are dropped.
     pub(crate) fn is_full(&self) -> bool {
-        self.errors.len() >= MOST_SHOWN
+        self.errors.len() >= MAX_DIAGNOSTICS
     }
 
     /// Drains the diagnostics and returns the warnings, or the errors if there are any. Source
     /// files stay registered.
     pub(crate) fn finish(&mut self) -> Result<Vec<Diagnostic>, Errors> {
-        let show = |log: &Self, said: &[(Place, String)]| -> Vec<Diagnostic> {
-            let said = said.iter().take(MOST_SHOWN);
-            said.map(|(place, message)| log.diagnostic(*place, message.clone())).collect()
+        let show = |log: &Self, reported: &[(SourceLocation, String)]| -> Vec<Diagnostic> {
+            let reported = reported.iter().take(MAX_DIAGNOSTICS);
+            reported.map(|(location, message)| log.diagnostic(*location, message.clone())).collect()
         };
-        self.errors.sort_by_key(|(place, _)| *place);
+        self.errors.sort_by_key(|(location, _)| *location);
         let (errors, warnings) = (show(self, &self.errors), show(self, &self.warnings));
         self.errors.clear();
         self.warnings.clear();
-        self.said.clear();
+        self.reported.clear();
         if errors.is_empty() { Ok(warnings) } else { Err(errors.into()) }
     }
 }
 
-fn cut(mut message: String) -> String {
-    if message.len() > LONGEST_LINE {
-        let end = (0..=LONGEST_LINE).rev().find(|end| message.is_char_boundary(*end));
+fn truncate(mut message: String) -> String {
+    if message.len() > MAX_LINE_LEN {
+        let end = (0..=MAX_LINE_LEN).rev().find(|end| message.is_char_boundary(*end));
         message.truncate(end.unwrap_or(0));
         message.push('…');
     }

@@ -9,9 +9,9 @@ use crate::interpolate::substitute;
 
 /// Maximum total size in bytes of a file's values. Values can reference each other and grow
 /// exponentially.
-const MOST: usize = 4 << 20;
+const MAX_TOTAL_BYTES: usize = 4 << 20;
 /// Maximum number of unset-variable warnings per file.
-const MOST_TOLD: usize = 100;
+const MAX_WARNINGS: usize = 100;
 
 /// An error in an env file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -41,23 +41,23 @@ pub enum EntryError {
         source: InterpolationError,
     },
     /// The values up to this entry exceed the size limit for a file.
-    #[error("the values expand to more than {MOST} bytes")]
+    #[error("the values expand to more than {MAX_TOTAL_BYTES} bytes")]
     TooLarge,
 }
 
 /// A warning about an unset variable that expanded to an empty string. The cause may be an
 /// unescaped `$` in a password.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Unset {
+pub struct UnsetVariable {
     /// Line on which the assignment starts (1-based).
     pub line: u32,
     /// Column at which the assignment starts, in characters (1-based).
     pub column: u32,
     /// Warning text. It names the assigned and the unset variable, but never includes the value.
-    pub rule: String,
+    pub message: String,
 }
 
-impl Unset {
+impl UnsetVariable {
     /// Converts the warning to a diagnostic without a source line.
     #[must_use]
     pub fn diagnostic(&self, file: &str) -> Diagnostic {
@@ -65,14 +65,14 @@ impl Unset {
             file: file.to_owned(),
             line: self.line as usize,
             column: self.column as usize,
-            message: self.rule.clone(),
+            message: self.message.clone(),
             source_line: String::new(),
         }
     }
 }
 
 /// Parses an env file into `variables`, which may hold values from earlier files, and returns
-/// warnings about unset variables. During interpolation, `outside` takes precedence over
+/// warnings about unset variables. During interpolation, `lookup` takes precedence over
 /// `variables`.
 ///
 /// # Errors
@@ -82,12 +82,12 @@ impl Unset {
 pub fn parse(
     text: &str,
     variables: &mut BTreeMap<String, String>,
-    outside: &dyn Fn(&str) -> Option<String>,
-) -> Result<Vec<Unset>, DotenvError> {
+    lookup: &dyn Fn(&str) -> Option<String>,
+) -> Result<Vec<UnsetVariable>, DotenvError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut rest = text;
     let mut total = 0;
-    let mut told = Vec::new();
+    let mut warnings = Vec::new();
     loop {
         rest = rest.trim_start();
         let before = &text[..text.len() - rest.len()];
@@ -96,34 +96,34 @@ pub fn parse(
             continue;
         }
         if rest.is_empty() {
-            return Ok(told);
+            return Ok(warnings);
         }
         let at = |source| DotenvError { line: before.matches('\n').count() + 1, source };
-        let (name, value) = name(rest).map_err(at)?;
+        let (name, value) = parse_name(rest).map_err(at)?;
         let Some(value) = value else {
-            variables.extend(outside(name).map(|value| (name.to_owned(), value)));
+            variables.extend(lookup(name).map(|value| (name.to_owned(), value)));
             rest = rest.split_once('\n').map_or("", |(_, after)| after);
             continue;
         };
         let named = |source| at(EntryError::Interpolation { name: name.to_owned(), source });
         let (value, after) =
-            quoted(value).ok_or_else(|| at(EntryError::UnterminatedQuote(name.to_owned())))?;
+            parse_value(value).ok_or_else(|| at(EntryError::UnterminatedQuote(name.to_owned())))?;
         rest = after;
         let value = match value {
-            Written::Literal(value) => value,
-            Written::Template(value) => {
-                let known = |name: &str| outside(name).or_else(|| variables.get(name).cloned());
+            ParsedValue::Literal(value) => value,
+            ParsedValue::Template(value) => {
+                let known = |name: &str| lookup(name).or_else(|| variables.get(name).cloned());
                 let mut unset = Vec::new();
                 let value = substitute(&value, &known, &mut unset).map_err(named)?;
                 unset.sort();
                 unset.dedup();
-                unset.truncate(MOST_TOLD - told.len());
-                told.extend(unset.iter().map(|unset| lacks(before, name, unset)));
+                unset.truncate(MAX_WARNINGS - warnings.len());
+                warnings.extend(unset.iter().map(|unset| unset_warning(before, name, unset)));
                 value
             }
         };
         total += value.len();
-        if total > MOST {
+        if total > MAX_TOTAL_BYTES {
             return Err(at(EntryError::TooLarge));
         }
         // Docker Compose skips assignments with an empty name.
@@ -134,27 +134,27 @@ pub fn parse(
 }
 
 /// Builds the unset-variable warning for the assignment that follows the text `before`.
-fn lacks(before: &str, name: &str, unset: &str) -> Unset {
+fn unset_warning(before: &str, name: &str, unset: &str) -> UnsetVariable {
     let next = |count: usize| u32::try_from(count + 1).unwrap_or(u32::MAX);
     let same_line = before.rsplit('\n').next().unwrap_or_default();
-    let rule = format!("{name}: the variable {unset} is not set; defaulting to an empty string");
-    Unset {
+    let message = format!("{name}: the variable {unset} is not set; defaulting to an empty string");
+    UnsetVariable {
         line: next(before.matches('\n').count()),
         column: next(same_line.chars().count()),
-        rule: format!("{rule} (use $$ for a literal dollar sign)"),
+        message: format!("{message} (use $$ for a literal dollar sign)"),
     }
 }
 
 /// Parses an env file with `format: raw`, taking values verbatim. A bare name gets its value from
-/// `outside`.
+/// `lookup`.
 ///
 /// # Errors
 ///
 /// Returns an error for the first variable name that is empty or contains whitespace.
-pub(crate) fn raw(
+pub(crate) fn parse_raw(
     text: &str,
     variables: &mut BTreeMap<String, String>,
-    outside: &dyn Fn(&str) -> Option<String>,
+    lookup: &dyn Fn(&str) -> Option<String>,
 ) -> Result<(), DotenvError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     for (index, line) in text.lines().enumerate() {
@@ -164,7 +164,7 @@ pub(crate) fn raw(
         }
         let (name, value) = match line.split_once('=') {
             Some((name, value)) => (name, Some(value.to_owned())),
-            None => (line, outside(line)),
+            None => (line, lookup(line)),
         };
         if name.is_empty() || name.contains([' ', '\t']) {
             return Err(DotenvError { line: index + 1, source: EntryError::Name(name.to_owned()) });
@@ -175,7 +175,7 @@ pub(crate) fn raw(
 }
 
 /// Splits `text` into a variable name and the text after `=` or `:` (`None` for a bare name).
-fn name(text: &str) -> Result<(&str, Option<&str>), EntryError> {
+fn parse_name(text: &str) -> Result<(&str, Option<&str>), EntryError> {
     let text = match text.strip_prefix("export") {
         Some(after) if after.starts_with([' ', '\t']) => after.trim_start_matches([' ', '\t']),
         _ => text,
@@ -192,7 +192,7 @@ fn name(text: &str) -> Result<(&str, Option<&str>), EntryError> {
 }
 
 /// A value before interpolation. Single-quoted values are literal.
-enum Written {
+enum ParsedValue {
     Literal(String),
     Template(String),
 }
@@ -200,12 +200,12 @@ enum Written {
 /// Parses the value at the start of `text` and returns it with the remaining input. Quoted values
 /// may span lines.
 /// Returns `None` if a quote is not closed.
-fn quoted(text: &str) -> Option<(Written, &str)> {
+fn parse_value(text: &str) -> Option<(ParsedValue, &str)> {
     let mut chars = text.chars();
     let Some(quote @ ('"' | '\'')) = chars.next() else {
         let (line, after) = text.split_once('\n').unwrap_or((text, ""));
         let value = line.split_once(" #").map_or(line, |(value, _)| value);
-        return Some((Written::Template(value.trim_end().to_owned()), after));
+        return Some((ParsedValue::Template(value.trim_end().to_owned()), after));
     };
     let mut inner = String::new();
     loop {
@@ -227,8 +227,9 @@ fn quoted(text: &str) -> Option<(Written, &str)> {
             c => inner.push(c),
         }
     }
-    let written = if quote == '"' { Written::Template(inner) } else { Written::Literal(inner) };
-    Some((written, chars.as_str()))
+    let parsed =
+        if quote == '"' { ParsedValue::Template(inner) } else { ParsedValue::Literal(inner) };
+    Some((parsed, chars.as_str()))
 }
 
 #[cfg(test)]
@@ -237,8 +238,8 @@ mod tests {
 
     fn parse(text: &str) -> Result<BTreeMap<String, String>, String> {
         let mut variables = BTreeMap::new();
-        let outside = |name: &str| (name == "OUTSIDE").then(|| "out".to_owned());
-        super::parse(text, &mut variables, &outside)
+        let lookup = |name: &str| (name == "OUTSIDE").then(|| "out".to_owned());
+        super::parse(text, &mut variables, &lookup)
             .map(|_| variables)
             .map_err(|error| error.to_string())
     }
@@ -248,8 +249,8 @@ mod tests {
         let text =
             "# é\nA='a$b'\nB=\"x\n$A\"\n  PASSWORD=secret$word1$word1$OUTSIDE\nC=$$d${E:-e}$2";
         let mut read = BTreeMap::new();
-        let outside = |name: &str| (name == "OUTSIDE").then(|| "out".to_owned());
-        let unset = super::parse(text, &mut read, &outside).unwrap();
+        let lookup = |name: &str| (name == "OUTSIDE").then(|| "out".to_owned());
+        let unset = super::parse(text, &mut read, &lookup).unwrap();
         assert_eq!((read["PASSWORD"].as_str(), read["C"].as_str()), ("secretout", "$de$2"));
         let shown: Vec<String> =
             unset.iter().map(|one| one.diagnostic(".env").to_string()).collect();
@@ -258,17 +259,17 @@ mod tests {
         assert!(shown[0].starts_with(expected) && !shown[0].contains("secret"), "{shown:?}");
         let many = "A=$B\n".repeat(100_000);
         assert_eq!(
-            super::parse(&many, &mut BTreeMap::new(), &outside).unwrap().len(),
-            super::MOST_TOLD
+            super::parse(&many, &mut BTreeMap::new(), &lookup).unwrap().len(),
+            super::MAX_WARNINGS
         );
     }
 
     #[test]
     fn raw_values_are_verbatim() {
-        let outside = |name: &str| (name == "OUTSIDE").then(|| "out".to_owned());
+        let lookup = |name: &str| (name == "OUTSIDE").then(|| "out".to_owned());
         let read = |text: &str| {
             let mut read = BTreeMap::new();
-            super::raw(text, &mut read, &outside).map(|()| read)
+            super::parse_raw(text, &mut read, &lookup).map(|()| read)
         };
         let all = read("\u{feff}A=a # $b \n  # note\n B='c'\r\nOUTSIDE\nNOWHERE\nD=\n").unwrap();
         let values: Vec<&str> = all.values().map(String::as_str).collect();

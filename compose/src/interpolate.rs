@@ -14,7 +14,7 @@ pub(crate) type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 pub(crate) const MAX_DEPTH: usize = 20;
 /// Maximum number of bytes that variables may add to one value: at least twice the size of any
 /// secret or config.
-const MOST: usize = 2 << 20;
+const MAX_EXPANDED_BYTES: usize = 2 << 20;
 
 /// A value whose variables cannot be substituted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -43,7 +43,9 @@ pub enum InterpolationError {
     #[error("variables are nested too deeply")]
     TooDeep,
     /// Substituting the named variable exceeds the size limit for a value.
-    #[error("cannot interpolate {0}: the variables in this value expand to more than {MOST} bytes")]
+    #[error(
+        "cannot interpolate {0}: the variables in this value expand to more than {MAX_EXPANDED_BYTES} bytes"
+    )]
     TooLarge(String),
 }
 
@@ -52,22 +54,23 @@ pub(crate) fn interpolate(node: &mut Node, lookup: Lookup<'_>, log: &mut Log) {
     match &mut node.value {
         Value::Text(text) if text.contains('$') => {
             // Skip the work if the project already exceeds the size limit.
-            if log.admit(node.place, 0).is_none() {
+            if log.charge(node.location, 0).is_none() {
                 return;
             }
             let mut unset = Vec::new();
             let mut template = Template::new(lookup, &mut unset);
             let replaced = template.replace(text);
-            let weight = weight_of(template.brought);
+            let weight = weight_of(template.expanded_bytes);
             match replaced {
                 Ok(replaced) => {
-                    *text = log.admit(node.place, weight).map_or_else(String::new, |()| replaced);
+                    *text =
+                        log.charge(node.location, weight).map_or_else(String::new, |()| replaced);
                 }
-                Err(rule) => log.error(node.place, rule.to_string()),
+                Err(rule) => log.error(node.location, rule.to_string()),
             }
             for name in unset {
                 let rule = format!("the variable {name} is not set; defaulting to an empty string");
-                log.warn(node.place, rule);
+                log.warn(node.location, rule);
             }
         }
         Value::List(items) => items.iter_mut().for_each(|item| interpolate(item, lookup, log)),
@@ -93,12 +96,12 @@ struct Template<'a> {
     unset: &'a mut Vec<String>,
     depth: usize,
     /// Total size in bytes of the variable values looked up so far.
-    brought: usize,
+    expanded_bytes: usize,
 }
 
 impl<'a> Template<'a> {
     fn new(lookup: Lookup<'a>, unset: &'a mut Vec<String>) -> Self {
-        Self { lookup, unset, depth: 0, brought: 0 }
+        Self { lookup, unset, depth: 0, expanded_bytes: 0 }
     }
 
     fn replace(&mut self, text: &str) -> Result<String, InterpolationError> {
@@ -114,7 +117,7 @@ impl<'a> Template<'a> {
                 out.push('$');
                 rest = after;
             } else if let Some(inner) = rest.strip_prefix('{') {
-                let end = closing(inner)
+                let end = find_closing_brace(inner)
                     .ok_or_else(|| InterpolationError::Unterminated(text.to_owned()))?;
                 out.push_str(&self.expand(&inner[..end])?);
                 rest = &inner[end + 1..];
@@ -140,8 +143,8 @@ impl<'a> Template<'a> {
 
     fn look_up(&mut self, name: &str) -> Result<Option<String>, InterpolationError> {
         let value = (self.lookup)(name);
-        self.brought += value.as_ref().map_or(0, String::len);
-        match self.brought > MOST {
+        self.expanded_bytes += value.as_ref().map_or(0, String::len);
+        match self.expanded_bytes > MAX_EXPANDED_BYTES {
             true => Err(InterpolationError::TooLarge(name.to_owned())),
             false => Ok(value),
         }
@@ -190,7 +193,7 @@ pub(crate) fn name_length(text: &str) -> usize {
 
 /// Returns the offset of the `}` that closes the brace opened just before `text`, skipping nested
 /// braces.
-pub(crate) fn closing(text: &str) -> Option<usize> {
+pub(crate) fn find_closing_brace(text: &str) -> Option<usize> {
     let mut depth = 1;
     for (index, byte) in text.bytes().enumerate() {
         match byte {
@@ -241,9 +244,9 @@ mod tests {
 
     #[test]
     fn limits_expansion_per_value() {
-        let lookup = |_: &str| Some("a".repeat(super::MOST / 2));
+        let lookup = |_: &str| Some("a".repeat(super::MAX_EXPANDED_BYTES / 2));
         let run = |text: &str| substitute(text, &lookup, &mut Vec::new());
-        assert_eq!(run("$A$B").unwrap().len(), super::MOST);
+        assert_eq!(run("$A$B").unwrap().len(), super::MAX_EXPANDED_BYTES);
         for text in ["$A$B$C", "${A:+}${B:+}${C:+}", "${A:+$A$A}"] {
             assert!(run(text).unwrap_err().to_string().contains("more than"), "{text}");
         }

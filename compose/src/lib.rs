@@ -3,12 +3,13 @@
 //!
 //! 1. [`yaml`]: each file is a [`tree`] whose nodes know their place and tag.
 //! 2. [`load`]: variables are replaced ([`interpolate`]), everything becomes what the table of the
-//!    specification ([`spec`]) wants ([`mod@normalize`]), short forms become long ones ([`short_syntax`]), and
-//!    other files are included and extended.
+//!    specification ([`spec`]) wants ([`mod@normalize`]), short forms become long ones
+//!    ([`short_syntax`]), and other files are included and extended.
 //! 3. [`merge`]: files go over each other, by the same table.
 //! 4. [`Project`]: what nobody said is filled in ([`defaults`]), and all of it must fit together
 //!    ([`validate`]); it can be printed ([`print`]).
-//! 5. [`stack`]: what the cluster is asked for. Only this step refuses what the specification allows.
+//! 5. [`stack`]: what the cluster is asked for. Only this step refuses what the specification
+//!    allows.
 //!
 //! What nobody understands is an error at its place, never passed over.
 
@@ -43,7 +44,7 @@ use std::sync::Arc;
 pub use diagnostic::{Diagnostic, Errors};
 pub use load::ReadFile;
 pub use name::normalize_project_name;
-pub use path::is_elsewhere;
+pub use path::is_remote_file;
 pub use project::Project;
 pub use stack::{PayloadFile, ProjectPath, ServiceBuild, Stack};
 pub use variable::Variable;
@@ -84,7 +85,7 @@ pub struct LoadOptions<'a> {
 
 /// A successfully loaded project and its warnings.
 #[derive(Debug, Clone)]
-pub struct Loaded {
+pub struct LoadedProject {
     /// The merged project.
     pub project: Project,
     /// Warnings to show to the user.
@@ -101,10 +102,10 @@ pub fn load(
     files: Vec<SourceFile>,
     options: &LoadOptions<'_>,
     read: ReadFile<'_>,
-) -> Result<Loaded, Errors> {
+) -> Result<LoadedProject, Errors> {
     let mut project = resolve(files, options, read)?;
     let warnings = project.log.finish()?;
-    Ok(Loaded { project, warnings })
+    Ok(LoadedProject { project, warnings })
 }
 
 /// Loads and merges compose files and converts the project to a deployable stack.
@@ -123,7 +124,7 @@ pub fn load_stack(
     if log.is_too_large() {
         return Err(log.finish().err().unwrap_or_default());
     }
-    let stack::Read { spec, files, paths, builds } = stack::read(&project, &mut log);
+    let stack::ConvertedStack { spec, files, paths, builds } = stack::read(&project, &mut log);
     let warnings = log.finish()?;
     // Keep the source files so that later diagnostics can show source lines.
     project.log = log;
@@ -147,7 +148,8 @@ pub fn variables(
     loader.log.finish().map(|_| variables)
 }
 
-/// Merges `files` into a project. Fails only on invalid or empty YAML; other errors go to the project's log.
+/// Merges `files` into a project. Fails only on invalid or empty YAML; other errors go to the
+/// project's log.
 fn resolve(
     files: Vec<SourceFile>,
     options: &LoadOptions<'_>,
@@ -162,7 +164,7 @@ fn resolve(
         documents => {
             if documents.is_some() {
                 let rule = "the file is empty; a compose file needs a services section";
-                loader.log.error(tree::Place { file: 0, line: 1, column: 1 }, rule);
+                loader.log.error(tree::SourceLocation { file: 0, line: 1, column: 1 }, rule);
             }
             return Err(loader.log.finish().err().unwrap_or_default());
         }
@@ -170,12 +172,15 @@ fn resolve(
     let name = name::project_name(&documents, options, &mut loader.log).unwrap_or_default();
     let mut environment = options.environment.clone();
     environment.insert("COMPOSE_PROJECT_NAME".to_owned(), name.clone());
-    let scope = loader.scope(options.working_dir, environment);
+    let scope = loader.root_scope(options.working_dir, environment);
     let root = loader.project(documents, &scope);
     if root.value == tree::Value::Null {
-        loader.log.error(root.place, "the merged project is empty; a compose file needs a services section");
+        loader.log.error(
+            root.location,
+            "the merged project is empty; a compose file needs a services section",
+        );
     }
     let Loader { log, environments, .. } = loader;
-    let folder = options.working_dir;
-    Ok(Project::new(root, name, options.profiles, folder, environments, log, read))
+    let dir = options.working_dir;
+    Ok(Project::new(root, name, options.profiles, dir, environments, log, read))
 }

@@ -9,25 +9,25 @@ use shoal_proto::api::time::proto_duration;
 use shoal_proto::units::duration;
 
 use crate::diagnostic::Log;
-use crate::tree::{Key, Node, Place, Value};
+use crate::tree::{Key, Node, SourceLocation, Value};
 use crate::value_error::ValueError;
 
 /// A mapping being converted. Its values already match the schema, so only Shoal's additional
 /// constraints are checked.
 pub(crate) struct Section<'a> {
     path: String,
-    place: Place,
+    location: SourceLocation,
     entries: Vec<(&'a Key, &'a Node)>,
 }
 
 impl<'a> Section<'a> {
-    pub(crate) fn of(path: &str, node: &'a Node) -> Self {
+    pub(crate) fn new(path: &str, node: &'a Node) -> Self {
         let entries = node.as_map().into_iter().flatten().collect();
-        Self { path: path.to_owned(), place: node.place, entries }
+        Self { path: path.to_owned(), location: node.location, entries }
     }
 
-    pub(crate) fn place(&self) -> Place {
-        self.place
+    pub(crate) fn location(&self) -> SourceLocation {
+        self.location
     }
 
     /// Returns the dotted path of this mapping, such as `services.web`.
@@ -36,41 +36,41 @@ impl<'a> Section<'a> {
     }
 
     /// Returns the dotted path of `key`, such as `services.web.image`.
-    pub(crate) fn at(&self, key: &str) -> String {
+    pub(crate) fn key_path(&self, key: &str) -> String {
         format!("{}.{key}", self.path)
     }
 
     /// Returns whether `key` has a non-null value, even an invalid one.
     pub(crate) fn has(&self, key: &str) -> bool {
-        self.place_of(key).is_some()
+        self.location_of(key).is_some()
     }
 
     /// Returns the source location of the value of `key`, unless it is missing or null.
-    pub(crate) fn place_of(&self, key: &str) -> Option<Place> {
+    pub(crate) fn location_of(&self, key: &str) -> Option<SourceLocation> {
         let (_, node) = self.entries.iter().find(|(own, _)| own.name == key)?;
-        (node.value != Value::Null).then_some(node.place)
+        (node.value != Value::Null).then_some(node.location)
     }
 
     /// Consumes `key` and returns its value, or `None` if it is missing, null or invalid.
     pub(crate) fn take(&mut self, key: &str) -> Option<&'a Node> {
         let index = self.entries.iter().position(|(own, _)| own.name == key)?;
         let (_, node) = self.entries.remove(index);
-        (!matches!(node.value, Value::Null | Value::Wrong)).then_some(node)
+        (!matches!(node.value, Value::Null | Value::Invalid)).then_some(node)
     }
 
     /// Consumes an unsupported key and reports `rule` as an error if the key is set.
-    pub(crate) fn refuse(&mut self, key: &str, rule: &str, log: &mut Log) {
-        let path = self.at(key);
+    pub(crate) fn reject(&mut self, key: &str, rule: &str, log: &mut Log) {
+        let path = self.key_path(key);
         if let Some(node) = self.take(key).filter(|node| !is_empty(node)) {
-            log.error(node.place, format!("{path}: {rule}"));
+            log.error(node.location, format!("{path}: {rule}"));
         }
     }
 
     /// Consumes `key` and, if it is set, warns that it has no effect.
-    pub(crate) fn idle(&mut self, key: &str, rule: &str, log: &mut Log) {
-        let path = self.at(key);
+    pub(crate) fn warn_no_effect(&mut self, key: &str, rule: &str, log: &mut Log) {
+        let path = self.key_path(key);
         if let Some(node) = self.take(key).filter(|node| !is_empty(node)) {
-            log.warn(node.place, format!("{path}: has no effect: {rule}"));
+            log.warn(node.location, format!("{path}: has no effect: {rule}"));
         }
     }
 
@@ -80,9 +80,9 @@ impl<'a> Section<'a> {
     }
 
     /// Consumes `key` and returns its value as a nested section.
-    pub(crate) fn part(&mut self, key: &str) -> Option<Self> {
-        let path = self.at(key);
-        self.take(key).map(|node| Self::of(&path, node))
+    pub(crate) fn subsection(&mut self, key: &str) -> Option<Self> {
+        let path = self.key_path(key);
+        self.take(key).map(|node| Self::new(&path, node))
     }
 
     pub(crate) fn items(&mut self, key: &str) -> &'a [Node] {
@@ -127,13 +127,14 @@ impl<'a> Section<'a> {
         log: &mut Log,
         parse: impl FnOnce(&str) -> Result<T, E>,
     ) -> Option<T> {
-        let path = self.at(key);
+        let path = self.key_path(key);
         let node = self.take(key)?;
         // A failed interpolation has already been reported.
-        let text =
-            node.as_text().filter(|text| !(text.contains('$') && log.has_error_at(node.place)))?;
+        let text = node
+            .as_text()
+            .filter(|text| !(text.contains('$') && log.has_error_at(node.location)))?;
         parse(text)
-            .map_err(|error| log.error(node.place, format!("{path}: {}", error.to_string())))
+            .map_err(|error| log.error(node.location, format!("{path}: {}", error.to_string())))
             .ok()
     }
 
@@ -146,9 +147,9 @@ impl<'a> Section<'a> {
     /// extensions.
     pub(crate) fn finish(self, log: &mut Log) {
         for (key, node) in &self.entries {
-            let is_own = key.name.starts_with("x-") && !key.name.starts_with("x-shoal-");
-            if !is_own && !is_empty(node) {
-                log.error(key.place, format!("{}: not supported yet", self.at(&key.name)));
+            let is_extension = key.name.starts_with("x-") && !key.name.starts_with("x-shoal-");
+            if !is_extension && !is_empty(node) {
+                log.error(key.location, format!("{}: not supported yet", self.key_path(&key.name)));
             }
         }
     }
@@ -157,14 +158,14 @@ impl<'a> Section<'a> {
 /// Returns whether the value is null, invalid, `false` or an empty list.
 fn is_empty(node: &Node) -> bool {
     match &node.value {
-        Value::Null | Value::Wrong | Value::Bool(false) => true,
+        Value::Null | Value::Invalid | Value::Bool(false) => true,
         Value::List(items) => items.is_empty(),
         _ => false,
     }
 }
 
 /// Parses an integer of type `T`, for use with [`Section::parsed`].
-pub(crate) fn whole<T: FromStr<Err = ParseIntError>>(text: &str) -> Result<T, ValueError> {
+pub(crate) fn parse_int<T: FromStr<Err = ParseIntError>>(text: &str) -> Result<T, ValueError> {
     text.parse::<T>().map_err(|error| match error.kind() {
         IntErrorKind::PosOverflow | IntErrorKind::NegOverflow => {
             ValueError::OutOfRange(text.to_owned())

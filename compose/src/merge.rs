@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::spec::{Kind, Same};
+use crate::spec::{Kind, MergeKey};
 use crate::tree::{Map, Node, Origin, Tag, Value};
 
-/// Merges `over` into `base`. Nodes tagged `!reset` are kept for further merges until [`strip`]
-/// removes them.
+/// Merges `over` into `base`. Nodes tagged `!reset` are kept for further merges until
+/// [`strip_resets`] removes them.
 pub(crate) fn merge(kind: &'static Kind, base: Node, over: Node) -> Node {
     if over.tag != Tag::Merged || base.tag == Tag::Reset {
         return over;
@@ -15,7 +15,7 @@ pub(crate) fn merge(kind: &'static Kind, base: Node, over: Node) -> Node {
     match kind {
         Kind::Short(_, long) | Kind::Named(_, long) => return merge(long, base, over),
         // Null is meaningful here: it selects the image's command or inherits a variable.
-        Kind::Words | Kind::Variable => return over,
+        Kind::Command | Kind::Variable => return over,
         Kind::Either(_, long) => {
             let are_maps = base.as_map().is_some() && over.as_map().is_some();
             return if are_maps { merge(long, base, over) } else { over };
@@ -25,27 +25,27 @@ pub(crate) fn merge(kind: &'static Kind, base: Node, over: Node) -> Node {
     }
     let origin = if over.origin == Origin::Any { base.origin } else { over.origin };
     let value = match (kind, base.value, over.value) {
-        (Kind::RecordOf(name, _), Value::Map(base), Value::Map(over))
+        (Kind::TaggedRecord(name, _), Value::Map(base), Value::Map(over))
             if differ(base.get(*name), over.get(*name)) =>
         {
             Value::Map(over)
         }
-        (kind, Value::Map(base), Value::Map(over)) => Value::Map(maps(kind, base, over)),
-        (kind, Value::List(base), Value::List(over)) => Value::List(lists(kind, base, over)),
+        (kind, Value::Map(base), Value::Map(over)) => Value::Map(merge_maps(kind, base, over)),
+        (kind, Value::List(base), Value::List(over)) => Value::List(merge_lists(kind, base, over)),
         (_, _, over) => over,
     };
-    Node { place: over.place, tag: base.tag, origin, value }
+    Node { location: over.location, tag: base.tag, origin, value }
 }
 
 fn differ(base: Option<&Node>, over: Option<&Node>) -> bool {
     base.zip(over).is_some_and(|(base, over)| base.value != over.value)
 }
 
-fn maps(kind: &'static Kind, mut base: Map, over: Map) -> Map {
+fn merge_maps(kind: &'static Kind, mut base: Map, over: Map) -> Map {
     for (key, node) in over {
         let merged = match base.get_mut(&key) {
             Some(own) => {
-                let own = std::mem::replace(own, Node::new(node.place, Value::Null));
+                let own = std::mem::replace(own, Node::new(node.location, Value::Null));
                 merge(kind.child(&key.name).unwrap_or(&Kind::Any), own, node)
             }
             None => node,
@@ -55,16 +55,16 @@ fn maps(kind: &'static Kind, mut base: Map, over: Map) -> Map {
     base
 }
 
-fn lists(kind: &'static Kind, mut base: Vec<Node>, over: Vec<Node>) -> Vec<Node> {
+fn merge_lists(kind: &'static Kind, mut base: Vec<Node>, over: Vec<Node>) -> Vec<Node> {
     match kind {
-        Kind::List(item, Same::Merged(name)) => entries(item, name, base, over),
-        Kind::List(_, same) if !matches!(same, Same::Whole) => {
+        Kind::List(item, MergeKey::Merged(name)) => merge_keyed_items(item, name, base, over),
+        Kind::List(_, merge_key) if !matches!(merge_key, MergeKey::Whole) => {
             base.extend(over);
-            unique(*same, base)
+            dedup_by_key(*merge_key, base)
         }
         _ => {
-            let mut said: BTreeSet<String> = base.iter().map(Node::said).collect();
-            base.extend(over.into_iter().filter(|node| said.insert(node.said())));
+            let mut seen: BTreeSet<String> = base.iter().map(Node::canonical_string).collect();
+            base.extend(over.into_iter().filter(|node| seen.insert(node.canonical_string())));
             base
         }
     }
@@ -72,7 +72,12 @@ fn lists(kind: &'static Kind, mut base: Vec<Node>, over: Vec<Node>) -> Vec<Node>
 
 /// Keeps only the items of `over`, merging each with the `base` item that has the same value for
 /// `name` (compose-go, `mergeIPAMConfig`).
-fn entries(item: &'static Kind, name: &str, base: Vec<Node>, over: Vec<Node>) -> Vec<Node> {
+fn merge_keyed_items(
+    item: &'static Kind,
+    name: &str,
+    base: Vec<Node>,
+    over: Vec<Node>,
+) -> Vec<Node> {
     if over.is_empty() {
         return base;
     }
@@ -86,15 +91,17 @@ fn entries(item: &'static Kind, name: &str, base: Vec<Node>, over: Vec<Node>) ->
 }
 
 /// Deduplicates items by merge key. A later item replaces the earlier one in its position.
-pub(crate) fn unique(same: Same, items: Vec<Node>) -> Vec<Node> {
-    let key = |node: &Node| match same {
+pub(crate) fn dedup_by_key(merge_key: MergeKey, items: Vec<Node>) -> Vec<Node> {
+    let key = |node: &Node| match merge_key {
         // Conflicts among these items, such as duplicate subnets, are reported when they are
         // converted.
-        Same::Whole | Same::Merged(_) => None,
-        Same::Name => node.as_text().map(|text| text.split('=').next().unwrap_or(text).to_owned()),
-        Same::Of(name) => node.text_of(name).map(str::to_owned),
-        Same::Text => node.as_text().map(str::to_owned),
-        Same::By(key) => Some(key(node)),
+        MergeKey::Whole | MergeKey::Merged(_) => None,
+        MergeKey::Name => {
+            node.as_text().map(|text| text.split('=').next().unwrap_or(text).to_owned())
+        }
+        MergeKey::Field(name) => node.text_of(name).map(str::to_owned),
+        MergeKey::Text => node.as_text().map(str::to_owned),
+        MergeKey::By(key) => Some(key(node)),
     };
     let mut seen: BTreeMap<String, usize> = BTreeMap::new();
     let mut kept: Vec<Node> = Vec::with_capacity(items.len());
@@ -113,16 +120,16 @@ pub(crate) fn unique(same: Same, items: Vec<Node>) -> Vec<Node> {
 }
 
 /// Removes nodes tagged `!reset` and clears all tags. Call it after the last merge.
-pub(crate) fn strip(node: &mut Node) {
+pub(crate) fn strip_resets(node: &mut Node) {
     node.tag = Tag::Merged;
     match &mut node.value {
         Value::Map(entries) => {
             entries.retain(|_, node| node.tag != Tag::Reset);
-            entries.values_mut().for_each(strip);
+            entries.values_mut().for_each(strip_resets);
         }
         Value::List(items) => {
             items.retain(|node| node.tag != Tag::Reset);
-            items.iter_mut().for_each(strip);
+            items.iter_mut().for_each(strip_resets);
         }
         _ => {}
     }
@@ -157,7 +164,7 @@ mod tests {
         let (a, b) = (json!({"command": ["a"]}), json!({"command": ["b"]}));
         let gpu = "generic_resources: [{discrete_resource_spec: {kind: gpu, value: 1}}]";
         let generic = format!("deploy: {{resources: {{reservations: {{{gpu}}}}}}}");
-        for (way, base, over, expected) in [
+        for (path, base, over, expected) in [
             ("post_start", "post_start: [{command: a}]", "post_start: [{command: a}]", json!([a])),
             (
                 "pre_stop",
@@ -207,7 +214,7 @@ mod tests {
                 format!("services: {{web: {{image: a, {base}}}}}"),
                 format!("services: {{web: {{{over}}}}}"),
             );
-            let found = project.pointer(&format!("/services/web/{way}"));
+            let found = project.pointer(&format!("/services/web/{path}"));
             assert_eq!(found, Some(&expected), "{base}, {over}");
         }
     }

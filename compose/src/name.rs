@@ -4,11 +4,11 @@
 use crate::LoadOptions;
 use crate::diagnostic::Log;
 use crate::interpolate::substitute;
-use crate::tree::{Node, Place};
+use crate::tree::{Node, SourceLocation};
 use crate::value_error::ValueError;
 
 /// Maximum length of a project name, which prefixes all resource names.
-const LONGEST: usize = 128;
+const MAX_PROJECT_NAME_LEN: usize = 128;
 
 /// Derives a project name from a directory name by lowercasing it and dropping invalid characters.
 /// The result may be empty.
@@ -21,14 +21,14 @@ pub fn normalize_project_name(text: &str) -> String {
 }
 
 /// Returns whether `text` is a valid service, network or volume key in the Compose Specification.
-pub(crate) fn is_key(text: &str) -> bool {
+pub(crate) fn is_valid_key(text: &str) -> bool {
     !text.is_empty()
         && text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-'))
 }
 
 /// Validates a container name by Docker's rule: a letter or digit followed by letters, digits or
 /// `_.-`.
-pub(crate) fn container_name(text: &str) -> Result<(), ValueError> {
+pub(crate) fn check_container_name(text: &str) -> Result<(), ValueError> {
     let is_plain = |c: char| c.is_ascii_alphanumeric();
     let is_inner = |c: char| is_plain(c) || matches!(c, '_' | '.' | '-');
     match text.starts_with(is_plain) && text.chars().all(is_inner) && text.len() <= 128 {
@@ -52,11 +52,11 @@ pub(crate) fn project_name(
     options: &LoadOptions<'_>,
     log: &mut Log,
 ) -> Option<String> {
-    let place = documents.first().map_or(Place::default(), |document| document.place);
+    let place = documents.first().map_or(SourceLocation::default(), |document| document.location);
     let variable = options.environment.get("COMPOSE_PROJECT_NAME").filter(|name| !name.is_empty());
     if let Some(name) = options.project_name.or(variable.map(String::as_str)) {
         if !name.is_empty() && normalize_project_name(name) == name {
-            return short(name, place, log);
+            return check_length(name, place, log);
         }
         let origin = if options.project_name.is_none() { " in COMPOSE_PROJECT_NAME" } else { "" };
         let rule =
@@ -76,13 +76,15 @@ pub(crate) fn project_name(
             "cannot derive a stack name from the directory name; specify one explicitly",
         );
     }
-    short(&name?, place, log)
+    check_length(&name?, place, log)
 }
 
-fn short(name: &str, place: Place, log: &mut Log) -> Option<String> {
-    if name.len() > LONGEST {
-        let rule =
-            format!("the stack name is {} characters long; the maximum is {LONGEST}", name.len());
+fn check_length(name: &str, place: SourceLocation, log: &mut Log) -> Option<String> {
+    if name.len() > MAX_PROJECT_NAME_LEN {
+        let rule = format!(
+            "the stack name is {} characters long; the maximum is {MAX_PROJECT_NAME_LEN}",
+            name.len()
+        );
         log.error(place, rule);
         return None;
     }

@@ -4,13 +4,13 @@
 use std::fmt::Display;
 
 use shoal_proto::ByteSize;
-use shoal_proto::text::suggest::{nearest, slips};
+use shoal_proto::text::suggest::{edit_distance, nearest};
 use shoal_proto::units::duration;
 
 use crate::diagnostic::Log;
-use crate::shellwords::{self, Line};
+use crate::shellwords::{self, SplitCommand};
 use crate::spec::{self, Attribute, EXTENSIONS, Kind};
-use crate::tree::{Map, Node, Place, Tag, Value};
+use crate::tree::{Map, Node, SourceLocation, Tag, Value};
 use crate::value_error::ValueError;
 use crate::{go_format, merge, number, path};
 
@@ -18,7 +18,7 @@ use crate::{go_format, merge, number, path};
 pub(crate) struct Reader<'a> {
     pub(crate) log: &'a mut Log,
     /// Base directory for relative paths.
-    pub(crate) folder: &'a str,
+    pub(crate) dir: &'a str,
     /// Home directory, used to expand `~`.
     pub(crate) home: Option<String>,
     /// Dotted path of the current node, such as `services.web.image`.
@@ -27,7 +27,7 @@ pub(crate) struct Reader<'a> {
 
 impl Reader<'_> {
     /// Reports an error, prefixed with the path of the current node.
-    pub(crate) fn refuse(&mut self, place: Place, rule: impl Display) {
+    pub(crate) fn error(&mut self, place: SourceLocation, rule: impl Display) {
         let message = match self.path.as_str() {
             // The document root has an empty path.
             "" => rule.to_string(),
@@ -37,15 +37,15 @@ impl Reader<'_> {
     }
 
     /// Runs `work` with `name` appended to the current path.
-    pub(crate) fn below<T>(&mut self, name: &str, work: impl FnOnce(&mut Self) -> T) -> T {
+    pub(crate) fn with_key<T>(&mut self, name: &str, work: impl FnOnce(&mut Self) -> T) -> T {
         let length = self.path.len();
         if length > 0 {
             self.path.push('.');
         }
         self.path.push_str(name);
-        let done = work(self);
+        let result = work(self);
         self.path.truncate(length);
-        done
+        result
     }
 
     /// Coerces `node` to `kind` in place, reporting any mismatch.
@@ -55,7 +55,7 @@ impl Reader<'_> {
             return;
         }
         match kind {
-            _ if node.value == Value::Wrong => return,
+            _ if node.value == Value::Invalid => return,
             Kind::Any => return,
             Kind::Short(expand, long) => {
                 expand(self, node);
@@ -64,7 +64,7 @@ impl Reader<'_> {
             Kind::Named(name, long) => {
                 if let Value::Text(_) | Value::Number(_) = node.value {
                     let text = std::mem::replace(&mut node.value, Value::Null);
-                    node.value = Node::map(node.place, [((*name).to_owned(), text)]).value;
+                    node.value = Node::map(node.location, [((*name).to_owned(), text)]).value;
                 }
                 return self.read(long, node);
             }
@@ -79,34 +79,34 @@ impl Reader<'_> {
             _ if node.value == Value::Null => return,
             _ => {}
         }
-        let value = std::mem::replace(&mut node.value, Value::Wrong);
+        let value = std::mem::replace(&mut node.value, Value::Invalid);
         let read = match (kind, value) {
             (Kind::List(item, same), value) => self
-                .list(item, node.place, value)
-                .map(|items| Value::List(merge::unique(*same, items))),
+                .list(item, node.location, value)
+                .map(|items| Value::List(merge::dedup_by_key(*same, items))),
             (Kind::Map(kind), Value::Map(mut entries)) => {
                 for (key, node) in &mut entries {
-                    self.below(&key.name, |reader| reader.read(kind, node));
+                    self.with_key(&key.name, |reader| reader.read(kind, node));
                 }
                 Ok(Value::Map(entries))
             }
-            (Kind::Record(attributes) | Kind::RecordOf(_, attributes), Value::Map(entries)) => {
+            (Kind::Record(attributes) | Kind::TaggedRecord(_, attributes), Value::Map(entries)) => {
                 Ok(Value::Map(self.record(attributes, entries)))
             }
-            (Kind::Map(_) | Kind::Record(_) | Kind::RecordOf(..), other) => {
+            (Kind::Map(_) | Kind::Record(_) | Kind::TaggedRecord(..), other) => {
                 Err(ValueError::Type { expected: "a mapping", found: other.describe() })
             }
-            (Kind::Words, Value::List(items)) => {
+            (Kind::Command, Value::List(items)) => {
                 let count = items.iter().filter(|item| item.tag != Tag::Reset).count();
-                let words = self.list(&Kind::Text, node.place, Value::List(items));
+                let words = self.list(&Kind::Text, node.location, Value::List(items));
                 // Dropping an invalid argument would change the command, so invalidate all of it.
-                words.map(|it| if it.len() == count { Value::List(it) } else { Value::Wrong })
+                words.map(|it| if it.len() == count { Value::List(it) } else { Value::Invalid })
             }
-            (kind, value) => self.scalar(kind, node.place, value),
+            (kind, value) => self.scalar(kind, node.location, value),
         };
         match read {
             Ok(value) => node.value = value,
-            Err(rule) => self.refuse(node.place, rule),
+            Err(rule) => self.error(node.location, rule),
         }
     }
 
@@ -114,7 +114,7 @@ impl Reader<'_> {
     fn list(
         &mut self,
         item: &'static Kind,
-        place: Place,
+        place: SourceLocation,
         value: Value,
     ) -> Result<Vec<Node>, ValueError> {
         let is_text = matches!(item, Kind::Text | Kind::Value | Kind::Path);
@@ -127,13 +127,13 @@ impl Reader<'_> {
         };
         items.retain(|item| item.tag != Tag::Reset);
         for empty in items.iter().filter(|item| item.value == Value::Null) {
-            self.refuse(
-                empty.place,
+            self.error(
+                empty.location,
                 "the list has an empty item; remove it, or use \"\" for an empty string",
             );
         }
         items.iter_mut().for_each(|node| self.read(item, node));
-        items.retain(|item| !matches!(item.value, Value::Null | Value::Wrong));
+        items.retain(|item| !matches!(item.value, Value::Null | Value::Invalid));
         Ok(items)
     }
 
@@ -142,12 +142,12 @@ impl Reader<'_> {
     fn record(&mut self, attributes: &'static [Attribute], mut entries: Map) -> Map {
         entries.retain(|key, node| {
             if let Some(attribute) = spec::attribute(attributes, &key.name) {
-                if attribute.kind.is_unsaid(&node.value) {
+                if attribute.kind.is_unset(&node.value) {
                     // The attribute counts as unset, which also resets values from earlier files.
-                    *node = Node { tag: Tag::Reset, ..Node::new(node.place, Value::Null) };
+                    *node = Node { tag: Tag::Reset, ..Node::new(node.location, Value::Null) };
                     return true;
                 }
-                self.below(attribute.name, |reader| reader.read(&attribute.kind, node));
+                self.with_key(attribute.name, |reader| reader.read(&attribute.kind, node));
                 return true;
             }
             let name = key.name.as_str();
@@ -168,7 +168,7 @@ impl Reader<'_> {
             let rule = match (home, nearest(name, known)) {
                 // For example, `network` is valid under `build`, but in a service it is probably a
                 // typo.
-                (Some(home), Some(near)) if slips(near, name) == 1 => {
+                (Some(home), Some(near)) if edit_distance(near, name) == 1 => {
                     format!("{name:?} is not allowed here, only in {home}; did you mean {near:?}?")
                 }
                 (Some(home), _) => format!("{name:?} is not allowed here, only in {home}"),
@@ -178,19 +178,24 @@ impl Reader<'_> {
                 }
                 (None, None) => format!("unknown key {name:?}"),
             };
-            self.refuse(key.place, rule);
-            node.value = Value::Wrong;
+            self.error(key.location, rule);
+            node.value = Value::Invalid;
             true
         });
         entries
     }
 
-    fn scalar(&mut self, kind: &Kind, place: Place, value: Value) -> Result<Value, ValueError> {
+    fn scalar(
+        &mut self,
+        kind: &Kind,
+        place: SourceLocation,
+        value: Value,
+    ) -> Result<Value, ValueError> {
         let found = value.describe();
         if let Kind::Bool = kind {
             return match value {
                 Value::Bool(flag) => Ok(Value::Bool(flag)),
-                Value::Text(text) => self.flag(place, &text).map(Value::Bool),
+                Value::Text(text) => self.parse_bool(place, &text).map(Value::Bool),
                 _ => Err(ValueError::Type { expected: "true or false", found }),
             };
         }
@@ -201,17 +206,17 @@ impl Reader<'_> {
             _ => return Err(ValueError::Type { expected: "a string", found }),
         };
         match kind {
-            Kind::Whole => whole(&text).map(|number| Value::Number(number.to_string())),
-            Kind::Count => match whole(&text)? {
+            Kind::Integer => parse_integer(&text).map(|number| Value::Number(number.to_string())),
+            Kind::Count => match parse_integer(&text)? {
                 number @ 0.. => Ok(Value::Number(number.to_string())),
                 _ => Err(ValueError::Negative(text)),
             },
             Kind::Checked(rule) => rule(&text).map(|()| Value::Text(text)),
-            Kind::Fraction => match text.parse::<f64>() {
+            Kind::Float => match text.parse::<f64>() {
                 Ok(number) if number.is_finite() => Ok(Value::Number(text)),
                 _ => Err(ValueError::invalid("number", &text, "a value such as 0.5")),
             },
-            Kind::Bytes => bytes(&text).map(|bytes| Value::Text(bytes.to_string())),
+            Kind::Bytes => parse_bytes(&text).map(|bytes| Value::Text(bytes.to_string())),
             Kind::Duration => Ok(Value::Text(go_format::duration(duration::parse(&text)?))),
             Kind::Mode => self.mode(place, &text, is_number).map(Value::Text),
             Kind::Choice(known) => match known.contains(&text.as_str()) {
@@ -219,19 +224,19 @@ impl Reader<'_> {
                 false => Err(ValueError::Choice { value: text, known }),
             },
             // Remote files are rejected later, when they are opened.
-            Kind::Path if path::is_elsewhere(&text) => Ok(Value::Text(text)),
+            Kind::Path if path::is_remote_file(&text) => Ok(Value::Text(text)),
             Kind::Path => self.absolute(&text).map(Value::Text),
-            Kind::Context => match path::is_remote(&text) {
+            Kind::Context => match path::is_remote_context(&text) {
                 true => Ok(Value::Text(text)),
                 false => self.absolute(&text).map(Value::Text),
             },
-            Kind::Words => self.words(place, &text),
+            Kind::Command => self.words(place, &text),
             _ => Ok(Value::Text(text)),
         }
     }
 
-    fn words(&mut self, place: Place, text: &str) -> Result<Value, ValueError> {
-        let Line { words, rest } = shellwords::split(text)?;
+    fn words(&mut self, place: SourceLocation, text: &str) -> Result<Value, ValueError> {
+        let SplitCommand { words, rest } = shellwords::split(text)?;
         if !rest.is_empty() {
             let rule =
                 "is ignored, as in Docker Compose, because the command does not run in a shell";
@@ -240,18 +245,18 @@ impl Reader<'_> {
             self.log.warn(place, format!("{}: {rest:?} {rule}; {want}", self.path));
         }
         // One node per word takes far more memory than the original string.
-        if self.log.admit(place, words.len()).is_none() {
-            return Ok(Value::Wrong);
+        if self.log.charge(place, words.len()).is_none() {
+            return Ok(Value::Invalid);
         }
         Ok(Value::List(words.into_iter().map(|word| Node::text(place, word)).collect()))
     }
 
     pub(crate) fn absolute(&self, text: &str) -> Result<String, ValueError> {
-        Ok(path::absolute(self.folder, self.home.as_deref(), text)?)
+        Ok(path::absolute(self.dir, self.home.as_deref(), text)?)
     }
 
     /// Parses a boolean. The YAML 1.1 forms such as `yes` and `off` are accepted with a warning.
-    fn flag(&mut self, place: Place, text: &str) -> Result<bool, ValueError> {
+    fn parse_bool(&mut self, place: SourceLocation, text: &str) -> Result<bool, ValueError> {
         let flag = match text.to_ascii_lowercase().as_str() {
             "true" => return Ok(true),
             "false" => return Ok(false),
@@ -264,7 +269,12 @@ impl Reader<'_> {
         Ok(flag)
     }
 
-    fn mode(&mut self, place: Place, text: &str, is_number: bool) -> Result<String, ValueError> {
+    fn mode(
+        &mut self,
+        place: SourceLocation,
+        text: &str,
+        is_number: bool,
+    ) -> Result<String, ValueError> {
         let mode = number::file_mode(text, is_number)?;
         if is_number && !text.starts_with('0') {
             let rule =
@@ -275,18 +285,18 @@ impl Reader<'_> {
     }
 }
 
-fn whole(text: &str) -> Result<i64, ValueError> {
-    let is_long = |text: &str| text.trim_start_matches('-').bytes().all(|c| c.is_ascii_digit());
+fn parse_integer(text: &str) -> Result<i64, ValueError> {
+    let is_digits = |text: &str| text.trim_start_matches('-').bytes().all(|c| c.is_ascii_digit());
     match number::integer(text) {
         Some(number) => Ok(number),
-        None if !text.is_empty() && is_long(text) => Err(ValueError::OutOfRange(text.to_owned())),
+        None if !text.is_empty() && is_digits(text) => Err(ValueError::OutOfRange(text.to_owned())),
         None => Err(ValueError::NotInteger(text.to_owned())),
     }
 }
 
 /// Parses a byte size such as `512m`. Negative numbers are accepted because they can mean
 /// unlimited.
-fn bytes(text: &str) -> Result<i64, ValueError> {
+fn parse_bytes(text: &str) -> Result<i64, ValueError> {
     if let Ok(number) = text.parse::<i64>() {
         return Ok(number);
     }

@@ -4,25 +4,25 @@ use crate::value_error::ValueError;
 
 /// Returns whether an unquoted scalar is a number.
 pub(crate) fn is_number(text: &str) -> bool {
-    exact(text).is_some() || fraction(text).is_some()
+    parse_i128(text).is_some() || parse_float(text).is_some()
 }
 
 /// Parses an integer in any notation. Also accepts integral floats such as `1.0` and `08` (which is
 /// not valid octal).
 pub(crate) fn integer(text: &str) -> Option<i64> {
-    let whole_fraction = || {
-        let number = fraction(text)?;
+    let integral_float = || {
+        let number = parse_float(text)?;
         (number.fract() == 0.0 && number.abs() < 9e15).then_some(number as i64)
     };
-    whole(text).or_else(whole_fraction)
+    parse_i64(text).or_else(integral_float)
 }
 
-pub(crate) fn whole(text: &str) -> Option<i64> {
-    exact(text).and_then(|number| i64::try_from(number).ok())
+pub(crate) fn parse_i64(text: &str) -> Option<i64> {
+    parse_i128(text).and_then(|number| i64::try_from(number).ok())
 }
 
 /// Parses an integer literal into an `i128`.
-pub(crate) fn exact(text: &str) -> Option<i128> {
+pub(crate) fn parse_i128(text: &str) -> Option<i128> {
     let digits = digits(text)?;
     let (radix, body) = match digits.as_bytes() {
         [b'0', b'x' | b'X', ..] => (16, &digits[2..]),
@@ -41,7 +41,7 @@ pub(crate) fn exact(text: &str) -> Option<i128> {
 /// string is always octal.
 pub(crate) fn file_mode(text: &str, is_number: bool) -> Result<u32, ValueError> {
     let parsed = match is_number {
-        true => whole(text).and_then(|number| u32::try_from(number).ok()),
+        true => parse_i64(text).and_then(|number| u32::try_from(number).ok()),
         false => u32::from_str_radix(text.strip_prefix("0o").unwrap_or(text), 8).ok(),
     };
     parsed
@@ -49,7 +49,7 @@ pub(crate) fn file_mode(text: &str, is_number: bool) -> Result<u32, ValueError> 
         .ok_or_else(|| ValueError::invalid("file mode", text, "octal digits such as 0440"))
 }
 
-fn fraction(text: &str) -> Option<f64> {
+fn parse_float(text: &str) -> Option<f64> {
     let digits = digits(text).filter(|digits| digits.contains(|c: char| c.is_ascii_digit()))?;
     let number = digits.parse::<f64>().ok().filter(|number| number.is_finite())?;
     Some(if text.starts_with('-') { -number } else { number })
@@ -58,13 +58,13 @@ fn fraction(text: &str) -> Option<f64> {
 /// Strips the sign and underscores. Returns `None` unless the rest starts with a digit or a dot.
 fn digits(text: &str) -> Option<String> {
     let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
-    let is_right = digits.starts_with(|c: char| c.is_ascii_digit() || c == '.');
-    is_right.then(|| digits.replace('_', ""))
+    let is_valid = digits.starts_with(|c: char| c.is_ascii_digit() || c == '.');
+    is_valid.then(|| digits.replace('_', ""))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{exact, integer, is_number, whole};
+    use super::{integer, is_number, parse_i64, parse_i128};
 
     #[test]
     fn parses_all_integer_notations() {
@@ -84,9 +84,9 @@ mod tests {
             ("0-3", None),
             ("99999999999999999999", None),
         ] {
-            assert_eq!(whole(text), expected, "{text}");
+            assert_eq!(parse_i64(text), expected, "{text}");
         }
-        assert_eq!(exact("99999999999999999999"), Some(99_999_999_999_999_999_999));
+        assert_eq!(parse_i128("99999999999999999999"), Some(99_999_999_999_999_999_999));
         assert_eq!((integer("08"), integer("2.0"), integer("2.5")), (Some(8), Some(2), None));
     }
 

@@ -9,7 +9,7 @@ pub(crate) struct HomeNotSet {
 
 /// Resolves `path` against the base directory, or against `home` if it starts with `~`. Symlinks
 /// are not followed.
-pub(crate) fn absolute(folder: &str, home: Option<&str>, path: &str) -> Result<String, HomeNotSet> {
+pub(crate) fn absolute(dir: &str, home: Option<&str>, path: &str) -> Result<String, HomeNotSet> {
     if path.starts_with('/') || is_windows(path) {
         return Ok(path.to_owned());
     }
@@ -18,7 +18,7 @@ pub(crate) fn absolute(folder: &str, home: Option<&str>, path: &str) -> Result<S
         let home = home.ok_or_else(|| HomeNotSet { path: path.to_owned() })?;
         return Ok(format!("{home}{rest}"));
     }
-    Ok(clean(&format!("{folder}/{path}")))
+    Ok(clean(&format!("{dir}/{path}")))
 }
 
 /// Lexically normalizes an absolute path, removing `.`, `..` and `//`.
@@ -36,15 +36,15 @@ pub(crate) fn clean(path: &str) -> String {
 }
 
 /// Returns whether a normalized path is the given directory or is inside it.
-pub(crate) fn is_in(path: &str, folder: &str) -> bool {
-    path.strip_prefix(folder).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+pub(crate) fn is_within(path: &str, dir: &str) -> bool {
+    path.strip_prefix(dir).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 /// Returns the parent directory of `path`.
 pub(crate) fn parent(path: &str) -> &str {
     match path.rsplit_once('/') {
         Some(("", _)) | None => "/",
-        Some((folder, _)) => folder,
+        Some((dir, _)) => dir,
     }
 }
 
@@ -59,13 +59,13 @@ pub(crate) fn is_windows(path: &str) -> bool {
 /// Returns whether `text` refers to a remote file, such as `https://…`, `oci://…` or `git@…`, which
 /// Docker Compose would download.
 #[must_use]
-pub fn is_elsewhere(text: &str) -> bool {
-    !text.starts_with(['/', '.', '~']) && !text.starts_with("service:") && is_remote(text)
+pub fn is_remote_file(text: &str) -> bool {
+    !text.starts_with(['/', '.', '~']) && !text.starts_with("service:") && is_remote_context(text)
 }
 
 /// Returns whether a build context is something other than a local path (Compose Build
 /// Specification, "context").
-pub(crate) fn is_remote(text: &str) -> bool {
-    const BEGINNINGS: [&str; 3] = ["service:", "github.com/", "git@"];
-    text.contains("://") || BEGINNINGS.iter().any(|beginning| text.starts_with(beginning))
+pub(crate) fn is_remote_context(text: &str) -> bool {
+    const PREFIXES: [&str; 3] = ["service:", "github.com/", "git@"];
+    text.contains("://") || PREFIXES.iter().any(|prefix| text.starts_with(prefix))
 }

@@ -5,12 +5,12 @@ use serde::{Serialize, Serializer};
 use serde_json::{Map as Object, Number, Value as Json};
 
 use crate::Project;
-use crate::spec::{Kind, Same, Show, TOP};
+use crate::spec::{Kind, MergeKey, PrintRule, TOP_LEVEL};
 use crate::tree::{Map, Node, Value};
 use crate::{number, yaml};
 
 /// Top-level keys that are printed first.
-const FIRST: [&str; 2] = ["name", "services"];
+const LEADING_KEYS: [&str; 2] = ["name", "services"];
 
 impl Serialize for Project {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -21,8 +21,8 @@ impl Serialize for Project {
 /// Converts the project to JSON. As in Docker Compose, `x-` extensions are kept only at the top
 /// level.
 fn project(root: &Node) -> Json {
-    let Json::Object(mut known) = json(&TOP, root) else { return Json::Null };
-    let first = FIRST.into_iter().filter_map(|name| known.shift_remove_entry(name));
+    let Json::Object(mut known) = json(&TOP_LEVEL, root) else { return Json::Null };
+    let first = LEADING_KEYS.into_iter().filter_map(|name| known.shift_remove_entry(name));
     let mut all: Object<String, Json> = first.collect();
     all.extend(known);
     let extensions = root.as_map().into_iter().flatten();
@@ -37,23 +37,23 @@ pub(crate) fn json(kind: &'static Kind, node: &Node) -> Json {
         (Kind::Either(scalar, long), value) => {
             json(if matches!(value, Value::Map(_)) { long } else { scalar }, node)
         }
-        (_, Value::Null | Value::Wrong) => Json::Null,
+        (_, Value::Null | Value::Invalid) => Json::Null,
         (_, Value::Bool(flag)) => Json::Bool(*flag),
         (_, Value::Text(text)) => Json::String(text.clone()),
-        (_, Value::Number(text)) => figure(text),
+        (_, Value::Number(text)) => number_json(text),
         (Kind::List(item, same), Value::List(items)) => {
             let mut items: Vec<Json> = items.iter().map(|node| json(item, node)).collect();
-            if let Same::Text = same {
+            if let MergeKey::Text = same {
                 items.sort_by(|one, other| one.as_str().cmp(&other.as_str()));
             }
             Json::Array(items)
         }
         (_, Value::List(items)) => items.iter().map(|node| json(&Kind::Any, node)).collect(),
-        (Kind::Record(attributes) | Kind::RecordOf(_, attributes), Value::Map(entries)) => {
-            let nothing = Node::new(node.place, Value::Null);
+        (Kind::Record(attributes) | Kind::TaggedRecord(_, attributes), Value::Map(entries)) => {
+            let nothing = Node::new(node.location, Value::Null);
             let shown = attributes.iter().filter_map(|attribute| {
                 let own = entries.get(attribute.name).unwrap_or(&nothing);
-                let shown = shown(&attribute.kind, attribute.show, own)?;
+                let shown = attribute_json(&attribute.kind, attribute.show, own)?;
                 Some((attribute.name.to_owned(), shown))
             });
             // Shoal's extensions affect behavior, so they are kept at every level.
@@ -70,16 +70,16 @@ pub(crate) fn json(kind: &'static Kind, node: &Node) -> Json {
 }
 
 /// Converts an attribute's value to JSON, or returns `None` if it should be omitted.
-fn shown(kind: &'static Kind, show: Show, node: &Node) -> Option<Json> {
-    let is_there = node.value != Value::Null;
+fn attribute_json(kind: &'static Kind, show: PrintRule, node: &Node) -> Option<Json> {
+    let is_set = node.value != Value::Null;
     match show {
-        Show::Always if !is_there && !matches!(kind, Kind::Words) => {
-            Some(json(kind, &Node::new(node.place, Value::Map(Map::new()))))
+        PrintRule::Always if !is_set && !matches!(kind, Kind::Command) => {
+            Some(json(kind, &Node::new(node.location, Value::Map(Map::new()))))
         }
-        Show::Always => Some(json(kind, node)),
-        Show::There => is_there.then(|| json(kind, node)),
-        Show::Denied => (node.value == Value::Bool(false)).then_some(Json::Bool(false)),
-        Show::Told => Some(json(kind, node)).filter(|value| match value {
+        PrintRule::Always => Some(json(kind, node)),
+        PrintRule::IfSet => is_set.then(|| json(kind, node)),
+        PrintRule::IfFalse => (node.value == Value::Bool(false)).then_some(Json::Bool(false)),
+        PrintRule::IfNonDefault => Some(json(kind, node)).filter(|value| match value {
             Json::Null => false,
             Json::Bool(flag) => *flag,
             Json::Number(number) => number.as_f64() != Some(0.0),
@@ -96,9 +96,9 @@ fn shown(kind: &'static Kind, show: Show, node: &Node) -> Option<Json> {
 }
 
 /// Converts a YAML number to JSON. As in Go, integers that exceed 64 bits become floats.
-fn figure(text: &str) -> Json {
+fn number_json(text: &str) -> Json {
     let whole = number::integer(text).filter(|_| !text.contains('.')).map(Number::from);
-    let large = || number::exact(text).and_then(|number| u64::try_from(number).ok());
+    let large = || number::parse_i128(text).and_then(|number| u64::try_from(number).ok());
     let number = whole.or_else(|| large().map(Number::from));
     let number = number.or_else(|| text.parse().ok().and_then(Number::from_f64));
     number.map_or_else(|| Json::String(text.to_owned()), Json::Number)
@@ -123,7 +123,7 @@ fn write(value: &Json, depth: usize, out: &mut String) {
                 }
                 out.push_str(&scalar(name));
                 out.push(':');
-                below(value, depth + 1, out);
+                write_nested(value, depth + 1, out);
             }
         }
         Json::Array(items) if !items.is_empty() => {
@@ -133,15 +133,15 @@ fn write(value: &Json, depth: usize, out: &mut String) {
                 match item {
                     Json::Object(entries) if !entries.is_empty() => write(item, depth + 1, out),
                     Json::Array(_) => out.push_str(&format!("{item}\n")),
-                    _ => line(item, out),
+                    _ => write_line(item, out),
                 }
             }
         }
-        _ => line(value, out),
+        _ => write_line(value, out),
     }
 }
 
-fn below(value: &Json, depth: usize, out: &mut String) {
+fn write_nested(value: &Json, depth: usize, out: &mut String) {
     let is_block = match value {
         Json::Object(entries) => !entries.is_empty(),
         Json::Array(items) => !items.is_empty(),
@@ -151,7 +151,7 @@ fn below(value: &Json, depth: usize, out: &mut String) {
     write(value, depth, out);
 }
 
-fn line(value: &Json, out: &mut String) {
+fn write_line(value: &Json, out: &mut String) {
     match value {
         Json::String(text) => out.push_str(&scalar(&text.replace('$', "$$"))),
         other => out.push_str(&other.to_string()),
@@ -190,7 +190,7 @@ fn scalar(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::figure;
+    use super::number_json;
 
     #[test]
     fn numbers_keep_their_digits() {
@@ -201,7 +201,7 @@ mod tests {
             ("1.50", "1.5"),
             ("1e3", "1000"),
         ] {
-            assert_eq!(figure(text).to_string(), expected, "{text}");
+            assert_eq!(number_json(text).to_string(), expected, "{text}");
         }
     }
 }

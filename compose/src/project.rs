@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use crate::diagnostic::Log;
-use crate::dotenv::{DotenvError, Unset};
+use crate::dotenv::{DotenvError, UnsetVariable};
 use crate::load::{Environment, Environments, ReadFile};
 use crate::tree::{Key, Map, Node, Value, weight_of};
 use crate::{defaults, dotenv, path, print, validate};
@@ -44,12 +44,12 @@ impl Project {
         mut root: Node,
         name: String,
         profiles: &[String],
-        folder: &str,
+        dir: &str,
         environments: Environments,
         mut log: Log,
         files: ReadFile<'_>,
     ) -> Self {
-        defaults::complete(&mut root, &name);
+        defaults::apply_defaults(&mut root, &name);
         let mut inactive = Map::new();
         let services = root.as_map_mut().and_then(|entries| entries.get_mut("services"));
         if let Some(services) = services.and_then(Node::as_map_mut) {
@@ -61,7 +61,7 @@ impl Project {
         let seccomp = BTreeMap::new();
         let mut project = Self { name, root, inactive, environments, seccomp, log };
         project.read_files(files);
-        project.read_profiles(folder, files);
+        project.read_seccomp_profiles(dir, files);
         project
     }
 
@@ -94,13 +94,13 @@ impl Project {
     pub fn images(&self) -> BTreeMap<&str, String> {
         let image = |name: &str, service: &Node| match service.text_of("image") {
             Some(image) if !image.is_empty() => image.to_owned(),
-            _ => self.built(name),
+            _ => self.default_image_name(name),
         };
         self.services().map(|(key, node)| (key.name.as_str(), image(&key.name, node))).collect()
     }
 
     /// Returns the default image name for a service that has `build` but no `image`.
-    pub(crate) fn built(&self, service: &str) -> String {
+    pub(crate) fn default_image_name(&self, service: &str) -> String {
         // Service names allow uppercase letters, but image names do not (distribution/reference,
         // "path-component").
         format!("{}-{}", self.name, service.to_lowercase())
@@ -123,23 +123,23 @@ impl Project {
         let services = root.as_map_mut().and_then(|entries| entries.get_mut("services"));
         let services = services.and_then(Node::as_map_mut).into_iter().flatten();
         for (key, service) in services {
-            let environment = environments.of(service);
-            let mut surroundings = Surroundings { name: &key.name, environment, log, files };
-            surroundings.variables(service);
-            surroundings.labels(service);
+            let environment = environments.for_node(service);
+            let mut reader = ServiceFileReader { name: &key.name, environment, log, files };
+            reader.load_env_files(service);
+            reader.load_label_files(service);
         }
     }
 
     /// Reads the seccomp profiles named in `security_opt`. Errors are stored and reported when a
     /// profile is used.
-    fn read_profiles(&mut self, folder: &str, files: ReadFile<'_>) {
+    fn read_seccomp_profiles(&mut self, dir: &str, files: ReadFile<'_>) {
         let options = self.services().filter_map(|(_, service)| service.get("security_opt"));
         let options = options.flat_map(Node::as_list).filter_map(Node::as_text);
         let named = options.filter_map(|option| option.strip_prefix("seccomp"));
         let named = named.filter_map(|rest| rest.strip_prefix(['=', ':']));
-        let home = self.environments.own.get("HOME").map(String::as_str);
+        let home = self.environments.root.get("HOME").map(String::as_str);
         let read = |file: &str| {
-            let path = path::absolute(folder, home, file)?;
+            let path = path::absolute(dir, home, file)?;
             files(&path).map_err(|error| SeccompFileError::Read(Arc::new(error)))
         };
         let named: BTreeSet<&str> = named.filter(|file| *file != "unconfined").collect();
@@ -151,23 +151,23 @@ impl Project {
 /// matches when no profile is selected.
 fn is_active(service: &Node, profiles: &[String]) -> bool {
     let own = service.get("profiles").map(Node::as_list).unwrap_or_default();
-    let is_asked = |own: &Node| match own.as_text() {
+    let is_selected = |own: &Node| match own.as_text() {
         Some("") if profiles.is_empty() => true,
         own => profiles.iter().any(|it| it == "*" || own == Some(it)),
     };
-    own.is_empty() || own.iter().any(is_asked)
+    own.is_empty() || own.iter().any(is_selected)
 }
 
 /// Reader for a service's `env_file` and `label_file` entries.
-struct Surroundings<'a> {
+struct ServiceFileReader<'a> {
     name: &'a str,
     environment: &'a Environment,
     log: &'a mut Log,
     files: ReadFile<'a>,
 }
 
-impl Surroundings<'_> {
-    fn variables(&mut self, service: &mut Node) {
+impl ServiceFileReader<'_> {
+    fn load_env_files(&mut self, service: &mut Node) {
         let Some(entries) = service.as_map_mut() else { return };
         let Some(files) = entries.swap_remove("env_file") else { return };
         let own: Environment = entries
@@ -184,62 +184,62 @@ impl Surroundings<'_> {
             let format = file.text_of("format").unwrap_or_default();
             if let Some(node) = file.get("format").filter(|_| !["", "raw"].contains(&format)) {
                 let rule = format!("invalid format {format:?}: use raw, or omit the format");
-                self.log.error(node.place, format!("services.{}.env_file: {rule}", self.name));
+                self.log.error(node.location, format!("services.{}.env_file: {rule}", self.name));
             }
             let path = file.text_of("path");
-            let Some(text) = self.text("env_file", file, path) else { continue };
-            let done = match format {
-                "raw" => dotenv::raw(&text, &mut read, &outside).map(|()| Vec::new()),
+            let Some(text) = self.read_file("env_file", file, path) else { continue };
+            let result = match format {
+                "raw" => dotenv::parse_raw(&text, &mut read, &outside).map(|()| Vec::new()),
                 _ => dotenv::parse(&text, &mut read, &outside),
             };
-            self.told("env_file", file, path, done);
+            self.report("env_file", file, path, result);
         }
-        below(service, "environment", read, self.log);
+        insert_missing(service, "environment", read, self.log);
     }
 
-    fn labels(&mut self, service: &mut Node) {
+    fn load_label_files(&mut self, service: &mut Node) {
         let Some(entries) = service.as_map_mut() else { return };
         let Some(files) = entries.swap_remove("label_file") else { return };
         let mut read = Environment::new();
         for file in files.as_list() {
-            let Some(text) = self.text("label_file", file, file.as_text()) else { continue };
-            let done = dotenv::parse(&text, &mut read, &|_| None);
-            self.told("label_file", file, file.as_text(), done);
+            let Some(text) = self.read_file("label_file", file, file.as_text()) else { continue };
+            let result = dotenv::parse(&text, &mut read, &|_| None);
+            self.report("label_file", file, file.as_text(), result);
         }
-        below(service, "labels", read, self.log);
+        insert_missing(service, "labels", read, self.log);
     }
 
     /// Reads a referenced file. On failure, returns `None` and reports an error unless the file is
     /// optional and missing.
-    fn text(&mut self, kind: &str, file: &Node, path: Option<&str>) -> Option<String> {
+    fn read_file(&mut self, kind: &str, file: &Node, path: Option<&str>) -> Option<String> {
         let path = path?;
-        let is_needed = file.get("required").is_none_or(|it| it.value != Value::Bool(false));
+        let is_required = file.get("required").is_none_or(|it| it.value != Value::Bool(false));
         match (self.files)(path) {
             // Each service reads its own copy, so charge for every read.
-            Ok(text) => self.log.admit(file.place, weight_of(text.len())).map(|()| text),
-            Err(error) if !is_needed && error.kind() == io::ErrorKind::NotFound => None,
+            Ok(text) => self.log.charge(file.location, weight_of(text.len())).map(|()| text),
+            Err(error) if !is_required && error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => {
                 let message = format!("services.{}.{kind}: cannot read {path}: {error}", self.name);
-                self.log.error(file.place, message);
+                self.log.error(file.location, message);
                 None
             }
         }
     }
 
     /// Reports a file's parse error or its unset-variable warnings.
-    fn told(
+    fn report(
         &mut self,
         kind: &str,
         file: &Node,
         path: Option<&str>,
-        done: Result<Vec<Unset>, DotenvError>,
+        result: Result<Vec<UnsetVariable>, DotenvError>,
     ) {
         let path = path.unwrap_or_default();
-        match done {
-            Ok(unset) => self.log.unset(path, unset),
+        match result {
+            Ok(unset) => self.log.warn_unset(path, unset),
             Err(rule) => {
                 let message = format!("services.{}.{kind}: {path}: {rule}", self.name);
-                self.log.error(file.place, message);
+                self.log.error(file.location, message);
             }
         }
     }
@@ -247,14 +247,14 @@ impl Surroundings<'_> {
 
 /// Adds values read from files to the service's mapping `name`, without overriding existing
 /// entries.
-fn below(service: &mut Node, name: &str, read: Environment, log: &mut Log) {
-    let place = service.place;
+fn insert_missing(service: &mut Node, name: &str, read: Environment, log: &mut Log) {
+    let location = service.location;
     let weight = |(name, value): (&String, &String)| 1 + weight_of(name.len() + value.len());
-    if read.is_empty() || log.admit(place, read.iter().map(weight).sum()).is_none() {
+    if read.is_empty() || log.charge(location, read.iter().map(weight).sum()).is_none() {
         return;
     }
-    let Some(entries) = service.below(name) else { return };
+    let Some(entries) = service.get_or_insert_map(name) else { return };
     for (name, value) in read {
-        entries.entry(Key { place, name }).or_insert_with(|| Node::text(place, value));
+        entries.entry(Key { location, name }).or_insert_with(|| Node::text(location, value));
     }
 }

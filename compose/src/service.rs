@@ -26,7 +26,7 @@ use shoal_proto::v1::{Resources, RestartCondition, RestartPolicy, ServiceSpec, T
 
 use crate::diagnostic::Log;
 use crate::mapping_reader::Section;
-use crate::stack::Names;
+use crate::stack::ProjectIndex;
 use crate::tree::Node;
 pub(crate) use container::{extra_hosts, ulimits};
 pub(crate) use deploy::bytes;
@@ -34,7 +34,7 @@ pub(crate) use image::check_policy;
 pub(crate) use placement::platform;
 
 /// Unsupported service attributes and their error messages.
-const REFUSED: [(&str, &str); 5] = [
+const UNSUPPORTED_KEYS: [(&str, &str); 5] = [
     ("credential_spec", "applies only to Windows containers"),
     ("models", "not supported; deploy the model runner as a service"),
     ("provider", "provider plugins are not supported; deploy the provided resource as a service"),
@@ -43,18 +43,26 @@ const REFUSED: [(&str, &str); 5] = [
         "not supported because it gives the container full control of the host; mount the socket \
          of a service instead",
     ),
-    ("storage_opt", "limits on the container's writable layer are not supported; limit a volume or tmpfs \
-         instead"),
+    (
+        "storage_opt",
+        "limits on the container's writable layer are not supported; limit a volume or tmpfs \
+         instead",
+    ),
 ];
 
 /// Attributes that do not affect deployment. They only configure the output of `compose up` and
 /// `compose watch`.
-const IDLE: [&str; 2] = ["attach", "develop"];
+const IGNORED_KEYS: [&str; 2] = ["attach", "develop"];
 
 /// Converts a service to its spec, reporting invalid or unsupported attributes to `log`.
-pub(crate) fn read(names: &Names<'_>, name: &str, node: &Node, log: &mut Log) -> ServiceSpec {
-    let mut section = Section::of(&format!("services.{name}"), node);
-    let mut spec = ServiceSpec { name: names.full(name), ..ServiceSpec::default() };
+pub(crate) fn read(
+    names: &ProjectIndex<'_>,
+    name: &str,
+    node: &Node,
+    log: &mut Log,
+) -> ServiceSpec {
+    let mut section = Section::new(&format!("services.{name}"), node);
+    let mut spec = ServiceSpec { name: names.qualified_name(name), ..ServiceSpec::default() };
     let mut task = TaskSpec {
         restart: Some(RestartPolicy::default()),
         reservations: Some(Resources::default()),
@@ -62,16 +70,16 @@ pub(crate) fn read(names: &Names<'_>, name: &str, node: &Node, log: &mut Log) ->
     };
     // Profiles were applied when the project was loaded.
     section.ignore(&["profiles"]);
-    section.ignore(&IDLE);
-    for (key, rule) in REFUSED {
-        section.refuse(key, rule, log);
+    section.ignore(&IGNORED_KEYS);
+    for (key, rule) in UNSUPPORTED_KEYS {
+        section.reject(key, rule, log);
     }
     network::check_mode(&section, node.text_of("network_mode").unwrap_or_default(), log);
     image::read(&mut section, &mut task, log);
     let mut container = container::read(names, &mut section, log);
     task.volumes_from = volumes_from::read(names, &mut section, &mut container.mounts, log);
     if container.image.is_empty() {
-        container.image = names.built(name);
+        container.image = names.default_image_name(name);
     }
     container.network_mode = network::mode(names, name, &mut section, log);
     task.networks = match container.network_mode.as_str() {
@@ -86,14 +94,14 @@ pub(crate) fn read(names: &Names<'_>, name: &str, node: &Node, log: &mut Log) ->
     }
     spec.depends_on = depends_on::read(names, &mut section, log);
     depends_on::add_shared(&container, &mut spec.depends_on);
-    let swap = section.place_of("memswap_limit");
+    let swap = section.location_of("memswap_limit");
     container.limits = Some(limits::read(&mut section, log));
     task.container = Some(container);
     // By default Docker Compose never restarts a container and Swarm always does. A service that
     // uses the settings of neither restarts only on failure.
-    let may_end = names.is_awaited(name) || !(section.has("restart") || is_swarms(node));
+    let may_complete = names.is_awaited(name) || !(section.has("restart") || is_swarm_style(node));
     restart(&mut section, &mut task, log);
-    let mut deploy = section.part("deploy");
+    let mut deploy = section.subsection("deploy");
     spec.mode = Some(mode::read(&mut section, deploy.as_mut(), log));
     spec.schedule = schedule::read(&mut section, log);
     // The Compose Specification has no such attributes, so they are `x-` extensions.
@@ -103,14 +111,14 @@ pub(crate) fn read(names: &Names<'_>, name: &str, node: &Node, log: &mut Log) ->
         deploy::read(names, deploy, &mut spec, &mut task, log);
     }
     let policy = task.restart.get_or_insert_default();
-    if may_end && policy.condition() == RestartCondition::Any {
+    if may_complete && policy.condition() == RestartCondition::Any {
         policy.set_condition(RestartCondition::OnFailure);
     }
     if let Some(platform) = section.parsed("platform", log, placement::platform) {
         task.placement.get_or_insert_default().platforms.push(platform);
     }
     if let Some(place) = swap {
-        limits::check_swap(place, &section.at("memswap_limit"), &task, log);
+        limits::check_swap(place, &section.key_path("memswap_limit"), &task, log);
     }
     // A `Vec` starts with capacity for four items, and a file may have tens of thousands of
     // services.
@@ -123,8 +131,8 @@ pub(crate) fn read(names: &Names<'_>, name: &str, node: &Node, log: &mut Log) ->
 
 /// Returns whether `deploy:` sets a mode, replica count or restart policy. Other keys, such as
 /// labels and limits, also apply to one-off containers.
-fn is_swarms(service: &Node) -> bool {
-    let deploy = service.get("deploy").map(|deploy| Section::of("", deploy));
+fn is_swarm_style(service: &Node) -> bool {
+    let deploy = service.get("deploy").map(|deploy| Section::new("", deploy));
     let has = |deploy: Section<'_>| {
         ["mode", "replicas", "restart_policy"].iter().any(|key| deploy.has(key))
     };

@@ -14,7 +14,7 @@ pub(crate) enum SplitError {
 
 /// A command string split into words.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Line<'a> {
+pub(crate) struct SplitCommand<'a> {
     pub(crate) words: Vec<String>,
     /// Ignored text from the first shell operator onward, such as `&& b`. Empty if there is no
     /// operator.
@@ -26,7 +26,7 @@ pub(crate) struct Line<'a> {
 /// # Errors
 ///
 /// Returns an error for an unterminated quote, a trailing backslash or an unquoted parenthesis.
-pub(crate) fn split(text: &str) -> Result<Line<'_>, SplitError> {
+pub(crate) fn split(text: &str) -> Result<SplitCommand<'_>, SplitError> {
     let mut words = Vec::new();
     // The current word, which may be empty.
     let mut word: Option<String> = None;
@@ -48,9 +48,9 @@ pub(crate) fn split(text: &str) -> Result<Line<'_>, SplitError> {
                 let next = chars.next().map(|(_, next)| next);
                 word.get_or_insert_default().extend(std::iter::once(c).chain(next));
             }
-            (')', None) | ('(', Some(')')) => return Err(outside(text, c)),
+            (')', None) | ('(', Some(')')) => return Err(unquoted_error(text, c)),
             ('(', None) if word.as_ref().is_none_or(|word| !word.ends_with('$')) => {
-                return Err(outside(text, c));
+                return Err(unquoted_error(text, c));
             }
             ('\'' | '"', Some(end)) if c == end => quote = None,
             ('\'' | '"', None) => {
@@ -82,10 +82,10 @@ pub(crate) fn split(text: &str) -> Result<Line<'_>, SplitError> {
         return Err(SplitError::Unterminated { text: text.to_owned(), opening: begin });
     }
     words.extend(word);
-    Ok(Line { words, rest })
+    Ok(SplitCommand { words, rest })
 }
 
-fn outside(text: &str, sign: char) -> SplitError {
+fn unquoted_error(text: &str, sign: char) -> SplitError {
     SplitError::ShellSyntax { text: text.to_owned(), character: sign }
 }
 

@@ -21,19 +21,19 @@ pub(crate) type Expand = fn(&mut Reader<'_>, &mut Node);
 /// Expands `[NAME=value, OTHER]` to a mapping. A bare name maps to null.
 pub(crate) fn pairs(reader: &mut Reader<'_>, node: &mut Node) {
     match &mut node.value {
-        Value::Map(_) | Value::Null | Value::Wrong => {}
+        Value::Map(_) | Value::Null | Value::Invalid => {}
         Value::List(items) => {
             let mut entries = Map::new();
             for item in std::mem::take(items) {
                 let Some((name, value)) = pair(reader, &item) else { continue };
-                entries.insert(Key { place: item.place, name }, Node { value, ..item });
+                entries.insert(Key { location: item.location, name }, Node { value, ..item });
             }
             node.value = Value::Map(entries);
         }
         other => {
             let rule = format!("expected a mapping or a list, found {}", other.describe());
-            node.value = Value::Wrong;
-            reader.refuse(node.place, rule);
+            node.value = Value::Invalid;
+            reader.error(node.location, rule);
         }
     }
 }
@@ -41,7 +41,7 @@ pub(crate) fn pairs(reader: &mut Reader<'_>, node: &mut Node) {
 fn pair(reader: &mut Reader<'_>, item: &Node) -> Option<(String, Value)> {
     let Some(text) = item.as_text() else {
         let rule = format!("expected a string such as NAME=value, found {}", item.value.describe());
-        reader.refuse(item.place, rule);
+        reader.error(item.location, rule);
         return None;
     };
     let (name, value) = match text.split_once('=') {
@@ -49,63 +49,64 @@ fn pair(reader: &mut Reader<'_>, item: &Node) -> Option<(String, Value)> {
         None => (text, Value::Null),
     };
     if name.ends_with(char::is_whitespace) {
-        reader.refuse(item.place, format!("unexpected space between {:?} and =", name.trim_end()));
+        reader
+            .error(item.location, format!("unexpected space between {:?} and =", name.trim_end()));
         return None;
     }
     Some((name.to_owned(), value))
 }
 
 /// Expands a list of names to a mapping whose values come from `entry`.
-fn named(reader: &mut Reader<'_>, node: &mut Node, entry: impl Fn(&Node) -> Value) {
+fn names_to_map(reader: &mut Reader<'_>, node: &mut Node, entry: impl Fn(&Node) -> Value) {
     match &mut node.value {
-        Value::Map(_) | Value::Null | Value::Wrong => {}
+        Value::Map(_) | Value::Null | Value::Invalid => {}
         Value::List(items) => {
             let mut entries = Map::new();
             for item in std::mem::take(items) {
                 let Some(name) = item.as_text().map(str::to_owned) else {
                     let found = item.value.describe();
-                    reader.refuse(item.place, format!("expected a name, found {found}"));
+                    reader.error(item.location, format!("expected a name, found {found}"));
                     continue;
                 };
                 let value = entry(&item);
-                entries.insert(Key { place: item.place, name }, Node { value, ..item });
+                entries.insert(Key { location: item.location, name }, Node { value, ..item });
             }
             node.value = Value::Map(entries);
         }
         other => {
             let rule = format!("expected a mapping or a list, found {}", other.describe());
-            node.value = Value::Wrong;
-            reader.refuse(node.place, rule);
+            node.value = Value::Invalid;
+            reader.error(node.location, rule);
         }
     }
 }
 
 /// Expands a list of network or model names to a mapping with null values.
 pub(crate) fn names(reader: &mut Reader<'_>, node: &mut Node) {
-    named(reader, node, |_| Value::Null);
+    names_to_map(reader, node, |_| Value::Null);
 }
 
 /// Expands `depends_on: [db]` to required `service_started` dependencies.
 pub(crate) fn dependencies(reader: &mut Reader<'_>, node: &mut Node) {
-    named(reader, node, |item| {
+    names_to_map(reader, node, |item| {
         let started = Value::Text("service_started".to_owned());
         let entries =
             [("condition".to_owned(), started), ("required".to_owned(), Value::Bool(true))];
-        Node::map(item.place, entries).value
+        Node::map(item.location, entries).value
     });
 }
 
 /// Wraps a single string in a list.
-pub(crate) fn alone(_: &mut Reader<'_>, node: &mut Node) {
+pub(crate) fn wrap_in_list(_: &mut Reader<'_>, node: &mut Node) {
     if let Value::Text(_) = node.value {
         let value = std::mem::replace(&mut node.value, Value::Null);
-        node.value = Value::List(vec![Node::new(node.place, value)]);
+        node.value = Value::List(vec![Node::new(node.location, value)]);
     }
 }
 
 /// Wraps a single string in a list and drops empty items, which result from unset variables.
-pub(crate) fn present(reader: &mut Reader<'_>, node: &mut Node) {
-    alone(reader, node);
+pub(crate) fn drop_empty_items(reader: &mut Reader<'_>, node: &mut Node) {
+    wrap_in_list(reader, node);
     if let Value::List(items) = &mut node.value {
         items.retain(|item| item.as_text() != Some(""));
     }
@@ -114,7 +115,7 @@ pub(crate) fn present(reader: &mut Reader<'_>, node: &mut Node) {
 /// Expands a health check string to `["CMD-SHELL", string]`.
 pub(crate) fn health_test(_: &mut Reader<'_>, node: &mut Node) {
     if let Value::Text(line) = &node.value {
-        let words = ["CMD-SHELL", line].map(|word| Node::text(node.place, word));
+        let words = ["CMD-SHELL", line].map(|word| Node::text(node.location, word));
         node.value = Value::List(words.into());
     }
 }
@@ -123,26 +124,28 @@ pub(crate) fn health_test(_: &mut Reader<'_>, node: &mut Node) {
 pub(crate) fn gpus(reader: &mut Reader<'_>, node: &mut Node) {
     if let Value::Text(text) = &node.value {
         if text == "all" {
-            node.value = Value::List(vec![Node::map(node.place, [])]);
+            node.value = Value::List(vec![Node::map(node.location, [])]);
         } else {
-            reader
-                .refuse(node.place, format!("invalid value {text:?}: expected all, or a list of devices"));
-            node.value = Value::Wrong;
+            reader.error(
+                node.location,
+                format!("invalid value {text:?}: expected all, or a list of devices"),
+            );
+            node.value = Value::Invalid;
         }
     }
 }
 
 /// Replaces `count: all` with -1, which is also the default without `device_ids`.
 pub(crate) fn device_request(_: &mut Reader<'_>, node: &mut Node) {
-    let place = node.place;
+    let location = node.location;
     let Value::Map(entries) = &mut node.value else { return };
     let is_all = match entries.get("count") {
         Some(count) => count.as_text().is_some_and(|text| text.eq_ignore_ascii_case("all")),
         None => !entries.contains_key("device_ids"),
     };
     if is_all {
-        let all = Node::new(place, Value::Number("-1".to_owned()));
-        entries.insert(Key { place, name: "count".to_owned() }, all);
+        let all = Node::new(location, Value::Number("-1".to_owned()));
+        entries.insert(Key { location, name: "count".to_owned() }, all);
     }
 }
 
@@ -155,14 +158,17 @@ pub(crate) fn device(reader: &mut Reader<'_>, node: &mut Node) {
         [source, target] => (source, target, "rwm"),
         [source, target, permissions] => (source, target, permissions),
         _ => {
-            reader.refuse(node.place, format!("invalid device {text:?}: expected SOURCE[:TARGET[:PERMISSIONS]]"));
-            node.value = Value::Wrong;
+            reader.error(
+                node.location,
+                format!("invalid device {text:?}: expected SOURCE[:TARGET[:PERMISSIONS]]"),
+            );
+            node.value = Value::Invalid;
             return;
         }
     };
     let entries = [("source", source), ("target", target), ("permissions", permissions)];
     let entries = entries.map(|(name, text)| (name.to_owned(), Value::Text(text.to_owned())));
-    node.value = Node::map(node.place, entries).value;
+    node.value = Node::map(node.location, entries).value;
 }
 
 /// Returns a secret's path in the container, used as its merge key.
@@ -176,9 +182,9 @@ pub(crate) fn config_target(node: &Node) -> String {
     node.text_of("x-shoal-env").map_or_else(|| target(node, ""), |name| format!("{name}="))
 }
 
-fn target(node: &Node, folder: &str) -> String {
+fn target(node: &Node, dir: &str) -> String {
     match (node.text_of("target"), node.text_of("source")) {
         (Some(target), _) => target.to_owned(),
-        (None, source) => format!("{folder}/{}", source.unwrap_or_default()),
+        (None, source) => format!("{dir}/{}", source.unwrap_or_default()),
     }
 }

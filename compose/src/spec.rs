@@ -28,10 +28,10 @@ pub(crate) enum Kind {
     /// A string validated by the given function.
     Checked(fn(&str) -> Result<(), ValueError>),
     Bool,
-    Whole,
+    Integer,
     /// A non-negative integer.
     Count,
-    Fraction,
+    Float,
     Bytes,
     Duration,
     /// A file mode.
@@ -42,13 +42,13 @@ pub(crate) enum Kind {
     /// A build context: a host directory or a URL.
     Context,
     /// A command, as a string or a list. A later file replaces it entirely.
-    Words,
-    List(&'static Kind, Same),
+    Command,
+    List(&'static Kind, MergeKey),
     /// A mapping with user-defined keys.
     Map(&'static Kind),
     Record(&'static [Attribute]),
     /// A record that is replaced instead of merged if the named attribute differs.
-    RecordOf(&'static str, &'static [Attribute]),
+    TaggedRecord(&'static str, &'static [Attribute]),
     /// A record for which a bare string is shorthand for the named attribute.
     Named(&'static str, &'static Kind),
     /// A value with a short syntax, expanded by the given function.
@@ -60,13 +60,13 @@ pub(crate) enum Kind {
 /// The identity of list items during a merge. A later item replaces an earlier one with the same
 /// key.
 #[derive(Clone, Copy)]
-pub(crate) enum Same {
+pub(crate) enum MergeKey {
     /// The entire value, compared across files. Duplicates within the first file are kept.
     Whole,
     /// The text before `=`.
     Name,
     /// The value of the named attribute.
-    Of(&'static str),
+    Field(&'static str),
     /// The value of the named attribute. Matching items are merged, and items missing from the
     /// later file are dropped.
     Merged(&'static str),
@@ -77,78 +77,78 @@ pub(crate) enum Same {
 
 /// The condition under which an attribute is printed.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Show {
+pub(crate) enum PrintRule {
     /// Printed unless false, 0 or empty.
-    Told,
+    IfNonDefault,
     /// Printed if set.
-    There,
+    IfSet,
     /// Printed even if unset.
     Always,
     /// Printed only if false.
-    Denied,
+    IfFalse,
 }
 
 pub(crate) struct Attribute {
     pub(crate) name: &'static str,
     pub(crate) kind: Kind,
-    pub(crate) show: Show,
+    pub(crate) show: PrintRule,
     /// `Some` if the attribute is required, with an optional hint about the expected value.
-    pub(crate) needed: Option<&'static str>,
+    pub(crate) required: Option<&'static str>,
 }
 
-const fn a(name: &'static str, kind: Kind) -> Attribute {
-    Attribute { name, kind, show: Show::Told, needed: None }
+const fn attr(name: &'static str, kind: Kind) -> Attribute {
+    Attribute { name, kind, show: PrintRule::IfNonDefault, required: None }
 }
 
-const fn needed(name: &'static str, kind: Kind) -> Attribute {
-    wanted(name, kind, "")
+const fn required(name: &'static str, kind: Kind) -> Attribute {
+    required_with_hint(name, kind, "")
 }
 
-const fn wanted(name: &'static str, kind: Kind, want: &'static str) -> Attribute {
-    Attribute { name, kind, show: Show::There, needed: Some(want) }
+const fn required_with_hint(name: &'static str, kind: Kind, hint: &'static str) -> Attribute {
+    Attribute { name, kind, show: PrintRule::IfSet, required: Some(hint) }
 }
 
-const fn there(name: &'static str, kind: Kind) -> Attribute {
-    Attribute { name, kind, show: Show::There, needed: None }
+const fn print_if_set(name: &'static str, kind: Kind) -> Attribute {
+    Attribute { name, kind, show: PrintRule::IfSet, required: None }
 }
 
-const fn always(name: &'static str, kind: Kind) -> Attribute {
-    Attribute { name, kind, show: Show::Always, needed: None }
+const fn print_always(name: &'static str, kind: Kind) -> Attribute {
+    Attribute { name, kind, show: PrintRule::Always, required: None }
 }
 
-const fn denied(name: &'static str, kind: Kind) -> Attribute {
-    Attribute { name, kind, show: Show::Denied, needed: None }
+const fn print_if_false(name: &'static str, kind: Kind) -> Attribute {
+    Attribute { name, kind, show: PrintRule::IfFalse, required: None }
 }
 
 /// A list of strings.
-const TEXTS: Kind = Kind::List(&Kind::Text, Same::Whole);
+const STRINGS: Kind = Kind::List(&Kind::Text, MergeKey::Whole);
 /// A list of unique strings.
-const SET: Kind = Kind::List(&Kind::Text, Same::Name);
+const SET: Kind = Kind::List(&Kind::Text, MergeKey::Name);
 /// A `NAME: value` mapping or a list of `NAME=value` strings.
 const LABELS: Kind = Kind::Short(short_syntax::pairs, &Kind::Map(&Kind::Value));
 const VARIABLES: Kind = Kind::Short(short_syntax::pairs, &Kind::Map(&Kind::Variable));
 /// A list of strings in which empty items, as from unset variables, are skipped as in Docker.
-const GIVEN: Kind = Kind::Short(short_syntax::present, &TEXTS);
-const GIVEN_SET: Kind = Kind::Short(short_syntax::present, &SET);
+const NON_EMPTY_STRINGS: Kind = Kind::Short(short_syntax::drop_empty_items, &STRINGS);
+const NON_EMPTY_SET: Kind = Kind::Short(short_syntax::drop_empty_items, &SET);
 /// Free-form driver options.
 const OPTIONS: Kind = Kind::Map(&Kind::Value);
 
-pub(crate) const TOP: Kind = Kind::Record(&[
-    a("configs", Kind::Map(&Kind::Short(short_syntax::external, &Kind::Record(CONFIG)))),
-    a("include", Kind::List(&Kind::Named("path", &Kind::Record(INCLUDE)), Same::Whole)),
-    a("models", Kind::Map(&Kind::Record(MODEL))),
-    always("name", Kind::Text),
-    a("networks", Kind::Map(&Kind::Short(short_syntax::external, &Kind::Record(NETWORK)))),
-    a("secrets", Kind::Map(&Kind::Short(short_syntax::external, &Kind::Record(SECRET)))),
-    always("services", Kind::Map(&Kind::Record(SERVICE))),
-    a("version", Kind::Text),
-    a("volumes", Kind::Map(&Kind::Short(short_syntax::volume_resource, &Kind::Record(VOLUME)))),
+pub(crate) const TOP_LEVEL: Kind = Kind::Record(&[
+    attr("configs", Kind::Map(&Kind::Short(short_syntax::external, &Kind::Record(CONFIG)))),
+    attr("include", Kind::List(&Kind::Named("path", &Kind::Record(INCLUDE)), MergeKey::Whole)),
+    attr("models", Kind::Map(&Kind::Record(MODEL))),
+    print_always("name", Kind::Text),
+    attr("networks", Kind::Map(&Kind::Short(short_syntax::external, &Kind::Record(NETWORK)))),
+    attr("secrets", Kind::Map(&Kind::Short(short_syntax::external, &Kind::Record(SECRET)))),
+    print_always("services", Kind::Map(&Kind::Record(SERVICE))),
+    attr("version", Kind::Text),
+    attr("volumes", Kind::Map(&Kind::Short(short_syntax::volume_resource, &Kind::Record(VOLUME)))),
 ]);
 
 const INCLUDE: &[Attribute] = &[
-    a("env_file", Kind::List(&Kind::Path, Same::Whole)),
-    needed("path", Kind::List(&Kind::Path, Same::Whole)),
-    a("project_directory", Kind::Path),
+    attr("env_file", Kind::List(&Kind::Path, MergeKey::Whole)),
+    required("path", Kind::List(&Kind::Path, MergeKey::Whole)),
+    attr("project_directory", Kind::Path),
 ];
 
 /// Shoal's extension attributes and where each is valid.
@@ -170,7 +170,7 @@ pub(crate) const EXTENSIONS: &[(&str, &str)] = &[
 impl Kind {
     /// Returns whether `value` counts as unset. Docker Compose treats an empty string that way, as
     /// in `restart: ${RESTART-}`.
-    pub(crate) fn is_unsaid(&self, value: &Value) -> bool {
+    pub(crate) fn is_unset(&self, value: &Value) -> bool {
         let is_text = matches!(self, Self::Text | Self::Checked(_) | Self::Path | Self::Context);
         is_text && matches!(value, Value::Text(text) if text.is_empty())
     }
@@ -178,7 +178,7 @@ impl Kind {
     /// Returns whether this is a record with an attribute called `name`.
     pub(crate) fn has(&self, name: &str) -> bool {
         match *self {
-            Self::Record(attributes) | Self::RecordOf(_, attributes) => {
+            Self::Record(attributes) | Self::TaggedRecord(_, attributes) => {
                 attribute(attributes, name).is_some()
             }
             Self::Named(_, kind) | Self::Short(_, kind) | Self::Either(_, kind) => kind.has(name),
@@ -189,7 +189,7 @@ impl Kind {
     /// Returns the type of the value under the key `name`.
     pub(crate) fn child(&self, name: &str) -> Option<&'static Self> {
         match *self {
-            Self::Record(attributes) | Self::RecordOf(_, attributes) => {
+            Self::Record(attributes) | Self::TaggedRecord(_, attributes) => {
                 attribute(attributes, name).map(|attribute| &attribute.kind)
             }
             Self::Map(kind) => Some(kind),
@@ -210,11 +210,11 @@ pub(crate) fn attribute(
 
 #[cfg(test)]
 mod tests {
-    use super::{Kind, TOP};
+    use super::{Kind, TOP_LEVEL};
 
     fn check(kind: &Kind) {
         match kind {
-            Kind::Record(attributes) | Kind::RecordOf(_, attributes) => {
+            Kind::Record(attributes) | Kind::TaggedRecord(_, attributes) => {
                 let names: Vec<&str> = attributes.iter().map(|one| one.name).collect();
                 assert!(names.is_sorted(), "{names:?}");
                 attributes.iter().for_each(|attribute| check(&attribute.kind));
@@ -227,6 +227,6 @@ mod tests {
 
     #[test]
     fn attribute_tables_are_sorted() {
-        check(&TOP);
+        check(&TOP_LEVEL);
     }
 }

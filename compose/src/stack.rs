@@ -15,12 +15,12 @@ use shoal_proto::v1::{NetworkSpec, PayloadKind, PortSpec, StackService, StackSpe
 pub use build::ServiceBuild;
 pub(crate) use network::ranges;
 pub use project_path::ProjectPath;
-pub(crate) use project_path::written;
+pub(crate) use project_path::writable_paths;
 pub use secrets_configs::PayloadFile;
 
-use crate::project::SeccompFileError;
 use crate::diagnostic::{Diagnostic, Log};
-use crate::tree::{Node, Place, Value};
+use crate::project::SeccompFileError;
+use crate::tree::{Node, SourceLocation, Value};
 use crate::{Project, service};
 
 /// A compose project converted for deployment.
@@ -44,7 +44,7 @@ impl Stack {
     /// Returns a variable from the project's environment, such as a `COMPOSE_*` setting.
     #[must_use]
     pub fn variable(&self, name: &str) -> Option<&str> {
-        self.project.environments.own.get(name).map(String::as_str)
+        self.project.environments.root.get(name).map(String::as_str)
     }
 
     /// Returns the path of the first compose file, as specified by the user.
@@ -56,8 +56,8 @@ impl Stack {
     /// Returns `(host path, service name)` for each writable host mount. Services with inactive
     /// profiles are included because they may still be running.
     #[must_use]
-    pub fn written_paths(&self) -> Vec<(String, String)> {
-        written(&self.project)
+    pub fn writable_paths(&self) -> Vec<(String, String)> {
+        writable_paths(&self.project)
     }
 
     /// Maps an error from the cluster to a source location. `place` is a key path such as
@@ -69,20 +69,20 @@ impl Stack {
         let (mut path, mut found) = (String::new(), None);
         for name in place.split('/') {
             let Some((key, below)) = node.and_then(Node::as_map).and_then(|all| {
-                all.get_key_value(name).filter(|(key, _)| key.place != Place::default())
+                all.get_key_value(name).filter(|(key, _)| key.location != SourceLocation::default())
             }) else {
                 break;
             };
             path += if path.is_empty() { "" } else { "." };
             path += name;
-            (node, found) = (Some(below), Some(key.place));
+            (node, found) = (Some(below), Some(key.location));
         }
         found.map(|place| self.project.log.diagnostic(place, format!("{path}: {rule}")))
     }
 }
 
 /// Lookup tables for the resources that services reference, keyed as in the compose file.
-pub(crate) struct Names<'a> {
+pub(crate) struct ProjectIndex<'a> {
     project: &'a Project,
     /// Networks that the stack creates.
     pub(crate) networks: BTreeMap<String, NetworkSpec>,
@@ -103,15 +103,15 @@ pub(crate) struct Volume {
     pub(crate) options: Option<VolumeOptions>,
 }
 
-impl Names<'_> {
+impl ProjectIndex<'_> {
     /// Returns a service's cluster-wide name, `PROJECT_SERVICE`.
-    pub(crate) fn full(&self, service: &str) -> String {
+    pub(crate) fn qualified_name(&self, service: &str) -> String {
         format!("{}_{service}", self.project.name)
     }
 
     /// Returns the default image name for a service that has only `build`.
-    pub(crate) fn built(&self, service: &str) -> String {
-        self.project.built(service)
+    pub(crate) fn default_image_name(&self, service: &str) -> String {
+        self.project.default_image_name(service)
     }
 
     pub(crate) fn service(&self, name: &str) -> Option<&Node> {
@@ -119,13 +119,13 @@ impl Names<'_> {
     }
 
     /// Returns the service with the given `container_name`.
-    pub(crate) fn contained(&self, container: &str) -> Option<&str> {
-        let is_it = |service: &Node| service.text_of("container_name") == Some(container);
-        self.project.services().find(|(_, one)| is_it(one)).map(|(key, _)| key.name.as_str())
+    pub(crate) fn service_by_container_name(&self, container: &str) -> Option<&str> {
+        let is_match = |service: &Node| service.text_of("container_name") == Some(container);
+        self.project.services().find(|(_, one)| is_match(one)).map(|(key, _)| key.name.as_str())
     }
 
     /// Returns the contents of a seccomp profile, or the error from reading it.
-    pub(crate) fn profile(&self, file: &str) -> Result<&str, &SeccompFileError> {
+    pub(crate) fn seccomp_profile(&self, file: &str) -> Result<&str, &SeccompFileError> {
         match self.project.seccomp.get(file) {
             Some(Ok(text)) => Ok(text),
             Some(Err(error)) => Err(error),
@@ -149,7 +149,7 @@ impl Names<'_> {
     }
 
     /// Returns whether the service disables its health check.
-    pub(crate) fn is_unchecked(&self, name: &str) -> bool {
+    pub(crate) fn is_healthcheck_disabled(&self, name: &str) -> bool {
         let check = self.service(name).and_then(|service| service.get("healthcheck"));
         check.is_some_and(|check| {
             let test = check.get("test").and_then(|test| test.as_list().first());
@@ -175,7 +175,7 @@ impl Names<'_> {
 }
 
 /// A stack spec and the work that the caller must do before deploying it.
-pub(crate) struct Read {
+pub(crate) struct ConvertedStack {
     pub(crate) spec: StackSpec,
     /// Secret and config files to read.
     pub(crate) files: Vec<PayloadFile>,
@@ -184,20 +184,20 @@ pub(crate) struct Read {
     pub(crate) builds: Vec<ServiceBuild>,
 }
 
-pub(crate) fn read(project: &Project, log: &mut Log) -> Read {
-    let of = |kind: &str| project.root.get(kind).and_then(Node::as_map).into_iter().flatten();
-    for (key, _) in of("models") {
-        log.error(key.place, format!("models.{}: not supported yet", key.name));
+pub(crate) fn read(project: &Project, log: &mut Log) -> ConvertedStack {
+    let section = |kind: &str| project.root.get(kind).and_then(Node::as_map).into_iter().flatten();
+    for (key, _) in section("models") {
+        log.error(key.location, format!("models.{}: not supported yet", key.name));
     }
     check_names(project, log);
     check_container_names(project, log);
-    let mut networks = network::read(of("networks"), log);
-    let volumes = volume::read(of("volumes"), log);
-    let secrets = secrets_configs::read(project, PayloadKind::Secret, of("secrets"), log);
-    let configs = secrets_configs::read(project, PayloadKind::Config, of("configs"), log);
-    let names = Names {
+    let mut networks = network::read(section("networks"), log);
+    let volumes = volume::read(section("volumes"), log);
+    let secrets = secrets_configs::read(project, PayloadKind::Secret, section("secrets"), log);
+    let configs = secrets_configs::read(project, PayloadKind::Config, section("configs"), log);
+    let names = ProjectIndex {
         project,
-        networks: network::own(&networks),
+        networks: network::owned_networks(&networks),
         volumes: volumes
             .iter()
             .map(|(volume, movable)| {
@@ -219,12 +219,12 @@ pub(crate) fn read(project: &Project, log: &mut Log) -> Read {
         services.push(StackService { name: key.name.clone(), spec: Some(spec) });
     }
     let all = project.root.get("services").unwrap_or(&project.root);
-    if project.services().next().is_none() && all.value != Value::Wrong {
+    if project.services().next().is_none() && all.value != Value::Invalid {
         let rule = match project.inactive.is_empty() {
             true => "none defined; a stack needs at least one service",
             false => "all services are disabled by profiles; enable one with --profile",
         };
-        log.error(all.place, format!("services: {rule}"));
+        log.error(all.location, format!("services: {rule}"));
     }
     check_ports(project, &services, log);
     let used: BTreeSet<String> = services
@@ -233,30 +233,32 @@ pub(crate) fn read(project: &Project, log: &mut Log) -> Read {
         .flat_map(|task| task.networks.iter().map(|attached| attached.network_id.clone()))
         .collect();
     networks.retain(|network| network.external || used.contains(&network.key));
-    if let Some((network, error)) = network::pair(&mut networks, &services) {
-        let own = of("networks").find(|(key, _)| key.name == network);
-        let own = own.map(|(key, _)| (key.place, format!("networks.{network}")));
-        if let Some((place, path)) = network::asker(project, &network, &error).or(own) {
+    if let Some((network, error)) = network::record_address_pairs(&mut networks, &services) {
+        let own = section("networks").find(|(key, _)| key.name == network);
+        let own = own.map(|(key, _)| (key.location, format!("networks.{network}")));
+        if let Some((place, path)) = network::locate_error(project, &network, &error).or(own) {
             log.error(place, format!("{path}: {error}"));
         }
     }
-    let (payloads, files) = secrets_configs::kept(secrets.into_iter().chain(configs), &services);
+    let (payloads, files) =
+        secrets_configs::retain_used(secrets.into_iter().chain(configs), &services);
     let volumes = volumes.into_iter().map(|(volume, _)| volume).collect();
     let paths = project_path::read(project, &services, log);
     let builds = build::read(project, &services, log);
     let name = project.name.clone();
     // The caller knows where the files came from and fills this in.
     let source = String::new();
-    let inactive = project.inactive.keys().map(|key| names.full(&key.name)).collect();
+    let inactive = project.inactive.keys().map(|key| names.qualified_name(&key.name)).collect();
     let spec = StackSpec { name, services, networks, volumes, payloads, source, inactive };
-    Read { spec, files, paths, builds }
+    ConvertedStack { spec, files, paths, builds }
 }
 
 /// Returns the dependencies of `service` that have the condition `service_completed_successfully`.
 fn awaited_by(service: &Node) -> impl Iterator<Item = &str> {
     let all = service.get("depends_on").and_then(Node::as_map).into_iter().flatten();
-    let is_end = |on: &Node| on.text_of("condition") == Some("service_completed_successfully");
-    all.filter(move |(_, on)| is_end(on)).map(|(key, _)| key.name.as_str())
+    let awaits_completion =
+        |on: &Node| on.text_of("condition") == Some("service_completed_successfully");
+    all.filter(move |(_, on)| awaits_completion(on)).map(|(key, _)| key.name.as_str())
 }
 
 /// Reports networks, secrets or configs with the same cluster-wide name, unless both are external.
@@ -270,7 +272,7 @@ fn check_names(project: &Project, log: &mut Log) {
             match seen.insert(name, (&key.name, is_external)) {
                 Some((other, other_is)) if !(is_external && other_is) => {
                     let rule = format!("{name:?} is already used by {kind}.{other}");
-                    log.error(key.place, format!("{kind}.{}.name: {rule}", key.name));
+                    log.error(key.location, format!("{kind}.{}.name: {rule}", key.name));
                 }
                 _ => {}
             }
@@ -286,7 +288,7 @@ fn check_container_names(project: &Project, log: &mut Log) {
         let Some(name) = node.as_text().filter(|name| !name.is_empty()) else { continue };
         if let Some(other) = seen.insert(name, &key.name) {
             let at = format!("services.{}.container_name", key.name);
-            log.error(node.place, format!("{at}: {name:?} is already used by service {other}"));
+            log.error(node.location, format!("{at}: {name:?} is already used by service {other}"));
         }
     }
 }
@@ -294,9 +296,9 @@ fn check_container_names(project: &Project, log: &mut Log) {
 /// Reports conflicting published ports. Services may share a host-mode port because they can run on
 /// different nodes.
 fn check_ports(project: &Project, services: &[StackService], log: &mut Log) {
-    const MOST_COMPARED: usize = 64;
-    let place = |name: &str| -> Option<Place> {
-        Some(project.root.get("services")?.get(name)?.get("ports")?.place)
+    const MAX_COMPARISONS: usize = 64;
+    let place = |name: &str| -> Option<SourceLocation> {
+        Some(project.root.get("services")?.get(name)?.get("ports")?.location)
     };
     let mut seen: BTreeMap<(u32, i32), Vec<(&str, &PortSpec)>> = BTreeMap::new();
     for service in services {
@@ -305,10 +307,10 @@ fn check_ports(project: &Project, services: &[StackService], log: &mut Log) {
             let earlier = seen.entry((port.published_port, port.protocol)).or_default();
             let clashes = |(owner, other): &&(&str, &PortSpec)| match *owner == service.name {
                 true => other.host_ip == port.host_ip,
-                false => other.excludes(port),
+                false => other.conflicts_with(port),
             };
             // Bound the work here. The managers perform the full check.
-            let other = earlier.iter().take(MOST_COMPARED).find(clashes).map(|(owner, _)| *owner);
+            let other = earlier.iter().take(MAX_COMPARISONS).find(clashes).map(|(owner, _)| *owner);
             earlier.push((&service.name, port));
             if let Some(other) = other {
                 let (number, protocol) = (port.published_port, port.protocol());

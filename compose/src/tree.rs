@@ -8,18 +8,18 @@ use indexmap::IndexMap;
 
 /// A location in a loaded file. Lines and columns are 1-based.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub(crate) struct Place {
+pub(crate) struct SourceLocation {
     pub(crate) file: u32,
     pub(crate) line: u32,
     pub(crate) column: u32,
 }
 
 /// Number of bytes that count as one node toward the project size limit.
-const BYTES_OF_A_NODE: usize = 128;
+const BYTES_PER_NODE: usize = 128;
 
 /// Converts a byte count to its weight in nodes.
 pub(crate) fn weight_of(bytes: usize) -> usize {
-    bytes / BYTES_OF_A_NODE
+    bytes / BYTES_PER_NODE
 }
 
 /// A node's merge behavior (Compose Specification, "Merge").
@@ -49,7 +49,7 @@ pub(crate) enum Origin {
 /// A value with its source location.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Node {
-    pub(crate) place: Place,
+    pub(crate) location: SourceLocation,
     pub(crate) tag: Tag,
     pub(crate) origin: Origin,
     pub(crate) value: Value,
@@ -60,7 +60,7 @@ pub(crate) struct Node {
 pub(crate) enum Value {
     Null,
     /// An invalid value whose error has already been logged.
-    Wrong,
+    Invalid,
     Bool(bool),
     /// As written, until [`crate::normalize`] has seen what it is for.
     Number(String),
@@ -75,7 +75,7 @@ pub(crate) type Map = IndexMap<Key, Node>;
 /// A mapping key. Equality and hashing use only the name.
 #[derive(Debug, Clone)]
 pub(crate) struct Key {
-    pub(crate) place: Place,
+    pub(crate) location: SourceLocation,
     pub(crate) name: String,
 }
 
@@ -101,19 +101,23 @@ impl Borrow<str> for Key {
 }
 
 impl Node {
-    pub(crate) fn new(place: Place, value: Value) -> Self {
-        Self { place, tag: Tag::Merged, origin: Origin::Any, value }
+    pub(crate) fn new(location: SourceLocation, value: Value) -> Self {
+        Self { location, tag: Tag::Merged, origin: Origin::Any, value }
     }
 
-    pub(crate) fn text(place: Place, text: impl Into<String>) -> Self {
-        Self::new(place, Value::Text(text.into()))
+    pub(crate) fn text(location: SourceLocation, text: impl Into<String>) -> Self {
+        Self::new(location, Value::Text(text.into()))
     }
 
     /// Creates a mapping whose keys and values all have the same location.
-    pub(crate) fn map(place: Place, entries: impl IntoIterator<Item = (String, Value)>) -> Self {
+    pub(crate) fn map(
+        location: SourceLocation,
+        entries: impl IntoIterator<Item = (String, Value)>,
+    ) -> Self {
         let entries = entries.into_iter();
-        let entries = entries.map(|(name, value)| (Key { place, name }, Self::new(place, value)));
-        Self::new(place, Value::Map(entries.collect()))
+        let entries =
+            entries.map(|(name, value)| (Key { location, name }, Self::new(location, value)));
+        Self::new(location, Value::Map(entries.collect()))
     }
 
     /// Returns the node's direct children.
@@ -138,33 +142,38 @@ impl Node {
     }
 
     /// Compares two nodes by value, ignoring source locations.
-    pub(crate) fn is_same(&self, other: &Self) -> bool {
+    pub(crate) fn value_eq(&self, other: &Self) -> bool {
         match (&self.value, &other.value) {
             (Value::List(own), Value::List(others)) => {
                 own.len() == others.len()
-                    && own.iter().zip(others).all(|(one, other)| one.is_same(other))
+                    && own.iter().zip(others).all(|(one, other)| one.value_eq(other))
             }
             (Value::Map(own), Value::Map(others)) => {
-                let is_there = |(key, node): (&Key, &Self)| {
-                    others.get(key).is_some_and(|other| node.is_same(other))
+                let has_equal = |(key, node): (&Key, &Self)| {
+                    others.get(key).is_some_and(|other| node.value_eq(other))
                 };
-                own.len() == others.len() && own.iter().all(is_there)
+                own.len() == others.len() && own.iter().all(has_equal)
             }
             (own, other) => own == other,
         }
     }
 
     /// Returns a canonical string that is identical for nodes with equal values.
-    pub(crate) fn said(&self) -> String {
+    pub(crate) fn canonical_string(&self) -> String {
         match &self.value {
             Value::List(items) => {
-                format!("[{}]", items.iter().map(Self::said).collect::<Vec<_>>().join(","))
+                format!(
+                    "[{}]",
+                    items.iter().map(Self::canonical_string).collect::<Vec<_>>().join(",")
+                )
             }
             Value::Map(entries) => {
-                let said: BTreeMap<&str, &Self> =
+                let sorted: BTreeMap<&str, &Self> =
                     entries.iter().map(|(key, node)| (key.name.as_str(), node)).collect();
-                let said = said.iter().map(|(name, node)| format!("{name:?}:{}", node.said()));
-                format!("{{{}}}", said.collect::<Vec<_>>().join(","))
+                let sorted = sorted
+                    .iter()
+                    .map(|(name, node)| format!("{name:?}:{}", node.canonical_string()));
+                format!("{{{}}}", sorted.collect::<Vec<_>>().join(","))
             }
             scalar => format!("{scalar:?}"),
         }
@@ -185,11 +194,11 @@ impl Node {
     }
 
     /// Returns the mapping under `name`, creating it if it is missing or null.
-    pub(crate) fn below(&mut self, name: &str) -> Option<&mut Map> {
-        let place = self.place;
+    pub(crate) fn get_or_insert_map(&mut self, name: &str) -> Option<&mut Map> {
+        let location = self.location;
         let entries = self.as_map_mut()?;
-        let key = Key { place, name: name.to_owned() };
-        let node = entries.entry(key).or_insert_with(|| Self::new(place, Value::Null));
+        let key = Key { location, name: name.to_owned() };
+        let node = entries.entry(key).or_insert_with(|| Self::new(location, Value::Null));
         if node.value == Value::Null {
             node.value = Value::Map(Map::new());
         }
@@ -197,12 +206,12 @@ impl Node {
     }
 
     /// Sets the entry `name` if it is missing or null.
-    pub(crate) fn usual(&mut self, name: &str, value: impl FnOnce() -> Value) {
-        let place = self.place;
+    pub(crate) fn set_default(&mut self, name: &str, value: impl FnOnce() -> Value) {
+        let location = self.location;
         let Some(entries) = self.as_map_mut() else { return };
         if entries.get(name).is_none_or(|node| node.value == Value::Null) {
-            let key = Key { place, name: name.to_owned() };
-            entries.insert(key, Self::new(place, value()));
+            let key = Key { location, name: name.to_owned() };
+            entries.insert(key, Self::new(location, value()));
         }
     }
 
@@ -242,7 +251,7 @@ impl Value {
 
     pub(crate) fn describe(&self) -> &'static str {
         match self {
-            Self::Null | Self::Wrong => "nothing",
+            Self::Null | Self::Invalid => "nothing",
             Self::Bool(_) => "a boolean",
             Self::Number(_) => "a number",
             Self::Text(_) => "a string",

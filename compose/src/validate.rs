@@ -5,12 +5,12 @@ mod cycle;
 mod reference;
 mod top_level;
 
-use shoal_proto::text::suggest::{any_of, nearest};
+use shoal_proto::text::suggest::{join_with_or, nearest};
 
 use crate::diagnostic::Log;
-use crate::name::is_key;
-use crate::spec::{Kind, TOP};
-use crate::tree::{Map, Node, Place, Value};
+use crate::name::is_valid_key;
+use crate::spec::{Kind, TOP_LEVEL};
+use crate::tree::{Map, Node, SourceLocation, Value};
 pub(crate) use cycle::{Edges, cycles};
 
 /// A validation rule applied to every service.
@@ -20,7 +20,7 @@ const RULES: &[Rule] = &[
     conflict::image,
     conflict::build,
     conflict::network_mode,
-    conflict::amounts,
+    conflict::legacy_attributes,
     conflict::container_name,
     conflict::mounts,
     conflict::watch,
@@ -43,37 +43,41 @@ struct Checker<'a> {
 
 impl<'a> Checker<'a> {
     /// Returns the top-level section `kind`, such as `networks`.
-    fn all(&self, kind: &str) -> Option<&'a Map> {
+    fn section(&self, kind: &str) -> Option<&'a Map> {
         self.project.get(kind)?.as_map()
     }
 
     fn has(&self, kind: &str, name: &str) -> bool {
         match self.project.get(kind).map(|all| &all.value) {
             // The section is invalid and already reported. Avoid follow-on errors.
-            Some(Value::Wrong) => true,
+            Some(Value::Invalid) => true,
             Some(Value::Map(all)) => all.contains_key(name),
             _ => false,
         }
     }
 
     fn names(&self, kind: &str) -> impl Iterator<Item = &'a str> {
-        self.all(kind).into_iter().flatten().map(|(key, _)| key.name.as_str())
+        self.section(kind).into_iter().flatten().map(|(key, _)| key.name.as_str())
     }
 }
 
 pub(crate) fn check(project: &Node, inactive: &Map, log: &mut Log) {
-    needed(&TOP, "", project, log);
+    check_required(&TOP_LEVEL, "", project, log);
     let checker = Checker { project, inactive };
     for kind in ["services", "networks", "volumes", "secrets", "configs"] {
-        for key in
-            checker.all(kind).into_iter().flat_map(Map::keys).filter(|key| !is_key(&key.name))
+        for key in checker
+            .section(kind)
+            .into_iter()
+            .flat_map(Map::keys)
+            .filter(|key| !is_valid_key(&key.name))
         {
-            let one = kind.trim_end_matches('s');
-            let rule = format!("a {one} name may contain only letters, digits, '.', '_' and '-'");
-            log.error(key.place, format!("{kind}: {:?}: {rule}", key.name));
+            let singular = kind.trim_end_matches('s');
+            let rule =
+                format!("a {singular} name may contain only letters, digits, '.', '_' and '-'");
+            log.error(key.location, format!("{kind}: {:?}: {rule}", key.name));
         }
     }
-    for (key, service) in checker.all("services").into_iter().flatten() {
+    for (key, service) in checker.section("services").into_iter().flatten() {
         let at = format!("services.{}", key.name);
         RULES.iter().for_each(|rule| rule(&checker, &at, service, log));
     }
@@ -82,39 +86,41 @@ pub(crate) fn check(project: &Node, inactive: &Map, log: &mut Log) {
 }
 
 /// Recursively reports missing required attributes.
-fn needed(kind: &'static Kind, at: &str, node: &Node, log: &mut Log) {
+fn check_required(kind: &'static Kind, at: &str, node: &Node, log: &mut Log) {
     match (kind, &node.value) {
         (Kind::Short(_, kind) | Kind::Named(_, kind) | Kind::Either(_, kind), _) => {
-            needed(kind, at, node, log);
+            check_required(kind, at, node, log);
         }
-        (Kind::List(kind, _), Value::List(items)) if is_deep(kind) => {
-            items.iter().for_each(|item| needed(kind, at, item, log));
+        (Kind::List(kind, _), Value::List(items)) if may_contain_mappings(kind) => {
+            items.iter().for_each(|item| check_required(kind, at, item, log));
         }
-        (Kind::Map(kind), Value::Map(entries)) if is_deep(kind) => {
+        (Kind::Map(kind), Value::Map(entries)) if may_contain_mappings(kind) => {
             let below =
                 |name: &str| if at.is_empty() { name.to_owned() } else { format!("{at}.{name}") };
-            entries.iter().for_each(|(key, node)| needed(kind, &below(&key.name), node, log));
+            entries
+                .iter()
+                .for_each(|(key, node)| check_required(kind, &below(&key.name), node, log));
         }
-        (Kind::Record(attributes) | Kind::RecordOf(_, attributes), Value::Map(entries)) => {
+        (Kind::Record(attributes) | Kind::TaggedRecord(_, attributes), Value::Map(entries)) => {
             for attribute in *attributes {
                 let name = attribute.name;
                 let own = entries.get(name).filter(|node| node.value != Value::Null);
                 let below = || if at.is_empty() { name.to_owned() } else { format!("{at}.{name}") };
                 match own {
-                    Some(own) if is_deep(&attribute.kind) => {
-                        needed(&attribute.kind, &below(), own, log);
+                    Some(own) if may_contain_mappings(&attribute.kind) => {
+                        check_required(&attribute.kind, &below(), own, log);
                     }
                     Some(_) => {}
                     None => {
-                        let Some(want) = attribute.needed else { continue };
+                        let Some(want) = attribute.required else { continue };
                         let want = match attribute.kind {
                             Kind::Choice(known) => {
-                                format!("; expected {}", any_of(known.iter().copied()))
+                                format!("; expected {}", join_with_or(known.iter().copied()))
                             }
                             _ if want.is_empty() => String::new(),
                             _ => format!("; expected {want}"),
                         };
-                        log.error(node.place, format!("{}: is missing{want}", below()));
+                        log.error(node.location, format!("{}: is missing{want}", below()));
                     }
                 }
             }
@@ -124,18 +130,18 @@ fn needed(kind: &'static Kind, at: &str, node: &Node, log: &mut Log) {
 }
 
 /// Returns whether a value of this kind can contain mappings.
-fn is_deep(kind: &Kind) -> bool {
+fn may_contain_mappings(kind: &Kind) -> bool {
     match kind {
-        Kind::Short(_, kind) | Kind::Map(kind) | Kind::List(kind, _) => is_deep(kind),
-        Kind::Record(_) | Kind::RecordOf(..) | Kind::Named(..) | Kind::Either(..) => true,
+        Kind::Short(_, kind) | Kind::Map(kind) | Kind::List(kind, _) => may_contain_mappings(kind),
+        Kind::Record(_) | Kind::TaggedRecord(..) | Kind::Named(..) | Kind::Either(..) => true,
         _ => false,
     }
 }
 
 /// Reports a reference to an undefined name and suggests a close match, if any.
-fn unknown<'n>(
+fn report_undefined<'n>(
     log: &mut Log,
-    place: Place,
+    location: SourceLocation,
     at: &str,
     (kind, name): (&str, &str),
     known: impl Iterator<Item = &'n str>,
@@ -150,5 +156,5 @@ fn unknown<'n>(
         None if rule.is_empty() => String::new(),
         None => format!("; {rule}"),
     };
-    log.error(place, format!("{at}: undefined {kind} {name:?}{rule}"));
+    log.error(location, format!("{at}: undefined {kind} {name:?}{rule}"));
 }

@@ -1,7 +1,7 @@
 //! Errors for single values in a compose file. Callers add the attribute path and the location
 //! when they turn an error into a diagnostic.
 
-use shoal_proto::text::suggest::any_of;
+use shoal_proto::text::suggest::join_with_or;
 use shoal_proto::units::bytesize::ByteSizeError;
 use shoal_proto::units::duration::DurationError;
 
@@ -16,7 +16,7 @@ pub(crate) enum ValueError {
     /// The value has the right type but not the required format.
     #[error("invalid {subject} {value:?}: expected {expected}")]
     Invalid { subject: &'static str, value: String, expected: &'static str },
-    #[error("invalid value {value:?}: expected {}", any_of(.known.iter().copied()))]
+    #[error("invalid value {value:?}: expected {}", join_with_or(.known.iter().copied()))]
     Choice { value: String, known: &'static [&'static str] },
     #[error("expected true or false, found {0:?}")]
     NotBoolean(String),

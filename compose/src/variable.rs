@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::interpolate::{MAX_DEPTH, closing, name_length};
+use crate::interpolate::{MAX_DEPTH, find_closing_brace, name_length};
 use crate::tree::{Node, Value};
 
 /// A variable, as described by its first reference.
@@ -19,14 +19,14 @@ pub struct Variable {
 /// Adds the variables referenced in an uninterpolated tree to `found`.
 pub(crate) fn collect(node: &Node, found: &mut BTreeMap<String, Variable>) {
     match &node.value {
-        Value::Text(text) => of(text, found, 0),
+        Value::Text(text) => collect_from_text(text, found, 0),
         Value::List(items) => items.iter().for_each(|item| collect(item, found)),
         Value::Map(entries) => entries.values().for_each(|value| collect(value, found)),
         _ => {}
     }
 }
 
-fn of(text: &str, found: &mut BTreeMap<String, Variable>, depth: usize) {
+fn collect_from_text(text: &str, found: &mut BTreeMap<String, Variable>, depth: usize) {
     // Interpolation rejects deeper nesting.
     if depth > MAX_DEPTH {
         return;
@@ -38,7 +38,7 @@ fn of(text: &str, found: &mut BTreeMap<String, Variable>, depth: usize) {
             rest = after;
             continue;
         }
-        let inner = match rest.strip_prefix('{').map(|inner| (inner, closing(inner))) {
+        let inner = match rest.strip_prefix('{').map(|inner| (inner, find_closing_brace(inner))) {
             Some((inner, Some(end))) => Some(&inner[..end]),
             // Interpolation rejects the entire value.
             Some((_, None)) => return,
@@ -56,7 +56,7 @@ fn of(text: &str, found: &mut BTreeMap<String, Variable>, depth: usize) {
                 Some('+') => variable.alternate = chars.as_str().to_owned(),
                 _ => {}
             }
-            of(chars.as_str(), found, depth + 1);
+            collect_from_text(chars.as_str(), found, depth + 1);
         }
         if !name.is_empty() {
             found.entry(name.to_owned()).or_insert(variable);

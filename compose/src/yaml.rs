@@ -10,7 +10,7 @@ use granit_parser::{Event, Parser, ScalarStyle, Span, StrInput, Tag as YamlTag, 
 
 use crate::diagnostic::Log;
 use crate::number;
-use crate::tree::{Key, Map, Node, Place, Tag, Value};
+use crate::tree::{Key, Map, Node, SourceLocation, Tag, Value};
 
 /// Maximum nesting depth after alias expansion. Bounds the recursion of all tree traversals.
 const MAX_DEPTH: usize = 100;
@@ -33,9 +33,9 @@ pub(crate) fn parse(file: u32, text: &str, log: &mut Log) -> Option<Vec<Node>> {
             (Event::DocumentStart(..), _) => {
                 let (event, span) = builder.next()?;
                 if documents.len() == MAX_DOCUMENTS {
-                    let place = builder.place(span.start.line(), span.start.col());
+                    let location = builder.location(span.start.line(), span.start.col());
                     let rule = format!("the file has more than {MAX_DOCUMENTS} documents");
-                    builder.log.error(place, rule);
+                    builder.log.error(location, rule);
                     return None;
                 }
                 let root = builder.build(event, span, 0)?;
@@ -48,7 +48,7 @@ pub(crate) fn parse(file: u32, text: &str, log: &mut Log) -> Option<Vec<Node>> {
 }
 
 /// An anchored node that aliases can refer to.
-struct Anchored {
+struct Anchor {
     node: Node,
     /// Number of levels below the node.
     height: usize,
@@ -59,14 +59,14 @@ struct Anchored {
 struct Builder<'i, 'l> {
     events: Parser<'i, StrInput<'i>>,
     file: u32,
-    anchors: BTreeMap<usize, Rc<Anchored>>,
+    anchors: BTreeMap<usize, Rc<Anchor>>,
     log: &'l mut Log,
 }
 
 impl<'i> Builder<'i, '_> {
-    fn place(&self, line: usize, column: usize) -> Place {
+    fn location(&self, line: usize, column: usize) -> SourceLocation {
         let number = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
-        Place { file: self.file, line: number(line.max(1)), column: number(column + 1) }
+        SourceLocation { file: self.file, line: number(line.max(1)), column: number(column + 1) }
     }
 
     fn next(&mut self) -> Option<(Event<'i>, Span)> {
@@ -74,30 +74,35 @@ impl<'i> Builder<'i, '_> {
             Ok(next) => Some(next),
             Err(error) => {
                 let mark = error.marker();
-                let place = self.place(mark.line(), mark.col());
-                self.log.error(place, format!("invalid YAML: {}", error.info()));
+                let location = self.location(mark.line(), mark.col());
+                self.log.error(location, format!("invalid YAML: {}", error.info()));
                 None
             }
         }
     }
 
     /// Enforces the depth and size limits. Logs an error and returns `None` if either is exceeded.
-    fn admit(&mut self, place: Place, depth: usize, weight: usize) -> Option<()> {
+    fn check_limits(
+        &mut self,
+        location: SourceLocation,
+        depth: usize,
+        weight: usize,
+    ) -> Option<()> {
         if depth > MAX_DEPTH {
             let rule = "the compose file is nested too deeply";
-            self.log.error(place, format!("{rule}: more than {MAX_DEPTH} levels"));
+            self.log.error(location, format!("{rule}: more than {MAX_DEPTH} levels"));
             return None;
         }
-        self.log.admit(place, weight)
+        self.log.charge(location, weight)
     }
 
     fn build(&mut self, event: Event<'i>, span: Span, depth: usize) -> Option<Node> {
-        let place = self.place(span.start.line(), span.start.col());
-        self.admit(place, depth, 1)?;
+        let location = self.location(span.start.line(), span.start.col());
+        self.check_limits(location, depth, 1)?;
         let (value, anchor, tag) = match event {
             Event::Scalar(text, style, anchor, tag) => {
                 let is_text = style != ScalarStyle::Plain || is_core(tag.as_ref(), "str");
-                let is_text = is_text || foreign(tag.as_deref()).is_some();
+                let is_text = is_text || unknown_tag(tag.as_deref()).is_some();
                 let value = match is_text && !is_core(tag.as_ref(), "int") {
                     true => Value::Text(text.into_owned()),
                     false => scalar(&text),
@@ -106,11 +111,14 @@ impl<'i> Builder<'i, '_> {
             }
             Event::Alias(anchor) => {
                 let Some(anchored) = self.anchors.get(&anchor).cloned() else {
-                    self.log.error(place, "recursive alias: it refers to an anchor that contains it");
+                    self.log.error(
+                        location,
+                        "recursive alias: it refers to an anchor that contains it",
+                    );
                     return None;
                 };
-                self.admit(place, depth + anchored.height, anchored.weight)?;
-                return Some(Node { place, ..anchored.node.clone() });
+                self.check_limits(location, depth + anchored.height, anchored.weight)?;
+                return Some(Node { location, ..anchored.node.clone() });
             }
             Event::SequenceStart(_, anchor, tag) => {
                 let mut items = Vec::new();
@@ -125,22 +133,22 @@ impl<'i> Builder<'i, '_> {
             Event::MappingStart(_, anchor, tag) => (self.mapping(depth)?, anchor, tag),
             _ => (Value::Null, 0, None),
         };
-        let node = Node { tag: self.tag(place, tag.as_deref()), ..Node::new(place, value) };
+        let node = Node { tag: self.tag(location, tag.as_deref()), ..Node::new(location, value) };
         if anchor != 0 {
             let (height, weight) = (height(&node), node.weight());
             // Charge for the stored copy too, because anchors can be nested.
-            self.admit(place, depth, weight)?;
-            self.anchors.insert(anchor, Rc::new(Anchored { node: node.clone(), height, weight }));
+            self.check_limits(location, depth, weight)?;
+            self.anchors.insert(anchor, Rc::new(Anchor { node: node.clone(), height, weight }));
         }
         Some(node)
     }
 
     /// Converts `!reset` and `!override`, and warns about other custom tags. Core YAML tags are
     /// handled with the value.
-    fn tag(&mut self, place: Place, tag: Option<&YamlTag>) -> Tag {
-        if let Some(name) = foreign(tag) {
+    fn tag(&mut self, location: SourceLocation, tag: Option<&YamlTag>) -> Tag {
+        if let Some(name) = unknown_tag(tag) {
             let rule = "has no effect: only the tags !reset and !override are supported";
-            self.log.warn(place, format!("!{name} {rule}"));
+            self.log.warn(location, format!("!{name} {rule}"));
         }
         match tag {
             Some(tag) if tag.handle() == "!" && tag.suffix() == "reset" => Tag::Reset,
@@ -164,22 +172,22 @@ impl<'i> Builder<'i, '_> {
                 Value::Text(name) | Value::Number(name) => name,
                 Value::Bool(value) => value.to_string(),
                 Value::Null => String::new(),
-                Value::List(_) | Value::Map(_) | Value::Wrong => {
-                    self.log.error(key.place, "a key must be a string");
+                Value::List(_) | Value::Map(_) | Value::Invalid => {
+                    self.log.error(key.location, "a key must be a string");
                     continue;
                 }
             };
             let first = match name.as_str() {
-                "<<" => merged.first().map(|(place, _): &(Place, Node)| *place),
-                name => entries.get_key_value(name).map(|(first, _)| first.place),
+                "<<" => merged.first().map(|(location, _): &(SourceLocation, Node)| *location),
+                name => entries.get_key_value(name).map(|(first, _)| first.location),
             };
-            if let Some(Place { line, .. }) = first {
+            if let Some(SourceLocation { line, .. }) = first {
                 let rule = format!("is already defined on line {line}");
-                self.log.error(key.place, format!("the key {name:?} {rule}"));
+                self.log.error(key.location, format!("the key {name:?} {rule}"));
             } else if name == "<<" {
-                merged.push((key.place, value));
+                merged.push((key.location, value));
             } else {
-                entries.insert(Key { place: key.place, name }, value);
+                entries.insert(Key { location: key.location, name }, value);
             }
         }
         for (_, value) in merged {
@@ -198,14 +206,14 @@ impl<'i> Builder<'i, '_> {
             }
             Value::List(items) => items.into_iter().for_each(|item| self.merge(item, entries)),
             Value::Null => {}
-            _ => self.log.error(value.place, "<< takes a mapping or a list of mappings"),
+            _ => self.log.error(value.location, "<< takes a mapping or a list of mappings"),
         }
     }
 }
 
 /// Returns the name of an unknown custom tag such as `!vault`. As in Docker Compose, the tag is
 /// ignored and a tagged scalar is a string.
-fn foreign(tag: Option<&YamlTag>) -> Option<&str> {
+fn unknown_tag(tag: Option<&YamlTag>) -> Option<&str> {
     let tag = tag.filter(|tag| tag.handle() == "!")?;
     Some(tag.suffix()).filter(|name| !["reset", "override"].contains(name))
 }

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use serde_json::Value;
-use shoal_compose::{Errors, LoadOptions, Loaded, SourceFile, dotenv, load};
+use shoal_compose::{Errors, LoadOptions, LoadedProject, SourceFile, dotenv, load};
 
 use archive::{Files, ROOT, files};
 
@@ -74,7 +74,7 @@ const DIFFERENCES: &[(&str, &[&str])] = &[
 ];
 
 /// Reads a corpus file, resolving `.` and `..` in the path.
-fn text(files: &Files, path: &str) -> io::Result<String> {
+fn read_file(files: &Files, path: &str) -> io::Result<String> {
     let mut parts: Vec<&str> = Vec::new();
     for part in path.split('/').filter(|part| !matches!(*part, "" | ".")) {
         match part {
@@ -90,7 +90,7 @@ fn text(files: &Files, path: &str) -> io::Result<String> {
 struct Case<'a> {
     files: &'a Files,
     name: String,
-    folder: String,
+    dir: String,
     run: Value,
 }
 
@@ -100,22 +100,23 @@ fn strings(value: &Value) -> Vec<String> {
 }
 
 impl Case<'_> {
-    fn load(&self) -> Result<Loaded, String> {
+    fn load(&self) -> Result<LoadedProject, String> {
         let below = |path: &str| match path {
-            "." => self.folder.clone(),
-            path => format!("{}/{path}", self.folder),
+            "." => self.dir.clone(),
+            path => format!("{}/{path}", self.dir),
         };
-        let read = |path: &str| text(self.files, path);
+        let read = |path: &str| read_file(self.files, path);
         let working_dir = below(self.run["project_directory"].as_str().unwrap_or("."));
         let own: BTreeMap<String, String> =
             serde_json::from_value(self.run["env"].clone()).unwrap_or_default();
         let mut environment = BTreeMap::new();
         if let Ok(text) = read(&format!("{working_dir}/.env")) {
-            dotenv::parse(&text, &mut environment, &|name| own.get(name).cloned()).map_err(|error| error.to_string())?;
+            dotenv::parse(&text, &mut environment, &|name| own.get(name).cloned())
+                .map_err(|error| error.to_string())?;
         }
         environment.extend(own);
         environment.entry("HOME".to_owned()).or_insert_with(|| "/home/corpus".to_owned());
-        environment.values_mut().for_each(|value| *value = value.replace("@WD@", &self.folder));
+        environment.values_mut().for_each(|value| *value = value.replace("@WD@", &self.dir));
         let mut profiles = strings(&self.run["profiles"]);
         if profiles.is_empty() {
             let named = environment.get("COMPOSE_PROFILES").into_iter();
@@ -138,13 +139,13 @@ impl Case<'_> {
 
     /// Returns the reference output, or `None` if the reference rejects the input.
     fn expected(&self) -> Option<Value> {
-        let path = format!("{}/{}", self.folder, self.run["expected"].as_str()?);
+        let path = format!("{}/{}", self.dir, self.run["expected"].as_str()?);
         let up = |times: usize| {
-            let parts: Vec<&str> = self.folder.split('/').collect();
+            let parts: Vec<&str> = self.dir.split('/').collect();
             parts[..parts.len() - times].join("/")
         };
-        let text = text(self.files, &path).unwrap();
-        let text = text.replace("@WD@", &self.folder).replace("@WD_PARENT@", &up(1));
+        let text = read_file(self.files, &path).unwrap();
+        let text = text.replace("@WD@", &self.dir).replace("@WD_PARENT@", &up(1));
         Some(serde_json::from_str(&text.replace("@WD_PARENT2@", &up(2))).unwrap())
     }
 
@@ -154,14 +155,15 @@ impl Case<'_> {
             (Err(_), None) => None,
             (Ok(_), None) => {
                 let path = self.run["expected_error"].as_str().unwrap_or_default();
-                let rule = text(self.files, &format!("{}/{path}", self.folder)).unwrap_or_default();
+                let rule =
+                    read_file(self.files, &format!("{}/{path}", self.dir)).unwrap_or_default();
                 Some(format!("accepted, but the reference fails with: {}", rule.trim()))
             }
             (Err(errors), Some(_)) => Some(format!("rejected: {errors}")),
             (Ok(loaded), Some(mut expected)) => {
                 let mut found = serde_json::to_value(&loaded.project).unwrap();
-                plain(&mut found);
-                plain(&mut expected);
+                normalize_numbers(&mut found);
+                normalize_numbers(&mut expected);
                 let mut all = Vec::new();
                 compare("", &found, &expected, &mut all);
                 (!all.is_empty()).then(|| all.join("\n    "))
@@ -171,14 +173,14 @@ impl Case<'_> {
 }
 
 /// Rounds all numbers to single precision, which the reference uses for CPUs.
-fn plain(value: &mut Value) {
+fn normalize_numbers(value: &mut Value) {
     match value {
         Value::Number(number) => {
             let number = number.as_f64().map_or(0.0, |number| f64::from(number as f32));
             *value = Value::from(number);
         }
-        Value::Array(items) => items.iter_mut().for_each(plain),
-        Value::Object(entries) => entries.values_mut().for_each(plain),
+        Value::Array(items) => items.iter_mut().for_each(normalize_numbers),
+        Value::Object(entries) => entries.values_mut().for_each(normalize_numbers),
         _ => {}
     }
 }
@@ -214,8 +216,8 @@ fn cases(files: &Files) -> Vec<Case<'_>> {
 fn all_runs(files: &Files) -> Vec<Case<'_>> {
     let mut cases = Vec::new();
     for (path, content) in files {
-        let Some(folder) = path.strip_suffix("/case.json") else { continue };
-        let name = folder.strip_prefix(ROOT).unwrap().trim_start_matches('/');
+        let Some(dir) = path.strip_suffix("/case.json") else { continue };
+        let name = dir.strip_prefix(ROOT).unwrap().trim_start_matches('/');
         let case: Value = serde_json::from_slice(content).unwrap();
         let runs = match case["runs"].as_array() {
             Some(runs) => runs.clone(),
@@ -227,7 +229,7 @@ fn all_runs(files: &Files) -> Vec<Case<'_>> {
                 None => format!("{name}:{}", run["files"][0].as_str().unwrap_or_default()),
                 _ => name.to_owned(),
             };
-            cases.push(Case { files, name: own, folder: folder.to_owned(), run });
+            cases.push(Case { files, name: own, dir: dir.to_owned(), run });
         }
     }
     cases
@@ -246,7 +248,10 @@ fn corpus_matches_reference() {
         match (case.difference(), reason(&case.name)) {
             (Some(difference), None) => failures.push(format!("{}\n    {difference}", case.name)),
             (None, Some(reason)) => {
-                failures.push(format!("{} matches the reference but is listed as different: {reason}", case.name));
+                failures.push(format!(
+                    "{} matches the reference but is listed as different: {reason}",
+                    case.name
+                ));
             }
             _ => {}
         }
@@ -260,11 +265,11 @@ fn corpus_matches_reference() {
 fn printed_project_round_trips() {
     let files = files();
     // An empty Dockerfile name becomes the default name when reloaded.
-    let is_right = |case: &&Case<'_>| {
+    let is_applicable = |case: &&Case<'_>| {
         case.expected().is_some()
             && !case.name.starts_with("docker-compose/fixtures/simple-build-test")
     };
-    for case in cases(&files).iter().filter(is_right) {
+    for case in cases(&files).iter().filter(is_applicable) {
         let Ok(loaded) = case.load() else { continue };
         let yaml = loaded.project.to_yaml();
         let environment = BTreeMap::new();
@@ -276,11 +281,11 @@ fn printed_project_round_trips() {
             profiles: &["*".to_owned()],
         };
         let sources = vec![SourceFile::new("printed.yml", yaml.as_str())];
-        let again = load(sources, &options, &|path| text(&files, path));
-        let again = again.unwrap_or_else(|errors| panic!("{}: {errors}\n{yaml}", case.name));
+        let reloaded = load(sources, &options, &|path| read_file(&files, path));
+        let reloaded = reloaded.unwrap_or_else(|errors| panic!("{}: {errors}\n{yaml}", case.name));
         let (one, other) = (
             serde_json::to_value(&loaded.project).unwrap(),
-            serde_json::to_value(&again.project).unwrap(),
+            serde_json::to_value(&reloaded.project).unwrap(),
         );
         let mut all = Vec::new();
         compare("", &other, &one, &mut all);
@@ -293,21 +298,21 @@ fn printed_project_round_trips() {
 fn loads_real_world_files() {
     let files = files();
     let (mut count, mut failures) = (0, Vec::new());
-    let environment = FIELD.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let environment = APP_VARIABLES.map(|(name, value)| (name.to_owned(), value.to_owned()));
     for (path, content) in &files {
         if !path.starts_with(&format!("{ROOT}/field/")) || !path.ends_with("/compose.yml") {
             continue;
         }
         count += 1;
-        let text_of = String::from_utf8(content.clone()).unwrap();
-        failures.extend(read_one(&files, path, text_of, &environment.clone().into()).err());
+        let source_text = String::from_utf8(content.clone()).unwrap();
+        failures.extend(read_one(&files, path, source_text, &environment.clone().into()).err());
     }
     assert!(count >= 20, "{count} files");
     assert!(failures.is_empty(), "{} of {count}\n{}", failures.len(), failures.join("\n\n"));
 }
 
 /// Variables that these applications require users to set.
-const FIELD: [(&str, &str); 20] = [
+const APP_VARIABLES: [(&str, &str); 20] = [
     ("AUTHENTIK_SECRET_KEY", "key"),
     ("CHECK_INTERVAL", "30s"),
     ("CHECK_RETRIES", "3"),
@@ -336,21 +341,21 @@ const FIELD: [(&str, &str); 20] = [
 fn loads_docker_stack_config_output() {
     let files = files();
     let (mut count, mut failures) = (0, Vec::new());
-    let is_right = |case: &Case<'_>| {
+    let is_applicable = |case: &Case<'_>| {
         !case.name.starts_with("quirks/err-") && !case.name.starts_with("apps/sentry-swarm")
     };
-    for case in all_runs(&files).into_iter().filter(is_right) {
+    for case in all_runs(&files).into_iter().filter(is_applicable) {
         let stack = &case.run["stack_deploy"];
         let is_whole = !stack["specs"].is_null() || !case.run["expected_specs"].is_null();
         let path = stack["config"].as_str().or(case.run["expected_config"].as_str());
         let Some(path) = path.filter(|_| is_whole) else { continue };
         count += 1;
-        let path = format!("{}/{path}", case.folder);
-        let text_of = text(&files, &path).unwrap();
-        let text_of = ["@WD@", "@WD_PARENT@", "@WD_PARENT2@"]
+        let path = format!("{}/{path}", case.dir);
+        let source_text = read_file(&files, &path).unwrap();
+        let source_text = ["@WD@", "@WD_PARENT@", "@WD_PARENT2@"]
             .iter()
-            .fold(text_of, |text, name| text.replace(name, "/srv"));
-        let read = read_one(&files, &path, text_of, &BTreeMap::new());
+            .fold(source_text, |text, name| text.replace(name, "/srv"));
+        let read = read_one(&files, &path, source_text, &BTreeMap::new());
         failures.extend(read.err().filter(|errors| !errors.contains("undefined service")));
     }
     assert!(count > 100, "{count} files");
@@ -360,9 +365,9 @@ fn loads_docker_stack_config_output() {
 fn read_one(
     files: &Files,
     path: &str,
-    text_of: String,
+    source_text: String,
     environment: &BTreeMap<String, String>,
-) -> Result<Loaded, String> {
+) -> Result<LoadedProject, String> {
     let options = LoadOptions {
         project_name: Some("field"),
         default_name: "",
@@ -370,6 +375,6 @@ fn read_one(
         environment,
         profiles: &[],
     };
-    let file = SourceFile::new(path, text_of);
-    load(vec![file], &options, &|path| text(files, path)).map_err(|errors| errors.to_string())
+    let file = SourceFile::new(path, source_text);
+    load(vec![file], &options, &|path| read_file(files, path)).map_err(|errors| errors.to_string())
 }

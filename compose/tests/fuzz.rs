@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use shoal_compose::{LoadOptions, SourceFile, dotenv, load, load_stack};
-use shoal_fuzz::{Random, Target, alone, fuzz, limited};
+use shoal_fuzz::{Random, Target, fuzz, run_isolated, with_limits};
 
 /// Memory limit in bytes for loading a 1 MB file.
-const MEMORY: usize = 100 << 20;
+const MEMORY_LIMIT: usize = 100 << 20;
 
 const WORDS: &[&[u8]] = &[
     b"services:\n",
@@ -59,20 +59,20 @@ fn options(environment: &BTreeMap<String, String>) -> LoadOptions<'_> {
     }
 }
 
-fn make(random: &mut Random) -> Vec<u8> {
+fn generate(random: &mut Random) -> Vec<u8> {
     (0..random.below(20)).flat_map(|_| random.pick(WORDS).to_vec()).collect()
 }
 
 fn target(test: shoal_fuzz::Test) -> Target {
     let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
-    Target { test, corpus, memory: MEMORY, words: WORDS, block: 1, make, mend: |_| () }
+    Target { test, corpus, memory: MEMORY_LIMIT, words: WORDS, block: 1, generate, fixup: |_| () }
 }
 
 /// Every referenced file resolves to the input itself. Any project that loads must load again after
 /// printing.
 #[test]
 fn fuzz_files() {
-    fuzz(&target(shoal_fuzz::test!("fuzz_files")), |bytes| {
+    fuzz(&target(shoal_fuzz::test!()), |bytes| {
         let text = String::from_utf8_lossy(bytes).into_owned();
         let environment = BTreeMap::from([("A".to_owned(), "a".to_owned())]);
         let options = options(&environment);
@@ -92,14 +92,14 @@ fn fuzz_files() {
 
 #[test]
 fn fuzz_env_files() {
-    fuzz(&target(shoal_fuzz::test!("fuzz_env_files")), |bytes| {
+    fuzz(&target(shoal_fuzz::test!()), |bytes| {
         let text = String::from_utf8_lossy(bytes);
         format!("{:?}", dotenv::parse(&text, &mut BTreeMap::new(), &|_| Some("it".to_owned())))
     });
 }
 
 /// Returns inputs that are large or expand greatly when loaded.
-fn monsters() -> Vec<(&'static str, String)> {
+fn pathological_inputs() -> Vec<(&'static str, String)> {
     let repeated = |line: &dyn Fn(usize) -> String, count: usize| -> String {
         let lines: Vec<String> = (0..count).map(line).collect();
         format!("services:\n{}", lines.concat())
@@ -146,11 +146,16 @@ fn monsters() -> Vec<(&'static str, String)> {
         ),
         (
             "documents",
-            (0..3000).map(|n| format!("---\n{}", one(&format!("expose: [{n}]")))).collect(),
+            (0..3000)
+                .map(|n| format!("---\n{}", single_service(&format!("expose: [{n}]"))))
+                .collect(),
         ),
-        ("mounts in one line", one(&format!("volumes: [{}]", mounts.concat()))),
-        ("a range", one("ports: [\"49152-65535:49152-65535\", \"49152-65535:49152-65535/udp\"]")),
-        ("ranges", one(&format!("ports: [{}]", ranges.concat()))),
+        ("mounts in one line", single_service(&format!("volumes: [{}]", mounts.concat()))),
+        (
+            "a range",
+            single_service("ports: [\"49152-65535:49152-65535\", \"49152-65535:49152-65535/udp\"]"),
+        ),
+        ("ranges", single_service(&format!("ports: [{}]", ranges.concat()))),
         (
             "a name",
             format!(
@@ -159,8 +164,11 @@ fn monsters() -> Vec<(&'static str, String)> {
                 repeated(&|n| format!("  s{n}:\n"), 50_000)
             ),
         ),
-        ("a variable", one(&format!("command: {}", "$LONG".repeat(20_000)))),
-        ("long variable with empty expansion", one(&format!("command: \"{}\"", "${LONG:+}".repeat(20_000)))),
+        ("a variable", single_service(&format!("command: {}", "$LONG".repeat(20_000)))),
+        (
+            "long variable with empty expansion",
+            single_service(&format!("command: \"{}\"", "${LONG:+}".repeat(20_000))),
+        ),
         (
             "long variable in every service",
             repeated(&|n| format!("  s{n}: {{image: $LONG, environment: [LONG]}}\n"), 10_000),
@@ -200,9 +208,9 @@ fn monsters() -> Vec<(&'static str, String)> {
 }
 
 /// Generates referenced files: a chain of double includes, or a large env file.
-fn other(path: &str) -> std::io::Result<String> {
+fn read_referenced_file(path: &str) -> std::io::Result<String> {
     match path.rsplit('/').next().unwrap_or_default().strip_suffix(".yml") {
-        Some("40") => Ok(one("tty: true")),
+        Some("40") => Ok(single_service("tty: true")),
         Some(number) => {
             let next = number.parse::<usize>().map_err(std::io::Error::other)? + 1;
             Ok(format!("include: [{next}.yml, {next}.yml]"))
@@ -212,20 +220,20 @@ fn other(path: &str) -> std::io::Result<String> {
 }
 
 /// Returns a compose file with one service that has `attribute`.
-fn one(attribute: &str) -> String {
+fn single_service(attribute: &str) -> String {
     format!("services: {{a: {{image: a, {attribute}}}}}\n")
 }
 
 #[test]
 fn large_files_are_read_or_refused_in_little_memory() {
-    let test = shoal_fuzz::test!("large_files_are_read_or_refused_in_little_memory");
-    assert!(alone(test, || {
+    let test = shoal_fuzz::test!();
+    assert!(run_isolated(test, || {
         let environment = BTreeMap::from([("LONG".to_owned(), "a".repeat(300_000))]);
-        for (name, text) in monsters() {
+        for (name, text) in pathological_inputs() {
             eprintln!("{name}: {} bytes", text.len());
-            limited(MEMORY, || {
+            with_limits(MEMORY_LIMIT, || {
                 let file = SourceFile::new("large.yml", text.as_str());
-                drop(load_stack(vec![file], &options(&environment), &other));
+                drop(load_stack(vec![file], &options(&environment), &read_referenced_file));
             });
         }
     }));

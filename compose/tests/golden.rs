@@ -15,17 +15,17 @@ use shoal_compose::{LoadOptions, ServiceBuild, SourceFile, Stack, dotenv, load, 
 
 /// Output of loading a compose file, with the extension of its golden file.
 struct Outcome {
-    ending: &'static str,
+    extension: &'static str,
     text: String,
 }
 
 #[test]
 fn compose_files_match_golden_files() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
     let bless = env::var_os("SHOAL_BLESS").is_some_and(|value| value == "1");
     let files: BTreeSet<PathBuf> =
-        fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path()).collect();
-    let is = |path: &Path, ending: &str| path.extension().is_some_and(|own| own == ending);
+        fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path()).collect();
+    let is = |path: &Path, extension: &str| path.extension().is_some_and(|own| own == extension);
     let mut failures = Vec::new();
     let mut cases = 0;
     for path in &files {
@@ -36,7 +36,7 @@ fn compose_files_match_golden_files() {
             failures.push(format!("{}: no matching .yml file", path.display()));
         }
     }
-    assert!(cases > 0, "no files in {}", folder.display());
+    assert!(cases > 0, "no files in {}", dir.display());
     let count = failures.len();
     assert!(
         failures.is_empty(),
@@ -47,8 +47,8 @@ fn compose_files_match_golden_files() {
 
 fn check(path: &Path, bless: bool) -> Result<(), String> {
     let outcome = outcome(path)?;
-    let expected = path.with_extension(outcome.ending);
-    let other = path.with_extension(if outcome.ending == "txt" { "err" } else { "txt" });
+    let expected = path.with_extension(outcome.extension);
+    let other = path.with_extension(if outcome.extension == "txt" { "err" } else { "txt" });
     if bless {
         if other.exists() {
             fs::remove_file(&other).map_err(|error| format!("{}: {error}", other.display()))?;
@@ -57,10 +57,15 @@ fn check(path: &Path, bless: bool) -> Result<(), String> {
             .map_err(|error| format!("{}: {error}", expected.display()));
     }
     if other.exists() {
-        return Err(format!("{} exists, but the actual output is\n{}", other.display(), outcome.text));
+        return Err(format!(
+            "{} exists, but the actual output is\n{}",
+            other.display(),
+            outcome.text
+        ));
     }
-    let wanted = fs::read_to_string(&expected)
-        .map_err(|error| format!("{}: {error}; the actual output is\n{}", expected.display(), outcome.text))?;
+    let wanted = fs::read_to_string(&expected).map_err(|error| {
+        format!("{}: {error}; the actual output is\n{}", expected.display(), outcome.text)
+    })?;
     if wanted == outcome.text {
         return Ok(());
     }
@@ -86,20 +91,20 @@ fn outcome(path: &Path) -> Result<Outcome, String> {
         environment: &environment,
         profiles: &[],
     };
-    Ok(match load_stack(vec![source], &options, &none) {
-        Ok(stack) => Outcome { ending: "txt", text: print(&stack) },
-        Err(errors) => Outcome { ending: "err", text: format!("{errors}\n") },
+    Ok(match load_stack(vec![source], &options, &not_found) {
+        Ok(stack) => Outcome { extension: "txt", text: render(&stack) },
+        Err(errors) => Outcome { extension: "err", text: format!("{errors}\n") },
     })
 }
 
 /// Reports every referenced file as not found.
-fn none(_: &str) -> std::io::Result<String> {
+fn not_found(_: &str) -> std::io::Result<String> {
     Err(std::io::ErrorKind::NotFound.into())
 }
 
 /// Renders the warnings, the spec as JSON, the referenced files and the builds. Keys are sorted
 /// because labels are unordered.
-fn print(loaded: &Stack) -> String {
+fn render(loaded: &Stack) -> String {
     let mut text = String::new();
     for warning in &loaded.warnings {
         let _ = writeln!(text, "warning: {warning}");
@@ -119,12 +124,12 @@ fn print(loaded: &Stack) -> String {
     }
     for build in &loaded.builds {
         let shown = build.diagnostic(format!("for service {}", build.service));
-        let _ = writeln!(text, "build: {shown}\n{:#}", value_of(build));
+        let _ = writeln!(text, "build: {shown}\n{:#}", build_to_json(build));
     }
     text
 }
 
-fn value_of(build: &ServiceBuild) -> Value {
+fn build_to_json(build: &ServiceBuild) -> Value {
     let mut value = json!({
         "spec": shoal_proto::api::json::value(&build.spec),
         "context": build.context,
@@ -141,9 +146,9 @@ fn value_of(build: &ServiceBuild) -> Value {
 /// `ctl stack config | ctl stack deploy -f -` changes nothing.
 #[test]
 fn printed_project_yields_same_spec() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
     let mut failures = Vec::new();
-    for entry in fs::read_dir(&folder).unwrap() {
+    for entry in fs::read_dir(&dir).unwrap() {
         let path = entry.unwrap().path();
         if !path.with_extension("txt").exists() || path.extension().is_none_or(|own| own != "yml") {
             continue;
@@ -160,14 +165,14 @@ fn printed_project_yields_same_spec() {
             profiles: &[],
         };
         let source = SourceFile::new("compose.yml", fs::read_to_string(&path).unwrap());
-        let project = load(vec![source.clone()], &options, &none).unwrap().project;
+        let project = load(vec![source.clone()], &options, &not_found).unwrap().project;
         let printed = SourceFile::new("printed.yml", project.to_yaml());
         let spec = |source| {
             let shown = |stack: Stack| {
-                let builds = stack.builds.iter().map(value_of).collect::<Vec<Value>>();
+                let builds = stack.builds.iter().map(build_to_json).collect::<Vec<Value>>();
                 format!("{:#}\n{:#}", shoal_proto::api::json::value(&stack.spec), json!(builds))
             };
-            load_stack(vec![source], &options, &none)
+            load_stack(vec![source], &options, &not_found)
                 .map_or_else(|errors| errors.to_string(), shown)
         };
         let (wanted, found) = (spec(source), spec(printed));
@@ -199,20 +204,20 @@ fn difference(wanted: &str, found: &str) -> String {
 /// Loads each example with its referenced files and `.env`.
 #[test]
 fn examples_load_without_warnings() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples");
-    let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples");
+    let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let files: Vec<PathBuf> =
         entries.map(|path| path.join("compose.yml")).filter(|path| path.exists()).collect();
     assert!(files.len() > 8, "{files:?}");
     for file in files {
-        let folder = file.parent().unwrap();
+        let dir = file.parent().unwrap();
         let mut environment = BTreeMap::new();
-        let variables = fs::read_to_string(folder.join(".env")).unwrap_or_default();
+        let variables = fs::read_to_string(dir.join(".env")).unwrap_or_default();
         dotenv::parse(&variables, &mut environment, &|_| None).unwrap();
         let options = LoadOptions {
             project_name: None,
             default_name: "example",
-            working_dir: folder.to_str().unwrap(),
+            working_dir: dir.to_str().unwrap(),
             environment: &environment,
             profiles: &["*".to_owned()],
         };
@@ -243,8 +248,8 @@ fn services_doc_examples_load_without_warnings() {
     for example in examples {
         assert!(example.starts_with("# example: "), "{example}");
         let source = SourceFile::new("services.md", example);
-        let loaded =
-            load_stack(vec![source], &options, &none).unwrap_or_else(|errors| panic!("{errors}"));
+        let loaded = load_stack(vec![source], &options, &not_found)
+            .unwrap_or_else(|errors| panic!("{errors}"));
         assert!(loaded.warnings.is_empty(), "{:?}", loaded.warnings);
     }
 }

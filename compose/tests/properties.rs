@@ -26,7 +26,7 @@ fn read_with(text: &str, environment: &[(&str, &str)]) -> Result<Stack, Errors> 
 
 /// Asserts that arbitrary input either loads or fails with printable errors that have source
 /// locations.
-fn assert_read_or_refused(text: &str) {
+fn assert_loads_or_reports_errors(text: &str) {
     let Err(errors) = read_with(text, &[("SET", "value"), ("EMPTY", "")]) else { return };
     assert!(!errors.as_slice().is_empty(), "{text:?}");
     for error in errors.as_slice() {
@@ -129,7 +129,7 @@ const FILES: &[&str] = &[
 
 /// A random edit that simulates a typo.
 #[derive(Debug, Clone)]
-enum Slip {
+enum Mutation {
     Insert(Index, &'static str),
     Replace(Index, char),
     Delete(Index, usize),
@@ -138,48 +138,48 @@ enum Slip {
     /// Indents a line further.
     Indent(Index),
     /// Truncates the file.
-    Cut(Index),
+    Truncate(Index),
 }
 
-fn slip() -> impl Strategy<Value = Slip> {
-    let place = any::<Index>;
+fn any_mutation() -> impl Strategy<Value = Mutation> {
+    let index = any::<Index>;
     prop_oneof![
-        4 => (place(), select(FRAGMENTS)).prop_map(|(at, text)| Slip::Insert(at, text)),
-        4 => (place(), any::<char>()).prop_map(|(at, to)| Slip::Replace(at, to)),
-        4 => (place(), 1..20_usize).prop_map(|(at, count)| Slip::Delete(at, count)),
-        2 => (place(), place()).prop_map(|(from, to)| Slip::Move(from, to)),
-        2 => place().prop_map(Slip::Indent),
-        1 => place().prop_map(Slip::Cut),
+        4 => (index(), select(FRAGMENTS)).prop_map(|(at, text)| Mutation::Insert(at, text)),
+        4 => (index(), any::<char>()).prop_map(|(at, to)| Mutation::Replace(at, to)),
+        4 => (index(), 1..20_usize).prop_map(|(at, count)| Mutation::Delete(at, count)),
+        2 => (index(), index()).prop_map(|(from, to)| Mutation::Move(from, to)),
+        2 => index().prop_map(Mutation::Indent),
+        1 => index().prop_map(Mutation::Truncate),
     ]
 }
 
-fn make(slip: &Slip, text: &str) -> String {
+fn mutate(mutation: &Mutation, text: &str) -> String {
     let mut chars: Vec<char> = text.chars().collect();
     let mut lines: Vec<&str> = text.split_inclusive('\n').collect();
     if chars.is_empty() {
         return String::new();
     }
-    match slip {
-        Slip::Insert(at, inserted) => {
+    match mutation {
+        Mutation::Insert(at, inserted) => {
             let at = at.index(chars.len());
             drop(chars.splice(at..at, inserted.chars()));
         }
-        Slip::Replace(at, to) => chars[at.index(text.chars().count())] = *to,
-        Slip::Delete(at, count) => {
+        Mutation::Replace(at, to) => chars[at.index(text.chars().count())] = *to,
+        Mutation::Delete(at, count) => {
             let at = at.index(chars.len());
             let end = chars.len().min(at + count);
             drop(chars.drain(at..end));
         }
-        Slip::Move(from, to) => {
+        Mutation::Move(from, to) => {
             let line = lines.remove(from.index(lines.len()));
             lines.insert(to.index(lines.len() + 1), line);
             return lines.concat();
         }
-        Slip::Indent(at) => {
+        Mutation::Indent(at) => {
             lines.insert(at.index(lines.len()), "  ");
             return lines.concat();
         }
-        Slip::Cut(at) => chars.truncate(at.index(chars.len())),
+        Mutation::Truncate(at) => chars.truncate(at.index(chars.len())),
     }
     chars.into_iter().collect()
 }
@@ -232,7 +232,7 @@ fn container(loaded: &Stack) -> &shoal_proto::v1::ContainerSpec {
 
 /// Snippets in which every line with `$EMPTY` must behave as if omitted, without affecting the
 /// other lines.
-const UNSAID: &[&str] = &[
+const EMPTY_VALUE_CASES: &[&str] = &[
     "    restart: $EMPTY",
     "    container_name: $EMPTY\n    scale: 2",
     "    network_mode: $EMPTY\n    networks: [default]",
@@ -254,7 +254,7 @@ const UNSAID: &[&str] = &[
 
 #[test]
 fn empty_string_is_treated_as_unset() {
-    for lines in UNSAID {
+    for lines in EMPTY_VALUE_CASES {
         let without: Vec<&str> = lines.lines().filter(|line| !line.contains("$EMPTY")).collect();
         let read = |lines: &str| {
             let read = read_with(&service(lines), &[("EMPTY", "")]);
@@ -304,7 +304,8 @@ fn reference_to_disabled_service_names_its_profile() {
         let other = "  vpn:\n    image: vpn\n    profiles: [far]";
         let text = service(&format!("    {key}: {value}\n{other}"));
         let errors = read_with(&text, &[]).unwrap_err();
-        let expected = format!("services.web.{key}: \"vpn\" is disabled; enable it with --profile far");
+        let expected =
+            format!("services.web.{key}: \"vpn\" is disabled; enable it with --profile far");
         let shown: Vec<&str> = errors.as_slice().iter().map(|it| it.message.as_str()).collect();
         assert_eq!(shown, [expected]);
     }
@@ -384,8 +385,8 @@ fn null_list_item_is_reported_at_its_location() {
     for key in LISTS {
         let errors = read_with(&service(&format!("    {key}:\n      -")), &[]).unwrap_err();
         let at = format!("services.web.{key}: ");
-        let is_it = |error: &Diagnostic| error.line == 5 && error.message.starts_with(&at);
-        assert!(errors.as_slice().iter().any(is_it), "{key}: {errors}");
+        let is_expected = |error: &Diagnostic| error.line == 5 && error.message.starts_with(&at);
+        assert!(errors.as_slice().iter().any(is_expected), "{key}: {errors}");
     }
     let errors = read_with(&service("    healthcheck: {test: [CMD, a, ~]}"), &[]).unwrap_err();
     assert!(errors.to_string().contains(":4:34: services.web.healthcheck.test: "), "{errors}");
@@ -415,7 +416,11 @@ fn parses_yaml_layouts_accepted_by_compose() {
     let text = service("    command: [\n\tx, y,\n  z\n]\n    user: a: b");
     let errors = read_with(&text, &[]).unwrap_err();
     let first = &errors.as_slice()[0];
-    assert_eq!((first.line, first.column), (8, 12), "source locations should be preserved: {first}");
+    assert_eq!(
+        (first.line, first.column),
+        (8, 12),
+        "source locations should be preserved: {first}"
+    );
     let text = service("    labels:\n      a: |\n        b");
     let read = read_with(text.trim_end(), &[]).unwrap();
     assert_eq!(container(&read).labels["a"], "b", "the last line has no trailing newline");
@@ -426,28 +431,28 @@ proptest! {
 
     #[test]
     fn arbitrary_text_loads_or_reports_errors(text in any::<String>()) {
-        assert_read_or_refused(&text);
+        assert_loads_or_reports_errors(&text);
     }
 
     #[test]
     fn yaml_fragments_load_or_report_errors(parts in vec(select(FRAGMENTS), 0..40)) {
-        assert_read_or_refused(&parts.concat());
+        assert_loads_or_reports_errors(&parts.concat());
     }
 
     #[test]
     fn arbitrary_service_values_load_or_report_errors(text in "\\PC{0,40}", key in select(KEYS)) {
-        assert_read_or_refused(&service(&format!("    {key}: {text}")));
-        assert_read_or_refused(&service(&format!("    {key}: {}", quoted(&text))));
-        assert_read_or_refused(&service(&format!("    {key}: [{}]", quoted(&text))));
+        assert_loads_or_reports_errors(&service(&format!("    {key}: {text}")));
+        assert_loads_or_reports_errors(&service(&format!("    {key}: {}", quoted(&text))));
+        assert_loads_or_reports_errors(&service(&format!("    {key}: [{}]", quoted(&text))));
     }
 
     #[test]
     fn mutated_file_loads_or_reports_errors(
         file in select(FILES),
-        slips in vec(slip(), 1..6),
+        mutations in vec(any_mutation(), 1..6),
     ) {
-        let text = slips.iter().fold(file.to_owned(), |text, slip| make(slip, &text));
-        assert_read_or_refused(&text);
+        let text = mutations.iter().fold(file.to_owned(), |text, mutation| mutate(mutation, &text));
+        assert_loads_or_reports_errors(&text);
     }
 
     #[test]

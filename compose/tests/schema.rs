@@ -177,7 +177,7 @@ const DURATIONS: [&str; 7] = [
 ];
 
 /// Returns the base file to which the attribute under test is added.
-fn around() -> Value {
+fn base_file() -> Value {
     json!({
         "services": {"other": {"image": "image"}, "it": {"image": "image"}},
         "secrets": {"it": {"file": "/srv/file"}},
@@ -204,32 +204,32 @@ impl Schema {
     }
 
     /// Returns the child attributes of `node`, with `*` for user-defined names.
-    fn below<'a>(&'a self, node: &'a Value) -> Vec<(String, &'a Value)> {
-        let mut below = Vec::new();
+    fn children<'a>(&'a self, node: &'a Value) -> Vec<(String, &'a Value)> {
+        let mut children = Vec::new();
         for form in self.forms(node) {
             for (name, node) in form["properties"].as_object().into_iter().flatten() {
-                below.push((name.clone(), node));
+                children.push((name.clone(), node));
             }
             for (name, node) in form["patternProperties"].as_object().into_iter().flatten() {
-                if name != "^x-" && !self.below(node).is_empty() {
-                    below.push(("*".to_owned(), node));
+                if name != "^x-" && !self.children(node).is_empty() {
+                    children.push(("*".to_owned(), node));
                 }
             }
         }
-        below.sort_by(|one, other| one.0.cmp(&other.0));
-        below.dedup_by(|one, other| one.0 == other.0);
-        below
+        children.sort_by(|one, other| one.0.cmp(&other.0));
+        children.dedup_by(|one, other| one.0 == other.0);
+        children
     }
 
     /// Returns the paths of all leaf attributes under `node`.
     fn leaves(&self, node: &Value, at: &str) -> Vec<String> {
-        let below = self.below(node);
+        let children = self.children(node);
         // The mapping form of `external` is legacy syntax.
-        if below.is_empty() || at.ends_with(".external") {
+        if children.is_empty() || at.ends_with(".external") {
             return vec![at.to_owned()];
         }
         let leaves =
-            below.iter().flat_map(|(name, node)| self.leaves(node, &format!("{at}.{name}")));
+            children.iter().flat_map(|(name, node)| self.leaves(node, &format!("{at}.{name}")));
         leaves.collect()
     }
 
@@ -258,22 +258,22 @@ impl Schema {
         }
     }
 
-    /// Inserts a sample value into the file at path `way` under `node`.
-    fn put(
+    /// Inserts a sample value into the file at path `segments` under `node`.
+    fn insert_sample(
         &self,
         into: &mut Value,
         node: &Value,
         at: &str,
-        way: &[&str],
+        segments: &[&str],
         samples: &BTreeMap<&str, Value>,
     ) {
-        let Some((name, way)) = way.split_first() else {
+        let Some((name, segments)) = segments.split_first() else {
             *into = self.sample(node, at, samples);
             return;
         };
-        let below = self.below(node);
-        let (_, child) = below.iter().find(|(own, _)| own == name).unwrap();
-        let is_list = |form: &&Value| form["type"] == "array" && !self.below(form).is_empty();
+        let children = self.children(node);
+        let (_, child) = children.iter().find(|(own, _)| own == name).unwrap();
+        let is_list = |form: &&Value| form["type"] == "array" && !self.children(form).is_empty();
         let list = self.forms(node).into_iter().any(|form| is_list(&form));
         let mut own = match samples.get(at) {
             Some(Value::Object(own)) => own.clone(),
@@ -291,7 +291,7 @@ impl Schema {
             own.remove("file");
         }
         let mut value = own.get(key).cloned().unwrap_or_default();
-        self.put(&mut value, child, &format!("{at}.{name}"), way, samples);
+        self.insert_sample(&mut value, child, &format!("{at}.{name}"), segments, samples);
         own.insert(key.to_owned(), value);
         *into = if list { json!([own]) } else { Value::Object(own) };
     }
@@ -299,7 +299,7 @@ impl Schema {
 
 /// Attributes that are accepted but ignored. Docker Compose also ignores them when deploying on
 /// Linux.
-const IDLE: [&str; 17] = [
+const IGNORED: [&str; 17] = [
     "services.*.attach",
     "services.*.build.isolation",
     "services.*.build.provenance",
@@ -320,20 +320,20 @@ const IDLE: [&str; 17] = [
 ];
 
 /// The support status of an attribute.
-enum Fate {
-    Taken,
+enum Support {
+    Supported,
     /// Accepted, with no effect on the stack spec.
-    Idle,
+    Ignored,
     /// Rejected for the given reason.
-    Refused(String),
+    Rejected(String),
 }
 
 /// Returns a copy of `file` with the attribute at the given path removed.
-fn without(file: &Value, way: &[&str]) -> Value {
+fn without(file: &Value, segments: &[&str]) -> Value {
     let mut file = file.clone();
-    let Some((last, way)) = way.split_last() else { return file };
+    let Some((last, segments)) = segments.split_last() else { return file };
     let mut node = &mut file;
-    for name in way {
+    for name in segments {
         node = match node {
             Value::Array(items) => &mut items[0],
             node => node,
@@ -356,7 +356,7 @@ fn key(name: &str) -> &str {
 }
 
 /// Returns the support status of the attribute at `at`, or an error if the sample file is invalid.
-fn fate(file: &Value, at: &str) -> Result<Fate, String> {
+fn support_of(file: &Value, at: &str) -> Result<Support, String> {
     let read = |path: &str| match path {
         "/srv/base" => Ok("services: {other: {image: image}}".to_owned()),
         _ => Ok("A=1".to_owned()),
@@ -370,45 +370,47 @@ fn fate(file: &Value, at: &str) -> Result<Fate, String> {
     };
     let source =
         |file: &Value| vec![SourceFile::new("it.json", file.to_string().replace('$', "$$"))];
-    let way: Vec<&str> = at.split('.').collect();
-    let others = load_stack(source(&without(file, &way)), &options, &read);
+    let segments: Vec<&str> = at.split('.').collect();
+    let others = load_stack(source(&without(file, &segments)), &options, &read);
     let source = source(file);
     if let Err(errors) = load(source.clone(), &options, &read) {
         return Err(format!("{at}: {errors}"));
     }
     Ok(match load_stack(source, &options, &read) {
-        Ok(stack) if IDLE.iter().any(|idle| at.starts_with(idle)) => {
+        Ok(stack) if IGNORED.iter().any(|ignored| at.starts_with(ignored)) => {
             // If the attribute is required, the file without it does not load and there is nothing
             // to compare.
             let differs = others.is_ok_and(|others| others.spec != stack.spec);
             assert!(!differs, "{at} is listed as ignored but changes the spec");
-            Fate::Idle
+            Support::Ignored
         }
-        Ok(_) => Fate::Taken,
+        Ok(_) => Support::Supported,
         Err(errors) => {
             let message = &errors.as_slice()[0].message;
-            Fate::Refused(message.split_once(": ").map_or(message.as_str(), |it| it.1).to_owned())
+            Support::Rejected(
+                message.split_once(": ").map_or(message.as_str(), |it| it.1).to_owned(),
+            )
         }
     })
 }
 
 /// Parses the handwritten single-node and multi-node descriptions, keyed by section title and
 /// attribute name.
-fn told(page: &str) -> BTreeMap<(&str, &str), (&str, &str)> {
-    let (mut told, mut title) = (BTreeMap::new(), "");
+fn parse_descriptions(page: &str) -> BTreeMap<(&str, &str), (&str, &str)> {
+    let (mut descriptions, mut title) = (BTreeMap::new(), "");
     for line in page.lines() {
         title = line.strip_prefix("## ").unwrap_or(title);
         let cells: Vec<&str> = line.split('|').map(str::trim).collect();
         if let ["", name, one, several, _, _, ""] = cells[..] {
-            told.insert((title, name.trim_matches('`')), (one, several));
+            descriptions.insert((title, name.trim_matches('`')), (one, several));
         }
     }
-    told
+    descriptions
 }
 
-fn list(schema: &Schema, told: &BTreeMap<(&str, &str), (&str, &str)>) -> String {
+fn render_tables(schema: &Schema, descriptions: &BTreeMap<(&str, &str), (&str, &str)>) -> String {
     let samples = samples();
-    let (mut text, mut wrong) = (String::new(), Vec::new());
+    let (mut text, mut problems) = (String::new(), Vec::new());
     for (kind, title) in [
         ("services", "Services"),
         ("networks", "Networks"),
@@ -422,16 +424,16 @@ fn list(schema: &Schema, told: &BTreeMap<(&str, &str), (&str, &str)>) -> String 
             "\n## {title}\n\n| attribute | on one node | on several | does nothing | refused |\n| --- | --- | --- | --- | --- |\n"
         );
         let top = &schema.0["properties"][kind];
-        let (_, one) = schema.below(top).into_iter().find(|(name, _)| name == "*").unwrap();
-        for (name, node) in schema.below(one) {
+        let (_, one) = schema.children(top).into_iter().find(|(name, _)| name == "*").unwrap();
+        for (name, node) in schema.children(one) {
             let at = format!("{kind}.*.{name}");
-            let (mut taken, mut idle) = (Vec::new(), Vec::new());
+            let (mut supported, mut ignored) = (Vec::new(), Vec::new());
             let mut refused: BTreeMap<String, Vec<String>> = BTreeMap::new();
             for leaf in schema.leaves(node, &at) {
-                let way: Vec<&str> = leaf.split('.').skip(1).collect();
-                let mut file = around();
+                let segments: Vec<&str> = leaf.split('.').skip(1).collect();
+                let mut file = base_file();
                 let mut all = file[kind].take();
-                schema.put(&mut all, top, kind, &way, &samples);
+                schema.insert_sample(&mut all, top, kind, &segments, &samples);
                 file[kind] = all;
                 if leaf.starts_with("services.*.models") {
                     file["models"] = json!({"it": {"model": "it"}});
@@ -439,11 +441,11 @@ fn list(schema: &Schema, told: &BTreeMap<(&str, &str), (&str, &str)>) -> String 
                 let own = leaf.strip_prefix(&at).unwrap_or_default().trim_start_matches('.');
                 let own = own.trim_start_matches("*.");
                 let own = if own.is_empty() { "yes".to_owned() } else { format!("`{own}`") };
-                match fate(&file, &leaf) {
-                    Ok(Fate::Taken) => taken.push(own),
-                    Ok(Fate::Idle) => idle.push(own),
-                    Ok(Fate::Refused(why)) => refused.entry(why).or_default().push(own),
-                    Err(error) => wrong.push(error),
+                match support_of(&file, &leaf) {
+                    Ok(Support::Supported) => supported.push(own),
+                    Ok(Support::Ignored) => ignored.push(own),
+                    Ok(Support::Rejected(reason)) => refused.entry(reason).or_default().push(own),
+                    Err(error) => problems.push(error),
                 }
             }
             let values = refused_values().into_iter().filter(|(leaf, ..)| {
@@ -451,16 +453,22 @@ fn list(schema: &Schema, told: &BTreeMap<(&str, &str), (&str, &str)>) -> String 
             });
             let mut partly = Vec::new();
             for (leaf, name, value) in values {
-                let way: Vec<&str> = leaf.split('.').skip(1).collect();
-                let mut file = around();
+                let segments: Vec<&str> = leaf.split('.').skip(1).collect();
+                let mut file = base_file();
                 let mut all = file[kind].take();
-                schema.put(&mut all, top, kind, &way, &BTreeMap::from([(leaf, value)]));
+                schema.insert_sample(
+                    &mut all,
+                    top,
+                    kind,
+                    &segments,
+                    &BTreeMap::from([(leaf, value)]),
+                );
                 file[kind] = all;
-                match fate(&file, leaf) {
-                    Ok(Fate::Refused(why)) => partly.push(format!("`{name}`: {why}")),
+                match support_of(&file, leaf) {
+                    Ok(Support::Rejected(reason)) => partly.push(format!("`{name}`: {reason}")),
                     other => {
-                        let why = other.err().unwrap_or_default();
-                        wrong.push(format!("{leaf}: expected {name} to be rejected: {why}"));
+                        let reason = other.err().unwrap_or_default();
+                        problems.push(format!("{leaf}: expected {name} to be rejected: {reason}"));
                     }
                 }
             }
@@ -469,20 +477,26 @@ fn list(schema: &Schema, told: &BTreeMap<(&str, &str), (&str, &str)>) -> String 
                 words.join(", ")
             };
             let all = |words: String| words.replace("yes", "all of it");
-            let refused = refused.into_iter().map(|(why, own)| match (&taken[..], &idle[..]) {
-                ([], []) => why,
-                _ => format!("{}: {why}", all(words(own))),
-            });
+            let refused =
+                refused.into_iter().map(|(reason, own)| match (&supported[..], &ignored[..]) {
+                    ([], []) => reason,
+                    _ => format!("{}: {reason}", all(words(own))),
+                });
             let refused: Vec<String> = refused.chain(partly).collect();
-            let (refused, idle) = (refused.join("; "), all(words(idle)));
-            let (one, several) = told.get(&(title, name.as_str())).copied().unwrap_or_default();
-            if !taken.is_empty() && (one.is_empty() || several.is_empty()) {
-                wrong.push(format!("{at}: missing description in docs/compose.md"));
+            let (refused, ignored) = (refused.join("; "), all(words(ignored)));
+            let (one, several) =
+                descriptions.get(&(title, name.as_str())).copied().unwrap_or_default();
+            if !supported.is_empty() && (one.is_empty() || several.is_empty()) {
+                problems.push(format!("{at}: missing description in docs/compose.md"));
             }
-            let _ = writeln!(text, "| `{name}` | {one} | {several} | {idle} | {refused} |");
+            let _ = writeln!(text, "| `{name}` | {one} | {several} | {ignored} | {refused} |");
         }
     }
-    assert!(wrong.is_empty(), "fix the documentation or the samples for these attributes:\n{}", wrong.join("\n"));
+    assert!(
+        problems.is_empty(),
+        "fix the documentation or the samples for these attributes:\n{}",
+        problems.join("\n")
+    );
     text
 }
 
@@ -493,12 +507,16 @@ fn docs_list_support_status_of_every_attribute() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/compose.md");
     let page = fs::read_to_string(&path).unwrap();
     let (before, found) = page.split_once(BEGIN).unwrap();
-    let wanted = list(&schema, &told(found));
+    let expected = render_tables(&schema, &parse_descriptions(found));
     if env::var_os("SHOAL_BLESS").is_some_and(|value| value == "1") {
-        fs::write(&path, format!("{before}{BEGIN}{wanted}")).unwrap();
+        fs::write(&path, format!("{before}{BEGIN}{expected}")).unwrap();
     } else {
-        let lines = wanted.lines().filter(|line| !found.lines().any(|own| own == *line));
+        let lines = expected.lines().filter(|line| !found.lines().any(|own| own == *line));
         let lines: Vec<&str> = lines.collect();
-        assert!(found == wanted, "docs/compose.md is out of date; run with SHOAL_BLESS=1 to regenerate these lines:\n{}", lines.join("\n"));
+        assert!(
+            found == expected,
+            "docs/compose.md is out of date; run with SHOAL_BLESS=1 to regenerate these lines:\n{}",
+            lines.join("\n")
+        );
     }
 }

@@ -29,17 +29,17 @@ use std::process::ExitCode;
 use clap::error::ErrorKind;
 use clap::{ArgAction, CommandFactory, FromArgMatches, Parser, Subcommand};
 
-use crate::cli::lazy_args::Late;
+use crate::cli::lazy_args::LazyArgs;
 pub(crate) use crate::cli::unsupported::command as typed;
 use crate::cli::{
     bool_flag, completion, docker_config, help, lazy_args, man_pages, suggest, unsupported,
 };
-use crate::client::{self, Client, Freshness};
-pub(crate) use crate::ui::listing::{Ids, Listing};
+use crate::client::{self, Client, ReadConsistency};
+pub(crate) use crate::ui::listing::{ListArgs, Listing};
 use crate::ui::output;
 
 /// The most common commands, shown above the full command list.
-const FIRST: &str = "Common commands:
+const COMMON_COMMANDS: &str = "Common commands:
   ctl stack deploy -f FILE   Deploy a compose file and wait until it is running
   ctl stack ps STACK         List the tasks in a stack
   ctl service logs SERVICE   Fetch the logs of a service (-f to follow)
@@ -61,7 +61,7 @@ const FIRST: &str = "Common commands:
     disable_version_flag = true,
     max_term_width = 100,
     arg_required_else_help = true,
-    before_help = FIRST
+    before_help = COMMON_COMMANDS
 )]
 pub(crate) struct Cli {
     /// Agent socket to connect to
@@ -107,7 +107,7 @@ enum Command {
     /// Show the versions of ctl and of the agent
     Version(info::Version),
     /// Display information about the cluster and this node
-    Info(inspect::Look),
+    Info(inspect::FormatArgs),
     /// Manage the cluster
     #[command(subcommand)]
     Cluster(cluster::Command),
@@ -143,7 +143,7 @@ enum Command {
     Import(Box<image::import::Import>),
     /// Tag an image (alias for "ctl image tag")
     Tag(image::Tag),
-    Build(Late<build::Build>),
+    Build(LazyArgs<build::Build>),
     /// Manage builds and the build cache
     #[command(subcommand)]
     Builder(build::Builder),
@@ -187,14 +187,16 @@ impl Cli {
     /// # Errors
     ///
     /// Returns a clap error if the arguments are invalid or request help or the version.
-    pub(crate) fn read(words: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
+    pub(crate) fn parse_args(
+        words: impl IntoIterator<Item = OsString>,
+    ) -> Result<Self, clap::Error> {
         let mut words: Vec<OsString> = words.into_iter().collect();
-        if let Some(folder) = docker_config::folder(&words) {
-            crate::host::credentials::look_in(folder);
+        if let Some(dir) = docker_config::config_dir(&words) {
+            crate::host::credentials::set_config_dir(dir);
         }
-        let command = bool_flag::taught(lazy_args::made_for(&words, Self::command));
+        let command = bool_flag::allow_values(lazy_args::build_for(&words, Self::command));
         docker_config::add_prune_filters(&command, &mut words);
-        let command = docker_config::usual(command, &words);
+        let command = docker_config::apply_defaults(command, &words);
         let read = command.try_get_matches_from(&words);
         let error = match read.and_then(|mut found| Self::from_arg_matches_mut(&mut found)) {
             Ok(mut cli) => {
@@ -215,7 +217,7 @@ impl Cli {
                 words.push("-h".into());
                 render_help(words).unwrap_or(error)
             }
-            _ => unsupported::explained(error, &words),
+            _ => unsupported::explain(error, &words),
         })
     }
 }
@@ -223,7 +225,7 @@ impl Cli {
 impl Command {
     /// Returns the exit code for a failure before the command starts. `run` uses Docker's 125,
     /// because 1 could be the container's exit code.
-    fn refused(&self) -> u8 {
+    fn startup_exit_code(&self) -> u8 {
         match self {
             Self::Alone(container::Command::Run(_))
             | Self::Container(container::Command::Run(_)) => 125,
@@ -248,11 +250,11 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Stack(command) => command.load()?,
         _ => None,
     };
-    let mut client = match client::connect(&cli.host, Freshness { stale: cli.stale }).await {
+    let mut client = match client::connect(&cli.host, ReadConsistency { stale: cli.stale }).await {
         Ok(client) => client,
         Err(error) => {
-            output::complain(&error.into());
-            return Ok(ExitCode::from(cli.command.refused()));
+            output::print_error(&error.into());
+            return Ok(ExitCode::from(cli.command.startup_exit_code()));
         }
     };
     let is_missing = |error: &anyhow::Error| {
@@ -260,24 +262,24 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
             .downcast_ref()
             .is_some_and(|status: &tonic::Status| status.code() == tonic::Code::NotFound)
     };
-    let done = match dispatch(&mut client, cli.command, load).await {
+    let result = match dispatch(&mut client, cli.command, load).await {
         // Print the error before the suggestion.
         Err(error) if is_missing(&error) => {
-            output::complain(&error);
+            output::print_error(&error);
             Ok(ExitCode::FAILURE)
         }
-        done => done,
+        result => result,
     };
-    for status in output::take_missing().iter().take(suggest::MOST) {
+    for status in output::take_not_found().iter().take(suggest::MAX_SUGGESTIONS) {
         suggest::hint(&mut client, status).await.into_iter().for_each(output::note);
     }
-    done
+    result
 }
 
 async fn dispatch(
     client: &mut Client,
     command: Command,
-    load: Option<stack::Loaded>,
+    load: Option<stack::LoadedStack>,
 ) -> anyhow::Result<ExitCode> {
     match command {
         Command::Version(_)
@@ -324,13 +326,13 @@ mod tests {
     use super::*;
 
     fn read(line: &str) -> Cli {
-        Cli::read(line.split(' ').map(OsString::from)).unwrap()
+        Cli::parse_args(line.split(' ').map(OsString::from)).unwrap()
     }
 
     #[test]
     fn option_names_are_unique() {
         Cli::command().debug_assert();
-        bool_flag::taught(Cli::command()).debug_assert();
+        bool_flag::allow_values(Cli::command()).debug_assert();
     }
 
     /// Returns the `Debug` output of the parsed command.
@@ -354,7 +356,7 @@ mod tests {
             let expected = format!("words: {:?}", &words[at..]);
             assert!(debug(line).contains(&expected), "{line}: {}", debug(line));
         }
-        assert!(Cli::read(["ctl", "exec", "web"].map(OsString::from)).is_err());
+        assert!(Cli::parse_args(["ctl", "exec", "web"].map(OsString::from)).is_err());
     }
 
     #[test]
@@ -375,12 +377,12 @@ mod tests {
             assert!(debug(line).contains(shown), "{line}: {}", debug(line));
         }
         let wrong = ["ctl", "ps", "--all=perhaps"].map(OsString::from);
-        assert!(Cli::read(wrong).unwrap_err().to_string().contains("true or false"));
+        assert!(Cli::parse_args(wrong).unwrap_err().to_string().contains("true or false"));
     }
 
     #[test]
     fn unsupported_docker_options_are_explained() {
-        for (line, why) in [
+        for (line, reason) in [
             ("ctl run --cpu-count 1 app", "it applies only to Windows"),
             ("ctl pull -a app", "pull each tag by name"),
             ("ctl --host unix:///a volume create --type x", "volumes are local to a node"),
@@ -389,11 +391,14 @@ mod tests {
             ("ctl compose up", "ctl stack deploy"),
             ("ctl swarm init", "ctl cluster"),
         ] {
-            let error = Cli::read(line.split(' ').map(OsString::from)).unwrap_err();
-            assert!(error.to_string().contains(why) && error.exit_code() == 2, "{line}: {error}");
+            let error = Cli::parse_args(line.split(' ').map(OsString::from)).unwrap_err();
+            assert!(
+                error.to_string().contains(reason) && error.exit_code() == 2,
+                "{line}: {error}"
+            );
         }
         let other = ["ctl", "run", "--no-such-option", "app"].map(OsString::from);
-        assert!(Cli::read(other).unwrap_err().to_string().contains("--no-such-option"));
+        assert!(Cli::parse_args(other).unwrap_err().to_string().contains("--no-such-option"));
     }
 
     #[test]
@@ -405,7 +410,7 @@ mod tests {
             "ctl -H unix:///a service",
             "ctl --host unix:///a image",
         ] {
-            let error = Cli::read(line.split(' ').map(OsString::from)).unwrap_err();
+            let error = Cli::parse_args(line.split(' ').map(OsString::from)).unwrap_err();
             assert_eq!((error.kind(), error.exit_code()), (ErrorKind::DisplayHelp, 0), "{line}");
             assert!(error.to_string().contains("Commands:"), "{line}: {error}");
         }
@@ -415,7 +420,7 @@ mod tests {
     fn accepts_docker_global_options() {
         assert_eq!(read("ctl -D --log-level debug -H unix:///a ps").host, "unix:///a");
         for flag in ["-v", "-V", "--version"] {
-            let shown = Cli::read(["ctl", flag].map(OsString::from)).unwrap_err();
+            let shown = Cli::parse_args(["ctl", flag].map(OsString::from)).unwrap_err();
             assert_eq!(shown.kind(), ErrorKind::DisplayVersion, "{flag}");
         }
         assert!(debug("ctl volume create --name data").contains("Some(\"data\")"));
@@ -428,7 +433,7 @@ mod tests {
             [&["rm", "-f", ""][..], &["volume", "rm", "-f", ""], &["network", "rm", "-f", ""]]
         {
             let words = ["ctl"].iter().chain(words).map(OsString::from);
-            assert_eq!(Cli::read(words).unwrap_err().exit_code(), 2);
+            assert_eq!(Cli::parse_args(words).unwrap_err().exit_code(), 2);
         }
     }
 

@@ -18,19 +18,19 @@ use ui::output;
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> ExitCode {
-    let cli = match Cli::read(std::env::args_os()) {
+    let cli = match Cli::parse_args(std::env::args_os()) {
         Ok(cli) => cli,
         Err(error) => {
             // If printing fails, the exit code still signals the error.
             let _ = error.print();
-            return ExitCode::from(wrong_usage(error.exit_code()));
+            return ExitCode::from(usage_exit_code(error.exit_code()));
         }
     };
     match command::run(cli).await {
         Ok(code) => code,
         Err(error) if output::is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
-            output::complain(&error);
+            output::print_error(&error);
             ExitCode::FAILURE
         }
     }
@@ -38,10 +38,10 @@ async fn main() -> ExitCode {
 
 /// Returns the exit code for a usage error. `run` uses Docker's 125, because 2 could be the
 /// container's exit code.
-fn wrong_usage(code: i32) -> u8 {
+fn usage_exit_code(code: i32) -> u8 {
     let words: Vec<OsString> = std::env::args_os().collect();
     match code {
-        2 if command::typed(&words) == "run" => 125,
+        2 if command::read_raw_line(&words) == "run" => 125,
         code => u8::try_from(code).unwrap_or(2),
     }
 }

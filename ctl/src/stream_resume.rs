@@ -11,19 +11,19 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 /// How long to keep retrying before giving up on the agent.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// A call that fails after this long had reached a working agent, so the retry deadline is reset.
 /// It is longer than the managers' wait for a leader.
-const LONG: Duration = Duration::from_secs(10);
+const SLOW_FAILURE_THRESHOLD: Duration = Duration::from_secs(10);
 /// Delay between retries.
-pub(crate) const RETRY: Duration = Duration::from_millis(200);
+pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Per task, the timestamp of the last entry shown and the number of entries with that timestamp.
 type Shown = BTreeMap<String, (Timestamp, usize)>;
 
 /// A log entry's position relative to the entries already shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum EntryPosition {
     /// The entry was already shown.
     Shown,
     Next,
@@ -33,35 +33,35 @@ pub(crate) enum Place {
 }
 
 /// Notice printed where log lines may be missing.
-pub(crate) const GAP: &str =
+pub(crate) const GAP_NOTICE: &str =
     "lines may be missing here: the log was rotated while the connection was down";
 
 /// Deduplicates log entries across reconnects.
 #[derive(Debug, Default)]
-pub(crate) struct Resume {
+pub(crate) struct LogCursor {
     shown: Shown,
     /// Positions reached on the previous connection, up to which entries are replays.
-    again: Shown,
+    replayed: Shown,
 }
 
-impl Resume {
+impl LogCursor {
     /// Classifies a received entry and records it as shown.
-    pub(crate) fn take(&mut self, entry: &LogEntry) -> Place {
-        let Some(time) = entry.time else { return Place::Next };
+    pub(crate) fn observe(&mut self, entry: &LogEntry) -> EntryPosition {
+        let Some(time) = entry.time else { return EntryPosition::Next };
         let order = |time: &Timestamp| (time.seconds, time.nanos);
-        let mut place = Place::Next;
-        if let Some((last, count)) = self.again.get_mut(&entry.task_id) {
+        let mut position = EntryPosition::Next;
+        if let Some((last, count)) = self.replayed.get_mut(&entry.task_id) {
             match order(&time).cmp(&order(last)) {
-                Ordering::Less => return Place::Shown,
+                Ordering::Less => return EntryPosition::Shown,
                 Ordering::Equal if *count > 0 => {
                     *count -= 1;
-                    return Place::Shown;
+                    return EntryPosition::Shown;
                 }
                 Ordering::Equal => {}
                 Ordering::Greater => {
-                    let again = self.again.remove(&entry.task_id);
-                    if again.as_ref() == self.shown.get(&entry.task_id) {
-                        place = Place::AfterGap;
+                    let replayed = self.replayed.remove(&entry.task_id);
+                    if replayed.as_ref() == self.shown.get(&entry.task_id) {
+                        position = EntryPosition::AfterGap;
                     }
                 }
             }
@@ -72,20 +72,20 @@ impl Resume {
         } else {
             (*last, *count) = (time, 1);
         }
-        place
+        position
     }
 
     /// Prepares for a new connection. Returns the timestamp to resume from, or `None` if nothing
     /// has been shown.
-    pub(crate) fn begin_again(&mut self) -> Option<Timestamp> {
-        self.again = self.shown.clone();
+    pub(crate) fn reconnect(&mut self) -> Option<Timestamp> {
+        self.replayed = self.shown.clone();
         let times = self.shown.values().map(|(time, _)| *time);
         times.min_by_key(|time| (time.seconds, time.nanos))
     }
 }
 
 /// Returns whether `status` indicates a connection failure rather than a rejected request.
-pub(crate) fn is_broken(status: &Status) -> bool {
+pub(crate) fn is_connection_error(status: &Status) -> bool {
     matches!(
         status.code(),
         Code::Unavailable | Code::Unknown | Code::Internal | Code::Cancelled | Code::Aborted
@@ -93,8 +93,8 @@ pub(crate) fn is_broken(status: &Status) -> bool {
 }
 
 /// Returns whether a stream should be reopened because the agent stopped or the stream fell behind.
-pub(crate) fn is_over(status: &Status) -> bool {
-    is_broken(status) || status.code() == Code::DataLoss
+pub(crate) fn should_reconnect(status: &Status) -> bool {
+    is_connection_error(status) || status.code() == Code::DataLoss
 }
 
 /// Retries a call while the agent is unreachable.
@@ -102,16 +102,16 @@ pub(crate) fn is_over(status: &Status) -> bool {
 /// # Errors
 ///
 /// Returns an error if the agent rejects the request or stays unreachable for a minute.
-pub(crate) async fn ask_again<T>(
-    mut ask: impl AsyncFnMut() -> Result<T, Status>,
+pub(crate) async fn with_retry<T>(
+    mut call: impl AsyncFnMut() -> Result<T, Status>,
 ) -> Result<T, Status> {
-    let mut until = Instant::now() + PATIENCE;
+    let mut until = Instant::now() + RECONNECT_TIMEOUT;
     loop {
-        let asked_at = Instant::now();
-        match ask().await {
-            Err(status) if is_broken(&status) => {
-                if asked_at.elapsed() > LONG {
-                    until = Instant::now() + PATIENCE;
+        let started_at = Instant::now();
+        match call().await {
+            Err(status) if is_connection_error(&status) => {
+                if started_at.elapsed() > SLOW_FAILURE_THRESHOLD {
+                    until = Instant::now() + RECONNECT_TIMEOUT;
                 }
                 if Instant::now() >= until {
                     return Err(Status::unavailable(format!(
@@ -119,9 +119,9 @@ pub(crate) async fn ask_again<T>(
                         status.message()
                     )));
                 }
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
-            answer => return answer,
+            result => return result,
         }
     }
 }
@@ -141,13 +141,13 @@ mod tests {
 
     #[test]
     fn reconnect_skips_entries_already_shown() {
-        let mut resume = Resume::default();
-        assert_eq!(resume.begin_again(), None);
+        let mut resume = LogCursor::default();
+        assert_eq!(resume.reconnect(), None);
         let first = [("a", 1, "x"), ("b", 5, "y"), ("a", 2, "z"), ("a", 2, "z")];
         for (task, at, line) in first {
-            assert_eq!(resume.take(&entry(task, at, line)), Place::Next);
+            assert_eq!(resume.observe(&entry(task, at, line)), EntryPosition::Next);
         }
-        assert_eq!(resume.begin_again().unwrap().seconds, 2);
+        assert_eq!(resume.reconnect().unwrap().seconds, 2);
         let second = [
             ("a", 2, "z"),
             ("b", 4, "old"),
@@ -156,17 +156,17 @@ mod tests {
             ("b", 5, "y"),
             ("b", 6, "n"),
         ];
-        let places = second.map(|(task, at, line)| resume.take(&entry(task, at, line)));
-        use Place::{AfterGap, Next, Shown};
-        assert_eq!(places, [Shown, Shown, Shown, Next, Shown, Next]);
+        let positions = second.map(|(task, at, line)| resume.observe(&entry(task, at, line)));
+        use EntryPosition::{AfterGap, Next, Shown};
+        assert_eq!(positions, [Shown, Shown, Shown, Next, Shown, Next]);
         // Reconnect a second time.
-        assert_eq!(resume.begin_again().unwrap().seconds, 2);
-        assert_eq!(resume.take(&entry("a", 2, "z")), Shown);
-        assert_eq!(resume.take(&entry("b", 6, "n")), Shown);
+        assert_eq!(resume.reconnect().unwrap().seconds, 2);
+        assert_eq!(resume.observe(&entry("a", 2, "z")), Shown);
+        assert_eq!(resume.observe(&entry("b", 6, "n")), Shown);
         // Log `a` resumes normally, while log `b` has rotated past its last shown entry.
-        assert_eq!(resume.begin_again().unwrap().seconds, 2);
+        assert_eq!(resume.reconnect().unwrap().seconds, 2);
         let third = [("a", 2, "z"), ("a", 9, "x"), ("b", 8, "x"), ("b", 9, "x")];
-        let places = third.map(|(task, at, line)| resume.take(&entry(task, at, line)));
-        assert_eq!(places, [Shown, Next, AfterGap, Next]);
+        let positions = third.map(|(task, at, line)| resume.observe(&entry(task, at, line)));
+        assert_eq!(positions, [Shown, Next, AfterGap, Next]);
     }
 }

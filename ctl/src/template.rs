@@ -26,20 +26,20 @@ pub(crate) struct Template {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Error {
     /// Byte offset in the source.
-    at: usize,
-    what: String,
+    offset: usize,
+    message: String,
 }
 
 impl Error {
-    fn new(at: usize, what: impl Into<String>) -> Self {
-        Self { at, what: what.into() }
+    fn new(offset: usize, message: impl Into<String>) -> Self {
+        Self { offset, message: message.into() }
     }
 
     fn show(&self, source: &str) -> String {
-        let before = source.get(..self.at).unwrap_or(source);
+        let before = source.get(..self.offset).unwrap_or(source);
         let line = before.matches('\n').count() + 1;
         let column = before.rsplit('\n').next().unwrap_or_default().len() + 1;
-        format!("template: {line}:{column}: {}", self.what)
+        format!("template: {line}:{column}: {}", self.message)
     }
 }
 
@@ -50,7 +50,7 @@ impl Template {
     ///
     /// Returns a syntax error with its line and column.
     pub(crate) fn parse(source: &str) -> Result<Self, String> {
-        let tree = lex::pieces(source).and_then(|pieces| parse::tree(source, pieces));
+        let tree = lex::tokenize(source).and_then(|pieces| parse::tree(source, pieces));
         let tree = tree.map_err(|error| error.show(source))?;
         Ok(Self { source: source.to_owned(), tree })
     }
@@ -70,8 +70,8 @@ impl Template {
     /// # Errors
     ///
     /// Fails in the same cases as [`Self::render`].
-    pub(crate) fn heads(&self, heads: &Value) -> Result<String, String> {
-        run::run(&self.tree, heads, true).map_err(|error| error.show(&self.source))
+    pub(crate) fn render_header(&self, headers: &Value) -> Result<String, String> {
+        run::run(&self.tree, headers, true).map_err(|error| error.show(&self.source))
     }
 }
 

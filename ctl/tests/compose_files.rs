@@ -13,20 +13,20 @@ use serde_json::Value;
 struct Project(tempfile::TempDir);
 
 /// The stdout and stderr of a command.
-struct Said {
+struct CommandOutput {
     out: String,
     warnings: String,
 }
 
 impl Project {
     fn new(files: &[(&str, &str)]) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         for (name, text) in files {
-            let path = folder.path().join(name);
+            let path = dir.path().join(name);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         }
-        Self(folder)
+        Self(dir)
     }
 
     /// Returns the path of `name` under the canonicalized project directory.
@@ -35,19 +35,19 @@ impl Project {
     }
 
     /// Runs `ctl stack config` in a project subdirectory with only the given environment variables.
-    fn config(&self, folder: &str, args: &[&str], environment: &[(&str, &str)]) -> Said {
+    fn config(&self, dir: &str, args: &[&str], environment: &[(&str, &str)]) -> CommandOutput {
         let mut command = Command::new(env!("CARGO_BIN_EXE_ctl"));
-        command.args(["stack", "config"]).args(args).current_dir(self.path(folder));
-        let said = command.env_clear().envs(environment.iter().copied()).output().unwrap();
+        command.args(["stack", "config"]).args(args).current_dir(self.path(dir));
+        let output = command.env_clear().envs(environment.iter().copied()).output().unwrap();
         let text = |bytes| String::from_utf8(bytes).unwrap();
-        assert!(said.status.success(), "{}", text(said.stderr));
-        Said { out: text(said.stdout), warnings: text(said.stderr) }
+        assert!(output.status.success(), "{}", text(output.stderr));
+        CommandOutput { out: text(output.stdout), warnings: text(output.stderr) }
     }
 
-    fn model(&self, folder: &str, environment: &[(&str, &str)]) -> Value {
-        let said = self.config(folder, &["--format", "json"], environment);
-        assert_eq!(said.warnings, "");
-        serde_json::from_str(&said.out).unwrap()
+    fn model(&self, dir: &str, environment: &[(&str, &str)]) -> Value {
+        let output = self.config(dir, &["--format", "json"], environment);
+        assert_eq!(output.warnings, "");
+        serde_json::from_str(&output.out).unwrap()
     }
 }
 
@@ -102,17 +102,20 @@ fn compose_variables_select_files() {
         ("one.env", "TAG=one\nMORE=one"),
         ("two.env", "MORE=two"),
     ]);
-    let of = |model: &Value, name: &str| model["services"]["a"]["environment"][name].clone();
+    let env_value = |model: &Value, name: &str| model["services"]["a"]["environment"][name].clone();
     let files = ("COMPOSE_ENV_FILES", "one.env, two.env");
     let model = project.model(
         "",
         &[files, ("COMPOSE_FILE", "compose.yml,over.yml"), ("COMPOSE_PATH_SEPARATOR", ",")],
     );
-    assert_eq!([of(&model, "TAG"), of(&model, "MORE"), of(&model, "OVER")], ["one", "two", "yes"]);
-    let said = project.config("", &[], &[("COMPOSE_DISABLE_ENV_FILE", "true")]);
-    assert!(said.warnings.contains("the variable TAG is not set"), "{}", said.warnings);
-    let said = project.config("", &["--env-file", "two.env"], &[files]);
-    assert!(said.out.contains("MORE: two") && said.out.contains("TAG: \"\""), "{}", said.out);
+    assert_eq!(
+        [env_value(&model, "TAG"), env_value(&model, "MORE"), env_value(&model, "OVER")],
+        ["one", "two", "yes"]
+    );
+    let output = project.config("", &[], &[("COMPOSE_DISABLE_ENV_FILE", "true")]);
+    assert!(output.warnings.contains("the variable TAG is not set"), "{}", output.warnings);
+    let output = project.config("", &["--env-file", "two.env"], &[files]);
+    assert!(output.out.contains("MORE: two") && output.out.contains("TAG: \"\""), "{}", output.out);
 }
 
 /// Dify uses this pattern for its default database.
@@ -139,13 +142,13 @@ fn warns_once_about_unset_variable_in_env_file() {
         ("compose.override.yml", over),
         (".env", "MORE=1\nTAG=pa$word1"),
     ]);
-    let said = project.config("", &[], &[]);
+    let output = project.config("", &[], &[]);
     let expected = format!(
         "warning: {}:2:1: TAG: the variable word1 is not set",
         project.path(".env").display()
     );
-    assert!(said.warnings.starts_with(&expected), "{}", said.warnings);
-    assert_eq!(said.warnings.lines().count(), 1, "{}", said.warnings);
+    assert!(output.warnings.starts_with(&expected), "{}", output.warnings);
+    assert_eq!(output.warnings.lines().count(), 1, "{}", output.warnings);
 }
 
 /// Deploying through a `current` symlink gives every release the same project name. `$PWD` also
@@ -159,13 +162,13 @@ fn project_dir_follows_logical_pwd() {
         let volumes = model["services"]["a"]["volumes"].as_array().unwrap();
         volumes.iter().map(|one| PathBuf::from(one["source"].as_str().unwrap())).collect::<Vec<_>>()
     };
-    let by_link = project.path("current");
-    let model = project.model("current", &[("PWD", by_link.to_str().unwrap())]);
+    let via_symlink = project.path("current");
+    let model = project.model("current", &[("PWD", via_symlink.to_str().unwrap())]);
     assert_eq!(model["name"], "current");
-    assert_eq!(sources(&model), [by_link.join("data"), project.path("shared")]);
+    assert_eq!(sources(&model), [via_symlink.join("data"), project.path("shared")]);
     fs::write(project.path("above.yml"), "services: {b: {image: b, volumes: ['./data:/data']}}")
         .unwrap();
-    let environment = [("PWD", by_link.to_str().unwrap())];
+    let environment = [("PWD", via_symlink.to_str().unwrap())];
     let above = project.config("current", &["-f", "../above.yml"], &environment).out;
     assert!(above.contains(project.path("data").to_str().unwrap()), "{above}");
     // A PWD that points to another directory does not determine the project directory.

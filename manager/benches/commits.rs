@@ -14,14 +14,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use shoal_core::store::{Change, Meta, Stack};
-use shoal_manager::raft::{Begin, DataKey, Raft, RaftConfig, start};
+use shoal_manager::raft::{BootstrapMode, DataKey, Raft, RaftConfig, start};
 use shoal_proto::StackId;
 use shoal_proto::v1::StackSpec;
 
 const ROUNDS: usize = 5;
-const ROUND: Duration = Duration::from_secs(1);
+const ROUND_DURATION: Duration = Duration::from_secs(1);
 /// Approximate on-disk size of one log entry, in bytes.
-const RECORD: usize = 256;
+const RECORD_SIZE: usize = 256;
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() {
@@ -29,21 +29,21 @@ async fn main() {
     let dir = parent.join(format!("shoal-bench-{}", std::process::id()));
     std::fs::create_dir_all(&dir).unwrap();
     let config = RaftConfig {
-        begin: Begin::Found,
+        bootstrap_mode: BootstrapMode::New,
         ..RaftConfig::new(dir.join("raft"), DataKey::generate())
     };
     let raft = start(config, Box::new(drop)).await.unwrap();
     raft.elected().await;
     let (mut disk, mut one, mut many, mut batches) = (vec![], vec![], vec![], vec![]);
     for _ in 0..ROUNDS {
-        disk.push(syncs(&dir));
-        one.push(commits(&raft, 1).await.0);
-        let (rate, batch) = commits(&raft, 64).await;
+        disk.push(measure_syncs(&dir));
+        one.push(measure_commits(&raft, 1).await.0);
+        let (rate, batch) = measure_commits(&raft, 64).await;
         many.push(rate);
         batches.push(batch);
     }
     let (disk, one, many) = (median(disk), median(one), median(many));
-    println!("baseline, sequential {RECORD}-byte writes with fdatasync: {disk:.0}/s");
+    println!("baseline, sequential {RECORD_SIZE}-byte writes with fdatasync: {disk:.0}/s");
     println!("commits, 1 client: {one:.0}/s, {:.2} x baseline", one / disk);
     println!("commits, 64 clients: {many:.0}/s, {:.2} x baseline", many / disk);
     println!("commits per fdatasync, 64 clients: {:.1}", median(batches));
@@ -56,15 +56,15 @@ fn median(mut figures: Vec<f64>) -> f64 {
     figures[figures.len() / 2]
 }
 
-fn syncs(dir: &Path) -> f64 {
+fn measure_syncs(dir: &Path) -> f64 {
     let mut file = File::create(dir.join("syncs")).unwrap();
     // Preallocate the file, as the Raft log does.
     file.write_all(&vec![0; 8 << 20]).unwrap();
     file.sync_all().unwrap();
     file.seek(SeekFrom::Start(0)).unwrap();
     let (start, mut count) = (Instant::now(), 0);
-    while start.elapsed() < ROUND {
-        file.write_all(&[1; RECORD]).unwrap();
+    while start.elapsed() < ROUND_DURATION {
+        file.write_all(&[1; RECORD_SIZE]).unwrap();
         file.sync_data().unwrap();
         count += 1;
     }
@@ -72,7 +72,7 @@ fn syncs(dir: &Path) -> f64 {
 }
 
 /// Returns commits per second and the average batch size.
-async fn commits(raft: &Raft, clients: u64) -> (f64, f64) {
+async fn measure_commits(raft: &Raft, clients: u64) -> (f64, f64) {
     static NUMBER: AtomicU64 = AtomicU64::new(0);
     let stop = Arc::new(AtomicBool::new(false));
     let before = raft.status().log_writes;
@@ -98,7 +98,7 @@ async fn commits(raft: &Raft, clients: u64) -> (f64, f64) {
             })
         })
         .collect();
-    tokio::time::sleep(ROUND).await;
+    tokio::time::sleep(ROUND_DURATION).await;
     stop.store(true, Ordering::Relaxed);
     let mut count = 0;
     for client in clients {

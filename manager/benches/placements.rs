@@ -92,11 +92,11 @@ fn cluster(nodes: u64) -> Store {
         });
         let id = ServiceId::from_bits(service.into());
         let name: Arc<str> = format!("service-{service}").into();
-        let of_service = ServiceSpec { name: name.to_string(), ..ServiceSpec::default() };
+        let service_spec = ServiceSpec { name: name.to_string(), ..ServiceSpec::default() };
         let mut random = || 0;
         let context = Context { now: SystemTime::now(), random: &mut random };
-        let made = revision::first(id, of_service, None, &name, &context);
-        changes.push(Change::Put { expected: 0, object: made.service.into() });
+        let created = revision::initial(id, service_spec, None, &name, &context);
+        changes.push(Change::Put { expected: 0, object: created.service.into() });
         for slot in 1..=TASKS / SERVICES {
             let task = Task {
                 id: TaskId::from_bits(u128::from(service) << 64 | u128::from(slot)),
@@ -118,13 +118,13 @@ fn cluster(nodes: u64) -> Store {
                 stop_reason: String::new(),
                 preempted: false,
                 volume_warning: String::new(),
-                only_node: None,
+                pinned_node: None,
                 job_iteration: 0,
                 moving: false,
                 predecessors: Vec::new(),
-                spent: false,
+                storage_superseded: false,
                 dormant: false,
-                companions: Vec::new(),
+                colocated_tasks: Vec::new(),
             };
             changes.push(Change::Put { expected: 0, object: task.into() });
         }

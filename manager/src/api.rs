@@ -32,7 +32,7 @@ use crate::raft::Raft;
 use crate::{linearizable_read, transaction};
 
 /// Request metadata key that selects the read consistency.
-const READ: &str = "shoal-read";
+const READ_CONSISTENCY_KEY: &str = "shoal-read";
 /// Metadata value that allows reading this manager's local state, even during a partition.
 const STALE: &str = "stale";
 
@@ -64,7 +64,7 @@ impl Api {
     }
 
     /// Returns a handle that attributes changes to `author`.
-    pub(crate) fn by(&self, author: Option<Author>) -> Self {
+    pub(crate) fn with_author(&self, author: Option<Author>) -> Self {
         Self { shared: Arc::clone(&self.shared), author }
     }
 
@@ -75,11 +75,11 @@ impl Api {
 
     /// Returns a linearizable snapshot, or the local state if the request allows stale reads.
     async fn store_for<T>(&self, request: &Request<T>) -> Result<Store, Status> {
-        match request.metadata().get(READ) {
+        match request.metadata().get(READ_CONSISTENCY_KEY) {
             None => self.store().await,
             Some(value) if value == STALE => Ok(self.shared.raft.store()),
             Some(value) => Err(Status::invalid_argument(format!(
-                "invalid {READ} value {value:?}: use {STALE:?} or omit it"
+                "invalid {READ_CONSISTENCY_KEY} value {value:?}: use {STALE:?} or omit it"
             ))),
         }
     }

@@ -10,20 +10,21 @@ use crate::ca::ClusterCa;
 use crate::keys::UnlockKey;
 
 const MAGIC: &[u8] = b"SHOAL-BACKUP-";
-/// Format version, which follows [`MAGIC`] on the first line. Increment it when the store's encoding changes.
+/// Format version, which follows [`MAGIC`] on the first line. Increment it when the store's
+/// encoding changes.
 const VERSION: u32 = 2;
-const OPEN: u8 = 0;
+const PLAINTEXT: u8 = 0;
 const SEALED: u8 = 1;
-const DIGEST: usize = 32;
+const DIGEST_LEN: usize = 32;
 /// Associated data for encrypted backups.
-const PLACE: &[u8] = b"backup";
+const AAD: &[u8] = b"backup";
 
 /// Error returned when a backup cannot be restored.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BackupError {
     /// The file is not a backup.
     #[error("not a cluster backup: the file does not start with SHOAL-BACKUP")]
-    Form,
+    Format,
     /// The backup has a different format version.
     #[error(
         "the backup was written by another version of Shoal (format {0}, expected {VERSION}); \
@@ -34,8 +35,10 @@ pub enum BackupError {
     #[error("the backup is damaged: its checksum does not match")]
     Damaged,
     /// The backup is encrypted and no key was given.
-    #[error("the backup is encrypted because autolock was enabled; pass the unlock key with \
-         --unlock-key")]
+    #[error(
+        "the backup is encrypted because autolock was enabled; pass the unlock key with \
+         --unlock-key"
+    )]
     Sealed,
     /// The unlock key is wrong.
     #[error("cannot decrypt the backup: wrong unlock key")]
@@ -48,10 +51,10 @@ pub enum BackupError {
 /// Serializes the store as a backup file.
 pub(crate) fn encode(store: &Store) -> Vec<u8> {
     let plain = store.snapshot().encode_to_vec();
-    let key = store.cluster().and_then(|cluster| UnlockKey::of(&cluster.state));
+    let key = store.cluster().and_then(|cluster| UnlockKey::from_state(&cluster.state));
     let (kind, body) = match key {
-        None => (OPEN, plain),
-        Some(key) => (SEALED, key.cipher().seal(PLACE, &plain)),
+        None => (PLAINTEXT, plain),
+        Some(key) => (SEALED, key.cipher().seal(AAD, &plain)),
     };
     let mut file = MAGIC.to_vec();
     file.extend(format!("{VERSION}\n").bytes());
@@ -78,14 +81,14 @@ impl Backup {
     pub fn open(file: &[u8], key: Option<&UnlockKey>) -> Result<Self, BackupError> {
         let store = decode(file, key)?;
         let cluster = store.cluster().ok_or_else(|| BackupError::Content("it is empty".into()))?;
-        let ca = ClusterCa::of(&cluster.state);
+        let ca = ClusterCa::from_state(&cluster.state);
         let ca = ca.map_err(|error| BackupError::Content(error.to_string()))?;
         Ok(Self { store, ca })
     }
 }
 
 fn decode(file: &[u8], key: Option<&UnlockKey>) -> Result<Store, BackupError> {
-    let rest = file.strip_prefix(MAGIC).ok_or(BackupError::Form)?;
+    let rest = file.strip_prefix(MAGIC).ok_or(BackupError::Format)?;
     let mut lines = rest.splitn(2, |byte| *byte == b'\n');
     let version = lines.next().and_then(|digits| std::str::from_utf8(digits).ok()?.parse().ok());
     let (version, rest) = version.zip(lines.next()).ok_or(BackupError::Damaged)?;
@@ -93,15 +96,15 @@ fn decode(file: &[u8], key: Option<&UnlockKey>) -> Result<Store, BackupError> {
         return Err(BackupError::Version(version));
     }
     let (&kind, rest) = rest.split_first().ok_or(BackupError::Damaged)?;
-    let (digest, body) = rest.split_at_checked(DIGEST).ok_or(BackupError::Damaged)?;
+    let (digest, body) = rest.split_at_checked(DIGEST_LEN).ok_or(BackupError::Damaged)?;
     if Sha256::digest(body).as_slice() != digest {
         return Err(BackupError::Damaged);
     }
     let plain = match (kind, key) {
-        (OPEN, _) => body.to_vec(),
+        (PLAINTEXT, _) => body.to_vec(),
         (SEALED, None) => return Err(BackupError::Sealed),
-        (SEALED, Some(key)) => key.cipher().open(PLACE, body).map_err(|_| BackupError::WrongKey)?,
-        _ => return Err(BackupError::Form),
+        (SEALED, Some(key)) => key.cipher().open(AAD, body).map_err(|_| BackupError::WrongKey)?,
+        _ => return Err(BackupError::Format),
     };
     let snapshot = StoreSnapshot::decode(&*plain);
     let snapshot = snapshot.map_err(|error| BackupError::Content(error.to_string()))?;
@@ -120,7 +123,7 @@ mod tests {
     fn store(unlock_key: Option<&UnlockKey>) -> Store {
         let state = ClusterState {
             id: "one".to_owned(),
-            root: Some(ClusterCa::make_root("one", SystemTime::now()).unwrap()),
+            root: Some(ClusterCa::generate_root("one", SystemTime::now()).unwrap()),
             unlock_key: unlock_key.map(|key| key.bytes().to_vec()).unwrap_or_default(),
             ..ClusterState::default()
         };
@@ -141,7 +144,7 @@ mod tests {
         let mut damaged = file.clone();
         damaged[file.len() / 2] ^= 1;
         assert_eq!(Backup::open(&damaged, None).err(), Some(BackupError::Damaged));
-        assert_eq!(Backup::open(b"garbage", None).err(), Some(BackupError::Form));
+        assert_eq!(Backup::open(b"garbage", None).err(), Some(BackupError::Format));
     }
 
     #[test]

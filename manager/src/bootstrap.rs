@@ -14,7 +14,7 @@ use crate::transaction;
 
 /// The first node of a cluster.
 #[derive(Debug, Clone)]
-pub struct Founder {
+pub struct BootstrapNode {
     /// The node ID.
     pub node: NodeId,
     /// The node name.
@@ -26,18 +26,18 @@ pub struct Founder {
 }
 
 /// The initial writes of a manager that has started a single-member Raft group.
-pub struct Founding {
+pub struct Bootstrap {
     /// The manager's own node.
-    pub founder: Founder,
+    pub node: BootstrapNode,
     /// The CA for a new cluster, or `None` if the store already has a CA.
     pub ca: Option<ClusterCa>,
     /// Whether this is a forced recovery, which demotes all other managers.
-    pub alone: bool,
+    pub force_new_cluster: bool,
 }
 
-impl Founding {
+impl Bootstrap {
     /// Commits any missing bootstrap state.
-    pub(crate) async fn carry_out(&self, raft: &Raft) -> Result<(), ProposeError> {
+    pub(crate) async fn commit(&self, raft: &Raft) -> Result<(), ProposeError> {
         let write = transaction::commit(raft, raft.store(), |store, context, changes| {
             self.write_missing(store, context, changes);
             Ok(())
@@ -58,12 +58,12 @@ impl Founding {
             };
             changes.create(context, Cluster { meta: Meta::default(), state });
         }
-        if let Some(cluster) = store.cluster().filter(|_| self.alone) {
+        if let Some(cluster) = store.cluster().filter(|_| self.force_new_cluster) {
             let mut new = (**cluster).clone();
             new.state.epoch = next_epoch(new.state.epoch, context.now);
             changes.update(context, new);
         }
-        let Founder { node, name, address, raft_id } = &self.founder;
+        let BootstrapNode { node, name, address, raft_id } = &self.node;
         match store.node(*node) {
             None => {
                 let taken = store.nodes().any(|node| node.spec.name == *name);
@@ -80,7 +80,7 @@ impl Founding {
             }
             Some(_) => {}
         }
-        let others = store.nodes().filter(|other| other.id != *node && self.alone);
+        let others = store.nodes().filter(|other| other.id != *node && self.force_new_cluster);
         for other in others.filter(|other| other.spec.role() == NodeRole::Manager) {
             let mut new = (**other).clone();
             new.spec.set_role(NodeRole::Worker);

@@ -101,7 +101,7 @@ pub enum CaError {
     Tls(String),
     /// The certificate issued by a manager does not match the request.
     #[error("invalid response from the manager: {0}")]
-    Answer(String),
+    InvalidResponse(String),
 }
 
 #[cfg(test)]

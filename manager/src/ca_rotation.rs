@@ -15,25 +15,25 @@ use crate::raft::{ProposeError, Raft};
 use crate::transaction;
 
 /// Delay before retrying a phase change that failed to commit.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Returns the names of the nodes that have not completed the current phase. Empty if no rotation
 /// is in progress.
-pub(crate) fn waiting_for(store: &Store) -> Vec<String> {
+pub(crate) fn pending_nodes(store: &Store) -> Vec<String> {
     let Some(cluster) = store.cluster() else { return Vec::new() };
     if cluster.state.next_root.is_none() {
         return Vec::new();
     }
-    let wanted = ClusterCa::of(&cluster.state).map(|ca| ca_digests(ca.roots_pem()));
-    let wanted = wanted.unwrap_or_default();
-    let behind = store.nodes().filter(|node| node.description.trusted_roots != wanted);
+    let expected = ClusterCa::from_state(&cluster.state).map(|ca| ca_digests(ca.roots_pem()));
+    let expected = expected.unwrap_or_default();
+    let behind = store.nodes().filter(|node| node.description.trusted_roots != expected);
     behind.map(|node| node.spec.name.clone()).collect()
 }
 
 /// Returns the cluster state for the next phase, if all nodes have completed the current one.
-fn next(store: &Store) -> Option<ClusterState> {
+fn next_phase(store: &Store) -> Option<ClusterState> {
     let mut state = store.cluster()?.state.clone();
-    if state.next_root.is_none() || !waiting_for(store).is_empty() {
+    if state.next_root.is_none() || !pending_nodes(store).is_empty() {
         return None;
     }
     if state.next_root_issues {
@@ -50,7 +50,9 @@ pub(crate) async fn run(raft: &Raft) {
     let mut commits = raft.commits().1;
     loop {
         let step = transaction::commit(raft, raft.store(), |store, context, changes| {
-            let Some((cluster, state)) = store.cluster().zip(next(store)) else { return Ok(None) };
+            let Some((cluster, state)) = store.cluster().zip(next_phase(store)) else {
+                return Ok(None);
+            };
             let done = state.next_root.is_none();
             changes.update(context, Cluster { state, ..(**cluster).clone() });
             Ok(Some(done))
@@ -62,14 +64,14 @@ pub(crate) async fn run(raft: &Raft) {
             }
             Ok((None, _)) => {}
             Err(ProposeError::Conflict(_) | ProposeError::Storage(_)) => {
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
             Err(_) => return,
         }
         loop {
             match commits.recv().await {
-                Ok(commit) if !commit.touches(concerns) => {}
+                Ok(commit) if !commit.touches(affects_rotation) => {}
                 Ok(_) | Err(RecvError::Lagged(_)) => break,
                 Err(RecvError::Closed) => return,
             }
@@ -77,6 +79,6 @@ pub(crate) async fn run(raft: &Raft) {
     }
 }
 
-fn concerns(object: &Object) -> bool {
+fn affects_rotation(object: &Object) -> bool {
     matches!(object, Object::Node(_) | Object::Cluster(_))
 }

@@ -17,13 +17,13 @@ use crate::leader_proxy::MAX_REQUEST;
 
 /// The control API wrapped so that each change is attributed to the request's author.
 #[derive(Clone)]
-pub(crate) struct SignedApi(pub(crate) Api);
+pub(crate) struct AttributedApi(pub(crate) Api);
 
-impl NamedService for SignedApi {
+impl NamedService for AttributedApi {
     const NAME: &'static str = SERVICE_NAME;
 }
 
-impl Service<Request<Body>> for SignedApi {
+impl Service<Request<Body>> for AttributedApi {
     type Response = Response<Body>;
     type Error = Infallible;
     type Future = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
@@ -34,7 +34,7 @@ impl Service<Request<Body>> for SignedApi {
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let user = request.extensions().get::<Principal>().and_then(Principal::user);
-        let api = self.0.by(user.cloned());
+        let api = self.0.with_author(user.cloned());
         let server = ControlServer::new(api).max_decoding_message_size(MAX_REQUEST);
         Box::pin(server.oneshot(request))
     }

@@ -12,22 +12,22 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use prost::Message as _;
-use shoal_core::container::{self, PlaceError, Placement};
+use shoal_core::container::{self, AttachError, AttachmentRequest};
 use shoal_core::context::Context;
-use shoal_core::dispatch::liveness::{Liveness, Turn};
-use shoal_core::dispatch::rate_limit::of_log;
+use shoal_core::dispatch::liveness::{Liveness, SessionGeneration};
+use shoal_core::dispatch::rate_limit::log_write_cost;
 use shoal_core::dispatch::status_validation::{self, ObservedError};
-use shoal_core::image::locations::Holders;
+use shoal_core::image::locations::ImageLocations;
 use shoal_core::lookup::LookupError;
-use shoal_core::node::{self, Arrival};
+use shoal_core::node::{self, Registration};
 use shoal_core::settings::Settings;
 use shoal_core::store::{Changes, Store};
 use shoal_proto::v1::{
     AgentMessage, CheckImagesRequest, CheckImagesResponse, EndSearchRequest, EndSearchResponse,
     ErrorReason, FindBlobRequest, FindBlobResponse, Hello, ManagerMessage, NodeState,
-    PlaceContainerRequest, PlaceContainerResponse, PublishLogsRequest, PublishLogsResponse,
-    Redirect, TellRemovedImagesRequest, TellRemovedImagesResponse, agent_message,
-    dispatcher_server, manager_message,
+    PublishLogsRequest, PublishLogsResponse, Redirect, ReportRemovedImagesRequest,
+    ReportRemovedImagesResponse, SetContainerNetworksRequest, SetContainerNetworksResponse,
+    agent_message, dispatcher_server, manager_message,
 };
 use shoal_proto::{NodeId, StatusExt};
 use shoal_rpc::auth::calling_node;
@@ -36,35 +36,35 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::join::{check_protocol, missing};
-use crate::logs::{LogBroker, own_line};
+use crate::logs::{LogBroker, verify_origin};
 use crate::peers::Peers;
 use crate::raft::Raft;
 use crate::throttle::Throttle;
 use crate::transaction;
 use commit_feed::Feed;
-pub(crate) use concurrency_limit::Bounded;
+pub(crate) use concurrency_limit::ConcurrencyLimit;
 use reports::Writer;
 
 /// Interval between agent heartbeats.
-pub(crate) const HEARTBEAT: Duration = Duration::from_secs(1);
+pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between heartbeat timeout checks.
-const CHECK: Duration = Duration::from_millis(100);
+const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Time within which a new session must send its Hello.
-const HELLO: Duration = Duration::from_secs(5);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What calls cost their node ([`shoal_core::dispatch::rate_limit`]). Agents make some each time that a container starts or a layer is
-/// pulled.
-const QUESTION: Duration = Duration::from_millis(1);
+/// What calls cost their node ([`shoal_core::dispatch::rate_limit`]). Agents make some each time
+/// that a container starts or a layer is pulled.
+const QUERY_COST: Duration = Duration::from_millis(1);
 /// Rate limit cost of a call that writes to the Raft log.
-const CHANGE: Duration = Duration::from_millis(20);
+const WRITE_COST: Duration = Duration::from_millis(20);
 /// Rate limit cost of a call that scans all services.
-const SURVEY: Duration = Duration::from_millis(100);
+const SCAN_COST: Duration = Duration::from_millis(100);
 /// Rate limit cost of opening a session, which sends a full snapshot.
-const SESSION: Duration = Duration::from_millis(100);
+const SESSION_COST: Duration = Duration::from_millis(100);
 /// Cap on the size-based cost of a Hello, so that a node with a large description can still
 /// reconnect promptly.
-const LARGEST_HELLO: Duration = Duration::from_secs(4);
+const MAX_HELLO_COST: Duration = Duration::from_secs(4);
 
 /// The dispatcher service. Clones share their state.
 #[derive(Clone)]
@@ -80,7 +80,7 @@ struct Shared {
     sessions: Throttle<NodeId>,
     calls: Throttle<NodeId>,
     liveness: Mutex<Liveness>,
-    holders: Mutex<Holders>,
+    image_locations: Mutex<ImageLocations>,
     feed: Arc<Feed>,
     /// Origin of the dispatcher's monotonic timestamps.
     origin: Instant,
@@ -93,7 +93,7 @@ impl Dispatcher {
             sessions: Throttle::default(),
             calls: Throttle::default(),
             liveness: Mutex::default(),
-            holders: Mutex::default(),
+            image_locations: Mutex::default(),
             feed: Feed::start(raft.published()),
             origin: Instant::now(),
             raft,
@@ -104,30 +104,30 @@ impl Dispatcher {
     }
 
     /// Marks nodes down when their heartbeats time out. Each node first gets a full timeout, plus
-    /// `longer` after a cluster recovery, to connect to this leader. Never returns; drop the future
-    /// when leadership is lost.
-    pub(crate) async fn watch_nodes(&self, longer: Duration) {
+    /// `extra_grace` after a cluster recovery, to connect to this leader. Never returns; drop the
+    /// future when leadership is lost.
+    pub(crate) async fn watch_nodes(&self, extra_grace: Duration) {
         let store = self.shared.raft.store();
         let ready = store.nodes().filter(|node| node.status.state() == NodeState::Ready);
-        self.liveness().take_over(ready.map(|node| node.id), self.now() + longer);
+        self.liveness().reset(ready.map(|node| node.id), self.now() + extra_grace);
         drop(store);
-        let mut check = tokio::time::interval(CHECK);
+        let mut check = tokio::time::interval(LIVENESS_CHECK_INTERVAL);
         loop {
             check.tick().await;
             let store = self.shared.raft.store();
-            let patience = Settings::of(&store).node_down_after;
+            let timeout = Settings::from_store(&store).node_down_after;
             let ready = store.nodes().filter(|node| node.status.state() == NodeState::Ready);
-            self.liveness().adopt(ready.map(|node| node.id), self.now());
-            let can_commit = self.shared.raft.is_awake();
-            let silent = self.liveness().take_silent(patience, self.now(), can_commit);
-            if !silent.is_empty() {
-                self.note_lost(&silent).await;
+            self.liveness().track(ready.map(|node| node.id), self.now());
+            let can_commit = self.shared.raft.is_responsive();
+            let timed_out = self.liveness().take_timed_out(timeout, self.now(), can_commit);
+            if !timed_out.is_empty() {
+                self.mark_down(&timed_out).await;
             }
-            let back = |node: &NodeId| self.liveness().is_welcome(*node);
+            let back = |node: &NodeId| self.liveness().is_accepted(*node);
             let down = store.nodes().filter(|node| node.status.state() == NodeState::Down);
             let back: Vec<NodeId> = down.map(|node| node.id).filter(back).collect();
             if !back.is_empty() {
-                self.note_back(&back).await;
+                self.mark_ready(&back).await;
             }
         }
     }
@@ -136,8 +136,8 @@ impl Dispatcher {
         self.shared.liveness.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn holders(&self) -> MutexGuard<'_, Holders> {
-        self.shared.holders.lock().unwrap_or_else(PoisonError::into_inner)
+    fn image_locations(&self) -> MutexGuard<'_, ImageLocations> {
+        self.shared.image_locations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn now(&self) -> Duration {
@@ -155,34 +155,35 @@ impl dispatcher_server::Dispatcher for Dispatcher {
     ) -> Result<Response<Self::SessionStream>, Status> {
         let identity = calling_node(&request)?;
         let mut inbound = request.into_inner();
-        let first = tokio::time::timeout(HELLO, inbound.next()).await;
-        let first = first.map_err(|_| Status::deadline_exceeded("a session must begin with Hello"))?;
+        let first = tokio::time::timeout(HELLO_TIMEOUT, inbound.next()).await;
+        let first =
+            first.map_err(|_| Status::deadline_exceeded("a session must begin with Hello"))?;
         let first = first.transpose()?.and_then(|message| message.message);
         let Some(agent_message::Message::Hello(hello)) = first else {
             return Err(Status::invalid_argument("a session must begin with Hello"));
         };
         check_protocol(hello.protocol)?;
         if !self.shared.raft.is_leader() {
-            return self.point_on();
+            return self.redirect_to_leader();
         }
-        if !self.shared.raft.is_awake() {
+        if !self.shared.raft.is_responsive() {
             return Err(Status::unavailable("this manager's disk is not responding"));
         }
         let store = self.shared.raft.store();
         if store.cluster().is_none() {
             return Err(Status::unavailable("the cluster is being set up"));
         }
-        let cost = cost_of(&hello, &store, identity.node);
+        let cost = hello_cost(&hello, &store, identity.node);
         drop(store);
         self.shared.sessions.admit(identity.node, cost).await?;
-        let turn = self.liveness().begin(identity.node, self.now());
-        self.shared.reports.note(|reports| reports.begin(identity.node));
+        let generation = self.liveness().begin(identity.node, self.now());
+        self.shared.reports.update(|reports| reports.begin_session(identity.node));
         let address = hello.advertise_address.clone();
         self.register(identity.node, hello).await?;
-        self.liveness().welcome(identity.node, turn);
+        self.liveness().mark_accepted(identity.node, generation);
         tracing::info!(node.id = %identity.node, "session");
         let dispatcher = self.clone();
-        Ok(Response::new(session::serve(dispatcher, identity.node, turn, &address, inbound)))
+        Ok(Response::new(session::serve(dispatcher, identity.node, generation, &address, inbound)))
     }
 
     async fn publish_logs(
@@ -190,7 +191,7 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         request: Request<Streaming<PublishLogsRequest>>,
     ) -> Result<Response<PublishLogsResponse>, Status> {
         let node = calling_node(&request)?.node;
-        self.shared.calls.admit(node, QUESTION).await?;
+        self.shared.calls.admit(node, QUERY_COST).await?;
         let mut inbound = request.into_inner();
         let mut subscription = None;
         while let Some(part) = inbound.next().await.transpose()? {
@@ -203,7 +204,7 @@ impl dispatcher_server::Dispatcher for Dispatcher {
                 .get_or_insert_with(|| broker.finish_when_dropped(part.subscription_id.clone()));
             let store = self.shared.raft.store();
             for entry in part.entries {
-                let Some(entry) = own_line(&store, node, entry) else { continue };
+                let Some(entry) = verify_origin(&store, node, entry) else { continue };
                 if reader.send(part.subscription_id.clone(), entry).await.is_none() {
                     return Err(Status::cancelled("the log reader disconnected"));
                 }
@@ -215,28 +216,32 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         Ok(Response::new(PublishLogsResponse {}))
     }
 
-    async fn place_container(
+    async fn set_container_networks(
         &self,
-        request: Request<PlaceContainerRequest>,
-    ) -> Result<Response<PlaceContainerResponse>, Status> {
+        request: Request<SetContainerNetworksRequest>,
+    ) -> Result<Response<SetContainerNetworksResponse>, Status> {
         let node = calling_node(&request)?.node;
         if !self.shared.raft.is_leader() {
             return Err(Status::unavailable("this manager is not the leader"));
         }
-        self.shared.calls.admit(node, CHANGE + of_log(request.get_ref().encoded_len())).await?;
-        let PlaceContainerRequest { container_id, names, networks, running } = request.into_inner();
+        self.shared
+            .calls
+            .admit(node, WRITE_COST + log_write_cost(request.get_ref().encoded_len()))
+            .await?;
+        let SetContainerNetworksRequest { container_id, names, networks, running } =
+            request.into_inner();
         let id = container_id
             .parse()
             .map_err(|error: shoal_proto::IdError| Status::invalid_argument(error.to_string()))?;
-        let wanted = Placement { node, id, names, networks, running };
+        let wanted = AttachmentRequest { node, id, names, networks, running };
         let store = self.shared.raft.store();
         let (placed, _) =
             transaction::commit(&self.shared.raft, store, |store, context, changes| {
-                container::place(store, &wanted, context, changes).map_err(not_placed)
+                container::set_networks(store, &wanted, context, changes).map_err(attach_status)
             })
             .await?;
         let networks = placed.iter().map(Into::into).collect();
-        Ok(Response::new(PlaceContainerResponse { networks }))
+        Ok(Response::new(SetContainerNetworksResponse { networks }))
     }
 
     async fn find_blob(
@@ -244,7 +249,7 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         request: Request<FindBlobRequest>,
     ) -> Result<Response<FindBlobResponse>, Status> {
         let node = calling_node(&request)?.node;
-        self.shared.calls.admit(node, QUESTION).await?;
+        self.shared.calls.admit(node, QUERY_COST).await?;
         self.sources_of(node, request.get_ref()).map(Response::new)
     }
 
@@ -253,7 +258,7 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         request: Request<EndSearchRequest>,
     ) -> Result<Response<EndSearchResponse>, Status> {
         let node = calling_node(&request)?.node;
-        self.shared.calls.admit(node, QUESTION).await?;
+        self.shared.calls.admit(node, QUERY_COST).await?;
         self.search_ended(node, request.get_ref())?;
         Ok(Response::new(EndSearchResponse {}))
     }
@@ -263,46 +268,46 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         request: Request<CheckImagesRequest>,
     ) -> Result<Response<CheckImagesResponse>, Status> {
         let node = calling_node(&request)?.node;
-        self.shared.calls.admit(node, SURVEY).await?;
+        self.shared.calls.admit(node, SCAN_COST).await?;
         self.needed_images(node, request.get_ref()).map(Response::new)
     }
 
-    async fn tell_removed_images(
+    async fn report_removed_images(
         &self,
-        request: Request<TellRemovedImagesRequest>,
-    ) -> Result<Response<TellRemovedImagesResponse>, Status> {
+        request: Request<ReportRemovedImagesRequest>,
+    ) -> Result<Response<ReportRemovedImagesResponse>, Status> {
         let node = calling_node(&request)?.node;
-        self.tell_removed(node, request.get_ref()).await?;
-        Ok(Response::new(TellRemovedImagesResponse {}))
+        self.record_removed(node, request.get_ref()).await?;
+        Ok(Response::new(ReportRemovedImagesResponse {}))
     }
 }
 
 /// Returns the rate limit cost of a Hello. It is higher if the node's name or description changed,
 /// because that is written to the Raft log.
-fn cost_of(hello: &Hello, store: &Store, node: NodeId) -> Duration {
+fn hello_cost(hello: &Hello, store: &Store, node: NodeId) -> Duration {
     let named = store.node(node).filter(|node| node.spec.name == hello.node_name);
     match named.map(|node| &node.description) == hello.description.as_ref() {
-        true => SESSION,
-        false => SESSION + of_log(hello.encoded_len()).min(LARGEST_HELLO),
+        true => SESSION_COST,
+        false => SESSION_COST + log_write_cost(hello.encoded_len()).min(MAX_HELLO_COST),
     }
 }
 
-fn not_kept(error: ObservedError) -> Status {
+fn invalid_report(error: ObservedError) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-fn not_placed(error: PlaceError) -> Status {
+fn attach_status(error: AttachError) -> Status {
     let message = error.to_string();
     match error {
-        PlaceError::Lookup(LookupError::Missing { kind, name }) => {
+        AttachError::Lookup(LookupError::Missing { kind, name }) => {
             Status::not_found(message).with_object(ErrorReason::NotFound, kind, &name)
         }
-        PlaceError::Lookup(LookupError::Ambiguous { .. } | LookupError::Several { .. })
-        | PlaceError::Twice { .. }
-        | PlaceError::Names => Status::invalid_argument(message),
-        PlaceError::TooMany | PlaceError::TooManyNames => Status::resource_exhausted(message),
-        PlaceError::Foreign { .. } => Status::permission_denied(message),
-        PlaceError::NotAttachable { .. } | PlaceError::Address { .. } => {
+        AttachError::Lookup(LookupError::Ambiguous { .. } | LookupError::AmbiguousName { .. })
+        | AttachError::DuplicateNetwork { .. }
+        | AttachError::Names => Status::invalid_argument(message),
+        AttachError::TooMany | AttachError::TooManyNames => Status::resource_exhausted(message),
+        AttachError::WrongNode { .. } => Status::permission_denied(message),
+        AttachError::NotAttachable { .. } | AttachError::Address { .. } => {
             Status::failed_precondition(message)
         }
     }
@@ -310,7 +315,7 @@ fn not_placed(error: PlaceError) -> Status {
 
 impl Dispatcher {
     /// Redirects an agent to the leader.
-    fn point_on(
+    fn redirect_to_leader(
         &self,
     ) -> Result<Response<<Self as dispatcher_server::Dispatcher>::SessionStream>, Status> {
         let address = self.shared.peers.leader_address().ok_or_else(|| {
@@ -320,43 +325,43 @@ impl Dispatcher {
         Ok(Response::new(Box::pin(tokio_stream::once(Ok(ManagerMessage { message })))))
     }
 
-    fn is_current(&self, node: NodeId, turn: Turn) -> bool {
-        self.liveness().is_current(node, turn)
+    fn is_current(&self, node: NodeId, generation: SessionGeneration) -> bool {
+        self.liveness().is_current(node, generation)
     }
 
     /// Records activity from a node. Returns `false` if its session is no longer current.
-    fn heard(&self, node: NodeId, turn: Turn) -> bool {
+    fn record_heartbeat(&self, node: NodeId, generation: SessionGeneration) -> bool {
         let now = self.now();
-        self.liveness().heard(node, turn, now)
+        self.liveness().record_heartbeat(node, generation, now)
     }
 
     /// Stores the node's reported description and marks it ready.
     async fn register(&self, id: NodeId, hello: Hello) -> Result<(), Status> {
-        let arrival = Arrival {
+        let registration = Registration {
             name: hello.node_name,
             address: hello.advertise_address,
             description: hello.description.unwrap_or_default(),
             unschedulable_reason: hello.unschedulable_reason,
         };
-        status_validation::check_name("the name", &arrival.name)
-            .and_then(|()| status_validation::check_name("the address", &arrival.address))
-            .and_then(|()| status_validation::check_description(&arrival.description))
-            .map_err(not_kept)?;
+        status_validation::check_name("the name", &registration.name)
+            .and_then(|()| status_validation::check_name("the address", &registration.address))
+            .and_then(|()| status_validation::check_description(&registration.description))
+            .map_err(invalid_report)?;
         self.change(|store, context, changes| {
             let Some(old) = store.node(id) else { return Err(missing(store, id)) };
-            let new = node::arrived(store, old, &arrival, context.now);
-            node::note(old, new, context, changes);
+            let new = node::registered(store, old, &registration, context.now);
+            node::record_changes(old, new, context, changes);
             Ok(())
         })
         .await
     }
 
-    async fn note_lost(&self, nodes: &[NodeId]) {
+    async fn mark_down(&self, nodes: &[NodeId]) {
         tracing::warn!(?nodes, "nodes are down");
         let noted = self.change(|store, context, changes| {
             let known = nodes.iter().filter_map(|id| store.node(*id));
             for old in known.filter(|node| node.status.state() == NodeState::Ready) {
-                node::note(old, node::lost(old, context.now), context, changes);
+                node::record_changes(old, node::marked_down(old, context.now), context, changes);
             }
             Ok(())
         });
@@ -366,11 +371,11 @@ impl Dispatcher {
     }
 
     /// Marks nodes ready that reconnected while they were being marked down.
-    async fn note_back(&self, nodes: &[NodeId]) {
+    async fn mark_ready(&self, nodes: &[NodeId]) {
         let noted = self.change(|store, context, changes| {
             let known = nodes.iter().filter_map(|id| store.node(*id));
             for old in known.filter(|node| node.status.state() == NodeState::Down) {
-                node::note(old, node::revived(old, context.now), context, changes);
+                node::record_changes(old, node::marked_ready(old, context.now), context, changes);
             }
             Ok(())
         });

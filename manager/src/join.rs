@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use shoal_core::dispatch::status_validation;
-use shoal_core::node::{check_room, meet, raft_id};
+use shoal_core::node::{check_manager_limit, raft_id, serialize_role_change};
 use shoal_core::settings::Settings;
 use shoal_core::store::{Node, Store};
 use shoal_proto::api::time::system_time;
@@ -15,7 +15,7 @@ use shoal_proto::v1::{
     Author, ClusterState, GetRootRequest, GetRootResponse, IssueCertificateRequest,
     IssueCertificateResponse, NodeRole, NodeSpec,
 };
-use shoal_proto::{NodeId, PROTOCOL};
+use shoal_proto::{NodeId, PROTOCOL_VERSION};
 use shoal_rpc::auth::calling_node;
 use shoal_rpc::identity::NodeIdentity;
 use tonic::metadata::MetadataValue;
@@ -32,15 +32,16 @@ use crate::transaction;
 /// Maximum size in bytes of a request, which may be unauthenticated.
 pub(crate) const MAX_REQUEST: usize = 8 << 10;
 /// Metadata key that marks a request as forwarded by another manager.
-const PASSED_ON: &str = "shoal-passed-on";
-/// What a certificate costs whoever asks for it ([`shoal_core::dispatch::rate_limit`]): a hundred at once, then 20 a second.
-const CERTIFICATE: Duration = Duration::from_millis(50);
+const FORWARDED_KEY: &str = "shoal-passed-on";
+/// What a certificate costs whoever asks for it ([`shoal_core::dispatch::rate_limit`]): a hundred
+/// at once, then 20 a second.
+const CERTIFICATE_COST: Duration = Duration::from_millis(50);
 /// Rate limit cost of fetching the root certificate before joining.
-const ROOT: Duration = Duration::from_millis(5);
+const ROOT_COST: Duration = Duration::from_millis(5);
 
 /// Rate limit key for certificate requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Asker {
+enum Requester {
     Node(NodeId),
     /// Joining hosts, identified by source address.
     Address(IpAddr),
@@ -51,7 +52,7 @@ enum Asker {
 pub(crate) struct NodeCa {
     raft: Raft,
     peers: Peers,
-    throttle: Arc<Throttle<Asker>>,
+    throttle: Arc<Throttle<Requester>>,
 }
 
 impl NodeCa {
@@ -63,21 +64,21 @@ impl NodeCa {
     /// that joins with a token.
     async fn caller(
         &self,
-        shown: Result<NodeIdentity, Status>,
+        identity: Result<NodeIdentity, Status>,
         address: Option<IpAddr>,
         renews: bool,
     ) -> Result<Option<NodeId>, Status> {
-        let (caller, asker) = match shown {
-            shown if renews => {
-                let node = shown?.node;
-                (Some(node), Some(Asker::Node(node)))
+        let (caller, requester) = match identity {
+            identity if renews => {
+                let node = identity?.node;
+                (Some(node), Some(Requester::Node(node)))
             }
             // A forwarding manager has already rate-limited the original client.
-            Ok(shown) if shown.role == NodeRole::Manager => (None, None),
-            _ => (None, address.map(Asker::Address)),
+            Ok(identity) if identity.role == NodeRole::Manager => (None, None),
+            _ => (None, address.map(Requester::Address)),
         };
-        if let Some(asker) = asker {
-            self.throttle.admit(asker, CERTIFICATE).await?;
+        if let Some(requester) = requester {
+            self.throttle.admit(requester, CERTIFICATE_COST).await?;
         }
         Ok(caller)
     }
@@ -92,7 +93,7 @@ impl NodeCa {
         let store = linearizable_read::barrier(&self.raft).await?;
         let decided =
             transaction::commit_for(author, &self.raft, store, |store, context, changes| {
-                let mut cluster = (**store.cluster().ok_or_else(not_founded)?).clone();
+                let mut cluster = (**store.cluster().ok_or_else(not_bootstrapped)?).clone();
                 if rotate {
                     *secret_of(&mut cluster.state, role) = secret(context.bits());
                     changes.update(context, cluster.clone());
@@ -108,7 +109,7 @@ impl NodeCa {
         let token: JoinToken =
             token.parse().map_err(|error| Status::invalid_argument(format!("{error}")))?;
         let role_in = |store: &Store| {
-            let state = &store.cluster().ok_or_else(not_founded)?.state;
+            let state = &store.cluster().ok_or_else(not_bootstrapped)?.state;
             role_of(state, &token).ok_or_else(|| {
                 Status::permission_denied(
                     "the join token is invalid or has been rotated; get the current token with \
@@ -130,9 +131,9 @@ impl NodeCa {
             let number = match role {
                 NodeRole::Worker => None,
                 NodeRole::Manager => {
-                    check_room(store)
+                    check_manager_limit(store)
                         .map_err(|error| Status::failed_precondition(error.to_string()))?;
-                    meet(store, context, changes);
+                    serialize_role_change(store, context, changes);
                     Some(raft_id(context.bits()))
                 }
             };
@@ -144,22 +145,22 @@ impl NodeCa {
     }
 
     /// Forwards a join request to the leader, because joining writes to the store.
-    async fn ask_leader(
+    async fn forward_to_leader(
         &self,
         request: IssueCertificateRequest,
     ) -> Result<Response<IssueCertificateResponse>, Status> {
         let address = self.peers.leader_address().ok_or_else(|| no_leader(&self.raft))?;
-        let channel = self.peers.kept(&address).await;
+        let channel = self.peers.pooled(&address).await;
         let channel = channel.map_err(|error| Status::unavailable(error.to_string()))?;
         let mut request = Request::new(request);
-        request.metadata_mut().insert(PASSED_ON, MetadataValue::from_static("1"));
-        let answer = NodeCaClient::new(channel).issue_certificate(request).await;
-        answer.inspect_err(|_| self.peers.forget(&address))
+        request.metadata_mut().insert(FORWARDED_KEY, MetadataValue::from_static("1"));
+        let response = NodeCaClient::new(channel).issue_certificate(request).await;
+        response.inspect_err(|_| self.peers.evict(&address))
     }
 }
 
 fn token(state: &ClusterState, role: NodeRole) -> Result<JoinToken, Status> {
-    let ca = ClusterCa::of(state).map_err(|error| Status::internal(error.to_string()))?;
+    let ca = ClusterCa::from_state(state).map_err(|error| Status::internal(error.to_string()))?;
     let secret = match role {
         NodeRole::Worker => &state.worker_secret,
         NodeRole::Manager => &state.manager_secret,
@@ -184,7 +185,7 @@ fn role_of(state: &ClusterState, token: &JoinToken) -> Option<NodeRole> {
     }
 }
 
-fn not_founded() -> Status {
+fn not_bootstrapped() -> Status {
     Status::unavailable("the cluster is being set up; try again")
 }
 
@@ -231,12 +232,12 @@ fn check_clock(request: &IssueCertificateRequest) -> Result<(), Status> {
 
 /// Checks the agent's protocol version. Different releases interoperate if it matches.
 pub(crate) fn check_protocol(theirs: u32) -> Result<(), Status> {
-    if theirs == PROTOCOL {
+    if theirs == PROTOCOL_VERSION {
         return Ok(());
     }
     Err(Status::failed_precondition(format!(
         "this agent uses node protocol version {theirs}, but the manager uses version \
-         {PROTOCOL}; install the same version of Shoal on both"
+         {PROTOCOL_VERSION}; install the same version of Shoal on both"
     )))
 }
 
@@ -247,11 +248,11 @@ impl node_ca_server::NodeCa for NodeCa {
         request: Request<GetRootRequest>,
     ) -> Result<Response<GetRootResponse>, Status> {
         if let Some(from) = request.remote_addr() {
-            self.throttle.admit(Asker::Address(from.ip()), ROOT).await?;
+            self.throttle.admit(Requester::Address(from.ip()), ROOT_COST).await?;
         }
         let store = self.raft.store();
-        let cluster = store.cluster().ok_or_else(not_founded)?;
-        let ca = ClusterCa::of(&cluster.state);
+        let cluster = store.cluster().ok_or_else(not_bootstrapped)?;
+        let ca = ClusterCa::from_state(&cluster.state);
         let ca = ca.map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(GetRootResponse { root_pem: ca.root_pem().to_owned() }))
     }
@@ -263,7 +264,7 @@ impl node_ca_server::NodeCa for NodeCa {
         let renews = request.get_ref().token.is_empty();
         let address = request.remote_addr().map(|address| address.ip());
         let caller = self.caller(calling_node(&request), address, renews).await?;
-        let passed_on = request.metadata().contains_key(PASSED_ON);
+        let forwarded = request.metadata().contains_key(FORWARDED_KEY);
         let request = request.into_inner();
         check_protocol(request.protocol)?;
         check_clock(&request)?;
@@ -276,14 +277,15 @@ impl node_ca_server::NodeCa for NodeCa {
             None if self.raft.is_leader() => self.admit(&request).await?,
             // Prevent a forwarding loop between two managers that each consider the other the
             // leader.
-            None if passed_on => return Err(no_leader(&self.raft)),
-            None => return self.ask_leader(request).await,
+            None if forwarded => return Err(no_leader(&self.raft)),
+            None => return self.forward_to_leader(request).await,
         };
-        let state = &store.cluster().ok_or_else(not_founded)?.state;
-        let ca = ClusterCa::of(state).map_err(|error| Status::internal(error.to_string()))?;
-        let validity = Settings::of(&store).certificate_validity;
+        let state = &store.cluster().ok_or_else(not_bootstrapped)?.state;
+        let ca =
+            ClusterCa::from_state(state).map_err(|error| Status::internal(error.to_string()))?;
+        let validity = Settings::from_store(&store).certificate_validity;
         let certificate = ca
-            .sign(&request.csr_pem, node.id, node.present_role(), validity, SystemTime::now())
+            .sign(&request.csr_pem, node.id, node.effective_role(), validity, SystemTime::now())
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         tracing::info!(node.id = %node.id, "certificate issued");
         Ok(Response::new(IssueCertificateResponse {
@@ -302,8 +304,8 @@ impl node_ca_server::NodeCa for NodeCa {
 /// this manager's state was saved, unless the cluster was recovered without it, and must not be
 /// told to abandon its tasks.
 pub(crate) fn missing(store: &Store, node: NodeId) -> Status {
-    let has_begun_anew = store.cluster().is_some_and(|cluster| cluster.state.epoch > 0);
-    if has_begun_anew || is_removed(store, node) {
+    let was_recovered = store.cluster().is_some_and(|cluster| cluster.state.epoch > 0);
+    if was_recovered || is_removed(store, node) {
         return removed(node);
     }
     Status::failed_precondition(format!(

@@ -15,7 +15,7 @@ const FILE: &str = "raft.key";
 const PREFIX: &str = "SHOALKEY-1-";
 const SEALED: &str = "sealed ";
 /// Associated data for the encrypted data key.
-const PLACE: &[u8] = b"data key";
+const DATA_KEY_AAD: &[u8] = b"data key";
 
 /// The key that unlocks a locked manager, written as `SHOALKEY-1-` and 64 hex digits.
 #[derive(Clone)]
@@ -29,7 +29,7 @@ pub enum KeyError {
         "invalid unlock key: expected a key starting with {PREFIX}; get it with \"ctl cluster \
          unlock-key\" on a running manager"
     )]
-    Form,
+    Format,
     /// The data key is encrypted and no unlock key was given.
     #[error("the manager is locked: unlock it with \"ctl cluster unlock\"")]
     Locked,
@@ -56,7 +56,7 @@ impl UnlockKey {
 
     /// Returns the cluster's unlock key, or `None` if autolock is disabled.
     #[must_use]
-    pub fn of(state: &ClusterState) -> Option<Self> {
+    pub fn from_state(state: &ClusterState) -> Option<Self> {
         let bytes = state.unlock_key.as_slice().try_into().ok()?;
         Some(Self(DataKey::from_bytes(bytes)))
     }
@@ -71,14 +71,14 @@ impl UnlockKey {
 }
 
 /// Encrypts `text` into a single hex-encoded line.
-pub(crate) fn seal_line(key: &DataKey, place: &[u8], text: &str) -> String {
-    format!("{SEALED}{}", hex(&key.seal(place, text.as_bytes())))
+pub(crate) fn seal_line(key: &DataKey, aad: &[u8], text: &str) -> String {
+    format!("{SEALED}{}", hex(&key.seal(aad, text.as_bytes())))
 }
 
 /// Decrypts the output of [`seal_line`]. Returns `None` if decryption fails.
-pub(crate) fn open_line(key: &DataKey, place: &[u8], line: &str) -> Option<String> {
+pub(crate) fn open_line(key: &DataKey, aad: &[u8], line: &str) -> Option<String> {
     let sealed = line.trim().strip_prefix(SEALED).and_then(unhex)?;
-    String::from_utf8(key.open(place, &sealed).ok()?).ok()
+    String::from_utf8(key.open(aad, &sealed).ok()?).ok()
 }
 
 /// Returns whether `text` starts with a line produced by [`seal_line`].
@@ -108,9 +108,9 @@ impl FromStr for UnlockKey {
     type Err = KeyError;
 
     fn from_str(text: &str) -> Result<Self, KeyError> {
-        let digits = text.trim().strip_prefix(PREFIX).ok_or(KeyError::Form)?;
+        let digits = text.trim().strip_prefix(PREFIX).ok_or(KeyError::Format)?;
         let bytes = unhex(digits).and_then(|bytes| bytes.try_into().ok());
-        bytes.map(|bytes| Self(DataKey::from_bytes(bytes))).ok_or(KeyError::Form)
+        bytes.map(|bytes| Self(DataKey::from_bytes(bytes))).ok_or(KeyError::Format)
     }
 }
 
@@ -154,7 +154,7 @@ pub fn load_or_create(dir: &Path, unlock: Option<&UnlockKey>) -> Result<DataKey,
     let digits = match (is_sealed(&text), unlock) {
         (false, _) => text,
         (true, None) => return Err(KeyError::Locked),
-        (true, Some(unlock)) => open_line(&unlock.0, PLACE, &text).ok_or(KeyError::Wrong)?,
+        (true, Some(unlock)) => open_line(&unlock.0, DATA_KEY_AAD, &text).ok_or(KeyError::Wrong)?,
     };
     let bytes = unhex(digits.trim()).and_then(|bytes| bytes.try_into().ok());
     bytes.map(DataKey::from_bytes).ok_or(KeyError::Damaged { path })
@@ -169,7 +169,7 @@ pub fn store(dir: &Path, key: &DataKey, unlock: Option<&UnlockKey>) -> Result<()
     let digits = hex(key.bytes());
     let text = match unlock {
         None => digits,
-        Some(unlock) => seal_line(&unlock.0, PLACE, &digits),
+        Some(unlock) => seal_line(&unlock.0, DATA_KEY_AAD, &digits),
     };
     Ok(atomic::write(&dir.join(FILE), text)?)
 }
@@ -196,7 +196,7 @@ mod tests {
         let key = UnlockKey::generate();
         assert_eq!(key.to_string().parse::<UnlockKey>().unwrap(), key);
         for wrong in ["", "SWMKEY-1-abc", "SHOALKEY-1-", "SHOALKEY-1-0g"] {
-            assert!(matches!(wrong.parse::<UnlockKey>(), Err(KeyError::Form)), "{wrong}");
+            assert!(matches!(wrong.parse::<UnlockKey>(), Err(KeyError::Format)), "{wrong}");
         }
         assert!(!format!("{key:?}").contains(&key.to_string()[12..20]));
     }

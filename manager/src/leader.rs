@@ -10,35 +10,35 @@ use shoal_core::store::Store;
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::sync::watch;
 
-use crate::bootstrap::Founding;
+use crate::bootstrap::Bootstrap;
 use crate::dispatcher::Dispatcher;
 use crate::raft::{Commit, ProposeError, Raft};
 use crate::{ca_rotation, membership, random};
 
 /// Maximum sleep while a timer is pending, because the wall clock may be adjusted.
-const LOOK: Duration = Duration::from_secs(60);
+const MAX_SLEEP: Duration = Duration::from_secs(60);
 /// Retry delay after a storage error.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before retrying an oversized pass with a smaller batch.
-const SOON: Duration = Duration::from_millis(10);
+const SHRINK_RETRY_DELAY: Duration = Duration::from_millis(10);
 /// Extra heartbeat grace period after a forced recovery, because nodes first try the old managers'
 /// addresses.
-const FIRST_GRACE: Duration = Duration::from_secs(10);
+const RECOVERY_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// Delay before restarting the leader tasks.
-const AGAIN: Duration = Duration::from_millis(200);
+const RESTART_DELAY: Duration = Duration::from_millis(200);
 /// How long a stopping leader waits for the leadership transfer.
-const HAND_OVER: Duration = Duration::from_secs(1);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs the leader tasks each time this manager is elected. Returns when Raft stops.
 pub(crate) async fn run(
     raft: Raft,
     dispatcher: Dispatcher,
-    mut founding: Option<(Founding, watch::Sender<bool>)>,
+    mut bootstrap: Option<(Bootstrap, watch::Sender<bool>)>,
 ) {
     while raft.elected().await {
         tracing::info!(raft.term = raft.status().term, "leading");
         tokio::select! {
-            () = lead(&raft, &dispatcher, &mut founding) => {}
+            () = lead(&raft, &dispatcher, &mut bootstrap) => {}
             () = raft.deposed() => {
                 tracing::info!("no longer leading");
                 continue;
@@ -46,7 +46,7 @@ pub(crate) async fn run(
         }
         // A task exited, either because a proposal was rejected or because leadership was lost and
         // that is not visible yet.
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(RESTART_DELAY).await;
     }
 }
 
@@ -55,21 +55,21 @@ pub(crate) async fn run(
 async fn lead(
     raft: &Raft,
     dispatcher: &Dispatcher,
-    founding: &mut Option<(Founding, watch::Sender<bool>)>,
+    bootstrap: &mut Option<(Bootstrap, watch::Sender<bool>)>,
 ) {
-    let mut longer = Duration::ZERO;
-    if let Some((what, founded)) = founding {
-        if what.alone {
-            longer = FIRST_GRACE;
+    let mut extra_grace = Duration::ZERO;
+    if let Some((pending, bootstrapped)) = bootstrap {
+        if pending.force_new_cluster {
+            extra_grace = RECOVERY_GRACE_PERIOD;
         }
-        match what.carry_out(raft).await {
+        match pending.commit(raft).await {
             Ok(()) => {
-                founded.send_replace(true);
-                *founding = None;
+                bootstrapped.send_replace(true);
+                *bootstrap = None;
             }
             Err(error) => {
                 tracing::error!(%error, "cannot bootstrap the cluster; retrying");
-                return tokio::time::sleep(RETRY).await;
+                return tokio::time::sleep(RETRY_INTERVAL).await;
             }
         }
     }
@@ -77,7 +77,7 @@ async fn lead(
         () = control(raft) => {}
         () = membership::run(raft) => {}
         () = ca_rotation::run(raft) => {}
-        () = dispatcher.watch_nodes(longer) => {}
+        () = dispatcher.watch_nodes(extra_grace) => {}
     }
 }
 
@@ -89,13 +89,13 @@ pub(crate) async fn hand_over(raft: &Raft) {
     }
     let own = raft.status().id;
     let Ok(caught_up) = raft.caught_up().await else { return };
-    let wanted = raft_membership::wanted(&raft.store());
+    let wanted = raft_membership::desired_members(&raft.store());
     let voters = raft.members().voters;
     let fit = |id: &&u64| **id != own && caught_up.contains(id) && wanted.contains(id);
-    let Some(heir) = voters.iter().find(fit) else { return };
-    raft.transfer_leadership(*heir);
+    let Some(successor) = voters.iter().find(fit) else { return };
+    raft.transfer_leadership(*successor);
     // If the transfer times out, the other managers hold an election instead.
-    let _ = tokio::time::timeout(HAND_OVER, raft.deposed()).await;
+    let _ = tokio::time::timeout(TRANSFER_TIMEOUT, raft.deposed()).await;
 }
 
 async fn control(raft: &Raft) {
@@ -117,7 +117,7 @@ async fn control(raft: &Raft) {
                 }
                 Err(ProposeError::Conflict(conflict)) => {
                     tracing::debug!(%conflict, "control pass conflicted with a newer commit; retrying");
-                    let left = control.give_way(&store, changes, &conflict);
+                    let left = control.handle_conflict(&store, changes, &conflict);
                     changes = left.unwrap_or_else(|| {
                         (store, commits) = raft.commits();
                         control.resync(&store);
@@ -133,21 +133,21 @@ async fn control(raft: &Raft) {
                     | ProposeError::Stopped,
                 ) => return,
                 Err(ProposeError::TooLarge { .. }) => {
-                    control.decide_less();
+                    control.shrink_batch();
                     control.resync(&store);
                     // Observe other commits in the meantime, since they may shrink the pass.
-                    wake_at = Some(now + SOON);
+                    wake_at = Some(now + SHRINK_RETRY_DELAY);
                 }
                 Err(error @ (ProposeError::Storage(_) | ProposeError::Members(_))) => {
                     tracing::error!(%error, "the control loops can't commit");
                     control.resync(&store);
-                    wake_at = Some(now + RETRY);
+                    wake_at = Some(now + RETRY_INTERVAL);
                 }
             }
             break;
         }
         let sleep = wake_at.map(|at| at.duration_since(SystemTime::now()).unwrap_or_default());
-        let sleep = sleep.map(|sleep| sleep.min(LOOK));
+        let sleep = sleep.map(|sleep| sleep.min(MAX_SLEEP));
         let next = tokio::select! {
             commit = commits.recv() => Some(commit),
             () = tokio::time::sleep(sleep.unwrap_or(Duration::MAX)), if sleep.is_some() => None,
@@ -161,7 +161,7 @@ async fn control(raft: &Raft) {
         };
         loop {
             match next {
-                Ok(commit) => take_in(&mut control, &mut store, commit),
+                Ok(commit) => observe_commit(&mut control, &mut store, commit),
                 Err(TryRecvError::Lagged(_)) => {
                     (store, commits) = raft.commits();
                     control.resync(&store);
@@ -174,12 +174,12 @@ async fn control(raft: &Raft) {
     }
 }
 
-fn take_in(control: &mut Control, store: &mut Store, commit: Commit) {
+fn observe_commit(control: &mut Control, store: &mut Store, commit: Commit) {
     // The initial snapshot may already include this commit.
-    if commit.index <= store.version() && !commit.whole {
+    if commit.index <= store.version() && !commit.from_snapshot {
         return;
     }
-    match commit.whole {
+    match commit.from_snapshot {
         true => control.resync(&commit.store),
         false => control.observe(&commit.store, &commit.events),
     }

@@ -17,53 +17,56 @@ use tonic::Status;
 use tonic::body::Body;
 use tower::{Service, ServiceExt};
 
-use crate::caller_identity::SignedApi;
-use crate::linearizable_read::{NOT_LEADER, PATIENCE, no_leader};
+use crate::caller_identity::AttributedApi;
+use crate::linearizable_read::{LEADER_TIMEOUT, NOT_LEADER, no_leader};
 use crate::peers::Peers;
 use crate::raft::{Leadership, Raft};
 
 /// Maximum request size in bytes. A stack is sent with all of its secrets and configs and becomes
 /// one Raft entry.
 pub(crate) const MAX_REQUEST: usize = 17 << 20;
-const RETRY: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The control API service with leader forwarding. Clones share their state.
 #[derive(Clone)]
-pub struct ControlGate {
-    api: SignedApi,
+pub struct LeaderProxy {
+    api: AttributedApi,
     raft: Raft,
     peers: Peers,
 }
 
-impl ControlGate {
-    pub(crate) fn new(api: SignedApi, raft: Raft, peers: Peers) -> Self {
+impl LeaderProxy {
+    pub(crate) fn new(api: AttributedApi, raft: Raft, peers: Peers) -> Self {
         Self { api, raft, peers }
     }
 
     async fn serve(self, request: Request<Body>) -> Response<Body> {
         match Method::lookup(request.uri().path()).map(|method| method.route) {
-            Ok(Route::Leader) => self.by_leader(request).await.unwrap_or_else(Status::into_http),
-            Ok(_) => self.here(request).await,
+            Ok(Route::Leader) => {
+                self.serve_on_leader(request).await.unwrap_or_else(Status::into_http)
+            }
+            Ok(_) => self.serve_locally(request).await,
             Err(status) => status.into_http(),
         }
     }
 
-    async fn here(&self, request: Request<Body>) -> Response<Body> {
+    async fn serve_locally(&self, request: Request<Body>) -> Response<Body> {
         match self.api.clone().oneshot(request).await {
-            Ok(answer) => answer,
+            Ok(response) => response,
             Err(never) => match never {},
         }
     }
 
-    async fn by_leader(&self, request: Request<Body>) -> Result<Response<Body>, Status> {
+    async fn serve_on_leader(&self, request: Request<Body>) -> Result<Response<Body>, Status> {
         let (mut head, body) = request.into_parts();
         Principal::forward(&mut head);
         // Every request is a single message, so it can be buffered and replayed.
         let body = Limited::new(body, MAX_REQUEST).collect().await;
-        let body =
-            body.map_err(|error| Status::invalid_argument(format!("cannot read the request: {error}")))?;
+        let body = body.map_err(|error| {
+            Status::invalid_argument(format!("cannot read the request: {error}"))
+        })?;
         let body = body.to_bytes();
-        let again = |uri: http::Uri| {
+        let build_request = |uri: http::Uri| {
             let mut request = Request::new(Body::new(Full::new(body.clone())));
             *request.method_mut() = head.method.clone();
             *request.uri_mut() = uri;
@@ -72,23 +75,26 @@ impl ControlGate {
             *request.version_mut() = head.version;
             request
         };
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + LEADER_TIMEOUT;
         loop {
-            let answer = match self.raft.leadership() {
-                Leadership::Leader { .. } => Some(self.here(again(head.uri.clone())).await),
+            let response = match self.raft.leadership() {
+                Leadership::Leader { .. } => {
+                    Some(self.serve_locally(build_request(head.uri.clone())).await)
+                }
                 Leadership::Follower { leader: None } => None,
                 Leadership::Follower { leader: Some(leader) } => {
-                    self.forward(leader, &head.uri, &again).await?
+                    self.forward(leader, &head.uri, &build_request).await?
                 }
             };
-            if let Some(answer) = answer.filter(|answer| !answer.headers().contains_key(NOT_LEADER))
+            if let Some(response) =
+                response.filter(|response| !response.headers().contains_key(NOT_LEADER))
             {
-                return Ok(answer);
+                return Ok(response);
             }
             if Instant::now() >= deadline {
                 return Err(no_leader(&self.raft));
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
@@ -97,53 +103,53 @@ impl ControlGate {
         &self,
         leader: u64,
         uri: &http::Uri,
-        again: &impl Fn(http::Uri) -> Request<Body>,
+        build_request: &impl Fn(http::Uri) -> Request<Body>,
     ) -> Result<Option<Response<Body>>, Status> {
         let Some(address) = self.peers.address(leader) else { return Ok(None) };
         let path = uri.path_and_query().map_or("/", |path| path.as_str());
         let uri = path.parse().map_err(|_| Status::invalid_argument("the request has no path"))?;
         // Abort on a leader change, which may happen long before the connection to a dead leader
         // times out.
-        let another = self.raft.leadership_until(|now| match now {
+        let leader_changed = self.raft.leadership_until(|now| match now {
             Leadership::Follower { leader: now } => now != Some(leader),
             Leadership::Leader { .. } => true,
         });
-        tokio::pin!(another);
+        tokio::pin!(leader_changed);
         let ready = async {
-            let mut channel = self.peers.kept(&address).await.ok()?;
+            let mut channel = self.peers.pooled(&address).await.ok()?;
             let ready = channel.ready().await.is_ok();
             ready.then_some(channel)
         };
         let channel = tokio::select! {
             channel = ready => channel,
-            _ = &mut another => None,
+            _ = &mut leader_changed => None,
         };
         let Some(mut channel) = channel else {
-            self.peers.forget(&address);
+            self.peers.evict(&address);
             return Ok(None);
         };
-        let answer = tokio::select! {
-            answer = channel.call(again(uri)) => Some(answer),
-            _ = &mut another => None,
+        let response = tokio::select! {
+            response = channel.call(build_request(uri)) => Some(response),
+            _ = &mut leader_changed => None,
         };
-        let why = match answer {
-            Some(Ok(answer)) => return Ok(Some(answer.map(Body::new))),
+        let cause = match response {
+            Some(Ok(response)) => return Ok(Some(response.map(Body::new))),
             Some(Err(error)) if Peers::is_unsent(&error) => {
-                self.peers.forget(&address);
+                self.peers.evict(&address);
                 return Ok(None);
             }
             Some(Err(error)) => format!(" ({error})"),
             None => String::new(),
         };
-        self.peers.forget(&address);
+        self.peers.evict(&address);
         Err(Status::unavailable(format!(
-            "lost contact with the leader at {address} during the request{why}; check whether \
+            "lost contact with the leader at {address} during the request{cause}; check whether \
              the change was applied, and try again if not"
         )))
     }
 }
 
-impl Service<Request<Body>> for ControlGate {
+impl Service<Request<Body>> for LeaderProxy {
     type Response = Response<Body>;
     type Error = Infallible;
     type Future = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;

@@ -25,6 +25,6 @@ mod transaction;
 mod transport;
 
 pub use api::NodeInfo;
-pub use bootstrap::{Founder, Founding};
-pub use leader_proxy::ControlGate;
+pub use bootstrap::{Bootstrap, BootstrapNode};
+pub use leader_proxy::LeaderProxy;
 pub use manager::{Manager, ManagerConfig};

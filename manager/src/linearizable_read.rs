@@ -12,19 +12,19 @@ use crate::raft::{ProposeError, Raft};
 
 /// How long a request waits for a leader. An election takes one to two seconds and may need several
 /// rounds.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(8);
+pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(8);
 /// Retry interval for the read barrier, because the request to the leader or its response may be
 /// lost.
-const ASK_AGAIN: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Metadata key on an error meaning that the request had no effect because this manager is not the
 /// leader.
 pub(crate) const NOT_LEADER: &str = "shoal-not-leader";
 
 /// Returns a store snapshot that includes every change committed before this call.
 pub(crate) async fn barrier(raft: &Raft) -> Result<Store, Status> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + LEADER_TIMEOUT;
     loop {
-        match tokio::time::timeout(ASK_AGAIN, raft.read_barrier()).await {
+        match tokio::time::timeout(RETRY_INTERVAL, raft.read_barrier()).await {
             Ok(Ok(store)) => return Ok(store),
             Ok(Err(error @ (ProposeError::Stopped | ProposeError::Storage(_)))) => {
                 return Err(error.into());
@@ -38,27 +38,28 @@ pub(crate) async fn barrier(raft: &Raft) -> Result<Store, Status> {
 /// Builds the error for a request that needs a leader while there is none.
 pub(crate) fn no_leader(raft: &Raft) -> Status {
     let store = raft.store();
-    let own = raft.status().id;
-    let leaves = |node: &Node| {
-        node.spec.role() == NodeRole::Worker && node.raft_id.is_some_and(|id| id.get() == own)
+    let local_id = raft.status().id;
+    let is_being_demoted = |node: &Node| {
+        node.spec.role() == NodeRole::Worker && node.raft_id.is_some_and(|id| id.get() == local_id)
     };
-    if store.nodes().any(|node| leaves(node)) {
+    if store.nodes().any(|node| is_being_demoted(node)) {
         return Status::unavailable(
             "this node is being demoted to a worker and no longer receives cluster state; run \
              the command on a manager",
         );
     }
     // A learner has incomplete state and cannot vote, so do not suggest `--force-new-cluster`.
-    if !raft.members().voters.contains(&own) {
+    if !raft.members().voters.contains(&local_id) {
         return Status::unavailable(
             "this manager is still joining and has not caught up with the leader; try again in a \
              moment, or use another manager",
         );
     }
     let describe = |&id: &u64| {
-        let node = store.nodes().find(|node| node.raft_id.is_some_and(|known| known.get() == id));
+        let node =
+            store.nodes().find(|node| node.raft_id.is_some_and(|down_hint| down_hint.get() == id));
         let name = node.map_or_else(|| format!("manager {id}"), |node| node.spec.name.clone());
-        (name, id == own || raft.is_connected(id))
+        (name, id == local_id || raft.is_connected(id))
     };
     let mut voters: Vec<_> = raft.members().voters.iter().map(describe).collect();
     voters.sort();
@@ -120,16 +121,16 @@ pub(crate) fn not_leader(message: String) -> Status {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::{Begin, DataKey, RaftConfig, start};
+    use crate::raft::{BootstrapMode, DataKey, RaftConfig, start};
 
     #[tokio::test]
     async fn joining_manager_does_not_suggest_force_new_cluster() {
-        let folder = tempfile::tempdir().unwrap();
-        let config = RaftConfig::new(folder.path().to_owned(), DataKey::generate());
-        let config = RaftConfig { raft_id: 2, begin: Begin::Join, ..config };
+        let dir = tempfile::tempdir().unwrap();
+        let config = RaftConfig::new(dir.path().to_owned(), DataKey::generate());
+        let config = RaftConfig { raft_id: 2, bootstrap_mode: BootstrapMode::Join, ..config };
         let raft = start(config, Box::new(drop)).await.unwrap();
-        let refusal = no_leader(&raft);
-        let message = refusal.message();
+        let status = no_leader(&raft);
+        let message = status.message();
         assert!(message.contains("joining") && !message.contains("new-cluster"), "{message}");
         raft.shutdown().await;
     }

@@ -13,7 +13,7 @@ use shoal_proto::v1::manager_message::Message;
 use shoal_proto::v1::{LogEntry, LogOptions, LogSubscription, ManagerMessage};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 
-pub(crate) use cursor::{Place, Progress};
+pub(crate) use cursor::{LinePosition, LogCursor};
 
 /// Maximum number of entries queued for one client. Node streams block when the queue is full.
 const BACKLOG: usize = 256;
@@ -23,7 +23,7 @@ const BACKLOG_BYTES: u32 = 4 << 20;
 /// Overwrites an entry's origin fields with the cluster's own data, so that nodes cannot spoof
 /// them. Returns `None` if the task belongs to another node. Entries of deleted tasks are accepted
 /// if the node has other tasks of that service, including terminated ones.
-pub(crate) fn own_line(store: &Store, node: NodeId, mut entry: LogEntry) -> Option<LogEntry> {
+pub(crate) fn verify_origin(store: &Store, node: NodeId, mut entry: LogEntry) -> Option<LogEntry> {
     entry.node_id = node.to_string();
     match entry.task_id.parse().ok().and_then(|task| store.task(task)) {
         Some(task) if task.node == Some(node) => {
@@ -43,12 +43,12 @@ pub(crate) fn own_line(store: &Store, node: NodeId, mut entry: LogEntry) -> Opti
 pub(crate) struct LogBroker {
     state: Mutex<State>,
     /// Signals each new session.
-    arrivals: watch::Sender<()>,
+    connections: watch::Sender<()>,
 }
 
 impl Default for LogBroker {
     fn default() -> Self {
-        Self { state: Mutex::default(), arrivals: watch::channel(()).0 }
+        Self { state: Mutex::default(), connections: watch::channel(()).0 }
     }
 }
 
@@ -64,22 +64,22 @@ type Line = (String, LogEntry, OwnedSemaphorePermit);
 
 /// The sink for the lines that a node sends for one request.
 #[derive(Clone)]
-pub(crate) struct Inlet {
+pub(crate) struct LogSink {
     lines: mpsc::Sender<Line>,
-    room: Arc<Semaphore>,
+    budget: Arc<Semaphore>,
 }
 
-impl Inlet {
+impl LogSink {
     /// Sends an entry, waiting for capacity. Returns `None` if the client has disconnected.
-    pub(crate) async fn send(&self, question: String, entry: LogEntry) -> Option<()> {
+    pub(crate) async fn send(&self, request_id: String, entry: LogEntry) -> Option<()> {
         let bytes = u32::try_from(entry.encoded_len()).unwrap_or(u32::MAX).min(BACKLOG_BYTES);
-        let room = Arc::clone(&self.room).acquire_many_owned(bytes).await.ok()?;
-        self.lines.send((question, entry, room)).await.ok()
+        let permit = Arc::clone(&self.budget).acquire_many_owned(bytes).await.ok()?;
+        self.lines.send((request_id, entry, permit)).await.ok()
     }
 }
 
 /// An event delivered to a log subscriber.
-pub(crate) enum Answer {
+pub(crate) enum LogEvent {
     /// A log entry and the ID of its request.
     Line(String, LogEntry),
     /// The request ended prematurely because its node disconnected.
@@ -93,37 +93,37 @@ struct Reader {
     session: mpsc::Sender<ManagerMessage>,
     /// Whether the request follows the log, so that it never completes normally.
     follows: bool,
-    lines: Inlet,
+    lines: LogSink,
     /// Unbounded so that loss notices, at most one per request, are not blocked by queued lines.
     lost: mpsc::UnboundedSender<(String, NodeId)>,
 }
 
 impl Reader {
-    fn lose(&self, question: &str) {
+    fn notify_lost(&self, request_id: &str) {
         // Ignore the error if the subscriber is gone.
-        let _ = self.lost.send((question.to_owned(), self.node));
+        let _ = self.lost.send((request_id.to_owned(), self.node));
     }
 }
 
 /// Guard that ends a log request when its stream ends for any reason.
-pub(crate) struct Finish<'a> {
+pub(crate) struct RequestGuard<'a> {
     broker: &'a LogBroker,
     id: String,
-    is_whole: bool,
+    is_complete: bool,
 }
 
-impl Finish<'_> {
+impl RequestGuard<'_> {
     /// Marks the request as fully answered.
     pub(crate) fn complete(mut self) {
-        self.is_whole = true;
+        self.is_complete = true;
     }
 }
 
-impl Drop for Finish<'_> {
+impl Drop for RequestGuard<'_> {
     fn drop(&mut self) {
         let reader = self.broker.state().readers.remove(&self.id);
-        if let Some(reader) = reader.filter(|reader| reader.follows || !self.is_whole) {
-            reader.lose(&self.id);
+        if let Some(reader) = reader.filter(|reader| reader.follows || !self.is_complete) {
+            reader.notify_lost(&self.id);
         }
     }
 }
@@ -148,12 +148,12 @@ impl LogBroker {
 
     pub(crate) fn add_session(&self, node: NodeId, sender: mpsc::Sender<ManagerMessage>) {
         self.state().sessions.insert(node, sender);
-        self.arrivals.send_replace(());
+        self.connections.send_replace(());
     }
 
     /// Returns a receiver that is notified whenever a node connects.
-    pub(crate) fn arrivals(&self) -> watch::Receiver<()> {
-        self.arrivals.subscribe()
+    pub(crate) fn connections(&self) -> watch::Receiver<()> {
+        self.connections.subscribe()
     }
 
     /// Removes a session and marks its requests as lost. A newer session of the same node is
@@ -166,7 +166,7 @@ impl LogBroker {
         state.readers.retain(|id, reader| {
             let is_over = reader.session.same_channel(sender);
             if is_over {
-                reader.lose(id);
+                reader.notify_lost(id);
             }
             !is_over
         });
@@ -174,15 +174,15 @@ impl LogBroker {
 
     /// Returns the sink for request `id`, or `None` if the client has disconnected or the request
     /// was sent to another node.
-    pub(crate) fn reader(&self, id: &str, node: NodeId) -> Option<Inlet> {
+    pub(crate) fn reader(&self, id: &str, node: NodeId) -> Option<LogSink> {
         let state = self.state();
         let reader = state.readers.get(id).filter(|reader| reader.node == node)?;
         Some(reader.lines.clone())
     }
 
     /// Returns a guard that ends request `id` when dropped.
-    pub(crate) fn finish_when_dropped(&self, id: String) -> Finish<'_> {
-        Finish { broker: self, id, is_whole: false }
+    pub(crate) fn finish_when_dropped(&self, id: String) -> RequestGuard<'_> {
+        RequestGuard { broker: self, id, is_complete: false }
     }
 
     pub(crate) fn subscribe(&self) -> Subscription<'_> {
@@ -196,7 +196,7 @@ impl LogBroker {
 impl Subscription<'_> {
     /// Requests the logs of `tasks` from a node and returns the request ID. Returns `None` if the
     /// node has no session or its queue is full.
-    pub(crate) fn ask(
+    pub(crate) fn request(
         &mut self,
         node: NodeId,
         tasks: &BTreeSet<String>,
@@ -214,7 +214,7 @@ impl Subscription<'_> {
         let session = state.sessions.get(&node)?.clone();
         let (lines, lost) = self.senders.clone()?;
         session.try_send(ManagerMessage { message: Some(message) }).ok()?;
-        let lines = Inlet { lines, room: Arc::new(Semaphore::new(BACKLOG_BYTES as usize)) };
+        let lines = LogSink { lines, budget: Arc::new(Semaphore::new(BACKLOG_BYTES as usize)) };
         let reader = Reader { node, session, follows: options.follow, lines, lost };
         state.readers.insert(id.clone(), reader);
         self.open.insert(id.clone(), node);
@@ -227,12 +227,12 @@ impl Subscription<'_> {
     }
 
     /// Returns the next event, or `None` at the end of the stream.
-    pub(crate) async fn next(&mut self) -> Option<Answer> {
+    pub(crate) async fn next(&mut self) -> Option<LogEvent> {
         tokio::select! {
-            Some((question, entry, _)) = self.lines.recv() => Some(Answer::Line(question, entry)),
-            Some((question, node)) = self.lost.recv() => {
-                self.open.remove(&question);
-                Some(Answer::Lost(question, node))
+            Some((request_id, entry, _)) = self.lines.recv() => Some(LogEvent::Line(request_id, entry)),
+            Some((request_id, node)) = self.lost.recv() => {
+                self.open.remove(&request_id);
+                Some(LogEvent::Lost(request_id, node))
             }
             else => None,
         }
@@ -263,15 +263,15 @@ mod tests {
 
     const NODE: NodeId = NodeId::from_bits(1);
 
-    fn ask(subscription: &mut Subscription<'_>, follow: bool) -> String {
+    fn request(subscription: &mut Subscription<'_>, follow: bool) -> String {
         let options = LogOptions { follow, ..LogOptions::default() };
         let tasks = BTreeSet::from(["task".to_owned()]);
-        subscription.ask(NODE, &tasks, options).expect("the node is connected")
+        subscription.request(NODE, &tasks, options).expect("the node is connected")
     }
 
     async fn lost(subscription: &mut Subscription<'_>) -> String {
         match subscription.next().await {
-            Some(Answer::Lost(question, node)) if node == NODE => question,
+            Some(LogEvent::Lost(request_id, node)) if node == NODE => request_id,
             _ => panic!("expected a lost request"),
         }
     }
@@ -283,10 +283,10 @@ mod tests {
         let (session, _inbox) = mpsc::channel(8);
         broker.add_session(NODE, session);
         let mut subscription = broker.subscribe();
-        let question = ask(&mut subscription, true);
-        let inlet = broker.reader(&question, NODE).unwrap();
+        let request_id = request(&mut subscription, true);
+        let inlet = broker.reader(&request_id, NODE).unwrap();
         let long = || LogEntry { task_id: "x".repeat(3 << 20), ..LogEntry::default() };
-        let send = || inlet.send(question.clone(), long()).now_or_never();
+        let send = || inlet.send(request_id.clone(), long()).now_or_never();
         assert_eq!((send(), send()), (Some(Some(())), None));
         subscription.next().await;
         assert_eq!(send(), Some(Some(())));
@@ -297,19 +297,19 @@ mod tests {
     #[tokio::test]
     async fn subscriber_is_notified_of_interrupted_requests() {
         let broker = LogBroker::default();
-        let arrivals = broker.arrivals();
+        let arrivals = broker.connections();
         let (first, _first_inbox) = mpsc::channel(8);
         broker.add_session(NODE, first.clone());
         assert!(arrivals.has_changed().unwrap());
         let mut subscription = broker.subscribe();
-        let silent = ask(&mut subscription, true);
-        let talking = ask(&mut subscription, true);
+        let silent = request(&mut subscription, true);
+        let talking = request(&mut subscription, true);
         drop(broker.finish_when_dropped(talking.clone()));
         assert_eq!(lost(&mut subscription).await, talking);
         // The node reconnects before its old session is removed.
         let (second, _second_inbox) = mpsc::channel(8);
         broker.add_session(NODE, second);
-        let next = ask(&mut subscription, true);
+        let next = request(&mut subscription, true);
         broker.remove_session(NODE, &first);
         assert_eq!(lost(&mut subscription).await, silent);
         assert!(broker.reader(&next, NODE).is_some());
@@ -321,7 +321,7 @@ mod tests {
         let (session, _inbox) = mpsc::channel(8);
         broker.add_session(NODE, session.clone());
         let mut subscription = broker.subscribe();
-        let [whole, part] = [(); 2].map(|()| ask(&mut subscription, false));
+        let [whole, part] = [(); 2].map(|()| request(&mut subscription, false));
         subscription.close();
         broker.finish_when_dropped(whole).complete();
         broker.remove_session(NODE, &session);

@@ -18,18 +18,18 @@ use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 
 use crate::api::{Api, NodeInfo};
-use crate::bootstrap::Founding;
+use crate::bootstrap::Bootstrap;
 use crate::ca::{ClusterCa, Credentials, NodeCertificate};
-use crate::caller_identity::SignedApi;
-use crate::dispatcher::{Bounded, Dispatcher};
+use crate::caller_identity::AttributedApi;
+use crate::dispatcher::{ConcurrencyLimit, Dispatcher};
 use crate::join::{self, NodeCa};
 use crate::keys::UnlockKey;
 use crate::leader;
-use crate::leader_proxy::ControlGate;
+use crate::leader_proxy::LeaderProxy;
 use crate::linearizable_read::not_leader;
 use crate::logs::LogBroker;
 use crate::peers::Peers;
-use crate::raft::{self, Begin, DataKey, Raft, RaftConfig, RaftError};
+use crate::raft::{self, BootstrapMode, DataKey, Raft, RaftConfig, RaftError};
 use crate::transport::{self, RaftService, Sender};
 
 /// Configuration for a [`Manager`].
@@ -45,9 +45,9 @@ pub struct ManagerConfig {
     /// The Raft member ID.
     pub raft_id: NonZeroU64,
     /// How to initialize the Raft state.
-    pub begin: Begin,
+    pub bootstrap_mode: BootstrapMode,
     /// Bootstrap state to commit on first becoming leader.
-    pub founding: Option<Founding>,
+    pub bootstrap: Option<Bootstrap>,
     /// TLS credentials for connections to other managers.
     pub credentials: Credentials,
     /// Key that encrypts the Raft log.
@@ -64,7 +64,7 @@ pub struct Manager {
     node_ca: NodeCa,
     peers: Peers,
     /// Whether the bootstrap state has been committed.
-    founded: watch::Receiver<bool>,
+    bootstrapped: watch::Receiver<bool>,
     leader: JoinHandle<()>,
 }
 
@@ -80,7 +80,7 @@ impl Manager {
         let sender = Sender { raft_id, address: config.address };
         let mut raft_config = RaftConfig {
             raft_id,
-            begin: config.begin,
+            bootstrap_mode: config.bootstrap_mode,
             ..RaftConfig::new(config.data_dir.join("raft"), config.key)
         };
         if let (Some(timeout), Ok(ticks)) =
@@ -94,16 +94,16 @@ impl Manager {
         let dispatcher = Dispatcher::new(raft.clone(), peers.clone(), Arc::clone(&broker));
         let node_ca = NodeCa::new(raft.clone(), peers.clone());
         let api = Api::new(raft.clone(), broker, config.node, config.info, node_ca.clone());
-        let (sender, founded) = watch::channel(config.founding.is_none());
-        let founding = config.founding.map(|founding| (founding, sender));
-        let leader = tokio::spawn(leader::run(raft.clone(), dispatcher.clone(), founding));
-        Ok(Self { raft, api, dispatcher, node_ca, peers, founded, leader })
+        let (sender, bootstrapped) = watch::channel(config.bootstrap.is_none());
+        let bootstrap = config.bootstrap.map(|bootstrap| (bootstrap, sender));
+        let leader = tokio::spawn(leader::run(raft.clone(), dispatcher.clone(), bootstrap));
+        Ok(Self { raft, api, dispatcher, node_ca, peers, bootstrapped, leader })
     }
 
     /// Returns the control API service for user clients.
     #[must_use]
-    pub fn control_service(&self) -> ControlGate {
-        ControlGate::new(SignedApi(self.api.clone()), self.raft.clone(), self.peers.clone())
+    pub fn control_service(&self) -> LeaderProxy {
+        LeaderProxy::new(AttributedApi(self.api.clone()), self.raft.clone(), self.peers.clone())
     }
 
     /// Returns the manager's services for the node port. Requests are authorized against the store
@@ -113,15 +113,14 @@ impl Manager {
         let raft = self.raft.clone();
         // Other managers forward user requests here. Only the leader accepts them, since it knows
         // all nodes.
-        let control =
-            InterceptedService::new(SignedApi(self.api.clone()), move |request| {
-                match raft.is_leader() {
-                    true => Ok(request),
-                    false => Err(not_leader("this manager is not the leader".to_owned())),
-                }
-            });
+        let control = InterceptedService::new(AttributedApi(self.api.clone()), move |request| {
+            match raft.is_leader() {
+                true => Ok(request),
+                false => Err(not_leader("this manager is not the leader".to_owned())),
+            }
+        });
         let raft = RaftService::new(self.raft.clone(), self.peers.clone());
-        let dispatcher = Bounded::new(DispatcherServer::new(self.dispatcher.clone()));
+        let dispatcher = ConcurrencyLimit::new(DispatcherServer::new(self.dispatcher.clone()));
         let dispatcher = InterceptedService::new(dispatcher, |mut request: tonic::Request<()>| {
             let node = calling_node(&request)?.node;
             request.extensions_mut().insert(node);
@@ -154,15 +153,15 @@ impl Manager {
 
     /// Returns whether this manager is the leader of a bootstrapped cluster.
     #[must_use]
-    pub fn leads(&self) -> bool {
+    pub fn is_leader(&self) -> bool {
         self.raft.is_leader() && self.raft.store().cluster().is_some()
     }
 
     /// Waits until the bootstrap state is committed and the cluster object exists. Returns `false`
     /// if Raft stops first.
-    pub async fn is_founded(&self) -> bool {
-        let mut founded = self.founded.clone();
-        founded.wait_for(|founded| *founded).await.is_ok()
+    pub async fn wait_bootstrapped(&self) -> bool {
+        let mut bootstrapped = self.bootstrapped.clone();
+        bootstrapped.wait_for(|bootstrapped| *bootstrapped).await.is_ok()
             && self.raft.store_until(|store| store.cluster().is_some()).await
     }
 
@@ -188,18 +187,22 @@ impl Manager {
     #[must_use]
     pub fn issue(&self, node: NodeId) -> Option<NodeCertificate> {
         let store = self.raft.store();
-        let role = store.node(node)?.present_role();
-        let ca = ClusterCa::of(&store.cluster()?.state).ok()?;
-        let validity = Settings::of(&store).certificate_validity;
+        let role = store.node(node)?.effective_role();
+        let ca = ClusterCa::from_state(&store.cluster()?.state).ok()?;
+        let validity = Settings::from_store(&store).certificate_validity;
         ca.issue(node, role, validity, SystemTime::now()).ok()
     }
 
     /// Issues a TLS server certificate and key, as PEM, for `names`. Returns `None` before the
-    /// cluster is bootstrapped. See [`ClusterCa::vouch`].
+    /// cluster is bootstrapped. See [`ClusterCa::issue_server_cert`].
     #[must_use]
-    pub fn vouch(&self, names: Vec<String>, validity: Duration) -> Option<(String, String)> {
-        let ca = ClusterCa::of(&self.raft.store().cluster()?.state).ok()?;
-        ca.vouch(names, validity, SystemTime::now()).ok()
+    pub fn issue_server_cert(
+        &self,
+        names: Vec<String>,
+        validity: Duration,
+    ) -> Option<(String, String)> {
+        let ca = ClusterCa::from_state(&self.raft.store().cluster()?.state).ok()?;
+        ca.issue_server_cert(names, validity, SystemTime::now()).ok()
     }
 
     /// Waits until the cluster's unlock key differs from `known`. Returns `false` if Raft has
@@ -208,7 +211,8 @@ impl Manager {
         self.raft
             .store_until(|store| {
                 let cluster = store.cluster();
-                cluster.is_some_and(|cluster| UnlockKey::of(&cluster.state).as_ref() != known)
+                cluster
+                    .is_some_and(|cluster| UnlockKey::from_state(&cluster.state).as_ref() != known)
             })
             .await
     }

@@ -12,9 +12,9 @@ use crate::raft::{MemberChange, ProposeError, Raft};
 use crate::transaction;
 
 /// Retry delay while a learner catches up or after a failed step.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval of the periodic check, in case a change was missed.
-const CHECK: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Reconciles membership until this manager loses leadership.
@@ -39,19 +39,19 @@ pub(crate) async fn run(raft: &Raft) {
 
 /// Performs the next membership change, if any. Returns the maximum delay before the next check.
 async fn step(raft: &Raft) -> Result<Duration, ProposeError> {
-    let wanted = raft_membership::wanted(&raft.store());
+    let desired = raft_membership::desired_members(&raft.store());
     let members = raft.members();
-    let strangers = wanted.iter().any(|id| !members.voters.contains(id));
-    let leaving = members.voters.iter().chain(&members.learners).any(|id| !wanted.contains(id));
+    let has_missing = desired.iter().any(|id| !members.voters.contains(id));
+    let leaving = members.voters.iter().chain(&members.learners).any(|id| !desired.contains(id));
     let all = members.voters.union(&members.learners).copied().collect();
-    if let_go(raft, &all).await? {
+    if finish_demotions(raft, &all).await? {
         return Ok(Duration::ZERO);
     }
-    if !strangers && !leaving {
-        return Ok(CHECK);
+    if !has_missing && !leaving {
+        return Ok(CHECK_INTERVAL);
     }
     let caught_up: BTreeSet<u64> = match raft.caught_up().await {
-        Err(ProposeError::Storage(_)) => return Ok(PAUSE),
+        Err(ProposeError::Storage(_)) => return Ok(RETRY_INTERVAL),
         caught_up => caught_up?,
     };
     let group = Group {
@@ -60,28 +60,28 @@ async fn step(raft: &Raft) -> Result<Duration, ProposeError> {
         caught_up,
         leader: raft.status().id,
     };
-    let change = match raft_membership::next_step(&group, &wanted) {
-        None => return Ok(PAUSE),
-        Some(Step::Learner(id)) => MemberChange::Learner(id),
-        Some(Step::Voter(id)) => MemberChange::Voter(id),
+    let change = match raft_membership::next_step(&group, &desired) {
+        None => return Ok(RETRY_INTERVAL),
+        Some(Step::AddLearner(id)) => MemberChange::Learner(id),
+        Some(Step::Promote(id)) => MemberChange::Voter(id),
         Some(Step::Remove(id)) => MemberChange::Remove(id),
-        Some(Step::HandOver(id)) => {
+        Some(Step::TransferLeadership(id)) => {
             tracing::info!(raft.heir = id, "transferring leadership");
             raft.transfer_leadership(id);
-            return Ok(PAUSE * 5);
+            return Ok(RETRY_INTERVAL * 5);
         }
     };
     match tokio::time::timeout(STEP_TIMEOUT, raft.change_members(change)).await {
         Ok(Ok(_)) => Ok(Duration::ZERO),
-        Ok(Err(ProposeError::Members(_) | ProposeError::Storage(_))) | Err(_) => Ok(PAUSE),
+        Ok(Err(ProposeError::Members(_) | ProposeError::Storage(_))) | Err(_) => Ok(RETRY_INTERVAL),
         Ok(Err(error)) => Err(error),
     }
 }
 
 /// Completes the demotion of nodes that have left the Raft group. Returns whether there were any.
-async fn let_go(raft: &Raft, members: &BTreeSet<u64>) -> Result<bool, ProposeError> {
+async fn finish_demotions(raft: &Raft, members: &BTreeSet<u64>) -> Result<bool, ProposeError> {
     let change = transaction::commit(raft, raft.store(), |store, context, changes| {
-        node::let_go(store, members, context, changes);
+        node::finish_demotions(store, members, context, changes);
         Ok(!changes.is_empty())
     });
     match change.await {

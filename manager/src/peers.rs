@@ -21,7 +21,7 @@ const DIALER: Dialer = Dialer {
 };
 
 /// Number of self-reported manager addresses at which those of unknown managers are evicted.
-const MOST_CALLERS: usize = 64;
+const MAX_CALLERS: usize = 64;
 
 /// Error returned when another manager cannot be contacted.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -83,7 +83,7 @@ impl Peers {
     }
 
     /// Records that manager `by` claims this node is no longer a manager.
-    pub(crate) fn note_dismissal(&self, by: u64) {
+    pub(crate) fn record_dismissal(&self, by: u64) {
         self.shared.dismissal.send_replace(self.address(by));
     }
 
@@ -98,7 +98,7 @@ impl Peers {
 
     /// Records the address that a connecting manager reports. A node cannot set another manager's
     /// address. A limited number of managers that are not in the store yet are accepted.
-    pub(crate) fn note_caller(&self, caller: NodeId, raft_id: u64, address: &str) {
+    pub(crate) fn record_caller(&self, caller: NodeId, raft_id: u64, address: &str) {
         let Some(store) = self.raft().map(Raft::store) else { return };
         let node = store.nodes().find(|node| node.raft_id.is_some_and(|id| id.get() == raft_id));
         let is_other = match node {
@@ -109,7 +109,7 @@ impl Peers {
             return tracing::warn!(node.id = %caller, raft.peer = raft_id, "ignoring an invalid or spoofed manager address");
         }
         let mut callers = lock(&self.shared.callers);
-        if callers.len() >= MOST_CALLERS {
+        if callers.len() >= MAX_CALLERS {
             callers.retain(|id, _| {
                 store.nodes().any(|node| node.raft_id.is_some_and(|known| known.get() == *id))
             });
@@ -167,7 +167,7 @@ impl Peers {
     }
 
     /// Returns a pooled connection to `address`, connecting if necessary.
-    pub(crate) async fn kept(&self, address: &str) -> Result<Channel, PeerError> {
+    pub(crate) async fn pooled(&self, address: &str) -> Result<Channel, PeerError> {
         if let Some(channel) = lock(&self.shared.channels).get(address) {
             return Ok(channel.clone());
         }
@@ -177,7 +177,7 @@ impl Peers {
     }
 
     /// Evicts a failed connection from the pool.
-    pub(crate) fn forget(&self, address: &str) {
+    pub(crate) fn evict(&self, address: &str) {
         lock(&self.shared.channels).remove(address);
     }
 }

@@ -30,13 +30,13 @@ use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::Author;
 use tokio::sync::{Semaphore, broadcast, oneshot};
 
-pub use member::{Command, Member, Random, Stuck};
+pub use member::{Command, Member, MemberError, Random};
 pub use pending_requests::Reply;
-pub use shared_state::Published;
+pub use shared_state::PublishedState;
 pub use shoal_seal::{DataKey, SealError};
 
 use crate::random;
-use driver::{Driver, Order};
+use driver::{Driver, DriverMessage};
 use snapshot::SnapshotFiles;
 
 /// Configuration for a Raft member.
@@ -57,23 +57,23 @@ pub struct RaftConfig {
     /// log since the older one.
     pub snapshot_every: u64,
     /// How to initialize the Raft state.
-    pub begin: Begin,
+    pub bootstrap_mode: BootstrapMode,
     /// Key that encrypts the log and snapshots.
     pub key: DataKey,
 }
 
 /// How a Raft member initializes its state.
 #[derive(Debug, Clone)]
-pub enum Begin {
+pub enum BootstrapMode {
     /// If the directory is empty, create a new group.
-    Found,
+    New,
     /// If the directory is empty, join an existing group and wait for its state.
     Join,
     /// If the directory is empty, create a new group from this store.
     Restore(Box<Store>),
     /// Form a single-member group from the existing data, including uncommitted entries. Used when
     /// the quorum is permanently lost.
-    Alone,
+    ForceNewCluster,
 }
 
 /// The members of a Raft group, by Raft ID.
@@ -124,7 +124,7 @@ impl Outgoing {
     /// Returns an error if no usable snapshot can be read.
     pub fn complete(self) -> Result<Vec<u8>, RaftError> {
         match self.snapshot {
-            Some(files) => files.complete(&self.bytes),
+            Some(files) => files.attach_data(&self.bytes),
             None => Ok(self.bytes),
         }
     }
@@ -146,7 +146,7 @@ impl RaftConfig {
             heartbeat_ticks: 4,
             election_ticks: 20,
             snapshot_every: 10_000,
-            begin: Begin::Found,
+            bootstrap_mode: BootstrapMode::New,
         }
     }
 }
@@ -210,8 +210,10 @@ pub enum ProposeError {
         leader: Option<u64>,
     },
     /// Leadership was lost. The change is unconfirmed and may still commit.
-    #[error("the leader changed during the request; check whether the change was applied, and try \
-         again if not")]
+    #[error(
+        "the leader changed during the request; check whether the change was applied, and try \
+         again if not"
+    )]
     LeaderChanged,
     /// The membership change is invalid, or another is in progress.
     #[error("cannot change the set of managers: {0}")]
@@ -275,14 +277,14 @@ pub struct Commit {
     pub events: Arc<[Event]>,
     /// Whether the store was replaced by a snapshot from the leader. No events are available, so
     /// subscribers must rescan the store.
-    pub whole: bool,
+    pub from_snapshot: bool,
 }
 
 impl Commit {
     /// Returns whether the commit may have affected an object whose old or new value matches
     /// `concerns`.
     pub fn touches(&self, concerns: impl Fn(&Object) -> bool) -> bool {
-        self.whole
+        self.from_snapshot
             || self.events.iter().any(|event| match event {
                 Event::Put { old, new } => concerns(new) || old.as_ref().is_some_and(&concerns),
                 Event::Deleted(old) => concerns(old),
@@ -310,37 +312,37 @@ pub struct Status {
 /// A handle on the raft thread.
 #[derive(Clone)]
 pub struct Raft {
-    orders: Sender<Order>,
-    published: Published,
-    pulse: Pulse,
+    orders: Sender<DriverMessage>,
+    published: PublishedState,
+    activity: LastActivity,
     /// Byte budget for incoming messages that the thread has not processed yet.
-    room: Arc<Semaphore>,
+    budget: Arc<Semaphore>,
     /// Raft IDs of the managers to which the transport has an open connection.
     connected: Arc<Mutex<BTreeSet<u64>>>,
 }
 
 /// Maximum bytes of queued incoming messages: the largest snapshot plus headroom.
-const MAX_WAITING: usize = (1 << 30) + (64 << 20);
+const MAX_QUEUED_BYTES: usize = (1 << 30) + (64 << 20);
 
 /// How long the Raft thread may be busy before it counts as stalled on the disk. Matches the
 /// default election timeout.
-const ASLEEP: Duration = Duration::from_secs(1);
+const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The time at which the Raft thread last completed a work cycle.
 #[derive(Clone)]
-struct Pulse {
+struct LastActivity {
     origin: Instant,
     millis: Arc<AtomicU64>,
 }
 
-impl Default for Pulse {
+impl Default for LastActivity {
     fn default() -> Self {
         Self { origin: Instant::now(), millis: Arc::default() }
     }
 }
 
-impl Pulse {
-    fn beat(&self) {
+impl LastActivity {
+    fn touch(&self) {
         self.millis.store(self.origin.elapsed().as_millis() as u64, Ordering::Relaxed);
     }
 
@@ -361,8 +363,8 @@ pub async fn start(config: RaftConfig, outbox: Outbox) -> Result<Raft, RaftError
     let (orders, inbox) = channel();
     let (ready, started) = oneshot::channel();
     let tick = config.tick;
-    let pulse = Pulse::default();
-    let own_pulse = pulse.clone();
+    let activity = LastActivity::default();
+    let own_pulse = activity.clone();
     std::thread::Builder::new()
         .name("raft".to_owned())
         .spawn(move || match Member::open(config, outbox, Box::new(random::bits)) {
@@ -380,8 +382,8 @@ pub async fn start(config: RaftConfig, outbox: Outbox) -> Result<Raft, RaftError
     Ok(Raft {
         orders,
         published,
-        pulse,
-        room: Arc::new(Semaphore::new(MAX_WAITING)),
+        activity,
+        budget: Arc::new(Semaphore::new(MAX_QUEUED_BYTES)),
         connected: Arc::default(),
     })
 }
@@ -422,9 +424,9 @@ impl Raft {
         changes: Vec<Change>,
     ) -> Result<Commit, ProposeError> {
         let origin = Origin { time: timestamp(SystemTime::now()), author };
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.send(Command::Propose { changes, origin, reply })?;
-        answer.await.unwrap_or(Err(ProposeError::Stopped))
+        response.await.unwrap_or(Err(ProposeError::Stopped))
     }
 
     /// Returns a store that includes everything committed before the call (ReadIndex).
@@ -435,18 +437,18 @@ impl Raft {
     /// # Errors
     /// Returns an error if this manager loses leadership or stops.
     pub async fn read_barrier(&self) -> Result<Store, ProposeError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.send(Command::Read { reply })?;
-        answer.await.unwrap_or(Err(ProposeError::Stopped))
+        response.await.unwrap_or(Err(ProposeError::Stopped))
     }
 
     /// Delivers a message from another member. It is dropped if it is malformed or the queue is
     /// full; Raft retransmits as needed.
     pub fn step(&self, bytes: Vec<u8>) {
         let size = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
-        if let Ok(room) = Arc::clone(&self.room).try_acquire_many_owned(size) {
+        if let Ok(permit) = Arc::clone(&self.budget).try_acquire_many_owned(size) {
             // Ignore the error if Raft has stopped.
-            let _ = self.orders.send(Order::Step { bytes, room });
+            let _ = self.orders.send(DriverMessage::Step { bytes, permit });
         }
     }
 
@@ -467,9 +469,9 @@ impl Raft {
     /// Returns an error if this manager is not the leader, another change is in progress or the
     /// change is invalid.
     pub async fn change_members(&self, change: MemberChange) -> Result<Members, ProposeError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.send(Command::ChangeMembers { change, reply })?;
-        answer.await.unwrap_or(Err(ProposeError::Stopped))
+        response.await.unwrap_or(Err(ProposeError::Stopped))
     }
 
     /// Returns the members that have replicated all or nearly all of the log.
@@ -478,9 +480,9 @@ impl Raft {
     ///
     /// Returns an error if this manager is not the leader.
     pub async fn caught_up(&self) -> Result<BTreeSet<u64>, ProposeError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.send(Command::CaughtUp { reply })?;
-        answer.await.unwrap_or(Err(ProposeError::Stopped))
+        response.await.unwrap_or(Err(ProposeError::Stopped))
     }
 
     /// Starts transferring leadership to a voter. Watch [`Self::leadership`] for the result.
@@ -495,7 +497,7 @@ impl Raft {
     }
 
     fn send(&self, command: Command) -> Result<(), ProposeError> {
-        self.orders.send(Order::Do(command)).map_err(|_| ProposeError::Stopped)
+        self.orders.send(DriverMessage::Do(command)).map_err(|_| ProposeError::Stopped)
     }
 
     /// Returns the store as of the last locally applied entry.
@@ -505,7 +507,7 @@ impl Raft {
     }
 
     /// Returns a read-only view of the Raft state that does not keep the thread alive.
-    pub(crate) fn published(&self) -> Published {
+    pub(crate) fn published(&self) -> PublishedState {
         self.published.clone()
     }
 
@@ -531,8 +533,8 @@ impl Raft {
     /// Returns whether the Raft thread has made progress recently. If a stalled disk blocks it,
     /// another leader may have been elected without this manager noticing.
     #[must_use]
-    pub fn is_awake(&self) -> bool {
-        self.pulse.age() < ASLEEP
+    pub fn is_responsive(&self) -> bool {
+        self.activity.age() < STALL_TIMEOUT
     }
 
     /// Waits until the leadership state satisfies `done`. Returns `false` if Raft has stopped.
@@ -572,7 +574,7 @@ impl Raft {
     /// file in the directory is open.
     pub async fn shutdown(&self) {
         let (reply, done) = oneshot::channel();
-        if self.orders.send(Order::Shutdown { reply }).is_ok() {
+        if self.orders.send(DriverMessage::Shutdown { reply }).is_ok() {
             // An error means that the thread has already exited.
             let _ = done.await;
         }

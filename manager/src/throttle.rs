@@ -10,7 +10,7 @@ use tonic::Status;
 
 /// Longest delay before a request is rejected instead. Slightly shorter than the time after which
 /// agents retry.
-const PATIENCE: Duration = Duration::from_secs(2);
+const MAX_DELAY: Duration = Duration::from_secs(2);
 
 /// A rate limiter keyed by client identity.
 pub(crate) struct Throttle<K> {
@@ -28,16 +28,17 @@ impl<K> Default for Throttle<K> {
 impl<K: Ord> Throttle<K> {
     /// Charges `cost` to a client and returns how long the client must wait. Never rejects the
     /// request.
-    pub(crate) fn spend(&self, who: K, cost: Duration) -> Duration {
+    pub(crate) fn charge(&self, client: K, cost: Duration) -> Duration {
         let mut limiter = self.limiter.lock().unwrap_or_else(PoisonError::into_inner);
-        limiter.admit(who, cost, Duration::MAX, self.origin.elapsed()).unwrap_or_default()
+        limiter.admit(client, cost, Duration::MAX, self.origin.elapsed()).unwrap_or_default()
     }
 
-    /// Returns when the asker may have something that costs so much ([`shoal_core::dispatch::rate_limit`]): mostly at once.
-    pub(crate) async fn admit(&self, who: K, cost: Duration) -> Result<(), Status> {
+    /// Returns when the asker may have something that costs so much
+    /// ([`shoal_core::dispatch::rate_limit`]): mostly at once.
+    pub(crate) async fn admit(&self, client: K, cost: Duration) -> Result<(), Status> {
         let wait = {
             let mut limiter = self.limiter.lock().unwrap_or_else(PoisonError::into_inner);
-            limiter.admit(who, cost, PATIENCE, self.origin.elapsed())
+            limiter.admit(client, cost, MAX_DELAY, self.origin.elapsed())
         };
         let wait = wait.ok_or_else(|| {
             Status::unavailable(

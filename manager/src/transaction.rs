@@ -13,7 +13,7 @@ use crate::random;
 const MAX_TRIES: u32 = 20;
 /// Increase in the maximum random delay per retry. The jitter separates writers that would
 /// otherwise conflict again.
-const SPREAD: Duration = Duration::from_millis(10);
+const RETRY_JITTER: Duration = Duration::from_millis(10);
 
 /// Runs `decide` on `store` and commits its changes, retrying on a newer store after a conflict.
 /// Returns the result and the resulting store, even if there were no changes.
@@ -48,7 +48,7 @@ pub(crate) async fn commit_for<T, E: From<ProposeError>>(
             // On the newer state, `decide` either succeeds or reports a clearer error.
             Err(ProposeError::Conflict(_)) if tries < MAX_TRIES => {
                 let share = (random::bits() % 1000) as u32;
-                tokio::time::sleep(SPREAD * (tries - 1) * share / 1000).await;
+                tokio::time::sleep(RETRY_JITTER * (tries - 1) * share / 1000).await;
                 tries += 1;
                 store = raft.store();
             }

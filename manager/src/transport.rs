@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use shoal_proto::NodeId;
 use shoal_proto::v1::raft_server;
-use shoal_proto::v1::{NodeRole, RaftPart, StepResponse};
+use shoal_proto::v1::{NodeRole, RaftFrame, StepResponse};
 use shoal_rpc::auth::{Members, calling_node};
 use shoal_rpc::identity::NodeIdentity;
 use tokio::runtime::Handle;
@@ -24,9 +24,9 @@ use crate::peers::Peers;
 use crate::raft::{Outbox, Outgoing, Raft};
 
 /// Maximum size of a stream part, in bytes. Larger messages are split into chunks.
-const PART: usize = 1 << 20;
+const MAX_PART_SIZE: usize = 1 << 20;
 /// Maximum size in bytes of one message, and of all partially received messages combined.
-const MAX_MESSAGE: usize = 1 << 30;
+const MAX_MESSAGE_SIZE: usize = 1 << 30;
 /// Maximum number of messages queued per peer. Further messages are dropped.
 const BACKLOG: usize = 4096;
 
@@ -52,13 +52,13 @@ pub(crate) fn outbox(sender: Sender, peers: Peers) -> Outbox {
             queue
         });
         if let Err(error) = queue.try_send(message) {
-            lose(&peers, &error.into_inner());
+            report_undelivered(&peers, &error.into_inner());
         }
     })
 }
 
 /// Notifies Raft that a message could not be delivered.
-fn lose(peers: &Peers, message: &Outgoing) {
+fn report_undelivered(peers: &Peers, message: &Outgoing) {
     let Some(raft) = peers.raft() else { return };
     raft.unreachable(message.to);
     if message.is_snapshot() {
@@ -72,12 +72,12 @@ pub(crate) struct RaftService {
     raft: Raft,
     peers: Peers,
     /// Remaining buffer budget for partially received messages, in bytes, shared by all peers.
-    room: Arc<Semaphore>,
+    buffer_budget: Arc<Semaphore>,
 }
 
 impl RaftService {
     pub(crate) fn new(raft: Raft, peers: Peers) -> Self {
-        Self { raft, peers, room: Arc::new(Semaphore::new(MAX_MESSAGE)) }
+        Self { raft, peers, buffer_budget: Arc::new(Semaphore::new(MAX_MESSAGE_SIZE)) }
     }
 }
 
@@ -103,23 +103,23 @@ impl Members for Raft {
 /// manager.
 const DISMISSED: &str = "shoal-dismissed";
 
-fn is_dismissal(refusal: &Status) -> bool {
-    refusal.metadata().contains_key(DISMISSED)
+fn is_dismissal(status: &Status) -> bool {
+    status.metadata().contains_key(DISMISSED)
 }
 
 /// Checks that node `id` is still a manager. A joining manager has no node list yet, so it accepts
 /// any manager certificate.
 fn check_role(raft: &Raft, id: NodeId) -> Result<(), Status> {
-    check_part(raft, id).map_err(|mut refusal| {
+    check_stored_role(raft, id).map_err(|mut status| {
         // Do not mark the error for an unknown caller, whose role cannot be determined.
-        if refusal.code() == Code::PermissionDenied {
-            refusal.metadata_mut().insert(DISMISSED, MetadataValue::from_static("1"));
+        if status.code() == Code::PermissionDenied {
+            status.metadata_mut().insert(DISMISSED, MetadataValue::from_static("1"));
         }
-        refusal
+        status
     })
 }
 
-fn check_part(raft: &Raft, id: NodeId) -> Result<(), Status> {
+fn check_stored_role(raft: &Raft, id: NodeId) -> Result<(), Status> {
     let store = raft.store();
     if store.cluster().is_none() {
         return Ok(());
@@ -128,7 +128,7 @@ fn check_part(raft: &Raft, id: NodeId) -> Result<(), Status> {
         return Err(removed(id));
     }
     match store.node(id) {
-        Some(node) if node.present_role() == NodeRole::Manager => Ok(()),
+        Some(node) if node.effective_role() == NodeRole::Manager => Ok(()),
         Some(_) => Err(Status::permission_denied(format!("node {id} is no longer a manager"))),
         // A node that just joined may be known only to the leader.
         None if !raft.is_leader() => Ok(()),
@@ -140,12 +140,12 @@ fn check_part(raft: &Raft, id: NodeId) -> Result<(), Status> {
 impl raft_server::Raft for RaftService {
     async fn step(
         &self,
-        request: Request<Streaming<RaftPart>>,
+        request: Request<Streaming<RaftFrame>>,
     ) -> Result<Response<StepResponse>, Status> {
         let identity = calling_node(&request)?;
         let mut parts = request.into_inner();
-        let mut large = Vec::new();
-        let mut held: Option<OwnedSemaphorePermit> = None;
+        let mut buffer = Vec::new();
+        let mut reserved: Option<OwnedSemaphorePermit> = None;
         let stopped = self.raft.stopped();
         tokio::pin!(stopped);
         loop {
@@ -158,24 +158,27 @@ impl raft_server::Raft for RaftService {
             let Some(part) = part else { break };
             check_role(&self.raft, identity.node)?;
             if !part.address.is_empty() {
-                self.peers.note_caller(identity.node, part.from, &part.address);
+                self.peers.record_caller(identity.node, part.from, &part.address);
             }
             for message in part.messages {
                 self.raft.step(message);
             }
-            if !part.piece.is_empty() {
-                let size = u32::try_from(part.piece.len()).unwrap_or(u32::MAX);
-                let room = Arc::clone(&self.room).try_acquire_many_owned(size).map_err(|_| {
-                    Status::resource_exhausted("partially received Raft messages exceed the 1 GiB limit")
-                })?;
-                match &mut held {
-                    Some(held) => held.merge(room),
-                    None => held = Some(room),
+            if !part.fragment.is_empty() {
+                let size = u32::try_from(part.fragment.len()).unwrap_or(u32::MAX);
+                let permit =
+                    Arc::clone(&self.buffer_budget).try_acquire_many_owned(size).map_err(|_| {
+                        Status::resource_exhausted(
+                            "partially received Raft messages exceed the 1 GiB limit",
+                        )
+                    })?;
+                match &mut reserved {
+                    Some(reserved) => reserved.merge(permit),
+                    None => reserved = Some(permit),
                 }
-                large.extend(part.piece);
+                buffer.extend(part.fragment);
                 if part.is_last {
-                    self.raft.step(std::mem::take(&mut large));
-                    held = None;
+                    self.raft.step(std::mem::take(&mut buffer));
+                    reserved = None;
                 }
             }
         }

@@ -20,11 +20,11 @@ pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("generated/descriptors.bin
 
 /// Version of the node-to-node protocol. Incremented for every change that is incompatible with
 /// older agents and managers.
-pub const PROTOCOL: u32 = 2;
+pub const PROTOCOL_VERSION: u32 = 2;
 
 /// Maximum size of response headers that clients accept, in bytes. gRPC sends errors in headers,
 /// and up to 100 diagnostics can exceed the usual 16 KiB limit.
-pub const MAX_HEADERS: u32 = 1 << 20;
+pub const MAX_HEADER_BYTES: u32 = 1 << 20;
 
 pub use api::error_info::StatusExt;
 pub use api::id::{ContainerId, IdError, NetworkId, NodeId, PayloadId, ServiceId, StackId, TaskId};

@@ -11,7 +11,7 @@ use std::time::SystemTime;
 use serde_json::Value;
 
 use crate::disk::Disk;
-use crate::{Host, Relay, binary, busybox_root, for_containers, hello_tar, until};
+use crate::{Host, Relay, binary, busybox_root, hello_tar, test_artifact, until};
 
 /// Maps each image name to the socket of an agent that has imported the image.
 static IMPORTED: Mutex<BTreeMap<String, PathBuf>> = Mutex::new(BTreeMap::new());
@@ -30,7 +30,7 @@ pub struct Agent {
     dir: tempfile::TempDir,
     process: Option<Child>,
     /// Mount point of the tmpfs that backs the data directory, if any.
-    mounted: Option<String>,
+    tmpfs_mount: Option<String>,
     /// Loop device that backs the data directory, if any.
     disk: Option<Disk>,
     /// Extra flags passed on every start.
@@ -62,7 +62,16 @@ impl Agent {
         let dir = tempfile::Builder::new().prefix("shoal-test-").tempdir().unwrap();
         let flags = flags.iter().map(|&flag| flag.to_owned()).collect();
         let (environment, program) = (Vec::new(), binary("agent"));
-        Self { host, dir, process: None, mounted: None, disk: None, flags, environment, program }
+        Self {
+            host,
+            dir,
+            process: None,
+            tmpfs_mount: None,
+            disk: None,
+            flags,
+            environment,
+            program,
+        }
     }
 
     #[must_use]
@@ -79,7 +88,7 @@ impl Agent {
     /// Starts a relay that simulates an SSH-forwarded socket. The agent cannot access the files of
     /// clients that connect through it.
     #[must_use]
-    pub fn from_afar(&self) -> Relay {
+    pub fn remote_relay(&self) -> Relay {
         Relay::start(&self.dir().join("afar.sock"), self.socket())
     }
 
@@ -101,21 +110,21 @@ impl Agent {
         if let Some(firewall) = firewall() {
             command.args(["--firewall", &firewall]);
         }
-        if self.settings_path().exists() {
-            command.arg("--config").arg(self.settings_path());
+        if self.config_path().exists() {
+            command.arg("--config").arg(self.config_path());
         }
         command.args(&self.flags);
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
         command
     }
 
-    fn settings_path(&self) -> PathBuf {
+    fn config_path(&self) -> PathBuf {
         self.dir().join("agent.toml")
     }
 
     /// Writes the config file for the next start.
-    pub fn settings(&self, text: &str) {
-        fs::write(self.settings_path(), text).unwrap();
+    pub fn write_config(&self, text: &str) {
+        fs::write(self.config_path(), text).unwrap();
     }
 
     /// Mounts a tmpfs of the given size on the data directory.
@@ -127,7 +136,7 @@ impl Agent {
         let mut command = Command::new("mount");
         let status = command.args(["-t", "tmpfs", "-o", &size, "tmpfs", data]).status().unwrap();
         assert!(status.success());
-        self.mounted = Some(data.to_owned());
+        self.tmpfs_mount = Some(data.to_owned());
     }
 
     /// Mounts a loop device with the given file system on the data directory, as required by
@@ -199,7 +208,7 @@ impl Agent {
     }
 
     /// Sends `signal` (such as `-9` or `-TERM`) to the agent and waits for it to exit.
-    pub fn end(&mut self, signal: &str) {
+    pub fn kill(&mut self, signal: &str) {
         let Some(mut process) = self.process.take() else { return };
         let pid = process.id().to_string();
         Command::new("kill").args([signal, &pid]).status().unwrap();
@@ -214,10 +223,10 @@ impl Agent {
 
     #[must_use]
     pub fn ctl(&self, args: &[&str]) -> Output {
-        self.ctl_of(&self.socket(), args)
+        self.ctl_at(&self.socket(), args)
     }
 
-    fn ctl_of(&self, socket: &Path, args: &[&str]) -> Output {
+    fn ctl_at(&self, socket: &Path, args: &[&str]) -> Output {
         let socket = format!("unix://{}", socket.display());
         let output = Command::new(binary("ctl"))
             .args(["--host", &socket])
@@ -242,7 +251,7 @@ impl Agent {
     }
 
     /// Runs `ctl` and asserts that it exits with `code`.
-    pub fn ends(&self, code: i32, args: &[&str]) -> Output {
+    pub fn expect_exit(&self, code: i32, args: &[&str]) -> Output {
         let output = self.ctl(args);
         assert_eq!(output.code, code, "ctl {args:?}: {output:#?}\n{}", self.log());
         output
@@ -259,7 +268,7 @@ impl Agent {
         let mut imported = IMPORTED.lock().unwrap_or_else(PoisonError::into_inner);
         let saved = self.dir().join("image.tar").display().to_string();
         let has_saved =
-            |socket: &PathBuf| self.ctl_of(socket, &["save", "-o", &saved, image]).code == 0;
+            |socket: &PathBuf| self.ctl_at(socket, &["save", "-o", &saved, image]).code == 0;
         let other = imported.get(image).filter(|socket| **socket != self.socket());
         if other.filter(|socket| socket.exists()).is_some_and(has_saved) {
             self.must(&["load", "-i", &saved]);
@@ -284,7 +293,7 @@ impl Agent {
 
     /// Imports one of the images in examples/images, which are built from Debian packages.
     pub fn import_packed(&self, image: &str) {
-        let archive = || for_containers(&format!("{image}.tar"));
+        let archive = || test_artifact(&format!("{image}.tar"));
         self.import(image, &["--entrypoint", r#"["/start"]"#], archive);
     }
 
@@ -319,13 +328,13 @@ impl Agent {
 
     /// Describes the agent's processes, cgroups and network state on the host, for leak checks.
     #[must_use]
-    pub fn traces(&self) -> String {
-        let own = self.dir().to_string_lossy().into_owned();
-        let shims = processes("shoal-shim", &own).len();
+    pub fn leftovers(&self) -> String {
+        let agent_dir = self.dir().to_string_lossy().into_owned();
+        let shims = processes("shoal-shim", &agent_dir).len();
         let run = self.dir().join("run/containers");
         let containers = fs::read_dir(run).map_or(0, Iterator::count);
         let cgroups = self.cgroups();
-        let host = self.host.traces();
+        let host = self.host.leftovers();
         let proxies = self.proxies().len();
         format!(
             "shims: {shims}\ncontainers: {containers}\nproxies: {proxies}\ncgroups: {cgroups:?}\n{host}"
@@ -334,7 +343,7 @@ impl Agent {
 
     /// Simulates a reboot: kills all processes, discards the run directory and restarts the agent.
     pub fn reboot(&mut self) {
-        self.end("-9");
+        self.kill("-9");
         self.kill_containers();
         self.unmount_payloads();
         fs::remove_dir_all(self.dir().join("run")).unwrap();
@@ -344,7 +353,7 @@ impl Agent {
 
     /// Simulates a power failure: reboots, keeping only the data that had reached the disk.
     pub fn cut_power(&mut self) {
-        self.end("-9");
+        self.kill("-9");
         let disk = self.disk.take().expect("the data directory should be on its own disk");
         self.disk = Some(disk.cut_power(|| self.kill_containers()));
         self.reboot();
@@ -373,25 +382,25 @@ impl Agent {
 
     /// Kills the shims and proxies, which would otherwise outlive the agent.
     fn kill_containers(&self) {
-        let own = self.dir().to_string_lossy().into_owned();
+        let agent_dir = self.dir().to_string_lossy().into_owned();
         for name in ["shoal-shim", "shoal-proxy"] {
-            for pid in processes(name, &own) {
+            for pid in processes(name, &agent_dir) {
                 // The process may already have exited.
                 let _ = Command::new("kill").args(["-9", &pid.to_string()]).output();
             }
-            until("all processes have exited", || processes(name, &own), Vec::is_empty);
+            until("all processes have exited", || processes(name, &agent_dir), Vec::is_empty);
         }
     }
 }
 
-/// Returns the PIDs of processes called `name` whose command line contains `folder`.
-fn processes(name: &str, folder: &str) -> Vec<u32> {
+/// Returns the PIDs of processes called `name` whose command line contains `dir`.
+fn processes(name: &str, dir: &str) -> Vec<u32> {
     let entries = fs::read_dir("/proc").unwrap().flatten();
     let found = entries.filter_map(|entry| {
         let pid: u32 = entry.file_name().to_str()?.parse().ok()?;
         let command = fs::read(entry.path().join("cmdline")).ok()?;
         let command = String::from_utf8_lossy(&command);
-        (command.starts_with(name) && command.contains(folder)).then_some(pid)
+        (command.starts_with(name) && command.contains(dir)).then_some(pid)
     });
     found.collect()
 }
@@ -411,7 +420,7 @@ impl Drop for Agent {
         for service in self.ctl(&["--stale", "service", "ls", "-q"]).stdout.lines() {
             let _ = self.ctl(&["service", "rm", "--detach", service]);
         }
-        self.end("-TERM");
+        self.kill("-TERM");
         self.kill_containers();
         self.unmount_payloads();
         for group in self.cgroups() {
@@ -422,7 +431,7 @@ impl Drop for Agent {
             let _ = fs::remove_dir(group);
         }
         self.disk = None;
-        if let Some(data) = &self.mounted {
+        if let Some(data) = &self.tmpfs_mount {
             let _ = Command::new("umount").args(["-l", data]).status();
         }
     }

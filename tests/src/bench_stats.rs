@@ -26,44 +26,49 @@ struct Row {
 
 pub struct Report {
     pub runs: usize,
-    beside: &'static str,
+    peer_name: &'static str,
     rows: Vec<Row>,
 }
 
 impl Report {
     pub fn new(runs: usize) -> Self {
-        Self::beside(runs, "docker")
+        Self::with_peer(runs, "docker")
     }
 
     /// Creates a report whose comparison column is labeled `peer`.
-    pub fn beside(runs: usize, peer: &'static str) -> Self {
-        Self { runs, beside: peer, rows: Vec::new() }
+    pub fn with_peer(runs: usize, peer: &'static str) -> Self {
+        Self { runs, peer_name: peer, rows: Vec::new() }
     }
 
     pub fn add(&mut self, name: &str, own: Vec<f64>, peer: Option<Vec<f64>>, target: &str) {
-        eprintln!("{name}: {own:.3?}, {}: {peer:.3?}", self.beside);
+        eprintln!("{name}: {own:.3?}, {}: {peer:.3?}", self.peer_name);
         self.rows.push(Row { name: name.to_owned(), own, peer, target: target.to_owned() });
     }
 
     pub fn print(&self) {
-        let beside = self.beside;
+        let beside = self.peer_name;
         println!("\n| figure | shoal | {beside} | ratio | target |\n|---|---|---|---|---|");
         for row in &self.rows {
             let own = median(&row.own);
             let peer = row.peer.as_deref().map(median);
             let ratio = peer.map_or(String::new(), |peer| format!("{:.3}", own / peer));
-            let peer = peer.map_or(String::new(), figure);
-            println!("| {} | {} | {peer} | {ratio} | {} |", row.name, figure(own), row.target);
+            let peer = peer.map_or(String::new(), format_value);
+            println!(
+                "| {} | {} | {peer} | {ratio} | {} |",
+                row.name,
+                format_value(own),
+                row.target
+            );
         }
     }
 }
 
-fn figure(value: f64) -> String {
+fn format_value(value: f64) -> String {
     if value >= 100.0 { format!("{value:.0}") } else { format!("{value:.3}") }
 }
 
-fn median(figures: &[f64]) -> f64 {
-    let mut sorted = figures.to_vec();
+fn median(samples: &[f64]) -> f64 {
+    let mut sorted = samples.to_vec();
     sorted.sort_by(f64::total_cmp);
     match sorted.len() {
         0 => f64::NAN,
@@ -73,11 +78,11 @@ fn median(figures: &[f64]) -> f64 {
 }
 
 /// Returns the given percentile of the samples, using the nearest-rank method.
-pub fn percentile(figures: &[f64], percent: usize) -> f64 {
-    let mut sorted = figures.to_vec();
+pub fn percentile(samples: &[f64], percent: usize) -> f64 {
+    let mut sorted = samples.to_vec();
     sorted.sort_by(f64::total_cmp);
-    let place = (sorted.len() * percent).div_ceil(100).saturating_sub(1);
-    sorted.get(place).copied().unwrap_or(f64::NAN)
+    let rank = (sorted.len() * percent).div_ceil(100).saturating_sub(1);
+    sorted.get(rank).copied().unwrap_or(f64::NAN)
 }
 
 /// Returns the total resident memory of the processes, in MiB.
@@ -103,7 +108,7 @@ pub fn private_kilobytes(pids: &[u32]) -> f64 {
 
 /// Returns the mean anonymous memory of the processes, in KiB. This excludes the executable's
 /// pages, which the agent's copy keeps in memory anyway.
-pub fn written_kilobytes(pids: &[u32]) -> f64 {
+pub fn anonymous_kilobytes(pids: &[u32]) -> f64 {
     mean_kilobytes(pids, &["Anonymous:"])
 }
 
@@ -113,8 +118,8 @@ pub fn proportional_kilobytes(pids: &[u32]) -> f64 {
 }
 
 fn mean_kilobytes(pids: &[u32], names: &[&str]) -> f64 {
-    let of = |pid: &u32| kilobytes(&format!("/proc/{pid}/smaps_rollup"), names);
-    pids.iter().map(of).sum::<f64>() / pids.len().max(1) as f64
+    let usage = |pid: &u32| kilobytes(&format!("/proc/{pid}/smaps_rollup"), names);
+    pids.iter().map(usage).sum::<f64>() / pids.len().max(1) as f64
 }
 
 fn kilobytes(file: &str, names: &[&str]) -> f64 {

@@ -12,13 +12,13 @@ use shoal_proto::v1::build_progress::Progress;
 use shoal_proto::v1::build_request::Request;
 use shoal_proto::v1::build_step::State;
 use shoal_proto::v1::builds_client::BuildsClient;
-use shoal_proto::v1::{BuildContext, BuildDone, BuildRequest, BuildSpec, HeldFile};
+use shoal_proto::v1::{BuildContext, BuildDone, BuildRequest, BuildSpec, ClientFile};
 use tokio::net::UnixStream;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 /// Progress and result reported by a build.
 #[derive(Debug, Default)]
-pub struct Built {
+pub struct BuildReport {
     pub done: Option<BuildDone>,
     /// Error message if the build failed.
     pub error: String,
@@ -28,15 +28,15 @@ pub struct Built {
     pub warnings: Vec<String>,
 }
 
-impl Built {
+impl BuildReport {
     /// Counts the steps in the given state.
     #[must_use]
     pub fn count(&self, state: State) -> usize {
-        self.steps.values().filter(|own| **own == state).count()
+        self.steps.values().filter(|actual| **actual == state).count()
     }
 
     /// Asserts that the build succeeded.
-    pub fn must(&self) {
+    pub fn assert_success(&self) {
         assert!(self.done.is_some(), "{self:#?}");
     }
 
@@ -63,36 +63,37 @@ pub fn build(
     socket: &Path,
     context: &Path,
     mut spec: BuildSpec,
-    stop: impl Fn(&Built) -> bool,
-) -> Built {
-    let folder = File::open(context).unwrap();
-    let found = folder.metadata().unwrap();
-    let held = HeldFile {
-        descriptor: folder.as_raw_fd().unsigned_abs(),
-        device: found.dev(),
-        inode: found.ino(),
+    stop: impl Fn(&BuildReport) -> bool,
+) -> BuildReport {
+    let dir = File::open(context).unwrap();
+    let metadata = dir.metadata().unwrap();
+    let open_dir = ClientFile {
+        descriptor: dir.as_raw_fd().unsigned_abs(),
+        device: metadata.dev(),
+        inode: metadata.ino(),
         path: context.display().to_string(),
     };
-    spec.context = Some(BuildContext { source: Some(Source::Folder(held)), written: Vec::new() });
+    spec.context =
+        Some(BuildContext { source: Some(Source::Directory(open_dir)), writable_dirs: Vec::new() });
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let mut built = Built::default();
+        let mut built = BuildReport::default();
         let request = BuildRequest { request: Some(Request::Spec(spec)) };
         let mut client = connect(socket).await;
-        let told = match client.build(futures_util::stream::iter([request])).await {
-            Ok(told) => told,
-            Err(status) => return Built { error: status.message().to_owned(), ..built },
+        let responses = match client.build(futures_util::stream::iter([request])).await {
+            Ok(responses) => responses,
+            Err(status) => return BuildReport { error: status.message().to_owned(), ..built },
         };
-        let mut told = told.into_inner();
+        let mut responses = responses.into_inner();
         while !stop(&built) {
-            match told.message().await {
+            match responses.message().await {
                 Ok(Some(progress)) => match progress.progress.unwrap() {
                     Progress::Step(step) => {
                         let _ = built.steps.insert(step.name.clone(), step.state());
                     }
                     Progress::Log(log) => built.output += &String::from_utf8_lossy(&log.data),
                     Progress::Warning(warning) => built.warnings.push(warning.rule),
-                    Progress::Archive(_) | Progress::Kept(_) => {}
+                    Progress::Archive(_) | Progress::CachedFiles(_) => {}
                     Progress::Done(done) => built.done = Some(done),
                 },
                 Ok(None) => break,

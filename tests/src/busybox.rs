@@ -6,8 +6,8 @@ use std::process::Command;
 
 /// Creates a rootfs with busybox, a symlink for each applet, and the users "root" and "web".
 pub fn busybox_root(root: &Path) {
-    for folder in ["bin", "etc", "root", "tmp"] {
-        fs::create_dir_all(root.join(folder)).unwrap();
+    for dir in ["bin", "etc", "root", "tmp"] {
+        fs::create_dir_all(root.join(dir)).unwrap();
     }
     fs::copy("/bin/busybox", root.join("bin/busybox")).unwrap();
     let programs = Command::new("/bin/busybox").arg("--list").output().unwrap();

@@ -12,9 +12,9 @@ impl CdiFile {
     /// device class.
     #[must_use]
     pub fn new(text: &str) -> Self {
-        let folder = Path::new("/var/run/cdi");
-        fs::create_dir_all(folder).unwrap();
-        let path = folder.join(format!("shoal-test-{}.yaml", std::process::id()));
+        let dir = Path::new("/var/run/cdi");
+        fs::create_dir_all(dir).unwrap();
+        let path = dir.join(format!("shoal-test-{}.yaml", std::process::id()));
         fs::write(&path, text).unwrap();
         Self(path)
     }

@@ -20,9 +20,9 @@ pub fn reserves_memory() -> bool {
     let group = tempfile::Builder::new().prefix("shoal-test-").tempdir_in("/sys/fs/cgroup/memory");
     let group = group.unwrap().keep();
     let file = group.join("memory.soft_limit_in_bytes");
-    let kept = fs::write(&file, BYTES).and_then(|()| fs::read_to_string(&file));
+    let stored = fs::write(&file, BYTES).and_then(|()| fs::read_to_string(&file));
     fs::remove_dir(group).unwrap();
-    kept.is_ok_and(|kept| kept.trim() == BYTES)
+    stored.is_ok_and(|stored| stored.trim() == BYTES)
 }
 
 /// Reads a control file from the process's cgroup: `v1` if `controller` is mounted as cgroup v1,
@@ -31,14 +31,14 @@ pub fn reserves_memory() -> bool {
 pub fn limit(pid: u64, controller: &str, v1: &str, v2: &str) -> String {
     let text = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();
     let groups = text.lines().map(|line| line.splitn(3, ':').collect::<Vec<_>>());
-    let of = |name: &str| {
-        let is_it = |group: &Vec<&str>| group[1].split(',').any(|own| own == name);
-        groups.clone().find(is_it).map(|group| group[2].trim_start_matches('/').to_owned())
+    let cgroup_path = |name: &str| {
+        let has_controller = |group: &Vec<&str>| group[1].split(',').any(|listed| listed == name);
+        groups.clone().find(has_controller).map(|group| group[2].trim_start_matches('/').to_owned())
     };
     let root = Path::new("/sys/fs/cgroup");
-    let path = match of(controller) {
+    let path = match cgroup_path(controller) {
         Some(path) => root.join(controller).join(path).join(v1),
-        None => root.join(of("").unwrap()).join(v2),
+        None => root.join(cgroup_path("").unwrap()).join(v2),
     };
     fs::read_to_string(&path)
         .unwrap_or_else(|error| panic!("{}: {error}", path.display()))

@@ -19,33 +19,34 @@ use serde_json::{Value, json};
 use crate::Host;
 
 /// Environment variables that give the client its mode, target and report path.
-const MANNER: &str = "SHOAL_TEST_MANNER";
-const ASKED: &str = "SHOAL_TEST_ASKED";
-const REPORT: &str = "SHOAL_TEST_REPORT";
+const MODE_ENV: &str = "SHOAL_TEST_MANNER";
+const TARGET_ENV: &str = "SHOAL_TEST_ASKED";
+const REPORT_ENV: &str = "SHOAL_TEST_REPORT";
 
 const PAUSE: Duration = Duration::from_millis(5);
 
 /// Traffic pattern of a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Manner {
+pub enum ClientMode {
     /// HTTP requests that reuse one connection for as long as it stays open.
-    Kept,
+    KeepAlive,
     /// HTTP requests, each on a new connection, with a 1-second timeout.
-    Anew,
+    Reconnect,
     /// HTTP requests, each on a new connection, with a 10-second timeout.
-    Patient,
+    ReconnectLongTimeout,
     /// Reads consecutively numbered lines from one connection: throttled until the client is
     /// stopped, then at full speed until EOF.
     Lines,
 }
 
-impl Manner {
-    const ALL: [Self; 4] = [Self::Kept, Self::Anew, Self::Patient, Self::Lines];
+impl ClientMode {
+    const ALL: [Self; 4] =
+        [Self::KeepAlive, Self::Reconnect, Self::ReconnectLongTimeout, Self::Lines];
 
-    fn patience(self) -> Duration {
+    fn timeout(self) -> Duration {
         match self {
-            Self::Anew => Duration::from_secs(1),
-            Self::Kept | Self::Patient | Self::Lines => Duration::from_secs(10),
+            Self::Reconnect => Duration::from_secs(1),
+            Self::KeepAlive | Self::ReconnectLongTimeout | Self::Lines => Duration::from_secs(10),
         }
     }
 }
@@ -60,97 +61,98 @@ pub fn now() -> u64 {
 /// A running client process.
 pub struct Client {
     process: Child,
-    asked: String,
+    target: String,
     report: tempfile::NamedTempFile,
 }
 
 /// Results collected by a client.
 #[derive(Debug)]
-pub struct Seen {
+pub struct ClientReport {
     /// Number of responses, or of lines received in sequence.
     pub requests: u64,
     pub connections: u64,
     /// Number of requests for which the server closed a reused connection without responding.
     pub closed: u64,
     pub failed: Vec<Failure>,
-    pub answers: BTreeSet<String>,
+    pub responses: BTreeSet<String>,
 }
 
 /// A failed request.
 #[derive(Debug)]
 pub struct Failure {
     /// Start time of the request, as returned by [`now`].
-    pub began: u64,
-    pub why: String,
+    pub started_at: u64,
+    pub reason: String,
 }
 
 impl Client {
-    /// Starts a client on `host`. `asked` has the form `ADDRESS:PORT[/PATH]`.
+    /// Starts a client on `host`. `target` has the form `ADDRESS:PORT[/PATH]`.
     #[must_use]
-    pub fn start(host: &Host, asked: &str, manner: Manner) -> Self {
+    pub fn start(host: &Host, target: &str, mode: ClientMode) -> Self {
         let report = tempfile::NamedTempFile::new().unwrap();
         let program = std::env::current_exe().unwrap();
         let process = host
             .command(program.to_str().unwrap())
             .args(["--exact", "client_on_a_host", "--ignored"])
-            .env(MANNER, format!("{manner:?}"))
-            .env(ASKED, asked)
-            .env(REPORT, report.path())
+            .env(MODE_ENV, format!("{mode:?}"))
+            .env(TARGET_ENV, target)
+            .env(REPORT_ENV, report.path())
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .spawn()
             .unwrap();
-        Self { process, asked: asked.to_owned(), report }
+        Self { process, target: target.to_owned(), report }
     }
 
     /// Stops the client and returns its report, which may include failures.
     #[must_use]
-    pub fn end(mut self) -> Seen {
+    pub fn finish(mut self) -> ClientReport {
         drop(self.process.stdin.take());
-        assert!(self.process.wait().unwrap().success(), "the client for {} failed", self.asked);
+        assert!(self.process.wait().unwrap().success(), "the client for {} failed", self.target);
         let report: Value = serde_json::from_slice(&fs::read(self.report.path()).unwrap()).unwrap();
         let number = |key: &str| report[key].as_u64().unwrap();
         let list = |key: &str| report[key].as_array().unwrap().iter();
         let text = |value: &Value| value.as_str().unwrap().to_owned();
-        let failure = |one: &Value| Failure { began: one[0].as_u64().unwrap(), why: text(&one[1]) };
-        let seen = Seen {
+        let failure =
+            |one: &Value| Failure { started_at: one[0].as_u64().unwrap(), reason: text(&one[1]) };
+        let results = ClientReport {
             requests: number("requests"),
             connections: number("connections"),
             closed: number("closed"),
             failed: list("failed").map(failure).collect(),
-            answers: list("answers").map(text).collect(),
+            responses: list("answers").map(text).collect(),
         };
         println!(
             "{}: {} requests, {} connections, {} closed without a response, {} failed",
-            self.asked,
-            seen.requests,
-            seen.connections,
-            seen.closed,
-            seen.failed.len()
+            self.target,
+            results.requests,
+            results.connections,
+            results.closed,
+            results.failed.len()
         );
-        seen
+        results
     }
 
     /// Stops the client, asserts that no request failed and returns its report.
     #[must_use]
-    pub fn stop(self) -> Seen {
-        let asked = self.asked.clone();
-        let seen = self.end();
-        assert!(seen.failed.is_empty(), "{asked}: {:?}", seen.failed);
-        seen
+    pub fn stop(self) -> ClientReport {
+        let target = self.target.clone();
+        let results = self.finish();
+        assert!(results.failed.is_empty(), "{target}: {:?}", results.failed);
+        results
     }
 }
 
 /// Runs the client loop. Does nothing unless this process was spawned as a client.
 pub fn run() {
     let variable = |name: &str| std::env::var(name).ok();
-    let (Some(manner), Some(asked), Some(report)) =
-        (variable(MANNER), variable(ASKED), variable(REPORT))
+    let (Some(mode), Some(target), Some(report)) =
+        (variable(MODE_ENV), variable(TARGET_ENV), variable(REPORT_ENV))
     else {
         return;
     };
-    let is_named = |one: &Manner| format!("{one:?}") == manner;
-    let manner = Manner::ALL.into_iter().find(is_named).unwrap();
+    let is_named = |one: &ClientMode| format!("{one:?}") == mode;
+    let mode = ClientMode::ALL.into_iter().find(is_named).unwrap();
     let stop = Arc::new(AtomicBool::new(false));
     let stopped = Arc::clone(&stop);
     // The parent stops the client by closing its stdin, which also happens if the parent panics.
@@ -158,71 +160,82 @@ pub fn run() {
         let _ = io::copy(&mut io::stdin(), &mut io::sink());
         stopped.store(true, Ordering::Relaxed);
     });
-    let seen = match manner {
-        Manner::Lines => lines(&asked, &stop),
-        Manner::Kept | Manner::Anew | Manner::Patient => requests(&asked, manner, &stop),
+    let results = match mode {
+        ClientMode::Lines => lines(&target, &stop),
+        ClientMode::KeepAlive | ClientMode::Reconnect | ClientMode::ReconnectLongTimeout => {
+            requests(&target, mode, &stop)
+        }
     };
-    let failed = seen.failed.iter().map(|one| json!([one.began, one.why]));
+    let failed = results.failed.iter().map(|one| json!([one.started_at, one.reason]));
     let text = json!({
-        "requests": seen.requests,
-        "connections": seen.connections,
-        "closed": seen.closed,
+        "requests": results.requests,
+        "connections": results.connections,
+        "closed": results.closed,
         "failed": failed.collect::<Vec<Value>>(),
-        "answers": seen.answers,
+        "answers": results.responses,
     });
     fs::write(report, text.to_string()).unwrap();
 }
 
 type Connection = BufReader<TcpStream>;
 
-fn connect(address: &str, manner: Manner) -> io::Result<Connection> {
+fn connect(address: &str, mode: ClientMode) -> io::Result<Connection> {
     let address: SocketAddr = address.parse().map_err(io::Error::other)?;
-    let stream = TcpStream::connect_timeout(&address, manner.patience())?;
+    let stream = TcpStream::connect_timeout(&address, mode.timeout())?;
     stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(manner.patience()))?;
-    stream.set_write_timeout(Some(manner.patience()))?;
+    stream.set_read_timeout(Some(mode.timeout()))?;
+    stream.set_write_timeout(Some(mode.timeout()))?;
     Ok(BufReader::new(stream))
 }
 
-fn nothing_yet() -> Seen {
-    Seen { requests: 0, connections: 0, closed: 0, failed: Vec::new(), answers: BTreeSet::new() }
+fn empty_report() -> ClientReport {
+    ClientReport {
+        requests: 0,
+        connections: 0,
+        closed: 0,
+        failed: Vec::new(),
+        responses: BTreeSet::new(),
+    }
 }
 
-fn requests(asked: &str, manner: Manner, stop: &AtomicBool) -> Seen {
-    let (address, path) = asked.split_once('/').unwrap_or((asked, ""));
-    let mut seen = nothing_yet();
-    let mut kept: Option<Connection> = None;
+fn requests(target: &str, mode: ClientMode, stop: &AtomicBool) -> ClientReport {
+    let (address, path) = target.split_once('/').unwrap_or((target, ""));
+    let mut results = empty_report();
+    let mut reusable: Option<Connection> = None;
     while !stop.load(Ordering::Relaxed) {
-        let is_kept = kept.is_some();
-        let began = now();
-        let connection = match kept.take() {
+        let is_reused = reusable.is_some();
+        let started_at = now();
+        let connection = match reusable.take() {
             Some(connection) => Ok(connection),
             None => {
-                seen.connections += 1;
-                connect(address, manner)
+                results.connections += 1;
+                connect(address, mode)
             }
         };
-        let mut failed = |why: String| seen.failed.push(Failure { began, why });
-        match connection.and_then(|connection| ask(connection, path)) {
+        let mut failed = |reason: String| results.failed.push(Failure { started_at, reason });
+        match connection.and_then(|connection| send_request(connection, path)) {
             Ok(Some((body, connection))) => {
-                seen.requests += 1;
-                seen.answers.insert(body);
-                kept = connection.filter(|_| manner == Manner::Kept);
+                results.requests += 1;
+                results.responses.insert(body);
+                reusable = connection.filter(|_| mode == ClientMode::KeepAlive);
             }
             // A server may close an idle connection at any time, even with a request in flight.
             // Retry as browsers do (RFC 9112, section 9.3.1).
-            Ok(None) if is_kept => seen.closed += 1,
+            Ok(None) if is_reused => results.closed += 1,
             Ok(None) => failed("closed without a response".to_owned()),
             Err(error) => failed(error.to_string()),
         }
         thread::sleep(PAUSE);
     }
-    seen
+    results
 }
 
 /// Sends a GET request and returns the response body, plus the connection if it is reusable.
 /// Returns `None` if the server closed the connection without sending any data.
-fn ask(mut connection: Connection, path: &str) -> io::Result<Option<(String, Option<Connection>)>> {
+fn send_request(
+    mut connection: Connection,
+    path: &str,
+) -> io::Result<Option<(String, Option<Connection>)>> {
     let mut status = String::new();
     let request = format!("GET /{path} HTTP/1.1\r\nHost: shop\r\n\r\n");
     let sent = connection.get_mut().write_all(request.as_bytes());
@@ -259,27 +272,27 @@ fn ask(mut connection: Connection, path: &str) -> io::Result<Option<(String, Opt
 }
 
 /// Number of lines to read between pauses.
-const AT_ONCE: u64 = 8000;
+const LINES_PER_BATCH: u64 = 8000;
 
-fn lines(asked: &str, stop: &AtomicBool) -> Seen {
-    let mut seen = Seen { connections: 1, ..nothing_yet() };
-    let began = now();
-    let read = connect(asked, Manner::Lines).and_then(|mut connection| {
+fn lines(target: &str, stop: &AtomicBool) -> ClientReport {
+    let mut results = ClientReport { connections: 1, ..empty_report() };
+    let started_at = now();
+    let read = connect(target, ClientMode::Lines).and_then(|mut connection| {
         let mut line = String::new();
         while connection.read_line(&mut line)? > 0 {
-            seen.requests += 1;
-            if line.trim_end().parse::<u64>() != Ok(seen.requests) {
-                return Err(io::Error::other(format!("line {} is {line:?}", seen.requests)));
+            results.requests += 1;
+            if line.trim_end().parse::<u64>() != Ok(results.requests) {
+                return Err(io::Error::other(format!("line {} is {line:?}", results.requests)));
             }
             line.clear();
-            if seen.requests.is_multiple_of(AT_ONCE) && !stop.load(Ordering::Relaxed) {
+            if results.requests.is_multiple_of(LINES_PER_BATCH) && !stop.load(Ordering::Relaxed) {
                 thread::sleep(PAUSE * 8);
             }
         }
         Ok(())
     });
     if let Err(error) = read {
-        seen.failed.push(Failure { began, why: error.to_string() });
+        results.failed.push(Failure { started_at, reason: error.to_string() });
     }
-    seen
+    results
 }

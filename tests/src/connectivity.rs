@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::{Agent, Host, Managers};
+use crate::{Agent, Host, TestCluster};
 
 fn json(agent: &Agent, args: &[&str]) -> Value {
     serde_json::from_str(&agent.must(args)).unwrap()
@@ -12,7 +12,7 @@ fn json(agent: &Agent, args: &[&str]) -> Value {
 
 /// Maps node names to the name and address of the service's running task on that node.
 #[must_use]
-pub fn running(cluster: &Managers, service: &str) -> BTreeMap<String, (String, String)> {
+pub fn running(cluster: &TestCluster, service: &str) -> BTreeMap<String, (String, String)> {
     let agent = &cluster.managers[0];
     let nodes = json(agent, &["node", "ls", "--format", "api"]);
     let name_of = |id: &Value| {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use crate::for_containers;
+use crate::test_artifact;
 
 /// Addresses of the host end and the external end of the veth pair.
 const ADDRESS: &str = "192.0.2.1";
@@ -84,29 +84,35 @@ impl Host {
 
     /// Starts a program on the host that runs until the handle is dropped.
     #[must_use]
-    pub fn start(&self, program: &str, args: &[&str]) -> Started {
+    pub fn start(&self, program: &str, args: &[&str]) -> BackgroundProcess {
         let mut command = self.command(program);
         let command = command.args(args).stdin(Stdio::null()).stdout(Stdio::null());
-        Started(command.stderr(Stdio::null()).spawn().unwrap())
+        BackgroundProcess(command.stderr(Stdio::null()).spawn().unwrap())
     }
 
     /// Starts a process in the external namespace, reachable at an `address` outside the host's
     /// subnet.
     #[must_use]
-    pub fn start_beyond(&self, address: &str, program: &str, args: &[&str]) -> Started {
+    pub fn start_off_subnet(
+        &self,
+        address: &str,
+        program: &str,
+        args: &[&str],
+    ) -> BackgroundProcess {
         let address = format!("{address}/32");
         let added =
             self.command_outside("ip").args(["address", "add", &address, "dev", "lo"]).status();
         assert!(added.unwrap().success());
         let mut command = self.command_outside(program);
         let command = command.args(args).stdin(Stdio::null()).stdout(Stdio::null());
-        Started(command.stderr(Stdio::null()).spawn().unwrap())
+        BackgroundProcess(command.stderr(Stdio::null()).spawn().unwrap())
     }
 
     /// Creates a command that runs in the external namespace.
     #[must_use]
     pub fn command_outside(&self, program: &str) -> Command {
-        let outside = self.outside.as_ref().expect("the host should have its own external namespace");
+        let outside =
+            self.outside.as_ref().expect("the host should have its own external namespace");
         let mut command = Command::new("nsenter");
         command.arg(format!("--net=/run/netns/{outside}")).arg(program);
         command
@@ -151,7 +157,7 @@ impl Host {
 
     /// Lists the host's interfaces, nftables tables and Shoal iptables rules, for leak checks.
     #[must_use]
-    pub fn traces(&self) -> String {
+    pub fn leftovers(&self) -> String {
         let devices = self.run("ip", &["-br", "link"]);
         let names = devices.lines().filter_map(|line| line.split_whitespace().next());
         let devices: Vec<&str> = names.collect();
@@ -180,9 +186,9 @@ impl Drop for Host {
 }
 
 /// A background process on a host, killed on drop.
-pub struct Started(Child);
+pub struct BackgroundProcess(Child);
 
-impl Drop for Started {
+impl Drop for BackgroundProcess {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -236,7 +242,7 @@ impl Switch {
     /// Simulates a NIC that computes wrong checksums for encapsulated packets, until the handle is
     /// dropped.
     #[must_use]
-    pub fn bad_card(&self, host: &Host, number: u8) -> Started {
+    pub fn faulty_nic(&self, host: &Host, number: u8) -> BackgroundProcess {
         let port = Self::port(number);
         let pair = ["link", "add", "card", "type", "veth", "peer", "name", "slot"];
         must("ip", &[&["-n", &self.name][..], &pair].concat());
@@ -249,15 +255,15 @@ impl Switch {
         let _ =
             host.run("ip", &["link", "set", "up0", "gso_max_segs", "1", "gso_max_size", "2000"]);
         let mut command = Command::new("nsenter");
-        command.arg(format!("--net=/run/netns/{}", self.name)).arg(for_containers("card"));
-        Started(command.args(["card", &port]).stdin(Stdio::null()).spawn().unwrap())
+        command.arg(format!("--net=/run/netns/{}", self.name)).arg(test_artifact("card"));
+        BackgroundProcess(command.args(["card", &port]).stdin(Stdio::null()).spawn().unwrap())
     }
 
-    /// Silently drops packets larger than `longest` bytes between two hosts (an MTU black hole).
-    pub fn narrow(&self, hosts: [u8; 2], longest: u32) {
+    /// Silently drops packets larger than `mtu` bytes between two hosts (an MTU black hole).
+    pub fn limit_path_mtu(&self, hosts: [u8; 2], mtu: u32) {
         let [one, other] = hosts.map(|number| format!("192.0.2.{}", 10 + number));
         let both = format!("{{ {one}, {other} }}");
-        let rule = format!("ip saddr {both} ip daddr {both} ip length > {longest} drop");
+        let rule = format!("ip saddr {both} ip daddr {both} ip length > {mtu} drop");
         let chain = format!("chain large {{ type filter hook forward priority 0; {rule}; }}");
         let table = format!("table bridge narrow {{ {chain}; }}");
         must("ip", &["netns", "exec", &self.name, "nft", &table]);

@@ -5,9 +5,9 @@ use std::process::Command;
 
 /// A guard that unmounts the path on drop.
 #[derive(Debug)]
-pub struct Mounted(pub PathBuf);
+pub struct MountGuard(pub PathBuf);
 
-impl Drop for Mounted {
+impl Drop for MountGuard {
     fn drop(&mut self) {
         let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
     }

@@ -27,11 +27,11 @@ pub use busybox::busybox_root;
 pub use cdi::CdiFile;
 pub use disk::Disk;
 pub use host::{Host, Switch};
-pub use host_mount::Mounted;
-pub use managers::{Listed, Managers};
+pub use host_mount::MountGuard;
+pub use managers::{ListedNode, TestCluster};
 pub use registry::Registry;
 pub use socket_relay::Relay;
-pub use wait::{patience, until};
+pub use wait::{timeout_multiplier, until};
 
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -42,7 +42,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 pub fn skip() -> bool {
     let root = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let is_root = root.lines().any(|line| line.starts_with("Uid:\t0\t"));
-    let lack = if !is_root {
+    let missing = if !is_root {
         Some("root".to_owned())
     } else {
         [binary("agent"), binary("ctl"), hello_tar()]
@@ -50,32 +50,32 @@ pub fn skip() -> bool {
             .find(|path| !path.exists())
             .map(|path| format!("{} (run them with \"make test\")", path.display()))
     };
-    let Some(lack) = lack else { return false };
-    assert!(std::env::var_os("SHOAL_REQUIRE_PRIVILEGED").is_none(), "the tests require {lack}");
-    eprintln!("SKIPPED: the tests require {lack}");
+    let Some(missing) = missing else { return false };
+    assert!(std::env::var_os("SHOAL_REQUIRE_PRIVILEGED").is_none(), "the tests require {missing}");
+    eprintln!("SKIPPED: the tests require {missing}");
     true
 }
 
 /// Returns true if any of the given images from examples/images has not been built. Panics instead
 /// if `SHOAL_REQUIRE_PRIVILEGED` is set.
 #[must_use]
-pub fn lacks_packed<'a>(images: impl IntoIterator<Item = &'a str>) -> bool {
-    let mut paths = images.into_iter().map(|image| for_containers(&format!("{image}.tar")));
-    let Some(lack) = paths.find(|path| !path.exists()) else { return false };
-    let lack = format!("the test requires {} (run it with \"make test\")", lack.display());
-    assert!(std::env::var_os("SHOAL_REQUIRE_PRIVILEGED").is_none(), "{lack}");
-    eprintln!("SKIPPED: {lack}");
+pub fn images_missing<'a>(images: impl IntoIterator<Item = &'a str>) -> bool {
+    let mut paths = images.into_iter().map(|image| test_artifact(&format!("{image}.tar")));
+    let Some(missing) = paths.find(|path| !path.exists()) else { return false };
+    let missing = format!("the test requires {} (run it with \"make test\")", missing.display());
+    assert!(std::env::var_os("SHOAL_REQUIRE_PRIVILEGED").is_none(), "{missing}");
+    eprintln!("SKIPPED: {missing}");
     true
 }
 
 /// Acquires the lock that serializes the tests in one binary. Two cores can only run one cluster at
 /// a time.
-pub fn turn() -> MutexGuard<'static, ()> {
-    static TURN: Mutex<()> = Mutex::new(());
-    TURN.lock().unwrap_or_else(PoisonError::into_inner)
+pub fn serial_guard() -> MutexGuard<'static, ()> {
+    static SERIAL_LOCK: Mutex<()> = Mutex::new(());
+    SERIAL_LOCK.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn project() -> PathBuf {
+fn workspace_root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
 }
 
@@ -83,21 +83,21 @@ fn project() -> PathBuf {
 #[must_use]
 pub fn binary(name: &str) -> PathBuf {
     let profile = std::env::var("SHOAL_PROFILE").unwrap_or_else(|_| "debug".to_owned());
-    project().join("target").join(profile).join(name)
+    workspace_root().join("target").join(profile).join(name)
 }
 
 #[must_use]
 pub fn hello_tar() -> PathBuf {
-    for_containers("hello.tar")
+    test_artifact("hello.tar")
 }
 
 /// Returns the path of a test image or helper binary built by scripts/test.sh.
 #[must_use]
-pub fn for_containers(name: &str) -> PathBuf {
-    project().join("target/test-images").join(name)
+pub fn test_artifact(name: &str) -> PathBuf {
+    workspace_root().join("target/test-images").join(name)
 }
 
 #[must_use]
 pub fn example(name: &str) -> PathBuf {
-    project().join("examples").join(name)
+    workspace_root().join("examples").join(name)
 }

@@ -13,16 +13,16 @@ pub struct Operation {
     pub is_write: bool,
     pub value: u64,
     pub called: u64,
-    pub answered: Option<u64>,
+    pub completed: Option<u64>,
 }
 
 /// The value that the register has before the first write.
 pub const INITIAL: u64 = 0;
 
-struct Value {
+struct ValueHistory {
     written: Option<(u64, u64)>,
     /// Earliest response and latest invocation among the operations on this value.
-    first_answer: u64,
+    first_response: u64,
     last_call: u64,
     reads: usize,
 }
@@ -33,58 +33,61 @@ struct Value {
 ///
 /// Returns a description of the conflicting operations or values.
 pub fn check(history: &[Operation]) -> Result<(), String> {
-    let mut values: BTreeMap<u64, Value> = BTreeMap::new();
-    let initial = Value { written: Some((0, 0)), first_answer: 0, last_call: 0, reads: 0 };
+    let mut values: BTreeMap<u64, ValueHistory> = BTreeMap::new();
+    let initial = ValueHistory { written: Some((0, 0)), first_response: 0, last_call: 0, reads: 0 };
     values.insert(INITIAL, initial);
     for operation in history {
         // A read without a response observed no value.
-        let answered = match operation.answered {
-            Some(answered) => answered,
+        let completed = match operation.completed {
+            Some(completed) => completed,
             None if operation.is_write => u64::MAX,
             None => continue,
         };
-        let value = values.entry(operation.value).or_insert(Value {
+        let value = values.entry(operation.value).or_insert(ValueHistory {
             written: None,
-            first_answer: u64::MAX,
+            first_response: u64::MAX,
             last_call: 0,
             reads: 0,
         });
         if operation.is_write {
-            value.written = Some((operation.called, answered));
+            value.written = Some((operation.called, completed));
         } else {
             value.reads += 1;
         }
-        value.first_answer = value.first_answer.min(answered);
+        value.first_response = value.first_response.min(completed);
         value.last_call = value.last_call.max(operation.called);
     }
     for (value, seen) in &values {
         let Some((called, _)) = seen.written else {
             return Err(format!("{value} was read and never written"));
         };
-        if seen.first_answer < called {
+        if seen.first_response < called {
             return Err(format!("{value} was read before it was written"));
         }
     }
     // Ignore writes that were neither acknowledged nor read: they may not have taken effect.
     values.retain(|_, seen| {
-        seen.reads > 0 || seen.written.is_some_and(|(_, answered)| answered != u64::MAX)
+        seen.reads > 0 || seen.written.is_some_and(|(_, completed)| completed != u64::MAX)
     });
     // If one operation on a value started after another had completed, the register held that value
     // for the whole interval between them.
     let mut zones: Vec<(u64, u64, u64)> = values
         .iter()
-        .filter(|(_, seen)| seen.first_answer < seen.last_call)
-        .map(|(value, seen)| (seen.first_answer, seen.last_call, *value))
+        .filter(|(_, seen)| seen.first_response < seen.last_call)
+        .map(|(value, seen)| (seen.first_response, seen.last_call, *value))
         .collect();
     zones.sort_unstable();
     for pair in zones.windows(2) {
         if pair[1].0 < pair[0].1 {
-            return Err(format!("the register held {} and {} at the same time", pair[0].2, pair[1].2));
+            return Err(format!(
+                "the register held {} and {} at the same time",
+                pair[0].2, pair[1].2
+            ));
         }
     }
     // Each remaining value needs a single instant outside every other value's interval.
-    for (value, seen) in values.iter().filter(|(_, seen)| seen.first_answer >= seen.last_call) {
-        let (begin, end) = (seen.last_call, seen.first_answer);
+    for (value, seen) in values.iter().filter(|(_, seen)| seen.first_response >= seen.last_call) {
+        let (begin, end) = (seen.last_call, seen.first_response);
         let around = zones.iter().find(|(from, to, _)| *from < begin && end < *to);
         if let Some((_, _, other)) = around {
             return Err(format!("the register held {value} during the interval of {other}"));
@@ -97,12 +100,12 @@ pub fn check(history: &[Operation]) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    fn write(value: u64, called: u64, answered: impl Into<Option<u64>>) -> Operation {
-        Operation { is_write: true, value, called, answered: answered.into() }
+    fn write(value: u64, called: u64, completed: impl Into<Option<u64>>) -> Operation {
+        Operation { is_write: true, value, called, completed: completed.into() }
     }
 
-    fn read(value: u64, called: u64, answered: u64) -> Operation {
-        Operation { is_write: false, value, called, answered: Some(answered) }
+    fn read(value: u64, called: u64, completed: u64) -> Operation {
+        Operation { is_write: false, value, called, completed: Some(completed) }
     }
 
     #[test]

@@ -8,7 +8,7 @@ use crate::{Agent, Switch, until};
 
 /// A cluster of managers `m1`, `m2`, … and workers `w1`, `w2`, …. Manager N is host N on the
 /// switch; workers use the following host numbers.
-pub struct Managers {
+pub struct TestCluster {
     pub switch: Switch,
     pub managers: Vec<Agent>,
     pub workers: Vec<Agent>,
@@ -16,12 +16,12 @@ pub struct Managers {
 
 /// A node's state and manager status as listed by `ctl node ls`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Listed {
+pub struct ListedNode {
     pub state: String,
     pub manager: String,
 }
 
-impl Managers {
+impl TestCluster {
     /// Starts a cluster and waits until all nodes have joined and all managers are voters. Every
     /// node has the busybox image.
     #[must_use]
@@ -50,7 +50,7 @@ impl Managers {
             agent.import_busybox();
             cluster.workers.push(agent);
         }
-        cluster.until_whole();
+        cluster.wait_until_healthy();
         cluster
     }
 
@@ -70,14 +70,14 @@ impl Managers {
     }
 
     /// Waits until all nodes are ready and all managers are voters.
-    pub fn until_whole(&self) {
+    pub fn wait_until_healthy(&self) {
         let (managers, workers) = (self.managers.len(), self.workers.len());
         until(
             "all nodes are ready",
             || self.nodes(&self.managers[0]),
             |nodes| {
-                let count = |what: &dyn Fn(&Listed) -> bool| {
-                    nodes.values().filter(|node| what(node)).count()
+                let count = |predicate: &dyn Fn(&ListedNode) -> bool| {
+                    nodes.values().filter(|node| predicate(node)).count()
                 };
                 nodes.len() == managers + workers
                     && count(&|node| node.state == "READY") == managers + workers
@@ -87,10 +87,10 @@ impl Managers {
         );
     }
 
-    /// Lists the nodes as seen by `asked`. Returns an empty map if the request fails.
+    /// Lists the nodes as seen by `via`. Returns an empty map if the request fails.
     #[must_use]
-    pub fn nodes(&self, asked: &Agent) -> BTreeMap<String, Listed> {
-        let text = asked.ctl(&["node", "ls", "--format", "api"]).stdout;
+    pub fn nodes(&self, via: &Agent) -> BTreeMap<String, ListedNode> {
+        let text = via.ctl(&["node", "ls", "--format", "api"]).stdout;
         let nodes: Value = serde_json::from_str(&text).unwrap_or_default();
         let text = |value: &Value| {
             let text = value.as_str().unwrap_or_default();
@@ -102,7 +102,7 @@ impl Managers {
             .flatten()
             .map(|node| {
                 let name = node["spec"]["name"].as_str().unwrap_or_default().to_owned();
-                let listed = Listed {
+                let listed = ListedNode {
                     state: text(&node["status"]["state"]),
                     manager: text(&node["manager"]),
                 };
@@ -111,29 +111,29 @@ impl Managers {
             .collect()
     }
 
-    /// Returns the zero-based index of the leader as seen by `asked`.
+    /// Returns the zero-based index of the leader as seen by `via`.
     #[must_use]
-    pub fn leader(&self, asked: &Agent) -> Option<usize> {
-        let nodes = self.nodes(asked);
+    pub fn leader(&self, via: &Agent) -> Option<usize> {
+        let nodes = self.nodes(via);
         let (name, _) = nodes.iter().find(|(_, node)| node.manager == "LEADER")?;
         name.strip_prefix('m')?.parse::<usize>().ok().map(|number| number - 1)
     }
 
     /// Deploys a replicated busybox service that sleeps.
-    pub fn deploy(&self, asked: &Agent, replicas: u32) {
+    pub fn deploy(&self, via: &Agent, replicas: u32) {
         let text = format!(
             "services:\n  web:\n    image: busybox\n    command: sleep 1000\n    \
              stop_grace_period: 0s\n    deploy: {{replicas: {replicas}}}\n"
         );
-        let file = asked.file("app.yml", &text);
-        asked.must(&["stack", "deploy", "-f", &file, "app", "--timeout", "60s"]);
+        let file = via.file("app.yml", &text);
+        via.must(&["stack", "deploy", "-f", &file, "app", "--timeout", "60s"]);
     }
 
-    /// Counts the running tasks of the `app` stack per node name, as seen by `asked`.
+    /// Counts the running tasks of the `app` stack per node name, as seen by `via`.
     #[must_use]
-    pub fn places(&self, asked: &Agent) -> BTreeMap<String, usize> {
+    pub fn tasks_per_node(&self, via: &Agent) -> BTreeMap<String, usize> {
         let json = |args: &[&str]| -> Value {
-            serde_json::from_str(&asked.ctl(args).stdout).unwrap_or_default()
+            serde_json::from_str(&via.ctl(args).stdout).unwrap_or_default()
         };
         let nodes = json(&["node", "ls", "--format", "api"]);
         let nodes: BTreeMap<String, String> = nodes
@@ -142,7 +142,7 @@ impl Managers {
             .flatten()
             .map(|node| (node["id"].to_string(), node["spec"]["name"].as_str().unwrap().to_owned()))
             .collect();
-        let mut places = BTreeMap::new();
+        let mut counts = BTreeMap::new();
         for task in
             json(&["stack", "ps", "app", "--format", "api"]).as_array().into_iter().flatten()
         {
@@ -150,9 +150,9 @@ impl Managers {
                 && task["desiredState"] == "TASK_STATE_RUNNING";
             if is_live {
                 let node = nodes.get(&task["nodeId"].to_string()).cloned().unwrap_or_default();
-                *places.entry(node).or_default() += 1;
+                *counts.entry(node).or_default() += 1;
             }
         }
-        places
+        counts
     }
 }

@@ -17,7 +17,7 @@ use crate::linearizability::{INITIAL, Operation};
 
 const LABEL: &str = "register";
 /// Time after which a client abandons a request and continues.
-const PATIENCE: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Handle to the running clients.
 pub struct Writers {
@@ -48,9 +48,9 @@ impl Writers {
             std::thread::spawn(move || {
                 let runtime =
                     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-                runtime.block_on(work(&socket, &node, start, &stop, &value, |operation| {
+                runtime.block_on(run_client(&socket, &node, start, &stop, &value, |operation| {
                     if operation.is_write
-                        && let Some(at) = operation.answered
+                        && let Some(at) = operation.completed
                     {
                         acknowledged.lock().unwrap().push(at);
                     }
@@ -83,7 +83,7 @@ impl Writers {
 #[must_use]
 pub fn longest_gap(history: &[Operation]) -> f64 {
     let writes = history.iter().filter(|operation| operation.is_write);
-    let mut times: Vec<u64> = writes.filter_map(|operation| operation.answered).collect();
+    let mut times: Vec<u64> = writes.filter_map(|operation| operation.completed).collect();
     times.sort_unstable();
     let gaps = times.windows(2).map(|pair| pair[1] - pair[0]);
     gaps.max().unwrap_or(0) as f64 / 1e6
@@ -100,7 +100,7 @@ pub async fn connect(socket: &Path) -> Option<ControlClient<Channel>> {
     endpoint.connect_with_connector(connector).await.ok().map(ControlClient::new)
 }
 
-async fn work(
+async fn run_client(
     socket: &Path,
     node: &str,
     start: Instant,
@@ -110,23 +110,24 @@ async fn work(
 ) {
     let now = || u64::try_from(start.elapsed().as_micros()).unwrap();
     let mut client = None;
-    let mut turn = 0u64;
+    let mut iteration = 0u64;
     while !stop.load(Ordering::Relaxed) {
         let Some(control) = &mut client else {
             client = connect(socket).await;
             tokio::time::sleep(Duration::from_millis(20)).await;
             continue;
         };
-        turn += 1;
+        iteration += 1;
         let called = now();
-        if turn.is_multiple_of(3) {
+        if iteration.is_multiple_of(3) {
             let request = GetNodeRequest { node: node.to_owned() };
-            let read = tokio::time::timeout(PATIENCE, control.get_node(request)).await;
-            if let Ok(Ok(answer)) = read {
-                let spec = answer.into_inner().node.and_then(|node| node.spec).unwrap_or_default();
+            let read = tokio::time::timeout(REQUEST_TIMEOUT, control.get_node(request)).await;
+            if let Ok(Ok(response)) = read {
+                let spec =
+                    response.into_inner().node.and_then(|node| node.spec).unwrap_or_default();
                 let label = spec.labels.get(LABEL).and_then(|text| text.parse().ok());
                 let value = label.unwrap_or(INITIAL);
-                done(Operation { is_write: false, value, called, answered: Some(now()) });
+                done(Operation { is_write: false, value, called, completed: Some(now()) });
             } else {
                 client = None;
             }
@@ -138,11 +139,11 @@ async fn work(
             add_labels: [(LABEL.to_owned(), value.to_string())].into(),
             ..UpdateNodeRequest::default()
         };
-        let wrote = tokio::time::timeout(PATIENCE, control.update_node(request)).await;
-        let answered = matches!(wrote, Ok(Ok(_))).then(now);
-        if answered.is_none() {
+        let wrote = tokio::time::timeout(REQUEST_TIMEOUT, control.update_node(request)).await;
+        let completed = matches!(wrote, Ok(Ok(_))).then(now);
+        if completed.is_none() {
             client = None;
         }
-        done(Operation { is_write: true, value, called, answered });
+        done(Operation { is_write: true, value, called, completed });
     }
 }

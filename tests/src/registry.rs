@@ -11,7 +11,7 @@ use crate::{Host, until};
 
 const ADDRESS: &str = "127.0.0.1:5998";
 /// The bcrypt hash of the password `pass`.
-const PASSWORD: &str = "$2b$05$abcdefghijklmnopqrstuuZFBUbfXoM8LFiPx8LYlO/sXZB/Cwk3K";
+const PASSWORD_HASH: &str = "$2b$05$abcdefghijklmnopqrstuuZFBUbfXoM8LFiPx8LYlO/sXZB/Cwk3K";
 
 /// A test registry. Dropping it stops the server and deletes its images.
 pub struct Registry {
@@ -44,16 +44,16 @@ impl Registry {
     }
 
     /// Starts a plain HTTP server that other hosts can reach and returns its address.
-    pub fn serve_others(&mut self, host: &Host) -> String {
+    pub fn serve_external(&mut self, host: &Host) -> String {
         let address = format!("{}:5998", host.address());
         self.start(host, &address, "", "http");
         address
     }
 
     /// Starts a server that requires the user `ann` with the password `pass`.
-    pub fn serve_ann(&mut self, host: &Host) {
+    pub fn serve_with_auth(&mut self, host: &Host) {
         let users = self.dir.path().join("users");
-        fs::write(&users, format!("ann:{PASSWORD}\n")).unwrap();
+        fs::write(&users, format!("ann:{PASSWORD_HASH}\n")).unwrap();
         let auth = format!("}}\nauth: {{htpasswd: {{realm: test, path: {}}}", users.display());
         self.start(host, ADDRESS, &auth, "http");
     }
@@ -69,8 +69,8 @@ impl Registry {
              -extfile ext -out server.crt",
             self.dir.path().display()
         );
-        let made = Command::new("sh").args(["-c", &script]).output().unwrap();
-        assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+        let openssl = Command::new("sh").args(["-c", &script]).output().unwrap();
+        assert!(openssl.status.success(), "{}", String::from_utf8_lossy(&openssl.stderr));
         let tls =
             format!(", tls: {{certificate: {}, key: {}}}", path("server.crt"), path("server.key"));
         self.start(host, ADDRESS, &tls, "https");
@@ -184,12 +184,12 @@ impl Registry {
         let manifest = put(&store, &repository, &file);
         let hex = manifest.digest.trim_start_matches("sha256:");
         let manifests = repository.join("_manifests");
-        for folder in [
+        for dir in [
             manifests.join("revisions/sha256").join(hex),
             manifests.join("tags").join(tag).join("current"),
             manifests.join("tags").join(tag).join("index/sha256").join(hex),
         ] {
-            link(&folder, &manifest.digest);
+            link(&dir, &manifest.digest);
         }
         manifest.digest
     }
@@ -231,9 +231,9 @@ fn put(store: &Path, repository: &Path, file: &Path) -> Blob {
     Blob { digest, size }
 }
 
-fn link(folder: &Path, digest: &str) {
-    fs::create_dir_all(folder).unwrap();
-    fs::write(folder.join("link"), digest).unwrap();
+fn link(dir: &Path, digest: &str) {
+    fs::create_dir_all(dir).unwrap();
+    fs::write(dir.join("link"), digest).unwrap();
 }
 
 fn digest(file: &Path) -> String {

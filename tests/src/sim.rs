@@ -3,8 +3,8 @@
 //! nothing. Everything that happens follows from a seed, so that a failure can be had again.
 //!
 //! Messages are delayed, lost, doubled and overtake each other; hosts are cut off, crash in the
-//! middle of a write and come back; clocks are off and jump. After each step [`invariants`] looks whether
-//! what must always hold does, and when everything has healed, whether all comes to rest.
+//! middle of a write and come back; clocks are off and jump. After each step [`invariants`] looks
+//! whether what must always hold does, and when everything has healed, whether all comes to rest.
 
 mod agent;
 mod agent_catalog;
@@ -43,9 +43,9 @@ pub type Time = Duration;
 pub type HostId = u64;
 
 /// Duration of the fault injection phase.
-const TROUBLE: Time = Duration::from_secs(40);
+const FAULT_DURATION: Time = Duration::from_secs(40);
 /// Time allowed for the cluster to converge after fault injection stops.
-const HEALING: Time = Duration::from_secs(120);
+const CONVERGENCE_TIMEOUT: Time = Duration::from_secs(120);
 /// Log entries between snapshots. Kept low to exercise snapshots often.
 const SNAPSHOT_EVERY: u64 = 60;
 const TICK: Time = Duration::from_millis(50);
@@ -90,9 +90,9 @@ enum Event {
     /// A raft message arrives.
     Raft { to: HostId, bytes: Vec<u8>, snapshot_of: Option<(HostId, u64)> },
     /// A session message arrives at the manager.
-    Up { session: u64, message: Box<AgentMessage> },
+    ToManager { session: u64, message: Box<AgentMessage> },
     /// A session message arrives at the agent.
-    Down { session: u64, message: ManagerMessage },
+    ToAgent { session: u64, message: ManagerMessage },
     /// An agent advances its tasks and maintains its session.
     Agent(HostId),
     /// A fault is injected or healed.
@@ -166,7 +166,7 @@ impl World {
         if let Some(session) = self.sessions.get_mut(&id) {
             session.last_up = time;
         }
-        self.at(time, Event::Up { session: id, message: Box::new(message) });
+        self.at(time, Event::ToManager { session: id, message: Box::new(message) });
     }
 
     fn send_down(&mut self, id: u64, message: ManagerMessage) {
@@ -181,7 +181,7 @@ impl World {
         if let Some(session) = self.sessions.get_mut(&id) {
             session.last_down = time;
         }
-        self.at(time, Event::Down { session: id, message });
+        self.at(time, Event::ToAgent { session: id, message });
     }
 }
 
@@ -211,13 +211,13 @@ impl Sim {
         let mut rng = Rng(seed);
         let managers = [1, 3, 3, 5][rng.below(4) as usize];
         let workers = 2 + rng.below(3);
-        let mut sim = Self::of(rng, managers, workers, SNAPSHOT_EVERY);
+        let mut sim = Self::with_size(rng, managers, workers, SNAPSHOT_EVERY);
         sim.world.after(Duration::from_secs(3), Event::Client);
         sim.world.after(Duration::from_secs(4), Event::Fault);
         sim
     }
 
-    fn of(mut rng: Rng, managers: HostId, workers: u64, snapshot_every: u64) -> Self {
+    fn with_size(mut rng: Rng, managers: HostId, workers: u64, snapshot_every: u64) -> Self {
         let network = Network::new(&mut rng);
         let world = World {
             rng,
@@ -255,15 +255,15 @@ impl Sim {
         }
         let first = *sim.managers.keys().next().unwrap();
         let mut rng = sim.world.rng.clone();
-        sim.managers.get_mut(&first).unwrap().found(&mut rng);
+        sim.managers.get_mut(&first).unwrap().bootstrap(&mut rng);
         sim.world.rng = rng;
         sim
     }
 
     /// Creates a fault-free simulation with the given numbers of managers and agents.
     fn large(managers: u64, agents: u64) -> Self {
-        let mut sim = Self::of(Rng(1), managers, agents - managers, 10_000);
-        sim.checks.off = true;
+        let mut sim = Self::with_size(Rng(1), managers, agents - managers, 10_000);
+        sim.checks.disabled = true;
         sim.world.network.heal();
         for agent in sim.agents.values_mut() {
             agent.stop_failing();
@@ -279,7 +279,7 @@ impl Sim {
         let context = Context { now: sim.world.clock(1), random: &mut random };
         for host in hosts {
             let raft_id = (*host <= managers).then(|| NonZeroU64::new(*host).unwrap());
-            changes.create(&context, manager::joined(*host, raft_id));
+            changes.create(&context, manager::joined_node(*host, raft_id));
         }
         sim.managers.get_mut(&1).unwrap().propose(0, changes.into_vec());
         sim
@@ -314,37 +314,41 @@ impl Sim {
         let mut is_healing = false;
         while let Some(Reverse((time, number))) = self.world.queue.pop() {
             self.world.now = time;
-            if !is_healing && time >= TROUBLE {
+            if !is_healing && time >= FAULT_DURATION {
                 is_healing = true;
                 self.heal();
             }
             let event = self.world.events.remove(&number).unwrap();
             self.handle(event, is_healing);
             self.check();
-            if is_healing && self.is_at_rest() {
+            if is_healing && self.has_converged() {
                 return;
             }
-            assert!(time < TROUBLE + HEALING, "cluster did not converge: {}", self.describe());
+            assert!(
+                time < FAULT_DURATION + CONVERGENCE_TIMEOUT,
+                "cluster did not converge: {}",
+                self.describe()
+            );
         }
     }
 
     fn handle(&mut self, event: Event, is_healing: bool) {
-        let is_manager = !matches!(event, Event::Agent(_) | Event::Down { .. });
-        let begun = Instant::now();
-        self.carry_out(event, is_healing);
+        let is_manager = !matches!(event, Event::Agent(_) | Event::ToAgent { .. });
+        let started = Instant::now();
+        self.dispatch(event, is_healing);
         if is_manager {
-            self.manager_work += begun.elapsed();
+            self.manager_work += started.elapsed();
         }
     }
 
-    fn carry_out(&mut self, event: Event, is_healing: bool) {
+    fn dispatch(&mut self, event: Event, is_healing: bool) {
         match event {
             Event::Tick(host) => {
                 self.world.after(TICK, Event::Tick(host));
                 if let Some(manager) = self.managers.get_mut(&host) {
                     manager.tick(&mut self.world);
                 }
-                self.settle(host);
+                self.process_pending(host);
             }
             Event::Raft { to, bytes, snapshot_of } => {
                 let arrived = match self.managers.get_mut(&to) {
@@ -356,9 +360,9 @@ impl Sim {
                 {
                     sender.sent_snapshot(member, arrived);
                 }
-                self.settle(to);
+                self.process_pending(to);
             }
-            Event::Up { session, message } => {
+            Event::ToManager { session, message } => {
                 let Some(to) = self.world.sessions.get(&session).map(|one| one.manager) else {
                     return;
                 };
@@ -369,23 +373,23 @@ impl Sim {
                     Some(agent_message::Message::Heartbeat(_) | agent_message::Message::Ack(_))
                 );
                 if let Some(manager) = self.managers.get_mut(&to) {
-                    manager.hear(&mut self.world, session, agent, *message);
+                    manager.handle_message(&mut self.world, session, agent, *message);
                 }
                 if !waits {
-                    self.settle(to);
+                    self.process_pending(to);
                 }
             }
-            Event::Down { session, message } => {
+            Event::ToAgent { session, message } => {
                 let Some(to) = self.world.sessions.get(&session).map(|one| one.agent) else {
                     return;
                 };
                 if let Some(agent) = self.agents.get_mut(&to) {
-                    agent.hear(&mut self.world, session, message);
+                    agent.handle_message(&mut self.world, session, message);
                 }
             }
             Event::Agent(host) => {
                 self.world.after(AGENT_TICK, Event::Agent(host));
-                self.follow_role(host);
+                self.sync_role(host);
                 let managers: Vec<HostId> = self.managers.keys().copied().collect();
                 if let Some(agent) = self.agents.get_mut(&host) {
                     agent.tick(&mut self.world, &managers);
@@ -408,7 +412,7 @@ impl Sim {
 
     /// Starts or stops the host's manager to match the role in the leader's store, even if the join
     /// was never acknowledged.
-    fn follow_role(&mut self, host: HostId) {
+    fn sync_role(&mut self, host: HostId) {
         let Some(manager) = self.managers.get(&host) else { return };
         let leads = |one: &&Manager| one.is_leader() && self.world.network.reaches(one.host, host);
         let leader = self.managers.values().find(leads).and_then(Manager::published);
@@ -430,9 +434,9 @@ impl Sim {
     }
 
     /// Processes the work that a manager has pending after an event.
-    fn settle(&mut self, host: HostId) {
+    fn process_pending(&mut self, host: HostId) {
         let Some(manager) = self.managers.get_mut(&host) else { return };
-        manager.settle(&mut self.world, &mut self.client, &mut self.checks);
+        manager.process_pending(&mut self.world, &mut self.client, &mut self.checks);
     }
 
     fn fault(&mut self) {
@@ -442,9 +446,9 @@ impl Sim {
             0..=2 => {
                 let host = any(&mut self.world.rng);
                 let cut = self.world.rng.chance(60);
-                self.world.network.cut(host, cut);
+                self.world.network.set_isolated(host, cut);
             }
-            3 => self.world.network.join_all(),
+            3 => self.world.network.reconnect_all(),
             4 | 5 => {
                 let managers: Vec<HostId> = self.managers.keys().copied().collect();
                 let host = managers[self.world.rng.below(managers.len() as u64) as usize];
@@ -482,7 +486,7 @@ impl Sim {
     fn heal(&mut self) {
         self.world.network.heal();
         for manager in self.managers.values_mut() {
-            manager.calm();
+            manager.cancel_crash();
             if !manager.is_up() {
                 manager.start(&mut self.world);
             }
@@ -502,9 +506,9 @@ impl Sim {
 
     /// Returns whether all managers agree and the running tasks match the desired state. If so,
     /// also asserts that no acknowledged write was lost.
-    fn is_at_rest(&self) -> bool {
+    fn has_converged(&self) -> bool {
         let Some(store) = invariants::common_store(&self.managers) else { return false };
-        if invariants::unrest(&store, &self.agents).is_some() {
+        if invariants::unconverged_reason(&store, &self.agents).is_some() {
             return false;
         }
         self.client.check_acknowledged(&store);
@@ -515,10 +519,10 @@ impl Sim {
         let managers = self.managers.values().map(Manager::describe);
         let agents = self.agents.values().map(Agent::describe);
         let all: Vec<String> = managers.chain(agents).collect();
-        let why = match invariants::common_store(&self.managers) {
+        let reason = match invariants::common_store(&self.managers) {
             None => "the managers don't agree".to_owned(),
-            Some(store) => invariants::unrest(&store, &self.agents).unwrap_or_default(),
+            Some(store) => invariants::unconverged_reason(&store, &self.agents).unwrap_or_default(),
         };
-        format!("{why}\n{}", all.join("\n"))
+        format!("{reason}\n{}", all.join("\n"))
     }
 }

@@ -15,17 +15,21 @@ pub struct Relay {
 }
 
 impl Relay {
-    pub(crate) fn start(near: &Path, far: PathBuf) -> Self {
-        let (listener, sent) = (UnixListener::bind(near).unwrap(), Arc::default());
+    pub(crate) fn start(listen_path: &Path, upstream: PathBuf) -> Self {
+        let (listener, sent) = (UnixListener::bind(listen_path).unwrap(), Arc::default());
         let count = Arc::clone(&sent);
         thread::spawn(move || {
             for client in listener.incoming().map_while(Result::ok) {
-                let server = UnixStream::connect(&far).unwrap();
-                pass(client.try_clone().unwrap(), server.try_clone().unwrap(), Arc::clone(&count));
-                pass(server, client, Arc::default());
+                let server = UnixStream::connect(&upstream).unwrap();
+                forward(
+                    client.try_clone().unwrap(),
+                    server.try_clone().unwrap(),
+                    Arc::clone(&count),
+                );
+                forward(server, client, Arc::default());
             }
         });
-        Self { address: format!("unix://{}", near.display()), sent }
+        Self { address: format!("unix://{}", listen_path.display()), sent }
     }
 
     /// Returns the number of bytes that clients have sent since the last call.
@@ -35,12 +39,12 @@ impl Relay {
     }
 }
 
-fn pass(mut from: UnixStream, mut to: UnixStream, count: Arc<AtomicUsize>) {
+fn forward(mut from: UnixStream, mut to: UnixStream, count: Arc<AtomicUsize>) {
     thread::spawn(move || {
-        let mut piece = vec![0; 64 << 10];
-        while let Ok(length @ 1..) = from.read(&mut piece) {
+        let mut buffer = vec![0; 64 << 10];
+        while let Ok(length @ 1..) = from.read(&mut buffer) {
             count.fetch_add(length, Ordering::Relaxed);
-            if to.write_all(&piece[..length]).is_err() {
+            if to.write_all(&buffer[..length]).is_err() {
                 break;
             }
         }

@@ -4,26 +4,26 @@ use std::fmt::Debug;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// Returns the timeout multiplier for slow machines, from `SHOAL_TEST_PATIENCE` (default 1).
+/// Returns the timeout multiplier for slow machines, from `SHOAL_TEST_TIMEOUT_FACTOR` (default 1).
 #[must_use]
-pub fn patience() -> u32 {
-    let given = std::env::var("SHOAL_TEST_PATIENCE");
-    given.map_or(1, |times| times.parse().expect("SHOAL_TEST_PATIENCE must be a number"))
+pub fn timeout_multiplier() -> u32 {
+    let value = std::env::var("SHOAL_TEST_TIMEOUT_FACTOR");
+    value.map_or(1, |times| times.parse().expect("SHOAL_TEST_TIMEOUT_FACTOR must be a number"))
 }
 
-/// Polls `look` until its result satisfies `done`, and returns that result. Panics with the last
+/// Polls `probe` until its result satisfies `done`, and returns that result. Panics with the last
 /// state on timeout.
-pub fn until<T: Debug>(what: &str, look: impl Fn() -> T, done: impl Fn(&T) -> bool) -> T {
-    let deadline = Instant::now() + Duration::from_secs(20) * patience();
+pub fn until<T: Debug>(what: &str, probe: impl Fn() -> T, done: impl Fn(&T) -> bool) -> T {
+    let deadline = Instant::now() + Duration::from_secs(20) * timeout_multiplier();
     loop {
-        let begun = Instant::now();
-        let state = look();
+        let start = Instant::now();
+        let state = probe();
         if done(&state) {
             return state;
         }
         assert!(Instant::now() < deadline, "timed out waiting for: {what}; last state: {state:#?}");
         // Back off, because most probes spawn a process that competes for CPU with the system under
         // test.
-        sleep((begun.elapsed() * 2).clamp(Duration::from_millis(20), Duration::from_millis(250)));
+        sleep((start.elapsed() * 2).clamp(Duration::from_millis(20), Duration::from_millis(250)));
     }
 }

@@ -11,7 +11,7 @@ use shoal_manager::ca::{NodeCertificate, manager_client};
 use shoal_manager::keys;
 use shoal_proto::FILE_DESCRIPTOR_SET;
 use shoal_rpc::identity::node_name;
-use shoal_tests::{Agent, Managers, skip, turn, until};
+use shoal_tests::{Agent, TestCluster, serial_guard, skip, until};
 use tonic::transport::{ClientTlsConfig, Endpoint};
 use tonic::{Code, Status};
 
@@ -74,7 +74,7 @@ fn endpoint(agent: &Agent, server: &NodeCertificate, tls: ClientTlsConfig) -> En
 
 /// Calls every RPC with and without a forwarded user, and describes each unexpected response.
 async fn violations(endpoint: &Endpoint, server: Peer, client: Peer) -> Vec<String> {
-    let schema = Schema::of(FILE_DESCRIPTOR_SET);
+    let schema = Schema::from_descriptors(FILE_DESCRIPTOR_SET);
     let mut violations = Vec::new();
     let mut channel = endpoint.connect_lazy();
     for call in schema.calls_of(&Vec::from_iter(schema.services())) {
@@ -98,11 +98,11 @@ async fn violations(endpoint: &Endpoint, server: Peer, client: Peer) -> Vec<Stri
 
 #[test]
 fn node_port_allows_each_rpc_only_to_its_intended_peers() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
-    let cluster = Managers::start(2, 1);
+    let cluster = TestCluster::start(2, 1);
     let (m1, w1) = (&cluster.managers[0], &cluster.workers[0]);
     let (manager, worker) = (certificate(m1, true), certificate(w1, false));
     let removed = certificate(&cluster.managers[1], true);

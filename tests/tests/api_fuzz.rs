@@ -6,14 +6,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
-use shoal_fuzz::{FOR_PEOPLE, Schema, Words, number, storm};
+use shoal_fuzz::{Dictionary, LOCAL_SERVICES, Schema, env_number, fuzz_services};
 use shoal_proto::FILE_DESCRIPTOR_SET;
-use shoal_tests::{Agent, skip, turn};
+use shoal_tests::{Agent, serial_guard, skip};
 use tokio::net::UnixStream;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 /// Container fields excluded from fuzzing because they could affect the shared test host.
-const OF_THE_HOST: [&str; 11] = [
+const HOST_AFFECTING_FIELDS: [&str; 11] = [
     "mounts",
     "privileged",
     "devices",
@@ -37,24 +37,25 @@ async fn connect(socket: PathBuf) -> Channel {
 
 #[test]
 fn fuzz_agent_api() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
     let agent = Agent::start();
     agent.import_busybox();
     agent.must(&["run", "-d", "--name", "one", "busybox", "sleep", "1000"]);
-    let mut schema = Schema::of(FILE_DESCRIPTOR_SET);
-    schema.leave_out(".shoal.v1.ContainerSpec", &OF_THE_HOST);
-    let mut words = Words::new(&["busybox", "one", "bridge", "true", "data", "tcp", "missing"]);
-    let seed = number("SHOAL_FUZZ_SEED", 1);
-    let time = Duration::from_secs(number("SHOAL_FUZZ_SECONDS", 5));
+    let mut schema = Schema::from_descriptors(FILE_DESCRIPTOR_SET);
+    schema.exclude_fields(".shoal.v1.ContainerSpec", &HOST_AFFECTING_FIELDS);
+    let mut words =
+        Dictionary::new(&["busybox", "one", "bridge", "true", "data", "tcp", "missing"]);
+    let seed = env_number("SHOAL_FUZZ_SEED", 1);
+    let time = Duration::from_secs(env_number("SHOAL_FUZZ_SECONDS", 5));
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-    let taken = runtime.block_on(async {
+    let accepted = runtime.block_on(async {
         let callers = [("the operator", connect(agent.socket()).await)];
-        storm(&schema, &FOR_PEOPLE, &callers, &mut words, (seed, time)).await
+        fuzz_services(&schema, &LOCAL_SERVICES, &callers, &mut words, (seed, time)).await
     });
-    assert!(taken > 0, "no call was accepted");
+    assert!(accepted > 0, "no call was accepted");
     let panic = agent.log().lines().find(|line| line.contains("panicked")).map(str::to_owned);
     assert_eq!(panic, None, "with SHOAL_FUZZ_SEED={seed}");
     // A fuzzed call may have removed the image.

@@ -7,54 +7,66 @@ use std::process::Command;
 use std::time::Instant;
 
 use serde_json::Value;
-use shoal_tests::{Agent, Managers, Output, skip, turn, until};
+use shoal_tests::{Agent, Output, TestCluster, serial_guard, skip, until};
 
-fn until_state(cluster: &Managers, what: &str, node: &str, state: &str) {
+fn until_state(cluster: &TestCluster, what: &str, node: &str, state: &str) {
     let nodes = || cluster.nodes(&cluster.managers[0]);
     until(what, nodes, |nodes| nodes.get(node).is_some_and(|node| node.state == state));
 }
 
-fn until_places(cluster: &Managers, what: &str, wanted: &[(&str, usize)]) {
-    let wanted: BTreeMap<String, usize> =
-        wanted.iter().map(|(node, count)| ((*node).to_owned(), *count)).collect();
-    until(what, || cluster.places(&cluster.managers[0]), |places| *places == wanted);
+fn until_placement(cluster: &TestCluster, what: &str, expected: &[(&str, usize)]) {
+    let expected: BTreeMap<String, usize> =
+        expected.iter().map(|(node, count)| ((*node).to_owned(), *count)).collect();
+    until(
+        what,
+        || cluster.tasks_per_node(&cluster.managers[0]),
+        |placement| *placement == expected,
+    );
 }
 
 fn token(manager: &Agent) -> String {
     manager.must(&["cluster", "join-token", "-q"]).trim().to_owned()
 }
 
-fn names(agent: &Agent) -> usize {
+fn container_count(agent: &Agent) -> usize {
     agent.must(&["ps", "-q"]).lines().count()
 }
 
 #[test]
 fn lost_node_tasks_are_rescheduled_and_stale_ones_stopped() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let cluster = Managers::start(1, 2);
+    let cluster = TestCluster::start(1, 2);
     cluster.deploy(&cluster.managers[0], 6);
-    assert_eq!(cluster.places(&cluster.managers[0]).values().sum::<usize>(), 6);
-    until_places(&cluster, "spread evenly", &[("m1", 2), ("w1", 2), ("w2", 2)]);
+    assert_eq!(cluster.tasks_per_node(&cluster.managers[0]).values().sum::<usize>(), 6);
+    until_placement(&cluster, "spread evenly", &[("m1", 2), ("w1", 2), ("w2", 2)]);
     cluster.switch.plug(2, false);
     let pulled = Instant::now();
-    until_places(&cluster, "the lost node's tasks are rescheduled", &[("m1", 3), ("w2", 3)]);
+    until_placement(&cluster, "the lost node's tasks are rescheduled", &[("m1", 3), ("w2", 3)]);
     println!("rescheduled after {:.1} s", pulled.elapsed().as_secs_f64());
-    assert_eq!(names(&cluster.workers[0]), 2, "a partitioned worker should keep its tasks running");
+    assert_eq!(
+        container_count(&cluster.workers[0]),
+        2,
+        "a partitioned worker should keep its tasks running"
+    );
     assert!(cluster.workers[0].ctl(&["node", "ls"]).stderr.contains("is a worker"));
     cluster.workers[0].must(&["system", "prune", "-f"]);
     cluster.switch.plug(2, true);
     until_state(&cluster, "the worker is ready again", "w1", "READY");
-    until("the worker stops its stale tasks", || names(&cluster.workers[0]), |count| *count == 0);
-    until_places(&cluster, "the placement is unchanged", &[("m1", 3), ("w2", 3)]);
+    until(
+        "the worker stops its stale tasks",
+        || container_count(&cluster.workers[0]),
+        |count| *count == 0,
+    );
+    until_placement(&cluster, "the placement is unchanged", &[("m1", 3), ("w2", 3)]);
     cluster.managers[0].must(&["stack", "rm", "app"]);
 }
 
 #[test]
 fn agent_rejects_older_data_and_leaves_it_untouched() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -77,17 +89,17 @@ fn agent_rejects_older_data_and_leaves_it_untouched() {
 
 #[test]
 fn node_with_full_disk_is_reported_and_unschedulable() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let mut cluster = Managers::start(1, 0);
+    let mut cluster = TestCluster::start(1, 0);
     let mut worker = cluster.joining(2, "w1", "worker", &[]);
     worker.limit_data("64m");
     worker.restart_worker();
     worker.import_busybox();
     cluster.workers.push(worker);
-    cluster.until_whole();
+    cluster.wait_until_healthy();
     let manager = &cluster.managers[0];
     manager.must(&["node", "update", "--availability=pause", "m1"]);
     let db = ["--name=db", "--init", "--mount=type=volume,target=/data", "busybox", "sleep", "600"];
@@ -105,17 +117,21 @@ fn node_with_full_disk_is_reported_and_unschedulable() {
     let known = manager.must(&["node", "inspect", "--format", "api", "w1"]);
     assert!(known.contains("free in") && known.contains("free some space"), "{known}");
     cluster.deploy(manager, 2);
-    until_places(&cluster, "all tasks run on the other node", &[("m1", 2)]);
+    until_placement(&cluster, "all tasks run on the other node", &[("m1", 2)]);
     let _ = manager.ctl(&["exec", "db", "kill", "1"]);
     let tasks = || manager.must(&["service", "ps", "--no-trunc", "db"]);
-    until("the task with volumes on w1 is pending", tasks, |tasks| tasks.contains("its volumes are on w1"));
+    until("the task with volumes on w1 is pending", tasks, |tasks| {
+        tasks.contains("its volumes are on w1")
+    });
     std::fs::remove_file(&filler).unwrap();
-    until("the disk is no longer reported full", row, |row| row.contains("Ready ") && !row.contains("full"));
+    until("the disk is no longer reported full", row, |row| {
+        row.contains("Ready ") && !row.contains("full")
+    });
     let files = || manager.ctl(&["exec", "db", "ls", "/data"]).stdout;
     until("the task runs with its volume again", files, |files| files == "kept\n");
     manager.must(&["service", "rm", "db"]);
     manager.must(&["service", "scale", "app_web=4"]);
-    until_places(&cluster, "w1 receives tasks again", &[("m1", 2), ("w1", 2)]);
+    until_placement(&cluster, "w1 receives tasks again", &[("m1", 2), ("w1", 2)]);
     manager.must(&["stack", "rm", "app"]);
 
     // Leave too few inodes to start a task.
@@ -123,19 +139,21 @@ fn node_with_full_disk_is_reported_and_unschedulable() {
     let disk = rustix::fs::statvfs(&data).unwrap();
     let inodes = format!("remount,nr_inodes={}", disk.f_files - disk.f_ffree + 10);
     assert!(Command::new("mount").args(["-o", &inodes]).arg(&data).status().unwrap().success());
-    until("inode exhaustion is reported as a full disk", row, |row| row.contains("Ready (disk full)"));
+    until("inode exhaustion is reported as a full disk", row, |row| {
+        row.contains("Ready (disk full)")
+    });
 }
 
 #[test]
 fn deploy_does_not_wait_for_lost_node() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let cluster = Managers::start(1, 1);
+    let cluster = TestCluster::start(1, 1);
     let manager = &cluster.managers[0];
     cluster.deploy(manager, 4);
-    until_places(&cluster, "spread", &[("m1", 2), ("w1", 2)]);
+    until_placement(&cluster, "spread", &[("m1", 2), ("w1", 2)]);
     cluster.switch.plug(2, false);
     until_state(&cluster, "the worker is down", "w1", "DOWN");
     let begun = Instant::now();
@@ -158,25 +176,25 @@ fn deploy_does_not_wait_for_lost_node() {
 
 #[test]
 fn tasks_survive_manager_and_worker_restarts() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let mut cluster = Managers::start(1, 1);
+    let mut cluster = TestCluster::start(1, 1);
     cluster.deploy(&cluster.managers[0], 4);
-    until_places(&cluster, "spread", &[("m1", 2), ("w1", 2)]);
+    until_placement(&cluster, "spread", &[("m1", 2), ("w1", 2)]);
     let before = cluster.managers[0].running("app");
-    cluster.managers[0].end("-9");
+    cluster.managers[0].kill("-9");
     until(
         "the worker detects the lost manager",
         || cluster.workers[0].log(),
         |log| log.contains("can't reach the manager"),
     );
-    assert_eq!(names(&cluster.workers[0]), 2);
+    assert_eq!(container_count(&cluster.workers[0]), 2);
     cluster.managers[0].restart();
     until_state(&cluster, "the worker is back", "w1", "READY");
     // A restarted worker needs neither the join token nor the manager's address.
-    cluster.workers[0].end("-9");
+    cluster.workers[0].kill("-9");
     cluster.workers[0].restart_worker();
     until_state(&cluster, "again", "w1", "READY");
     until("the same tasks run", || cluster.managers[0].running("app"), |now| *now == before);
@@ -191,18 +209,18 @@ fn tasks_survive_manager_and_worker_restarts() {
 
 #[test]
 fn drain_evicts_tasks_and_pause_blocks_new_ones() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let cluster = Managers::start(1, 2);
+    let cluster = TestCluster::start(1, 2);
     let must = |args: &[&str]| cluster.managers[0].must(args);
     must(&["node", "update", "--availability", "pause", "w2"]);
     cluster.deploy(&cluster.managers[0], 4);
-    until_places(&cluster, "no tasks run on the paused node", &[("m1", 2), ("w1", 2)]);
+    until_placement(&cluster, "no tasks run on the paused node", &[("m1", 2), ("w1", 2)]);
     must(&["node", "update", "--availability", "active", "w2"]);
     must(&["node", "update", "--availability", "drain", "w1"]);
-    until_places(&cluster, "emptied", &[("m1", 2), ("w2", 2)]);
+    until_placement(&cluster, "emptied", &[("m1", 2), ("w2", 2)]);
     must(&["node", "update", "--label-add", "zone=eu", "w1"]);
     let node: Value =
         serde_json::from_str(&must(&["node", "inspect", "--format", "api", "w1"])).unwrap();
@@ -215,11 +233,11 @@ fn drain_evicts_tasks_and_pause_blocks_new_ones() {
          deploy: {replicas: 2, placement: {constraints: [\"node.labels.zone==eu\"]}}\n",
     );
     must(&["stack", "deploy", "-f", &file, "app", "--timeout", "60s"]);
-    until_places(&cluster, "tasks run on the labeled node", &[("w1", 2)]);
+    until_placement(&cluster, "tasks run on the labeled node", &[("w1", 2)]);
     must(&["stack", "rm", "app"]);
 }
 
-fn refused(agent: &Agent) -> Output {
+fn run_until_exit(agent: &Agent) -> Output {
     let output = agent.command().output().unwrap();
     Output {
         code: output.status.code().unwrap_or(-1),
@@ -230,11 +248,11 @@ fn refused(agent: &Agent) -> Output {
 
 #[test]
 fn rejected_join_reports_reason() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let mut cluster = Managers::start(1, 1);
+    let mut cluster = TestCluster::start(1, 1);
     let old = token(&cluster.managers[0]);
     let rotated = cluster.managers[0].must(&["cluster", "join-token", "--rotate", "-q"]);
     assert_ne!(rotated.trim(), old);
@@ -242,7 +260,7 @@ fn rejected_join_reports_reason() {
     let words = |number: u8, name: &str, token: &str, expected: &str| {
         let address = cluster.managers[0].host.address();
         let flags = ["--name", name, "--join", address, "--token", token];
-        let outcome = refused(&Agent::on(cluster.switch.host(number), &flags));
+        let outcome = run_until_exit(&Agent::on(cluster.switch.host(number), &flags));
         assert!(outcome.code == 1 && outcome.stderr.contains(expected), "{expected}: {outcome:#?}");
     };
     words(3, "late", &old, "the join token is invalid or has been rotated");
@@ -253,11 +271,15 @@ fn rejected_join_reports_reason() {
     words(6, "w1", rotated.trim(), "a node named \"w1\" is already in the cluster");
     let ids = cluster.managers[0].must(&["node", "ls", "-q"]);
     words(8, &ids[..12], rotated.trim(), "is a prefix of another node's ID");
-    let nobody =
+    let unreachable =
         Agent::on(cluster.switch.host(7), &["--join", "192.0.2.99", "--token", rotated.trim()]);
-    assert!(refused(&nobody).stderr.contains("cannot connect; check that this is a manager's"));
+    assert!(
+        run_until_exit(&unreachable)
+            .stderr
+            .contains("cannot connect; check that this is a manager's")
+    );
     // A removed node cannot reconnect.
-    cluster.workers[0].end("-TERM");
+    cluster.workers[0].kill("-TERM");
     until_state(&cluster, "the worker is down", "w1", "DOWN");
     cluster.managers[0].must(&["node", "rm", "w1"]);
     cluster.workers[0].restart_worker();
@@ -279,11 +301,11 @@ fn rejected_join_reports_reason() {
 
 #[test]
 fn remote_logs_return_every_line() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let cluster = Managers::start(1, 1);
+    let cluster = TestCluster::start(1, 1);
     let manager = &cluster.managers[0];
     cluster.workers[0].import_busybox();
     manager.import_busybox();
@@ -298,18 +320,22 @@ fn remote_logs_return_every_line() {
         "0s",
     ];
     manager.must(&[&create[..], &["busybox", "sh", "-c", "seq 50000; sleep 1000"]].concat());
-    until("all lines are logged", || manager.must(&["logs", "-n", "1", "l.1"]), |last| last == "50000\n");
+    until(
+        "all lines are logged",
+        || manager.must(&["logs", "-n", "1", "l.1"]),
+        |last| last == "50000\n",
+    );
     assert_eq!(manager.must(&["logs", "l.1"]).lines().count(), 50_000);
 }
 
 /// A worker's volume list is self-reported and therefore untrusted.
 #[test]
 fn run_like_honors_constraints_and_keeps_proxy_credentials_local() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let cluster = Managers::start(1, 1);
+    let cluster = TestCluster::start(1, 1);
     let (manager, worker) = (&cluster.managers[0], &cluster.workers[0]);
     cluster.agents().into_iter().for_each(Agent::import_busybox);
     worker.must(&["run", "--rm", "-v", "data:/d", "busybox", "touch", "/d/at-the-worker"]);

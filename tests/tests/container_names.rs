@@ -4,7 +4,7 @@
 
 use std::fs;
 
-use shoal_tests::{Agent, Managers, skip, turn, until};
+use shoal_tests::{Agent, TestCluster, serial_guard, skip, until};
 
 const SHOP: &str = "\
 services:
@@ -41,11 +41,11 @@ fn task(agent: &Agent, name: &str) -> Option<String> {
 
 #[test]
 fn service_container_is_reachable_by_name_from_manager() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
-    let cluster = Managers::start(1, 2);
+    let cluster = TestCluster::start(1, 2);
     let agent = &cluster.managers[0];
     deploy(agent, "shop", SHOP);
     for name in ["web", "shop_web", "shop_web.1", "web.1"] {
@@ -55,7 +55,7 @@ fn service_container_is_reachable_by_name_from_manager() {
     assert_eq!(agent.must(&["logs", "web"]), "ready\n");
     assert!(agent.must(&["top", "postgres"]).contains("sleep"));
     assert!(agent.must(&["stats", "--no-stream", "web"]).contains("shop_web"));
-    agent.ends(3, &["exec", "web", "sh", "-c", "exit 3"]);
+    agent.expect_exit(3, &["exec", "web", "sh", "-c", "exit 3"]);
 
     let (here, back) = (agent.file("page", "copied"), agent.dir().join("back"));
     agent.must(&["cp", &here, "web:/page"]);
@@ -63,22 +63,23 @@ fn service_container_is_reachable_by_name_from_manager() {
     assert_eq!(fs::read_to_string(&back).unwrap(), "copied");
 
     agent.must(&["kill", "-s", "HUP", "postgres"]);
-    until("the signal is delivered", || agent.must(&["logs", "postgres"]), |said| said == "told\n");
+    until("the signal is delivered", || agent.must(&["logs", "postgres"]), |logs| logs == "told\n");
 
     // A worker resolves its own containers and refers to a manager for the rest.
     let workers = &cluster.workers;
     assert_eq!(workers[0].must(&["exec", "web", "cat", "/page"]), "copied");
-    let refused = workers[0].ends(1, &["exec", "postgres", "true"]);
+    let refused = workers[0].expect_exit(1, &["exec", "postgres", "true"]);
     assert!(refused.stderr.contains("run this command on a manager"), "{refused:#?}");
 
-    let refused = agent.ends(1, &["exec", "cache", "true"]);
-    let words = "cache matches several containers: shop_cache.1, shop_cache.2; specify one of them";
-    assert!(refused.stderr.contains(words), "{refused:#?}");
+    let refused = agent.expect_exit(1, &["exec", "cache", "true"]);
+    let expected =
+        "cache matches several containers: shop_cache.1, shop_cache.2; specify one of them";
+    assert!(refused.stderr.contains(expected), "{refused:#?}");
 }
 
 #[test]
 fn manual_restart_replaces_task_immediately() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -94,14 +95,14 @@ fn manual_restart_replaces_task_immediately() {
     let after = task(&agent, "cache.1").unwrap();
     assert_ne!(after, before, "the replacement task should already be running");
     agent.must(&["exec", "cache.1", "test", "-e", "/written"]);
-    let stopped = agent.ends(0, &["stop", "web"]);
+    let stopped = agent.expect_exit(0, &["stop", "web"]);
     assert!(stopped.stderr.contains("its service will start a replacement"), "{stopped:#?}");
     until("the replacement task exists", || task(&agent, "web"), Option::is_some);
 }
 
 #[test]
 fn container_name_conflict_reports_source_location() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -111,9 +112,9 @@ fn container_name_conflict_reports_source_location() {
                 stop_grace_period: 0s\n    container_name: postgres\n";
     deploy(&agent, "shop", text);
     let file = agent.file("blog.yml", text);
-    let refused = agent.ends(1, &["stack", "deploy", "-f", &file, "blog"]);
-    let place = format!("{file}:6:5: services.db.container_name: service blog_db: ");
-    assert!(refused.stderr.contains(&place), "{refused:#?}");
+    let refused = agent.expect_exit(1, &["stack", "deploy", "-f", &file, "blog"]);
+    let location = format!("{file}:6:5: services.db.container_name: service blog_db: ");
+    assert!(refused.stderr.contains(&location), "{refused:#?}");
     assert!(refused.stderr.contains("already used by service shop_db"), "{refused:#?}");
     // A service that replaces the owner can take over the name immediately.
     deploy(&agent, "shop", &text.replace("  db:", "  database:"));

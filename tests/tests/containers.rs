@@ -14,7 +14,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Command, Stdio};
 
 use serde_json::Value;
-use shoal_tests::{Agent, CdiFile, binary, skip, turn, until};
+use shoal_tests::{Agent, CdiFile, binary, serial_guard, skip, until};
 
 /// Starts an agent with a busybox image.
 fn start() -> Agent {
@@ -41,23 +41,24 @@ fn state(agent: &Agent, name: &str) -> String {
 
 #[test]
 fn run_returns_exit_code_and_cleans_up() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
     let mut agent = start();
-    let before = agent.traces();
+    let before = agent.leftovers();
     assert_eq!(run(&agent, &["busybox", "echo", "hello"]), "hello\n");
-    agent.ends(7, &["run", "--rm", "busybox", "sh", "-c", "exit 7"]);
-    agent.ends(137, &["run", "--rm", "--init", "busybox", "sh", "-c", "kill -9 $$"]);
-    let missing = agent.ends(127, &["run", "--rm", "busybox", "nowhere"]);
+    agent.expect_exit(7, &["run", "--rm", "busybox", "sh", "-c", "exit 7"]);
+    agent.expect_exit(137, &["run", "--rm", "--init", "busybox", "sh", "-c", "kill -9 $$"]);
+    let missing = agent.expect_exit(127, &["run", "--rm", "busybox", "nowhere"]);
     assert!(missing.stderr.contains("\"nowhere\": executable file not found"), "{missing:#?}");
-    let plain = agent.ends(126, &["run", "--rm", "busybox", "/etc/passwd"]);
+    let plain = agent.expect_exit(126, &["run", "--rm", "busybox", "/etc/passwd"]);
     assert!(plain.stderr.contains("not executable"), "{plain:#?}");
-    let both = agent.ends(0, &["run", "--rm", "busybox", "sh", "-c", "echo out; echo err >&2"]);
+    let both =
+        agent.expect_exit(0, &["run", "--rm", "busybox", "sh", "-c", "echo out; echo err >&2"]);
     assert_eq!((both.stdout.as_str(), both.stderr.as_str()), ("out\n", "err\n"));
     // Invalid options are rejected before the container starts.
-    for (args, words) in [
+    for (args, expected) in [
         (&["--cap-add", "NOTHING"][..], "unknown capability"),
         (&["--stop-signal", "SIGNOTHING"], "invalid signal"),
         (&["--sysctl", "kernel.hostname=x"], "is not namespaced"),
@@ -75,19 +76,19 @@ fn run_returns_exit_code_and_cleans_up() {
         (&["--memory", "64m", "--memory-swap", "32m"], "lower than the memory limit"),
     ] {
         let args = [&["run", "--rm"][..], args, &["busybox", "true"]].concat();
-        let refused = agent.ends(125, &args);
-        assert!(refused.stderr.contains(words), "{args:?}: want {words:?} in {refused:#?}");
+        let refused = agent.expect_exit(125, &args);
+        assert!(refused.stderr.contains(expected), "{args:?}: want {expected:?} in {refused:#?}");
     }
-    let unknown = agent.ends(125, &["run", "--rm", "127.0.0.1:9/nothing", "true"]);
+    let unknown = agent.expect_exit(125, &["run", "--rm", "127.0.0.1:9/nothing", "true"]);
     assert!(unknown.stderr.contains("127.0.0.1:9"), "{unknown:#?}");
     assert_eq!(agent.must(&["ps", "-aq"]), "");
-    agent.end("-TERM");
-    assert_eq!(agent.traces(), before, "the host should be unchanged");
+    agent.kill("-TERM");
+    assert_eq!(agent.leftovers(), before, "the host should be unchanged");
 }
 
 #[test]
 fn stdio_and_tty_are_connected_to_container() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -155,7 +156,7 @@ fn stdio_and_tty_are_connected_to_container() {
     agent.must(&["run", "-d", "--name", "box", "--init", "busybox", "sleep", "1000"]);
     let (code, text) = on_terminal("exec -it box sh -c 'tty; exit 4'", "", "");
     assert!(code == Some(4) && text.contains("/dev/pts/"), "{code:?} {text}");
-    let refused = agent.ends(1, &["run", "--rm", "-it", "busybox", "sh"]);
+    let refused = agent.expect_exit(1, &["run", "--rm", "-it", "busybox", "sh"]);
     assert!(refused.stderr.contains("not a terminal"), "{refused:#?}");
     let first = agent.must(&["exec", "box", "cat", "/proc/1/cmdline"]);
     assert!(!first.contains("/shoal"), "init's command line leaks a host path: {first:?}");
@@ -164,7 +165,7 @@ fn stdio_and_tty_are_connected_to_container() {
 /// An exec process must exit when its client is killed, is interrupted or loses its terminal.
 #[test]
 fn exec_exits_with_its_client() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -222,12 +223,14 @@ fn exec_exits_with_its_client() {
     child.stdin.take().unwrap().write_all(b"to the end").unwrap();
     let child = std::cell::RefCell::new(child);
     let ended = || child.borrow_mut().try_wait().unwrap();
-    until("the container exits on EOF", ended, |status| status.is_some_and(|status| status.success()));
+    until("the container exits on EOF", ended, |status| {
+        status.is_some_and(|status| status.success())
+    });
 }
 
 #[test]
 fn logs_follow_handles_rotation_and_long_lines() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -253,7 +256,7 @@ fn logs_follow_handles_rotation_and_long_lines() {
 
 #[test]
 fn container_lifecycle_transitions() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -274,7 +277,11 @@ fn container_lifecycle_transitions() {
     assert_eq!(agent.must(&["logs", "one"]), "up\ntold\n");
     assert_eq!(agent.must(&["wait", "one"]), "6\n");
     agent.must(&["restart", "one"]);
-    until("the container has restarted", || agent.must(&["logs", "-n", "1", "one"]), |logs| logs == "up\n");
+    until(
+        "the container has restarted",
+        || agent.must(&["logs", "-n", "1", "one"]),
+        |logs| logs == "up\n",
+    );
     agent.must(&["rename", "one", "two"]);
     let taken = agent.ctl(&["create", "--name", "two", "busybox"]);
     assert!(taken.code == 1 && taken.stderr.contains("\"two\""), "{taken:#?}");
@@ -291,7 +298,7 @@ fn container_lifecycle_transitions() {
 
 #[test]
 fn run_options_match_docker() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -335,18 +342,21 @@ fn run_options_match_docker() {
         "321\n"
     );
     for file in ["/x", "/etc/hosts", "/etc/hostname", "/etc/resolv.conf"] {
-        agent.ends(1, &["run", "--rm", "--read-only", "busybox", "touch", file]);
+        agent.expect_exit(1, &["run", "--rm", "--read-only", "busybox", "touch", file]);
     }
-    agent.ends(0, &["run", "--rm", "--read-only", "--tmpfs", "/t", "busybox", "touch", "/t/x"]);
+    agent.expect_exit(
+        0,
+        &["run", "--rm", "--read-only", "--tmpfs", "/t", "busybox", "touch", "/t/x"],
+    );
     let host = agent.dir().join("shared");
     fs::create_dir(&host).unwrap();
     let bind = format!("{}:/in", host.display());
     shown(&["-v", &bind, "busybox", "sh", "-c", "echo kept >/in/file"]);
     assert_eq!(fs::read_to_string(host.join("file")).unwrap(), "kept\n");
     let read_only = format!("{bind}:ro");
-    agent.ends(1, &["run", "--rm", "-v", &read_only, "busybox", "touch", "/in/x"]);
+    agent.expect_exit(1, &["run", "--rm", "-v", &read_only, "busybox", "touch", "/in/x"]);
     let absent = ["--mount", "type=bind,src=/nowhere/at/all,dst=/in", "busybox", "true"];
-    let absent = agent.ends(125, &[&["run", "--rm"][..], &absent].concat());
+    let absent = agent.expect_exit(125, &[&["run", "--rm"][..], &absent].concat());
     assert!(absent.stderr.contains("/nowhere/at/all"), "{absent:#?}");
     shown(&["-v", "vol:/v", "busybox", "sh", "-c", "echo 1 >/v/x"]);
     assert_eq!(shown(&["-v", "vol:/v:ro", "busybox", "cat", "/v/x"]), "1\n");
@@ -370,7 +380,7 @@ fn run_options_match_docker() {
         r#"{"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [{"names": ["mkdir", "mkdirat"], "action": "SCMP_ACT_ERRNO"}]}"#,
     );
     let profile = format!("seccomp={profile}");
-    agent.ends(1, &["run", "--rm", "--security-opt", &profile, "busybox", "mkdir", "/x"]);
+    agent.expect_exit(1, &["run", "--rm", "--security-opt", &profile, "busybox", "mkdir", "/x"]);
     assert_eq!(
         shown(&["--add-host", "other:192.0.2.9", "busybox", "grep", "other", "/etc/hosts"]),
         "192.0.2.9\tother\n"
@@ -418,7 +428,7 @@ fn run_options_match_docker() {
 
 #[test]
 fn run_like_copies_service_and_stack_rm_removes_volumes() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -440,11 +450,12 @@ configs: {page: {template_driver: golang, content: '{{.Service.Name}}.{{.Task.Sl
         &["--like", "app_web", "-e", "A=b", "sh", "-c", "cat /data/by; echo $LEVEL $A"],
     );
     assert_eq!(shown, "served\ninfo b\n");
-    let given = ["--like", "app_web", "--network", "none", "cat", "/run/secrets/key", "/etc/page"];
-    assert_eq!(run(&agent, &given), "hushapp_web.1 hush");
+    let like_args =
+        ["--like", "app_web", "--network", "none", "cat", "/run/secrets/key", "/etc/page"];
+    assert_eq!(run(&agent, &like_args), "hushapp_web.1 hush");
     // Without a task, the secrets and configs come from the local manager.
     agent.must(&["service", "scale", "app_web=0"]);
-    assert_eq!(run(&agent, &given), "hushapp_web.1 hush");
+    assert_eq!(run(&agent, &like_args), "hushapp_web.1 hush");
     let own = ["--like", "app_web", "--network", "none", "--tmpfs", "/etc/page", "ls", "/etc/page"];
     assert_eq!(run(&agent, &own), "", "explicit options should override the service's");
     assert_eq!(agent.must(&["volume", "ls", "-q"]), "app_data\n");
@@ -454,7 +465,7 @@ configs: {page: {template_driver: golang, content: '{{.Service.Name}}.{{.Task.Sl
 
 #[test]
 fn container_runs_in_user_namespace() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -486,19 +497,19 @@ fn container_runs_in_user_namespace() {
     let own = own.split_whitespace().nth(1).unwrap().parse::<u32>().unwrap();
     assert_eq!(users(&["--pid", "container:own"]), own);
     let joins = ["run", "--rm", "--network", "container:own", "busybox", "true"];
-    assert!(agent.ends(125, &joins).stderr.contains("full privileges over that network"));
+    assert!(agent.expect_exit(125, &joins).stderr.contains("full privileges over that network"));
     remapped(&joins[2..]);
     // The check uses the owner of the network namespace, not the user namespace of the named
     // container.
-    let stays = |name, options: &[&str]| {
+    let run_detached = |name, options: &[&str]| {
         agent.must(
             &[&["run", "-d", "--name", name], options, &["busybox", "sleep", "1000"]].concat(),
         );
     };
-    stays("between", &["--network", "container:own", "--cap-add", "NET_ADMIN"]);
-    agent.ends(125, &["run", "--rm", "--network", "container:between", "busybox", "true"]);
-    stays("host-owned", &[]);
-    stays("guest", &["--network", "container:host-owned", "--userns", "remapped"]);
+    run_detached("between", &["--network", "container:own", "--cap-add", "NET_ADMIN"]);
+    agent.expect_exit(125, &["run", "--rm", "--network", "container:between", "busybox", "true"]);
+    run_detached("host-owned", &[]);
+    run_detached("guest", &["--network", "container:host-owned", "--userns", "remapped"]);
     agent.must(&["run", "--rm", "--network", "container:guest", "busybox", "true"]);
     agent.must(&["rm", "-f", "between", "guest", "host-owned"]);
     // With a bind mount the ID range is fixed, so the host directory can be chowned in advance.
@@ -518,14 +529,14 @@ fn container_runs_in_user_namespace() {
     assert!(listed.contains(" 0        0 "), "{listed}");
     for option in [&["--privileged"][..], &["--network", "host"], &["--pid", "host"]] {
         let args = [&["run", "--rm", "--userns", "remapped"], option, &["busybox", "true"]];
-        let refused = agent.ends(125, &args.concat());
+        let refused = agent.expect_exit(125, &args.concat());
         assert!(refused.stderr.contains("--userns host"), "{refused:#?}");
     }
 }
 
 #[test]
 fn cdi_devices_are_injected() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -562,18 +573,21 @@ fn cdi_devices_are_injected() {
     assert!(state["pid"].as_i64().is_some_and(|pid| pid > 1), "{state}");
     fs::write(&hook, "#!/bin/sh\necho broken >&2\nexit 3\n").unwrap();
     let failed = ["run", "--rm", "--device", "test.shoal/gpu=0", "busybox", "true"];
-    let failed = agent.ends(125, &failed);
+    let failed = agent.expect_exit(125, &failed);
     assert!(failed.stderr.contains("broken"), "{failed:#?}");
-    let unknown = agent.ends(125, &["run", "--rm", "--gpus", "device=7", "busybox", "true"]);
+    let unknown = agent.expect_exit(125, &["run", "--rm", "--gpus", "device=7", "busybox", "true"]);
     assert!(unknown.stderr.contains("test.shoal/gpu=7"), "{unknown:#?}");
-    assert!(unknown.stderr.contains("test.shoal/gpu=0"), "the error should list the available devices: {unknown:#?}");
+    assert!(
+        unknown.stderr.contains("test.shoal/gpu=0"),
+        "the error should list the available devices: {unknown:#?}"
+    );
     assert_eq!(agent.must(&["ps", "-aq"]), "");
     drop(description);
 }
 
 #[test]
 fn published_ports_forward_to_container() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -582,7 +596,11 @@ fn published_ports_forward_to_container() {
     agent.must(&["run", "-d", "--name", "web", "-p", "8090:80", "busybox", "sh", "-c", serve]);
     let get = || agent.host.get_from_outside(8090, "/");
     until("the port responds externally", get, |page| page.as_deref() == Some("page\n"));
-    until("the port responds on loopback", || agent.host.get_from_loopback(8090, "/"), Option::is_some);
+    until(
+        "the port responds on loopback",
+        || agent.host.get_from_loopback(8090, "/"),
+        Option::is_some,
+    );
     assert_eq!(agent.must(&["port", "web", "80"]), "0.0.0.0:8090\n");
     let taken = agent.ctl(&["run", "-d", "-p", "8090:81", "busybox", "sleep", "1"]);
     assert!(taken.code == 125 && taken.stderr.contains("8090"), "{taken:#?}");
@@ -595,15 +613,15 @@ fn published_ports_forward_to_container() {
 
 #[test]
 fn unhealthy_container_is_checked_at_most_once_per_second() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
     let agent = Agent::start();
     agent.import_busybox();
     let check = ["--health-cmd", "cat /proc/uptime >>/times; false", "--health-interval", "1ms"];
-    let ill = ["--health-retries", "1", "--name", "ill", "busybox", "sleep", "1000"];
-    agent.must(&[&["run", "-d"][..], &check, &ill].concat());
+    let unhealthy = ["--health-retries", "1", "--name", "ill", "busybox", "sleep", "1000"];
+    agent.must(&[&["run", "-d"][..], &check, &unhealthy].concat());
     let times = || agent.ctl(&["exec", "ill", "cut", "-d ", "-f1", "/times"]).stdout;
     let times = until("three health checks have run", times, |times| times.lines().count() >= 3);
     let seconds: Vec<f64> = times.lines().map(|line| line.parse().unwrap()).collect();
@@ -612,14 +630,18 @@ fn unhealthy_container_is_checked_at_most_once_per_second() {
 
 #[test]
 fn restart_policies_health_and_oom_kill() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
     let agent = start();
     let failing = ["run", "-d", "--name", "retry", "--restart", "on-failure:2", "busybox"];
     agent.must(&[&failing[..], &["sh", "-c", "echo try; exit 3"]].concat());
-    until("the retries are exhausted", || agent.must(&["logs", "retry"]), |logs| logs.lines().count() == 3);
+    until(
+        "the retries are exhausted",
+        || agent.must(&["logs", "retry"]),
+        |logs| logs.lines().count() == 3,
+    );
     until("the container has exited", || state(&agent, "retry"), |state| state == "exited");
     assert_eq!(inspect(&agent, "retry")["summary"]["state"]["restartCount"], 2);
     let always = ["run", "-d", "--name", "always", "--restart", "always", "busybox"];
@@ -632,8 +654,8 @@ fn restart_policies_health_and_oom_kill() {
     agent.must(&["stop", "-t", "1", "always"]);
     assert_eq!(state(&agent, "always"), "exited");
     let check = ["--health-cmd", "test -e /tmp/well", "--health-interval", "100ms"];
-    let ill = ["--health-retries", "2", "--name", "ill", "busybox", "sleep", "1000"];
-    agent.must(&[&["run", "-d"][..], &check, &ill].concat());
+    let unhealthy = ["--health-retries", "2", "--name", "ill", "busybox", "sleep", "1000"];
+    agent.must(&[&["run", "-d"][..], &check, &unhealthy].concat());
     let health = || inspect(&agent, "ill")["summary"]["state"]["health"].clone();
     until("the container is unhealthy", health, |health| *health == "HEALTH_UNHEALTHY");
     agent.must(&["exec", "ill", "sh", "-c", "mkdir -p /tmp && touch /tmp/well"]);
@@ -646,7 +668,7 @@ fn restart_policies_health_and_oom_kill() {
 
 #[test]
 fn standalone_containers_survive_agent_crash() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -667,12 +689,20 @@ fn standalone_containers_survive_agent_crash() {
         || fs::read_to_string(&followed).unwrap(),
         |text| text.contains("line 1"),
     );
-    agent.end("-9");
+    agent.kill("-9");
     let brief = || fs::read_dir(agent.dir().join("run/containers")).unwrap().count();
     assert!(brief() > 0);
     agent.restart();
-    assert_eq!(inspect(&agent, "talker")["summary"]["state"]["pid"], pid, "the container should not have restarted");
-    until("the short-lived container's exit is recorded", || state(&agent, "brief"), |state| state == "exited");
+    assert_eq!(
+        inspect(&agent, "talker")["summary"]["state"]["pid"],
+        pid,
+        "the container should not have restarted"
+    );
+    until(
+        "the short-lived container's exit is recorded",
+        || state(&agent, "brief"),
+        |state| state == "exited",
+    );
     assert_eq!(inspect(&agent, "brief")["summary"]["state"]["exitCode"], 8);
     let count = |agent: &Agent| agent.must(&["logs", "talker"]).lines().count();
     let seen = count(&agent);
@@ -683,7 +713,7 @@ fn standalone_containers_survive_agent_crash() {
     }
     assert_eq!(agent.must(&["exec", "talker", "echo", "exec works"]), "exec works\n");
     // Now without a crash, as for an upgrade.
-    agent.end("-TERM");
+    agent.kill("-TERM");
     agent.restart();
     let last = count(&agent);
     until(
@@ -705,7 +735,7 @@ fn standalone_containers_survive_agent_crash() {
 
 #[test]
 fn task_container_can_be_inspected_but_not_removed() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -729,7 +759,7 @@ fn task_container_can_be_inspected_but_not_removed() {
 
 #[test]
 fn task_command_includes_image_defaults() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -755,7 +785,7 @@ fn task_command_includes_image_defaults() {
 
 #[test]
 fn paused_container_in_shared_pid_namespace_does_not_block_kill() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -777,7 +807,7 @@ fn paused_container_in_shared_pid_namespace_does_not_block_kill() {
 
 #[test]
 fn copy_fails_if_container_is_removed() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }

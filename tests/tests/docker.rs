@@ -17,22 +17,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use engine::{Answer, Docker, Engine};
-use recorded_output::Kept;
-use shoal_tests::{Agent, skip, turn};
+use engine::{CaseResult, Docker, Engine};
+use recorded_output::ResultCache;
+use shoal_tests::{Agent, serial_guard, skip};
 
 /// A test case's name and shell commands.
 type Case = (&'static str, &'static str);
 
 /// Maximum number of engines of each kind. Cases reuse names and ports, so each engine runs one
 /// case at a time, mostly waiting.
-const LANES: usize = 2;
+const MAX_ENGINES: usize = 2;
 /// Number of cases that justifies starting another engine.
-const WORTH_ONE: usize = 10;
+const CASES_PER_ENGINE: usize = 10;
 /// Maximum retries when Docker returns an unexpected result.
-const AGAIN: usize = 2;
+const MAX_DOCKER_RETRIES: usize = 2;
 /// Number of slowest cases to report.
-const SLOWEST: usize = 5;
+const SLOWEST_COUNT: usize = 5;
 const CASES: &str = include_str!("docker/cases.txt");
 const EXPECTED: &str = include_str!("docker/expected.txt");
 
@@ -45,8 +45,8 @@ fn cases() -> Vec<Case> {
     all.filter(|(name, _)| is_wanted(name)).collect()
 }
 
-fn lanes(cases: &[Case]) -> usize {
-    cases.len().div_ceil(WORTH_ONE).min(LANES)
+fn engine_count(cases: &[Case]) -> usize {
+    cases.len().div_ceil(CASES_PER_ENGINE).min(MAX_ENGINES)
 }
 
 fn engine_of(agent: &Agent) -> Engine {
@@ -66,38 +66,39 @@ fn import(engine: &Engine, root: &str) {
 }
 
 /// Distributes the cases across `engines` and returns the results in case order.
-fn ask(engines: &[Engine], cases: &[Case]) -> Vec<Answer> {
+fn run_cases(engines: &[Engine], cases: &[Case]) -> Vec<CaseResult> {
     let next = AtomicUsize::new(0);
-    let answers = Mutex::new(BTreeMap::new());
+    let results = Mutex::new(BTreeMap::new());
     std::thread::scope(|scope| {
         for engine in engines {
-            let (next, answers) = (&next, &answers);
+            let (next, results) = (&next, &results);
             scope.spawn(move || {
                 loop {
                     let number = next.fetch_add(1, Ordering::Relaxed);
                     let Some((name, commands)) = cases.get(number) else { return };
-                    let answer = engine.answer(name, commands);
-                    answers.lock().unwrap().insert(number, answer);
+                    let result = engine.run_case(name, commands);
+                    results.lock().unwrap().insert(number, result);
                 }
             });
         }
     });
-    answers.into_inner().unwrap().into_values().collect()
+    results.into_inner().unwrap().into_values().collect()
 }
 
 #[test]
-fn fingers_that_know_docker_are_right() {
-    let _turn = turn();
+fn cli_matches_docker() {
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let (cases, mut kept) = (cases(), Kept::open());
+    let (cases, mut cache) = (cases(), ResultCache::open());
     assert!(!cases.is_empty(), "no case matches SHOAL_DOCKER_CASES");
-    let open: Vec<Case> =
-        cases.iter().filter(|case| kept.answer(case).is_none()).copied().collect();
-    let daemons: Option<Vec<Docker>> = (0..lanes(&open)).map(|_| Docker::start()).collect();
+    let uncached: Vec<Case> =
+        cases.iter().filter(|case| cache.get(case).is_none()).copied().collect();
+    let daemons: Option<Vec<Docker>> =
+        (0..engine_count(&uncached)).map(|_| Docker::start()).collect();
     let Some(daemons) = daemons else { return };
-    let agents: Vec<Agent> = (0..lanes(&cases)).map(|_| Agent::start()).collect();
+    let agents: Vec<Agent> = (0..engine_count(&cases)).map(|_| Agent::start()).collect();
     agents[0].import_busybox();
     let root = agents[0].dir().join("busybox.tar").display().to_string();
     let shoal = agents.iter().map(engine_of);
@@ -105,51 +106,52 @@ fn fingers_that_know_docker_are_right() {
     engines.iter().flatten().for_each(|engine| import(engine, &root));
     let [docker, shoal] = std::thread::scope(|scope| {
         let [docker, shoal] = &engines;
-        let asked = [(docker, &open), (shoal, &cases)];
-        let asked = asked.map(|(engines, cases)| scope.spawn(move || ask(engines, cases)));
-        asked.map(|answers| answers.join().unwrap())
+        let runs = [(docker, &uncached), (shoal, &cases)];
+        let runs = runs.map(|(engines, cases)| scope.spawn(move || run_cases(engines, cases)));
+        runs.map(|results| results.join().unwrap())
     });
     let mut docker = docker.into_iter();
-    let mut docker: Vec<Answer> = cases
+    let mut docker: Vec<CaseResult> = cases
         .iter()
-        .map(|case| kept.answer(case).or_else(|| docker.next()).expect("every uncached case was run"))
+        .map(|case| cache.get(case).or_else(|| docker.next()).expect("every uncached case was run"))
         .collect();
     let expected: BTreeSet<&str> = EXPECTED.lines().filter(|line| !line.starts_with('#')).collect();
     // Retry Docker, which has races and nondeterministic ordering. Shoal gets no retries, because
     // its races are bugs.
     for (((name, commands), docker), shoal) in cases.iter().zip(&mut docker).zip(&shoal) {
-        for engine in engines[0].iter().cycle().take(AGAIN) {
-            if docker.is_as(shoal) == expected.contains(name) {
+        for engine in engines[0].iter().cycle().take(MAX_DOCKER_RETRIES) {
+            if docker.matches(shoal) == expected.contains(name) {
                 eprintln!("--- {name}: retrying on Docker after result {docker}");
-                *docker = engine.answer(name, commands);
+                *docker = engine.run_case(name, commands);
             }
         }
     }
-    cases.iter().zip(&docker).for_each(|(case, answer)| kept.add(case, answer));
-    kept.save();
+    cases.iter().zip(&docker).for_each(|(case, result)| cache.add(case, result));
+    cache.save();
     eprint!("{}", slowest(&cases, &docker, &shoal));
-    let mut wrong = String::new();
+    let mut failures = String::new();
     for (((name, commands), docker), shoal) in cases.into_iter().zip(docker).zip(shoal) {
-        let is_same = docker.is_as(&shoal);
-        let what = match (is_same, expected.contains(name)) {
-            _ if shoal.is_misspelt() => "invalid shell commands",
+        let is_same = docker.matches(&shoal);
+        let problem = match (is_same, expected.contains(name)) {
+            _ if shoal.is_shell_error() => "invalid shell commands",
             (true, true) => "now matches Docker; remove it from expected.txt",
             (false, false) => "differs",
             (true, false) | (false, true) => continue,
         };
-        wrong += &format!("--- {name}: {what}\n{commands}\nDocker: {docker}\nShoal: {shoal}\n");
+        failures +=
+            &format!("--- {name}: {problem}\n{commands}\nDocker: {docker}\nShoal: {shoal}\n");
     }
     // Stop the agents before asserting, so that their logs do not bury the failed cases.
     for log in agents.into_iter().map(|agent| agent.log()) {
         log.lines().filter(|line| !line.contains(" INFO ")).for_each(|line| eprintln!("{line}"));
     }
-    assert!(wrong.is_empty(), "{wrong}");
+    assert!(failures.is_empty(), "{failures}");
 }
 
 /// Also covers Podman and skopeo if they are installed.
 #[test]
 fn image_archives_round_trip_through_other_engines() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -166,32 +168,38 @@ fn image_archives_round_trip_through_other_engines() {
 #[test]
 fn projects_build_identically_across_engines() {
     const MIRROR: &str = "203.0.113.9";
-    let _turn = turn();
-    let Ok(made) = std::env::var("SHOAL_DOCKERFILES") else { return };
-    let (agent, docker) = (Agent::start(), Docker::start().expect("Docker is required for this comparison"));
-    let (mirror, served) = (format!("{MIRROR}:8000"), format!("{made}/mirror"));
+    let _permit = serial_guard();
+    let Ok(fixtures) = std::env::var("SHOAL_DOCKERFILES") else { return };
+    let (agent, docker) =
+        (Agent::start(), Docker::start().expect("Docker is required for this comparison"));
+    let (mirror, served) = (format!("{MIRROR}:8000"), format!("{fixtures}/mirror"));
     let serve = ["httpd", "-f", "-p", &mirror, "-h", &served];
     let _mirrors =
-        [&agent.host, &docker.host].map(|host| host.start_beyond(MIRROR, "busybox", &serve));
-    let folder = tempfile::Builder::new().prefix("shoal-podman-").tempdir().unwrap();
+        [&agent.host, &docker.host].map(|host| host.start_off_subnet(MIRROR, "busybox", &serve));
+    let dir = tempfile::Builder::new().prefix("shoal-podman-").tempdir().unwrap();
     let podman = format!(
         "podman --root {0}/root --runroot {0}/run --tmpdir {0}/tmp --storage-driver overlay --events-backend none --cgroup-manager cgroupfs",
-        folder.path().display()
+        dir.path().display()
     );
     let projects = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/docker/projects");
     // A separate mount namespace cleans up Podman's mounts on exit.
     let mut compare = docker.host.command("unshare");
-    compare.args(["-m", "bash", &format!("{projects}/compare.sh")]).current_dir(folder.path());
+    compare.args(["-m", "bash", &format!("{projects}/compare.sh")]).current_dir(dir.path());
     compare.env("X", engine_of(&agent).program()).env("D", docker.engine().program());
-    compare.envs([("P", &*podman), ("PROJECTS", projects), ("MADE", &made), ("MIRROR", &mirror)]);
+    compare.envs([
+        ("P", &*podman),
+        ("PROJECTS", projects),
+        ("MADE", &fixtures),
+        ("MIRROR", &mirror),
+    ]);
     assert!(compare.status().unwrap().success(), "see above");
 }
 
 /// Lists the slowest cases, to help keep the suite under two minutes.
-fn slowest(cases: &[Case], docker: &[Answer], shoal: &[Answer]) -> String {
-    let took = docker.iter().zip(shoal).map(|(docker, shoal)| docker.took.max(shoal.took));
+fn slowest(cases: &[Case], docker: &[CaseResult], shoal: &[CaseResult]) -> String {
+    let took = docker.iter().zip(shoal).map(|(docker, shoal)| docker.duration.max(shoal.duration));
     let mut took: Vec<_> = took.zip(cases).map(|(took, (name, _))| (took, *name)).collect();
     took.sort();
-    let slowest = took.iter().rev().take(SLOWEST);
+    let slowest = took.iter().rev().take(SLOWEST_COUNT);
     slowest.map(|(took, name)| format!("{:.1} s: {name}\n", took.as_secs_f32())).collect()
 }

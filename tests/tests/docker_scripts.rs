@@ -2,11 +2,11 @@
 
 #![allow(clippy::unwrap_used)]
 
-use shoal_tests::{Agent, skip, turn};
+use shoal_tests::{Agent, serial_guard, skip};
 
 #[test]
 fn output_is_compatible_with_docker_scripts() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -99,8 +99,8 @@ fn output_is_compatible_with_docker_scripts() {
     assert_eq!((some.code, some.stdout.as_str()), (1, "/web\ndata\n"), "{some:#?}");
     assert!(some.stderr.contains("no such object: nosuch"), "{some:#?}");
     // Suggestions and completion.
-    let near = agent.ctl(&["logs", "wbe"]);
-    assert!(near.stderr.contains("did you mean web?"), "{near:#?}");
+    let typo = agent.ctl(&["logs", "wbe"]);
+    assert!(typo.stderr.contains("did you mean web?"), "{typo:#?}");
     let names = agent.must(&["complete", "--", "stop", "w"]);
     assert_eq!(names, "web\n");
     // `rm -v` keeps an anonymous volume that another container uses.

@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use shoal_tests::{Agent, Managers, Registry, skip, turn, until};
+use shoal_tests::{Agent, Registry, TestCluster, serial_guard, skip, until};
 
 /// Sets a node label through `agent` and returns whether the write succeeded, possibly after an
 /// election.
@@ -20,11 +20,11 @@ fn read(agent: &Agent) -> String {
 
 #[test]
 fn all_managers_accept_writes_without_stale_reads() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let cluster = Managers::start(3, 1);
+    let cluster = TestCluster::start(3, 1);
     for round in 0..5 {
         for (number, writer) in cluster.managers.iter().enumerate() {
             let value = format!("{round}-{number}");
@@ -42,8 +42,8 @@ fn all_managers_accept_writes_without_stale_reads() {
     cluster.deploy(&cluster.managers[2], 4);
     until(
         "spread",
-        || cluster.places(&cluster.managers[1]),
-        |places| places.len() == 4 && places.values().all(|count| *count == 1),
+        || cluster.tasks_per_node(&cluster.managers[1]),
+        |placement| placement.len() == 4 && placement.values().all(|count| *count == 1),
     );
     // Every manager can serve logs, which arrive over the leader's sessions.
     for manager in &cluster.managers {
@@ -54,16 +54,16 @@ fn all_managers_accept_writes_without_stale_reads() {
 
 #[test]
 fn fails_over_when_leader_is_killed() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let mut cluster = Managers::start(3, 0);
+    let mut cluster = TestCluster::start(3, 0);
     cluster.deploy(&cluster.managers[0], 6);
     let leader = cluster.leader(&cluster.managers[1]).unwrap();
     let other = (leader + 1) % 3;
     assert!(write(&cluster.managers[other], "before"));
-    cluster.managers[leader].end("-9");
+    cluster.managers[leader].kill("-9");
     let lost = Instant::now();
     while !write(&cluster.managers[other], "after") {
         assert!(lost.elapsed() < Duration::from_secs(20), "{}", cluster.managers[other].log());
@@ -72,23 +72,23 @@ fn fails_over_when_leader_is_killed() {
     assert_eq!(read(&cluster.managers[(leader + 2) % 3]), "after");
     until(
         "the old leader's tasks are rescheduled",
-        || cluster.places(&cluster.managers[other]),
-        |places| places.values().sum::<usize>() == 6 && places.len() == 2,
+        || cluster.tasks_per_node(&cluster.managers[other]),
+        |placement| placement.values().sum::<usize>() == 6 && placement.len() == 2,
     );
     println!("tasks rescheduled after {:.2} s", lost.elapsed().as_secs_f64());
     cluster.managers[leader].restart();
-    cluster.until_whole();
+    cluster.wait_until_healthy();
     assert_eq!(read(&cluster.managers[leader]), "after");
     cluster.managers[other].must(&["stack", "rm", "app"]);
 }
 
 #[test]
 fn partitioned_leader_steps_down_and_stops_stale_tasks() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let cluster = Managers::start(3, 0);
+    let cluster = TestCluster::start(3, 0);
     cluster.deploy(&cluster.managers[0], 6);
     let leader = cluster.leader(&cluster.managers[0]).unwrap();
     let other = (leader + 1) % 3;
@@ -101,8 +101,8 @@ fn partitioned_leader_steps_down_and_stops_stale_tasks() {
     println!("written {:.2} s after the leader was cut off", cut.elapsed().as_secs_f64());
     until(
         "the old leader's tasks are rescheduled",
-        || cluster.places(&cluster.managers[other]),
-        |places| places.values().sum::<usize>() == 6 && places.len() == 2,
+        || cluster.tasks_per_node(&cluster.managers[other]),
+        |placement| placement.values().sum::<usize>() == 6 && placement.len() == 2,
     );
     println!("tasks rescheduled after {:.2} s", cut.elapsed().as_secs_f64());
     let alone = &cluster.managers[leader];
@@ -121,35 +121,47 @@ fn partitioned_leader_steps_down_and_stops_stale_tasks() {
         |count| *count == 0,
     );
     println!("stale containers gone {:.2} s after healing", healed.elapsed().as_secs_f64());
-    cluster.until_whole();
+    cluster.wait_until_healthy();
     assert_eq!(read(alone), "after");
     cluster.managers[other].must(&["stack", "rm", "app"]);
 }
 
-/// Returns a node's manager status, as reported by `asked`.
-fn part(cluster: &Managers, asked: &Agent, name: &str) -> String {
-    cluster.nodes(asked).get(name).map(|node| node.manager.clone()).unwrap_or_default()
+/// Returns a node's manager status, as reported by `agent`.
+fn manager_status(cluster: &TestCluster, agent: &Agent, name: &str) -> String {
+    cluster.nodes(agent).get(name).map(|node| node.manager.clone()).unwrap_or_default()
 }
 
 #[test]
 fn promotion_and_demotion_preserve_quorum() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let mut cluster = Managers::start(1, 2);
+    let mut cluster = TestCluster::start(1, 2);
     let first = &cluster.managers[0];
     let only = first.ctl(&["node", "demote", "m1"]);
     assert!(only.code == 1 && only.stderr.contains("is the only manager"), "{only:#?}");
     first.must(&["node", "promote", "w1", "w2"]);
     for name in ["w1", "w2"] {
-        until("the promoted node is a reachable manager", || part(&cluster, first, name), |part| part == "REACHABLE");
+        until(
+            "the promoted node is a reachable manager",
+            || manager_status(&cluster, first, name),
+            |status| status == "REACHABLE",
+        );
     }
-    until("the promoted node accepts writes", || write(&cluster.workers[0], "promoted"), |done| *done);
+    until(
+        "the promoted node accepts writes",
+        || write(&cluster.workers[0], "promoted"),
+        |done| *done,
+    );
     assert_eq!(read(&cluster.workers[1]), "promoted");
     // With one of three managers down, only that manager can be removed without losing quorum.
-    cluster.workers[1].end("-9");
-    until("w2 is unreachable", || part(&cluster, first, "w2"), |part| part == "UNREACHABLE");
+    cluster.workers[1].kill("-9");
+    until(
+        "w2 is unreachable",
+        || manager_status(&cluster, first, "w2"),
+        |status| status == "UNREACHABLE",
+    );
     let refused = first.ctl(&["node", "demote", "w1"]);
     assert!(refused.code == 1 && refused.stderr.contains("lose their quorum"), "{refused:#?}");
     let refused = first.ctl(&["node", "rm", "w2"]);
@@ -157,44 +169,54 @@ fn promotion_and_demotion_preserve_quorum() {
     first.must(&["node", "rm", "--force", "w2"]);
     until("two nodes remain", || cluster.nodes(first), |nodes| nodes.len() == 2);
     // A demoted leader transfers leadership first.
-    let leads = |cluster: &Managers| cluster.leader(&cluster.workers[0]);
+    let leads = |cluster: &TestCluster| cluster.leader(&cluster.workers[0]);
     until("m1 is the leader", || leads(&cluster), |leader| *leader == Some(0));
     // The leader may step down before it responds, in which case the client must retry.
     let demote = || cluster.workers[0].ctl(&["node", "demote", "m1"]);
     until("the demotion is accepted", demote, |output| output.code == 0);
-    until("w1 is the leader", || part(&cluster, &cluster.workers[0], "w1"), |part| part == "LEADER");
+    until(
+        "w1 is the leader",
+        || manager_status(&cluster, &cluster.workers[0], "w1"),
+        |status| status == "LEADER",
+    );
     until(
         "m1 is a worker",
         || {
-            let words = cluster.managers[0].ctl(&["node", "ls"]).stderr;
-            assert!(!words.contains("--force-new-cluster"), "a demotion should not suggest disaster recovery: {words}");
-            words
+            let stderr = cluster.managers[0].ctl(&["node", "ls"]).stderr;
+            assert!(
+                !stderr.contains("--force-new-cluster"),
+                "a demotion should not suggest disaster recovery: {stderr}"
+            );
+            stderr
         },
-        |words| words.contains("this node is a worker"),
+        |stderr| stderr.contains("this node is a worker"),
     );
     assert!(write(&cluster.workers[0], "alone"));
-    assert!(!cluster.managers[0].dir().join("data/raft").exists(), "the Raft log should be deleted");
+    assert!(
+        !cluster.managers[0].dir().join("data/raft").exists(),
+        "the Raft log should be deleted"
+    );
     // The node can be promoted again and catches up.
     cluster.workers[0].must(&["node", "promote", "m1"]);
     until("m1 is a manager again", || write(&cluster.managers[0], "again"), |done| *done);
     assert_eq!(read(&cluster.workers[0]), "again");
     // The role survives an agent restart.
-    cluster.managers[0].end("-TERM");
+    cluster.managers[0].kill("-TERM");
     cluster.managers[0].restart();
     assert_eq!(read(&cluster.managers[0]), "again");
 }
 
 #[test]
 fn force_new_cluster_demotes_lost_managers() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let mut cluster = Managers::start(3, 1);
+    let mut cluster = TestCluster::start(3, 1);
     cluster.deploy(&cluster.managers[0], 4);
     assert!(write(&cluster.managers[0], "before"));
     for lost in [0, 1] {
-        cluster.managers[lost].end("-9");
+        cluster.managers[lost].kill("-9");
     }
     let survivor = &cluster.managers[2];
     let refused = survivor.ctl(&["node", "update", "--label-add", "a=b", "m1"]);
@@ -211,7 +233,7 @@ fn force_new_cluster_demotes_lost_managers() {
             .stdout
             .contains("before")
     );
-    cluster.managers[2].end("-TERM");
+    cluster.managers[2].kill("-TERM");
     cluster.managers[2].set_flags(&["--name", "m3", "--force-new-cluster"]);
     let begun = Instant::now();
     cluster.managers[2].restart();
@@ -220,15 +242,15 @@ fn force_new_cluster_demotes_lost_managers() {
     println!("first write {:.2} s after --force-new-cluster", begun.elapsed().as_secs_f64());
     until(
         "the lost managers' tasks are rescheduled",
-        || cluster.places(&cluster.managers[2]),
-        |places| places.values().sum::<usize>() == 4 && places.len() == 2,
+        || cluster.tasks_per_node(&cluster.managers[2]),
+        |placement| placement.values().sum::<usize>() == 4 && placement.len() == 2,
     );
     // A lost manager rejoins as a worker and can be promoted again.
     cluster.managers[0].spawn_again();
     until(
         "m1 rejoins as a worker",
         || cluster.managers[0].ctl(&["node", "ls"]).stderr,
-        |words| words.contains("this node is a worker"),
+        |stderr| stderr.contains("this node is a worker"),
     );
     cluster.managers[2].must(&["node", "promote", "m1"]);
     until("m1 is a manager again", || write(&cluster.managers[0], "again"), |done| *done);
@@ -237,21 +259,21 @@ fn force_new_cluster_demotes_lost_managers() {
 
 #[test]
 fn old_majority_steps_down_for_recovered_cluster() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let mut cluster = Managers::start(3, 0);
+    let mut cluster = TestCluster::start(3, 0);
     cluster.deploy(&cluster.managers[0], 4);
     for manager in &mut cluster.managers {
-        manager.end("-9");
+        manager.kill("-9");
     }
     cluster.managers[2].set_flags(&["--name", "m3", "--force-new-cluster"]);
     cluster.managers[2].restart();
     until(
         "m3 runs all tasks",
-        || cluster.places(&cluster.managers[2]),
-        |places| places.len() == 1 && places.get("m3") == Some(&4),
+        || cluster.tasks_per_node(&cluster.managers[2]),
+        |placement| placement.len() == 1 && placement.get("m3") == Some(&4),
     );
     // The other two return while partitioned from m3 and form a quorum of the old membership.
     cluster.switch.plug(3, false);
@@ -259,23 +281,29 @@ fn old_majority_steps_down_for_recovered_cluster() {
     cluster.managers[1].spawn_again();
     until(
         "the old managers form a second cluster",
-        || cluster.places(&cluster.managers[0]),
-        |places| places.values().sum::<usize>() == 4 && !places.contains_key("m3"),
+        || cluster.tasks_per_node(&cluster.managers[0]),
+        |placement| placement.values().sum::<usize>() == 4 && !placement.contains_key("m3"),
     );
     cluster.switch.plug(3, true);
     for old in &cluster.managers[..2] {
         until(
             "the old manager steps down",
             || old.ctl(&["node", "ls"]).stderr,
-            |words| words.contains("this node is a worker") && words.contains("ctl node promote"),
+            |stderr| {
+                stderr.contains("this node is a worker") && stderr.contains("ctl node promote")
+            },
         );
-        assert!(old.log().contains("the cluster was recovered without this manager"), "{}", old.log());
+        assert!(
+            old.log().contains("the cluster was recovered without this manager"),
+            "{}",
+            old.log()
+        );
     }
     let all = || cluster.managers.iter().map(|one| one.must(&["ps", "-q"]).lines().count()).sum();
     until("only the desired tasks are running", all, |count: &usize| *count == 4);
     // The demotion survives a restart, and both can be promoted again.
     for old in 0..2 {
-        cluster.managers[old].end("-9");
+        cluster.managers[old].kill("-9");
         cluster.managers[old].restart_worker();
     }
     assert!(cluster.managers[0].ctl(&["node", "ls"]).stderr.contains("this node is a worker"));
@@ -285,17 +313,17 @@ fn old_majority_steps_down_for_recovered_cluster() {
         |nodes| nodes.values().all(|node| node.state == "READY"),
     );
     cluster.managers[2].must(&["node", "promote", "m1", "m2"]);
-    cluster.until_whole();
+    cluster.wait_until_healthy();
     cluster.managers[0].must(&["stack", "rm", "app"]);
 }
 
 #[test]
 fn restores_backup_on_another_host() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let mut cluster = Managers::start(1, 1);
+    let mut cluster = TestCluster::start(1, 1);
     cluster.deploy(&cluster.managers[0], 2);
     assert!(write(&cluster.managers[0], "kept"));
     let file = cluster.managers[0].dir().join("backup");
@@ -307,7 +335,7 @@ fn restores_backup_on_another_host() {
     std::fs::copy(&file, copy.path()).unwrap();
     let garbage = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(garbage.path(), "garbage").unwrap();
-    cluster.managers[0].end("-9");
+    cluster.managers[0].kill("-9");
     drop(cluster.managers.remove(0));
     let host = cluster.switch.host(1);
     let path = garbage.path().to_str().unwrap();
@@ -323,16 +351,20 @@ fn restores_backup_on_another_host() {
     restored.import_busybox();
     let node = restored.must(&["node", "inspect", "--format", "api", "m1"]);
     assert!(node.contains("kept"));
-    assert_eq!(restored.must(&["cluster", "join-token", "-q"]), before, "the root CA should be unchanged");
+    assert_eq!(
+        restored.must(&["cluster", "join-token", "-q"]),
+        before,
+        "the root CA should be unchanged"
+    );
     // The existing worker reconnects automatically and keeps its tasks.
     until(
         "the worker reconnects and all tasks are running",
-        || cluster.places(&restored),
-        |places| places.values().sum::<usize>() == 2 && !places.contains_key("m1"),
+        || cluster.tasks_per_node(&restored),
+        |placement| placement.values().sum::<usize>() == 2 && !placement.contains_key("m1"),
     );
     restored.must(&["node", "rm", "--force", "m1"]);
     restored.must(&["stack", "rm", "app"]);
-    restored.end("-9");
+    restored.kill("-9");
     restored.set_flags(&["--name", "m2"]);
     restored.restart();
     assert_eq!(restored.must(&["cluster", "join-token", "-q"]), before);
@@ -353,11 +385,11 @@ fn anonymous_volumes_survive_restore_with_only_creating_task() {
 }
 
 fn volumes_outlast_a_restore(updates_before: usize) {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let mut cluster = Managers::start(1, 1);
+    let mut cluster = TestCluster::start(1, 1);
     let (manager, worker) = (&cluster.managers[0], &cluster.workers[0]);
     let create = |name: &str| {
         let create = ["service", "create", "-q", "--name", name, "--stop-grace-period", "0s"];
@@ -377,7 +409,7 @@ fn volumes_outlast_a_restore(updates_before: usize) {
     update(BEYOND_HISTORY);
     create("later");
     let newest = worker.must(&["ps", "-q"]);
-    cluster.managers[0].end("-9");
+    cluster.managers[0].kill("-9");
     drop(cluster.managers.remove(0));
     // Without a manager, the task is not replaced.
     cluster.workers[0].must(&["kill", "later"]);
@@ -403,11 +435,11 @@ fn volumes_outlast_a_restore(updates_before: usize) {
 
 #[test]
 fn locked_manager_needs_key_and_keeps_containers_running() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let mut cluster = Managers::start(1, 0);
+    let mut cluster = TestCluster::start(1, 0);
     let manager = &mut cluster.managers[0];
     let none = manager.ctl(&["cluster", "unlock-key"]);
     assert!(none.code == 1 && none.stderr.contains("autolock is off"), "{none:#?}");
@@ -424,7 +456,7 @@ fn locked_manager_needs_key_and_keeps_containers_running() {
     );
     let backup = manager.dir().join("backup");
     manager.must(&["cluster", "backup", backup.to_str().unwrap()]);
-    manager.end("-9");
+    manager.kill("-9");
     manager.restart_worker();
     assert!(manager.must(&["ps"]).contains("one"));
     let refused = manager.ctl(&["node", "ls"]);
@@ -439,7 +471,10 @@ fn locked_manager_needs_key_and_keeps_containers_running() {
     let host = cluster.switch.host(5);
     let sealed = Agent::on(host, &["--restore", backup.to_str().unwrap()]);
     let output = sealed.command().output().unwrap();
-    assert!(String::from_utf8_lossy(&output.stderr).contains("the backup is encrypted"), "{output:?}");
+    assert!(
+        String::from_utf8_lossy(&output.stderr).contains("the backup is encrypted"),
+        "{output:?}"
+    );
     drop(sealed);
     let manager = &mut cluster.managers[0];
     manager.must(&["cluster", "update", "--autolock=false"]);
@@ -448,30 +483,30 @@ fn locked_manager_needs_key_and_keeps_containers_running() {
         || std::fs::read_to_string(manager.dir().join("data/node/raft.key")).unwrap(),
         |text| !text.starts_with("sealed "),
     );
-    manager.end("-9");
+    manager.kill("-9");
     manager.restart();
     assert_eq!(read(manager), "locked");
 }
 
 #[test]
 fn root_ca_rotation_does_not_disrupt_cluster() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let mut cluster = Managers::start(3, 1);
+    let mut cluster = TestCluster::start(3, 1);
     cluster.deploy(&cluster.managers[0], 4);
     let before = cluster.managers[0].running("app");
     let old_token = cluster.managers[0].must(&["cluster", "join-token", "-q"]);
     // Keep the offline node's tasks from being rescheduled during the test.
     cluster.managers[0].must(&["cluster", "update", "--node-down-after", "5m"]);
     // An offline node blocks the rotation and is named in the status.
-    cluster.workers[0].end("-TERM");
+    cluster.workers[0].kill("-TERM");
     let root = cluster.managers[0].must(&["cluster", "ca", "rotate", "--detach"]);
     until(
         "all other nodes trust both root CAs",
         || cluster.managers[1].ctl(&["cluster", "ca"]).stderr,
-        |words| words.contains("waiting for w1") && !words.contains('m'),
+        |stderr| stderr.contains("waiting for w1") && !stderr.contains('m'),
     );
     assert!(write(&cluster.managers[2], "meanwhile"));
     cluster.workers[0].restart_worker();
@@ -481,27 +516,28 @@ fn root_ca_rotation_does_not_disrupt_cluster() {
         |answer| answer.stderr.is_empty() && answer.stdout == root,
     );
     assert_eq!(cluster.managers[0].running("app"), before, "no task should have restarted");
-    cluster.until_whole();
+    cluster.wait_until_healthy();
     // All nodes restart with their new certificates.
     for agent in cluster.managers.iter_mut().chain(&mut cluster.workers) {
-        agent.end("-9");
+        agent.kill("-9");
     }
     for agent in cluster.managers.iter_mut().chain(&mut cluster.workers) {
         agent.spawn_again();
     }
-    cluster.until_whole();
+    cluster.wait_until_healthy();
     let new_token = cluster.managers[0].must(&["cluster", "join-token", "-q"]);
     assert_ne!(old_token, new_token);
     let mut late = cluster.joining(6, "late", "worker", &[]);
     late.restart_worker();
     cluster.workers.push(late);
-    cluster.until_whole();
+    cluster.wait_until_healthy();
     let manager = cluster.managers[0].host.address().to_owned();
     let flags = ["--name", "later", "--join", &manager, "--token", old_token.trim()];
     let stale = Agent::on(cluster.switch.host(7), &flags);
     let output = stale.command().output().unwrap();
     assert!(
-        String::from_utf8_lossy(&output.stderr).contains("root certificate does not match the join token"),
+        String::from_utf8_lossy(&output.stderr)
+            .contains("root certificate does not match the join token"),
         "{output:?}"
     );
     cluster.managers[0].must(&["stack", "rm", "app"]);
@@ -509,11 +545,11 @@ fn root_ca_rotation_does_not_disrupt_cluster() {
 
 #[test]
 fn fencing_lease_covers_slow_start_and_stop() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let cluster = Managers::start(1, 0);
+    let cluster = TestCluster::start(1, 0);
     let agent = &cluster.managers[0];
     agent.must(&["cluster", "update", "--fencing-lease", "4s"]);
     let text = "services:
@@ -526,17 +562,17 @@ fn fencing_lease_covers_slow_start_and_stop() {
 ";
     agent.must(&["stack", "deploy", "-f", &agent.file("app.yml", text), "app", "--timeout", "30s"]);
     agent.must(&["node", "update", "--availability", "drain", "m1"]);
-    let said = || agent.ctl(&["service", "logs", "app_db"]).stdout;
-    until("the task has shut down gracefully", said, |said| said.contains("saved"));
+    let logs = || agent.ctl(&["service", "logs", "app_db"]).stdout;
+    until("the task has shut down gracefully", logs, |logs| logs.contains("saved"));
 }
 
 #[test]
 fn fenced_task_replaced_before_start_never_starts() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let cluster = Managers::start(1, 1);
+    let cluster = TestCluster::start(1, 1);
     let (manager, worker) = (&cluster.managers[0], &cluster.workers[0]);
     manager.must(&["node", "update", "--availability", "pause", "m1"]);
     manager.must(&["cluster", "update", "--fencing-lease", "4s", "--node-down-after", "2s"]);
@@ -574,12 +610,12 @@ fn fenced_task_replaced_before_start_never_starts() {
 
 #[test]
 fn fenced_task_never_runs_twice_even_after_agent_crash() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let mut cluster = Managers::start(1, 2);
-    let must = |cluster: &Managers, args: &[&str]| cluster.managers[0].must(args);
+    let mut cluster = TestCluster::start(1, 2);
+    let must = |cluster: &TestCluster, args: &[&str]| cluster.managers[0].must(args);
     must(&cluster, &["node", "update", "--availability", "drain", "m1"]);
     let refused = cluster.managers[0].ctl(&["cluster", "update", "--fencing-lease", "1s"]);
     assert!(refused.code == 1 && refused.stderr.contains("must be between 3s"), "{refused:#?}");
@@ -593,7 +629,11 @@ fn fenced_task_never_runs_twice_even_after_agent_crash() {
     let host = u8::try_from(at).unwrap() + 2;
     // During a partition, the replacement starts only after the isolated node has stopped its task.
     cluster.switch.plug(host, false);
-    until("the replacement is waiting for fencing", || must(&cluster, &["stack", "ps", "app"]), |text| text.contains("fencing"));
+    until(
+        "the replacement is waiting for fencing",
+        || must(&cluster, &["stack", "ps", "app"]),
+        |text| text.contains("fencing"),
+    );
     assert_eq!((runs(&cluster.workers[at]), runs(&cluster.workers[1 - at])), (1, 0));
     until(
         "the task runs on the other worker",
@@ -605,16 +645,20 @@ fn fenced_task_never_runs_twice_even_after_agent_crash() {
         |both| *both == (0, 1),
     );
     cluster.switch.plug(host, true);
-    cluster.until_whole();
+    cluster.wait_until_healthy();
     // If the agent dies, the shim enforces the lease.
     let other = 1 - at;
-    cluster.workers[other].end("-9");
-    let folder = cluster.workers[other].dir().join("run/containers");
+    cluster.workers[other].kill("-9");
+    let dir = cluster.workers[other].dir().join("run/containers");
     let ended = |agent: &Agent| {
-        let folders = std::fs::read_dir(agent.dir().join("run/containers")).unwrap().flatten();
-        folders.filter(|entry| !entry.path().join("exit").exists()).count() == 0
+        let dirs = std::fs::read_dir(agent.dir().join("run/containers")).unwrap().flatten();
+        dirs.filter(|entry| !entry.path().join("exit").exists()).count() == 0
     };
-    assert!(!ended(&cluster.workers[other]), "the container in {} should still be running", folder.display());
+    assert!(
+        !ended(&cluster.workers[other]),
+        "the container in {} should still be running",
+        dir.display()
+    );
     until(
         "the task runs on the other worker",
         || {

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use shoal_tests::{Agent, patience, turn, until};
+use shoal_tests::{Agent, serial_guard, timeout_multiplier, until};
 
 const SERVE: &str = include_str!("network_volumes/serve.sh");
 /// Address of the servers on the veth pair to the agent's host.
@@ -38,7 +38,7 @@ fn run(program: &str, args: &[&str]) {
 }
 
 /// Exports `files` over NFS and SMB, and starts an agent that can reach the servers.
-fn served(files: &Path) -> Agent {
+fn start_servers_and_agent(files: &Path) -> Agent {
     let agent = Agent::prepare();
     let namespace = agent.host.namespace();
     let host = namespace.file_name().unwrap().to_str().unwrap();
@@ -70,16 +70,16 @@ fn create(agent: &Agent, name: &str, kind: &str, device: &str, options: &str) {
 #[test]
 #[ignore = "it needs servers of NFS and SMB in a machine of their own: scripts/vm.sh volumes"]
 fn nfs_and_smb_volumes() {
-    let _turn = turn();
+    let _turn = serial_guard();
     let files = tempfile::tempdir().unwrap();
-    let agent = served(files.path());
+    let agent = start_servers_and_agent(files.path());
     files_are_read_and_written(&agent, files.path());
-    nobody_sees_the_password(&agent);
+    password_is_redacted(&agent);
     agent.must(&["stack", "rm", "app"]);
     until("nothing is mounted", || mounted(&agent), Vec::is_empty);
-    single_containers_have_them_too(&agent, files.path());
-    what_is_refused_is_said(&agent);
-    a_server_that_has_gone_keeps_nobody_waiting(&agent);
+    standalone_containers_mount_shares(&agent, files.path());
+    mount_errors_are_explained(&agent);
+    dead_server_does_not_block_removal(&agent);
     assert!(!agent.log().contains("s3cret"), "{}", agent.log());
 }
 
@@ -95,7 +95,7 @@ fn files_are_read_and_written(agent: &Agent, files: &Path) {
     }
 }
 
-fn nobody_sees_the_password(agent: &Agent) {
+fn password_is_redacted(agent: &Agent) {
     for words in [
         "volume inspect app_smb",
         "volume ls --format api",
@@ -110,7 +110,7 @@ fn nobody_sees_the_password(agent: &Agent) {
     }
 }
 
-fn single_containers_have_them_too(agent: &Agent, files: &Path) {
+fn standalone_containers_mount_shares(agent: &Agent, files: &Path) {
     create(agent, "part", "nfs", ":/part", "addr=198.51.100.1,nfsvers=4.2");
     let read = ["run", "--rm", "-v", "part:/d", "busybox", "cat", "/d/page"];
     assert_eq!(agent.must(&read), "of nfs/part/page\n");
@@ -124,11 +124,23 @@ fn single_containers_have_them_too(agent: &Agent, files: &Path) {
     agent.must(&["rm", "model"]);
 }
 
-fn what_is_refused_is_said(agent: &Agent) {
+fn mount_errors_are_explained(agent: &Agent) {
     let four = "addr=files,nfsvers=4";
     for (name, kind, device, options, words) in [
-        ("no-export", "nfs", ":/nothing", four, "the server does not export this path to this node"),
-        ("no-option", "nfs", ":/", &format!("{four},speed=9"), "o: speed is not a valid nfs option"),
+        (
+            "no-export",
+            "nfs",
+            ":/nothing",
+            four,
+            "the server does not export this path to this node",
+        ),
+        (
+            "no-option",
+            "nfs",
+            ":/",
+            &format!("{four},speed=9"),
+            "o: speed is not a valid nfs option",
+        ),
         ("no-version", "nfs", ":/", "addr=files", "to 198.51.100.1:111 (rpcbind for NFS 3"),
         (
             "no-share",
@@ -158,12 +170,16 @@ fn what_is_refused_is_said(agent: &Agent) {
     agent.must(&["stack", "rm", "missing"]);
 }
 
-fn a_server_that_has_gone_keeps_nobody_waiting(agent: &Agent) {
+fn dead_server_does_not_block_removal(agent: &Agent) {
     agent.must(&["run", "-d", "--name", "web", "-v", "part:/d", "busybox", "sleep", "1000"]);
     fs::write("/proc/fs/nfsd/threads", "0").unwrap();
     let begun = Instant::now();
     agent.must(&["rm", "-f", "web"]);
-    assert!(begun.elapsed() < Duration::from_secs(20) * patience(), "{:?}", begun.elapsed());
+    assert!(
+        begun.elapsed() < Duration::from_secs(20) * timeout_multiplier(),
+        "{:?}",
+        begun.elapsed()
+    );
     assert_eq!(mounted(agent), Vec::<String>::new());
     agent.must(&["volume", "rm", "part"]);
 }

@@ -18,18 +18,18 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::Value;
-use shoal_tests::{Agent, Managers, skip, turn};
+use shoal_tests::{Agent, TestCluster, serial_guard, skip};
 
 use container::{Container, Peers, command_of};
 use project::Project;
 use stub_image::Programs;
 
 /// Maximum number of projects deployed concurrently, to limit CPU contention.
-const AT_ONCE: usize = 5;
+const MAX_CONCURRENT: usize = 5;
 /// Attributes tested in `attributes` instead, because they need a disk or leave a cgroup behind.
-const ELSEWHERE: [&str; 2] = ["blkio_config", "cgroup_parent"];
+const TESTED_SEPARATELY: [&str; 2] = ["blkio_config", "cgroup_parent"];
 /// Projects deployed by default.
-const SHARE: [&str; 6] = [
+const DEFAULT_PROJECTS: [&str; 6] = [
     "01-nextcloud-aio",
     "09-traefik-swarm",
     "21-swarm-monitoring",
@@ -39,13 +39,13 @@ const SHARE: [&str; 6] = [
 ];
 
 /// A CDI device spec installed in /var/run/cdi and removed on drop.
-struct Device(PathBuf);
+struct CdiSpec(PathBuf);
 
-impl Device {
+impl CdiSpec {
     fn new() -> Self {
-        let folder = Path::new("/var/run/cdi");
-        fs::create_dir_all(folder).unwrap();
-        let path = folder.join(format!("shoal-field-{}.yaml", std::process::id()));
+        let dir = Path::new("/var/run/cdi");
+        fs::create_dir_all(dir).unwrap();
+        let path = dir.join(format!("shoal-field-{}.yaml", std::process::id()));
         let edits =
             "{env: [STAND_IN=1], deviceNodes: [{path: /dev/stand-in, hostPath: /dev/zero}]}";
         let text = format!(
@@ -56,7 +56,7 @@ impl Device {
     }
 }
 
-impl Drop for Device {
+impl Drop for CdiSpec {
     fn drop(&mut self) {
         let _ = fs::remove_file(&self.0);
     }
@@ -70,28 +70,29 @@ fn unpack(into: &Path) -> Vec<PathBuf> {
     let mut unpack = Command::new("tar");
     let unpacked = unpack.arg("--zstd").arg("-xf").arg(archive).arg("-C").arg(into).arg("field");
     assert!(unpacked.status().unwrap().success());
-    let folder = into.join("field");
+    let dir = into.join("field");
     let copied = Command::new("cp")
         .arg("-r")
         .arg(own.join("tests/real_world_compose/rest"))
-        .arg(&folder)
+        .arg(&dir)
         .status();
     assert!(copied.unwrap().success());
-    let is_whole = std::env::var_os("SHOAL_FIELD").is_some();
-    let folders = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-    let is_wanted = |folder: &PathBuf| is_whole || SHARE.iter().any(|name| folder.ends_with(name));
-    let mut folders: Vec<PathBuf> = folders.filter(is_wanted).collect();
-    folders.sort();
-    folders
+    let run_all = std::env::var_os("SHOAL_FIELD").is_some();
+    let dirs = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    let is_wanted =
+        |dir: &PathBuf| run_all || DEFAULT_PROJECTS.iter().any(|name| dir.ends_with(name));
+    let mut dirs: Vec<PathBuf> = dirs.filter(is_wanted).collect();
+    dirs.sort();
+    dirs
 }
 
 /// Groups projects into batches whose resource claims do not conflict.
-fn rounds(projects: Vec<Project>) -> Vec<Vec<Project>> {
+fn batches(projects: Vec<Project>) -> Vec<Vec<Project>> {
     let mut rounds: Vec<(BTreeSet<String>, Vec<Project>)> = Vec::new();
     for project in projects {
         let claims = project.claims();
         let fits = |(taken, all): &&mut (BTreeSet<String>, Vec<Project>)| {
-            all.len() < AT_ONCE && taken.is_disjoint(&claims)
+            all.len() < MAX_CONCURRENT && taken.is_disjoint(&claims)
         };
         match rounds.iter_mut().find(fits) {
             Some((taken, all)) => {
@@ -127,7 +128,7 @@ fn differences(agents: &[&Agent], project: &Project) -> Vec<String> {
         return vec![error];
     }
     let peers = peers(agent, project);
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
     for (service, model) in project.services() {
         let tasks = peers.get(service).map(Vec::as_slice).unwrap_or_default();
         let replicas = match model["deploy"]["mode"].as_str() {
@@ -136,32 +137,33 @@ fn differences(agents: &[&Agent], project: &Project) -> Vec<String> {
             _ => model["scale"].as_u64().unwrap_or(1),
         };
         if tasks.len() as u64 != replicas {
-            wrong.push(format!("{service}: {} tasks are running, expected {replicas}", tasks.len()));
+            mismatches
+                .push(format!("{service}: {} tasks are running, expected {replicas}", tasks.len()));
         }
         for (task, first) in tasks {
             let (first, pid) = (*first, command_of(*first));
             let (project, peers) = (&project.model, &peers);
             let seen =
                 Container { agent, agents, project, model, peers, service, task, first, pid };
-            wrong.extend(seen.differences());
+            mismatches.extend(seen.differences());
         }
     }
     agent.must(&["stack", "rm", &project.name]);
-    wrong
+    mismatches
 }
 
 fn compare(nodes: u8) {
-    let cluster = Managers::start(1, nodes - 1);
+    let cluster = TestCluster::start(1, nodes - 1);
     let agents = cluster.agents();
-    let _device = Device::new();
-    let folders = unpack(agents[0].dir());
-    let projects: Vec<Project> = folders.iter().map(|one| Project::open(agents[0], one)).collect();
+    let _device = CdiSpec::new();
+    let dirs = unpack(agents[0].dir());
+    let projects: Vec<Project> = dirs.iter().map(|one| Project::open(agents[0], one)).collect();
     let mut programs = Programs::default();
     projects.iter().for_each(|project| programs.add(&project.model));
     stub_image::import(&agents, &programs);
-    let mut wrong = Vec::new();
-    for round in rounds(projects) {
-        round.iter().for_each(|project| project.provide(agents[0], "m1"));
+    let mut mismatches = Vec::new();
+    for round in batches(projects) {
+        round.iter().for_each(|project| project.create_prerequisites(agents[0], "m1"));
         std::thread::scope(|scope| {
             let all = round.iter().map(|project| {
                 let agents = &agents;
@@ -169,16 +171,17 @@ fn compare(nodes: u8) {
             });
             for one in all.collect::<Vec<_>>() {
                 let (project, found) = one.join().unwrap();
-                wrong.extend(found.iter().map(|words| format!("{}: {words}", project.name)));
+                mismatches
+                    .extend(found.iter().map(|message| format!("{}: {message}", project.name)));
             }
         });
     }
-    assert!(wrong.is_empty(), "{} differences\n{}", wrong.len(), wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{} differences\n{}", mismatches.len(), mismatches.join("\n"));
 }
 
 #[test]
 fn containers_match_model_on_one_node() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if !skip() {
         compare(1);
     }
@@ -186,7 +189,7 @@ fn containers_match_model_on_one_node() {
 
 #[test]
 fn containers_match_model_on_three_nodes() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if !skip() {
         compare(3);
     }
@@ -195,21 +198,21 @@ fn containers_match_model_on_three_nodes() {
 /// Every supported attribute must appear in at least one file.
 #[test]
 fn every_supported_attribute_is_covered() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/compose.md");
     let page = fs::read_to_string(page).unwrap();
     let services = page.split("\n## ").find(|part| part.starts_with("Services\n")).unwrap();
     let rows = services.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | "));
     // Unsupported attributes have an empty description.
     let taken = rows.filter(|(_, rest)| !rest.starts_with(" |")).map(|(name, _)| name);
-    let taken = taken.filter(|name| !ELSEWHERE.contains(name));
-    let text: String = unpack_all(folder.path());
+    let taken = taken.filter(|name| !TESTED_SEPARATELY.contains(name));
+    let text: String = unpack_all(dir.path());
     let missing: Vec<_> = taken.filter(|name| !text.contains(&format!("\n    {name}:"))).collect();
     assert!(missing.is_empty(), "{missing:?} are not used in any file");
 }
 
 fn unpack_all(into: &Path) -> String {
     unpack(into);
-    let folders = fs::read_dir(into.join("field")).unwrap().map(|one| one.unwrap().path());
-    folders.map(|folder| fs::read_to_string(folder.join("compose.yml")).unwrap()).collect()
+    let dirs = fs::read_dir(into.join("field")).unwrap().map(|one| one.unwrap().path());
+    dirs.map(|dir| fs::read_to_string(dir.join("compose.yml")).unwrap()).collect()
 }

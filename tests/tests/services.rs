@@ -8,13 +8,13 @@ use std::fs::{self, File};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use shoal_tests::{Agent, Host, Managers, skip, turn, until};
+use shoal_tests::{Agent, Host, TestCluster, serial_guard, skip, until};
 
 /// Flags that shorten the monitoring periods for tests.
 const QUICK: [&str; 4] = ["--update-monitor", "500ms", "--rollback-monitor", "500ms"];
 
 /// Compose keys that must appear in an example in docs/services.md.
-const SHOWN: [&str; 26] = [
+const DOCUMENTED_KEYS: [&str; 26] = [
     "condition",
     "constraints",
     "delay",
@@ -67,7 +67,7 @@ fn in_state(agent: &Agent, service: &str, state: &str) -> usize {
 
 #[test]
 fn services_doc_examples_deploy() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -98,7 +98,7 @@ fn services_doc_examples_deploy() {
         examples += text;
     }
     assert!(names.len() >= 25, "{names:?}");
-    for key in SHOWN {
+    for key in DOCUMENTED_KEYS {
         assert!(examples.contains(&format!("{key}:")), "no example has {key}");
     }
     assert_eq!(agent.must(&["secret", "ls", "-q"]) + &agent.must(&["config", "ls", "-q"]), "");
@@ -106,7 +106,7 @@ fn services_doc_examples_deploy() {
 
 #[test]
 fn twenty_updates_under_load_lose_no_request() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -137,9 +137,9 @@ fn twenty_updates_under_load_lose_no_request() {
     }
     load.kill().unwrap();
     load.wait().unwrap();
-    let answers = fs::read_to_string(&log).unwrap();
+    let responses = fs::read_to_string(&log).unwrap();
     // The last line may be truncated.
-    let whole = answers.rsplit_once('\n').unwrap().0;
+    let whole = responses.rsplit_once('\n').unwrap().0;
     let failed: Vec<&str> = whole.lines().filter(|code| *code != "200").collect();
     println!("{} requests, {} failed", whole.lines().count(), failed.len());
     assert!(failed.is_empty(), "{failed:?}");
@@ -149,7 +149,7 @@ fn twenty_updates_under_load_lose_no_request() {
 
 #[test]
 fn failed_update_pauses_or_rolls_back_with_reason() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -159,10 +159,7 @@ fn failed_update_pauses_or_rolls_back_with_reason() {
     let before = tasks(&agent, "web");
     // A missing image.
     let failed = agent.ctl(&["service", "update", "--image", "none:1", "web"]);
-    assert!(
-        failed.code == 1 && failed.stderr.contains("update is paused"),
-        "{failed:#?}"
-    );
+    assert!(failed.code == 1 && failed.stderr.contains("update is paused"), "{failed:#?}");
     assert_eq!(in_state(&agent, "web", "RUNNING"), 3, "all tasks should still be running");
     agent.must(&["service", "rollback", "web"]);
     let after = tasks(&agent, "web");
@@ -209,7 +206,7 @@ fn failed_update_pauses_or_rolls_back_with_reason() {
 
 #[test]
 fn jobs_complete_and_rerun() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -251,7 +248,7 @@ fn jobs_complete_and_rerun() {
 
 #[test]
 fn secrets_stay_off_disk_and_updates_reach_tasks() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -311,7 +308,7 @@ fn secrets_stay_off_disk_and_updates_reach_tasks() {
         until(&format!("{wanted} is restored"), token, |token| token == wanted);
     }
     // Secrets survive an agent restart.
-    agent.end("-9");
+    agent.kill("-9");
     agent.restart();
     assert_eq!(agent.must(&["exec", "web.1", "cat", "/run/secrets/token"]), "second");
     let used = agent.ctl(&["secret", "rm", "key"]);
@@ -327,11 +324,11 @@ fn secrets_stay_off_disk_and_updates_reach_tasks() {
 
 #[test]
 fn global_mode_drain_rebalance_and_placement() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
-    let cluster = Managers::start(1, 2);
+    let cluster = TestCluster::start(1, 2);
     let agent = &cluster.managers[0];
     create(agent, &["--name", "all", "--mode", "global"], &["busybox", "sleep", "1000"]);
     assert_eq!(in_state(agent, "all", "RUNNING"), 3);
@@ -353,9 +350,21 @@ fn global_mode_drain_rebalance_and_placement() {
         });
         running.map(|task| task["serviceName"].as_str().unwrap().to_owned()).collect::<Vec<_>>()
     };
-    until("the global task returns to the node", || on("w2"), |names| names.iter().any(|name| name == "all"));
-    until("a task is rebalanced to the node", || on("w2"), |names| names.iter().any(|name| name == "web"));
-    until("the replaced task has stopped", || in_state(agent, "web", "RUNNING"), |count| *count == 4);
+    until(
+        "the global task returns to the node",
+        || on("w2"),
+        |names| names.iter().any(|name| name == "all"),
+    );
+    until(
+        "a task is rebalanced to the node",
+        || on("w2"),
+        |names| names.iter().any(|name| name == "web"),
+    );
+    until(
+        "the replaced task has stopped",
+        || in_state(agent, "web", "RUNNING"),
+        |count| *count == 4,
+    );
     // An unschedulable task reports the reason and the number of affected nodes.
     let late = agent.ctl(&[
         "service",
@@ -407,7 +416,7 @@ fn global_mode_drain_rebalance_and_placement() {
 }
 
 /// Returns the host port of each running task, by task ID.
-fn given_ports(agent: &Agent, service: &str) -> BTreeMap<String, u16> {
+fn assigned_ports(agent: &Agent, service: &str) -> BTreeMap<String, u16> {
     let tasks = tasks(agent, service).into_iter();
     let running = tasks.filter(|task| task["status"]["state"] == "TASK_STATE_RUNNING");
     let port = |task: Value| {
@@ -419,18 +428,26 @@ fn given_ports(agent: &Agent, service: &str) -> BTreeMap<String, u16> {
 
 /// Asserts that each port reaches its own task. A task responds with its hostname, which is a
 /// prefix of its ID.
-fn answer_by_themselves(agent: &Agent, ports: &BTreeMap<String, u16>) {
+fn assert_ports_reach_tasks(agent: &Agent, ports: &BTreeMap<String, u16>) {
     for (task, port) in ports {
         let own = format!("{}\n", &task[..12]);
-        let is_own = |answer: &Option<String>| answer.as_deref() == Some(own.as_str());
-        until("the task's port responds externally", || agent.host.get_from_outside(*port, "/name"), is_own);
-        until("the task's port responds on loopback", || agent.host.get_from_loopback(*port, "/name"), is_own);
+        let is_own = |response: &Option<String>| response.as_deref() == Some(own.as_str());
+        until(
+            "the task's port responds externally",
+            || agent.host.get_from_outside(*port, "/name"),
+            is_own,
+        );
+        until(
+            "the task's port responds on loopback",
+            || agent.host.get_from_loopback(*port, "/name"),
+            is_own,
+        );
     }
 }
 
 #[test]
 fn each_task_keeps_unique_host_port() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -440,42 +457,48 @@ fn each_task_keeps_unique_host_port() {
     let served = ["busybox", "sh", "-c", serve];
     let args = ["--name", "web", "--replicas", "3", "--publish", "target=80,mode=host"];
     create(&agent, &args, &served);
-    let ports = given_ports(&agent, "web");
+    let ports = assigned_ports(&agent, "web");
     let numbers: BTreeSet<u16> = ports.values().copied().collect();
     assert!(numbers.len() == 3 && numbers.iter().all(|port| *port >= 32_768), "{ports:?}");
-    answer_by_themselves(&agent, &ports);
+    assert_ports_reach_tasks(&agent, &ports);
     let shown = agent.must(&["service", "ps", "web"]);
     for (task, port) in &ports {
         assert!(shown.contains(&format!("*:{port}->80/tcp")), "{shown}");
         assert_eq!(agent.must(&["port", task, "80"]), format!("0.0.0.0:{port}\n"));
     }
 
-    agent.end("-9");
+    agent.kill("-9");
     let (_, port) = ports.first_key_value().unwrap();
-    assert!(agent.host.get_from_outside(*port, "/name").is_some(), "traffic should continue while the agent is down");
+    assert!(
+        agent.host.get_from_outside(*port, "/name").is_some(),
+        "traffic should continue while the agent is down"
+    );
     agent.restart();
-    assert_eq!(given_ports(&agent, "web"), ports, "tasks and ports should be unchanged");
-    answer_by_themselves(&agent, &ports);
+    assert_eq!(assigned_ports(&agent, "web"), ports, "tasks and ports should be unchanged");
+    assert_ports_reach_tasks(&agent, &ports);
     // Later allocations avoid the ports that are in use.
     agent.must(&["service", "scale", "web=4"]);
-    let more = given_ports(&agent, "web");
+    let more = assigned_ports(&agent, "web");
     assert_eq!(more.values().collect::<BTreeSet<_>>().len(), 4, "{more:?}");
-    answer_by_themselves(&agent, &more);
+    assert_ports_reach_tasks(&agent, &more);
     let taken = format!("{port}:80");
     let refused = agent.ctl(&["service", "create", "--publish", &taken, "busybox", "true"]);
-    assert!(refused.code == 1 && refused.stderr.contains("assigned dynamically to one of its tasks"), "{refused:#?}");
+    assert!(
+        refused.code == 1 && refused.stderr.contains("assigned dynamically to one of its tasks"),
+        "{refused:#?}"
+    );
 
     let range = "target=80,published=8100-8101,mode=host";
     create(&agent, &["--name", "few", "--replicas", "2", "--publish", range], &served);
-    let few = given_ports(&agent, "few");
+    let few = assigned_ports(&agent, "few");
     let numbers = |ports: &BTreeMap<String, u16>| ports.values().copied().collect::<BTreeSet<_>>();
     assert_eq!(numbers(&few), BTreeSet::from([8100, 8101]));
-    answer_by_themselves(&agent, &few);
+    assert_ports_reach_tasks(&agent, &few);
     agent.must(&["service", "update", "-q", "--force", "few"]);
-    let replaced = given_ports(&agent, "few");
+    let replaced = assigned_ports(&agent, "few");
     assert!(replaced.keys().all(|task| !few.contains_key(task)), "{replaced:?}");
     assert_eq!(numbers(&replaced), numbers(&few), "the replacements should reuse the port range");
-    answer_by_themselves(&agent, &replaced);
+    assert_ports_reach_tasks(&agent, &replaced);
     agent.must(&["service", "rm", "few"]);
     let closed = || agent.host.get_from_loopback(8100, "/name");
     until("the ports are closed", closed, Option::is_none);
@@ -483,7 +506,7 @@ fn each_task_keeps_unique_host_port() {
 
 #[test]
 fn secret_is_owned_by_container_user() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }

@@ -14,8 +14,9 @@ use std::time::{Duration, Instant};
 const SEEDS: u64 = 200;
 const SECONDS: u64 = 20;
 
-fn number(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |text| text.parse().expect("environment variable should be a number"))
+fn env_number(name: &str, default: u64) -> u64 {
+    std::env::var(name)
+        .map_or(default, |text| text.parse().expect("environment variable should be a number"))
 }
 
 #[test]
@@ -25,9 +26,9 @@ fn restored_manager_does_not_depose_leader() {
 
 #[test]
 fn invariants_hold_under_random_faults() {
-    let first = number("SHOAL_FIRST_SEED", 1);
-    let last = first + number("SHOAL_SEEDS", SEEDS);
-    let end = Instant::now() + Duration::from_secs(number("SHOAL_SECONDS", SECONDS));
+    let first = env_number("SHOAL_FIRST_SEED", 1);
+    let last = first + env_number("SHOAL_SEEDS", SEEDS);
+    let end = Instant::now() + Duration::from_secs(env_number("SHOAL_SECONDS", SECONDS));
     let next = AtomicU64::new(first);
     let failed = std::sync::Mutex::new(Vec::new());
     let work = || {

@@ -9,7 +9,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use shoal_tests::{Agent, example, skip, turn, until};
+use shoal_tests::{Agent, example, serial_guard, skip, until};
 
 fn deploy_hello(agent: &Agent) {
     agent.import_hello();
@@ -19,12 +19,12 @@ fn deploy_hello(agent: &Agent) {
 
 #[test]
 fn hello_example_serves_and_cleans_up() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
     let mut agent = Agent::start();
-    let before = agent.traces();
+    let before = agent.leftovers();
     deploy_hello(&agent);
     assert_eq!(agent.running("hello").len(), 4);
 
@@ -33,7 +33,7 @@ fn hello_example_serves_and_cleans_up() {
     assert!(whoami.contains(r#""count":1"#), "the counter should be reachable by name: {whoami}");
     let replicas: BTreeSet<String> = (0..12)
         .filter_map(|_| agent.host.get_from_outside(8080, "/whoami"))
-        .filter_map(|answer| answer.split('"').nth(3).map(str::to_owned))
+        .filter_map(|response| response.split('"').nth(3).map(str::to_owned))
         .collect();
     assert_eq!(replicas.len(), 3, "all replicas should receive requests");
     assert!(agent.host.get_from_loopback(8080, "/").unwrap().contains("Hello from Shoal"));
@@ -48,8 +48,8 @@ fn hello_example_serves_and_cleans_up() {
     agent.must(&["stack", "rm", "hello"]);
     assert_eq!(agent.must(&["stack", "ls", "-q"]), "");
     until("ports are closed", || agent.host.get_from_loopback(8080, "/"), Option::is_none);
-    agent.end("-TERM");
-    assert_eq!(agent.traces(), before, "the host should be unchanged");
+    agent.kill("-TERM");
+    assert_eq!(agent.leftovers(), before, "the host should be unchanged");
 }
 
 /// Returns the time of each task's last state change, by task ID.
@@ -65,7 +65,7 @@ fn since(agent: &Agent) -> BTreeMap<String, String> {
 
 #[test]
 fn containers_outlive_a_killed_agent() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -73,8 +73,11 @@ fn containers_outlive_a_killed_agent() {
     deploy_hello(&agent);
     let before = agent.running("hello");
     let since_before = since(&agent);
-    agent.end("-9");
-    assert!(agent.host.get_from_outside(8080, "/whoami").is_some(), "traffic should continue while the agent is down");
+    agent.kill("-9");
+    assert!(
+        agent.host.get_from_outside(8080, "/whoami").is_some(),
+        "traffic should continue while the agent is down"
+    );
     // Kill a container while the agent is down.
     let (_, pid, victim) = before.iter().find(|(_, _, name)| name.contains("web")).unwrap().clone();
     Command::new("kill").args(["-9", &pid.to_string()]).status().unwrap();
@@ -92,20 +95,23 @@ fn containers_outlive_a_killed_agent() {
     }
     assert!(after.iter().any(|(_, _, name)| *name == victim));
     let logs = agent.must(&["service", "logs", "hello_web"]);
-    assert!(logs.contains("/whoami"), "output from while the agent was down should be logged: {logs}");
+    assert!(
+        logs.contains("/whoami"),
+        "output from while the agent was down should be logged: {logs}"
+    );
 }
 
 #[test]
 fn stack_recovers_after_reboot() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
     let mut agent = Agent::start();
     deploy_hello(&agent);
     let count = |agent: &Agent| {
-        let answer = agent.host.get_from_outside(8080, "/whoami")?;
-        answer.rsplit(':').next()?.trim_end_matches(['}', '\n']).parse::<u64>().ok()
+        let response = agent.host.get_from_outside(8080, "/whoami")?;
+        response.rsplit(':').next()?.trim_end_matches(['}', '\n']).parse::<u64>().ok()
     };
     until("the counter increases", || count(&agent), |count| count.is_some_and(|count| count > 2));
     agent.reboot();
@@ -116,7 +122,7 @@ fn stack_recovers_after_reboot() {
 
 #[test]
 fn stacks_are_isolated() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -148,13 +154,13 @@ fn stacks_are_isolated() {
 
 #[test]
 fn invalid_files_are_reported_with_location() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
     let agent = Agent::start();
     agent.import_hello();
-    for (text, words) in [
+    for (text, expected) in [
         (
             "services:\n  web:\n    imagee: x\n",
             "wrong.yml:3:5: services.web: unknown key \"imagee\"; did you mean \"image\"?",
@@ -174,7 +180,7 @@ fn invalid_files_are_reported_with_location() {
         let file = agent.file("wrong.yml", text);
         let output = agent.ctl(&["stack", "deploy", "-f", &file, "wrong"]);
         assert_eq!(output.code, 1, "{output:#?}");
-        assert!(output.stderr.contains(words), "want {words:?} in {output:#?}");
+        assert!(output.stderr.contains(expected), "want {expected:?} in {output:#?}");
     }
     let missing = agent.ctl(&["stack", "deploy", "-f", "/nowhere.yml"]);
     assert!(missing.code == 1 && missing.stderr.contains("/nowhere.yml"), "{missing:#?}");
@@ -184,7 +190,7 @@ fn invalid_files_are_reported_with_location() {
 
 #[test]
 fn failed_deploy_reports_cause_and_cleans_up() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -198,7 +204,7 @@ fn failed_deploy_reports_cause_and_cleans_up() {
         .spawn()
         .unwrap();
     until("the port is taken", || agent.host.run("ss", &["-ltn"]), |out| out.contains(":8082"));
-    for (service, words) in [
+    for (service, expected) in [
         ("image: 127.0.0.1:9/none:1", "127.0.0.1:9"),
         ("image: shoal-hello\n    command: /nothing", "\"/nothing\": no such file"),
         ("image: shoal-hello\n    user: nobody", "no user \"nobody\""),
@@ -216,22 +222,22 @@ fn failed_deploy_reports_cause_and_cleans_up() {
         let file = agent.file("bad.yml", &text);
         let output = agent.ctl(&["stack", "deploy", "-f", &file, "bad", "--timeout", "6s"]);
         assert_eq!(output.code, 1, "{service}: {output:#?}");
-        assert!(output.stderr.contains(words), "{service}: want {words:?} in {output:#?}");
+        assert!(output.stderr.contains(expected), "{service}: want {expected:?} in {output:#?}");
         agent.must(&["stack", "rm", "bad"]);
     }
     taken.kill().unwrap();
     taken.wait().unwrap();
-    assert!(agent.traces().starts_with("shims: 0\ncontainers: 0\n"), "{}", agent.traces());
+    assert!(agent.leftovers().starts_with("shims: 0\ncontainers: 0\n"), "{}", agent.leftovers());
 }
 
 #[test]
 fn named_generic_resources_are_assigned_exclusively() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
     let mut agent = Agent::prepare();
-    agent.settings("generic-resources = [\"gpu=gpu-b\", \"gpu=gpu-a\"]\n");
+    agent.write_config("generic-resources = [\"gpu=gpu-b\", \"gpu=gpu-a\"]\n");
     agent.restart();
     agent.import_busybox();
     let text = r#"
@@ -249,11 +255,11 @@ services:
 "#;
     let file = agent.file("app.yml", text);
     agent.must(&["stack", "deploy", "-f", &file, "app", "--detach"]);
-    let said = || {
+    let printed = || {
         let logs = agent.ctl(&["service", "logs", "--no-task", "app_web"]).stdout;
         logs.split_whitespace().map(str::to_owned).collect::<BTreeSet<_>>()
     };
-    until("two tasks have one GPU each", said, |said| said.iter().eq(["gpu-a", "gpu-b"]));
+    until("two tasks have one GPU each", printed, |printed| printed.iter().eq(["gpu-a", "gpu-b"]));
     until(
         "the third task is pending",
         || agent.must(&["stack", "ps", "--no-trunc", "app"]),
@@ -267,7 +273,7 @@ services:
 
 #[test]
 fn agents_can_share_host_but_not_directories() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -305,7 +311,7 @@ fn agents_can_share_host_but_not_directories() {
 
 #[test]
 fn agent_requires_root_and_ctl_requires_agent() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -326,7 +332,7 @@ fn agent_requires_root_and_ctl_requires_agent() {
 /// The agent trusts the state in its directories, which can define privileged containers.
 #[test]
 fn agent_directories_and_parents_must_be_root_owned() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -334,14 +340,14 @@ fn agent_directories_and_parents_must_be_root_owned() {
     let [theirs, link] = ["theirs", "link"].map(|name| agent.dir().join(name));
     fs::create_dir_all(theirs.join("data")).unwrap();
     symlink(&theirs, &link).unwrap();
-    let starts = |folder: &Path| {
+    let starts = |dir: &Path| {
         let mut command = agent.host.command(shoal_tests::binary("agent").to_str().unwrap());
-        command.arg("--data-dir").arg(folder.join("data"));
+        command.arg("--data-dir").arg(dir.join("data"));
         // With --end-containers, the agent exits on its own.
         command.arg("--run-dir").arg(agent.dir().join("run")).arg("--end-containers");
         let output = command.output().unwrap();
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        if output.status.success() { Ok(()) } else { Err(said) }
+        let printed = String::from_utf8_lossy(&output.stderr).into_owned();
+        if output.status.success() { Ok(()) } else { Err(printed) }
     };
     let (root, nobody) = (Some(0), Some(65_534));
     let open = |mode| fs::set_permissions(&theirs, PermissionsExt::from_mode(mode)).unwrap();
@@ -358,7 +364,7 @@ fn agent_directories_and_parents_must_be_root_owned() {
 
 #[test]
 fn failed_update_keeps_running_tasks() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }

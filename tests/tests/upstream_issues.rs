@@ -12,7 +12,7 @@ use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
 use shoal_tests::connectivity::get;
-use shoal_tests::{Agent, Managers, binary, skip, turn, until};
+use shoal_tests::{Agent, TestCluster, binary, serial_guard, skip, until};
 
 fn start() -> Agent {
     let agent = Agent::start();
@@ -25,7 +25,7 @@ fn deploy(agent: &Agent, name: &str, text: &str) -> shoal_tests::Output {
     agent.ctl(&["stack", "deploy", "-f", &file, "--timeout", "60s", name])
 }
 
-fn deployed(agent: &Agent, name: &str, text: &str) {
+fn must_deploy(agent: &Agent, name: &str, text: &str) {
     let output = deploy(agent, name, text);
     assert_eq!(output.code, 0, "{output:#?}\n{}", agent.ctl(&["stack", "ps", name]).stdout);
 }
@@ -33,7 +33,7 @@ fn deployed(agent: &Agent, name: &str, text: &str) {
 /// docker/compose#9938: quotes, `#` and variables in env files.
 #[test]
 fn env_file_quotes_comments_and_variables_are_parsed() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -57,22 +57,22 @@ K7='${K0}'
     command: sleep 1000
     stop_grace_period: 0s
 ";
-    deployed(&agent, "t1", text);
+    must_deploy(&agent, "t1", text);
     let seen = agent.must(&["exec", "t1_web", "sh", "-c", "env | grep -E '^(K|FROM)' | sort"]);
-    let right = "FROM_DOTENV=x/y\nK0=val#kept\nK1=val #kept\nK2=a\"#\"b\nK3=a\"#\"b\nK4=one\nK5=\n\
+    let expected = "FROM_DOTENV=x/y\nK0=val#kept\nK1=val #kept\nK2=a\"#\"b\nK3=a\"#\"b\nK4=one\nK5=\n\
                  K6=val#kept-more\nK7=${K0}\n";
-    assert_eq!(seen, right);
+    assert_eq!(seen, expected);
 }
 
 /// docker/compose#13391: a failed or interrupted deploy breaks the next deploy.
 #[test]
 fn interrupted_deploys_do_not_block_next_deploy() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
     let agent = start();
-    let folder = agent.dir().join("mounted");
+    let dir = agent.dir().join("mounted");
     let text = format!(
         "services:
   web:
@@ -83,7 +83,7 @@ fn interrupted_deploys_do_not_block_next_deploy() {
     volumes:
       - {{type: bind, source: {}, target: /data, bind: {{create_host_path: false}}}}
 ",
-        folder.display()
+        dir.display()
     );
     let file = agent.file("t4.yml", &text);
     let socket = format!("unix://{}", agent.socket().display());
@@ -96,13 +96,13 @@ fn interrupted_deploys_do_not_block_next_deploy() {
         let _ = client.kill();
         client.wait().unwrap();
     }
-    fs::create_dir(&folder).unwrap();
-    deployed(&agent, "t4", &text);
+    fs::create_dir(&dir).unwrap();
+    must_deploy(&agent, "t4", &text);
     assert_eq!(agent.must(&["ps", "-aq"]).lines().count(), 1, "no stale containers should remain");
     assert_eq!(agent.must(&["exec", "web", "echo", "there"]), "there\n");
     agent.must(&["stack", "rm", "t4"]);
     // The shared cgroup and network device persist for the agent's lifetime.
-    let traces = || agent.traces();
+    let traces = || agent.leftovers();
     until("no shims or containers remain", traces, |now| {
         now.starts_with("shims: 0\ncontainers: 0\n")
     });
@@ -111,7 +111,7 @@ fn interrupted_deploys_do_not_block_next_deploy() {
 /// Dokploy/dokploy#2497: both successful and failed deploys cause downtime.
 #[test]
 fn successful_and_failed_updates_cause_no_downtime() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -130,15 +130,15 @@ fn successful_and_failed_updates_cause_no_downtime() {
 "
         )
     };
-    deployed(&agent, "t5", &text(1, 0));
+    must_deploy(&agent, "t5", &text(1, 0));
     let is_over = AtomicBool::new(false);
     let seen = scope(|scope| {
         let client = scope.spawn(|| {
             let mut seen = Vec::new();
             while !is_over.load(Ordering::Relaxed) {
-                let answer = agent.host.get_from_outside(8105, "/").unwrap_or("lost".to_owned());
-                if seen.last() != Some(&answer) {
-                    seen.push(answer);
+                let response = agent.host.get_from_outside(8105, "/").unwrap_or("lost".to_owned());
+                if seen.last() != Some(&response) {
+                    seen.push(response);
                 }
                 sleep(Duration::from_millis(20));
             }
@@ -152,14 +152,14 @@ fn successful_and_failed_updates_cause_no_downtime() {
         client.join().unwrap()
     });
     // With start-first, both versions may respond briefly.
-    assert!(seen.iter().all(|answer| ["1\n", "2\n"].contains(&answer.as_str())), "{seen:?}");
+    assert!(seen.iter().all(|response| ["1\n", "2\n"].contains(&response.as_str())), "{seen:?}");
     assert_eq!([&seen[0], &seen[seen.len() - 1]], ["1\n", "2\n"]);
 }
 
 /// A `ctl` process that follows a log and writes it to a file.
-struct Follower(Child, std::path::PathBuf);
+struct LogFollower(Child, std::path::PathBuf);
 
-impl Follower {
+impl LogFollower {
     fn new(agent: &Agent, name: &str, args: &[&str]) -> Self {
         let path = agent.dir().join(name);
         let socket = format!("unix://{}", agent.socket().display());
@@ -173,7 +173,7 @@ impl Follower {
     }
 }
 
-impl Drop for Follower {
+impl Drop for LogFollower {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -183,7 +183,7 @@ impl Drop for Follower {
 /// Simulates `ctl service logs web | less`.
 #[test]
 fn stalled_log_reader_blocks_neither_node_nor_other_readers() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -219,7 +219,7 @@ fn stalled_log_reader_blocks_neither_node_nor_other_readers() {
 /// docker/cli#5305: `logs -f` exits when the container restarts.
 #[test]
 fn logs_are_followed_through_restarts_and_new_tasks() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -230,13 +230,18 @@ fn logs_are_followed_through_restarts_and_new_tasks() {
     agent.must(&run);
     let again = format!("{line} sleep 0.5; exit 1");
     agent.must(&["service", "create", "-d", "--name", "t20s", "busybox", "sh", "-c", &again]);
-    let single = Follower::new(&agent, "single", &["logs", "-f", "t20"]);
-    let service = Follower::new(&agent, "service", &["service", "logs", "-f", "--no-task", "t20s"]);
+    let single = LogFollower::new(&agent, "single", &["logs", "-f", "t20"]);
+    let service =
+        LogFollower::new(&agent, "service", &["service", "logs", "-f", "--no-task", "t20s"]);
     for restarts in 1..=3 {
         until("the container has started", || single.lines(), |lines| lines.len() >= restarts);
         agent.must(&["restart", "-t", "0", "t20"]);
     }
-    until("the follower has output from every restart", || single.lines(), |lines| lines.len() >= 4);
+    until(
+        "the follower has output from every restart",
+        || single.lines(),
+        |lines| lines.len() >= 4,
+    );
     until("the follower has output from three tasks", || service.lines(), |lines| lines.len() >= 3);
     for lines in [single.lines(), service.lines()] {
         let different: BTreeSet<&String> = lines.iter().collect();
@@ -248,11 +253,11 @@ fn logs_are_followed_through_restarts_and_new_tasks() {
 /// on 127.0.0.1 is reachable externally.
 #[test]
 fn partitioned_node_catches_up_and_loopback_port_stays_local() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let cluster = Managers::start(1, 2);
+    let cluster = TestCluster::start(1, 2);
     let manager = &cluster.managers[0];
     let text = |version: u32| {
         format!(
@@ -266,12 +271,12 @@ fn partitioned_node_catches_up_and_loopback_port_stays_local() {
 "
         )
     };
-    deployed(manager, "t22", &text(1));
+    must_deploy(manager, "t22", &text(1));
     let hosts: Vec<_> = cluster.agents().iter().map(|agent| &agent.host).collect();
     for (index, host) in hosts.iter().enumerate() {
         let own = || get(host, "http://127.0.0.1:8108");
-        until("the service responds on each node's loopback", own, |answer| {
-            answer.as_deref() == Some("1\n")
+        until("the service responds on each node's loopback", own, |response| {
+            response.as_deref() == Some("1\n")
         });
         let other = format!("http://{}:8108", hosts[(index + 1) % 3].address());
         assert_eq!(get(host, &other), None, "{other}");
@@ -282,24 +287,27 @@ fn partitioned_node_catches_up_and_loopback_port_stays_local() {
     let begun = Instant::now();
     let _ =
         manager.ctl(&["stack", "deploy", "-d", "-f", &manager.file("t22.yml", &text(2)), "t22"]);
-    let answers =
+    let responses =
         |host| (0..6).filter_map(|_| get(host, "http://127.0.0.1:8122")).collect::<Vec<_>>();
     let is_new =
-        |answers: &Vec<String>| answers.len() == 6 && answers.iter().all(|one| one == "2\n");
+        |responses: &Vec<String>| responses.len() == 6 && responses.iter().all(|one| one == "2\n");
     for host in &hosts[..2] {
-        until("the reachable nodes serve the new version", || answers(host), is_new);
+        until("the reachable nodes serve the new version", || responses(host), is_new);
     }
     println!("updated after {:.1} s", begun.elapsed().as_secs_f64());
     let running = manager.running("t22");
     cluster.switch.plug(3, true);
     until("w2 is ready again", nodes, |nodes| nodes["w2"].state == "READY");
     for host in &hosts {
-        let seen = || (answers(host), manager.must(&["stack", "ps", "t22"]));
-        until("every node serves only the new version", seen, |(answers, _)| is_new(answers));
+        let seen = || (responses(host), manager.must(&["stack", "ps", "t22"]));
+        until("every node serves only the new version", seen, |(responses, _)| is_new(responses));
     }
     let now = || manager.running("t22");
     until("three tasks are running", now, |tasks| tasks.len() == 3);
-    assert!(running.iter().filter(|task| now().contains(task)).count() >= 2, "the updated tasks should keep running");
+    assert!(
+        running.iter().filter(|task| now().contains(task)).count() >= 2,
+        "the updated tasks should keep running"
+    );
     manager.must(&["stack", "rm", "t22"]);
 }
 
@@ -308,7 +316,7 @@ fn partitioned_node_catches_up_and_loopback_port_stays_local() {
 /// boot.
 #[test]
 fn early_health_check_counts_and_boot_failures_are_retried() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -326,15 +334,15 @@ fn early_health_check_counts_and_boot_failures_are_retried() {
     depends_on: {db: {condition: service_healthy}}
 ";
     let begun = Instant::now();
-    deployed(&agent, "t24", text);
+    must_deploy(&agent, "t24", text);
     assert!(begun.elapsed() < Duration::from_secs(12), "{:?}", begun.elapsed());
     agent.must(&["stack", "rm", "t24"]);
 
-    let folder = agent.dir().join("late");
-    fs::create_dir(&folder).unwrap();
+    let dir = agent.dir().join("late");
+    fs::create_dir(&dir).unwrap();
     let own = ["address", "add", "192.0.2.9/24", "dev", "up0"];
     let _ = agent.host.run("ip", &own);
-    let mount = format!("type=bind,src={},dst=/d", folder.display());
+    let mount = format!("type=bind,src={},dst=/d", dir.display());
     let run = [
         "run",
         "-d",
@@ -348,11 +356,11 @@ fn early_health_check_counts_and_boot_failures_are_retried() {
         "192.0.2.9:8124:80",
     ];
     agent.must(&[&run[..], &["busybox", "httpd", "-f", "-p", "80"]].concat());
-    fs::remove_dir(&folder).unwrap();
+    fs::remove_dir(&dir).unwrap();
     agent.reboot();
     let is_up = || agent.ctl(&["exec", "t24", "true"]).code == 0;
     assert!(!is_up(), "the container should not start without its mount and address");
-    fs::create_dir(&folder).unwrap();
+    fs::create_dir(&dir).unwrap();
     let _ = agent.host.run("ip", &own);
     until("the container is running", is_up, |is_up| *is_up);
 }

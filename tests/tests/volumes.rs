@@ -9,11 +9,11 @@ use std::path::Path;
 use std::process::Command;
 
 use serde_json::Value;
-use shoal_tests::{Agent, Mounted, binary, busybox_root, skip, turn, until};
+use shoal_tests::{Agent, MountGuard, binary, busybox_root, serial_guard, skip, until};
 
 #[test]
 fn volumes_persist_and_cannot_be_removed_while_in_use() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -49,12 +49,12 @@ fn volumes_persist_and_cannot_be_removed_while_in_use() {
     assert_eq!(fs::read_to_string(format!("{mountpoint}/file")).unwrap(), "kept\n");
     // A stopped container still counts as using its volumes.
     for (volume, user) in [("data", "web"), ("app_data", "app_db.1")] {
-        let refused = agent.ends(1, &["volume", "rm", volume]);
+        let refused = agent.expect_exit(1, &["volume", "rm", volume]);
         assert!(refused.stderr.contains(&format!("in use by {user};")), "{refused:#?}");
     }
-    agent.ends(1, &["volume", "rm", "nothing"]);
-    agent.ends(0, &["volume", "rm", "-f", "nothing"]);
-    agent.ends(1, &["volume", "create", "../data"]);
+    agent.expect_exit(1, &["volume", "rm", "nothing"]);
+    agent.expect_exit(0, &["volume", "rm", "-f", "nothing"]);
+    agent.expect_exit(1, &["volume", "create", "../data"]);
     let none = agent.must(&["volume", "prune", "-f"]);
     assert_eq!(none, "Total reclaimed space: 0B\n", "the anonymous volume is still used by web");
 
@@ -88,7 +88,7 @@ fn import_data(agent: &Agent) {
 
 #[test]
 fn volume_is_populated_only_at_container_creation() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -104,24 +104,24 @@ fn volume_is_populated_only_at_container_creation() {
     agent.must(&["wait", "first"]);
     agent.must(&["start", "first"]);
     agent.must(&["wait", "first"]);
-    agent.ends(1, &["run", "--rm", "-v", "pages:/d", "busybox", "test", "-e", "/d/page"]);
+    agent.expect_exit(1, &["run", "--rm", "-v", "pages:/d", "busybox", "test", "-e", "/d/page"]);
     // A new container populates the empty volume again, unless it uses nocopy.
     agent.must(&["create", "--name", "none", "-v", "pages:/data/sub:nocopy", "data"]);
-    agent.ends(1, &["run", "--rm", "-v", "pages:/d", "busybox", "test", "-e", "/d/page"]);
+    agent.expect_exit(1, &["run", "--rm", "-v", "pages:/d", "busybox", "test", "-e", "/d/page"]);
     agent.must(&["create", "--name", "second", "-v", "pages:/data/sub", "data"]);
     assert_eq!(agent.must(&see), "from the image");
 }
 
 /// Number of files in the test image, enough to make copying slow.
-const MANY: usize = 10_000;
+const FILE_COUNT: usize = 10_000;
 
 /// Kills an agent while it populates the volume "many", and returns the restarted agent.
-fn killed_while_filling(begin: &[&str]) -> Agent {
+fn crash_while_populating(begin: &[&str]) -> Agent {
     let mut agent = Agent::start();
     let root = agent.dir().join("many");
     busybox_root(&root);
     fs::create_dir(root.join("data")).unwrap();
-    for number in 0..MANY {
+    for number in 0..FILE_COUNT {
         fs::write(root.join(format!("data/{number}")), "").unwrap();
     }
     let archive = agent.dir().join("many.tar");
@@ -137,34 +137,37 @@ fn killed_while_filling(begin: &[&str]) -> Agent {
     let copying = || Some(fs::read_dir(&files).ok()?.next()?.ok()?.path().join("files"));
     let copied = || copying().and_then(|at| fs::read_dir(at).ok()).map_or(0, Iterator::count);
     until("files are copied", copied, |count| *count > 0);
-    agent.end("-9");
+    agent.kill("-9");
     client.kill().unwrap();
     client.wait().unwrap();
-    assert!(copied() < MANY, "the copy finished before the agent was killed");
+    assert!(copied() < FILE_COUNT, "the copy finished before the agent was killed");
     agent.restart();
     agent
 }
 
 #[test]
 fn volume_population_is_atomic_across_agent_crash() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
     let mount = "type=volume,source=many,target=/data";
     let create = ["service", "create", "--name", "web", "--mount", mount];
     let rest = ["--mount", "source=later,target=/etc", "many", "sleep", "1000"];
-    let agent = killed_while_filling(&[&create[..], &rest].concat());
+    let agent = crash_while_populating(&[&create[..], &rest].concat());
     let services = || agent.must(&["service", "ls"]);
     until("the service runs", services, |services| services.contains("1/1"));
     let files = agent.dir().join("data/volumes/many/_data");
-    assert_eq!(fs::read_dir(&files).unwrap().count(), MANY);
-    assert!(agent.dir().join("data/volumes/later/_data/passwd").exists(), "the second volume should be populated too");
+    assert_eq!(fs::read_dir(&files).unwrap().count(), FILE_COUNT);
+    assert!(
+        agent.dir().join("data/volumes/later/_data/passwd").exists(),
+        "the second volume should be populated too"
+    );
     drop(agent);
 
     // The partially created container is discarded, and its files do not appear in the next
     // container's volume.
-    let agent = killed_while_filling(&["create", "--name", "web", "-v", "many:/data", "many"]);
+    let agent = crash_while_populating(&["create", "--name", "web", "-v", "many:/data", "many"]);
     until("the container is removed", || agent.must(&["ps", "-aq"]), String::is_empty);
     agent.must(&["create", "--name", "web", "-v", "many:/etc", "many"]);
     let files = fs::read_dir(agent.dir().join("data/volumes/many/_data")).unwrap();
@@ -175,7 +178,7 @@ fn volume_population_is_atomic_across_agent_crash() {
 
 #[test]
 fn local_user_cannot_access_container_files() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -184,15 +187,18 @@ fn local_user_cannot_access_container_files() {
     agent.must(&["run", "-d", "--name", "web", "-v", "files:/data", "data", "sleep", "1000"]);
     agent.must(&["exec", "web", "cp", "-p", "/data/busybox", "/root/own"]);
     // The agent also tightens directories that an older version left accessible.
-    agent.end("-TERM");
-    for folder in ["", "data", "data/volumes", "data/files", "run/containers"] {
+    agent.kill("-TERM");
+    for dir in ["", "data", "data/volumes", "data/files", "run/containers"] {
         let open = Permissions::from_mode(0o755);
-        fs::set_permissions(agent.dir().join(folder), open).unwrap();
+        fs::set_permissions(agent.dir().join(dir), open).unwrap();
     }
     agent.restart();
     let found = Command::new("find").arg(agent.dir()).args(["-perm", "-4000"]).output().unwrap();
     let found = String::from_utf8(found.stdout).unwrap();
-    assert!(found.lines().count() >= 3, "expected setuid files in the image, volume and container: {found}");
+    assert!(
+        found.lines().count() >= 3,
+        "expected setuid files in the image, volume and container: {found}"
+    );
     let files = agent.dir().join("data/files");
     let hosts = Command::new("find").arg(files).args(["-type", "f"]).output().unwrap();
     let hosts = String::from_utf8(hosts.stdout).unwrap();
@@ -230,7 +236,7 @@ fn with_volume(mount: &str, volume: &str) -> String {
 
 #[test]
 fn changed_volume_options_apply_without_hiding_data() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -254,27 +260,26 @@ fn changed_volume_options_apply_without_hiding_data() {
     assert_eq!(deploy(&agent, &with_volume("data:/x", "{}")).code, 0);
     agent.must(&["exec", "web", "touch", "/x/kept"]);
     let refused = deploy(&agent, &with_volume("data:/x", &memory("10m")));
-    let words =
-        "app.yml:8:10: volumes.data.driver_opts: volume app_data has local data on node";
+    let words = "app.yml:8:10: volumes.data.driver_opts: volume app_data has local data on node";
     assert!(refused.code == 1 && refused.stderr.contains(words), "{refused:#?}");
     agent.must(&["exec", "web", "test", "-e", "/x/kept"]);
 
     // A volume backed by a host directory.
-    let folder = agent.dir().join("folder");
-    fs::create_dir(&folder).unwrap();
-    fs::write(folder.join("page"), "of the node's").unwrap();
-    let device = format!("device={}", folder.display());
+    let dir = agent.dir().join("folder");
+    fs::create_dir(&dir).unwrap();
+    fs::write(dir.join("page"), "of the node's").unwrap();
+    let device = format!("device={}", dir.display());
     agent.must(&["volume", "create", "-o", "type=none", "-o", "o=bind", "-o", &device, "bound"]);
     let read = ["run", "--rm", "-v", "bound:/b", "busybox", "cat", "/b/page"];
     assert_eq!(agent.must(&read), "of the node's");
     agent.must(&["volume", "rm", "bound"]);
-    assert!(folder.join("page").exists());
+    assert!(dir.join("page").exists());
 }
 
 /// Reachable servers are tested in `shares`.
 #[test]
 fn unreachable_nfs_server_fails_fast() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -293,14 +298,14 @@ fn unreachable_nfs_server_fails_fast() {
 
 #[test]
 fn subpath_confines_container_to_subdirectory() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
     let agent = Agent::start();
     agent.import_busybox();
-    let make = "mkdir -p /d/only/in /d/secret; ln -s / /d/out; ln -s only /d/link";
-    agent.must(&["run", "--rm", "-v", "app_data:/d", "busybox", "sh", "-c", make]);
+    let setup = "mkdir -p /d/only/in /d/secret; ln -s / /d/out; ln -s only /d/link";
+    agent.must(&["run", "--rm", "-v", "app_data:/d", "busybox", "sh", "-c", setup]);
     let part = |path: &str| {
         let mount =
             format!("{{type: volume, source: data, target: /x, volume: {{subpath: {path}}}}}");
@@ -311,7 +316,9 @@ fn subpath_confines_container_to_subdirectory() {
         assert_eq!(deployed.code, 0, "{deployed:#?}");
         assert_eq!(agent.must(&["exec", "web", "ls", "/x"]), "in\n", "{path}");
     }
-    for (path, words) in [("out", "out resolves outside the volume"), ("none", "subpath none does not exist")] {
+    for (path, words) in
+        [("out", "out resolves outside the volume"), ("none", "subpath none does not exist")]
+    {
         let refused = part(path);
         assert!(refused.code == 1 && refused.stderr.contains(words), "{path}: {refused:#?}");
     }
@@ -321,7 +328,7 @@ fn subpath_confines_container_to_subdirectory() {
 
 #[test]
 fn external_volume_is_not_created() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -338,7 +345,7 @@ fn external_volume_is_not_created() {
 
 #[test]
 fn image_mounts_are_read_only() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -354,14 +361,14 @@ fn image_mounts_are_read_only() {
     assert_eq!(deployed.code, 0, "{deployed:#?}\n{}", agent.log());
     let see = ["exec", "web", "cat", "/x/page"];
     assert_eq!(agent.must(&see), "from the image");
-    let refused = agent.ends(1, &["exec", "web", "touch", "/x/page"]);
+    let refused = agent.expect_exit(1, &["exec", "web", "touch", "/x/page"]);
     assert!(refused.stderr.contains("Read-only file system"), "{refused:#?}");
     // The image counts as in use, even after an agent restart.
-    agent.ends(1, &["image", "rm", "data"]);
-    agent.end("-9");
+    agent.expect_exit(1, &["image", "rm", "data"]);
+    agent.kill("-9");
     agent.restart();
     assert_eq!(agent.must(&see), "from the image");
-    agent.ends(1, &["image", "rm", "data"]);
+    agent.expect_exit(1, &["image", "rm", "data"]);
     let refused = deploy(&agent, &text("none"));
     assert!(refused.stderr.contains("subpath none does not exist"), "{refused:#?}");
     agent.must(&["stack", "rm", "app"]);
@@ -377,14 +384,14 @@ fn image_mounts_are_read_only() {
 
 /// Returns a `--mount` value for a volume at /v, backed by a subdirectory of the agent's test
 /// directory.
-fn bound(agent: &Agent, volume: &str, folder: &str) -> String {
-    let device = agent.dir().join(folder).display().to_string();
+fn bind_volume(agent: &Agent, volume: &str, dir: &str) -> String {
+    let device = agent.dir().join(dir).display().to_string();
     format!("src={volume},dst=/v,volume-opt=type=none,volume-opt=o=bind,volume-opt=device={device}")
 }
 
 #[test]
 fn volume_options_do_not_change_on_copy_or_while_in_use() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -397,28 +404,33 @@ fn volume_options_do_not_change_on_copy_or_while_in_use() {
             "--name",
             name,
             "--mount",
-            &bound(&agent, "moved", name),
+            &bind_volume(&agent, "moved", name),
             "busybox",
             "true",
         ]);
     }
     agent.must(&["export", "-o", "/dev/null", "old"]);
-    assert!(agent.ends(1, &["cp", "old:/v", "-"]).stderr.contains("have changed since the container used it"));
+    assert!(
+        agent
+            .expect_exit(1, &["cp", "old:/v", "-"])
+            .stderr
+            .contains("have changed since the container used it")
+    );
     agent.must(&["cp", "new:/v", "-"]);
     assert!(
         agent.must(&["volume", "inspect", "-f", "{{.Mountpoint}}", "moved"]).ends_with("/new\n")
     );
 
     agent.must(&["run", "-d", "--name", "app", "-v", "plain:/v", "busybox", "sleep", "1000"]);
-    let other = ["run", "--rm", "--mount", &bound(&agent, "plain", "new"), "busybox", "true"];
-    assert!(agent.ends(125, &other).stderr.contains("is in use"));
+    let other = ["run", "--rm", "--mount", &bind_volume(&agent, "plain", "new"), "busybox", "true"];
+    assert!(agent.expect_exit(125, &other).stderr.contains("is in use"));
     agent.must(&["kill", "app"]);
     agent.must(&other);
 }
 
 #[test]
 fn volume_is_populated_after_rejected_task() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -435,7 +447,7 @@ fn volume_is_populated_after_rejected_task() {
         "--stop-grace-period",
         "0s",
     ];
-    let mounts = ["--mount", &bound(&agent, "late", "late"), "--mount", "dst=/data"];
+    let mounts = ["--mount", &bind_volume(&agent, "late", "late"), "--mount", "dst=/data"];
     agent.must(&[&create[..], &mounts, &["data", "sleep", "1000"]].concat());
     until(
         "the task is rejected",
@@ -449,7 +461,7 @@ fn volume_is_populated_after_rejected_task() {
 
 #[test]
 fn task_keeps_volumes_after_forced_image_removal() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -471,14 +483,14 @@ fn task_keeps_volumes_after_forced_image_removal() {
 
 #[test]
 fn host_mount_on_volume_directory_is_preserved() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
     let agent = Agent::start();
     agent.import_busybox();
     agent.must(&["volume", "create", "disk"]);
-    let disk = Mounted(agent.dir().join("data/volumes/disk/_data"));
+    let disk = MountGuard(agent.dir().join("data/volumes/disk/_data"));
     assert!(
         Command::new("mount")
             .args(["-t", "tmpfs", "disk"])
@@ -494,7 +506,7 @@ fn host_mount_on_volume_directory_is_preserved() {
 
 #[test]
 fn copy_from_stopped_container_sees_volume_under_tmpfs() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -507,7 +519,7 @@ fn copy_from_stopped_container_sees_volume_under_tmpfs() {
         agent.must(&[&run[..], &mounts, &["touch", "/app/tmp/in/kept"]].concat());
         assert!(agent.must(&["cp", "job:/app", "-"]).contains("app/tmp/in/kept"));
         agent.must(&["cp", &file, "job:/app/tmp/in"]);
-        agent.ends(1, &["cp", &file, "job:/app/tmp"]);
+        agent.expect_exit(1, &["cp", &file, "job:/app/tmp"]);
         agent.must(&["rm", "-v", "job"]);
     }
 }

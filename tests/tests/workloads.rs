@@ -9,9 +9,9 @@ use std::thread;
 use std::time::Duration;
 
 use serde_json::Value;
-use shoal_tests::client::{Client, Manner, Seen};
+use shoal_tests::client::{Client, ClientMode, ClientReport};
 use shoal_tests::{
-    Agent, Host, Managers, Output, binary, example, lacks_packed, skip, turn, until,
+    Agent, Host, Output, TestCluster, binary, example, images_missing, serial_guard, skip, until,
 };
 
 const IMAGES: [&str; 4] = ["haproxy", "nginx", "postgres", "redis"];
@@ -35,26 +35,27 @@ fn deploy(agent: &Agent, version: &str) {
 fn get(host: &Host, address: &str) -> Option<String> {
     let url = format!("http://{address}/");
     let output = host.command("curl").args(["-fsS", "-m", "5", &url]).output().unwrap();
-    let answer = String::from_utf8_lossy(&output.stdout).trim().to_owned();
-    output.status.success().then_some(answer)
+    let response = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+    output.status.success().then_some(response)
 }
 
 /// Runs a command in a one-off container on the database network.
-fn beside(agent: &Agent, image_and_command: &[&str]) -> Output {
+fn run_on_backend(agent: &Agent, image_and_command: &[&str]) -> Output {
     let password = format!("PGPASSWORD={PASSWORD}");
     let run = ["run", "--rm", "--network", "shop_back", "-e", &password];
     agent.ctl(&[&run[..], image_and_command].concat())
 }
 
 fn redis(agent: &Agent, command: &[&str]) -> String {
-    let output = beside(agent, &[&["redis", "redis-cli", "-h", "cache"][..], command].concat());
+    let output =
+        run_on_backend(agent, &[&["redis", "redis-cli", "-h", "cache"][..], command].concat());
     assert_eq!(output.code, 0, "redis-cli {command:?}: {output:#?}");
     output.stdout.trim().to_owned()
 }
 
 fn sql(agent: &Agent, query: &str) -> String {
     let psql = ["postgres", "psql", "-qAt", "-h", "db", "-U", "postgres", "-c", query];
-    let output = beside(agent, &psql);
+    let output = run_on_backend(agent, &psql);
     assert_eq!(output.code, 0, "{query}: {output:#?}");
     output.stdout.trim().to_owned()
 }
@@ -70,18 +71,18 @@ fn running(agent: &Agent, service: &str) -> Vec<Value> {
 }
 
 /// Returns the number of tasks of `version` that responded.
-fn of_version(seen: &Seen, version: &str) -> usize {
+fn count_version(seen: &ClientReport, version: &str) -> usize {
     let end = format!(" {version}");
-    seen.answers.iter().filter(|answer| answer.ends_with(&end)).count()
+    seen.responses.iter().filter(|response| response.ends_with(&end)).count()
 }
 
 #[test]
 fn shop_example_updates_under_keep_alive_clients() {
-    let _turn = turn();
-    if skip() || lacks_packed(IMAGES) {
+    let _turn = serial_guard();
+    if skip() || images_missing(IMAGES) {
         return;
     }
-    let cluster = Managers::start(1, 2);
+    let cluster = TestCluster::start(1, 2);
     let agent = &cluster.managers[0];
     for agent in cluster.agents() {
         IMAGES.into_iter().for_each(|image| agent.import_packed(image));
@@ -99,9 +100,9 @@ fn shop_example_updates_under_keep_alive_clients() {
         let address = format!("{}:8080", agent.host.address());
         let one = || get(&outside, &address);
         until("the port is open", one, Option::is_some);
-        let answers: Vec<String> = (0..6).filter_map(|_| one()).collect();
-        let different: BTreeSet<&String> = answers.iter().collect();
-        assert_eq!((answers.len(), different.len()), (6, 3), "via {address}: {answers:?}");
+        let responses: Vec<String> = (0..6).filter_map(|_| one()).collect();
+        let different: BTreeSet<&String> = responses.iter().collect();
+        assert_eq!((responses.len(), different.len()), (6, 3), "via {address}: {responses:?}");
     }
 
     // The databases are reachable from every node, but their network is internal.
@@ -111,18 +112,18 @@ fn shop_example_updates_under_keep_alive_clients() {
         sql(agent, &format!("insert into visits values ('{}')", agent.host.address()));
         assert_eq!(sql(agent, "select count(*) from visits"), (number + 1).to_string());
         let out = ["redis", "ping", "-c", "1", "-W", "1", outside.address()];
-        assert_ne!(beside(agent, &out).code, 0, "the network is internal");
+        assert_ne!(run_on_backend(agent, &out).code, 0, "the network is internal");
     }
     let wrong = ["-e", "PGPASSWORD=wrong", "postgres", "psql", "-h", "db", "-U", "postgres"];
-    let refused = beside(agent, &wrong);
+    let refused = run_on_backend(agent, &wrong);
     assert!(refused.stderr.contains("password authentication failed"), "{refused:#?}");
 
     // Replace every nginx task. Client connections terminate at haproxy, so they stay open.
     let start = || -> Vec<Client> {
         let nodes = cluster.agents().into_iter().map(|agent| agent.host.address());
-        let from_outside =
-            nodes.map(|node| Client::start(&outside, &format!("{node}:8080"), Manner::Kept));
-        let own = Client::start(&agent.host, "127.0.0.1:8080", Manner::Kept);
+        let from_outside = nodes
+            .map(|node| Client::start(&outside, &format!("{node}:8080"), ClientMode::KeepAlive));
+        let own = Client::start(&agent.host, "127.0.0.1:8080", ClientMode::KeepAlive);
         from_outside.chain([own]).collect()
     };
     let clients = start();
@@ -130,7 +131,7 @@ fn shop_example_updates_under_keep_alive_clients() {
     deploy(agent, "2");
     for seen in clients.into_iter().map(Client::stop) {
         assert!(seen.requests > 100 && seen.connections == 1, "{seen:#?}");
-        assert_eq!((of_version(&seen, "1"), of_version(&seen, "2")), (3, 3), "{seen:#?}");
+        assert_eq!((count_version(&seen, "1"), count_version(&seen, "2")), (3, 3), "{seen:#?}");
     }
 
     // Replace haproxy and then nginx again, this time also with clients connected directly to
@@ -138,9 +139,9 @@ fn shop_example_updates_under_keep_alive_clients() {
     agent.must(&["service", "update", "-q", "--publish-add", "8090:80", "shop_web"]);
     let mut clients = start();
     for agent in cluster.agents() {
-        let asked = format!("{}:8090", agent.host.address());
-        until("the port is open", || get(&outside, &asked), Option::is_some);
-        clients.push(Client::start(&outside, &asked, Manner::Kept));
+        let target = format!("{}:8090", agent.host.address());
+        until("the port is open", || get(&outside, &target), Option::is_some);
+        clients.push(Client::start(&outside, &target, ClientMode::KeepAlive));
     }
     thread::sleep(Duration::from_secs(1));
     agent.must(&["service", "update", "-q", "--force", "shop_proxy"]);

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::diagnostic::{Errors, shortened};
+use crate::diagnostic::{Errors, truncated};
 use crate::stage_state::{RunConfig, StageState};
 use crate::variable_scope::Scope;
 use crate::{Instruction, Kind};
@@ -30,11 +30,11 @@ impl std::error::Error for ChangeError {}
 ///
 /// Fails on the first instruction that is invalid or only allowed in a build. `config` is left
 /// unchanged.
-pub fn change(config: &mut RunConfig, changes: &[String]) -> Result<(), ChangeError> {
-    let mut state = StageState::bare(&Scope::default(), config.clone());
+pub fn apply_changes(config: &mut RunConfig, changes: &[String]) -> Result<(), ChangeError> {
+    let mut state = StageState::without_defaults(&Scope::default(), config.clone());
     for change in changes {
-        follow(&mut state, change).map_err(|errors| ChangeError {
-            instruction: shortened(change),
+        apply_change(&mut state, change).map_err(|errors| ChangeError {
+            instruction: truncated(change),
             reason: errors.as_slice().first().map_or_else(String::new, |one| one.message.clone()),
         })?;
     }
@@ -42,8 +42,8 @@ pub fn change(config: &mut RunConfig, changes: &[String]) -> Result<(), ChangeEr
     Ok(())
 }
 
-fn follow(state: &mut StageState, change: &str) -> Result<(), Errors> {
-    let instruction = Instruction::alone("", change)?;
+fn apply_change(state: &mut StageState, change: &str) -> Result<(), Errors> {
+    let instruction = Instruction::parse_single("", change)?;
     match instruction.kind {
         Kind::Add(_)
         | Kind::Arg(_)
@@ -53,7 +53,7 @@ fn follow(state: &mut StageState, change: &str) -> Result<(), Errors> {
         | Kind::Shell(_) => {
             let message = "instruction is only valid for builds; expected CMD, ENTRYPOINT, ENV, EXPOSE, \
                  HEALTHCHECK, LABEL, ONBUILD, STOPSIGNAL, USER, VOLUME or WORKDIR";
-            Err(instruction.place.error(message).into())
+            Err(instruction.location.error(message).into())
         }
         _ => Ok(state.apply(&instruction)?),
     }
@@ -69,7 +69,7 @@ mod tests {
         let config = json!({"Env": ["PATH=/bin"], "Cmd": ["old"], "OnBuild": ["RUN a"]});
         let mut config = config.as_object().unwrap().clone();
         let changes: Vec<String> = changes.iter().map(|&change| change.to_owned()).collect();
-        change(&mut config, &changes)?;
+        apply_changes(&mut config, &changes)?;
         Ok(config.into())
     }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::diagnostic::{Diagnostic, Place, Source, shortened};
+use crate::diagnostic::{Diagnostic, Source, SourceLocation, truncated};
 
 /// An invalid value in a parser directive.
 #[derive(Debug, thiserror::Error)]
@@ -27,7 +27,7 @@ pub(crate) struct Directives {
 }
 
 impl Directives {
-    pub(crate) fn read(source: &Arc<Source>) -> Result<Self, Diagnostic> {
+    pub(crate) fn parse(source: &Arc<Source>) -> Result<Self, Diagnostic> {
         let text = &source.text;
         let mut end = if text.starts_with('\u{feff}') { '\u{feff}'.len_utf8() } else { 0 };
         if text[end..].starts_with("#!") {
@@ -38,8 +38,9 @@ impl Directives {
         for line in text[end..].split_inclusive('\n') {
             let comment = line.trim_start().strip_prefix('#');
             let Some((name, value)) = comment.and_then(directive) else { break };
-            let place = Place::new(source, read.end + (line.len() - line.trim_start().len()));
-            read.take(&name, value).map_err(|reason| place.error(reason.to_string()))?;
+            let place =
+                SourceLocation::new(source, read.end + (line.len() - line.trim_start().len()));
+            read.set(&name, value).map_err(|reason| place.error(reason.to_string()))?;
             if !seen.insert(name.clone()) {
                 return Err(place.error(format!("duplicate directive # {name}=")));
             }
@@ -48,15 +49,15 @@ impl Directives {
         Ok(read)
     }
 
-    fn take(&mut self, name: &str, value: &str) -> Result<(), DirectiveError> {
+    fn set(&mut self, name: &str, value: &str) -> Result<(), DirectiveError> {
         let first = value.split(' ').next().unwrap_or_default();
         match (name, value) {
             ("escape", "\\") => self.escape = '\\',
             ("escape", "`") => self.escape = '`',
-            ("escape", _) => return Err(DirectiveError::Escape(shortened(value))),
-            ("check", _) => self.checks = Checks::read(first)?,
+            ("escape", _) => return Err(DirectiveError::Escape(truncated(value))),
+            ("check", _) => self.checks = Checks::parse(first)?,
             _ if is_dockerfile(first) => self.syntax = Some(first.to_owned()),
-            _ => return Err(DirectiveError::Syntax(shortened(first))),
+            _ => return Err(DirectiveError::Syntax(truncated(first))),
         }
         Ok(())
     }
@@ -106,7 +107,7 @@ impl Rules {
 }
 
 impl Checks {
-    pub(crate) fn read(text: &str) -> Result<Self, DirectiveError> {
+    pub(crate) fn parse(text: &str) -> Result<Self, DirectiveError> {
         let mut checks = Self::default();
         for option in text.split(';') {
             let (name, value) = option.split_once('=').unwrap_or((option, ""));
@@ -115,7 +116,7 @@ impl Checks {
                 ("experimental", rules) => checks.experimental.add(rules),
                 ("error", "true" | "1") => checks.error = true,
                 ("error", "false" | "0") => checks.error = false,
-                _ => return Err(DirectiveError::CheckOption(shortened(option))),
+                _ => return Err(DirectiveError::CheckOption(truncated(option))),
             }
         }
         Ok(checks)
@@ -123,15 +124,15 @@ impl Checks {
 
     /// Returns whether `rule` is enabled for an instruction, honoring any `check=skip=…` in the
     /// `comments` above it.
-    pub(crate) fn want(&self, rule: &str, experimental: bool, comments: &[String]) -> bool {
-        let own = comments.iter().find_map(|comment| match directive(comment) {
+    pub(crate) fn is_enabled(&self, rule: &str, experimental: bool, comments: &[String]) -> bool {
+        let inline = comments.iter().find_map(|comment| match directive(comment) {
             Some((name, value)) if name == "check" => value.split(' ').next(),
             _ => None,
         });
-        let own = own.and_then(|own| Self::read(own).ok()).unwrap_or_default();
+        let inline = inline.and_then(|inline| Self::parse(inline).ok()).unwrap_or_default();
         if experimental {
-            return self.experimental.has(rule) || own.experimental.has(rule);
+            return self.experimental.has(rule) || inline.experimental.has(rule);
         }
-        !self.skip.has(rule) && !own.skip.has(rule)
+        !self.skip.has(rule) && !inline.skip.has(rule)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::diagnostic::{Errors, Source, shortened};
+use crate::diagnostic::{Errors, Source, truncated};
 use crate::glob::{self, Token};
 use crate::path::clean;
 
@@ -32,7 +32,7 @@ pub struct Pattern {
     text: String,
     tokens: Vec<Token>,
     /// The literal suffix of the pattern.
-    end: String,
+    suffix: String,
 }
 
 impl Pattern {
@@ -41,7 +41,7 @@ impl Pattern {
     /// # Errors
     ///
     /// Returns an error if the pattern is malformed.
-    pub fn of_source(text: &str) -> Result<Self, PatternError> {
+    pub fn for_source(text: &str) -> Result<Self, PatternError> {
         Self::new(text, false)
     }
 
@@ -51,16 +51,16 @@ impl Pattern {
     /// # Errors
     ///
     /// Returns an error if the pattern is malformed.
-    pub fn deep(text: &str) -> Result<Self, PatternError> {
+    pub fn recursive(text: &str) -> Result<Self, PatternError> {
         Self::new(text, true)
     }
 
     fn new(text: &str, deep: bool) -> Result<Self, PatternError> {
-        let tokens = glob::of_path(text, deep);
-        let mut tokens = tokens.ok_or_else(|| PatternError { pattern: shortened(text) })?;
+        let tokens = glob::compile_path(text, deep);
+        let mut tokens = tokens.ok_or_else(|| PatternError { pattern: truncated(text) })?;
         // Without other wildcards, `**name` matches any path that ends in `name`.
         let is_end = |end: &str| !end.starts_with('/') && !end.contains(['*', '?', '\\', '[', ']']);
-        if deep && text.strip_prefix("**").is_some_and(is_end) && tokens[0] == Token::Folders {
+        if deep && text.strip_prefix("**").is_some_and(is_end) && tokens[0] == Token::Dirs {
             tokens.splice(..2, [Token::Many { slash: true }]);
         }
         let end = tokens.iter().rev().map_while(|token| match token {
@@ -68,27 +68,27 @@ impl Pattern {
             _ => None,
         });
         let end: Vec<char> = end.collect();
-        Ok(Self { text: text.to_owned(), tokens, end: end.into_iter().rev().collect() })
+        Ok(Self { text: text.to_owned(), tokens, suffix: end.into_iter().rev().collect() })
     }
 
     /// Returns whether the pattern matches `path`.
     #[must_use]
     pub fn matches(&self, path: &str) -> bool {
         // Fast path: the suffix alone rules out most paths.
-        path.ends_with(&self.end) && glob::matches(&self.tokens, path)
+        path.ends_with(&self.suffix) && glob::matches(&self.tokens, path)
     }
 
-    /// Returns whether the pattern could match a path under `folder`.
+    /// Returns whether the pattern could match a path under `dir`.
     #[must_use]
-    pub fn reaches(&self, folder: &str) -> bool {
-        glob::reaches(&self.tokens, &format!("{folder}/"))
+    pub fn can_match_under(&self, dir: &str) -> bool {
+        glob::can_match_with_prefix(&self.tokens, &format!("{dir}/"))
     }
 
     /// Returns the literal path if the pattern has no wildcards.
     #[must_use]
     pub fn path(&self) -> Option<&str> {
         let is_plain = self.tokens.iter().all(|token| matches!(token, Token::Char(_)));
-        is_plain.then_some(&self.end)
+        is_plain.then_some(&self.suffix)
     }
 }
 
@@ -107,7 +107,7 @@ pub struct Ignore {
 #[derive(Debug, Clone)]
 struct Rule {
     /// Whether this is a `!` rule, which re-includes paths that earlier rules excluded.
-    keeps: bool,
+    negated: bool,
     pattern: Pattern,
 }
 
@@ -146,17 +146,17 @@ impl Ignore {
             if line.starts_with('#') {
                 continue;
             }
-            let (keeps, pattern) = without_mark(line);
+            let (negated, pattern) = split_negation(line);
             let pattern = clean_or_empty(pattern);
             let pattern = match pattern.strip_prefix('/') {
                 Some(rest) if !rest.is_empty() => rest,
                 _ => &pattern,
             };
-            if let Err(error) = all.add(keeps, pattern) {
-                errors.push(crate::Place::new(&source, start).error(error.to_string()));
+            if let Err(error) = all.add(negated, pattern) {
+                errors.push(crate::SourceLocation::new(&source, start).error(error.to_string()));
             }
         }
-        errors.or(all)
+        errors.into_result(all)
     }
 
     /// Creates rules from `--exclude` patterns.
@@ -167,17 +167,17 @@ impl Ignore {
     pub fn new<'a>(patterns: impl IntoIterator<Item = &'a str>) -> Result<Self, PatternError> {
         let mut all = Self::default();
         for pattern in patterns {
-            let (keeps, pattern) = without_mark(pattern);
-            all.add(keeps, &clean_or_empty(pattern))?;
+            let (negated, pattern) = split_negation(pattern);
+            all.add(negated, &clean_or_empty(pattern))?;
         }
         Ok(all)
     }
 
-    fn add(&mut self, keeps: bool, pattern: &str) -> Result<(), PatternError> {
-        match (keeps, pattern) {
+    fn add(&mut self, negated: bool, pattern: &str) -> Result<(), PatternError> {
+        match (negated, pattern) {
             (false, "") => {}
             (true, "") => return Err(PatternError { pattern: "!".to_owned() }),
-            _ => self.rules.push(Rule { keeps, pattern: Pattern::deep(pattern)? }),
+            _ => self.rules.push(Rule { negated, pattern: Pattern::recursive(pattern)? }),
         }
         Ok(())
     }
@@ -190,27 +190,27 @@ impl Ignore {
 
     /// Returns whether there are any `!` rules.
     pub(crate) fn has_exceptions(&self) -> bool {
-        self.rules.iter().any(|rule| rule.keeps)
+        self.rules.iter().any(|rule| rule.negated)
     }
 
     /// Returns whether any rule matches every entry in the context root.
-    pub(crate) fn has_all(&self) -> bool {
+    pub(crate) fn has_catch_all(&self) -> bool {
         self.rules.iter().any(|rule| matches!(&rule.pattern.text[..], "*" | "**" | "**/*"))
     }
 
-    /// Matches `path` against the rules. `folder` is the result for its parent directory, or the
+    /// Matches `path` against the rules. `dir` is the result for its parent directory, or the
     /// default value for a top-level path.
     #[must_use]
-    pub fn matches(&self, path: &str, folder: &Matches) -> Matches {
+    pub fn matches(&self, path: &str, dir: &Matches) -> Matches {
         let mut is_ignored = false;
         let mut rules = Vec::with_capacity(self.rules.len());
         for (number, rule) in self.rules.iter().enumerate() {
-            let above = folder.rules.get(number).copied().unwrap_or(false);
+            let parent = dir.rules.get(number).copied().unwrap_or(false);
             // A rule that cannot change the outcome is skipped, so children do not inherit a match
             // from it.
-            let matched = above || (rule.keeps == is_ignored && rule.pattern.matches(path));
+            let matched = parent || (rule.negated == is_ignored && rule.pattern.matches(path));
             if matched {
-                is_ignored = !rule.keeps;
+                is_ignored = !rule.negated;
             }
             rules.push(matched);
         }
@@ -220,34 +220,34 @@ impl Ignore {
     /// Returns whether `path` is excluded, directly or through a parent directory.
     #[must_use]
     pub fn ignores(&self, path: &str) -> bool {
-        self.matches_in_all(path).is_ignored
+        self.matches_with_parents(path).is_ignored
     }
 
     /// Returns whether `path` and everything under it is excluded.
     pub(crate) fn ignores_all_of(&self, path: &str) -> bool {
-        self.ignores_all_in(path, &self.matches_in_all(path))
+        self.ignores_all_in(path, &self.matches_with_parents(path))
     }
 
-    fn matches_in_all(&self, path: &str) -> Matches {
-        let folders = path.match_indices('/').map(|(end, _)| &path[..end]);
-        let folder = folders.fold(Matches::default(), |above, folder| self.matches(folder, &above));
-        self.matches(path, &folder)
+    fn matches_with_parents(&self, path: &str) -> Matches {
+        let dirs = path.match_indices('/').map(|(end, _)| &path[..end]);
+        let dir = dirs.fold(Matches::default(), |parent, dir| self.matches(dir, &parent));
+        self.matches(path, &dir)
     }
 
-    /// Returns whether everything under `folder` is excluded, so that a walk can skip it.
+    /// Returns whether everything under `dir` is excluded, so that a walk can skip it.
     #[must_use]
-    pub fn ignores_all_in(&self, folder: &str, matches: &Matches) -> bool {
+    pub fn ignores_all_in(&self, dir: &str, matches: &Matches) -> bool {
         let mut rules = self.rules.iter().zip(&matches.rules);
-        let keeps = |(rule, matched): (&Rule, &bool)| {
-            rule.keeps && !matched && rule.pattern.reaches(folder)
+        let negated = |(rule, matched): (&Rule, &bool)| {
+            rule.negated && !matched && rule.pattern.can_match_under(dir)
         };
-        matches.is_ignored && !rules.any(keeps)
+        matches.is_ignored && !rules.any(negated)
     }
 }
 
 /// Trims whitespace and a leading `!`. Returns whether the `!` was present, and the remaining
 /// pattern.
-fn without_mark(text: &str) -> (bool, &str) {
+fn split_negation(text: &str) -> (bool, &str) {
     let text = text.trim();
     text.strip_prefix('!').map_or((false, text), |pattern| (true, pattern.trim()))
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Maximum number of characters read or compared, roughly one second of CPU time.
-const MOST: usize = 1 << 26;
+const MAX_EXPANSION_WORK: usize = 1 << 26;
 
 /// An exceeded limit that all stages of a build share.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -16,14 +16,15 @@ pub(crate) enum LimitError {
     Size { max_mib: usize },
 }
 
-/// A counter of expansion work, limited to [`MOST`]. Clones share the counter.
+/// A counter of expansion work, limited to [`MAX_EXPANSION_WORK`]. Clones share the counter.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Effort(Arc<AtomicUsize>);
+pub(crate) struct ExpansionBudget(Arc<AtomicUsize>);
 
-impl Effort {
+impl ExpansionBudget {
     /// Charges `characters` against the budget. Call this before doing the work.
     pub(crate) fn spend(&self, characters: usize) -> Result<(), LimitError> {
-        let add = |spent: usize| spent.checked_add(characters).filter(|sum| *sum <= MOST);
+        let add =
+            |spent: usize| spent.checked_add(characters).filter(|sum| *sum <= MAX_EXPANSION_WORK);
         let spent = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
         spent.map(drop).map_err(|_| LimitError::Work)
     }

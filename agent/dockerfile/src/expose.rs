@@ -10,8 +10,9 @@ pub fn exposed_ports(text: &str) -> Option<Vec<String>> {
     let (own, protocol) = own.split_once('/').unwrap_or((own, "tcp"));
     let protocol = protocol.to_ascii_lowercase();
     let (first, last) = range(own)?;
-    let fits = matches!(&protocol[..], "tcp" | "udp" | "sctp") && is_host(host, last - first);
-    fits.then(|| (first..=last).map(|port| format!("{port}/{protocol}")).collect())
+    let is_valid =
+        matches!(&protocol[..], "tcp" | "udp" | "sctp") && is_valid_host_part(host, last - first);
+    is_valid.then(|| (first..=last).map(|port| format!("{port}/{protocol}")).collect())
 }
 
 fn range(text: &str) -> Option<(u16, u16)> {
@@ -22,13 +23,13 @@ fn range(text: &str) -> Option<(u16, u16)> {
 
 /// Validates the host part: `ADDRESS:PORT`, `PORT` or empty. If the container side is a range, the
 /// host range must have the same length.
-fn is_host(text: &str, further: u16) -> bool {
+fn is_valid_host_part(text: &str, extra_ports: u16) -> bool {
     let (address, port) = text.rsplit_once(':').unwrap_or(("", text));
     let address =
         address.strip_prefix('[').and_then(|own| own.strip_suffix(']')).unwrap_or(address);
-    let fits = |(first, last): (u16, u16)| further == 0 || last - first == further;
+    let is_valid = |(first, last): (u16, u16)| extra_ports == 0 || last - first == extra_ports;
     (address.is_empty() || address.parse::<IpAddr>().is_ok())
-        && (port.is_empty() || range(port).is_some_and(fits))
+        && (port.is_empty() || range(port).is_some_and(is_valid))
 }
 
 #[cfg(test)]

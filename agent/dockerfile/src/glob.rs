@@ -25,14 +25,14 @@ pub(crate) enum Token {
         ranges: Vec<(char, char)>,
     },
     /// Zero or more directories, each with its trailing slash. Always followed by
-    /// [`Token::Within`].
-    Folders,
-    /// The state inside a directory sequence started by [`Token::Folders`].
-    Within,
+    /// [`Token::InDirs`].
+    Dirs,
+    /// The state inside a directory sequence started by [`Token::Dirs`].
+    InDirs,
 }
 
 /// Compiles the pattern of a shell `${NAME#PATTERN}` expansion. Supports `*`, `?` and `\` escapes.
-pub(crate) fn of_shell(pattern: &str) -> Result<Vec<Token>, InvalidEscape> {
+pub(crate) fn compile_shell(pattern: &str) -> Result<Vec<Token>, InvalidEscape> {
     let mut tokens = Vec::new();
     let mut characters = pattern.chars();
     while let Some(next) = characters.next() {
@@ -51,7 +51,7 @@ pub(crate) fn of_shell(pattern: &str) -> Result<Vec<Token>, InvalidEscape> {
 
 /// Compiles a path pattern (Go's `path.Match`). If `deep` is set, `**` matches across directories
 /// (moby/patternmatcher). Returns `None` if the pattern is malformed.
-pub(crate) fn of_path(pattern: &str, deep: bool) -> Option<Vec<Token>> {
+pub(crate) fn compile_path(pattern: &str, deep: bool) -> Option<Vec<Token>> {
     let mut tokens = Vec::new();
     let mut rest = pattern.chars().peekable();
     while let Some(next) = rest.next() {
@@ -59,8 +59,8 @@ pub(crate) fn of_path(pattern: &str, deep: bool) -> Option<Vec<Token>> {
             '*' if deep && rest.next_if_eq(&'*').is_some() => {
                 rest.next_if_eq(&'/');
                 if rest.peek().is_some() {
-                    tokens.push(Token::Folders);
-                    Token::Within
+                    tokens.push(Token::Dirs);
+                    Token::InDirs
                 } else {
                     Token::Many { slash: true }
                 }
@@ -98,13 +98,13 @@ fn bound(rest: &mut Characters<'_>) -> Option<char> {
 }
 
 /// The active NFA states, indexed by next token. Each holds the offset at which its match started.
-struct Ways<'a> {
+struct Nfa<'a> {
     tokens: &'a [Token],
     now: Vec<Option<usize>>,
     next: Vec<Option<usize>>,
 }
 
-impl<'a> Ways<'a> {
+impl<'a> Nfa<'a> {
     fn new(tokens: &'a [Token]) -> Self {
         let none = vec![None; tokens.len() + 1];
         Self { tokens, now: none.clone(), next: none }
@@ -115,7 +115,7 @@ impl<'a> Ways<'a> {
     }
 
     /// Returns the start offset of the match that has reached the end of the pattern, if any.
-    fn arrived(&self) -> Option<usize> {
+    fn match_start(&self) -> Option<usize> {
         self.now[self.tokens.len()]
     }
 
@@ -135,8 +135,8 @@ impl<'a> Ways<'a> {
                     let is_in = |(low, high): &(char, char)| (*low..=*high).contains(&character);
                     (false, ranges.iter().any(is_in) != *negated)
                 }
-                Token::Folders => (false, false),
-                Token::Within => (true, character == '/'),
+                Token::Dirs => (false, false),
+                Token::InDirs => (true, character == '/'),
             };
             if stays {
                 enter(self.tokens, &mut self.next, at, start);
@@ -153,13 +153,13 @@ impl<'a> Ways<'a> {
 
 /// Activates state `at` and its epsilon closure. If two matches reach the same state, the earlier
 /// start wins.
-fn enter(tokens: &[Token], ways: &mut [Option<usize>], mut at: usize, start: usize) {
-    while ways[at].is_none_or(|known| start < known) {
-        ways[at] = Some(start);
+fn enter(tokens: &[Token], states: &mut [Option<usize>], mut at: usize, start: usize) {
+    while states[at].is_none_or(|known| start < known) {
+        states[at] = Some(start);
         match tokens.get(at) {
             Some(Token::Many { .. }) => at += 1,
-            Some(Token::Folders) => {
-                ways[at + 1] = Some(ways[at + 1].map_or(start, |known| known.min(start)));
+            Some(Token::Dirs) => {
+                states[at + 1] = Some(states[at + 1].map_or(start, |known| known.min(start)));
                 at += 2;
             }
             _ => return,
@@ -169,16 +169,16 @@ fn enter(tokens: &[Token], ways: &mut [Option<usize>], mut at: usize, start: usi
 
 /// Returns whether the pattern matches all of `text`.
 pub(crate) fn matches(tokens: &[Token], text: &str) -> bool {
-    let mut ways = Ways::new(tokens);
-    ways.begin(0);
-    text.chars().all(|character| ways.step(character, 0)) && ways.arrived().is_some()
+    let mut states = Nfa::new(tokens);
+    states.begin(0);
+    text.chars().all(|character| states.step(character, 0)) && states.match_start().is_some()
 }
 
 /// Returns whether the pattern could match a string that starts with `text`.
-pub(crate) fn reaches(tokens: &[Token], text: &str) -> bool {
-    let mut ways = Ways::new(tokens);
-    ways.begin(0);
-    text.chars().all(|character| ways.step(character, 0))
+pub(crate) fn can_match_with_prefix(tokens: &[Token], text: &str) -> bool {
+    let mut states = Nfa::new(tokens);
+    states.begin(0);
+    text.chars().all(|character| states.step(character, 0))
 }
 
 /// Yields each character with its byte offset, followed by `(text.len(), None)`.
@@ -189,17 +189,17 @@ fn positions(text: &str) -> impl Iterator<Item = (usize, Option<char>)> {
 
 /// Returns the length in bytes of the shortest or longest matching prefix of `text`.
 pub(crate) fn prefix(tokens: &[Token], text: &str, longest: bool) -> Option<usize> {
-    let mut ways = Ways::new(tokens);
-    ways.begin(0);
+    let mut states = Nfa::new(tokens);
+    states.begin(0);
     let mut found = None;
     for (at, character) in positions(text) {
-        if ways.arrived().is_some() {
+        if states.match_start().is_some() {
             found = Some(at);
             if !longest {
                 break;
             }
         }
-        if !character.is_some_and(|character| ways.step(character, 0)) {
+        if !character.is_some_and(|character| states.step(character, 0)) {
             break;
         }
     }
@@ -208,18 +208,18 @@ pub(crate) fn prefix(tokens: &[Token], text: &str, longest: bool) -> Option<usiz
 
 /// Finds the leftmost-longest match in `text`.
 fn find(tokens: &[Token], text: &str) -> Option<Range<usize>> {
-    let mut ways = Ways::new(tokens);
+    let mut states = Nfa::new(tokens);
     let mut found: Option<Range<usize>> = None;
     for (at, character) in positions(text) {
         if found.is_none() {
-            ways.begin(at);
+            states.begin(at);
         }
         let first = found.as_ref().map_or(usize::MAX, |found| found.start);
-        if let Some(start) = ways.arrived().filter(|start| *start <= first) {
+        if let Some(start) = states.match_start().filter(|start| *start <= first) {
             found = Some(start..at);
         }
         let latest = found.as_ref().map_or(usize::MAX, |found| found.start);
-        let left = character.is_some_and(|character| ways.step(character, latest));
+        let left = character.is_some_and(|character| states.step(character, latest));
         if !left && (found.is_some() || character.is_none()) {
             break;
         }
@@ -228,13 +228,13 @@ fn find(tokens: &[Token], text: &str) -> Option<Range<usize>> {
 }
 
 /// Replaces the first match, or every match if `all` is set. Returns `None` if the result exceeds
-/// `most` bytes.
+/// `max_len` bytes.
 pub(crate) fn replace(
     tokens: &[Token],
     text: &str,
     with: &str,
     all: bool,
-    most: usize,
+    max_len: usize,
 ) -> Option<String> {
     let mut replaced = String::new();
     let mut rest = text;
@@ -256,12 +256,12 @@ pub(crate) fn replace(
         if !all {
             break;
         }
-        if replaced.len() > most {
+        if replaced.len() > max_len {
             return None;
         }
     }
     replaced.push_str(rest);
-    (replaced.len() <= most).then_some(replaced)
+    (replaced.len() <= max_len).then_some(replaced)
 }
 
 #[cfg(test)]
@@ -278,7 +278,7 @@ mod tests {
             ("b", "ab", None, None),
             ("ü*", "üü", Some(2), Some(4)),
         ] {
-            let tokens = of_shell(pattern).unwrap();
+            let tokens = compile_shell(pattern).unwrap();
             assert_eq!(prefix(&tokens, text, false), shortest, "{pattern}");
             assert_eq!(prefix(&tokens, text, true), longest, "{pattern}");
         }
@@ -294,10 +294,10 @@ mod tests {
             ("ab", "aab", "a-", "a-"),
             ("b", "aa", "aa", "aa"),
         ] {
-            let tokens = of_shell(pattern).unwrap();
+            let tokens = compile_shell(pattern).unwrap();
             assert_eq!(replace(&tokens, text, "-", false, 99).unwrap(), one, "{pattern}");
             assert_eq!(replace(&tokens, text, "-", true, 99).unwrap(), all, "{pattern}");
         }
-        assert_eq!(replace(&of_shell("a").unwrap(), "aaaa", "12345", true, 19), None);
+        assert_eq!(replace(&compile_shell("a").unwrap(), "aaaa", "12345", true, 19), None);
     }
 }

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::diagnostic::{Diagnostic, Place};
+use crate::diagnostic::{Diagnostic, SourceLocation};
 use crate::expandable::variables;
-use crate::expansion_limit::Effort;
-use crate::shell::{self, Style};
+use crate::expansion_limit::ExpansionBudget;
+use crate::shell::{self, LexOptions};
 use crate::variable_scope::Scope;
 
 /// An inline file attached to an instruction.
@@ -17,7 +17,7 @@ pub struct Heredoc {
     /// The raw body as written in the Dockerfile.
     pub(crate) lines: String,
     marker: Marker,
-    place: Place,
+    location: SourceLocation,
 }
 
 /// A heredoc opener: `<<NAME`, `<<-NAME` or `<<"NAME"`.
@@ -25,16 +25,16 @@ pub struct Heredoc {
 pub(crate) struct Marker {
     pub(crate) name: String,
     /// Whether leading tabs are stripped (`<<-`).
-    pub(crate) tabs: bool,
+    pub(crate) strip_tabs: bool,
     /// Whether variables are expanded. True if no part of the delimiter is quoted.
     expands: bool,
 }
 
 impl Marker {
     /// Parses `word` as a heredoc opener.
-    pub(crate) fn read(word: &str) -> Option<Self> {
+    pub(crate) fn parse(word: &str) -> Option<Self> {
         let name = word.trim_start_matches(|c: char| c.is_ascii_digit()).strip_prefix("<<")?;
-        let (name, tabs) = match name.strip_prefix('-') {
+        let (name, strip_tabs) = match name.strip_prefix('-') {
             Some(name) => (name, true),
             None => (name, false),
         };
@@ -42,43 +42,48 @@ impl Marker {
         if name.is_empty() || name.contains('<') {
             return None;
         }
-        let style = Style { keep_unset: true, ..Style::new('\\') };
-        let words = |style| shell::words(name, style, &Effort::default(), &mut |_| None).ok();
+        let style = LexOptions { keep_unset: true, ..LexOptions::new('\\') };
+        let words =
+            |style| shell::words(name, style, &ExpansionBudget::default(), &mut |_| None).ok();
         let [name] = <[String; 1]>::try_from(words(style)?).ok()?;
         // The delimiter is quoted if lexing removed any quote characters.
         let quotes = |text: &str| text.matches(['\'', '"']).count();
-        let quoted = words(Style { keep_quotes: true, ..style })?.concat();
-        Some(Self { expands: quotes(&name) == quotes(&quoted), name, tabs })
+        let quoted = words(LexOptions { keep_quotes: true, ..style })?.concat();
+        Some(Self { expands: quotes(&name) == quotes(&quoted), name, strip_tabs })
     }
 
     /// Returns the heredoc openers in `line`, in order.
-    pub(crate) fn all(line: &str) -> Vec<Self> {
+    pub(crate) fn find_all(line: &str) -> Vec<Self> {
         if !line.contains("<<") {
             return Vec::new();
         }
-        let style =
-            Style { keep_quotes: true, keep_escapes: true, keep_unset: true, ..Style::new('\\') };
+        let style = LexOptions {
+            keep_quotes: true,
+            keep_escapes: true,
+            keep_unset: true,
+            ..LexOptions::new('\\')
+        };
         // A line with an unterminated quote has no heredocs.
-        let words =
-            shell::words(line, style, &Effort::default(), &mut |_| None).unwrap_or_default();
-        words.iter().filter_map(|word| Self::read(word)).collect()
+        let words = shell::words(line, style, &ExpansionBudget::default(), &mut |_| None)
+            .unwrap_or_default();
+        words.iter().filter_map(|word| Self::parse(word)).collect()
     }
 }
 
 impl Heredoc {
-    pub(crate) fn new(marker: Marker, lines: String, place: Place) -> Self {
-        Self { name: marker.name.clone(), lines, marker, place }
+    pub(crate) fn new(marker: Marker, lines: String, location: SourceLocation) -> Self {
+        Self { name: marker.name.clone(), lines, marker, location }
     }
 
     /// Returns the location where the body starts.
-    pub(crate) fn place(&self) -> &Place {
-        &self.place
+    pub(crate) fn location(&self) -> &SourceLocation {
+        &self.location
     }
 
     /// Returns the body, with leading tabs stripped for `<<-`.
     #[must_use]
     pub fn content(&self) -> String {
-        if !self.marker.tabs {
+        if !self.marker.strip_tabs {
             return self.lines.clone();
         }
         let lines = self.lines.split_inclusive('\n');
@@ -98,7 +103,7 @@ impl Heredoc {
             return Ok(content);
         }
         let expanded = scope.word(&content, Self::style());
-        expanded.map_err(|reason| self.place.error(format!("<<{}: {reason}", self.name)))
+        expanded.map_err(|reason| self.location.error(format!("<<{}: {reason}", self.name)))
     }
 
     pub(crate) fn variables(&self) -> BTreeSet<String> {
@@ -109,7 +114,7 @@ impl Heredoc {
     }
 
     /// Returns the lexer options for a heredoc body, in which quotes are literal.
-    fn style() -> Style {
-        Style { ignore_quotes: true, ..Style::new('\\') }
+    fn style() -> LexOptions {
+        LexOptions { ignore_quotes: true, ..LexOptions::new('\\') }
     }
 }

@@ -6,17 +6,19 @@ use serde::de::IgnoredAny;
 use shoal_proto::text::suggest::did_you_mean;
 use shoal_proto::units::duration;
 
-use crate::diagnostic::{Diagnostic, Place, shortened};
+use crate::diagnostic::{Diagnostic, SourceLocation, truncated};
 use crate::dockerignore::Ignore;
-use crate::expandable::Text;
+use crate::expandable::Expandable;
 use crate::flags::Flags;
 use crate::heredoc::{Heredoc, Marker};
 use crate::line::{Line, Lines};
 use crate::mount::MountOptions;
-use crate::{Add, Argument, Command, Copy, Files, HealthCheck, Kind, Network, Pair, Run, tokenize};
+use crate::{
+    Add, Argument, Command, Copy, CopyArgs, HealthCheck, Kind, Network, Pair, Run, tokenize,
+};
 
 /// Maximum number of mounts per RUN. Creating the container compares every pair of mounts.
-const MOST_MOUNTS: usize = 256;
+const MAX_MOUNTS: usize = 256;
 
 /// The names of all Dockerfile instructions.
 pub(crate) const NAMES: [&str; 18] = [
@@ -67,7 +69,7 @@ impl<'a> Statement<'a> {
         let arguments = from + arguments;
         let escape = lines.escape;
         let (options, rest) = tokenize::options(&line.text[arguments..], escape);
-        let options = options.into_iter().map(|(at, word)| (line.place(arguments + at), word));
+        let options = options.into_iter().map(|(at, word)| (line.location(arguments + at), word));
         let at = arguments + rest;
         let mut statement = Self {
             line,
@@ -79,35 +81,35 @@ impl<'a> Statement<'a> {
             heredocs: Vec::new(),
         };
         if matches!(&statement.name[..], "ADD" | "COPY" | "RUN") && !is_list(statement.rest) {
-            for marker in Marker::all(text) {
-                let place = lines.place();
-                let content = lines.heredoc(&marker.name, marker.tabs).ok_or_else(|| {
-                    let name = shortened(&marker.name);
-                    line.place(at).error(format!(
+            for marker in Marker::find_all(text) {
+                let location = lines.location();
+                let content = lines.heredoc(&marker.name, marker.strip_tabs).ok_or_else(|| {
+                    let name = truncated(&marker.name);
+                    line.location(at).error(format!(
                         "unterminated heredoc <<{name}: expected a line containing only {name}"
                     ))
                 })?;
-                statement.heredocs.push(Heredoc::new(marker, content, place));
+                statement.heredocs.push(Heredoc::new(marker, content, location));
             }
         }
         Ok(statement)
     }
 
     /// Returns the source location of byte `at` of the arguments.
-    pub(crate) fn place(&self, at: usize) -> Place {
-        self.line.place(self.at + at)
+    pub(crate) fn location(&self, at: usize) -> SourceLocation {
+        self.line.location(self.at + at)
     }
 
     fn error(&self, message: impl Into<String>) -> Diagnostic {
-        self.place(0).error(message)
+        self.location(0).error(message)
     }
 
-    pub(crate) fn text(&self, at: usize, raw: impl Into<String>) -> Text {
-        Text::new(raw, self.place(at), self.escape)
+    pub(crate) fn text(&self, at: usize, raw: impl Into<String>) -> Expandable {
+        Expandable::new(raw, self.location(at), self.escape)
     }
 
     /// Returns all argument text as a single required argument.
-    fn one(&self) -> Result<Text, Diagnostic> {
+    fn single_arg(&self) -> Result<Expandable, Diagnostic> {
         if self.rest.is_empty() {
             return Err(self.error(format!("{} needs an argument", self.name)));
         }
@@ -115,8 +117,8 @@ impl<'a> Statement<'a> {
     }
 
     /// Parses the arguments as a JSON array or as whitespace-separated words.
-    fn many(&self) -> Result<Vec<Text>, Diagnostic> {
-        let texts: Vec<Text> = match self.list()? {
+    fn args(&self) -> Result<Vec<Expandable>, Diagnostic> {
+        let texts: Vec<Expandable> = match self.list()? {
             Some(list) => list.into_iter().map(|raw| self.text(0, raw)).collect(),
             None => {
                 let words = tokenize::plain(self.rest).into_iter();
@@ -165,12 +167,12 @@ pub(crate) fn read(line: &Line, from: usize, lines: &mut Lines) -> Result<Kind, 
         "COPY" => Kind::Copy(copy(&mut statement)?),
         "ENTRYPOINT" => Kind::Entrypoint(statement.command()?),
         "ENV" => Kind::Env(pairs(&statement)?),
-        "EXPOSE" => Kind::Expose(statement.many()?),
-        "FROM" => return Err(line.place(from).error("FROM is allowed only in Dockerfiles")),
+        "EXPOSE" => Kind::Expose(statement.args()?),
+        "FROM" => return Err(line.location(from).error("FROM is allowed only in Dockerfiles")),
         "HEALTHCHECK" => Kind::HealthCheck(health_check(&mut statement)?),
         "LABEL" => Kind::Label(pairs(&statement)?),
-        "MAINTAINER" => Kind::Maintainer(statement.one()?.raw().to_owned()),
-        "ONBUILD" => Kind::OnBuild(put_off(&statement, lines)?),
+        "MAINTAINER" => Kind::Maintainer(statement.single_arg()?.raw().to_owned()),
+        "ONBUILD" => Kind::OnBuild(parse_trigger(&statement, lines)?),
         "RUN" => Kind::Run(run(&mut statement)?),
         "SHELL" => match statement.command()? {
             Command::Exec(list) if !list.is_empty() => Kind::Shell(list),
@@ -180,14 +182,14 @@ pub(crate) fn read(line: &Line, from: usize, lines: &mut Lines) -> Result<Kind, 
                 );
             }
         },
-        "STOPSIGNAL" => Kind::StopSignal(statement.one()?),
-        "USER" => Kind::User(statement.one()?),
-        "VOLUME" => Kind::Volume(statement.many()?),
-        "WORKDIR" => Kind::Workdir(statement.one()?),
+        "STOPSIGNAL" => Kind::StopSignal(statement.single_arg()?),
+        "USER" => Kind::User(statement.single_arg()?),
+        "VOLUME" => Kind::Volume(statement.args()?),
+        "WORKDIR" => Kind::Workdir(statement.single_arg()?),
         _ => {
-            let near = did_you_mean(&name, NAMES);
-            let message = format!("unknown instruction: {}{near}", shortened(&name));
-            return Err(line.place(from).error(message));
+            let suggestion = did_you_mean(&name, NAMES);
+            let message = format!("unknown instruction: {}{suggestion}", truncated(&name));
+            return Err(line.location(from).error(message));
         }
     };
     statement.flags.finish(&name)?;
@@ -195,17 +197,17 @@ pub(crate) fn read(line: &Line, from: usize, lines: &mut Lines) -> Result<Kind, 
 }
 
 /// Validates an ONBUILD trigger and returns its source text.
-fn put_off(statement: &Statement<'_>, lines: &mut Lines) -> Result<String, Diagnostic> {
-    statement.one()?;
+fn parse_trigger(statement: &Statement<'_>, lines: &mut Lines) -> Result<String, Diagnostic> {
+    statement.single_arg()?;
     let (line, at) = (statement.line, statement.at);
     let inner = tokenize::first(statement.rest).0.to_ascii_uppercase();
     if matches!(&inner[..], "ONBUILD" | "FROM" | "MAINTAINER") {
         return Err(statement.error(format!("{inner} is not allowed as an ONBUILD trigger")));
     }
-    let begin = lines.place();
+    let begin = lines.location();
     read(line, at, lines)?;
     // Any further lines that the parser consumed are the trigger's heredocs.
-    let heredocs = begin.text_until(&lines.place());
+    let heredocs = begin.text_until(&lines.location());
     Ok(format!("{}\n{heredocs}", statement.rest).trim_end().to_owned())
 }
 
@@ -221,7 +223,7 @@ fn pairs(statement: &Statement<'_>) -> Result<Vec<Pair>, Diagnostic> {
         let (first, at) = tokenize::first(statement.rest);
         let value = &statement.rest[at..];
         if value.is_empty() {
-            let first = shortened(first);
+            let first = truncated(first);
             return Err(
                 statement.error(format!("{name} {first} has no value: expected {first}=VALUE"))
             );
@@ -236,9 +238,9 @@ fn pairs(statement: &Statement<'_>) -> Result<Vec<Pair>, Diagnostic> {
             legacy: false,
         }),
         _ => {
-            let word = shortened(&word);
+            let word = truncated(&word);
             let hint = "a value with spaces needs quotes";
-            Err(statement.place(at).error(format!("{word:?} is not NAME=VALUE: {hint}")))
+            Err(statement.location(at).error(format!("{word:?} is not NAME=VALUE: {hint}")))
         }
     };
     words.into_iter().map(pair).collect()
@@ -250,7 +252,7 @@ fn arguments(statement: &Statement<'_>) -> Result<Vec<Argument>, Diagnostic> {
         return Err(statement.error("ARG requires NAME or NAME=DEFAULT"));
     }
     let argument = |(at, word): (usize, String)| match word.split_once('=') {
-        Some(("", _)) => Err(statement.place(at).error("missing ARG name before =")),
+        Some(("", _)) => Err(statement.location(at).error("missing ARG name before =")),
         Some((name, default)) => {
             let default = statement.text(at + name.len() + 1, default);
             Ok(Argument { name: name.to_owned(), default: Some(default) })
@@ -260,80 +262,81 @@ fn arguments(statement: &Statement<'_>) -> Result<Vec<Argument>, Diagnostic> {
     words.into_iter().map(argument).collect()
 }
 
-fn files(statement: &mut Statement<'_>) -> Result<Files, Diagnostic> {
+fn files(statement: &mut Statement<'_>) -> Result<CopyArgs, Diagnostic> {
     let escape = statement.escape;
     let chown = statement.flags.text("chown", escape)?;
     let chmod = statement.flags.text("chmod", escape)?;
-    let link = statement.flags.switch("link")?.unwrap_or(false);
+    let link = statement.flags.boolean("link")?.unwrap_or(false);
     let exclude = statement.flags.all("exclude")?;
-    let place = exclude.first().map(|(place, _)| place.clone());
+    let location = exclude.first().map(|(location, _)| location.clone());
     let exclude = Ignore::new(exclude.iter().map(|(_, pattern)| &pattern[..]));
     let exclude = exclude.map_err(|error| {
-        place.unwrap_or_else(|| statement.place(0)).error(format!("--exclude: {error}"))
+        location.unwrap_or_else(|| statement.location(0)).error(format!("--exclude: {error}"))
     })?;
     let name = &statement.name;
-    let mut sources = statement.many()?;
+    let mut sources = statement.args()?;
     let destination = sources.pop().filter(|_| !sources.is_empty()).ok_or_else(|| {
         statement
             .error(format!("{name} needs a destination after the source, such as {name} SOURCE /"))
     })?;
     if !is_list(statement.rest) {
-        if Marker::read(destination.raw()).is_some() {
-            return Err(destination.place().error("a heredoc can't be the destination"));
+        if Marker::parse(destination.raw()).is_some() {
+            return Err(destination.location().error("a heredoc can't be the destination"));
         }
-        sources.retain(|source| Marker::read(source.raw()).is_none());
+        sources.retain(|source| Marker::parse(source.raw()).is_none());
     }
     let heredocs = std::mem::take(&mut statement.heredocs);
-    Ok(Files { sources, heredocs, destination, chown, chmod, link, exclude })
+    Ok(CopyArgs { sources, heredocs, destination, chown, chmod, link, exclude })
 }
 
 fn copy(statement: &mut Statement<'_>) -> Result<Copy, Diagnostic> {
     let from = statement.flags.one("from")?;
-    if let Some((place, _)) = from.as_ref().filter(|(_, from)| from.contains('$')) {
+    if let Some((location, _)) = from.as_ref().filter(|(_, from)| from.contains('$')) {
         let message = "--from does not support variables; define an earlier stage with FROM IMAGE AS NAME \
              and use its name";
-        return Err(place.error(message));
+        return Err(location.error(message));
     }
-    let parents = statement.flags.switch("parents")?.unwrap_or(false);
+    let parents = statement.flags.boolean("parents")?.unwrap_or(false);
     Ok(Copy { files: files(statement)?, from: from.map(|(_, from)| from), parents })
 }
 
 fn add(statement: &mut Statement<'_>) -> Result<Add, Diagnostic> {
     let checksum = statement.flags.text("checksum", statement.escape)?;
-    let keep_git_dir = statement.flags.switch("keep-git-dir")?;
-    let unpack = statement.flags.switch("unpack")?;
+    let keep_git_dir = statement.flags.boolean("keep-git-dir")?;
+    let unpack = statement.flags.boolean("unpack")?;
     Ok(Add { files: files(statement)?, checksum, keep_git_dir, unpack })
 }
 
 fn run(statement: &mut Statement<'_>) -> Result<Run, Diagnostic> {
     let escape = statement.escape;
     let mounts = statement.flags.all("mount")?;
-    if let Some((place, _)) = mounts.get(MOST_MOUNTS) {
+    if let Some((location, _)) = mounts.get(MAX_MOUNTS) {
         return Err(
-            place.error(format!("too many mounts: RUN supports at most {MOST_MOUNTS} mounts"))
+            location.error(format!("too many mounts: RUN supports at most {MAX_MOUNTS} mounts"))
         );
     }
-    let mounts = mounts.into_iter().map(|(place, text)| MountOptions::read(&text, place, escape));
+    let mounts =
+        mounts.into_iter().map(|(location, text)| MountOptions::parse(&text, location, escape));
     let mounts = mounts.collect::<Result<_, _>>()?;
     let network = match statement.flags.one("network")? {
         None => Network::Default,
-        Some((place, mode)) => match &mode[..] {
+        Some((location, mode)) => match &mode[..] {
             "default" => Network::Default,
             "none" => Network::None,
             "host" => Network::Host,
-            _ => return Err(place.error("invalid --network: expected default, none or host")),
+            _ => return Err(location.error("invalid --network: expected default, none or host")),
         },
     };
     let insecure = match statement.flags.one("security")? {
         None => false,
-        Some((place, mode)) => match &mode[..] {
+        Some((location, mode)) => match &mode[..] {
             "sandbox" => false,
             "insecure" => true,
-            _ => return Err(place.error("invalid --security: expected sandbox or insecure")),
+            _ => return Err(location.error("invalid --security: expected sandbox or insecure")),
         },
     };
-    if let Some((place, _)) = statement.flags.all("device")?.first() {
-        return Err(place.error("--device is not supported in builds, only by `ctl run`"));
+    if let Some((location, _)) = statement.flags.all("device")?.first() {
+        return Err(location.error("--device is not supported in builds, only by `ctl run`"));
     }
     let command = statement.command()?;
     if command == Command::Exec(Vec::new()) {
@@ -346,10 +349,10 @@ fn run(statement: &mut Statement<'_>) -> Result<Run, Diagnostic> {
 fn health_check(statement: &mut Statement<'_>) -> Result<HealthCheck, Diagnostic> {
     let mut time = |name| match statement.flags.one(name)? {
         None => Ok(Duration::ZERO),
-        Some((place, text)) => match duration::parse(&text) {
+        Some((location, text)) => match duration::parse(&text) {
             Ok(time) if time.is_zero() || time >= Duration::from_millis(1) => Ok(time),
-            Ok(_) => Err(place.error(format!("--{name} cannot be less than a millisecond"))),
-            Err(error) => Err(place.error(format!("--{name}: {error}"))),
+            Ok(_) => Err(location.error(format!("--{name} cannot be less than a millisecond"))),
+            Err(error) => Err(location.error(format!("--{name}: {error}"))),
         },
     };
     let mut check = HealthCheck {
@@ -360,12 +363,12 @@ fn health_check(statement: &mut Statement<'_>) -> Result<HealthCheck, Diagnostic
         start_interval: time("start-interval")?,
         retries: 0,
     };
-    if let Some((place, text)) = statement.flags.one("retries")? {
-        check.retries = text.parse().map_err(|_| place.error("--retries needs a number"))?;
+    if let Some((location, text)) = statement.flags.one("retries")? {
+        check.retries = text.parse().map_err(|_| location.error("--retries needs a number"))?;
     }
     let (kind, at) = tokenize::first(statement.rest);
     let (kind, command) = (kind.to_ascii_uppercase(), &statement.rest[at..]);
-    let test = list(command).map_err(|reason| statement.place(at).error(reason.to_string()))?;
+    let test = list(command).map_err(|reason| statement.location(at).error(reason.to_string()))?;
     match (&kind[..], test) {
         ("NONE", _) if command.is_empty() && check == HealthCheck::default() => {}
         ("CMD", Some(list)) if !list.is_empty() => check.test = Some(Command::Exec(list)),

@@ -3,7 +3,7 @@
 //! base image configs.
 //!
 //! 1. [`Dockerfile::parse`] splits the file into stages. Values that may contain variables are
-//!    [`Text`]s.
+//!    [`Expandable`]s.
 //! 2. [`Dockerfile::plan`] finds the stages that a target requires and resolves their bases.
 //! 3. [`StageState`] applies a stage's instructions in order, tracking its variables ([`Scope`])
 //!    and image config ([`RunConfig`]). The caller executes RUN, COPY and ADD using the current
@@ -64,10 +64,10 @@ mod tokenize;
 mod variable_scope;
 mod variables;
 
-pub use commit_changes::{ChangeError, change};
-pub use diagnostic::{Diagnostic, Errors, Place};
+pub use commit_changes::{ChangeError, apply_changes};
+pub use diagnostic::{Diagnostic, Errors, SourceLocation};
 pub use dockerignore::{Ignore, Matches, Pattern, PatternError};
-pub use expandable::Text;
+pub use expandable::Expandable;
 pub use expose::exposed_ports;
 pub use heredoc::Heredoc;
 pub use lint::Warning;
@@ -87,23 +87,23 @@ pub struct Dockerfile {
     pub stages: Vec<Stage>,
     pub(crate) checks: directive::Checks,
     /// Locations of empty continuation lines.
-    pub(crate) gaps: Vec<Place>,
+    pub(crate) empty_continuations: Vec<SourceLocation>,
 }
 
 /// A build stage: a FROM and the instructions up to the next FROM.
 #[derive(Debug, Clone)]
 pub struct Stage {
     /// The location of the FROM instruction.
-    pub place: Place,
+    pub location: SourceLocation,
     /// The source text of the FROM instruction, joined into one line.
     pub original: String,
     /// The stage name given after AS, in lower case.
     pub name: Option<String>,
     /// The unresolved base: an image, a stage or `scratch`. See [`PlannedStage::base`] for the
     /// resolved value.
-    pub base: Text,
+    pub base: Expandable,
     /// The value of `--platform`.
-    pub platform: Option<Text>,
+    pub platform: Option<Expandable>,
     /// The instructions after FROM.
     pub instructions: Vec<Instruction>,
     pub(crate) comments: Vec<String>,
@@ -113,7 +113,7 @@ pub struct Stage {
 #[derive(Debug, Clone)]
 pub struct Instruction {
     /// The location where the instruction starts.
-    pub place: Place,
+    pub location: SourceLocation,
     /// The source text for the image history, with continuation lines joined and heredoc bodies
     /// omitted.
     pub original: String,
@@ -133,7 +133,7 @@ pub enum Kind {
     Copy(Copy),
     Entrypoint(Command),
     Env(Vec<Pair>),
-    Expose(Vec<Text>),
+    Expose(Vec<Expandable>),
     HealthCheck(HealthCheck),
     Label(Vec<Pair>),
     Maintainer(String),
@@ -141,10 +141,10 @@ pub enum Kind {
     OnBuild(String),
     Run(Run),
     Shell(Vec<String>),
-    StopSignal(Text),
-    User(Text),
-    Volume(Vec<Text>),
-    Workdir(Text),
+    StopSignal(Expandable),
+    User(Expandable),
+    Volume(Vec<Expandable>),
+    Workdir(Expandable),
 }
 
 /// `NAME` or `NAME=DEFAULT` of an ARG.
@@ -153,16 +153,16 @@ pub struct Argument {
     /// The argument name, without variable expansion.
     pub name: String,
     /// The default value. If `None`, the argument is unset unless the build supplies a value.
-    pub default: Option<Text>,
+    pub default: Option<Expandable>,
 }
 
 /// `NAME=VALUE` of an ENV or a LABEL.
 #[derive(Debug, Clone)]
 pub struct Pair {
     /// The key, which may contain variables.
-    pub name: Text,
+    pub name: Expandable,
     /// The value, which is empty for `NAME=`.
-    pub value: Text,
+    pub value: Expandable,
     /// Whether the legacy `NAME VALUE` form was used.
     pub(crate) legacy: bool,
 }
@@ -207,7 +207,7 @@ pub enum Network {
 #[derive(Debug, Clone)]
 pub struct Copy {
     /// The sources, destination and file options.
-    pub files: Files,
+    pub files: CopyArgs,
     /// The value of `--from`: a stage name or index, an image or a named context (see
     /// [`Plan::origin`]). `None` means the build context.
     pub from: Option<String>,
@@ -220,9 +220,9 @@ pub struct Copy {
 #[derive(Debug, Clone)]
 pub struct Add {
     /// The sources, destination and file options.
-    pub files: Files,
+    pub files: CopyArgs,
     /// The expected `sha256:…` digest or Git commit (`--checksum`).
-    pub checksum: Option<Text>,
+    pub checksum: Option<Expandable>,
     /// Whether to keep the `.git` directory (`--keep-git-dir`).
     pub keep_git_dir: Option<bool>,
     /// Whether to extract archives (`--unpack`). By default, local archives are extracted and
@@ -232,17 +232,17 @@ pub struct Add {
 
 /// The arguments shared by COPY and ADD.
 #[derive(Debug, Clone)]
-pub struct Files {
+pub struct CopyArgs {
     /// Source paths, which may contain wildcards (see [`Pattern`]).
-    pub sources: Vec<Text>,
+    pub sources: Vec<Expandable>,
     /// Inline source files, each named after its heredoc delimiter.
     pub heredocs: Vec<Heredoc>,
     /// The destination, resolved against the working directory. A trailing `/` denotes a directory.
-    pub destination: Text,
+    pub destination: Expandable,
     /// The owner as `USER[:GROUP]`, by name or ID (`--chown`).
-    pub chown: Option<Text>,
+    pub chown: Option<Expandable>,
     /// The file mode, in octal or in symbolic form such as `u=rwX,go=rX` (`--chmod`).
-    pub chmod: Option<Text>,
+    pub chmod: Option<Expandable>,
     /// Whether to create a layer that is independent of the preceding layers (`--link`).
     pub link: bool,
     /// Patterns of paths to skip (`--exclude`).

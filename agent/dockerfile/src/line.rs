@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use crate::diagnostic::{Place, Source};
+use crate::diagnostic::{Source, SourceLocation};
 
 /// A logical line: the text of one instruction, with a mapping back to source offsets.
 #[derive(Debug)]
@@ -13,7 +13,7 @@ pub(crate) struct Line {
     /// The comment lines above the instruction.
     pub(crate) comments: Vec<String>,
     /// The location of the first empty continuation line.
-    pub(crate) gap: Option<Place>,
+    pub(crate) empty_continuation: Option<SourceLocation>,
     source: Arc<Source>,
     /// The start of each physical line as `(offset in text, offset in file)`.
     parts: Vec<(usize, usize)>,
@@ -21,10 +21,10 @@ pub(crate) struct Line {
 
 impl Line {
     /// Returns the source location of byte `at` of the logical line.
-    pub(crate) fn place(&self, at: usize) -> Place {
+    pub(crate) fn location(&self, at: usize) -> SourceLocation {
         let part = self.parts.partition_point(|(start, _)| *start <= at).saturating_sub(1);
         let (start, in_file) = self.parts[part];
-        Place::new(&self.source, in_file + (at - start))
+        SourceLocation::new(&self.source, in_file + (at - start))
     }
 
     fn push(&mut self, part: &str, in_file: usize) {
@@ -49,8 +49,8 @@ impl Lines {
     }
 
     /// Returns the location of the next line.
-    pub(crate) fn place(&self) -> Place {
-        Place::new(&self.source, self.at)
+    pub(crate) fn location(&self) -> SourceLocation {
+        SourceLocation::new(&self.source, self.at)
     }
 
     /// Reads the next logical line, or returns `None` at the end of the file.
@@ -58,7 +58,7 @@ impl Lines {
         let source = Arc::clone(&self.source);
         let mut comments = Vec::new();
         loop {
-            let start = self.physical()?;
+            let start = self.next_physical()?;
             let whole = source.text[start..self.at].trim_end_matches(['\r', '\n']);
             let text = whole.trim_start();
             if let Some(comment) = text.strip_prefix('#') {
@@ -68,37 +68,39 @@ impl Lines {
                 }
                 continue;
             }
-            let (part, goes_on) = self.continued(text);
-            if part.is_empty() && !goes_on {
+            let (part, continues) = self.strip_continuation(text);
+            if part.is_empty() && !continues {
                 continue;
             }
             let mut line = Line {
                 text: String::new(),
                 comments,
-                gap: None,
+                empty_continuation: None,
                 source: Arc::clone(&source),
                 parts: Vec::new(),
             };
             line.push(part, start + whole.len() - text.len());
-            if goes_on {
-                self.go_on(&mut line);
+            if continues {
+                self.read_continuations(&mut line);
             }
             return Some(line);
         }
     }
 
-    fn go_on(&mut self, line: &mut Line) {
+    fn read_continuations(&mut self, line: &mut Line) {
         let source = Arc::clone(&self.source);
-        while let Some(start) = self.physical() {
+        while let Some(start) = self.next_physical() {
             let text = source.text[start..self.at].trim_end_matches(['\r', '\n']);
             match text.trim_start() {
-                "" if line.gap.is_none() => line.gap = Some(Place::new(&source, start)),
+                "" if line.empty_continuation.is_none() => {
+                    line.empty_continuation = Some(SourceLocation::new(&source, start))
+                }
                 "" => {}
                 comment if comment.starts_with('#') => {}
                 _ => {
-                    let (part, goes_on) = self.continued(text);
+                    let (part, continues) = self.strip_continuation(text);
                     line.push(part, start);
-                    if !goes_on {
+                    if !continues {
                         return;
                     }
                 }
@@ -111,7 +113,7 @@ impl Lines {
     pub(crate) fn heredoc(&mut self, name: &str, tabs: bool) -> Option<String> {
         let source = Arc::clone(&self.source);
         let begin = self.at;
-        while let Some(start) = self.physical() {
+        while let Some(start) = self.next_physical() {
             let text = source.text[start..self.at].trim_end_matches(['\r', '\n']);
             let text = if tabs { text.trim_start_matches('\t') } else { text };
             if text == name {
@@ -122,7 +124,7 @@ impl Lines {
     }
 
     /// Consumes one physical line and returns its start offset.
-    fn physical(&mut self) -> Option<usize> {
+    fn next_physical(&mut self) -> Option<usize> {
         let start = self.at;
         let rest = &self.source.text[start..];
         if rest.is_empty() {
@@ -134,7 +136,7 @@ impl Lines {
 
     /// Strips a trailing continuation character and reports whether there was one. A doubled escape
     /// character is not a continuation.
-    fn continued<'a>(&self, line: &'a str) -> (&'a str, bool) {
+    fn strip_continuation<'a>(&self, line: &'a str) -> (&'a str, bool) {
         let part = line.trim_end_matches([' ', '\t']).strip_suffix(self.escape);
         match part.filter(|part| !part.ends_with(self.escape)) {
             Some(part) => (part, true),

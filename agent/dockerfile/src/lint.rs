@@ -7,12 +7,12 @@ mod stage;
 
 use std::collections::BTreeMap;
 
-use crate::diagnostic::{Diagnostic, Errors, MOST_SHOWN, Place};
+use crate::diagnostic::{Diagnostic, Errors, MAX_DIAGNOSTICS, SourceLocation};
 use crate::directive::Checks;
 use crate::{Dockerfile, Ignore, Plan, PlanOptions, RunConfig};
 
 /// Build argument that overrides the `# check=` directive.
-const CHECK: &str = "BUILDKIT_DOCKERFILE_CHECK";
+const CHECK_BUILD_ARG: &str = "BUILDKIT_DOCKERFILE_CHECK";
 
 /// A lint warning.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,12 +42,13 @@ impl Dockerfile {
         bases: &BTreeMap<usize, RunConfig>,
         ignore: Option<&Ignore>,
     ) -> Result<Vec<Warning>, Errors> {
-        let given = options.arguments.get(CHECK).map(|text| Checks::read(text)).transpose();
-        let given = given.map_err(|reason| {
-            self.stages[0].place.error(format!("--build-arg {CHECK}: {reason}"))
+        let overrides =
+            options.arguments.get(CHECK_BUILD_ARG).map(|text| Checks::parse(text)).transpose();
+        let overrides = overrides.map_err(|reason| {
+            self.stages[0].location.error(format!("--build-arg {CHECK_BUILD_ARG}: {reason}"))
         })?;
-        let checks = given.as_ref().unwrap_or(&self.checks);
-        let mut log = Log { checks, warnings: Vec::new() };
+        let checks = overrides.as_ref().unwrap_or(&self.checks);
+        let mut log = WarningLog { checks, warnings: Vec::new() };
         file::check(self, plan, options, &mut log);
         stage::check(self, plan, bases, ignore, &mut log);
         let mut warnings = log.warnings;
@@ -57,27 +58,29 @@ impl Dockerfile {
         }
         let mut errors = Errors::default();
         warnings.into_iter().for_each(|warning| errors.push(warning.diagnostic));
-        errors.or(Vec::new())
+        errors.into_result(Vec::new())
     }
 }
 
-struct Log<'a> {
+struct WarningLog<'a> {
     checks: &'a Checks,
     warnings: Vec<Warning>,
 }
 
-impl Log<'_> {
+impl WarningLog<'_> {
     /// Records a warning if `rule` is enabled. `comments` are the comment lines above the
     /// instruction.
     fn warn(
         &mut self,
         rule: &'static str,
-        place: &Place,
+        place: &SourceLocation,
         comments: &[String],
         message: impl FnOnce() -> String,
     ) {
         let is_experimental = rule == "InvalidDefinitionDescription";
-        if self.warnings.len() < MOST_SHOWN && self.checks.want(rule, is_experimental, comments) {
+        if self.warnings.len() < MAX_DIAGNOSTICS
+            && self.checks.is_enabled(rule, is_experimental, comments)
+        {
             let message = message();
             let diagnostic = place.error(format!("{rule}: {message}"));
             self.warnings.push(Warning { rule, message, diagnostic });
@@ -91,12 +94,15 @@ mod tests {
 
     #[test]
     fn build_arg_overrides_check_directive() {
-        let rules = |own: &str, given: Option<&str>| {
+        let rules = |own: &str, overrides: Option<&str>| {
             let text = format!("# check={own}\nFROM scratch as base\ncopy a .\n");
             let file = Dockerfile::parse("Dockerfile", &text).unwrap();
-            let given = given.map(|given| (CHECK.to_owned(), given.to_owned()));
-            let options =
-                PlanOptions { arguments: given.into_iter().collect(), ..PlanOptions::default() };
+            let overrides =
+                overrides.map(|overrides| (CHECK_BUILD_ARG.to_owned(), overrides.to_owned()));
+            let options = PlanOptions {
+                arguments: overrides.into_iter().collect(),
+                ..PlanOptions::default()
+            };
             let plan = file.plan(&options).unwrap();
             let checked = file.check(&plan, &options, &BTreeMap::new(), None);
             checked.map(|all| all.into_iter().map(|one| one.rule).collect::<Vec<_>>())
@@ -112,7 +118,7 @@ mod tests {
 
     #[test]
     fn warns_about_ignored_source_unless_reincluded() {
-        for (ignore, source, is_told) in [
+        for (ignore, source, expect_warning) in [
             ("sub", "sub/a", true),
             ("sub\n!sub/b", "sub/a", true),
             ("sub\n!other", "sub/a", true),
@@ -127,7 +133,11 @@ mod tests {
             let (options, own) = (PlanOptions::default(), Ignore::parse("", ignore).unwrap());
             let plan = file.plan(&options).unwrap();
             let warnings = file.check(&plan, &options, &BTreeMap::new(), Some(&own)).unwrap();
-            assert_eq!(!warnings.is_empty(), is_told, "{source} by {ignore:?}: {warnings:?}");
+            assert_eq!(
+                !warnings.is_empty(),
+                expect_warning,
+                "{source} by {ignore:?}: {warnings:?}"
+            );
         }
     }
 }

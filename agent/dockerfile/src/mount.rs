@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::str::FromStr;
 
 use shoal_proto::ByteSize;
-use shoal_proto::text::suggest::{any_of, did_you_mean};
+use shoal_proto::text::suggest::{did_you_mean, join_with_or};
 use shoal_proto::units::bytesize::ByteSizeError;
 
-use crate::diagnostic::{Diagnostic, Place, shortened};
+use crate::diagnostic::{Diagnostic, SourceLocation, truncated};
 use crate::expandable::variables;
 use crate::path::{clean, join};
-use crate::shell::{ExpansionError, Style};
+use crate::shell::{ExpansionError, LexOptions};
 use crate::variable_scope::Scope;
 
 const TYPES: [&str; 5] = ["bind", "cache", "secret", "ssh", "tmpfs"];
@@ -45,7 +45,7 @@ enum MountOptionError {
     InvalidValue { key: String, value: String, expected: &'static str },
     #[error(
         "invalid type={:?}: expected {}{}",
-        shortened(.0), any_of(TYPES), did_you_mean(.0, TYPES)
+        truncated(.0), join_with_or(TYPES), did_you_mean(.0, TYPES)
     )]
     UnknownType(String),
     #[error(transparent)]
@@ -148,7 +148,7 @@ pub struct MountOptions {
     /// The value of `from=`, if set: a stage name or index, an image or a named context.
     pub from: Option<String>,
     options: Vec<(String, Option<String>)>,
-    place: Place,
+    location: SourceLocation,
     escape: char,
 }
 
@@ -170,7 +170,11 @@ struct Values {
 
 impl MountOptions {
     /// Parses `KEY=VALUE,KEY=VALUE`.
-    pub(crate) fn read(text: &str, place: Place, escape: char) -> Result<Self, Diagnostic> {
+    pub(crate) fn parse(
+        text: &str,
+        location: SourceLocation,
+        escape: char,
+    ) -> Result<Self, Diagnostic> {
         let options: Vec<_> = fields(text)
             .into_iter()
             .map(|field| match field.split_once('=') {
@@ -179,17 +183,19 @@ impl MountOptions {
             })
             .collect();
         if let Some((key, _)) = options.iter().find(|(key, _)| !KEYS.contains(&&key[..])) {
-            let near = did_you_mean(key, KEYS);
-            return Err(place.error(format!("unknown --mount option {:?}{near}", shortened(key))));
+            let suggestion = did_you_mean(key, KEYS);
+            return Err(
+                location.error(format!("unknown --mount option {:?}{suggestion}", truncated(key)))
+            );
         }
         let from = options.iter().rev().find(|(key, _)| key == "from");
         let from = from.and_then(|(_, value)| value.clone()).filter(|from| !from.is_empty());
         if from.as_ref().is_some_and(|from| from.contains('$')) {
             let message = "from= does not support variables; define an earlier stage with FROM IMAGE AS \
                  NAME and use its name";
-            return Err(place.error(message));
+            return Err(location.error(message));
         }
-        let read = Self { from, options, place, escape };
+        let read = Self { from, options, location, escape };
         // A mount without variables can be validated before the build starts.
         if !text.contains('$') {
             read.values(&Scope::default())?;
@@ -197,8 +203,8 @@ impl MountOptions {
         Ok(read)
     }
 
-    /// Expands variables and resolves the target against the working directory `folder`.
-    pub(crate) fn resolve(&self, scope: &Scope, folder: &str) -> Result<Mount, Diagnostic> {
+    /// Expands variables and resolves the target against the working directory `dir`.
+    pub(crate) fn resolve(&self, scope: &Scope, dir: &str) -> Result<Mount, Diagnostic> {
         let values = self.values(scope)?;
         let Values { source, target, writable, .. } = &values;
         let (from, id) = (self.from.clone(), values.id.clone());
@@ -208,11 +214,11 @@ impl MountOptions {
             gid: values.gid.unwrap_or(0),
             mode: values.mode.unwrap_or(mode),
         };
-        let at = || match join(folder, target) {
-            root if root == "/" => Err(self.place.error("a mount needs a target= other than /")),
+        let at = || match join(dir, target) {
+            root if root == "/" => Err(self.location.error("a mount needs a target= other than /")),
             target => Ok(target),
         };
-        let named = |name: &str| name.rsplit('/').next().unwrap_or_default().to_owned();
+        let base_name = |name: &str| name.rsplit('/').next().unwrap_or_default().to_owned();
         Ok(match &values.kind[..] {
             "cache" => Mount::Cache {
                 id: if id.is_empty() { clean(target) } else { id },
@@ -225,15 +231,16 @@ impl MountOptions {
             },
             "tmpfs" => Mount::Tmpfs { target: at()?, size: values.size },
             "secret" => {
-                let id = [source.clone(), id, named(target)].into_iter().find(|id| !id.is_empty());
+                let id =
+                    [source.clone(), id, base_name(target)].into_iter().find(|id| !id.is_empty());
                 let id = id.unwrap_or_default();
                 let file = match (&target[..], &values.variable) {
-                    ("", None) => Some(format!("/run/secrets/{}", named(&id))),
+                    ("", None) => Some(format!("/run/secrets/{}", base_name(&id))),
                     ("", Some(_)) => None,
                     (target, _) => Some(join("/", target)),
                 };
-                let named_as_it = |name: String| if name.is_empty() { id.clone() } else { name };
-                let variable = values.variable.clone().map(named_as_it);
+                let or_id = |name: String| if name.is_empty() { id.clone() } else { name };
+                let variable = values.variable.clone().map(or_id);
                 Mount::Secret { id, required, target: file, variable, owner: owner(0o400) }
             }
             "ssh" => Mount::Ssh {
@@ -252,24 +259,25 @@ impl MountOptions {
     }
 
     /// Returns the location of the flag and the names of the variables it references.
-    pub(crate) fn variables(&self) -> (&Place, BTreeSet<String>) {
+    pub(crate) fn variables(&self) -> (&SourceLocation, BTreeSet<String>) {
         let values = self.options.iter().filter_map(|(_, value)| value.as_deref());
-        let style = Style::new(self.escape);
+        let style = LexOptions::new(self.escape);
         let names = values.flat_map(|value| variables(value, style));
-        (&self.place, names.collect())
+        (&self.location, names.collect())
     }
 
     fn values(&self, scope: &Scope) -> Result<Values, Diagnostic> {
         let mut values = Values { kind: "bind".to_owned(), ..Values::default() };
         for (key, value) in &self.options {
-            let value = value.as_deref().map(|value| scope.word(value, Style::new(self.escape)));
+            let value =
+                value.as_deref().map(|value| scope.word(value, LexOptions::new(self.escape)));
             let value = value.transpose().map_err(MountOptionError::from);
-            let taken = value.and_then(|value| values.take(key, value));
-            taken.map_err(|reason| self.place.error(format!("--mount: {reason}")))?;
+            let taken = value.and_then(|value| values.set(key, value));
+            taken.map_err(|reason| self.location.error(format!("--mount: {reason}")))?;
         }
-        match values.misfit(self.from.is_some()) {
+        match values.validation_error(self.from.is_some()) {
             Some(reason) => {
-                Err(self.place.error(format!("--mount=type={}: {reason}", values.kind)))
+                Err(self.location.error(format!("--mount=type={}: {reason}", values.kind)))
             }
             None => Ok(values),
         }
@@ -277,7 +285,7 @@ impl MountOptions {
 }
 
 impl Values {
-    fn take(&mut self, key: &str, value: Option<String>) -> Result<(), MountOptionError> {
+    fn set(&mut self, key: &str, value: Option<String>) -> Result<(), MountOptionError> {
         let Some(value) = value else {
             match key {
                 "readonly" | "ro" => self.writable = Some(false),
@@ -287,17 +295,17 @@ impl Values {
             }
             return Ok(());
         };
-        let wrong = |expected| MountOptionError::InvalidValue {
+        let invalid = |expected| MountOptionError::InvalidValue {
             key: key.to_owned(),
-            value: shortened(&value),
+            value: truncated(&value),
             expected,
         };
-        let switch = || match &value[..] {
+        let boolean = || match &value[..] {
             "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
             "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-            _ => Err(wrong("true or false")),
+            _ => Err(invalid("true or false")),
         };
-        let number = || value.parse().map_err(|_| wrong("a number"));
+        let number = || value.parse().map_err(|_| invalid("a number"));
         match key {
             "type" => {
                 self.kind = value.to_ascii_lowercase();
@@ -307,9 +315,9 @@ impl Values {
             }
             "source" | "src" => self.source = value,
             "target" | "dst" | "destination" => self.target = value,
-            "readonly" | "ro" => self.writable = Some(!switch()?),
-            "readwrite" | "rw" => self.writable = Some(switch()?),
-            "required" => self.required = Some(switch()?),
+            "readonly" | "ro" => self.writable = Some(!boolean()?),
+            "readwrite" | "rw" => self.writable = Some(boolean()?),
+            "required" => self.required = Some(boolean()?),
             "size" => {
                 let size = ByteSize::from_str(&value)?;
                 self.size = Some(size.0);
@@ -320,12 +328,12 @@ impl Values {
                     "shared" => Sharing::Shared,
                     "private" => Sharing::Private,
                     "locked" => Sharing::Locked,
-                    _ => return Err(wrong("shared, private or locked")),
+                    _ => return Err(invalid("shared, private or locked")),
                 });
             }
             "mode" => {
                 let mode = u32::from_str_radix(&value, 8).ok().filter(|mode| *mode <= 0o7777);
-                self.mode = Some(mode.ok_or_else(|| wrong("an octal mode, such as 0400"))?);
+                self.mode = Some(mode.ok_or_else(|| invalid("an octal mode, such as 0400"))?);
             }
             "uid" => self.uid = Some(number()?),
             "gid" => self.gid = Some(number()?),
@@ -337,7 +345,7 @@ impl Values {
     }
 
     /// Returns an error message if the options are invalid for the mount type.
-    fn misfit(&self, has_from: bool) -> Option<&'static str> {
+    fn validation_error(&self, has_from: bool) -> Option<&'static str> {
         let kind = &self.kind[..];
         let secret_or_ssh = matches!(kind, "secret" | "ssh");
         let owned = self.mode.is_some() || self.uid.is_some() || self.gid.is_some();

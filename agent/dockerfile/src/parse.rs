@@ -1,6 +1,6 @@
 //! Groups the instructions of a Dockerfile into stages.
 
-use crate::diagnostic::{Diagnostic, Errors, Place, Source, shortened};
+use crate::diagnostic::{Diagnostic, Errors, Source, SourceLocation, truncated};
 use crate::directive::Directives;
 use crate::instruction::{self, Statement};
 use crate::line::{Line, Lines};
@@ -14,25 +14,26 @@ impl Dockerfile {
     /// Returns the syntax errors with their locations.
     pub fn parse(name: &str, text: &str) -> Result<Self, Errors> {
         let source = Source::new(name, text);
-        let Directives { syntax, escape, checks, end } = Directives::read(&source)?;
-        let (globals, stages, gaps) = (Vec::new(), Vec::new(), Vec::new());
-        let mut file = Self { syntax, globals, stages, checks, gaps };
+        let Directives { syntax, escape, checks, end } = Directives::parse(&source)?;
+        let (globals, stages, empty_continuations) = (Vec::new(), Vec::new(), Vec::new());
+        let mut file = Self { syntax, globals, stages, checks, empty_continuations };
         let mut errors = Errors::default();
         let mut lines = Lines::new(&source, end, escape);
         let mut is_empty = true;
         while let Some(mut line) = lines.next().filter(|_| !errors.is_full()) {
             is_empty = false;
-            file.gaps.extend(line.gap.take());
+            file.empty_continuations.extend(line.empty_continuation.take());
             if let Err(error) = file.add(&line, &mut lines) {
                 errors.push(error);
             }
         }
         if file.stages.is_empty() && errors.as_slice().is_empty() {
             let what = if is_empty { "the file is empty" } else { "no FROM instruction found" };
-            let message = format!("{what}: a Dockerfile must begin with FROM IMAGE or FROM scratch");
-            errors.push(Place::new(&source, 0).error(message));
+            let message =
+                format!("{what}: a Dockerfile must begin with FROM IMAGE or FROM scratch");
+            errors.push(SourceLocation::new(&source, 0).error(message));
         }
-        errors.or(file)
+        errors.into_result(file)
     }
 
     fn add(&mut self, line: &Line, lines: &mut Lines) -> Result<(), Diagnostic> {
@@ -47,8 +48,10 @@ impl Dockerfile {
             Some(stage) => stage.instructions.push(instruction),
             None if is_argument => self.globals.push(instruction),
             None => {
-                let message = format!("{name} cannot appear before the first FROM; only ARG is allowed there");
-                return Err(instruction.place.error(message));
+                let message = format!(
+                    "{name} cannot appear before the first FROM; only ARG is allowed there"
+                );
+                return Err(instruction.location.error(message));
             }
         }
         Ok(())
@@ -59,19 +62,19 @@ impl Instruction {
     fn read(line: &Line, lines: &mut Lines) -> Result<Self, Diagnostic> {
         let kind = instruction::read(line, 0, lines)?;
         let original = line.text.trim().to_owned();
-        Ok(Self { place: line.place(0), original, kind, comments: line.comments.clone() })
+        Ok(Self { location: line.location(0), original, kind, comments: line.comments.clone() })
     }
 
     /// Parses a single instruction outside of a Dockerfile. `name` is used in diagnostics.
-    pub(crate) fn alone(name: &str, text: &str) -> Result<Self, Errors> {
+    pub(crate) fn parse_single(name: &str, text: &str) -> Result<Self, Errors> {
         let source = Source::new(name, text);
         let mut lines = Lines::new(&source, 0, '\\');
-        let start = lines.place();
+        let start = lines.location();
         let line = lines.next().ok_or_else(|| start.error("no instruction found"))?;
         let instruction = Self::read(&line, &mut lines)?;
         match lines.next() {
             None => Ok(instruction),
-            Some(second) => Err(second.place(0).error("only one instruction is allowed").into()),
+            Some(second) => Err(second.location(0).error("only one instruction is allowed").into()),
         }
     }
 }
@@ -81,21 +84,22 @@ fn stage(line: &Line, lines: &mut Lines) -> Result<Stage, Diagnostic> {
     let platform = statement.flags.text("platform", statement.escape)?;
     let (base, name) = match tokenize::plain(statement.rest)[..] {
         [(at, base)] => (statement.text(at, base), None),
-        [(at, base), (_, word), (place, name)] if word.eq_ignore_ascii_case("as") => {
+        [(at, base), (_, word), (name_at, name)] if word.eq_ignore_ascii_case("as") => {
             let lower = name.to_ascii_lowercase();
             let is_part = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
             if !lower.starts_with(|c: char| c.is_ascii_lowercase()) || !lower.chars().all(is_part) {
-                let rule = "must start with a letter and contain only letters, digits, '-', '_' and '.'";
-                let message = format!("invalid stage name {:?}: {rule}", shortened(name));
-                return Err(statement.place(place).error(message));
+                let rule =
+                    "must start with a letter and contain only letters, digits, '-', '_' and '.'";
+                let message = format!("invalid stage name {:?}: {rule}", truncated(name));
+                return Err(statement.location(name_at).error(message));
             }
             (statement.text(at, base), Some(lower))
         }
-        _ => return Err(statement.place(0).error("expected FROM IMAGE or FROM IMAGE AS NAME")),
+        _ => return Err(statement.location(0).error("expected FROM IMAGE or FROM IMAGE AS NAME")),
     };
     statement.flags.finish("FROM")?;
     Ok(Stage {
-        place: line.place(0),
+        location: line.location(0),
         original: line.text.trim().to_owned(),
         name,
         base,

@@ -18,7 +18,7 @@ pub(crate) fn clean(path: &str) -> String {
     if clean.is_empty() { ".".to_owned() } else { clean }
 }
 
-/// Resolves `path` against `folder` and returns a normalized absolute path.
-pub(crate) fn join(folder: &str, path: &str) -> String {
-    if path.starts_with('/') { clean(path) } else { clean(&format!("/{folder}/{path}")) }
+/// Resolves `path` against `dir` and returns a normalized absolute path.
+pub(crate) fn join(dir: &str, path: &str) -> String {
+    if path.starts_with('/') { clean(path) } else { clean(&format!("/{dir}/{path}")) }
 }

@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_proto::text::suggest::{any_of, did_you_mean, nearest};
+use shoal_proto::text::suggest::{did_you_mean, join_with_or, nearest};
 
-use crate::diagnostic::{Diagnostic, Errors, Place, shortened};
+use crate::diagnostic::{Diagnostic, Errors, SourceLocation, truncated};
 use crate::variable_scope::Scope;
 use crate::{Dockerfile, Instruction, Kind, Stage};
 
 /// Maximum number of stage names to list in an error message.
-const MOST_NAMED: usize = 20;
+const MAX_LISTED_STAGES: usize = 20;
 
 /// Build options that affect how a Dockerfile is interpreted.
 #[derive(Debug, Clone, Default)]
@@ -52,7 +52,7 @@ pub struct PlannedStage {
     pub platform: Option<String>,
     /// Indexes of the stages this stage depends on. ONBUILD triggers of a base image may add more;
     /// see [`Plan::origin`].
-    pub needs: BTreeSet<usize>,
+    pub dependencies: BTreeSet<usize>,
     /// Whether a named context overrides the stage, in which case its instructions are skipped.
     pub is_replaced: bool,
 }
@@ -91,32 +91,32 @@ impl Dockerfile {
             Plan { target, order: Vec::new(), stages: Vec::new(), globals, contexts, names };
         let mut errors = Errors::default();
         for (number, stage) in self.stages.iter().enumerate() {
-            match plan.begin(number, stage) {
+            match plan.plan_stage(number, stage) {
                 Ok(stage) => plan.stages.push(stage),
                 Err(error) => errors.push(error),
             }
         }
-        let mut plan = errors.or(plan)?;
+        let mut plan = errors.into_result(plan)?;
         let mut errors = Errors::default();
         // Stages depend only on earlier stages, so one reverse pass finds all dependencies.
         let mut needed = BTreeSet::from([target]);
         for number in (0..=target).rev() {
             if let Origin::Stage(base) = plan.stages[number].base {
-                let spent = plan.globals.spend(self.stages[base].work_of_triggers());
-                spent.map_err(|reason| self.stages[number].place.error(reason.to_string()))?;
+                let spent = plan.globals.spend(self.stages[base].trigger_cost());
+                spent.map_err(|reason| self.stages[number].location.error(reason.to_string()))?;
             }
-            let needs = plan.needs(self, number);
+            let dependencies = plan.dependencies(self, number);
             if needed.contains(&number) {
                 plan.order.push(number);
-                match &needs {
-                    Ok(needs) => needed.extend(needs),
+                match &dependencies {
+                    Ok(dependencies) => needed.extend(dependencies),
                     Err(error) => errors.push(error.clone()),
                 }
             }
-            plan.stages[number].needs = needs.unwrap_or_default();
+            plan.stages[number].dependencies = dependencies.unwrap_or_default();
         }
         plan.order.reverse();
-        errors.or(plan)
+        errors.into_result(plan)
     }
 
     fn target(
@@ -129,14 +129,18 @@ impl Dockerfile {
         let by_name = names.get(&target.to_ascii_lowercase()).and_then(|all| all.last().copied());
         let by_number = || target.parse().ok().filter(|number| *number <= last);
         by_name.or_else(by_number).ok_or_else(|| {
-            let near = did_you_mean(target, names.keys().map(String::as_str));
+            let suggestion = did_you_mean(target, names.keys().map(String::as_str));
             let known = match names.len() {
                 0 => "the Dockerfile has no named stages".to_owned(),
-                1..=MOST_NAMED => format!("expected {}", any_of(names.keys().map(String::as_str))),
+                1..=MAX_LISTED_STAGES => {
+                    format!("expected {}", join_with_or(names.keys().map(String::as_str)))
+                }
                 count => format!("the Dockerfile has {count} named stages"),
             };
-            let target = shortened(target);
-            self.stages[last].place.error(format!("unknown target stage {target:?}{near}: {known}"))
+            let target = truncated(target);
+            self.stages[last]
+                .location
+                .error(format!("unknown target stage {target:?}{suggestion}: {known}"))
         })
     }
 
@@ -160,16 +164,16 @@ impl Dockerfile {
             all.insert(format!("{prefix}OSVERSION"), String::new());
         }
         let name = self.stages[target].name.clone();
-        let asked = options.target.clone().or(name).unwrap_or_else(|| "default".to_owned());
-        all.insert("TARGETSTAGE".to_owned(), asked);
-        let mut scope = Scope::above(&options.arguments, all);
+        let target_name = options.target.clone().or(name).unwrap_or_else(|| "default".to_owned());
+        all.insert("TARGETSTAGE".to_owned(), target_name);
+        let mut scope = Scope::initial(&options.arguments, all);
         for instruction in &self.globals {
             if let Kind::Arg(arguments) = &instruction.kind {
-                let place = &instruction.place;
-                arguments.iter().try_for_each(|argument| scope.declare(argument, place))?;
+                let location = &instruction.location;
+                arguments.iter().try_for_each(|argument| scope.declare(argument, location))?;
             }
         }
-        Ok(scope.global())
+        Ok(scope.into_global())
     }
 }
 
@@ -180,18 +184,26 @@ impl Plan {
     /// # Errors
     ///
     /// Fails if `from` refers to the current stage, a later stage or an out-of-range index.
-    pub fn origin(&self, stage: usize, from: &str, place: &Place) -> Result<Origin, Diagnostic> {
+    pub fn origin(
+        &self,
+        stage: usize,
+        from: &str,
+        location: &SourceLocation,
+    ) -> Result<Origin, Diagnostic> {
         if let Ok(number) = from.parse::<usize>() {
             return match number {
-                above if above < stage => Ok(Origin::Stage(above)),
-                _ if number < self.stages.len() => Err(place.error(self.too_late(stage, number))),
-                _ => Err(place.error(format!("stage {number} does not exist; stage indexes start at 0"))),
+                earlier if earlier < stage => Ok(Origin::Stage(earlier)),
+                _ if number < self.stages.len() => {
+                    Err(location.error(self.forward_reference_message(stage, number)))
+                }
+                _ => Err(location
+                    .error(format!("stage {number} does not exist; stage indexes start at 0"))),
             };
         }
         let origin = self.find(stage, from);
         match self.names.get(&from.to_ascii_lowercase()).and_then(|all| all.first()) {
             Some(number) if matches!(origin, Origin::Image(_)) => {
-                Err(place.error(self.too_late(stage, *number)))
+                Err(location.error(self.forward_reference_message(stage, *number)))
             }
             _ => Ok(origin),
         }
@@ -199,11 +211,11 @@ impl Plan {
 
     /// Returns the stage name most similar to `image`, for "did you mean" suggestions.
     #[must_use]
-    pub fn stage_like(&self, image: &str) -> Option<&str> {
+    pub fn similar_stage(&self, image: &str) -> Option<&str> {
         nearest(image, self.names.keys().map(String::as_str))
     }
 
-    fn too_late(&self, stage: usize, other: usize) -> String {
+    fn forward_reference_message(&self, stage: usize, other: usize) -> String {
         let rule = "a stage can only use earlier stages";
         match other == stage {
             true => format!("stage refers to itself: {rule}"),
@@ -214,8 +226,8 @@ impl Plan {
     /// Resolves `name` to the nearest earlier stage, a named context or an image, in that order.
     fn find(&self, stage: usize, name: &str) -> Origin {
         let all = self.names.get(&name.to_ascii_lowercase()).map_or(&[][..], Vec::as_slice);
-        if let Some(above) = all.iter().rev().find(|number| **number < stage) {
-            return Origin::Stage(*above);
+        if let Some(earlier) = all.iter().rev().find(|number| **number < stage) {
+            return Origin::Stage(*earlier);
         }
         let context = self.contexts.iter().find(|own| familiar(own) == familiar(name));
         match context {
@@ -225,19 +237,22 @@ impl Plan {
         }
     }
 
-    fn begin(&self, number: usize, stage: &Stage) -> Result<PlannedStage, Diagnostic> {
-        let value = |text: &crate::Text| {
+    fn plan_stage(&self, number: usize, stage: &Stage) -> Result<PlannedStage, Diagnostic> {
+        let value = |text: &crate::Expandable| {
             let value = text.expand(&self.globals)?;
             if !value.is_empty() {
                 return Ok(value);
             }
             let is_unset = |name: &String| self.globals.get(name).is_none_or(str::is_empty);
             let Some(unset) = text.variables().into_iter().find(is_unset) else {
-                return Err(text.place().error("value must not be empty"));
+                return Err(text.location().error("value must not be empty"));
             };
-            let near = did_you_mean(&unset, self.globals.names());
-            let hint = "declare it with ARG before the first FROM, and set a default or pass --build-arg";
-            Err(text.place().error(format!("${} has no value{near}: {hint}", shortened(&unset))))
+            let suggestion = did_you_mean(&unset, self.globals.names());
+            let hint =
+                "declare it with ARG before the first FROM, and set a default or pass --build-arg";
+            Err(text
+                .location()
+                .error(format!("${} has no value{suggestion}: {hint}", truncated(&unset))))
         };
         let is_replaced = stage.name.as_ref().is_some_and(|name| self.contexts.contains(name));
         let base = match &stage.name {
@@ -245,30 +260,34 @@ impl Plan {
             _ => self.find(number, &value(&stage.base)?),
         };
         let platform = stage.platform.as_ref().map(value).transpose()?;
-        Ok(PlannedStage { base, platform, needs: BTreeSet::new(), is_replaced })
+        Ok(PlannedStage { base, platform, dependencies: BTreeSet::new(), is_replaced })
     }
 
     /// Returns the stages that stage `number` depends on through its base, its instructions and its
     /// base's ONBUILD triggers.
-    fn needs(&self, file: &Dockerfile, number: usize) -> Result<BTreeSet<usize>, Diagnostic> {
-        let mut needs = BTreeSet::new();
+    fn dependencies(
+        &self,
+        file: &Dockerfile,
+        number: usize,
+    ) -> Result<BTreeSet<usize>, Diagnostic> {
+        let mut dependencies = BTreeSet::new();
         let planned = &self.stages[number];
         if planned.is_replaced {
-            return Ok(needs);
+            return Ok(dependencies);
         }
         let mut triggers = Vec::new();
         if let Origin::Stage(base) = planned.base {
-            needs.insert(base);
+            dependencies.insert(base);
             triggers = file.stages[base].triggers();
         }
         for instruction in triggers.iter().chain(&file.stages[number].instructions) {
             for from in instruction.kind.sources() {
-                if let Origin::Stage(used) = self.origin(number, from, &instruction.place)? {
-                    needs.insert(used);
+                if let Origin::Stage(used) = self.origin(number, from, &instruction.location)? {
+                    dependencies.insert(used);
                 }
             }
         }
-        Ok(needs)
+        Ok(dependencies)
     }
 }
 
@@ -282,10 +301,10 @@ fn familiar(name: &str) -> &str {
 
 impl Stage {
     /// Estimates the cost of parsing the stage's ONBUILD triggers, in characters.
-    fn work_of_triggers(&self) -> usize {
-        const AN_INSTRUCTION: usize = 256;
+    fn trigger_cost(&self) -> usize {
+        const INSTRUCTION_COST: usize = 256;
         let work = |instruction: &Instruction| match &instruction.kind {
-            Kind::OnBuild(trigger) => AN_INSTRUCTION + trigger.len(),
+            Kind::OnBuild(trigger) => INSTRUCTION_COST + trigger.len(),
             _ => 1,
         };
         self.instructions.iter().map(work).sum()
@@ -293,11 +312,11 @@ impl Stage {
 
     /// Parses the stage's ONBUILD triggers. They were already validated when the file was parsed.
     fn triggers(&self) -> Vec<Instruction> {
-        let put_off = self.instructions.iter().filter_map(|instruction| match &instruction.kind {
-            Kind::OnBuild(trigger) => Instruction::alone("ONBUILD", trigger).ok(),
+        let triggers = self.instructions.iter().filter_map(|instruction| match &instruction.kind {
+            Kind::OnBuild(trigger) => Instruction::parse_single("ONBUILD", trigger).ok(),
             _ => None,
         });
-        put_off.collect()
+        triggers.collect()
     }
 }
 

@@ -3,16 +3,16 @@
 
 use std::str::Chars;
 
-use crate::diagnostic::shortened;
-use crate::expansion_limit::{Effort, LimitError};
+use crate::diagnostic::truncated;
+use crate::expansion_limit::{ExpansionBudget, LimitError};
 use crate::glob;
 
 /// Maximum size of an expanded word in bytes.
-const LARGEST: usize = 1 << 20;
+const MAX_WORD_BYTES: usize = 1 << 20;
 /// Maximum nesting depth of expansions such as `${A:-${B:-…}}`.
-const DEEPEST: usize = 100;
+const MAX_DEPTH: usize = 100;
 /// Maximum cost of one pattern match: value length times pattern length.
-const MOST_COMPARED: usize = 1 << 24;
+const MAX_MATCH_STEPS: usize = 1 << 24;
 
 /// A variable lookup function, which returns `None` for unset variables.
 pub(crate) type Lookup<'a> = dyn FnMut(&str) -> Option<String> + 'a;
@@ -35,9 +35,9 @@ pub(crate) enum ExpansionError {
     /// `${NAME?message}` failed. The message comes from the Dockerfile.
     #[error("{name}: {message}")]
     RequiredWithMessage { name: String, message: String },
-    #[error("${{…}} is nested more than {DEEPEST} levels deep")]
+    #[error("${{…}} is nested more than {MAX_DEPTH} levels deep")]
     TooDeep,
-    #[error("expanded value is larger than {} MiB", LARGEST >> 20)]
+    #[error("expanded value is larger than {} MiB", MAX_WORD_BYTES >> 20)]
     TooLarge,
     #[error("pattern and value are too long to match")]
     MatchTooLong,
@@ -49,7 +49,7 @@ pub(crate) enum ExpansionError {
 
 /// Options that control how the lexer treats quotes, escapes and unset variables.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Style {
+pub(crate) struct LexOptions {
     /// The escape character.
     pub(crate) escape: char,
     /// Treat quotes as ordinary characters.
@@ -62,7 +62,7 @@ pub(crate) struct Style {
     pub(crate) keep_unset: bool,
 }
 
-impl Style {
+impl LexOptions {
     pub(crate) fn new(escape: char) -> Self {
         Self {
             escape,
@@ -77,22 +77,22 @@ impl Style {
 /// Expands `text` without word splitting.
 pub(crate) fn word(
     text: &str,
-    style: Style,
-    effort: &Effort,
+    style: LexOptions,
+    budget: &ExpansionBudget,
     lookup: &mut Lookup<'_>,
 ) -> Result<String, ExpansionError> {
-    Ok(Lexer::new(text, style, effort, lookup).read(None, false)?.word)
+    Ok(Lexer::new(text, style, budget, lookup).read(None, false)?.word)
 }
 
 /// Expands `text` and splits it into words. Unquoted variable values are also split.
 pub(crate) fn words(
     text: &str,
-    style: Style,
-    effort: &Effort,
+    style: LexOptions,
+    budget: &ExpansionBudget,
     lookup: &mut Lookup<'_>,
 ) -> Result<Vec<String>, ExpansionError> {
-    let mut output = Lexer::new(text, style, effort, lookup).read(None, true)?;
-    output.plain(' ');
+    let mut output = Lexer::new(text, style, budget, lookup).read(None, true)?;
+    output.push_unquoted(' ');
     Ok(output.words)
 }
 
@@ -105,7 +105,7 @@ struct Output {
 
 impl Output {
     /// Appends an unquoted character. Whitespace ends the word if splitting is enabled.
-    fn plain(&mut self, character: char) {
+    fn push_unquoted(&mut self, character: char) {
         if !self.split || !character.is_whitespace() {
             self.word.push(character);
         } else if !self.word.is_empty() {
@@ -116,27 +116,32 @@ impl Output {
 
 struct Lexer<'a, 'l> {
     rest: Chars<'a>,
-    style: Style,
-    effort: &'a Effort,
+    style: LexOptions,
+    budget: &'a ExpansionBudget,
     lookup: &'a mut Lookup<'l>,
     depth: usize,
 }
 
 impl<'a, 'l> Lexer<'a, 'l> {
-    fn new(text: &'a str, style: Style, effort: &'a Effort, lookup: &'a mut Lookup<'l>) -> Self {
-        Self { rest: text.chars(), style, effort, lookup, depth: 0 }
+    fn new(
+        text: &'a str,
+        style: LexOptions,
+        budget: &'a ExpansionBudget,
+        lookup: &'a mut Lookup<'l>,
+    ) -> Self {
+        Self { rest: text.chars(), style, budget, lookup, depth: 0 }
     }
 
     fn value(&mut self, name: &str) -> Result<Option<String>, ExpansionError> {
         let value = (self.lookup)(name);
-        self.effort.spend(value.as_ref().map_or(0, String::len))?;
+        self.budget.spend(value.as_ref().map_or(0, String::len))?;
         Ok(value)
     }
 
     /// Charges the cost of matching `pattern` against `value`.
-    fn compare(&self, pattern: &[glob::Token], value: &str) -> Result<(), ExpansionError> {
+    fn charge_match(&self, pattern: &[glob::Token], value: &str) -> Result<(), ExpansionError> {
         match pattern.len().saturating_mul(value.len()) {
-            steps @ ..=MOST_COMPARED => Ok(self.effort.spend(steps)?),
+            steps @ ..=MAX_MATCH_STEPS => Ok(self.budget.spend(steps)?),
             _ => Err(ExpansionError::MatchTooLong),
         }
     }
@@ -158,14 +163,14 @@ impl<'a, 'l> Lexer<'a, 'l> {
                 return Ok(output);
             }
             match next {
-                '$' => self.dollar()?.chars().for_each(|character| output.plain(character)),
+                '$' => self.dollar()?.chars().for_each(|character| output.push_unquoted(character)),
                 '<' => output.word.push_str(&self.angle()),
                 '\'' if !self.style.ignore_quotes => output.word.push_str(&self.single_quoted()?),
                 '"' if !self.style.ignore_quotes => output.word.push_str(&self.double_quoted()?),
                 _ => {
                     self.next();
                     if next != self.style.escape {
-                        output.plain(next);
+                        output.push_unquoted(next);
                         continue;
                     }
                     if self.style.keep_escapes {
@@ -174,7 +179,7 @@ impl<'a, 'l> Lexer<'a, 'l> {
                     output.word.extend(self.next());
                 }
             }
-            if output.word.len() > LARGEST {
+            if output.word.len() > MAX_WORD_BYTES {
                 return Err(ExpansionError::TooLarge);
             }
         }
@@ -232,7 +237,7 @@ impl<'a, 'l> Lexer<'a, 'l> {
                     }
                 }
             }
-            if text.len() > LARGEST {
+            if text.len() > MAX_WORD_BYTES {
                 return Err(ExpansionError::TooLarge);
             }
         }
@@ -244,7 +249,7 @@ impl<'a, 'l> Lexer<'a, 'l> {
         if self.peek() == Some('{') {
             self.next();
             self.depth += 1;
-            if self.depth > DEEPEST {
+            if self.depth > MAX_DEPTH {
                 return Err(ExpansionError::TooDeep);
             }
             let value = self.braces();
@@ -303,7 +308,7 @@ impl<'a, 'l> Lexer<'a, 'l> {
             _ if word.is_empty() => Err(ExpansionError::Required { name: name.to_owned() }),
             _ => Err(ExpansionError::RequiredWithMessage {
                 name: name.to_owned(),
-                message: shortened(&word),
+                message: truncated(&word),
             }),
         }
     }
@@ -318,8 +323,8 @@ impl<'a, 'l> Lexer<'a, 'l> {
         }
         let value = value.unwrap_or_default();
         let longest = written.strip_prefix(operator);
-        let mut pattern = glob::of_shell(longest.unwrap_or(&written))?;
-        self.compare(&pattern, &value)?;
+        let mut pattern = glob::compile_shell(longest.unwrap_or(&written))?;
+        self.charge_match(&pattern, &value)?;
         if operator == '#' {
             let end = glob::prefix(&pattern, &value, longest.is_some()).unwrap_or(0);
             return Ok(value[end..].to_owned());
@@ -345,9 +350,9 @@ impl<'a, 'l> Lexer<'a, 'l> {
             return Ok(format!("${{{name}{slash}{written}/{with}}}"));
         }
         let value = value.unwrap_or_default();
-        let pattern = glob::of_shell(&written)?;
-        self.compare(&pattern, &value)?;
-        glob::replace(&pattern, &value, &with, all, LARGEST).ok_or(ExpansionError::TooLarge)
+        let pattern = glob::compile_shell(&written)?;
+        self.charge_match(&pattern, &value)?;
+        glob::replace(&pattern, &value, &with, all, MAX_WORD_BYTES).ok_or(ExpansionError::TooLarge)
     }
 
     fn until(&mut self, stop: char, keep_escapes: bool) -> Result<String, ExpansionError> {

@@ -3,7 +3,7 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::diagnostic::{Diagnostic, Errors, Place, shortened};
+use crate::diagnostic::{Diagnostic, Errors, SourceLocation, truncated};
 use crate::expansion_limit::LimitError;
 use crate::expose::exposed_ports;
 use crate::heredoc::Marker;
@@ -17,13 +17,13 @@ use crate::{Command, HealthCheck, Instruction, Kind, Pair, Run, Stage};
 pub type RunConfig = Map<String, Value>;
 
 /// The PATH used when the base image sets none.
-const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-const SHELL: [&str; 2] = ["/bin/sh", "-c"];
+const DEFAULT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const DEFAULT_SHELL: [&str; 2] = ["/bin/sh", "-c"];
 /// Directory in which BuildKit mounts executable heredocs.
-const SCRIPTS: &str = "/dev/pipes";
+const SCRIPT_DIR: &str = "/dev/pipes";
 /// Expansion budget charged per exposed port. Allows the full port range to be exposed about 30
 /// times.
-const A_PORT: usize = 32;
+const PORT_COST: usize = 32;
 
 /// The variables and image config of a stage at a given instruction.
 #[derive(Debug, Clone)]
@@ -62,17 +62,17 @@ impl StageState {
         if config.is_empty() {
             set(&mut config, "WorkingDir", "/");
         }
-        let mut environment = texts(&config, "Env");
+        let mut environment = string_list(&config, "Env");
         if !environment.iter().any(|entry| entry.starts_with("PATH=")) {
-            environment.push(PATH.to_owned());
+            environment.push(DEFAULT_PATH.to_owned());
             set(&mut config, "Env", environment);
         }
-        Self::bare(globals, config)
+        Self::without_defaults(globals, config)
     }
 
     /// Creates a state from `config` without adding a default PATH or working directory.
-    pub(crate) fn bare(globals: &Scope, config: RunConfig) -> Self {
-        let scope = globals.of_stage(&texts(&config, "Env"));
+    pub(crate) fn without_defaults(globals: &Scope, config: RunConfig) -> Self {
+        let scope = globals.for_stage(&string_list(&config, "Env"));
         Self { scope, config, author: None, has_command: false }
     }
 
@@ -82,16 +82,16 @@ impl StageState {
         Self { has_command: false, ..self.clone() }
     }
 
-    /// Charges the stage's inherited state against the build's memory budget. `further` is the
+    /// Charges the stage's inherited state against the build's memory budget. `extra_bytes` is the
     /// number of additional bytes that the caller stores with it.
     ///
     /// # Errors
     ///
     /// Returns an error if the budget shared by all stages is exceeded.
-    pub fn count(&self, further: usize, place: &Place) -> Result<(), Diagnostic> {
+    pub fn count(&self, extra_bytes: usize, location: &SourceLocation) -> Result<(), Diagnostic> {
         let config = serde_json::to_string(&self.config).map_or(0, |text| text.len());
-        let taken = self.scope.take(self.scope.size() + config + further);
-        taken.map_err(|reason| place.error(reason.to_string()))
+        let taken = self.scope.reserve(self.scope.size() + config + extra_bytes);
+        taken.map_err(|reason| location.error(reason.to_string()))
     }
 
     /// Removes the base's ONBUILD triggers from the config and parses them. They must run before
@@ -101,10 +101,10 @@ impl StageState {
     ///
     /// Returns an error if a trigger is not a valid instruction.
     pub fn take_triggers(&mut self, stage: &Stage) -> Result<Vec<Instruction>, Errors> {
-        let triggers = texts(&self.config, "OnBuild");
+        let triggers = string_list(&self.config, "OnBuild");
         self.config.remove("OnBuild");
-        let name = format!("ONBUILD of {}", shortened(stage.base.raw()));
-        triggers.iter().map(|trigger| Instruction::alone(&name, trigger)).collect()
+        let name = format!("ONBUILD of {}", truncated(stage.base.raw()));
+        triggers.iter().map(|trigger| Instruction::parse_single(&name, trigger)).collect()
     }
 
     /// Returns the current variables.
@@ -128,8 +128,8 @@ impl StageState {
     /// Returns the working directory, which defaults to `/`.
     #[must_use]
     pub fn working_dir(&self) -> &str {
-        let folder = self.config.get("WorkingDir").and_then(Value::as_str).unwrap_or_default();
-        if folder.is_empty() { "/" } else { folder }
+        let dir = self.config.get("WorkingDir").and_then(Value::as_str).unwrap_or_default();
+        if dir.is_empty() { "/" } else { dir }
     }
 
     /// Returns the process to start for `run`, using the current SHELL.
@@ -142,10 +142,10 @@ impl StageState {
         let line = match &run.heredocs[..] {
             [] => line.clone(),
             // A lone heredoc is the script itself, so the shell does not need heredoc support.
-            [heredoc] if Marker::read(line).is_some() => {
+            [heredoc] if Marker::parse(line).is_some() => {
                 let content = heredoc.content();
                 if content.starts_with("#!") {
-                    let path = format!("{SCRIPTS}/{}", heredoc.name);
+                    let path = format!("{SCRIPT_DIR}/{}", heredoc.name);
                     let script = Some(Script { path: path.clone(), content });
                     return Process { args: vec![path], script };
                 }
@@ -165,8 +165,8 @@ impl StageState {
     ///
     /// Returns an error if a `--mount` is invalid after variable expansion.
     pub fn mounts(&self, run: &Run) -> Result<Vec<Mount>, Diagnostic> {
-        let folder = self.working_dir();
-        run.mounts.iter().map(|mount| mount.resolve(&self.scope, folder)).collect()
+        let dir = self.working_dir();
+        run.mounts.iter().map(|mount| mount.resolve(&self.scope, dir)).collect()
     }
 
     /// Applies an instruction to the variables and image config. RUN, COPY and ADD change neither.
@@ -180,7 +180,7 @@ impl StageState {
             Kind::Add(_) | Kind::Copy(_) | Kind::Run(_) => {}
             Kind::Arg(arguments) => {
                 for argument in arguments {
-                    self.scope.declare(argument, &instruction.place)?;
+                    self.scope.declare(argument, &instruction.location)?;
                 }
             }
             Kind::Cmd(command) => {
@@ -199,21 +199,21 @@ impl StageState {
             Kind::Env(pairs) => {
                 for (name, value) in expanded(pairs, scope)? {
                     let set = self.set_variable(name, value);
-                    set.map_err(|reason| instruction.place.error(reason.to_string()))?;
+                    set.map_err(|reason| instruction.location.error(reason.to_string()))?;
                 }
             }
             Kind::Expose(texts) => {
                 for text in texts {
                     for ports in text.words(scope)? {
                         let ports = exposed_ports(&ports).ok_or_else(|| {
-                            let want = "PORT[/tcp|udp|sctp], such as 8080/tcp";
-                            text.place().error(format!(
-                                "invalid port {:?}: expected {want}",
-                                shortened(&ports)
+                            let expected = "PORT[/tcp|udp|sctp], such as 8080/tcp";
+                            text.location().error(format!(
+                                "invalid port {:?}: expected {expected}",
+                                truncated(&ports)
                             ))
                         })?;
-                        let spent = scope.spend(ports.len() * A_PORT);
-                        spent.map_err(|reason| text.place().error(reason.to_string()))?;
+                        let spent = scope.spend(ports.len() * PORT_COST);
+                        spent.map_err(|reason| text.location().error(reason.to_string()))?;
                         let all = object(config, "ExposedPorts");
                         all.extend(ports.into_iter().map(|port| (port, json!({}))));
                     }
@@ -234,9 +234,9 @@ impl StageState {
                 if shoal_proto::spec::signal::parse(&name).is_none() {
                     let message = format!(
                         "invalid signal {:?}: expected a signal such as SIGINT",
-                        shortened(&name)
+                        truncated(&name)
                     );
-                    return Err(text.place().error(message));
+                    return Err(text.location().error(message));
                 }
                 set(config, "StopSignal", name);
             }
@@ -245,7 +245,7 @@ impl StageState {
                 for text in paths {
                     let path = text.expand(scope)?;
                     if path.trim().is_empty() {
-                        return Err(text.place().error("VOLUME path must not be empty"));
+                        return Err(text.location().error("VOLUME path must not be empty"));
                     }
                     object(config, "Volumes").insert(path, json!({}));
                 }
@@ -263,12 +263,12 @@ impl StageState {
         if self.scope.get(&name).is_some() {
             self.scope.spend(all.len())?;
         }
-        let is_it = |entry: &&mut Value| {
+        let has_name = |entry: &&mut Value| {
             let rest = entry.as_str().and_then(|entry| entry.strip_prefix(&name[..]));
             rest.is_some_and(|rest| rest.starts_with('='))
         };
         // A variable that is not in scope cannot be in `Env`, so skip the search.
-        let old = self.scope.get(&name).and_then(|_| all.iter_mut().find(is_it));
+        let old = self.scope.get(&name).and_then(|_| all.iter_mut().find(has_name));
         let entry = format!("{name}={value}").into();
         match old {
             Some(old) => *old = entry,
@@ -295,9 +295,9 @@ impl StageState {
     }
 
     fn in_shell(&self, line: &str) -> Vec<String> {
-        let mut args = texts(&self.config, "Shell");
+        let mut args = string_list(&self.config, "Shell");
         if args.is_empty() {
-            args = SHELL.map(str::to_owned).to_vec();
+            args = DEFAULT_SHELL.map(str::to_owned).to_vec();
         }
         args.push(line.to_owned());
         args
@@ -338,7 +338,7 @@ fn set(config: &mut RunConfig, name: &str, value: impl Into<Value>) {
 }
 
 /// Returns the string array stored under `name`, or an empty list if it is absent.
-pub(crate) fn texts(config: &RunConfig, name: &str) -> Vec<String> {
+pub(crate) fn string_list(config: &RunConfig, name: &str) -> Vec<String> {
     let list = config.get(name).and_then(Value::as_array);
     list.into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
 }

@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::diagnostic::{Diagnostic, Place};
-use crate::expansion_limit::{Effort, LimitError};
-use crate::shell::{self, ExpansionError, Style};
+use crate::diagnostic::{Diagnostic, SourceLocation};
+use crate::expansion_limit::{ExpansionBudget, LimitError};
+use crate::shell::{self, ExpansionError, LexOptions};
 use crate::{Argument, Instruction, Kind};
 
 /// Maximum total bytes of variables and expanded values across all stages. The limit is needed
 /// because one word can expand to 1 MiB and each stage copies the state of its base.
-const ROOM: usize = 32 << 20;
+const MAX_TOTAL_BYTES: usize = 32 << 20;
 /// Estimated overhead per variable in bytes, excluding its name and value.
-const ENTRY: usize = 64;
+const ENTRY_OVERHEAD: usize = 64;
 
 /// Predefined proxy arguments, matched case-insensitively. RUN receives them without an ARG, and
 /// they are not recorded in the image or the cache.
@@ -26,59 +26,59 @@ pub struct Scope {
     variables: BTreeMap<String, String>,
     /// Names declared by ARG, with or without a value.
     declared: BTreeSet<String>,
-    outside: Arc<Outside>,
+    shared: Arc<SharedState>,
 }
 
 /// Argument values and limits shared by all scopes of a build.
 #[derive(Debug, Clone, Default)]
-struct Outside {
+struct SharedState {
     /// Values passed with `--build-arg`.
-    given: BTreeMap<String, String>,
+    build_args: BTreeMap<String, String>,
     /// The predefined platform arguments and the ARGs before the first FROM.
     globals: BTreeMap<String, String>,
-    room: Room,
-    effort: Effort,
+    memory: MemoryBudget,
+    budget: ExpansionBudget,
 }
 
-/// The unused part of [`ROOM`]. Clones share the counter.
+/// The unused part of [`MAX_TOTAL_BYTES`]. Clones share the counter.
 #[derive(Debug, Clone)]
-struct Room(Arc<AtomicUsize>);
+struct MemoryBudget(Arc<AtomicUsize>);
 
-impl Default for Room {
+impl Default for MemoryBudget {
     fn default() -> Self {
-        Self(Arc::new(AtomicUsize::new(ROOM)))
+        Self(Arc::new(AtomicUsize::new(MAX_TOTAL_BYTES)))
     }
 }
 
 impl Scope {
     /// Creates the scope at the top of the file, which contains only the predefined arguments.
-    pub(crate) fn above(
-        given: &BTreeMap<String, String>,
-        everybody: BTreeMap<String, String>,
+    pub(crate) fn initial(
+        supplied: &BTreeMap<String, String>,
+        predefined: BTreeMap<String, String>,
     ) -> Self {
         let own = |(name, value): (String, String)| {
-            let value = given.get(&name).cloned().unwrap_or(value);
+            let value = supplied.get(&name).cloned().unwrap_or(value);
             (name, value)
         };
-        let outside = Outside { given: given.clone(), ..Outside::default() };
-        let variables = everybody.into_iter().map(own).collect();
-        Self { variables, declared: BTreeSet::new(), outside: Arc::new(outside) }
+        let shared = SharedState { build_args: supplied.clone(), ..SharedState::default() };
+        let variables = predefined.into_iter().map(own).collect();
+        Self { variables, declared: BTreeSet::new(), shared: Arc::new(shared) }
     }
 
     /// Makes the current variables the global arguments that stages can import with ARG.
-    pub(crate) fn global(mut self) -> Self {
+    pub(crate) fn into_global(mut self) -> Self {
         let globals = self.variables.clone();
-        self.outside = Arc::new(Outside { globals, ..Outside::clone(&self.outside) });
+        self.shared = Arc::new(SharedState { globals, ..SharedState::clone(&self.shared) });
         self
     }
 
     /// Creates a stage scope from the base image's `NAME=VALUE` environment entries.
-    pub(crate) fn of_stage(&self, environment: &[String]) -> Self {
+    pub(crate) fn for_stage(&self, environment: &[String]) -> Self {
         let pairs = environment.iter().map(|entry| entry.split_once('=').unwrap_or((entry, "")));
         Self {
             variables: pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
             declared: BTreeSet::new(),
-            outside: Arc::clone(&self.outside),
+            shared: Arc::clone(&self.shared),
         }
     }
 
@@ -100,8 +100,8 @@ impl Scope {
     #[must_use]
     pub fn proxies(&self) -> Vec<String> {
         let is_proxy = |name: &str| PROXIES.iter().any(|proxy| name.eq_ignore_ascii_case(proxy));
-        let given = self.outside.given.iter().filter(|(name, _)| is_proxy(name));
-        let cases: BTreeMap<String, &String> = given
+        let supplied = self.shared.build_args.iter().filter(|(name, _)| is_proxy(name));
+        let cases: BTreeMap<String, &String> = supplied
             .flat_map(|(name, value)| {
                 [name.to_ascii_uppercase(), name.to_ascii_lowercase()].map(|name| (name, value))
             })
@@ -122,7 +122,7 @@ impl Scope {
     }
 
     /// Returns whether the variable is set or has been declared without a value.
-    pub(crate) fn knows(&self, name: &str) -> bool {
+    pub(crate) fn is_declared(&self, name: &str) -> bool {
         self.variables.contains_key(name) || self.declared.contains(name)
     }
 
@@ -137,16 +137,20 @@ impl Scope {
 
     /// Declares an ARG. Its value comes from `--build-arg`, its default or the global ARG, in that
     /// order.
-    pub(crate) fn declare(&mut self, argument: &Argument, place: &Place) -> Result<(), Diagnostic> {
+    pub(crate) fn declare(
+        &mut self,
+        argument: &Argument,
+        location: &SourceLocation,
+    ) -> Result<(), Diagnostic> {
         let name = &argument.name;
-        let value = match (self.outside.given.get(name), &argument.default) {
-            (Some(given), _) => Some(given.clone()),
+        let value = match (self.shared.build_args.get(name), &argument.default) {
+            (Some(supplied), _) => Some(supplied.clone()),
             (None, Some(default)) => Some(default.expand(self)?),
-            (None, None) => self.outside.globals.get(name).cloned(),
+            (None, None) => self.shared.globals.get(name).cloned(),
         };
         self.declared.insert(name.clone());
         if let Some(value) = value {
-            self.take(value.len()).map_err(|reason| place.error(reason.to_string()))?;
+            self.reserve(value.len()).map_err(|reason| location.error(reason.to_string()))?;
             self.set(name.clone(), value);
         }
         Ok(())
@@ -157,36 +161,40 @@ impl Scope {
     }
 
     /// Expands `text` without word splitting.
-    pub(crate) fn word(&self, text: &str, style: Style) -> Result<String, ExpansionError> {
-        let mut word = shell::word(text, style, &self.outside.effort, &mut self.lookup())?;
+    pub(crate) fn word(&self, text: &str, style: LexOptions) -> Result<String, ExpansionError> {
+        let mut word = shell::word(text, style, &self.shared.budget, &mut self.lookup())?;
         // The string may be stored, so release its spare capacity.
         word.shrink_to_fit();
-        self.take(word.len())?;
+        self.reserve(word.len())?;
         Ok(word)
     }
 
     /// Expands `text` and splits the result into words.
-    pub(crate) fn words(&self, text: &str, style: Style) -> Result<Vec<String>, ExpansionError> {
-        let words = shell::words(text, style, &self.outside.effort, &mut self.lookup())?;
-        self.take(words.iter().map(String::len).sum())?;
+    pub(crate) fn words(
+        &self,
+        text: &str,
+        style: LexOptions,
+    ) -> Result<Vec<String>, ExpansionError> {
+        let words = shell::words(text, style, &self.shared.budget, &mut self.lookup())?;
+        self.reserve(words.iter().map(String::len).sum())?;
         Ok(words)
     }
 
     /// Charges upcoming work, measured in characters, against the expansion budget.
     pub(crate) fn spend(&self, characters: usize) -> Result<(), LimitError> {
-        self.outside.effort.spend(characters)
+        self.shared.budget.spend(characters)
     }
 
     /// Charges `bytes` against the memory budget shared by all stages.
-    pub(crate) fn take(&self, bytes: usize) -> Result<(), LimitError> {
-        let left = &self.outside.room.0;
+    pub(crate) fn reserve(&self, bytes: usize) -> Result<(), LimitError> {
+        let left = &self.shared.memory.0;
         let take = |left: usize| left.checked_sub(bytes);
         let taken = left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take);
-        taken.map(drop).map_err(|_| LimitError::Size { max_mib: ROOM >> 20 })
+        taken.map(drop).map_err(|_| LimitError::Size { max_mib: MAX_TOTAL_BYTES >> 20 })
     }
 
     /// Returns the approximate memory used by the variables, in bytes.
     pub(crate) fn size(&self) -> usize {
-        self.variables.iter().map(|(name, value)| name.len() + value.len() + ENTRY).sum()
+        self.variables.iter().map(|(name, value)| name.len() + value.len() + ENTRY_OVERHEAD).sum()
     }
 }

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use crate::diagnostic::Place;
-use crate::expandable::Text;
+use crate::diagnostic::SourceLocation;
+use crate::expandable::Expandable;
 use crate::mount::MountOptions;
-use crate::{Files, Kind};
+use crate::{CopyArgs, Kind};
 
 impl Kind {
     /// Returns the location of each expandable argument and the variables it references.
-    pub(crate) fn variables(&self) -> Vec<(&Place, BTreeSet<String>)> {
-        let (texts, files): (Vec<&Text>, Option<&Files>) = match self {
+    pub(crate) fn variables(&self) -> Vec<(&SourceLocation, BTreeSet<String>)> {
+        let (texts, files): (Vec<&Expandable>, Option<&CopyArgs>) = match self {
             Self::Add(add) => (add.checksum.iter().collect(), Some(&add.files)),
             Self::Copy(copy) => (Vec::new(), Some(&copy.files)),
             Self::Run(run) => return run.mounts.iter().map(MountOptions::variables).collect(),
@@ -29,15 +29,15 @@ impl Kind {
             | Self::OnBuild(_)
             | Self::Shell(_) => (Vec::new(), None),
         };
-        let texts = texts.into_iter().chain(files.into_iter().flat_map(Files::texts));
+        let texts = texts.into_iter().chain(files.into_iter().flat_map(CopyArgs::texts));
         let heredocs = files.into_iter().flat_map(|files| &files.heredocs);
-        let heredocs = heredocs.map(|heredoc| (heredoc.place(), heredoc.variables()));
-        texts.map(|text| (text.place(), text.variables())).chain(heredocs).collect()
+        let heredocs = heredocs.map(|heredoc| (heredoc.location(), heredoc.variables()));
+        texts.map(|text| (text.location(), text.variables())).chain(heredocs).collect()
     }
 }
 
-impl Files {
-    fn texts(&self) -> impl Iterator<Item = &Text> {
+impl CopyArgs {
+    fn texts(&self) -> impl Iterator<Item = &Expandable> {
         let options = self.chown.iter().chain(&self.chmod);
         self.sources.iter().chain([&self.destination]).chain(options)
     }

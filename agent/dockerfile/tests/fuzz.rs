@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use shoal_dockerfile::{Dockerfile, Ignore, Kind, PlanOptions, RunConfig, StageState};
-use shoal_fuzz::{Random, Target, alone, fuzz, limited};
+use shoal_fuzz::{Random, Target, fuzz, run_isolated, with_limits};
 
 /// Memory limit in bytes for processing a 1 MB file.
-const MEMORY: usize = 200 << 20;
+const MEMORY_LIMIT: usize = 200 << 20;
 
 const WORDS: &[&[u8]] = &[
     b"FROM a AS b\n",
@@ -45,17 +45,17 @@ const WORDS: &[&[u8]] = &[
     b"<<",
 ];
 
-fn make(random: &mut Random) -> Vec<u8> {
+fn generate(random: &mut Random) -> Vec<u8> {
     (0..random.below(20)).flat_map(|_| random.pick(WORDS).to_vec()).collect()
 }
 
 fn target(test: shoal_fuzz::Test) -> Target {
     let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
-    Target { test, corpus, memory: MEMORY, words: WORDS, block: 1, make, mend: |_| () }
+    Target { test, corpus, memory: MEMORY_LIMIT, words: WORDS, block: 1, generate, fixup: |_| () }
 }
 
 /// Runs every step that precedes a build: parsing, planning, linting and applying instructions.
-fn follow(text: &str) -> String {
+fn evaluate(text: &str) -> String {
     let file = match Dockerfile::parse("Dockerfile", text) {
         Ok(file) => file,
         Err(errors) => return errors.to_string(),
@@ -83,14 +83,12 @@ fn follow(text: &str) -> String {
 
 #[test]
 fn fuzz_dockerfiles() {
-    fuzz(&target(shoal_fuzz::test!("fuzz_dockerfiles")), |bytes| {
-        follow(&String::from_utf8_lossy(bytes))
-    });
+    fuzz(&target(shoal_fuzz::test!()), |bytes| evaluate(&String::from_utf8_lossy(bytes)));
 }
 
 #[test]
 fn fuzz_ignore_files() {
-    fuzz(&target(shoal_fuzz::test!("fuzz_ignore_files")), |bytes| {
+    fuzz(&target(shoal_fuzz::test!()), |bytes| {
         let text = String::from_utf8_lossy(bytes);
         match Ignore::parse(".dockerignore", &text) {
             Ok(ignore) => format!("{}", ignore.ignores("a/b/c")),
@@ -101,7 +99,7 @@ fn fuzz_ignore_files() {
 
 #[test]
 fn large_files_are_read_or_refused_in_little_memory() {
-    let test = shoal_fuzz::test!("large_files_are_read_or_refused_in_little_memory");
+    let test = shoal_fuzz::test!();
     let value = "a".repeat(1 << 19);
     let lines = |line: &dyn Fn(usize) -> String, count: usize| -> String {
         format!("FROM a\n{}", (0..count).map(line).collect::<String>())
@@ -111,7 +109,7 @@ fn large_files_are_read_or_refused_in_little_memory() {
         0 => format!("FROM a AS b0\nENV A={value}\n"),
         _ => format!("FROM b{} AS b{n}\n", n - 1),
     };
-    assert!(alone(test, || {
+    assert!(run_isolated(test, || {
         for (name, text) in [
             ("variables", lines(&|n| format!("ENV A{n}=${{A{}}}b\n", n.saturating_sub(1)), 40_000)),
             (
@@ -134,7 +132,7 @@ fn large_files_are_read_or_refused_in_little_memory() {
             ("continuations", format!("FROM a\nRUN a{}", "\\\n\n".repeat(300_000))),
         ] {
             eprintln!("{name}: {} bytes", text.len());
-            limited(MEMORY, || drop(follow(&text)));
+            with_limits(MEMORY_LIMIT, || drop(evaluate(&text)));
         }
     }));
 }

@@ -12,39 +12,42 @@ use std::{env, fs};
 
 use serde_json::json;
 use shoal_dockerfile::{
-    Diagnostic, Dockerfile, Errors, Files, Ignore, Instruction, Kind, Origin, Plan, PlanOptions,
+    CopyArgs, Diagnostic, Dockerfile, Errors, Ignore, Instruction, Kind, Origin, Plan, PlanOptions,
     RunConfig, StageState,
 };
 
 #[test]
 fn dockerfiles_match_golden_files() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
     let bless = env::var_os("SHOAL_BLESS").is_some_and(|value| value == "1");
-    let entries = fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path());
+    let entries = fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path());
     let mut expected: BTreeSet<PathBuf> = entries.collect();
     let files: Vec<PathBuf> = expected
         .iter()
-        .filter(|path| path.extension().is_some_and(|own| own == "Dockerfile"))
+        .filter(|path| path.extension().is_some_and(|ext| ext == "Dockerfile"))
         .cloned()
         .collect();
-    assert!(!files.is_empty(), "no files in {}", folder.display());
+    assert!(!files.is_empty(), "no files in {}", dir.display());
     let mut failures = Vec::new();
     for path in &files {
         expected.remove(path);
         let text = fs::read_to_string(path).unwrap();
-        let (ending, text) = match outcome(&text) {
+        let (extension, text) = match render(&text) {
             Ok(text) => ("txt", text),
             Err(errors) => ("err", format!("{errors}\n")),
         };
-        let beside = path.with_extension(ending);
+        let golden_path = path.with_extension(extension);
         if bless {
-            fs::write(&beside, &text).unwrap();
-        } else if fs::read_to_string(&beside).ok().as_ref() != Some(&text) {
-            failures.push(format!("{} differs from the actual output:\n{text}", beside.display()));
+            fs::write(&golden_path, &text).unwrap();
+        } else if fs::read_to_string(&golden_path).ok().as_ref() != Some(&text) {
+            failures
+                .push(format!("{} differs from the actual output:\n{text}", golden_path.display()));
         }
-        expected.remove(&beside);
+        expected.remove(&golden_path);
     }
-    failures.extend(expected.iter().map(|path| format!("{} has no matching Dockerfile", path.display())));
+    failures.extend(
+        expected.iter().map(|path| format!("{} has no matching Dockerfile", path.display())),
+    );
     assert!(
         failures.is_empty(),
         "{} of {} differ; set SHOAL_BLESS=1 to update the golden files\n\n{}",
@@ -55,7 +58,7 @@ fn dockerfiles_match_golden_files() {
 }
 
 /// Renders the steps, image configuration and warnings for a build of the last stage.
-fn outcome(text: &str) -> Result<String, Errors> {
+fn render(text: &str) -> Result<String, Errors> {
     let file = Dockerfile::parse("Dockerfile", text)?;
     let options = PlanOptions {
         build_platform: "linux/amd64".to_owned(),
@@ -71,11 +74,11 @@ fn outcome(text: &str) -> Result<String, Errors> {
     let ignore = Ignore::new([".git", "**/*.log"]).unwrap();
     let warnings = file.check(&plan, &options, &bases, Some(&ignore))?;
 
-    let mut told = String::new();
+    let mut output = String::new();
     let mut states: BTreeMap<usize, StageState> = BTreeMap::new();
     for &number in &plan.order {
         let (stage, planned) = (&file.stages[number], &plan.stages[number]);
-        writeln!(told, "{number}: {:?} {:?} {:?}", stage.name, planned.base, planned.platform)
+        writeln!(output, "{number}: {:?} {:?} {:?}", stage.name, planned.base, planned.platform)
             .unwrap();
         let mut state = match planned.base {
             Origin::Stage(base) => states[&base].inherit(),
@@ -83,17 +86,17 @@ fn outcome(text: &str) -> Result<String, Errors> {
         };
         let triggers = state.take_triggers(stage)?;
         for instruction in triggers.iter().chain(&stage.instructions) {
-            step(&plan, number, &state, instruction, &mut told)?;
+            step(&plan, number, &state, instruction, &mut output)?;
             state.apply(instruction)?;
         }
         states.insert(number, state);
     }
     let config = serde_json::to_string_pretty(states[&plan.target].config()).unwrap();
-    writeln!(told, "\n{config}").unwrap();
+    writeln!(output, "\n{config}").unwrap();
     for warning in warnings {
-        write!(told, "\n{}\n", warning.diagnostic).unwrap();
+        write!(output, "\n{}\n", warning.diagnostic).unwrap();
     }
-    Ok(told)
+    Ok(output)
 }
 
 fn step(
@@ -101,36 +104,36 @@ fn step(
     stage: usize,
     state: &StageState,
     instruction: &Instruction,
-    told: &mut String,
+    output: &mut String,
 ) -> Result<(), Diagnostic> {
-    let place = &instruction.place;
+    let location = &instruction.location;
     match &instruction.kind {
         Kind::Run(run) => {
             let process = state.process(run);
-            writeln!(told, "  {place:?} run {:?}", process.args).unwrap();
+            writeln!(output, "  {location:?} run {:?}", process.args).unwrap();
             if let Some(script) = process.script {
-                writeln!(told, "      {script:?}").unwrap();
+                writeln!(output, "      {script:?}").unwrap();
             }
             for mount in state.mounts(run)? {
-                writeln!(told, "      {mount:?}").unwrap();
+                writeln!(output, "      {mount:?}").unwrap();
             }
         }
         Kind::Copy(copy) => {
             let from =
-                copy.from.as_ref().map(|from| plan.origin(stage, from, place)).transpose()?;
+                copy.from.as_ref().map(|from| plan.origin(stage, from, location)).transpose()?;
             let (files, parents) = (files(state, &copy.files)?, copy.parents);
-            writeln!(told, "  {place:?} copy {from:?} {files} parents={parents}").unwrap();
+            writeln!(output, "  {location:?} copy {from:?} {files} parents={parents}").unwrap();
         }
         Kind::Add(add) => {
             let files = files(state, &add.files)?;
-            writeln!(told, "  {place:?} add {files} checksum={:?}", add.checksum).unwrap();
+            writeln!(output, "  {location:?} add {files} checksum={:?}", add.checksum).unwrap();
         }
         _ => {}
     }
     Ok(())
 }
 
-fn files(state: &StageState, files: &Files) -> Result<String, Diagnostic> {
+fn files(state: &StageState, files: &CopyArgs) -> Result<String, Diagnostic> {
     let scope = state.scope();
     let mut words = Vec::new();
     for source in files.sources.iter().chain([&files.destination]) {

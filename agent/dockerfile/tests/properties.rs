@@ -9,7 +9,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 use shoal_dockerfile::{
-    Diagnostic, Dockerfile, Ignore, Matches, Place, PlanOptions, RunConfig, StageState,
+    Diagnostic, Dockerfile, Ignore, Matches, PlanOptions, RunConfig, SourceLocation, StageState,
 };
 
 /// Fragments from which random Dockerfiles are assembled.
@@ -72,42 +72,56 @@ const FRAGMENTS: &[&str] = &[
     ",",
 ];
 
-fn assert_is_in(text: &str, diagnostic: &Diagnostic) {
+fn assert_location_in_bounds(text: &str, diagnostic: &Diagnostic) {
     let Diagnostic { line, column, .. } = diagnostic;
     assert!(!diagnostic.message.is_empty());
-    let own = text.split('\n').nth(line - 1).unwrap_or_else(|| panic!("{diagnostic} of {text:?}"));
-    assert!((1..=own.chars().count() + 1).contains(column), "{diagnostic} of {text:?}");
+    let source_line =
+        text.split('\n').nth(line - 1).unwrap_or_else(|| panic!("{diagnostic} of {text:?}"));
+    assert!((1..=source_line.chars().count() + 1).contains(column), "{diagnostic} of {text:?}");
 }
 
-fn assert_read_or_refused(text: &str) {
+fn assert_parsed_or_rejected(text: &str) {
     let file = match Dockerfile::parse("Dockerfile", text) {
         Ok(file) => file,
         Err(errors) => {
             assert!(!errors.as_slice().is_empty());
-            return errors.as_slice().iter().for_each(|error| assert_is_in(text, error));
+            return errors
+                .as_slice()
+                .iter()
+                .for_each(|error| assert_location_in_bounds(text, error));
         }
     };
-    let is_in = |place: &Place| assert_is_in(text, &place.error("here"));
+    let is_in =
+        |location: &SourceLocation| assert_location_in_bounds(text, &location.error("here"));
     for stage in &file.stages {
-        is_in(&stage.place);
-        is_in(stage.base.place());
-        stage.instructions.iter().for_each(|instruction| is_in(&instruction.place));
+        is_in(&stage.location);
+        is_in(stage.base.location());
+        stage.instructions.iter().for_each(|instruction| is_in(&instruction.location));
     }
     let options = PlanOptions::default();
     let plan = match file.plan(&options) {
         Ok(plan) => plan,
-        Err(errors) => return errors.as_slice().iter().for_each(|error| assert_is_in(text, error)),
+        Err(errors) => {
+            return errors
+                .as_slice()
+                .iter()
+                .for_each(|error| assert_location_in_bounds(text, error));
+        }
     };
     assert_eq!(plan.order.last(), Some(&plan.target));
     match file.check(&plan, &options, &BTreeMap::new(), None) {
-        Ok(warnings) => warnings.iter().for_each(|one| assert_is_in(text, &one.diagnostic)),
-        Err(errors) => errors.as_slice().iter().for_each(|error| assert_is_in(text, error)),
+        Ok(warnings) => {
+            warnings.iter().for_each(|one| assert_location_in_bounds(text, &one.diagnostic))
+        }
+        Err(errors) => {
+            errors.as_slice().iter().for_each(|error| assert_location_in_bounds(text, error))
+        }
     }
     for &number in &plan.order {
         let mut state = StageState::new(&plan.globals, RunConfig::new());
         for instruction in &file.stages[number].instructions {
             if let Err(error) = state.apply(instruction) {
-                assert_is_in(text, &error);
+                assert_location_in_bounds(text, &error);
             }
         }
     }
@@ -116,13 +130,13 @@ fn assert_read_or_refused(text: &str) {
 proptest! {
     #[test]
     fn arbitrary_text_is_parsed_or_rejected(text in "\\PC*") {
-        assert_read_or_refused(&text);
+        assert_parsed_or_rejected(&text);
     }
 
     #[test]
     fn arbitrary_fragments_are_parsed_or_rejected(pieces in vec(select(FRAGMENTS), 0..40)) {
-        assert_read_or_refused(&pieces.concat());
-        assert_read_or_refused(&format!("FROM a\n{}", pieces.concat()));
+        assert_parsed_or_rejected(&pieces.concat());
+        assert_parsed_or_rejected(&format!("FROM a\n{}", pieces.concat()));
     }
 
     /// Matching one directory at a time agrees with matching the full path, and a skipped directory

@@ -2,8 +2,8 @@
 //!
 //! Supports V7, ustar, GNU (long names, sparse files, base-256 numbers) and pax archives. Paths are
 //! returned unsanitized, so the caller must prevent path traversal. Memory per entry is bounded by
-//! [`MAX_SPECIAL`] bytes of headers and [`sparse::MAX_MAP`] bytes of sparse map, and nothing
-//! carries over to the next entry.
+//! [`MAX_EXTENDED_HEADER_BYTES`] bytes of headers and [`sparse::MAX_MAP`] bytes of sparse map, and
+//! nothing carries over to the next entry.
 //!
 //! Shoal uses this reader for every archive it extracts. The `tar` crate splits pax headers at
 //! newlines, so a line inside an xattr value can override the entry's path.
@@ -22,15 +22,15 @@ use std::sync::Arc;
 
 use rustix::fs::{Timespec, Timestamps};
 
-use crate::truncate::excerpt_of;
-use header::{number, positive};
-use pax::Extended;
+use crate::truncate::excerpt_bytes;
+use header::{number, unsigned};
+use pax::ExtendedHeaders;
 pub use sparse::Segment;
 
 const BLOCK: usize = 512;
 /// Maximum combined size in bytes of one entry's extended headers and long names. Go's reader, used
 /// by Docker, applies this limit to each header. Real files stay far below it.
-const MAX_SPECIAL: u64 = 1 << 20;
+const MAX_EXTENDED_HEADER_BYTES: u64 = 1 << 20;
 
 /// An error encountered while reading a tar archive.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -44,10 +44,8 @@ pub enum TarError {
     Number { path: String, field: &'static str },
     #[error("malformed extended header in tar archive")]
     Pax,
-    #[error(
-        "tar entry has {0} bytes of extended headers, which exceeds the 1 MiB limit"
-    )]
-    SpecialTooLong(u64),
+    #[error("tar entry has {0} bytes of extended headers, which exceeds the 1 MiB limit")]
+    ExtendedHeaderTooLong(u64),
     #[error("malformed sparse file map in tar archive")]
     Sparse,
     #[error("tar entry {path:?} has unsupported type {kind:?}")]
@@ -59,8 +57,8 @@ pub enum TarError {
 /// Returns whether `start` begins with a valid tar header. Check this before magic numbers: a
 /// header starts with a file name, which can mimic any of them.
 #[must_use]
-pub fn is_plain(start: &[u8]) -> bool {
-    start.get(..BLOCK).map(tar::Header::from_byte_slice).is_some_and(header::has_checksum)
+pub fn has_tar_header(start: &[u8]) -> bool {
+    start.get(..BLOCK).map(tar::Header::from_byte_slice).is_some_and(header::has_valid_checksum)
 }
 
 impl From<TarError> for io::Error {
@@ -157,9 +155,9 @@ impl<R: BufRead> Archive<R> {
     /// Returns an error if reading fails or the archive is malformed.
     #[allow(clippy::should_implement_trait)] // not an Iterator: entry data is read from the archive between calls
     pub fn next(&mut self) -> Result<Option<Entry>, TarError> {
-        self.pass(self.remaining + self.padding)?;
+        self.skip(self.remaining + self.padding)?;
         (self.remaining, self.padding) = (0, 0);
-        let mut extended = Extended::default();
+        let mut extended = ExtendedHeaders::default();
         let mut in_entry = false;
         let mut special = 0u64;
         loop {
@@ -167,25 +165,25 @@ impl<R: BufRead> Archive<R> {
                 return if in_entry { Err(TarError::Truncated) } else { Ok(None) };
             };
             let fields = header.as_old();
-            let stored = positive(&header, "size", &fields.size)?;
+            let stored = unsigned(&header, "size", &fields.size)?;
             if matches!(fields.linkflag[0], b'x' | b'g' | b'L' | b'K') {
                 special = special.saturating_add(stored);
-                if special > MAX_SPECIAL {
-                    return Err(TarError::SpecialTooLong(special));
+                if special > MAX_EXTENDED_HEADER_BYTES {
+                    return Err(TarError::ExtendedHeaderTooLong(special));
                 }
             }
             match fields.linkflag[0] {
-                b'x' => extended.read(&self.special(stored)?)?,
+                b'x' => extended.read(&self.read_extension(stored)?)?,
                 // Validate but ignore global pax headers. Docker ignores them too.
                 b'g' => {
-                    Extended::default().read(&self.special(stored)?)?;
+                    ExtendedHeaders::default().read(&self.read_extension(stored)?)?;
                     continue;
                 }
-                b'L' => extended.path = Some(until_zero(self.special(stored)?)),
-                b'K' => extended.link = Some(until_zero(self.special(stored)?)),
+                b'L' => extended.path = Some(until_zero(self.read_extension(stored)?)),
+                b'K' => extended.link = Some(until_zero(self.read_extension(stored)?)),
                 // Skip the volume label.
                 b'V' => {
-                    self.pass(stored.next_multiple_of(BLOCK as u64))?;
+                    self.skip(stored.next_multiple_of(BLOCK as u64))?;
                     continue;
                 }
                 _ => return self.entry(&header, extended, stored).map(Some),
@@ -213,10 +211,10 @@ impl<R: BufRead> Archive<R> {
         mut sink: impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
         while self.remaining > rest {
-            let piece = fill(&mut self.source)?;
+            let chunk = fill(&mut self.source)?;
             let wanted = usize::try_from(self.remaining - rest).unwrap_or(usize::MAX);
-            let length = piece.len().min(wanted);
-            sink(&piece[..length])?;
+            let length = chunk.len().min(wanted);
+            sink(&chunk[..length])?;
             self.source.consume(length);
             self.remaining -= length as u64;
         }
@@ -239,7 +237,7 @@ impl<R: BufRead> Archive<R> {
     /// # Errors
     ///
     /// Fails if writing fails, or if the archive is truncated or unreadable.
-    pub fn fill(&mut self, entry: &Entry, file: &File) -> io::Result<()> {
+    pub fn write_file(&mut self, entry: &Entry, file: &File) -> io::Result<()> {
         if entry.sparse.is_some() {
             file.set_len(entry.size)?;
         }
@@ -262,7 +260,7 @@ impl<R: BufRead> Archive<R> {
                 hole(&mut output, segment.offset - written)?;
             }
             let rest = self.remaining.checked_sub(segment.length).ok_or(TarError::Sparse)?;
-            self.data_until(rest, |piece| output.write_all(piece))?;
+            self.data_until(rest, |chunk| output.write_all(chunk))?;
             written = segment.offset + segment.length;
         }
         Ok(())
@@ -280,18 +278,18 @@ impl<R: BufRead> Archive<R> {
     /// Returns an error if reading fails.
     pub fn drain(&mut self) -> Result<(), TarError> {
         loop {
-            let piece = self.source.fill_buf().map_err(read_error)?.len();
-            if piece == 0 {
+            let chunk = self.source.fill_buf().map_err(read_error)?.len();
+            if chunk == 0 {
                 return Ok(());
             }
-            self.source.consume(piece);
+            self.source.consume(chunk);
         }
     }
 
     fn entry(
         &mut self,
         header: &tar::Header,
-        extended: Extended,
+        extended: ExtendedHeaders,
         stored: u64,
     ) -> Result<Entry, TarError> {
         let fields = header.as_old();
@@ -310,12 +308,12 @@ impl<R: BufRead> Archive<R> {
             b'5' => Kind::Directory,
             b'6' => Kind::Fifo,
             other => {
-                return Err(TarError::Kind { path: excerpt_of(&path), kind: char::from(other) });
+                return Err(TarError::Kind { path: excerpt_bytes(&path), kind: char::from(other) });
             }
         };
         let small = |field, pax: Option<u64>, raw: &[u8]| {
-            let id = pax.map_or_else(|| positive(header, field, raw), Ok)?;
-            u32::try_from(id).map_err(|_| TarError::Number { path: excerpt_of(&path), field })
+            let id = pax.map_or_else(|| unsigned(header, field, raw), Ok)?;
+            u32::try_from(id).map_err(|_| TarError::Number { path: excerpt_bytes(&path), field })
         };
         let device = match kind {
             Kind::CharDevice | Kind::BlockDevice => {
@@ -328,7 +326,7 @@ impl<R: BufRead> Archive<R> {
         let mut entry = Entry {
             kind,
             link,
-            mode: (positive(header, "mode", &fields.mode)? & 0o7777) as u32,
+            mode: (unsigned(header, "mode", &fields.mode)? & 0o7777) as u32,
             uid: small("uid", extended.uid, &fields.uid)?,
             gid: small("gid", extended.gid, &fields.gid)?,
             mtime: extended.mtime.unwrap_or((number(&fields.mtime).unwrap_or(0), 0)),
@@ -343,7 +341,7 @@ impl<R: BufRead> Archive<R> {
             self.remaining = extended.size.unwrap_or(stored);
             self.padding = (BLOCK as u64 - self.remaining % BLOCK as u64) % BLOCK as u64;
             if self.remaining > u64::MAX - BLOCK as u64 {
-                return Err(TarError::Number { path: excerpt_of(&entry.path), field: "size" });
+                return Err(TarError::Number { path: excerpt_bytes(&entry.path), field: "size" });
             }
             entry.size = self.remaining;
             if let Some(name) = extended.sparse.name {
@@ -352,7 +350,7 @@ impl<R: BufRead> Archive<R> {
             if fields.linkflag[0] == b'S' {
                 let size = header.as_gnu().ok_or(TarError::Sparse)?.realsize;
                 let segments = self.old_sparse(header)?;
-                self.make_sparse(&mut entry, positive(header, "realsize", &size)?, segments)?;
+                self.make_sparse(&mut entry, unsigned(header, "realsize", &size)?, segments)?;
             } else if let Some(size) = extended.sparse.size {
                 let segments = match extended.sparse.major {
                     Some(1) => self.sparse_map()?,
@@ -382,8 +380,8 @@ impl<R: BufRead> Archive<R> {
         let mut numbers = Vec::new();
         let mut take = |fields: &[tar::GnuSparseHeader]| -> Result<(), TarError> {
             for field in fields.iter().filter(|field| field.offset[0] != 0) {
-                numbers.push(positive(header, "sparse", &field.offset)?);
-                numbers.push(positive(header, "sparse", &field.numbytes)?);
+                numbers.push(unsigned(header, "sparse", &field.offset)?);
+                numbers.push(unsigned(header, "sparse", &field.numbytes)?);
             }
             if numbers.len() > sparse::MAX_MAP / BLOCK * 42 {
                 Err(TarError::Sparse)
@@ -395,7 +393,7 @@ impl<R: BufRead> Archive<R> {
         let mut more = gnu.is_extended();
         while more {
             let mut block = tar::GnuExtSparseHeader::new();
-            self.exact(block.as_mut_bytes())?;
+            self.read_exact(block.as_mut_bytes())?;
             take(&block.sparse)?;
             more = block.is_extended();
         }
@@ -403,13 +401,13 @@ impl<R: BufRead> Archive<R> {
     }
 
     fn sparse_map(&mut self) -> Result<Vec<Segment>, TarError> {
-        let mut map = sparse::Map::default();
+        let mut map = sparse::MapParser::default();
         loop {
             let mut block = [0; BLOCK];
             if self.remaining < BLOCK as u64 {
                 return Err(TarError::Sparse);
             }
-            self.exact(&mut block)?;
+            self.read_exact(&mut block)?;
             self.remaining -= BLOCK as u64;
             if let Some(segments) = map.add(&block)? {
                 return Ok(segments);
@@ -423,33 +421,33 @@ impl<R: BufRead> Archive<R> {
             return Ok(None);
         }
         let mut header = tar::Header::new_old();
-        self.exact(header.as_mut_bytes())?;
+        self.read_exact(header.as_mut_bytes())?;
         let bytes = header.as_bytes();
         if bytes.iter().all(|b| *b == 0) {
             return Ok(None);
         }
-        if header::has_checksum(&header) { Ok(Some(header)) } else { Err(TarError::Checksum) }
+        if header::has_valid_checksum(&header) { Ok(Some(header)) } else { Err(TarError::Checksum) }
     }
 
     /// Reads the body of an extended header or long name. The caller must have checked `size`.
-    fn special(&mut self, size: u64) -> Result<Vec<u8>, TarError> {
+    fn read_extension(&mut self, size: u64) -> Result<Vec<u8>, TarError> {
         let mut bytes = vec![0; size as usize];
-        self.exact(&mut bytes)?;
-        self.pass(size.next_multiple_of(BLOCK as u64) - size)?;
+        self.read_exact(&mut bytes)?;
+        self.skip(size.next_multiple_of(BLOCK as u64) - size)?;
         Ok(bytes)
     }
 
-    fn exact(&mut self, bytes: &mut [u8]) -> Result<(), TarError> {
+    fn read_exact(&mut self, bytes: &mut [u8]) -> Result<(), TarError> {
         self.source.read_exact(bytes).map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof => TarError::Truncated,
             _ => read_error(error),
         })
     }
 
-    fn pass(&mut self, mut count: u64) -> Result<(), TarError> {
+    fn skip(&mut self, mut count: u64) -> Result<(), TarError> {
         while count > 0 {
-            let piece = fill(&mut self.source)?.len();
-            let length = piece.min(usize::try_from(count).unwrap_or(usize::MAX));
+            let chunk = fill(&mut self.source)?.len();
+            let length = chunk.min(usize::try_from(count).unwrap_or(usize::MAX));
             self.source.consume(length);
             count -= length as u64;
         }
@@ -458,8 +456,8 @@ impl<R: BufRead> Archive<R> {
 }
 
 fn fill<R: BufRead>(source: &mut R) -> Result<&[u8], TarError> {
-    let piece = source.fill_buf().map_err(read_error)?;
-    if piece.is_empty() { Err(TarError::Truncated) } else { Ok(piece) }
+    let chunk = source.fill_buf().map_err(read_error)?;
+    if chunk.is_empty() { Err(TarError::Truncated) } else { Ok(chunk) }
 }
 
 fn read_error(error: io::Error) -> TarError {

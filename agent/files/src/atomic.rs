@@ -43,7 +43,7 @@ pub fn read(path: &Path) -> Result<Option<String>, FileError> {
 /// Returns an error if the directory cannot be created or the file cannot be written. An existing
 /// file is then kept.
 pub fn write(path: &Path, contents: impl AsRef<[u8]>) -> Result<(), FileError> {
-    make_dir(parent(path))
+    create_dir(parent(path))
         .and_then(|()| replace(path, |file| file.write_all(contents.as_ref())))
         .map_err(error(path))
 }
@@ -87,11 +87,11 @@ fn write_and_rename(path: &Path, write: impl FnOnce(&Path) -> io::Result<()>) ->
 /// # Errors
 ///
 /// Fails if `dir` is not empty or cannot be written.
-pub fn make_folder(dir: &Path, files: [(&str, &str); 2]) -> Result<(), FileError> {
+pub fn create_dir_with_files(dir: &Path, files: [(&str, &str); 2]) -> Result<(), FileError> {
     let partial = dir.with_extension(PARTIAL_EXTENSION);
-    let make = || {
+    let create = || {
         ignore_missing(fs::remove_dir_all(&partial))?;
-        make_dir(&partial)?;
+        create_dir(&partial)?;
         for (name, text) in files {
             write_new(&partial.join(name), |file| file.write_all(text.as_bytes()))?;
         }
@@ -99,7 +99,7 @@ pub fn make_folder(dir: &Path, files: [(&str, &str); 2]) -> Result<(), FileError
         fs::rename(&partial, dir)?;
         sync_dir(parent(dir))
     };
-    make().map_err(error(dir))
+    create().map_err(error(dir))
 }
 
 /// Whether the folder has anything in it.
@@ -107,7 +107,7 @@ pub fn make_folder(dir: &Path, files: [(&str, &str); 2]) -> Result<(), FileError
 /// # Errors
 ///
 /// Fails if `dir` exists but cannot be listed.
-pub fn is_used(dir: &Path) -> Result<bool, FileError> {
+pub fn is_non_empty(dir: &Path) -> Result<bool, FileError> {
     match fs::read_dir(dir) {
         Ok(mut files) => Ok(files.next().is_some()),
         Err(source) if source.kind() == ErrorKind::NotFound => Ok(false),
@@ -115,7 +115,7 @@ pub fn is_used(dir: &Path) -> Result<bool, FileError> {
     }
 }
 
-fn make_dir(dir: &Path) -> io::Result<()> {
+fn create_dir(dir: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)
 }
 

@@ -15,22 +15,22 @@ pub const HARMLESS: [(u32, u32); 8] =
     [(1, 3), (1, 5), (1, 7), (1, 8), (1, 9), (5, 0), (5, 2), (10, 200)];
 
 /// Major number of pts(4) terminals, which can be opened only on devpts.
-pub const TERMINALS: u32 = 136;
+pub const PTS_MAJOR: u32 = 136;
 
 /// Major number that no driver has (the kernel's devices.txt, "Unnamed devices").
-pub const NOBODYS: u32 = 0;
+pub const UNNAMED_MAJOR: u32 = 0;
 
 /// Bits used to encode each of the major and minor numbers. Driver majors are below 512
 /// (`CHRDEV_MAJOR_MAX`, `BLKDEV_MAJOR_MAX`), and XFS stores 18 bits of a minor number.
 const BITS: u32 = 9;
 /// Exclusive upper bound of the major and minor numbers that can be encoded.
-const END: u32 = 1 << BITS;
+const ENCODING_LIMIT: u32 = 1 << BITS;
 
 /// Returns whether every container may open this device.
 #[must_use]
 pub fn is_harmless(kind: FileType, number: Dev) -> bool {
     let (major, minor) = (major(number), minor(number));
-    kind == FileType::CharacterDevice && (major == TERMINALS || HARMLESS.contains(&(major, minor)))
+    kind == FileType::CharacterDevice && (major == PTS_MAJOR || HARMLESS.contains(&(major, minor)))
 }
 
 /// Returns the number with which to create an untrusted device node. Harmless devices and overlayfs
@@ -38,13 +38,13 @@ pub fn is_harmless(kind: FileType, number: Dev) -> bool {
 #[must_use]
 pub fn inert(kind: FileType, number: Dev) -> Dev {
     let (major, minor) = (major(number), minor(number));
-    if is_harmless(kind, number) || major == NOBODYS {
+    if is_harmless(kind, number) || major == UNNAMED_MAJOR {
         number
-    } else if major < END && minor < END {
-        makedev(NOBODYS, major << BITS | minor)
+    } else if major < ENCODING_LIMIT && minor < ENCODING_LIMIT {
+        makedev(UNNAMED_MAJOR, major << BITS | minor)
     } else {
         // Too large to encode, so the original number is lost. Real images have no such devices.
-        makedev(NOBODYS, 1)
+        makedev(UNNAMED_MAJOR, 1)
     }
 }
 
@@ -52,8 +52,8 @@ pub fn inert(kind: FileType, number: Dev) -> Dev {
 /// devices stay distinct in an archive.
 #[must_use]
 pub fn original(kind: FileType, number: Dev) -> Dev {
-    let before = makedev(minor(number) >> BITS, minor(number) % END);
-    if major(number) == NOBODYS && inert(kind, before) == number { before } else { number }
+    let before = makedev(minor(number) >> BITS, minor(number) % ENCODING_LIMIT);
+    if major(number) == UNNAMED_MAJOR && inert(kind, before) == number { before } else { number }
 }
 
 #[cfg(test)]
@@ -85,14 +85,17 @@ mod tests {
             (block, (511, 511)),
         ] {
             let number = makedev(number.0, number.1);
-            let made = inert(kind, number);
-            assert_eq!(major(made), NOBODYS);
-            assert!((END..END << BITS).contains(&minor(made)), "{made:x}");
-            assert_eq!((inert(kind, made), original(kind, made)), (made, number));
+            let encoded = inert(kind, number);
+            assert_eq!(major(encoded), UNNAMED_MAJOR);
+            assert!(
+                (ENCODING_LIMIT..ENCODING_LIMIT << BITS).contains(&minor(encoded)),
+                "{encoded:x}"
+            );
+            assert_eq!((inert(kind, encoded), original(kind, encoded)), (encoded, number));
         }
         for number in [makedev(259, 512), makedev(512, 0), makedev(4095, 1 << 19)] {
-            let made = inert(block, number);
-            assert_eq!((major(made), original(block, made)), (NOBODYS, made));
+            let encoded = inert(block, number);
+            assert_eq!((major(encoded), original(block, encoded)), (UNNAMED_MAJOR, encoded));
         }
     }
 }

@@ -13,53 +13,53 @@ use rustix::fs::StatVfs;
 use rustix::io::Errno;
 
 /// The reserve is the disk's total bytes and inodes divided by this number.
-const PART: u64 = 20;
+const RESERVE_DIVISOR: u64 = 20;
 /// Maximum reserve in bytes, enough to keep a manager and a few containers logging for a while.
-const BYTES: u64 = 512 << 20;
+const MAX_RESERVED_BYTES: u64 = 512 << 20;
 /// Maximum reserve in inodes, enough for containers to start.
-const INODES: u64 = 16 << 10;
+const MAX_RESERVED_INODES: u64 = 16 << 10;
 /// Bytes written between free space checks.
-const BETWEEN: u64 = 1 << 20;
+const CHECK_INTERVAL_BYTES: u64 = 1 << 20;
 
 /// A blocking callback that reclaims disk space. Returns whether anything was freed.
-pub type Relief = Arc<dyn Fn() -> bool + Send + Sync>;
+pub type Reclaimer = Arc<dyn Fn() -> bool + Send + Sync>;
 
 thread_local! {
     /// The callback that reclaims disk space for work on this thread.
-    static RELIEF: RefCell<Option<Relief>> = const { RefCell::new(None) };
+    static RECLAIMER: RefCell<Option<Reclaimer>> = const { RefCell::new(None) };
 }
 
-/// Runs `work` with `relief` installed on this thread. If the disk fills up, [`Room`] calls
-/// `relief` before failing.
-pub fn with_relief<T>(relief: Relief, work: impl FnOnce() -> T) -> T {
-    let before = RELIEF.replace(Some(relief));
+/// Runs `work` with `reclaimer` installed on this thread. If the disk fills up, [`FreeSpaceGuard`]
+/// calls `reclaimer` before failing.
+pub fn with_reclaimer<T>(reclaimer: Reclaimer, work: impl FnOnce() -> T) -> T {
+    let before = RECLAIMER.replace(Some(reclaimer));
     let done = work();
-    RELIEF.set(before);
+    RECLAIMER.set(before);
     done
 }
 
 /// Checks free disk space periodically during a write.
-pub struct Room {
+pub struct FreeSpaceGuard {
     /// Bytes written since the last check.
     written: u64,
-    relief: Option<Relief>,
+    reclaimer: Option<Reclaimer>,
 }
 
-impl Default for Room {
+impl Default for FreeSpaceGuard {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl Room {
+impl FreeSpaceGuard {
     /// Bytes to charge per new directory entry. On most filesystems a directory occupies a full
     /// block.
-    pub const OF_A_NAME: u64 = 4096;
+    pub const ENTRY_COST: u64 = 4096;
 
     /// Creates a guard that checks free space on the first write.
     #[must_use]
     pub fn new() -> Self {
-        Self { written: BETWEEN, relief: RELIEF.with_borrow(Clone::clone) }
+        Self { written: CHECK_INTERVAL_BYTES, reclaimer: RECLAIMER.with_borrow(Clone::clone) }
     }
 
     /// Creates a guard that first checks after 1 MiB, so that small writes may use the reserve.
@@ -68,56 +68,57 @@ impl Room {
         Self { written: 0, ..Self::new() }
     }
 
-    /// Accounts for `bytes` about to be written to the filesystem that contains `place`.
+    /// Accounts for `bytes` about to be written to the filesystem that contains `fd`.
     ///
     /// # Errors
     ///
     /// Returns ENOSPC if free space is below the reserve and none can be reclaimed.
-    pub fn take(&mut self, place: impl AsFd, bytes: u64) -> io::Result<()> {
+    pub fn charge(&mut self, fd: impl AsFd, bytes: u64) -> io::Result<()> {
         self.written += bytes;
-        if self.written < BETWEEN {
+        if self.written < CHECK_INTERVAL_BYTES {
             return Ok(());
         }
         self.written = 0;
-        let mut is_helped = true;
-        while !has_room(&rustix::fs::fstatvfs(&place)?) {
-            if !is_helped {
+        let mut reclaimed = true;
+        while !has_free_space(&rustix::fs::fstatvfs(&fd)?) {
+            if !reclaimed {
                 return Err(Errno::NOSPC.into());
             }
             // Check again even if this frees nothing, because another thread may have freed space.
-            is_helped = self.relief.as_ref().is_some_and(|relief| relief());
+            reclaimed = self.reclaimer.as_ref().is_some_and(|reclaimer| reclaimer());
         }
         Ok(())
     }
 }
 
-/// Returns how many bytes must be freed for the filesystem of `folder` to have twice the reserve
+/// Returns how many bytes must be freed for the filesystem of `dir` to have twice the reserve
 /// available. Below that threshold, images are evicted.
 ///
 /// # Errors
 ///
 /// Returns any error from statvfs(3).
-pub fn missing(folder: &Path) -> io::Result<u64> {
-    let disk = rustix::fs::statvfs(folder)?;
+pub fn shortfall(dir: &Path) -> io::Result<u64> {
+    let disk = rustix::fs::statvfs(dir)?;
     let wanted = 2 * reserve(&disk);
     let bytes = wanted.saturating_sub(disk.f_bavail.saturating_mul(disk.f_frsize));
     // An inode shortage cannot be expressed in bytes. Report one byte so that images are evicted
     // one at a time.
-    Ok(bytes.max(u64::from(!has_room(&disk))))
+    Ok(bytes.max(u64::from(!has_free_space(&disk))))
 }
 
 /// Returns the number of bytes to keep free.
 fn reserve(disk: &StatVfs) -> u64 {
-    (disk.f_blocks.saturating_mul(disk.f_frsize) / PART).min(BYTES)
+    (disk.f_blocks.saturating_mul(disk.f_frsize) / RESERVE_DIVISOR).min(MAX_RESERVED_BYTES)
 }
 
 /// Returns whether the filesystem has at least the reserved bytes and inodes available.
 #[must_use]
-pub fn has_room(disk: &StatVfs) -> bool {
+pub fn has_free_space(disk: &StatVfs) -> bool {
     let reserve = reserve(disk);
     // Filesystems that allocate inodes dynamically report zero inodes.
     disk.f_bavail.saturating_mul(disk.f_frsize) >= reserve
-        && (disk.f_files == 0 || disk.f_favail >= (disk.f_files / PART).min(INODES))
+        && (disk.f_files == 0
+            || disk.f_favail >= (disk.f_files / RESERVE_DIVISOR).min(MAX_RESERVED_INODES))
 }
 
 #[cfg(test)]
@@ -139,11 +140,21 @@ mod tests {
             f_flag: rustix::fs::StatVfsMountFlags::empty(),
             f_namemax: 255,
         };
-        assert!(has_room(&disk(1000, 50, 0, 0)));
-        assert!(!has_room(&disk(1000, 49, 0, 0)));
+        assert!(has_free_space(&disk(1000, 50, 0, 0)));
+        assert!(!has_free_space(&disk(1000, 49, 0, 0)));
         let large = 1 << 30;
-        assert!(has_room(&disk(large, BYTES / 4096, large, INODES)));
-        assert!(!has_room(&disk(large, BYTES / 4096 - 1, large, INODES)));
-        assert!(!has_room(&disk(large, large, large, INODES - 1)));
+        assert!(has_free_space(&disk(
+            large,
+            MAX_RESERVED_BYTES / 4096,
+            large,
+            MAX_RESERVED_INODES
+        )));
+        assert!(!has_free_space(&disk(
+            large,
+            MAX_RESERVED_BYTES / 4096 - 1,
+            large,
+            MAX_RESERVED_INODES
+        )));
+        assert!(!has_free_space(&disk(large, large, large, MAX_RESERVED_INODES - 1)));
     }
 }

@@ -1,5 +1,5 @@
 //! Safe handling of untrusted files that may change concurrently: race-free path resolution
-//! ([`Folder`]), directory traversal in bounded memory ([`Walk`]), and writing ([`Packer`]) and
+//! ([`SafeDir`]), directory traversal in bounded memory ([`Walk`]), and writing ([`Packer`]) and
 //! reading ([`archive`]) tar archives.
 //!
 //! The runtime uses this crate to copy and export container files, and the image store uses it to
@@ -26,11 +26,11 @@ pub mod writable_dirs;
 mod xattr;
 
 pub use mount_table::{MountEntry, MountTable};
-pub use pack::{Packer, Source, is_packed_whole};
+pub use pack::{Packer, Source, packs_losslessly};
 pub use remove::{remove_file, remove_tree};
 pub use resolve::{MAX_PATH, resolve};
-pub use safe_dir::{Folder, kind, mode, regular, regular_at, split, times};
+pub use safe_dir::{SafeDir, kind, mode, regular, regular_at, split, times};
 pub use sparse::{has_holes, next_data};
-pub use timestamps::tells_changes;
-pub use walk::{Entry, Links, Memory, Walk};
-pub use xattr::{Attributes, is_portable};
+pub use timestamps::has_reliable_ctime;
+pub use walk::{Entry, HardLinks, MemoryBudget, Walk};
+pub use xattr::{XattrReader, is_portable};

@@ -15,11 +15,11 @@ pub struct MountEntry {
     /// The directory within the filesystem that forms the root of this mount.
     pub root: PathBuf,
     /// The mount point.
-    pub place: PathBuf,
+    pub mount_point: PathBuf,
     /// Propagation tags, such as `shared:1` and `master:2`.
     pub propagation: Vec<String>,
     /// The filesystem type, such as `ext4`.
-    pub kind: String,
+    pub fs_type: String,
     /// The comma-separated superblock options.
     pub options: String,
 }
@@ -30,7 +30,7 @@ impl MountEntry {
     /// # Errors
     ///
     /// Returns an error if mountinfo cannot be read.
-    pub fn of_id(id: u64) -> io::Result<Option<Self>> {
+    pub fn find_by_id(id: u64) -> io::Result<Option<Self>> {
         let field = format!("{id} ");
         Self::first(|line| line.starts_with(field.as_bytes()))
     }
@@ -40,14 +40,14 @@ impl MountEntry {
     /// # Errors
     ///
     /// Returns an error if mountinfo cannot be read.
-    pub fn of_kind(kind: &str) -> io::Result<Option<Self>> {
-        let fields = format!(" - {kind} ");
+    pub fn find_by_fs_type(fs_type: &str) -> io::Result<Option<Self>> {
+        let fields = format!(" - {fs_type} ");
         Self::first(|line| line.windows(fields.len()).any(|part| part == fields.as_bytes()))
     }
 
     /// Returns the first matching entry. Buffers are zeroed afterwards because a container's
     /// `--init` process inherits this memory.
-    fn first(is_wanted: impl Fn(&[u8]) -> bool) -> io::Result<Option<Self>> {
+    fn first(predicate: impl Fn(&[u8]) -> bool) -> io::Result<Option<Self>> {
         let mut file = fs::File::open(MountTable::FILE)?;
         let (mut text, mut length) = (vec![0; 4096], 0);
         while let read @ 1.. = file.read(&mut text[length..])? {
@@ -58,7 +58,7 @@ impl MountEntry {
                 wipe(std::mem::replace(&mut text, larger));
             }
         }
-        let line = text[..length].split(|byte| *byte == b'\n').find(|line| is_wanted(line));
+        let line = text[..length].split(|byte| *byte == b'\n').find(|line| predicate(line));
         let found = line.and_then(Self::parse);
         wipe(text);
         Ok(found)
@@ -71,14 +71,14 @@ impl MountEntry {
             id: text(fields.next()?).parse().ok()?,
             device: fields.nth(1)?.to_vec(),
             root: path(fields.next()?),
-            place: path(fields.next()?),
+            mount_point: path(fields.next()?),
             propagation: fields
                 .by_ref()
                 .skip(1)
                 .take_while(|field| field != b"-")
                 .map(text)
                 .collect(),
-            kind: text(fields.next()?),
+            fs_type: text(fields.next()?),
             options: text(fields.nth(1)?),
         })
     }
@@ -113,47 +113,48 @@ impl MountTable {
         &self.0
     }
 
-    /// Returns the other paths at which `folder`, a subdirectory or a submount is visible. `folder`
+    /// Returns the other paths at which `dir`, a subdirectory or a submount is visible. `dir`
     /// must not contain symlinks.
     ///
     /// Bind mounts and filesystems that are mounted twice create such aliases. Write access to one
     /// is write access to all.
     #[must_use]
-    pub fn other_places(&self, folder: &Path) -> Vec<PathBuf> {
-        let mut places = Vec::new();
-        for (device, part) in self.parts(folder) {
+    pub fn aliases(&self, dir: &Path) -> Vec<PathBuf> {
+        let mut aliases = Vec::new();
+        for (device, part) in self.subtrees(dir) {
             for other in self.0.iter().filter(|other| other.device == device) {
-                let place = match part.strip_prefix(&other.root) {
-                    Ok(rest) => other.place.components().chain(rest.components()).collect(),
-                    Err(_) if other.root.starts_with(&part) => other.place.clone(),
+                let alias = match part.strip_prefix(&other.root) {
+                    Ok(rest) => other.mount_point.components().chain(rest.components()).collect(),
+                    Err(_) if other.root.starts_with(&part) => other.mount_point.clone(),
                     Err(_) => continue,
                 };
                 // Another mount may hide the alias.
-                let is_seen = || {
-                    self.of(&place)
-                        .is_some_and(|top| top.place == other.place && top.device == device)
+                let is_visible = || {
+                    self.containing(&alias).is_some_and(|top| {
+                        top.mount_point == other.mount_point && top.device == device
+                    })
                 };
-                if !place.starts_with(folder) && !places.contains(&place) && is_seen() {
-                    places.push(place);
+                if !alias.starts_with(dir) && !aliases.contains(&alias) && is_visible() {
+                    aliases.push(alias);
                 }
             }
         }
-        places
+        aliases
     }
 
     /// Returns the mount that contains `path`.
-    fn of(&self, path: &Path) -> Option<&MountEntry> {
-        let around = self.0.iter().filter(|mount| path.starts_with(&mount.place));
-        around.max_by_key(|mount| mount.place.as_os_str().len())
+    fn containing(&self, path: &Path) -> Option<&MountEntry> {
+        let around = self.0.iter().filter(|mount| path.starts_with(&mount.mount_point));
+        around.max_by_key(|mount| mount.mount_point.as_os_str().len())
     }
 
-    /// Returns the subtrees reachable from `folder` as `(device, path within the filesystem)`
+    /// Returns the subtrees reachable from `dir` as `(device, path within the filesystem)`
     /// pairs.
-    fn parts<'a>(&'a self, folder: &'a Path) -> impl Iterator<Item = (&'a [u8], PathBuf)> {
-        let own = self.of(folder).and_then(|mount| {
-            Some((&mount.device[..], mount.root.join(folder.strip_prefix(&mount.place).ok()?)))
+    fn subtrees<'a>(&'a self, dir: &'a Path) -> impl Iterator<Item = (&'a [u8], PathBuf)> {
+        let own = self.containing(dir).and_then(|mount| {
+            Some((&mount.device[..], mount.root.join(dir.strip_prefix(&mount.mount_point).ok()?)))
         });
-        let below = self.0.iter().filter(move |mount| mount.place.starts_with(folder));
+        let below = self.0.iter().filter(move |mount| mount.mount_point.starts_with(dir));
         own.into_iter().chain(below.map(|mount| (&mount.device[..], mount.root.clone())))
     }
 }
@@ -189,7 +190,7 @@ mod tests {
     fn parses_optional_fields_and_empty_source() {
         let table = MountTable::parse(b"7 1 0:5 / /a rw shared:1 master:2 - cgroup  rw,cpu\n");
         let mount = &table.entries()[0];
-        assert_eq!((mount.id, &*mount.kind, &*mount.options), (7, "cgroup", "rw,cpu"));
+        assert_eq!((mount.id, &*mount.fs_type, &*mount.options), (7, "cgroup", "rw,cpu"));
         assert_eq!(mount.propagation, ["shared:1", "master:2"]);
     }
 
@@ -205,11 +206,11 @@ mod tests {
               7 1 8:3 / /home rw - ext4 c rw\n\
               8 1 8:1 /home/hidden /shown rw - ext4 a rw\n",
         );
-        let places = |folder: &str| table.other_places(Path::new(folder));
-        assert_eq!(places("/srv/app"), ["/my data", "/all/app", "/mnt/disk"].map(PathBuf::from));
-        assert_eq!(places("/other/x"), ["/srv/other/x", "/all/other/x"].map(PathBuf::from));
+        let aliases = |dir: &str| table.aliases(Path::new(dir));
+        assert_eq!(aliases("/srv/app"), ["/my data", "/all/app", "/mnt/disk"].map(PathBuf::from));
+        assert_eq!(aliases("/other/x"), ["/srv/other/x", "/all/other/x"].map(PathBuf::from));
         for alone in ["/home/ann", "/shown", "/opt"] {
-            assert_eq!(places(alone), [] as [PathBuf; 0], "{alone}");
+            assert_eq!(aliases(alone), [] as [PathBuf; 0], "{alone}");
         }
     }
 }

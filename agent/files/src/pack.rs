@@ -12,14 +12,14 @@ use rustix::io::Errno;
 use tar::{EntryType, Header};
 
 use crate::device;
-use crate::safe_dir::{Folder, kind};
-use crate::sparse::Dense;
-use crate::walk::{Entry, Links, Walk};
-use crate::xattr::Attributes;
+use crate::safe_dir::{SafeDir, kind};
+use crate::sparse::SparseReader;
+use crate::walk::{Entry, HardLinks, Walk};
+use crate::xattr::XattrReader;
 
 const BLOCK: u64 = 512;
 /// The pax key prefix for extended attributes.
-const ATTRIBUTE: &[u8] = b"SCHILY.xattr.";
+const XATTR_PREFIX: &[u8] = b"SCHILY.xattr.";
 
 /// The contents of a file to be archived.
 #[derive(Debug)]
@@ -27,13 +27,13 @@ pub enum Source {
     /// An open regular file.
     File(File),
     /// An open directory. Its children are added as separate entries.
-    Folder(Folder),
+    Dir(SafeDir),
     /// The target of a symlink.
-    Link(PathBuf),
+    Symlink(PathBuf),
     /// A FIFO or device, which has no contents.
     Special,
     /// The file was removed or changed type before it could be opened.
-    Gone,
+    Vanished,
 }
 
 impl Source {
@@ -43,27 +43,29 @@ impl Source {
     /// # Errors
     ///
     /// Returns an error if the file exists but cannot be opened.
-    pub fn of(entry: &Entry) -> io::Result<Self> {
-        Self::open(entry, Folder::file)
+    pub fn from_entry(entry: &Entry) -> io::Result<Self> {
+        Self::open(entry, SafeDir::open_file)
     }
 
-    /// Opens a walk entry with [`Folder::file_of_host`], which never opens a device.
+    /// Opens a walk entry with [`Folder::open_file_checked`], which never opens a device.
     ///
     /// # Errors
     ///
     /// Returns an error if the file exists but cannot be opened.
-    pub fn of_host(entry: &Entry) -> io::Result<Self> {
-        Self::open(entry, Folder::file_of_host)
+    pub fn from_entry_checked(entry: &Entry) -> io::Result<Self> {
+        Self::open(entry, SafeDir::open_file_checked)
     }
 
     fn open(
         entry: &Entry,
-        file: fn(&Folder, &OsStr) -> io::Result<Option<File>>,
+        file: fn(&SafeDir, &OsStr) -> io::Result<Option<File>>,
     ) -> io::Result<Self> {
-        let opened = match kind(&entry.found) {
-            FileType::RegularFile => file(&entry.folder, &entry.name).map(Self::file),
-            FileType::Directory => entry.folder.plain(Path::new(&entry.name)).map(Self::Folder),
-            FileType::Symlink => entry.folder.link(&entry.name).map(Self::Link),
+        let opened = match kind(&entry.stat) {
+            FileType::RegularFile => file(&entry.dir, &entry.name).map(Self::file),
+            FileType::Directory => {
+                entry.dir.open_dir_nofollow(Path::new(&entry.name)).map(Self::Dir)
+            }
+            FileType::Symlink => entry.dir.read_link(&entry.name).map(Self::Symlink),
             _ => Ok(Self::Special),
         };
         let is_gone = |error: &io::Error| {
@@ -71,28 +73,28 @@ impl Source {
             matches!(errno, Some(Errno::NOENT | Errno::NOTDIR | Errno::LOOP | Errno::INVAL))
         };
         match opened {
-            Err(error) if is_gone(&error) => Ok(Self::Gone),
+            Err(error) if is_gone(&error) => Ok(Self::Vanished),
             opened => opened,
         }
     }
 
-    /// Wraps an open regular file. `None` becomes [`Self::Gone`].
+    /// Wraps an open regular file. `None` becomes [`Self::Vanished`].
     #[must_use]
     pub fn file(file: Option<File>) -> Self {
-        file.map_or(Self::Gone, Self::File)
+        file.map_or(Self::Vanished, Self::File)
     }
 
-    /// Returns the metadata of the open descriptor, or `met` if there is none. This prevents a file
-    /// that was swapped in from being archived with the permissions of the original.
+    /// Returns the metadata of the open descriptor, or `fallback` if there is none. This prevents a
+    /// file that was swapped in from being archived with the permissions of the original.
     ///
     /// # Errors
     ///
     /// Returns any error from fstat(2).
-    pub fn look(&self, met: &Stat) -> io::Result<Stat> {
+    pub fn stat(&self, fallback: &Stat) -> io::Result<Stat> {
         match self {
             Self::File(file) => Ok(rustix::fs::fstat(file)?),
-            Self::Folder(folder) => folder.stat(),
-            Self::Link(_) | Self::Special | Self::Gone => Ok(*met),
+            Self::Dir(dir) => dir.stat(),
+            Self::Symlink(_) | Self::Special | Self::Vanished => Ok(*fallback),
         }
     }
 }
@@ -102,35 +104,35 @@ impl Source {
 pub struct Packer<W: Write> {
     output: W,
     /// The first archive path of each hard-linked file.
-    links: Links,
-    attributes: Attributes,
+    links: HardLinks,
+    attributes: XattrReader,
 }
 
 impl<W: Write> Packer<W> {
     /// Creates a packer that writes to `output`.
     pub fn new(output: W) -> Self {
-        Self { output, links: Links::new(), attributes: Attributes::new() }
+        Self { output, links: HardLinks::new(), attributes: XattrReader::new() }
     }
 
-    /// Opens a walk entry with [`Source::of_host`] and adds it to the archive as `name`.
+    /// Opens a walk entry with [`Source::from_entry_checked`] and adds it to the archive as `name`.
     ///
     /// # Errors
     ///
     /// Fails if the file cannot be read or the archive cannot be written.
     pub fn add_entry(&mut self, name: &Path, entry: &Entry) -> io::Result<()> {
-        let source = Source::of_host(entry)?;
-        let found = source.look(&entry.found)?;
-        self.add(name, &found, source)
+        let source = Source::from_entry_checked(entry)?;
+        let metadata = source.stat(&entry.stat)?;
+        self.add(name, &metadata, source)
     }
 
-    /// Adds a file with the metadata returned by [`Source::look`]. An empty `name` denotes the
+    /// Adds a file with the metadata returned by [`Source::stat`]. An empty `name` denotes the
     /// archive's root directory.
     ///
     /// # Errors
     ///
     /// Fails if the file cannot be read or the archive cannot be written.
-    pub fn add(&mut self, name: &Path, found: &Stat, source: Source) -> io::Result<()> {
-        let entry_type = match kind(found) {
+    pub fn add(&mut self, name: &Path, metadata: &Stat, source: Source) -> io::Result<()> {
+        let entry_type = match kind(metadata) {
             FileType::RegularFile => EntryType::Regular,
             FileType::Directory => EntryType::Directory,
             FileType::Symlink => EntryType::Symlink,
@@ -140,40 +142,40 @@ impl<W: Write> Packer<W> {
             // Tar cannot represent sockets.
             FileType::Socket | FileType::Unknown => return Ok(()),
         };
-        if matches!(source, Source::Gone) {
+        if matches!(source, Source::Vanished) {
             return Ok(());
         }
-        let mut header = header(found, entry_type);
-        if entry_type != EntryType::Directory && found.st_nlink > 1 {
-            if let Some(first) = self.links.find(found) {
+        let mut header = header(metadata, entry_type);
+        if entry_type != EntryType::Directory && metadata.st_nlink > 1 {
+            if let Some(first) = self.links.find(metadata) {
                 header.set_entry_type(EntryType::Link);
                 return self.write(header, name, first.as_os_str().as_bytes(), &[], io::empty());
             }
-            self.links.add(found, name)?;
+            self.links.add(metadata, name)?;
         }
         let mut records = Vec::new();
-        if found.st_mtime < 0 {
-            records.push((b"mtime".to_vec(), found.st_mtime.to_string().into_bytes()));
+        if metadata.st_mtime < 0 {
+            records.push((b"mtime".to_vec(), metadata.st_mtime.to_string().into_bytes()));
         }
         match source {
             Source::File(file) => {
                 records.extend(self.attributes(&file)?);
                 self.add_file(header, name, &records, &file)
             }
-            Source::Folder(folder) => {
-                records.extend(self.attributes(&folder)?);
+            Source::Dir(dir) => {
+                records.extend(self.attributes(&dir)?);
                 self.write(header, name, b"", &records, io::empty())
             }
-            Source::Link(target) => {
+            Source::Symlink(target) => {
                 self.write(header, name, target.as_os_str().as_bytes(), &records, io::empty())
             }
             Source::Special => {
-                let number = device::original(kind(found), found.st_rdev);
+                let number = device::original(kind(metadata), metadata.st_rdev);
                 header.set_device_major(major(number))?;
                 header.set_device_minor(minor(number))?;
                 self.write(header, name, b"", &records, io::empty())
             }
-            Source::Gone => Ok(()),
+            Source::Vanished => Ok(()),
         }
     }
 
@@ -182,7 +184,7 @@ impl<W: Write> Packer<W> {
     /// # Errors
     ///
     /// Fails if the archive cannot be written.
-    pub fn add_mark(&mut self, name: &Path) -> io::Result<()> {
+    pub fn add_marker(&mut self, name: &Path) -> io::Result<()> {
         let mut header = Header::new_gnu();
         header.set_entry_type(EntryType::Regular);
         header.set_mode(0);
@@ -205,8 +207,8 @@ impl<W: Write> Packer<W> {
 
     /// Returns the pax records for the file's portable xattrs.
     fn attributes(&mut self, file: impl AsFd) -> io::Result<Vec<Record>> {
-        let found = self.attributes.of(file)?.into_iter();
-        Ok(found.map(|(name, value)| ([ATTRIBUTE, &name].concat(), value)).collect())
+        let metadata = self.attributes.read(file)?.into_iter();
+        Ok(metadata.map(|(name, value)| ([XATTR_PREFIX, &name].concat(), value)).collect())
     }
 
     fn add_file(
@@ -218,10 +220,10 @@ impl<W: Write> Packer<W> {
     ) -> io::Result<()> {
         // The file may change while it is read, so pad or truncate the data to the size in the
         // header.
-        let found = rustix::fs::fstat(file)?;
-        let size = u64::try_from(found.st_size).unwrap_or(0);
+        let metadata = rustix::fs::fstat(file)?;
+        let size = u64::try_from(metadata.st_size).unwrap_or(0);
         header.set_size(size);
-        let data = Dense::new(file, &found).chain(io::repeat(0)).take(size);
+        let data = SparseReader::new(file, &metadata).chain(io::repeat(0)).take(size);
         self.write(header, name, b"", records, data)
     }
 
@@ -281,22 +283,22 @@ impl<W: Write> Packer<W> {
     }
 }
 
-/// Returns whether `top` can be archived without loss. Archives omit sockets and some xattrs, so
+/// Returns whether `root` can be archived without loss. Archives omit sockets and some xattrs, so
 /// directories that differ in those produce the same bytes. The directory must not change during
 /// the call.
 ///
 /// # Errors
 ///
 /// Fails if the directory cannot be read.
-pub fn is_packed_whole(top: &Folder) -> io::Result<bool> {
-    let (mut walk, mut attributes) = (Walk::new(top), Attributes::new());
+pub fn packs_losslessly(root: &SafeDir) -> io::Result<bool> {
+    let (mut walk, mut attributes) = (Walk::new(root), XattrReader::new());
     while let Some(entry) = walk.next()? {
-        let is_opened = match kind(&entry.found) {
+        let is_opened = match kind(&entry.stat) {
             FileType::Socket | FileType::Unknown => return Ok(false),
             kind => matches!(kind, FileType::RegularFile | FileType::Directory),
         };
-        let folder = format!("/proc/self/fd/{}", entry.folder.as_fd().as_raw_fd());
-        if attributes.lose_some(&Path::new(&folder).join(&entry.name), is_opened)? {
+        let dir = format!("/proc/self/fd/{}", entry.dir.as_fd().as_raw_fd());
+        if attributes.would_drop_any(&Path::new(&dir).join(&entry.name), is_opened)? {
             return Ok(false);
         }
     }
@@ -317,13 +319,13 @@ fn record((key, value): &Record) -> Vec<u8> {
     [length.to_string().as_bytes(), b" ", key, b"=", value, b"\n"].concat()
 }
 
-fn header(found: &Stat, entry_type: EntryType) -> Header {
+fn header(metadata: &Stat, entry_type: EntryType) -> Header {
     let mut header = Header::new_gnu();
     header.set_entry_type(entry_type);
-    header.set_mode(found.st_mode & 0o7777);
-    header.set_uid(found.st_uid.into());
-    header.set_gid(found.st_gid.into());
-    header.set_mtime(u64::try_from(found.st_mtime).unwrap_or(0));
+    header.set_mode(metadata.st_mode & 0o7777);
+    header.set_uid(metadata.st_uid.into());
+    header.set_gid(metadata.st_gid.into());
+    header.set_mtime(u64::try_from(metadata.st_mtime).unwrap_or(0));
     header.set_size(0);
     header
 }
@@ -337,10 +339,10 @@ mod tests {
 
     use super::*;
 
-    fn pack(folder: &Path) -> Vec<u8> {
-        let top = Folder::at(folder).unwrap();
+    fn pack(dir: &Path) -> Vec<u8> {
+        let root = SafeDir::from_path(dir).unwrap();
         let mut packer = Packer::new(Vec::new());
-        let mut walk = Walk::new(&top);
+        let mut walk = Walk::new(&root);
         while let Some(entry) = walk.next().unwrap() {
             packer.add_entry(&entry.path, &entry).unwrap();
         }
@@ -350,7 +352,7 @@ mod tests {
     #[test]
     fn detects_lossy_archives() {
         let dir = tempfile::tempdir().unwrap();
-        let is_whole = || is_packed_whole(&Folder::at(dir.path()).unwrap()).unwrap();
+        let is_whole = || packs_losslessly(&SafeDir::from_path(dir.path()).unwrap()).unwrap();
         let (file, socket) = (dir.path().join("file"), dir.path().join("socket"));
         fs::write(&file, "").unwrap();
         let set = |name| rustix::fs::setxattr(&file, name, b"x", rustix::fs::XattrFlags::empty());
@@ -407,8 +409,8 @@ mod tests {
             path
         };
         let program = write("a", "program", 0o4755);
-        let top = Folder::at(dir.path()).unwrap();
-        let entry = Walk::new(&top).next().unwrap().unwrap();
+        let root = SafeDir::from_path(dir.path()).unwrap();
+        let entry = Walk::new(&root).next().unwrap().unwrap();
         fs::rename(write("b", "other", 0o644), program).unwrap();
         let mut packer = Packer::new(Vec::new());
         packer.add_entry(&entry.path, &entry).unwrap();
@@ -422,8 +424,8 @@ mod tests {
     #[test]
     fn concurrent_truncation_keeps_archive_valid() {
         /// A writer that truncates the source file once its header is written.
-        struct Meddler(Vec<u8>, File);
-        impl Write for Meddler {
+        struct TruncatingWriter(Vec<u8>, File);
+        impl Write for TruncatingWriter {
             fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
                 self.1.set_len(10)?;
                 self.0.write(bytes)
@@ -435,10 +437,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("data");
         fs::write(&path, [b'a'; 1000]).unwrap();
-        let output = Meddler(Vec::new(), File::options().write(true).open(&path).unwrap());
+        let output = TruncatingWriter(Vec::new(), File::options().write(true).open(&path).unwrap());
         let mut packer = Packer::new(output);
-        let top = Folder::at(dir.path()).unwrap();
-        let entry = Walk::new(&top).next().unwrap().unwrap();
+        let root = SafeDir::from_path(dir.path()).unwrap();
+        let entry = Walk::new(&root).next().unwrap().unwrap();
         packer.add_entry(&entry.path, &entry).unwrap();
         let bytes = packer.finish().unwrap().0;
         let mut archive = tar::Archive::new(&bytes[..]);

@@ -9,59 +9,60 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{Dir, FileType, OFlags, ResolveFlags};
 
-use crate::traced_path::{Link, open_plain};
-use crate::{Folder, kind, resolve};
+use crate::traced_path::{Symlink, open_no_symlinks};
+use crate::{SafeDir, kind, resolve};
 
 /// Maximum search depth, enough for `./data`, `./volumes/db` and `./docker/volumes/db`.
-const LEVELS: usize = 3;
+const MAX_DEPTH: usize = 3;
 /// Maximum number of directory entries to examine. The scan delays the container's start.
-const MOST_ENTRIES: usize = 2000;
+const MAX_ENTRIES: usize = 2000;
 /// Maximum number of symlinks to return. The node has to store each of them.
-const MOST_LINKS: usize = 256;
+const MAX_SYMLINKS: usize = 256;
 
 /// Searches the upper levels of `top` for symlinks, breadth first. Unreadable directories and other
 /// mounts are skipped.
 #[must_use]
-pub fn of(top: &Path) -> Vec<Link> {
+pub fn scan(top: &Path) -> Vec<Symlink> {
     let mut search =
-        Search { top, folders: [PathBuf::new()].into(), entries: MOST_ENTRIES, links: Vec::new() };
-    while let Some(folder) = search.folders.pop_front().filter(|_| search.entries > 0) {
-        let _ = search.read(&folder);
+        Search { top, dirs: [PathBuf::new()].into(), entries: MAX_ENTRIES, links: Vec::new() };
+    while let Some(dir) = search.dirs.pop_front().filter(|_| search.entries > 0) {
+        let _ = search.read(&dir);
     }
-    search.links.truncate(MOST_LINKS);
+    search.links.truncate(MAX_SYMLINKS);
     search.links
 }
 
 struct Search<'a> {
     top: &'a Path,
     /// Directories still to be read, relative to `top`.
-    folders: VecDeque<PathBuf>,
+    dirs: VecDeque<PathBuf>,
     /// The number of entries that may still be examined.
     entries: usize,
-    links: Vec<Link>,
+    links: Vec<Symlink>,
 }
 
 impl Search<'_> {
     fn read(&mut self, path: &Path) -> io::Result<()> {
         let within = ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
         let flags = OFlags::RDONLY | OFlags::DIRECTORY;
-        let opened = resolve(open_plain(self.top)?, &Path::new(".").join(path), flags, within)?;
+        let opened =
+            resolve(open_no_symlinks(self.top)?, &Path::new(".").join(path), flags, within)?;
         let entries = Dir::read_from(&opened)?;
-        let (folder, level) = (Folder::from(opened), path.iter().count() + 1);
+        let (dir, level) = (SafeDir::from(opened), path.iter().count() + 1);
         for entry in entries.take(self.entries) {
             self.entries -= 1;
             let entry = entry?;
             let name = OsStr::from_bytes(entry.file_name().to_bytes());
             let found = match entry.file_type() {
                 _ if name == "." || name == ".." => continue,
-                FileType::Unknown => kind(&folder.look(name)?),
+                FileType::Unknown => kind(&dir.lstat(name)?),
                 known => known,
             };
-            if found == FileType::Directory && level < LEVELS {
-                self.folders.push_back(path.join(name));
+            if found == FileType::Directory && level < MAX_DEPTH {
+                self.dirs.push_back(path.join(name));
             } else if found == FileType::Symlink {
-                let target = folder.link(name)?;
-                self.links.push(Link { path: self.top.join(path).join(name), target });
+                let target = dir.read_link(name)?;
+                self.links.push(Symlink { path: self.top.join(path).join(name), target });
             }
         }
         Ok(())
@@ -82,7 +83,7 @@ mod tests {
         for (link, target) in [("a/b/c/deep", "/"), ("a/b/up", ".."), ("down", "a")] {
             symlink(target, top.join(link)).unwrap();
         }
-        let found: Vec<PathBuf> = of(&top).into_iter().map(|link| link.path).collect();
+        let found: Vec<PathBuf> = scan(&top).into_iter().map(|link| link.path).collect();
         assert_eq!(found, ["down", "a/b/up"].map(|link| top.join(link)));
     }
 }

@@ -13,7 +13,7 @@ use rustix::fs::{AtFlags, CWD, Dir, FileType, IFlags, Mode, OFlags, ResolveFlags
 use rustix::io::Errno;
 
 /// Maximum recursion depth. Deeper directories are first moved to the top level.
-const LEVELS: usize = 64;
+const MAX_DEPTH: usize = 64;
 
 /// Removes a directory and its contents without following symlinks or crossing mount points.
 /// Continues after errors and removes as much as possible.
@@ -27,10 +27,10 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
     loop {
         let before = (removal.names, removal.done);
         removal.failed = None;
-        removal.empty(open(removal.top, c".", ResolveFlags::empty())?, LEVELS);
+        removal.empty(open(removal.top, c".", ResolveFlags::empty())?, MAX_DEPTH);
         // Moving a directory needs disk space. If that failed, delete the deepest levels first.
         while let Some(deep) = removal.stuck.take() {
-            removal.empty(deep, LEVELS);
+            removal.empty(deep, MAX_DEPTH);
         }
         if removal.names == before.0 || removal.done == before.1 {
             break;
@@ -48,12 +48,12 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
 ///
 /// Fails if the file does not exist or cannot be removed.
 pub fn remove_file(path: &Path) -> io::Result<()> {
-    let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
+    let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
-    let folder = open(CWD, folder, ResolveFlags::empty())?;
+    let dir = open(CWD, dir, ResolveFlags::empty())?;
     let name = CString::new(name.as_bytes())?;
-    Ok(unlink(folder.as_fd(), &name, FileType::RegularFile)?)
+    Ok(unlink(dir.as_fd(), &name, FileType::RegularFile)?)
 }
 
 struct Removal<'a> {
@@ -76,12 +76,12 @@ impl Removal<'_> {
                 if name != c"." && name != c".." {
                     let removed = self.entry(entries.fd()?, name, entry.file_type(), levels);
                     self.done += u64::from(removed.is_ok());
-                    self.note(removed);
+                    self.record_error(removed);
                 }
             }
             Ok(())
         });
-        self.note(result);
+        self.record_error(result);
     }
 
     fn entry(
@@ -108,8 +108,8 @@ impl Removal<'_> {
     fn move_up(&mut self, parent: BorrowedFd<'_>, name: &CStr) -> rustix::io::Result<()> {
         loop {
             self.names += 1;
-            let place = format!(".deep-{}", self.names);
-            match rustix::fs::renameat(parent, name, self.top, place.as_str()) {
+            let new_name = format!(".deep-{}", self.names);
+            match rustix::fs::renameat(parent, name, self.top, new_name.as_str()) {
                 // The name is already taken, so try the next.
                 Err(Errno::EXIST | Errno::NOTEMPTY | Errno::NOTDIR) => {}
                 Ok(()) => return Ok(()),
@@ -124,7 +124,7 @@ impl Removal<'_> {
         }
     }
 
-    fn note(&mut self, result: rustix::io::Result<()>) {
+    fn record_error(&mut self, result: rustix::io::Result<()>) {
         match result {
             // The entry may have been removed concurrently.
             Ok(()) | Err(Errno::NOENT) => {}
@@ -190,8 +190,8 @@ mod tests {
     #[test]
     fn removes_very_deep_tree() {
         // Use tmpfs, because this takes a minute on a disk.
-        let folder = tempfile::tempdir_in("/dev/shm").unwrap();
-        let tree = folder.path().join("tree");
+        let dir = tempfile::tempdir_in("/dev/shm").unwrap();
+        let tree = dir.path().join("tree");
         fs::create_dir_all(tree.join("wide/a/b")).unwrap();
         fs::create_dir(tree.join(".deep-1")).unwrap();
         fs::write(tree.join(".deep-1/file"), "x").unwrap();
@@ -204,8 +204,8 @@ mod tests {
 
     #[test]
     fn removes_deep_tree_when_rename_fails() {
-        let folder = tempfile::tempdir().unwrap();
-        let tree = folder.path().join("tree");
+        let dir = tempfile::tempdir().unwrap();
+        let tree = dir.path().join("tree");
         fs::create_dir_all(tree.join("a")).unwrap();
         nest(&tree.join("a"), 300);
         // Simulate a full disk by making the directory immutable. This needs root and filesystem
@@ -218,8 +218,8 @@ mod tests {
 
     #[test]
     fn removes_immutable_files() {
-        let folder = tempfile::tempdir().unwrap();
-        let tree = folder.path().join("tree");
+        let dir = tempfile::tempdir().unwrap();
+        let tree = dir.path().join("tree");
         fs::create_dir_all(tree.join("a/b")).unwrap();
         fs::write(tree.join("a/file"), "x").unwrap();
         for name in ["a/file", "a/b", "a"] {
@@ -237,14 +237,14 @@ mod tests {
 
     #[test]
     fn links_are_removed_and_not_followed() {
-        let folder = tempfile::tempdir().unwrap();
-        let (tree, other) = (folder.path().join("tree"), folder.path().join("other"));
+        let dir = tempfile::tempdir().unwrap();
+        let (tree, other) = (dir.path().join("tree"), dir.path().join("other"));
         fs::create_dir(&tree).unwrap();
         fs::create_dir(&other).unwrap();
         fs::write(other.join("kept"), "x").unwrap();
         symlink(&other, tree.join("link")).unwrap();
-        symlink(&tree, folder.path().join("to")).unwrap();
-        assert!(remove_tree(&folder.path().join("to")).is_err());
+        symlink(&tree, dir.path().join("to")).unwrap();
+        assert!(remove_tree(&dir.path().join("to")).is_err());
         remove_tree(&tree).unwrap();
         assert!(!tree.exists() && other.join("kept").exists());
         assert_eq!(remove_tree(&tree).unwrap_err().kind(), io::ErrorKind::NotFound);

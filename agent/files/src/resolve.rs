@@ -21,9 +21,9 @@ pub const MAX_PATH: usize = 4095;
 pub(crate) const MAX_LINKS: usize = 40;
 /// Maximum number of components resolved in user space, including those of symlink targets. Equals
 /// the most that a single path can have.
-const MAX_NAMES: usize = MAX_PATH.div_ceil(2);
+const MAX_COMPONENTS: usize = MAX_PATH.div_ceil(2);
 
-/// Opens `path` relative to `folder` with the resolve flags `how` and `O_CLOEXEC`. An empty path
+/// Opens `path` relative to `dir` with the resolve flags `how` and `O_CLOEXEC`. An empty path
 /// opens the directory itself.
 ///
 /// # Errors
@@ -31,103 +31,105 @@ const MAX_NAMES: usize = MAX_PATH.div_ceil(2);
 /// Returns any error from openat2(2). EAGAIN occurs only if a directory on this path is moved or
 /// the file has a lease.
 pub fn resolve(
-    folder: impl AsFd,
+    dir: impl AsFd,
     path: &Path,
     flags: OFlags,
     how: ResolveFlags,
 ) -> io::Result<OwnedFd> {
-    let folder = folder.as_fd();
+    let dir = dir.as_fd();
     let path = if path.as_os_str().is_empty() { b"." } else { path.as_os_str().as_bytes() };
-    match open(folder, path, flags, how) {
+    match open(dir, path, flags, how) {
         Err(Errno::AGAIN) if how.intersects(ResolveFlags::BENEATH | ResolveFlags::IN_ROOT) => {
-            open_spelled_out(folder, path, flags, how)
+            resolve_in_userspace(dir, path, flags, how)
         }
         opened => Ok(opened?),
     }
 }
 
 fn open(
-    folder: impl AsFd,
+    dir: impl AsFd,
     path: &[u8],
     flags: OFlags,
     how: ResolveFlags,
 ) -> rustix::io::Result<OwnedFd> {
-    openat2(folder, path, flags | OFlags::CLOEXEC, Mode::empty(), how)
+    openat2(dir, path, flags | OFlags::CLOEXEC, Mode::empty(), how)
 }
 
-fn open_spelled_out(
-    top: BorrowedFd<'_>,
+fn resolve_in_userspace(
+    root: BorrowedFd<'_>,
     path: &[u8],
     flags: OFlags,
     how: ResolveFlags,
 ) -> io::Result<OwnedFd> {
-    let here = top.try_clone_to_owned()?;
-    let mut way = Way { top, how, here, behind: Vec::new(), ahead: Vec::new(), links: 0 };
-    way.lead_to(path)?;
-    for _ in 0..=MAX_NAMES {
-        let Some(name) = way.ahead.pop() else {
-            return Ok(open(top, &way.path(), flags, how | ResolveFlags::NO_SYMLINKS)?);
+    let current = root.try_clone_to_owned()?;
+    let mut resolver =
+        Resolver { root, how, current, resolved: Vec::new(), pending: Vec::new(), links: 0 };
+    resolver.push_path(path)?;
+    for _ in 0..=MAX_COMPONENTS {
+        let Some(name) = resolver.pending.pop() else {
+            return Ok(open(root, &resolver.path(), flags, how | ResolveFlags::NO_SYMLINKS)?);
         };
         match &name[..] {
-            b"" if kind(&fstat(&way.here)?) == FileType::Directory => {}
-            b"" | b"." => drop(way.look(b".")?),
-            b".." => way.go_up()?,
-            _ => way.go_down(name, !flags.contains(OFlags::NOFOLLOW))?,
+            b"" if kind(&fstat(&resolver.current)?) == FileType::Directory => {}
+            b"" | b"." => drop(resolver.open_component(b".")?),
+            b".." => resolver.go_up()?,
+            _ => resolver.go_down(name, !flags.contains(OFlags::NOFOLLOW))?,
         }
     }
     Err(io::Error::other("too many path components after resolving symlinks"))
 }
 
 /// The state of a component-by-component path lookup (path_resolution(7)).
-struct Way<'a> {
-    top: BorrowedFd<'a>,
+struct Resolver<'a> {
+    root: BorrowedFd<'a>,
     how: ResolveFlags,
-    here: OwnedFd,
+    current: OwnedFd,
     /// The resolved components, each with the device and inode of its parent directory.
-    behind: Vec<(Vec<u8>, (u64, u64))>,
+    resolved: Vec<(Vec<u8>, (u64, u64))>,
     /// The remaining components in reverse order.
-    ahead: Vec<Vec<u8>>,
+    pending: Vec<Vec<u8>>,
     /// The number of symlinks followed so far.
     links: usize,
 }
 
-impl Way<'_> {
+impl Resolver<'_> {
     fn path(&self) -> Vec<u8> {
-        let names: Vec<&[u8]> = self.behind.iter().map(|(name, _)| &name[..]).collect();
+        let names: Vec<&[u8]> = self.resolved.iter().map(|(name, _)| &name[..]).collect();
         if names.is_empty() { b".".to_vec() } else { names.join(&b'/') }
     }
 
-    fn lead_to(&mut self, path: &[u8]) -> io::Result<()> {
+    fn push_path(&mut self, path: &[u8]) -> io::Result<()> {
         if path.starts_with(b"/") {
-            self.here = open(self.top, b"/", OFlags::PATH, self.how)?;
-            self.behind.clear();
+            self.current = open(self.root, b"/", OFlags::PATH, self.how)?;
+            self.resolved.clear();
         }
-        self.ahead.extend(path.rsplit(|byte| *byte == b'/').map(<[u8]>::to_vec));
+        self.pending.extend(path.rsplit(|byte| *byte == b'/').map(<[u8]>::to_vec));
         Ok(())
     }
 
-    fn look(&self, name: &[u8]) -> io::Result<OwnedFd> {
+    fn open_component(&self, name: &[u8]) -> io::Result<OwnedFd> {
         let flags = OFlags::PATH | OFlags::NOFOLLOW;
-        Ok(open(&self.here, name, flags, self.how & ResolveFlags::NO_XDEV)?)
+        Ok(open(&self.current, name, flags, self.how & ResolveFlags::NO_XDEV)?)
     }
 
     fn go_up(&mut self) -> io::Result<()> {
-        let Some((_, parent)) = self.behind.pop() else {
+        let Some((_, parent)) = self.resolved.pop() else {
             // A root is its own parent.
-            return self.lead_to(b"/");
+            return self.push_path(b"/");
         };
-        self.here = self.look(b"..")?;
-        if identity(&self.here)? == parent { Ok(()) } else { Err(Errno::AGAIN.into()) }
+        self.current = self.open_component(b"..")?;
+        if identity(&self.current)? == parent { Ok(()) } else { Err(Errno::AGAIN.into()) }
     }
 
     fn go_down(&mut self, name: Vec<u8>, follows_last: bool) -> io::Result<()> {
-        let found = self.look(&name)?;
-        if kind(&fstat(&found)?) == FileType::Symlink && (follows_last || !self.ahead.is_empty()) {
+        let found = self.open_component(&name)?;
+        if kind(&fstat(&found)?) == FileType::Symlink && (follows_last || !self.pending.is_empty())
+        {
             self.check_link(name)?;
-            return self.lead_to(readlinkat(&found, c"", Vec::new())?.as_bytes());
+            return self.push_path(readlinkat(&found, c"", Vec::new())?.as_bytes());
         }
-        self.behind.push((name, identity(&self.here)?));
-        self.here = found;
+        self.resolved.push((name, identity(&self.current)?));
+        self.current = found;
         Ok(())
     }
 
@@ -138,19 +140,19 @@ impl Way<'_> {
         if self.links > MAX_LINKS {
             return Err(Errno::LOOP.into());
         }
-        if self.ahead.iter().any(|name| !name.is_empty()) {
+        if self.pending.iter().any(|name| !name.is_empty()) {
             name.extend(b"/.");
         }
         let refused = (self.how - ResolveFlags::IN_ROOT) | ResolveFlags::NO_MAGICLINKS;
-        match open(&self.here, &name, OFlags::PATH, ResolveFlags::BENEATH | refused) {
+        match open(&self.current, &name, OFlags::PATH, ResolveFlags::BENEATH | refused) {
             Err(error @ (Errno::LOOP | Errno::ACCESS)) => Err(error.into()),
             _ => Ok(()),
         }
     }
 }
 
-fn identity(folder: &OwnedFd) -> io::Result<(u64, u64)> {
-    let found = fstat(folder)?;
+fn identity(dir: &OwnedFd) -> io::Result<(u64, u64)> {
+    let found = fstat(dir)?;
     Ok((found.st_dev, found.st_ino))
 }
 
@@ -190,10 +192,10 @@ mod tests {
             for (target, link) in targets.iter().zip(["l", "m", "d/l", "d/d/m"]) {
                 symlink(target, dir.path().join(link)).unwrap();
             }
-            let (top, flags, how) = (File::open(dir.path()).unwrap(), flags | last, scope | links);
+            let (root, flags, how) = (File::open(dir.path()).unwrap(), flags | last, scope | links);
             for path in paths {
-                let kernels = outcome(open(&top, path.as_bytes(), flags, how).map_err(Into::into));
-                let own = outcome(open_spelled_out(top.as_fd(), path.as_bytes(), flags, how));
+                let kernels = outcome(open(&root, path.as_bytes(), flags, how).map_err(Into::into));
+                let own = outcome(resolve_in_userspace(root.as_fd(), path.as_bytes(), flags, how));
                 let is_disturbed = kernels == Err(Some(Errno::AGAIN));
                 prop_assert!(is_disturbed || own == kernels, "{path}: {own:?}, not {kernels:?}");
             }
@@ -202,10 +204,10 @@ mod tests {
 
     #[test]
     fn userspace_resolution_rejects_magic_links_and_mounts() {
-        let top = File::open("/").unwrap();
+        let root = File::open("/").unwrap();
         let walk = |path: &str, refused| {
             let how = ResolveFlags::IN_ROOT | refused;
-            outcome(open_spelled_out(top.as_fd(), path.as_bytes(), OFlags::PATH, how))
+            outcome(resolve_in_userspace(root.as_fd(), path.as_bytes(), OFlags::PATH, how))
         };
         assert!(walk("/proc/self/../version", ResolveFlags::NO_MAGICLINKS).is_ok());
         assert_eq!(

@@ -20,28 +20,28 @@ use rustix::io::Errno;
 
 /// An open directory used as the base for race-free file operations.
 #[derive(Debug)]
-pub struct Folder(OwnedFd);
+pub struct SafeDir(OwnedFd);
 
-impl AsFd for Folder {
+impl AsFd for SafeDir {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.0.as_fd()
     }
 }
 
 /// Wraps a directory descriptor, which must be open for reading.
-impl From<OwnedFd> for Folder {
+impl From<OwnedFd> for SafeDir {
     fn from(opened: OwnedFd) -> Self {
         Self(opened)
     }
 }
 
-impl Folder {
+impl SafeDir {
     /// Opens the directory at a trusted path.
     ///
     /// # Errors
     ///
     /// Returns any error from open(2).
-    pub fn at(path: &Path) -> io::Result<Self> {
+    pub fn from_path(path: &Path) -> io::Result<Self> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         Ok(Self(rustix::fs::open(path, flags, Mode::empty())?))
     }
@@ -75,7 +75,7 @@ impl Folder {
     /// # Errors
     ///
     /// Returns any error from openat2(2).
-    pub fn folder(&self, path: &Path) -> io::Result<Self> {
+    pub fn open_dir(&self, path: &Path) -> io::Result<Self> {
         self.open(path, OFlags::RDONLY | OFlags::DIRECTORY).map(Self)
     }
 
@@ -84,7 +84,7 @@ impl Folder {
     /// # Errors
     ///
     /// Fails if `path` contains a symlink, escapes this directory or cannot be opened.
-    pub fn plain(&self, path: &Path) -> io::Result<Self> {
+    pub fn open_dir_nofollow(&self, path: &Path) -> io::Result<Self> {
         let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
         self.resolve(path, OFlags::RDONLY | OFlags::DIRECTORY, resolve).map(Self)
     }
@@ -94,7 +94,7 @@ impl Folder {
     /// # Errors
     ///
     /// Returns any error from fstatat(2).
-    pub fn look(&self, name: &OsStr) -> io::Result<Stat> {
+    pub fn lstat(&self, name: &OsStr) -> io::Result<Stat> {
         Ok(statat(&self.0, name, AtFlags::SYMLINK_NOFOLLOW)?)
     }
 
@@ -112,7 +112,7 @@ impl Folder {
     /// # Errors
     ///
     /// Fails if the file is missing or cannot be opened.
-    pub fn file(&self, name: &OsStr) -> io::Result<Option<File>> {
+    pub fn open_file(&self, name: &OsStr) -> io::Result<Option<File>> {
         // O_NONBLOCK avoids hanging if the file was replaced with a FIFO.
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY;
         match openat(&self.0, name, flags | OFlags::CLOEXEC, Mode::empty()) {
@@ -129,9 +129,9 @@ impl Folder {
     /// # Errors
     ///
     /// Fails if the file cannot be opened or /proc is not mounted.
-    pub fn file_of_host(&self, name: &OsStr) -> io::Result<Option<File>> {
+    pub fn open_file_checked(&self, name: &OsStr) -> io::Result<Option<File>> {
         let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        open_found(&openat(&self.0, name, flags, Mode::empty())?)
+        reopen_regular(&openat(&self.0, name, flags, Mode::empty())?)
     }
 
     /// Resolves `path` with the given openat2(2) flags and opens it for reading. Returns `None`,
@@ -140,8 +140,12 @@ impl Folder {
     /// # Errors
     ///
     /// Fails if the file cannot be opened or /proc is not mounted.
-    pub fn regular_of_host(&self, path: &Path, resolve: ResolveFlags) -> io::Result<Option<File>> {
-        open_found(&self.resolve(path, OFlags::PATH, resolve)?)
+    pub fn resolve_file_checked(
+        &self,
+        path: &Path,
+        resolve: ResolveFlags,
+    ) -> io::Result<Option<File>> {
+        reopen_regular(&self.resolve(path, OFlags::PATH, resolve)?)
     }
 
     /// Returns the target of the symlink `name`.
@@ -149,7 +153,7 @@ impl Folder {
     /// # Errors
     ///
     /// Returns any error from readlinkat(2).
-    pub fn link(&self, name: &OsStr) -> io::Result<PathBuf> {
+    pub fn read_link(&self, name: &OsStr) -> io::Result<PathBuf> {
         let target = readlinkat(&self.0, name, Vec::new())?;
         Ok(PathBuf::from(OsStr::from_bytes(target.as_bytes())))
     }
@@ -170,17 +174,17 @@ impl Folder {
     /// # Errors
     ///
     /// Returns any error from openat(2).
-    pub fn unnamed(&self) -> io::Result<File> {
+    pub fn create_tmpfile(&self) -> io::Result<File> {
         let flags = OFlags::WRONLY | OFlags::TMPFILE | OFlags::CLOEXEC;
         Ok(openat(&self.0, c".", flags, Mode::RUSR | Mode::WUSR)?.into())
     }
 
-    /// Links a file created by [`Self::unnamed`] into this directory as `name`.
+    /// Links a file created by [`Self::create_tmpfile`] into this directory as `name`.
     ///
     /// # Errors
     ///
     /// Fails if `name` exists or the link cannot be created.
-    pub fn name(&self, file: &File, name: &OsStr) -> io::Result<()> {
+    pub fn link_tmpfile(&self, file: &File, name: &OsStr) -> io::Result<()> {
         Ok(linkat(file, c"", &self.0, name, AtFlags::EMPTY_PATH)?)
     }
 
@@ -191,16 +195,16 @@ impl Folder {
     /// # Errors
     ///
     /// Returns [`io::ErrorKind::NotFound`] if the file type or device number has changed.
-    pub fn give(
+    pub fn chown_special(
         &self,
         name: &OsStr,
-        made: (FileType, Dev),
+        expected: (FileType, Dev),
         (uid, gid): (Uid, Gid),
     ) -> io::Result<()> {
         let file =
             self.resolve(Path::new(name), OFlags::PATH | OFlags::NOFOLLOW, ResolveFlags::BENEATH)?;
         let found = rustix::fs::fstat(&file)?;
-        match (kind(&found), found.st_rdev) == made {
+        match (kind(&found), found.st_rdev) == expected {
             true => Ok(chownat(&file, c"", Some(uid), Some(gid), AtFlags::EMPTY_PATH)?),
             false => Err(Errno::NOENT.into()),
         }
@@ -213,20 +217,22 @@ impl Folder {
 ///
 /// Fails if the file cannot be opened or /proc is not mounted.
 pub fn regular_at(path: &Path) -> io::Result<Option<File>> {
-    open_found(&rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?)
+    reopen_regular(&rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?)
 }
 
 /// Reopens an `O_PATH` descriptor for reading through /proc if it refers to a regular file.
-fn open_found(found: &OwnedFd) -> io::Result<Option<File>> {
+fn reopen_regular(found: &OwnedFd) -> io::Result<Option<File>> {
     if kind(&rustix::fs::fstat(found)?) != FileType::RegularFile {
         return Ok(None);
     }
-    let itself = format!("/proc/self/fd/{}", found.as_raw_fd());
+    let fd_path = format!("/proc/self/fd/{}", found.as_raw_fd());
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
-    match rustix::fs::open(&itself, flags, Mode::empty()) {
+    match rustix::fs::open(&fd_path, flags, Mode::empty()) {
         Ok(file) => Ok(Some(file.into())),
         // The file exists, so ENOENT means that /proc is missing.
-        Err(Errno::NOENT) => Err(io::Error::other(format!("{itself} does not exist; check that /proc is mounted"))),
+        Err(Errno::NOENT) => {
+            Err(io::Error::other(format!("{fd_path} does not exist; check that /proc is mounted")))
+        }
         Err(error) => Err(error.into()),
     }
 }
@@ -279,11 +285,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         symlink("nowhere", dir.path().join("link")).unwrap();
         fs::write(dir.path().join("file"), "").unwrap();
-        let top = Folder::at(dir.path()).unwrap();
+        let top = SafeDir::from_path(dir.path()).unwrap();
         let own = (rustix::process::getuid(), rustix::process::getgid());
-        let give = |name: &str| top.give(OsStr::new(name), (FileType::Symlink, 0), own);
-        give("link").unwrap();
-        assert_eq!(give("file").unwrap_err().kind(), io::ErrorKind::NotFound);
+        let chown = |name: &str| top.chown_special(OsStr::new(name), (FileType::Symlink, 0), own);
+        chown("link").unwrap();
+        assert_eq!(chown("file").unwrap_err().kind(), io::ErrorKind::NotFound);
     }
 
     #[test]
@@ -292,13 +298,13 @@ mod tests {
         fs::write(dir.path().join("file"), "text").unwrap();
         fs::create_dir(dir.path().join("folder")).unwrap();
         symlink("file", dir.path().join("link")).unwrap();
-        let top = Folder::at(dir.path()).unwrap();
-        let open = |name: &str| top.file_of_host(OsStr::new(name));
+        let top = SafeDir::from_path(dir.path()).unwrap();
+        let open = |name: &str| top.open_file_checked(OsStr::new(name));
         assert_eq!(io::read_to_string(open("file").unwrap().unwrap()).unwrap(), "text");
         for other in ["folder", "link"] {
             assert!(open(other).unwrap().is_none(), "{other}");
         }
-        let walk = |path: &str| top.regular_of_host(Path::new(path), ResolveFlags::BENEATH);
+        let walk = |path: &str| top.resolve_file_checked(Path::new(path), ResolveFlags::BENEATH);
         assert!(walk("link").unwrap().is_some() && walk("folder").unwrap().is_none());
         assert_eq!(open("none").unwrap_err().kind(), io::ErrorKind::NotFound);
     }
@@ -311,8 +317,8 @@ mod tests {
         let held = File::open(&path).unwrap();
         // Unlink the file so that it is reachable only through the descriptor.
         fs::remove_file(&path).unwrap();
-        let place = format!("/proc/{}/fd/{}", std::process::id(), held.as_raw_fd());
-        let opened = regular_at(Path::new(&place)).unwrap().unwrap();
+        let fd_path = format!("/proc/{}/fd/{}", std::process::id(), held.as_raw_fd());
+        let opened = regular_at(Path::new(&fd_path)).unwrap().unwrap();
         assert_eq!(io::read_to_string(opened).unwrap(), "text");
         for other in [dir.path(), Path::new("/dev/null")] {
             assert!(regular_at(other).unwrap().is_none(), "{}", other.display());
@@ -324,12 +330,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("etc")).unwrap();
         symlink("/../../etc", dir.path().join("out")).unwrap();
-        let top = Folder::at(dir.path()).unwrap();
-        let inode = |folder: Folder| folder.stat().unwrap().st_ino;
-        let own = inode(top.folder(Path::new("etc")).unwrap());
-        assert_eq!(inode(top.folder(Path::new("/out/..//etc")).unwrap()), own);
-        let host = Folder::at(Path::new("/")).unwrap();
-        let magic = host.folder(Path::new("/proc/self/root/etc")).unwrap_err();
+        let top = SafeDir::from_path(dir.path()).unwrap();
+        let inode = |directory: SafeDir| directory.stat().unwrap().st_ino;
+        let own = inode(top.open_dir(Path::new("etc")).unwrap());
+        assert_eq!(inode(top.open_dir(Path::new("/out/..//etc")).unwrap()), own);
+        let host = SafeDir::from_path(Path::new("/")).unwrap();
+        let magic = host.open_dir(Path::new("/proc/self/root/etc")).unwrap_err();
         assert_eq!(magic.raw_os_error(), Some(Errno::LOOP.raw_os_error()));
     }
 }

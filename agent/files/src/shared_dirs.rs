@@ -8,69 +8,71 @@ use std::path::Path;
 
 use rustix::fs::fstat;
 
-use crate::traced_path::Way;
+use crate::traced_path::TracedPath;
 
 /// A `(device, inode)` pair.
 type Identity = (u64, u64);
 
 /// A set of directories that another party, such as a container, can write to.
 #[derive(Debug, Default)]
-pub struct Shared(Vec<Identity>);
+pub struct SharedDirs(Vec<Identity>);
 
-impl Shared {
-    /// Creates a set from `folders`, skipping paths that do not resolve to a directory.
-    pub fn of<P: AsRef<Path>>(folders: impl IntoIterator<Item = P>) -> Self {
-        Self(folders.into_iter().filter_map(|path| identity(path.as_ref())).collect())
+impl SharedDirs {
+    /// Creates a set from `dirs`, skipping paths that do not resolve to a directory.
+    pub fn from_paths<P: AsRef<Path>>(dirs: impl IntoIterator<Item = P>) -> Self {
+        Self(dirs.into_iter().filter_map(|path| identity(path.as_ref())).collect())
     }
 
-    /// Returns whether `folder` resolves to a directory in the set.
+    /// Returns whether `dir` resolves to a directory in the set.
     #[must_use]
-    pub fn has(&self, folder: &Path) -> bool {
-        !self.0.is_empty() && identity(folder).is_some_and(|one| self.0.contains(&one))
+    pub fn contains(&self, dir: &Path) -> bool {
+        !self.0.is_empty() && identity(dir).is_some_and(|one| self.0.contains(&one))
     }
 
-    /// Returns the host system directories (see [`is_hosts_own`]) as this process currently sees
+    /// Returns the host system directories (see [`is_system_dir`]) as this process currently sees
     /// them.
     #[must_use]
-    pub fn hosts_own() -> Self {
-        Self::of(HOSTS_OWN)
+    pub fn system_dirs() -> Self {
+        Self::from_paths(SYSTEM_DIRS)
     }
 
     /// Returns whether the open directory is in the set.
     #[must_use]
-    pub fn holds(&self, folder: impl AsFd) -> bool {
-        fstat(folder).is_ok_and(|found| self.0.contains(&(found.st_dev, found.st_ino)))
+    pub fn contains_fd(&self, dir: impl AsFd) -> bool {
+        fstat(dir).is_ok_and(|stat| self.0.contains(&(stat.st_dev, stat.st_ino)))
     }
 
     /// Returns whether the traced path ends at or passes through a directory in the set.
     #[must_use]
-    pub fn is_on(&self, way: &Way) -> bool {
-        way.folders().chain([&*way.place]).any(|folder| self.has(folder))
+    pub fn is_traversed_by(&self, traced: &TracedPath) -> bool {
+        traced.dirs().chain([&*traced.resolved]).any(|dir| self.contains(dir))
     }
 }
 
-/// Returns whether `path` resolves to `folder` or passes through it.
+/// Returns whether `path` resolves to `dir` or passes through it.
 #[must_use]
-pub fn is_within(path: &Path, folder: &Path) -> bool {
-    let folder = Shared::of([folder]);
+pub fn is_within(path: &Path, dir: &Path) -> bool {
+    let dir = SharedDirs::from_paths([dir]);
     // Use the longest prefix that can be resolved.
-    path.ancestors().find_map(|part| Way::of(part).ok()).is_some_and(|way| folder.is_on(&way))
+    path.ancestors()
+        .find_map(|part| TracedPath::trace(part).ok())
+        .is_some_and(|traced| dir.is_traversed_by(&traced))
 }
 
 /// Host system directories, which contain many legitimate symlinks. Write access to any of them
 /// already gives control of the host.
-const HOSTS_OWN: [&str; 8] = ["/", "/dev", "/etc", "/proc", "/run", "/sys", "/usr", "/var"];
+const SYSTEM_DIRS: [&str; 8] = ["/", "/dev", "/etc", "/proc", "/run", "/sys", "/usr", "/var"];
 
 /// Returns whether a symlink-free path is a host system directory. The path is not resolved,
 /// because a container may have replaced it with a symlink to such a directory.
 #[must_use]
-pub fn is_hosts_own(place: &Path) -> bool {
-    HOSTS_OWN.iter().any(|own| place == Path::new(own))
+pub fn is_system_dir(path: &Path) -> bool {
+    SYSTEM_DIRS.iter().any(|own| path == Path::new(own))
 }
 
 fn identity(path: &Path) -> Option<Identity> {
-    let found = fs::metadata(path).ok().filter(fs::Metadata::is_dir)?;
-    Some((found.dev(), found.ino()))
+    let stat = fs::metadata(path).ok().filter(fs::Metadata::is_dir)?;
+    Some((stat.dev(), stat.ino()))
 }
 
 #[cfg(test)]
@@ -83,8 +85,8 @@ mod tests {
     fn is_within_ignores_path_spelling() {
         let dir = tempfile::tempdir().unwrap();
         let at = |path: &str| dir.path().join(path);
-        for folder in ["app/data", "other"] {
-            fs::create_dir_all(at(folder)).unwrap();
+        for directory in ["app/data", "other"] {
+            fs::create_dir_all(at(directory)).unwrap();
         }
         for (link, target) in
             [("current", "app"), ("short", "app/data"), ("app/out", "/"), ("app/loop", "loop")]

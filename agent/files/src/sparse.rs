@@ -11,9 +11,9 @@ use rustix::io::Errno;
 
 /// Returns whether the file occupies less disk space than its size.
 #[must_use]
-pub fn has_holes(found: &Stat) -> bool {
-    let size = u64::try_from(found.st_size).unwrap_or(0);
-    u64::try_from(found.st_blocks).unwrap_or(0).saturating_mul(512) < size
+pub fn has_holes(stat: &Stat) -> bool {
+    let size = u64::try_from(stat.st_size).unwrap_or(0);
+    u64::try_from(stat.st_blocks).unwrap_or(0).saturating_mul(512) < size
 }
 
 /// Returns the next data range at or after `from`, or `size..size` if only a hole remains. If the
@@ -31,7 +31,7 @@ pub fn next_data(file: &File, from: u64, size: u64) -> Range<u64> {
 }
 
 /// A file reader that synthesizes zeros for holes, because reading them would fill the page cache.
-pub(crate) struct Dense<'a> {
+pub(crate) struct SparseReader<'a> {
     file: &'a File,
     size: u64,
     at: u64,
@@ -39,15 +39,15 @@ pub(crate) struct Dense<'a> {
     data: Range<u64>,
 }
 
-impl<'a> Dense<'a> {
-    pub(crate) fn new(file: &'a File, found: &Stat) -> Self {
-        let size = u64::try_from(found.st_size).unwrap_or(0);
-        let data = if has_holes(found) { 0..0 } else { 0..size };
+impl<'a> SparseReader<'a> {
+    pub(crate) fn new(file: &'a File, stat: &Stat) -> Self {
+        let size = u64::try_from(stat.st_size).unwrap_or(0);
+        let data = if has_holes(stat) { 0..0 } else { 0..size };
         Self { file, size, at: 0, data }
     }
 }
 
-impl Read for Dense<'_> {
+impl Read for SparseReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.at >= self.data.end && self.at < self.size {
             self.data = next_data(self.file, self.at, self.size);
@@ -81,14 +81,14 @@ mod tests {
         }
         for size in [300_003, 500_000] {
             file.set_len(size).unwrap();
-            let found = rustix::fs::fstat(&file).unwrap();
+            let stat = rustix::fs::fstat(&file).unwrap();
             let (mut dense, mut plain) = (Vec::new(), Vec::new());
-            Dense::new(&file, &found).read_to_end(&mut dense).unwrap();
+            SparseReader::new(&file, &stat).read_to_end(&mut dense).unwrap();
             io::Seek::rewind(&mut file).unwrap();
             file.read_to_end(&mut plain).unwrap();
             assert_eq!((dense == plain, dense.len() as u64), (true, size));
             // Not every filesystem supports holes.
-            if has_holes(&found) {
+            if has_holes(&stat) {
                 assert!(next_data(&file, 0, size).start > 0);
                 assert_eq!(next_data(&file, 400_000, size), size..size);
             }

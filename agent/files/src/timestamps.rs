@@ -6,7 +6,7 @@ use std::os::fd::AsFd;
 use rustix::fs::fstatfs;
 
 /// Filesystem magic numbers of ext2/3/4, XFS and btrfs (statfs(2)).
-const TELLING: [u32; 3] = [0xef53, 0x5846_5342, 0x9123_683e];
+const RELIABLE_CTIME_FILESYSTEMS: [u32; 3] = [0xef53, 0x5846_5342, 0x9123_683e];
 
 /// Returns whether the file is on a filesystem that updates `ctime` on every write, including
 /// writes through mmap. tmpfs does not do so for mmap, and other filesystems may be modified
@@ -16,6 +16,6 @@ const TELLING: [u32; 3] = [0xef53, 0x5846_5342, 0x9123_683e];
 ///
 /// Returns any error from fstatfs(2).
 #[allow(clippy::unnecessary_cast)] // the type of `f_type` varies by platform
-pub fn tells_changes(opened: impl AsFd) -> io::Result<bool> {
-    Ok(TELLING.contains(&(fstatfs(opened)?.f_type as u32)))
+pub fn has_reliable_ctime(opened: impl AsFd) -> io::Result<bool> {
+    Ok(RELIABLE_CTIME_FILESYSTEMS.contains(&(fstatfs(opened)?.f_type as u32)))
 }

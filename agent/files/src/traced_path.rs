@@ -22,12 +22,12 @@ const ST_NOSYMFOLLOW: u64 = 0x2000;
 
 /// A resolved path and the symlinks followed to reach it (path_resolution(7)).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Way {
+pub struct TracedPath {
     /// The resolved absolute path. It contains no symlinks unless [`Self::is_magic`] is set.
     /// Trailing components may not exist.
-    pub place: PathBuf,
+    pub resolved: PathBuf,
     /// The symlinks encountered, in order.
-    pub links: Vec<Link>,
+    pub links: Vec<Symlink>,
     /// Whether resolution stopped at a /proc link, whose real target cannot be read. The resolved
     /// path then includes that link and the remaining components.
     pub is_magic: bool,
@@ -35,14 +35,14 @@ pub struct Way {
 
 /// A symbolic link.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Link {
+pub struct Symlink {
     /// The path of the symlink, with its parent directories resolved.
     pub path: PathBuf,
     /// The symlink target, or an empty path for a /proc link.
     pub target: PathBuf,
 }
 
-impl Way {
+impl TracedPath {
     /// Resolves `path` and records the symlinks it passes through.
     ///
     /// # Errors
@@ -50,41 +50,48 @@ impl Way {
     /// Fails like kernel path resolution, except that missing components are allowed. Another
     /// user's symlink in a sticky world-writable directory such as /tmp is rejected anywhere in the
     /// path, regardless of `fs.protected_symlinks`.
-    pub fn of(path: &Path) -> io::Result<Self> {
-        let mut way = Self { place: PathBuf::new(), links: Vec::new(), is_magic: false };
+    pub fn trace(path: &Path) -> io::Result<Self> {
+        let mut traced = Self { resolved: PathBuf::new(), links: Vec::new(), is_magic: false };
         let mut rest = std::path::absolute(path)?;
         // `None` once a component does not exist.
-        let mut here = None;
+        let mut current = None;
         loop {
             let mut parts = rest.components();
-            let Some(next) = parts.next() else { return Ok(way) };
+            let Some(next) = parts.next() else { return Ok(traced) };
             let mut after = parts.as_path().to_owned();
             match next {
                 Component::CurDir | Component::Prefix(_) => {}
                 Component::RootDir => {
-                    way.place = PathBuf::from("/");
-                    here = Some(open_plain(&way.place)?);
+                    traced.resolved = PathBuf::from("/");
+                    current = Some(open_no_symlinks(&traced.resolved)?);
                 }
                 Component::ParentDir => {
-                    here.ok_or(Errno::NOENT)?;
-                    way.place.pop();
-                    here = Some(open_plain(&way.place)?);
+                    current.ok_or(Errno::NOENT)?;
+                    traced.resolved.pop();
+                    current = Some(open_no_symlinks(&traced.resolved)?);
                 }
-                Component::Normal(name) => match look(here.as_ref(), name)? {
-                    Found::Other(found) => {
-                        way.place.push(name);
-                        here = found;
+                Component::Normal(name) => match lookup(current.as_ref(), name)? {
+                    Lookup::Other(found) => {
+                        traced.resolved.push(name);
+                        current = found;
                     }
-                    Found::Link(_) if way.links.len() == MAX_LINKS => {
+                    Lookup::Symlink(_) if traced.links.len() == MAX_LINKS => {
                         return Err(Errno::LOOP.into());
                     }
-                    Found::Link(target) => {
+                    Lookup::Symlink(target) => {
                         after = target.components().chain(after.components()).collect();
-                        way.links.push(Link { path: way.place.join(name), target });
+                        traced.links.push(Symlink { path: traced.resolved.join(name), target });
                     }
-                    Found::MagicLink => {
-                        way.links.push(Link { path: way.place.join(name), target: PathBuf::new() });
-                        return Ok(Self { place: way.place.join(rest), is_magic: true, ..way });
+                    Lookup::MagicLink => {
+                        traced.links.push(Symlink {
+                            path: traced.resolved.join(name),
+                            target: PathBuf::new(),
+                        });
+                        return Ok(Self {
+                            resolved: traced.resolved.join(rest),
+                            is_magic: true,
+                            ..traced
+                        });
                     }
                 },
             }
@@ -93,20 +100,20 @@ impl Way {
     }
 
     /// Returns the ancestors of the resolved path and of each symlink, possibly with duplicates.
-    pub fn folders(&self) -> impl Iterator<Item = &Path> {
+    pub fn dirs(&self) -> impl Iterator<Item = &Path> {
         let links = self.links.iter().map(|link| &link.path);
-        links.chain([&self.place]).flat_map(|path| path.ancestors().skip(1))
+        links.chain([&self.resolved]).flat_map(|path| path.ancestors().skip(1))
     }
 
     /// Opens the resolved path with `O_PATH`.
     ///
     /// # Errors
     ///
-    /// Fails in the same cases as [`open_plain`].
+    /// Fails in the same cases as [`open_no_symlinks`].
     pub fn open(&self) -> io::Result<OwnedFd> {
         match self.is_magic {
-            true => Ok(openat(CWD, &self.place, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?),
-            false => open_plain(&self.place),
+            true => Ok(openat(CWD, &self.resolved, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?),
+            false => open_no_symlinks(&self.resolved),
         }
     }
 
@@ -114,12 +121,12 @@ impl Way {
     ///
     /// # Errors
     ///
-    /// Returns any error from [`open_plain`] or mkdir(2).
-    pub fn make_folders(&self) -> io::Result<()> {
-        let mut made = Self { place: PathBuf::from("/"), ..self.clone() };
-        for name in self.place.iter().skip(1) {
-            match mkdirat(made.open()?, name, Mode::from_raw_mode(0o777)) {
-                Ok(()) | Err(Errno::EXIST) => made.place.push(name),
+    /// Returns any error from [`open_no_symlinks`] or mkdir(2).
+    pub fn create_dirs(&self) -> io::Result<()> {
+        let mut created = Self { resolved: PathBuf::from("/"), ..self.clone() };
+        for name in self.resolved.iter().skip(1) {
+            match mkdirat(created.open()?, name, Mode::from_raw_mode(0o777)) {
+                Ok(()) | Err(Errno::EXIST) => created.resolved.push(name),
                 Err(error) => return Err(error.into()),
             }
         }
@@ -132,52 +139,52 @@ impl Way {
 /// # Errors
 ///
 /// Returns any error from open(2), or ELOOP if the path contains a symlink.
-pub fn open_plain(path: &Path) -> io::Result<OwnedFd> {
+pub fn open_no_symlinks(path: &Path) -> io::Result<OwnedFd> {
     let open = |flags| resolve(CWD, path, OFlags::PATH | flags, ResolveFlags::NO_SYMLINKS);
     // Try O_DIRECTORY first, because O_PATH alone does not trigger automounts.
     open(OFlags::DIRECTORY).or_else(|_| open(OFlags::empty()))
 }
 
-enum Found {
-    Link(PathBuf),
+enum Lookup {
+    Symlink(PathBuf),
     MagicLink,
     /// Any other file type, or `None` if the name does not exist.
     Other(Option<OwnedFd>),
 }
 
-fn look(folder: Option<&OwnedFd>, name: &OsStr) -> io::Result<Found> {
-    let Some(folder) = folder else { return Ok(Found::Other(None)) };
+fn lookup(dir: Option<&OwnedFd>, name: &OsStr) -> io::Result<Lookup> {
+    let Some(dir) = dir else { return Ok(Lookup::Other(None)) };
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let open = |further| openat(folder, name, flags | further, Mode::empty());
+    let open = |extra| openat(dir, name, flags | extra, Mode::empty());
     let found = match open(OFlags::DIRECTORY).or_else(|_| open(OFlags::empty())) {
-        Err(Errno::NOENT) => return Ok(Found::Other(None)),
+        Err(Errno::NOENT) => return Ok(Lookup::Other(None)),
         found => found?,
     };
-    let itself = fstat(&found)?;
-    if kind(&itself) != FileType::Symlink {
-        return Ok(Found::Other(Some(found)));
+    let stat = fstat(&found)?;
+    if kind(&stat) != FileType::Symlink {
+        return Ok(Lookup::Other(Some(found)));
     }
     let mount = fstatfs(&found)?;
     if mount.f_type == PROC_SUPER_MAGIC {
-        return Ok(Found::MagicLink);
+        return Ok(Lookup::MagicLink);
     }
     if mount.f_flags as u64 & ST_NOSYMFOLLOW != 0 {
         return Err(Errno::LOOP.into());
     }
-    if is_planted(&itself, &fstat(folder)?) {
+    if is_planted(&stat, &fstat(dir)?) {
         let name = name.display();
-        let words = format!("{name} is another user's symlink in a world-writable directory");
-        return Err(io::Error::new(io::ErrorKind::PermissionDenied, words));
+        let message = format!("{name} is another user's symlink in a world-writable directory");
+        return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
     }
-    Ok(Found::Link(OsStr::from_bytes(readlinkat(&found, c"", Vec::new())?.as_bytes()).into()))
+    Ok(Lookup::Symlink(OsStr::from_bytes(readlinkat(&found, c"", Vec::new())?.as_bytes()).into()))
 }
 
 /// Returns whether `entry` is in a sticky world-writable directory and is owned by neither the
 /// current user nor the directory's owner (the `fs.protected_symlinks` rule).
 #[must_use]
-pub fn is_planted(entry: &Stat, folder: &Stat) -> bool {
-    let is_public = Mode::from_raw_mode(folder.st_mode).contains(Mode::SVTX | Mode::WOTH);
-    is_public && ![folder.st_uid, rustix::process::geteuid().as_raw()].contains(&entry.st_uid)
+pub fn is_planted(entry: &Stat, dir: &Stat) -> bool {
+    let is_public = Mode::from_raw_mode(dir.st_mode).contains(Mode::SVTX | Mode::WOTH);
+    is_public && ![dir.st_uid, rustix::process::geteuid().as_raw()].contains(&entry.st_uid)
 }
 
 #[cfg(test)]
@@ -213,8 +220,8 @@ mod tests {
                 symlink(target, top.join(link)).unwrap();
             }
             for path in paths.iter().map(|path| top.join(path)) {
-                let own = Way::of(&path).ok().filter(|way| way.open().is_ok());
-                prop_assert_eq!(own.map(|way| way.place), path.canonicalize().ok(), "{:?}", path);
+                let own = TracedPath::trace(&path).ok().filter(|traced| traced.open().is_ok());
+                prop_assert_eq!(own.map(|traced| traced.resolved), path.canonicalize().ok(), "{:?}", path);
             }
         }
     }
@@ -224,30 +231,30 @@ mod tests {
         let (_dir, top) = host();
         symlink("d", top.join("current")).unwrap();
         symlink("../d/d", top.join("d/inner")).unwrap();
-        let way = Way::of(&top.join("current/inner/new/er")).unwrap();
+        let traced = TracedPath::trace(&top.join("current/inner/new/er")).unwrap();
         let link =
-            |(path, target): (&str, &str)| Link { path: top.join(path), target: target.into() };
-        assert_eq!(way.links, [("current", "d"), ("d/inner", "../d/d")].map(link));
-        assert_eq!(way.place, top.join("d/d/new/er"));
+            |(path, target): (&str, &str)| Symlink { path: top.join(path), target: target.into() };
+        assert_eq!(traced.links, [("current", "d"), ("d/inner", "../d/d")].map(link));
+        assert_eq!(traced.resolved, top.join("d/d/new/er"));
     }
 
     #[test]
     fn does_not_follow_symlink_created_after_resolution() {
         let (_dir, top) = host();
-        let way = Way::of(&top.join("a/b")).unwrap();
+        let traced = TracedPath::trace(&top.join("a/b")).unwrap();
         symlink("d", top.join("a")).unwrap();
-        assert!(way.make_folders().is_err() && !top.join("d/b").exists());
+        assert!(traced.create_dirs().is_err() && !top.join("d/b").exists());
         fs::create_dir(top.join("d/b")).unwrap();
-        assert!(way.open().is_err());
+        assert!(traced.open().is_err());
         fs::remove_file(top.join("a")).unwrap();
-        way.make_folders().unwrap();
-        way.open().unwrap();
+        traced.create_dirs().unwrap();
+        traced.open().unwrap();
     }
 
     #[test]
     fn leaves_proc_links_unresolved() {
-        let way = Way::of(Path::new("/proc/self/ns/net")).unwrap();
-        assert!(way.is_magic && way.open().is_ok());
-        assert!(!Way::of(Path::new("/proc/version")).unwrap().is_magic);
+        let traced = TracedPath::trace(Path::new("/proc/self/ns/net")).unwrap();
+        assert!(traced.is_magic && traced.open().is_ok());
+        assert!(!TracedPath::trace(Path::new("/proc/version")).unwrap().is_magic);
     }
 }

@@ -11,39 +11,39 @@ use std::rc::Rc;
 use rustix::fs::{Dir, FileType, Stat};
 use rustix::io::Errno;
 
-use crate::safe_dir::{Folder, kind};
+use crate::safe_dir::{SafeDir, kind};
 
 /// Maximum bytes of buffered names, excluding the batch that is being read.
-const ROOM: usize = 32 << 20;
+const MAX_BUFFERED_BYTES: usize = 32 << 20;
 /// Each directory may buffer the limit divided by this number, however much its ancestors hold.
 /// Small batches would be slow, because each batch scans the whole directory.
-const PART: usize = 4;
+const BATCH_DIVISOR: usize = 4;
 /// Estimated allocator overhead per allocation, in bytes.
 const OVERHEAD: usize = 16;
 
 /// A file or directory found by a [`Walk`].
 pub struct Entry {
     /// The parent directory.
-    pub folder: Rc<Folder>,
+    pub dir: Rc<SafeDir>,
     /// The file name within the parent directory.
     pub name: OsString,
     /// The path relative to the root of the walk.
     pub path: PathBuf,
     /// The metadata at the time the entry was visited.
-    pub found: Stat,
+    pub stat: Stat,
 }
 
 /// A pre-order directory traversal sorted by name. Keeps one subdirectory open at a time.
 pub struct Walk<'a> {
-    top: &'a Folder,
+    root: &'a SafeDir,
     /// The stack of directories from the root to the current directory.
     levels: Vec<Level>,
     /// The current directory, relative to the root.
     path: PathBuf,
-    open: Option<Rc<Folder>>,
-    /// Maximum bytes of buffered names. `held` is the current usage.
-    room: usize,
-    held: usize,
+    open: Option<Rc<SafeDir>>,
+    /// Maximum bytes of buffered names. `buffered` is the current usage.
+    limit: usize,
+    buffered: usize,
 }
 
 /// The traversal state of one directory.
@@ -55,13 +55,20 @@ struct Level {
 }
 
 impl<'a> Walk<'a> {
-    /// Creates a walk over the contents of `top`. `top` itself is not returned.
-    pub fn new(top: &'a Folder) -> Self {
-        Self::within(top, ROOM)
+    /// Creates a walk over the contents of `root`. `root` itself is not returned.
+    pub fn new(root: &'a SafeDir) -> Self {
+        Self::with_limit(root, MAX_BUFFERED_BYTES)
     }
 
-    fn within(top: &'a Folder, room: usize) -> Self {
-        Self { top, levels: vec![Level::new()], path: PathBuf::new(), open: None, room, held: 0 }
+    fn with_limit(root: &'a SafeDir, limit: usize) -> Self {
+        Self {
+            root,
+            levels: vec![Level::new()],
+            path: PathBuf::new(),
+            open: None,
+            limit,
+            buffered: 0,
+        }
     }
 
     /// Returns the next entry. Entries that are removed during the walk are skipped.
@@ -74,21 +81,21 @@ impl<'a> Walk<'a> {
     pub fn next(&mut self) -> io::Result<Option<Entry>> {
         while let Some(level) = self.levels.last_mut() {
             if let Some(name) = level.names.pop() {
-                self.held -= size(&name);
-                let Some(folder) = there(self.folder())? else { continue };
-                let Some(found) = there(folder.look(&name))? else { continue };
+                self.buffered -= size(&name);
+                let Some(dir) = ignore_missing(self.dir())? else { continue };
+                let Some(stat) = ignore_missing(dir.lstat(&name))? else { continue };
                 let path = self.path.join(&name);
-                if kind(&found) == FileType::Directory {
+                if kind(&stat) == FileType::Directory {
                     self.levels.push(Level::new());
                     self.path.push(&name);
                     self.open = None;
                 }
-                return Ok(Some(Entry { folder, name, path, found }));
+                return Ok(Some(Entry { dir, name, path, stat }));
             }
             if let Some(after) = level.after.take()
-                && let Some(folder) = there(self.folder())?
+                && let Some(dir) = ignore_missing(self.dir())?
             {
-                self.read(&folder, &after)?;
+                self.read(&dir, &after)?;
                 continue;
             }
             self.levels.pop();
@@ -99,7 +106,7 @@ impl<'a> Walk<'a> {
     }
 
     /// Skips the contents of the directory that was just returned.
-    pub fn leave(&mut self) {
+    pub fn skip_dir(&mut self) {
         let is_begun = |level: &Level| level.after.as_ref().is_none_or(|name| !name.is_empty());
         if self.levels.len() > 1 && self.levels.last().is_some_and(|level| !is_begun(level)) {
             self.levels.pop();
@@ -109,40 +116,40 @@ impl<'a> Walk<'a> {
     }
 
     /// Reads the next batch of names from the current directory.
-    fn read(&mut self, folder: &Folder, after: &OsStr) -> io::Result<()> {
-        let (names, is_all) = names(folder, after, self.room / PART)?;
-        self.held += names.iter().map(|name| size(name)).sum::<usize>();
+    fn read(&mut self, dir: &SafeDir, after: &OsStr) -> io::Result<()> {
+        let (names, is_all) = names(dir, after, self.limit / BATCH_DIVISOR)?;
+        self.buffered += names.iter().map(|name| size(name)).sum::<usize>();
         if let Some(level) = self.levels.last_mut() {
             level.after = names.last().filter(|_| !is_all).cloned();
             level.names = names;
             level.names.reverse();
         }
-        self.make_room();
+        self.evict_names();
         Ok(())
     }
 
     /// Evicts the buffered names of the outermost directories, which are needed last and are read
     /// again later. This is rare, because their descendants must first fill most of the buffer.
-    fn make_room(&mut self) {
+    fn evict_names(&mut self) {
         for (level, inside) in self.levels.iter_mut().zip(&self.path) {
-            if self.held <= self.room {
+            if self.buffered <= self.limit {
                 return;
             }
             if !level.names.is_empty() {
-                self.held -= level.names.iter().map(|name| size(name)).sum::<usize>();
+                self.buffered -= level.names.iter().map(|name| size(name)).sum::<usize>();
                 *level = Level { names: Vec::new(), after: Some(inside.to_owned()) };
             }
         }
     }
 
-    fn folder(&mut self) -> io::Result<Rc<Folder>> {
-        if let Some(folder) = &self.open {
-            return Ok(folder.clone());
+    fn dir(&mut self) -> io::Result<Rc<SafeDir>> {
+        if let Some(dir) = &self.open {
+            return Ok(dir.clone());
         }
-        let opened = self.top.plain(&self.path).map_err(|error| match error.kind() {
+        let opened = self.root.open_dir_nofollow(&self.path).map_err(|error| match error.kind() {
             io::ErrorKind::InvalidFilename => {
-                let why = "directories are nested deeper than the maximum path length allows";
-                io::Error::new(error.kind(), why)
+                let message = "directories are nested deeper than the maximum path length allows";
+                io::Error::new(error.kind(), message)
             }
             _ => error,
         });
@@ -161,14 +168,14 @@ fn size(name: &OsStr) -> usize {
     name.len() + size_of::<OsString>() + OVERHEAD
 }
 
-/// Returns the sorted names after `after` that fit in `room` bytes (at least one), and whether the
+/// Returns the sorted names after `after` that fit in `limit` bytes (at least one), and whether the
 /// listing is complete. Larger directories take several passes.
-fn names(folder: &Folder, after: &OsStr, room: usize) -> io::Result<(Vec<OsString>, bool)> {
+fn names(dir: &SafeDir, after: &OsStr, limit: usize) -> io::Result<(Vec<OsString>, bool)> {
     let (mut names, mut taken) = (BinaryHeap::new(), 0);
     // The smallest name that did not fit. Later names are excluded even if they fit, or the next
     // batch would skip the names in between.
     let mut left: Option<OsString> = None;
-    for entry in Dir::read_from(folder)? {
+    for entry in Dir::read_from(dir)? {
         let entry = entry?;
         let name = OsStr::from_bytes(entry.file_name().to_bytes());
         let is_behind = left.as_deref().is_some_and(|left| name >= left);
@@ -177,7 +184,7 @@ fn names(folder: &Folder, after: &OsStr, room: usize) -> io::Result<(Vec<OsStrin
         }
         taken += size(name);
         names.push(name.to_owned());
-        while taken > room && names.len() > 1 {
+        while taken > limit && names.len() > 1 {
             left = names.pop();
             taken -= left.as_deref().map_or(0, size);
         }
@@ -186,9 +193,9 @@ fn names(folder: &Folder, after: &OsStr, room: usize) -> io::Result<(Vec<OsStrin
 }
 
 /// Returns `None` instead of an error if the entry is missing or no longer a directory.
-fn there<T>(found: io::Result<T>) -> io::Result<Option<T>> {
-    match found {
-        Ok(found) => Ok(Some(found)),
+fn ignore_missing<T>(stat: io::Result<T>) -> io::Result<Option<T>> {
+    match stat {
+        Ok(stat) => Ok(Some(stat)),
         Err(error) => match Errno::from_io_error(&error) {
             Some(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => Ok(None),
             _ => Err(error),
@@ -197,9 +204,9 @@ fn there<T>(found: io::Result<T>) -> io::Result<Option<T>> {
 }
 
 /// A memory budget for data that is retained until a walk finishes.
-pub struct Memory(usize);
+pub struct MemoryBudget(usize);
 
-impl Memory {
+impl MemoryBudget {
     /// Creates a budget of `bytes` bytes.
     pub fn new(bytes: usize) -> Self {
         Self(bytes)
@@ -210,50 +217,50 @@ impl Memory {
     /// # Errors
     ///
     /// Returns [`io::ErrorKind::FileTooLarge`] if the budget is exhausted.
-    pub fn take<T>(&mut self, path: &Path) -> io::Result<()> {
+    pub fn reserve<T>(&mut self, path: &Path) -> io::Result<()> {
         let left = self.0.checked_sub(path.as_os_str().len() + size_of::<T>() + OVERHEAD);
         self.0 = left.ok_or(io::ErrorKind::FileTooLarge)?;
         Ok(())
     }
 
-    fn give_back<T>(&mut self, path: &Path) {
+    fn release<T>(&mut self, path: &Path) {
         self.0 += path.as_os_str().len() + size_of::<T>() + OVERHEAD;
     }
 }
 
 /// Tracks hard-linked files until all of their links have been visited.
-pub struct Links {
+pub struct HardLinks {
     /// The first path and the number of unvisited links, by device and inode.
     first: HashMap<(u64, u64), (PathBuf, u64)>,
-    memory: Memory,
+    memory: MemoryBudget,
 }
 
 /// A type whose size estimates one map entry. Doubled to allow for spare hash map capacity.
-type Link = [((u64, u64), (PathBuf, u64)); 2];
+type LinkOverhead = [((u64, u64), (PathBuf, u64)); 2];
 
-impl Default for Links {
+impl Default for HardLinks {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl Links {
+impl HardLinks {
     /// Creates an empty tracker.
     #[must_use]
     pub fn new() -> Self {
-        Self { first: HashMap::new(), memory: Memory::new(ROOM) }
+        Self { first: HashMap::new(), memory: MemoryBudget::new(MAX_BUFFERED_BYTES) }
     }
 
     /// Returns the first path recorded for this inode, if any, and counts one more link as visited.
-    pub fn find(&mut self, found: &Stat) -> Option<PathBuf> {
-        let inode = (found.st_dev, found.st_ino);
+    pub fn find(&mut self, stat: &Stat) -> Option<PathBuf> {
+        let inode = (stat.st_dev, stat.st_ino);
         let (path, left) = self.first.get_mut(&inode)?;
         *left = left.saturating_sub(1);
         if *left > 0 {
             return Some(path.clone());
         }
         let (path, _) = self.first.remove(&inode)?;
-        self.memory.give_back::<Link>(&path);
+        self.memory.release::<LinkOverhead>(&path);
         Some(path)
     }
 
@@ -262,13 +269,13 @@ impl Links {
     /// # Errors
     ///
     /// Fails if tracking the file would exceed the memory budget.
-    pub fn add(&mut self, found: &Stat, path: &Path) -> io::Result<()> {
-        self.memory.take::<Link>(path).map_err(|error| {
+    pub fn add(&mut self, stat: &Stat, path: &Path) -> io::Result<()> {
+        self.memory.reserve::<LinkOverhead>(path).map_err(|error| {
             io::Error::new(error.kind(), "too many files with multiple hard links")
         })?;
         #[allow(clippy::unnecessary_cast)] // `st_nlink` is narrower on some platforms
-        let left = (found.st_nlink as u64).saturating_sub(1);
-        self.first.insert((found.st_dev, found.st_ino), (path.to_owned(), left));
+        let left = (stat.st_nlink as u64).saturating_sub(1);
+        self.first.insert((stat.st_dev, stat.st_ino), (path.to_owned(), left));
         Ok(())
     }
 }
@@ -293,10 +300,10 @@ mod tests {
             fs::write(dir.path().join(file), "").unwrap();
         }
         symlink("b", dir.path().join("link")).unwrap();
-        let top = Folder::at(dir.path()).unwrap();
-        assert_eq!(paths(Walk::new(&top)), ["a", "b", "b/c", "b/c/d", "b/e", "f", "link"]);
-        assert!(top.plain(Path::new("link")).is_err());
-        assert!(top.plain(Path::new("..")).is_err());
+        let root = SafeDir::from_path(dir.path()).unwrap();
+        assert_eq!(paths(Walk::new(&root)), ["a", "b", "b/c", "b/c/d", "b/e", "f", "link"]);
+        assert!(root.open_dir_nofollow(Path::new("link")).is_err());
+        assert!(root.open_dir_nofollow(Path::new("..")).is_err());
     }
 
     #[test]
@@ -304,39 +311,39 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir_all(dir.path().join("a/b")).unwrap();
         fs::create_dir_all(dir.path().join("c/d")).unwrap();
-        let top = Folder::at(dir.path()).unwrap();
-        let mut walk = Walk::new(&top);
-        let mut met = Vec::new();
+        let root = SafeDir::from_path(dir.path()).unwrap();
+        let mut walk = Walk::new(&root);
+        let mut visited = Vec::new();
         while let Some(entry) = walk.next().unwrap() {
-            met.push(entry.path.display().to_string());
+            visited.push(entry.path.display().to_string());
             if entry.name != "c" {
-                walk.leave();
+                walk.skip_dir();
             }
         }
-        assert_eq!(met, ["a", "c", "c/d"]);
+        assert_eq!(visited, ["a", "c", "c/d"]);
     }
 
     #[test]
     fn walks_directory_larger_than_buffer() {
         let dir = tempfile::tempdir().unwrap();
         let mut all = Vec::new();
-        for folder in 0..3 {
-            all.push(format!("{folder}"));
+        for directory in 0..3 {
+            all.push(format!("{directory}"));
             fs::create_dir(dir.path().join(&all[all.len() - 1])).unwrap();
             for file in 0..500 {
-                all.push(format!("{folder}/{file:03}"));
+                all.push(format!("{directory}/{file:03}"));
                 fs::write(dir.path().join(&all[all.len() - 1]), "").unwrap();
             }
         }
-        let top = Folder::at(dir.path()).unwrap();
-        for room in [0, 10_000] {
-            let mut walk = Walk::within(&top, room);
-            let mut most = 0;
+        let root = SafeDir::from_path(dir.path()).unwrap();
+        for limit in [0, 10_000] {
+            let mut walk = Walk::with_limit(&root, limit);
+            let mut peak = 0;
             while walk.next().unwrap().is_some() {
-                most = most.max(walk.held);
+                peak = peak.max(walk.buffered);
             }
-            assert!(most <= room, "{most} bytes of names were held");
-            assert_eq!(paths(Walk::within(&top, room)), all);
+            assert!(peak <= limit, "{peak} bytes of names were held");
+            assert_eq!(paths(Walk::with_limit(&root, limit)), all);
         }
     }
 
@@ -344,12 +351,12 @@ mod tests {
         #[test]
         fn result_is_independent_of_buffer_size(
             files in proptest::collection::btree_set("[a-c]{1,60}(/[a-c]{1,60}){0,2}", 0..40),
-            room in 0..3000_usize,
+            limit in 0..3000_usize,
         ) {
             let dir = tempfile::tempdir().unwrap();
             files.iter().for_each(|path| fs::create_dir_all(dir.path().join(path)).unwrap());
-            let top = Folder::at(dir.path()).unwrap();
-            assert_eq!(paths(Walk::within(&top, room)), paths(Walk::new(&top)));
+            let root = SafeDir::from_path(dir.path()).unwrap();
+            assert_eq!(paths(Walk::with_limit(&root, limit)), paths(Walk::new(&root)));
         }
     }
 
@@ -359,34 +366,35 @@ mod tests {
         const FULL: usize = 800;
         const LARGE: usize = 4000;
         let dir = tempfile::tempdir().unwrap();
-        let mut folder = dir.path().to_owned();
-        let fill = |folder: &Path, files: usize| {
-            (0..files).for_each(|file| fs::write(folder.join(format!("f{file:04}")), "").unwrap());
+        let mut directory = dir.path().to_owned();
+        let fill = |directory: &Path, files: usize| {
+            (0..files)
+                .for_each(|file| fs::write(directory.join(format!("f{file:04}")), "").unwrap());
         };
         for _ in 0..12 {
-            fill(&folder, FULL);
-            folder.push("a");
-            fs::create_dir(&folder).unwrap();
+            fill(&directory, FULL);
+            directory.push("a");
+            fs::create_dir(&directory).unwrap();
         }
-        fill(&folder, LARGE);
+        fill(&directory, LARGE);
         let all = 12 * (FULL + 1) + LARGE;
 
-        let top = Folder::at(dir.path()).unwrap();
+        let root = SafeDir::from_path(dir.path()).unwrap();
         // The buffer holds the names of six full directories.
-        let mut walk = Walk::within(&top, 6 * FULL * size(OsStr::new("f0000")));
-        let (mut met, mut gone_through) = (0, 0);
+        let mut walk = Walk::with_limit(&root, 6 * FULL * size(OsStr::new("f0000")));
+        let (mut visited, mut scanned) = (0, 0);
         loop {
             let next = |level: &Level| level.names.last().cloned();
             let known: Vec<_> = walk.levels.iter().map(next).collect();
             let Some(entry) = walk.next().unwrap() else { break };
-            met += 1;
+            visited += 1;
             let depth = entry.path.iter().count();
             if known.get(depth - 1) != Some(&Some(entry.name)) {
-                gone_through += if depth > 12 { LARGE } else { FULL };
+                scanned += if depth > 12 { LARGE } else { FULL };
             }
         }
-        assert_eq!(met, all);
-        assert!(gone_through < 4 * all, "{gone_through} names for {all}");
+        assert_eq!(visited, all);
+        assert!(scanned < 4 * all, "{scanned} names for {all}");
     }
 
     #[test]
@@ -395,16 +403,16 @@ mod tests {
         let (first, second) = (dir.path().join("first"), dir.path().join("second"));
         fs::write(&first, "").unwrap();
         fs::hard_link(&first, &second).unwrap();
-        let found = Folder::at(dir.path()).unwrap().look(OsStr::new("first")).unwrap();
-        let mut links = Links::new();
+        let stat = SafeDir::from_path(dir.path()).unwrap().lstat(OsStr::new("first")).unwrap();
+        let mut links = HardLinks::new();
         let before = links.memory.0;
         for _ in 0..2 {
-            assert!(links.find(&found).is_none());
-            links.add(&found, &first).unwrap();
-            assert_eq!(links.find(&found), Some(first.clone()));
+            assert!(links.find(&stat).is_none());
+            links.add(&stat, &first).unwrap();
+            assert_eq!(links.find(&stat), Some(first.clone()));
         }
         assert_eq!(links.memory.0, before);
-        links.memory = Memory::new(10);
-        assert!(links.add(&found, &first).unwrap_err().to_string().contains("multiple hard links"));
+        links.memory = MemoryBudget::new(10);
+        assert!(links.add(&stat, &first).unwrap_err().to_string().contains("multiple hard links"));
     }
 }

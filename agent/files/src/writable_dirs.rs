@@ -1,9 +1,9 @@
-//! The list of host directories that a node's containers have had write access to. A symlink in such a directory may
-//! have been planted by a container, even one that is long gone. Its owner proves nothing, because a container's
-//! root user is the host's.
+//! The list of host directories that a node's containers have had write access to. A symlink in
+//! such a directory may have been planted by a container, even one that is long gone. Its owner
+//! proves nothing, because a container's root user is the host's.
 //!
-//! The agent extends the list when it prepares a container's mounts, and consults it for mount sources, build contexts
-//! and `cp` (docs/decisions/0034).
+//! The agent extends the list when it prepares a container's mounts, and consults it for mount
+//! sources, build contexts and `cp` (docs/decisions/0034).
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -15,14 +15,14 @@ use std::path::{Path, PathBuf};
 pub const FILE: &str = "written";
 
 /// Maximum size of the record in bytes, enough for millions of directories.
-pub const MOST_BYTES: u64 = 256 << 20;
+pub const MAX_BYTES: u64 = 256 << 20;
 /// Maximum number of guarded subpaths tracked per directory. Images and containers control these
 /// paths.
-const MOST_PARTS: usize = 128;
+const MAX_GUARDED_PATHS: usize = 128;
 /// Maximum length in bytes of a guarded subpath, relative to its directory.
-const LONGEST_PART: usize = 512;
+const MAX_GUARDED_PATH_LEN: usize = 512;
 
-const FOLDER: u8 = b'w';
+const DIR: u8 = b'w';
 const GUARDED: u8 = b'g';
 const SOURCE: u8 = b's';
 const PRIOR_LINK: u8 = b'l';
@@ -32,9 +32,9 @@ const END_OF_PATH: u8 = 0xff;
 /// The host paths that containers have had write access to. Paths are absolute, with symlinks
 /// resolved.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct Written {
+pub struct WritableDirs {
     /// Directories that a container had write access to.
-    pub folders: BTreeSet<PathBuf>,
+    pub dirs: BTreeSet<PathBuf>,
     /// Paths at or below those directories that the container was denied access to, for example by
     /// a mount on top.
     pub guarded: BTreeSet<PathBuf>,
@@ -45,7 +45,7 @@ pub struct Written {
     pub prior_links: BTreeSet<(String, String)>,
 }
 
-impl Written {
+impl WritableDirs {
     /// Loads the record from `file`. A missing file yields an empty record.
     ///
     /// # Errors
@@ -59,30 +59,30 @@ impl Written {
                 if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {}
             // Next to a forwarded socket, an unrelated file may have this name.
             Ok(None) => {}
-            Ok(Some(file)) => drop(file.take(MOST_BYTES + 1).read_to_end(&mut bytes)?),
+            Ok(Some(file)) => drop(file.take(MAX_BYTES + 1).read_to_end(&mut bytes)?),
             Err(error) => return Err(error),
         }
-        if bytes.len() as u64 > MOST_BYTES {
+        if bytes.len() as u64 > MAX_BYTES {
             return Err(ErrorKind::FileTooLarge.into());
         }
         Ok(Self::decode(&bytes))
     }
 
     fn decode(bytes: &[u8]) -> Self {
-        let mut written = Self::default();
+        let mut record = Self::default();
         for entry in bytes.split(|byte| *byte == 0) {
             let path = |bytes| PathBuf::from(OsStr::from_bytes(bytes));
             match entry {
-                [FOLDER, rest @ ..] => written.folders.insert(path(rest)),
-                [GUARDED, rest @ ..] => written.guarded.insert(path(rest)),
-                [SOURCE, rest @ ..] => pair(rest).is_some_and(|one| written.sources.insert(one)),
+                [DIR, rest @ ..] => record.dirs.insert(path(rest)),
+                [GUARDED, rest @ ..] => record.guarded.insert(path(rest)),
+                [SOURCE, rest @ ..] => pair(rest).is_some_and(|one| record.sources.insert(one)),
                 [PRIOR_LINK, rest @ ..] => {
-                    pair(rest).is_some_and(|one| written.prior_links.insert(one))
+                    pair(rest).is_some_and(|one| record.prior_links.insert(one))
                 }
                 _ => continue,
             };
         }
-        written
+        record
     }
 
     /// Serializes the record. Each entry starts with a NUL byte, so appending is safe even after an
@@ -90,7 +90,7 @@ impl Written {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
-        for (kind, paths) in [(FOLDER, &self.folders), (GUARDED, &self.guarded)] {
+        for (kind, paths) in [(DIR, &self.dirs), (GUARDED, &self.guarded)] {
             for path in paths {
                 bytes.extend([0, kind]);
                 // Cut the path at a NUL byte, which would otherwise inject another entry.
@@ -114,57 +114,59 @@ impl Written {
     pub fn additions_to(&self, other: &Self) -> Self {
         let mut guarded = BTreeSet::new();
         for part in self.guarded.difference(&other.guarded) {
-            let is_full = |folder: &&Path| {
-                let mut known = below(&other.guarded, folder).chain(below(&guarded, folder));
-                known.nth(MOST_PARTS - 1).is_some()
-                    || part.as_os_str().len() > folder.as_os_str().len() + LONGEST_PART
+            let is_full = |dir: &&Path| {
+                let mut known = below(&other.guarded, dir).chain(below(&guarded, dir));
+                known.nth(MAX_GUARDED_PATHS - 1).is_some()
+                    || part.as_os_str().len() > dir.as_os_str().len() + MAX_GUARDED_PATH_LEN
             };
-            let innermost = part.ancestors().find(|folder| self.folders.contains(*folder));
+            let innermost = part.ancestors().find(|dir| self.dirs.contains(*dir));
             guarded.insert(innermost.filter(is_full).unwrap_or(part).to_owned());
         }
         // If `other` already lists the directory, a container may have created the symlink before
         // the scan.
-        let prior =
-            self.prior_links.iter().filter(|(link, _)| other.around(link.as_ref()).is_none());
+        let prior = self
+            .prior_links
+            .iter()
+            .filter(|(link, _)| other.enclosing_dir(link.as_ref()).is_none());
         Self {
             prior_links: prior.cloned().collect(),
-            folders: &self.folders - &other.folders,
+            dirs: &self.dirs - &other.dirs,
             guarded: &guarded - &other.guarded,
             sources: &self.sources - &other.sources,
         }
     }
 
-    /// Returns the entries below `folder`, with paths relative to it.
+    /// Returns the entries below `dir`, with paths relative to it.
     #[must_use]
-    pub fn within(&self, folder: &Path) -> Self {
+    pub fn within(&self, dir: &Path) -> Self {
         let of = |paths: &BTreeSet<PathBuf>| {
-            below(paths, folder)
+            below(paths, dir)
                 .filter(|rest| !rest.as_os_str().is_empty())
                 .map(Path::to_owned)
                 .collect()
         };
-        Self { folders: of(&self.folders), guarded: of(&self.guarded), ..Self::default() }
+        Self { dirs: of(&self.dirs), guarded: of(&self.guarded), ..Self::default() }
     }
 
-    /// Returns whether `link` may resolve to `place`: any container that could have created the
+    /// Returns whether `link` may resolve to `target`: any container that could have created the
     /// symlink must already have had full access to the target. Neither path may pass through a
     /// symlink.
     #[must_use]
-    pub fn lets_lead(&self, link: &Path, place: &Path) -> bool {
-        let is_kept = |part: &PathBuf| place.starts_with(part) || part.starts_with(place);
-        self.around(link)
-            .is_none_or(|folder| place.starts_with(folder) && !self.guarded.iter().any(is_kept))
+    pub fn allows_symlink(&self, link: &Path, target: &Path) -> bool {
+        let overlaps = |part: &PathBuf| target.starts_with(part) || part.starts_with(target);
+        self.enclosing_dir(link)
+            .is_none_or(|dir| target.starts_with(dir) && !self.guarded.iter().any(overlaps))
     }
 
     /// Returns the innermost writable directory that contains `path`.
     #[must_use]
-    pub fn around<'a>(&self, path: &'a Path) -> Option<&'a Path> {
-        path.ancestors().skip(1).find(|folder| self.folders.contains(*folder))
+    pub fn enclosing_dir<'a>(&self, path: &'a Path) -> Option<&'a Path> {
+        path.ancestors().skip(1).find(|dir| self.dirs.contains(*dir))
     }
 
     /// Adds all entries of `other`.
     pub fn extend(&mut self, other: Self) {
-        self.folders.extend(other.folders);
+        self.dirs.extend(other.dirs);
         self.guarded.extend(other.guarded);
         self.sources.extend(other.sources);
         self.prior_links.extend(other.prior_links);
@@ -173,7 +175,7 @@ impl Written {
     /// Returns the total number of entries.
     #[must_use]
     pub fn count(&self) -> usize {
-        let paths = [&self.folders, &self.guarded];
+        let paths = [&self.dirs, &self.guarded];
         paths.map(BTreeSet::len).iter().sum::<usize>() + self.sources.len() + self.prior_links.len()
     }
 }
@@ -186,9 +188,9 @@ fn pair(bytes: &[u8]) -> Option<(String, String)> {
     Some((next()?, next()?))
 }
 
-/// Returns the paths at or below `folder`, relative to it.
-fn below<'a>(paths: &'a BTreeSet<PathBuf>, folder: &Path) -> impl Iterator<Item = &'a Path> {
-    paths.range(folder.to_owned()..).map_while(move |path| path.strip_prefix(folder).ok())
+/// Returns the paths at or below `dir`, relative to it.
+fn below<'a>(paths: &'a BTreeSet<PathBuf>, dir: &Path) -> impl Iterator<Item = &'a Path> {
+    paths.range(dir.to_owned()..).map_while(move |path| path.strip_prefix(dir).ok())
 }
 
 #[cfg(test)]
@@ -197,53 +199,57 @@ mod tests {
 
     #[test]
     fn too_many_guarded_paths_guard_whole_dir() {
-        let mut list = Written::default();
+        let mut list = WritableDirs::default();
         for start in 0..5 {
             let guarded = (0..100).map(|part| format!("/srv/{start}/{part}").into()).collect();
-            let new = Written { folders: ["/srv".into()].into(), guarded, ..Written::default() };
+            let new =
+                WritableDirs { dirs: ["/srv".into()].into(), guarded, ..WritableDirs::default() };
             list.extend(new.additions_to(&list));
-            let lets_lead = |place| list.lets_lead(Path::new("/srv/link"), Path::new(place));
-            assert_eq!(lets_lead("/srv/4/99"), start == 0);
+            let allows = |target| list.allows_symlink(Path::new("/srv/link"), Path::new(target));
+            assert_eq!(allows("/srv/4/99"), start == 0);
         }
-        assert_eq!(list.guarded.len(), MOST_PARTS + 1);
-        let guarded = [Path::new("/opt").join("a".repeat(LONGEST_PART))].into();
-        let new = Written { folders: ["/opt".into()].into(), guarded, ..Written::default() }
+        assert_eq!(list.guarded.len(), MAX_GUARDED_PATHS + 1);
+        let guarded = [Path::new("/opt").join("a".repeat(MAX_GUARDED_PATH_LEN))].into();
+        let new = WritableDirs { dirs: ["/opt".into()].into(), guarded, ..WritableDirs::default() }
             .additions_to(&list);
-        assert_eq!(new.guarded, new.folders);
+        assert_eq!(new.guarded, new.dirs);
     }
 
     #[test]
     fn symlink_in_recorded_dir_is_not_preexisting() {
         let links = |paths: &[&str]| paths.iter().map(|&path| (path.into(), "/".into())).collect();
-        let list = Written { folders: ["/srv/app/in".into()].into(), ..Written::default() };
+        let list = WritableDirs { dirs: ["/srv/app/in".into()].into(), ..WritableDirs::default() };
         let prior_links = links(&["/srv/app/data", "/srv/app/in/data"]);
-        let new =
-            Written { folders: ["/srv/app".into()].into(), prior_links, ..Written::default() };
-        let read = Written::decode(&new.additions_to(&list).encode());
+        let new = WritableDirs {
+            dirs: ["/srv/app".into()].into(),
+            prior_links,
+            ..WritableDirs::default()
+        };
+        let read = WritableDirs::decode(&new.additions_to(&list).encode());
         assert_eq!(read.prior_links, links(&["/srv/app/data"]));
     }
 
     #[test]
     fn rejects_oversized_file() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        file.as_file().set_len(MOST_BYTES + 1).unwrap();
-        assert_eq!(Written::read(file.path()).unwrap_err().kind(), ErrorKind::FileTooLarge);
+        file.as_file().set_len(MAX_BYTES + 1).unwrap();
+        assert_eq!(WritableDirs::read(file.path()).unwrap_err().kind(), ErrorKind::FileTooLarge);
     }
 
     #[test]
     fn reads_entries_appended_after_torn_write() {
-        let of = |folder: &str| Written {
-            folders: [folder.into()].into(),
-            guarded: [Path::new(folder).join("a\nb")].into(),
-            sources: [("/link".to_owned(), folder.to_owned())].into(),
-            ..Written::default()
+        let of = |dir: &str| WritableDirs {
+            dirs: [dir.into()].into(),
+            guarded: [Path::new(dir).join("a\nb")].into(),
+            sources: [("/link".to_owned(), dir.to_owned())].into(),
+            ..WritableDirs::default()
         };
         let whole = of("/srv/one").encode();
         for length in 0..whole.len() {
-            assert_eq!(Written::decode(&whole[..length]).sources, [].into());
+            assert_eq!(WritableDirs::decode(&whole[..length]).sources, [].into());
         }
         let bytes = [&of("/srv/one").encode()[..7], &of("/srv/two").encode()].concat();
-        let read = Written::decode(&bytes);
-        assert_eq!(of("/srv/two").additions_to(&read), Written::default());
+        let read = WritableDirs::decode(&bytes);
+        assert_eq!(of("/srv/two").additions_to(&read), WritableDirs::default());
     }
 }

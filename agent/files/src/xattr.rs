@@ -9,22 +9,22 @@ use rustix::fs::{fgetxattr, flistxattr, lgetxattr, llistxattr};
 use rustix::io::Errno;
 
 /// Maximum size in bytes of an xattr name list or value (xattr(7)).
-const MOST: usize = 64 << 10;
+const MAX_XATTR_BYTES: usize = 64 << 10;
 
 /// Buffer size to try first. It fits most name lists, and the kernel allocates as much as the
 /// caller requests.
-const USUAL: usize = 256;
+const INITIAL_BUFFER_BYTES: usize = 256;
 
 /// Maximum total size in bytes of one file's xattrs, matching the tar reader's extended header
 /// limit. Some filesystems allow thousands of maximum-size values.
-const MOST_TOGETHER: usize = 1 << 20;
+const MAX_TOTAL_BYTES: usize = 1 << 20;
 /// Size in bytes of a pax record, excluding the xattr name and value.
 const OVERHEAD: usize = 32;
 
 const CAPABILITY: &[u8] = b"security.capability";
 /// Size in bytes of a namespaced file capability (capabilities(7), "Namespaced file capabilities").
 /// These are skipped because they contain a host UID and any local user can create them.
-const NAMESPACED: usize = 24;
+const NAMESPACED_CAPABILITY_LEN: usize = 24;
 
 /// Returns whether an xattr is safe to copy between hosts.
 ///
@@ -36,33 +36,33 @@ pub fn is_portable(name: &[u8]) -> bool {
     let portable = [&b"user."[..], b"system.posix_acl_"];
     let begins = |prefixes: &[&[u8]]| prefixes.iter().any(|prefix| name.starts_with(prefix));
     // In a pax record, the first `=` ends the key.
-    let can_be_told = !name.contains(&0) && !name.contains(&b'=');
-    can_be_told && !name.starts_with(b"user.overlay.") && (name == CAPABILITY || begins(&portable))
+    let is_encodable = !name.contains(&0) && !name.contains(&b'=');
+    is_encodable && !name.starts_with(b"user.overlay.") && (name == CAPABILITY || begins(&portable))
 }
 
 /// An xattr reader that reuses its buffers across files.
-pub struct Attributes {
+pub struct XattrReader {
     names: Vec<u8>,
     value: Vec<u8>,
     /// Maximum total size in bytes of one file's xattrs.
-    room: usize,
+    limit: usize,
 }
 
-impl Default for Attributes {
+impl Default for XattrReader {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl Attributes {
+impl XattrReader {
     /// Creates a reader with buffers large enough for any xattr.
     #[must_use]
     pub fn new() -> Self {
-        Self::within(MOST_TOGETHER)
+        Self::with_limit(MAX_TOTAL_BYTES)
     }
 
-    fn within(room: usize) -> Self {
-        Self { names: vec![0; MOST], value: vec![0; MOST], room }
+    fn with_limit(limit: usize) -> Self {
+        Self { names: vec![0; MAX_XATTR_BYTES], value: vec![0; MAX_XATTR_BYTES], limit }
     }
 
     /// Reads the portable xattrs of an open file, keyed by name.
@@ -71,40 +71,40 @@ impl Attributes {
     ///
     /// Fails if they cannot be read, or with [`io::ErrorKind::FileTooLarge`] if they exceed 1 MiB
     /// in total.
-    pub fn of(&mut self, file: impl AsFd) -> io::Result<BTreeMap<Vec<u8>, Vec<u8>>> {
-        let (mut found, mut left) = (BTreeMap::new(), self.room);
-        let listed = match flistxattr(&file, &mut self.names[..USUAL]) {
+    pub fn read(&mut self, file: impl AsFd) -> io::Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+        let (mut xattrs, mut left) = (BTreeMap::new(), self.limit);
+        let listed = match flistxattr(&file, &mut self.names[..INITIAL_BUFFER_BYTES]) {
             Err(Errno::RANGE) => flistxattr(&file, &mut self.names[..]),
             listed => listed,
         };
         let length = match listed {
             Ok(length) => length,
-            Err(Errno::OPNOTSUPP) => return Ok(found),
+            Err(Errno::OPNOTSUPP) => return Ok(xattrs),
             Err(error) => return Err(error.into()),
         };
         for name in self.names[..length].split(|byte| *byte == 0).filter(|name| is_portable(name)) {
             match fgetxattr(&file, name, &mut self.value[..]) {
-                Ok(NAMESPACED) | Err(Errno::OVERFLOW) if name == CAPABILITY => {}
+                Ok(NAMESPACED_CAPABILITY_LEN) | Err(Errno::OVERFLOW) if name == CAPABILITY => {}
                 Ok(length) => {
                     let rest = left.checked_sub(name.len() + length + OVERHEAD);
                     left = rest.ok_or_else(|| {
-                        let why = "extended attributes are larger than 1 MiB in total";
-                        io::Error::new(io::ErrorKind::FileTooLarge, why)
+                        let message = "extended attributes are larger than 1 MiB in total";
+                        io::Error::new(io::ErrorKind::FileTooLarge, message)
                     })?;
-                    found.insert(name.to_vec(), self.value[..length].to_vec());
+                    xattrs.insert(name.to_vec(), self.value[..length].to_vec());
                 }
                 // The xattr was removed after it was listed.
                 Err(Errno::NODATA) => {}
                 Err(error) => return Err(error.into()),
             }
         }
-        Ok(found)
+        Ok(xattrs)
     }
 
-    /// Returns whether `path` has an xattr that [`Self::of`] would drop, ignoring security labels
+    /// Returns whether `path` has an xattr that [`Self::read`] would drop, ignoring security labels
     /// and overlayfs metadata. `is_opened` is false for file types whose xattrs are never read.
-    pub(crate) fn lose_some(&mut self, path: &Path, is_opened: bool) -> io::Result<bool> {
-        let listed = match llistxattr(path, &mut self.names[..USUAL]) {
+    pub(crate) fn would_drop_any(&mut self, path: &Path, is_opened: bool) -> io::Result<bool> {
+        let listed = match llistxattr(path, &mut self.names[..INITIAL_BUFFER_BYTES]) {
             Err(Errno::RANGE) => llistxattr(path, &mut self.names[..]),
             Err(Errno::OPNOTSUPP) => Ok(0),
             listed => listed,
@@ -112,7 +112,9 @@ impl Attributes {
         for name in self.names[..listed?].split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
             let is_kept = match name {
                 CAPABILITY => {
-                    is_opened && lgetxattr(path, name, &mut self.value[..USUAL])? != NAMESPACED
+                    is_opened
+                        && lgetxattr(path, name, &mut self.value[..INITIAL_BUFFER_BYTES])?
+                            != NAMESPACED_CAPABILITY_LEN
                 }
                 _ if name.starts_with(b"security.") || name.starts_with(b"trusted.overlay.") => {
                     true
@@ -141,7 +143,7 @@ mod tests {
             let name = format!("user.{number}{}", "x".repeat(90));
             rustix::fs::fsetxattr(&file, name, b"x", XattrFlags::empty()).unwrap();
         }
-        assert_eq!(Attributes::new().of(&file).unwrap().len(), 10);
+        assert_eq!(XattrReader::new().read(&file).unwrap().len(), 10);
     }
 
     #[test]
@@ -151,8 +153,8 @@ mod tests {
         for name in ["user.a", "user.b"] {
             rustix::fs::fsetxattr(&file, name, &[b'x'; 100], XattrFlags::empty()).unwrap();
         }
-        assert_eq!(Attributes::within(300).of(&file).unwrap().len(), 2);
-        let refused = Attributes::within(200).of(&file).unwrap_err();
+        assert_eq!(XattrReader::with_limit(300).read(&file).unwrap().len(), 2);
+        let refused = XattrReader::with_limit(200).read(&file).unwrap_err();
         assert_eq!(refused.kind(), io::ErrorKind::FileTooLarge);
     }
 

@@ -1,6 +1,7 @@
 //! Builds images from Dockerfiles: what `docker build` gives, in the time of its commands.
 //!
-//! [`shoal_dockerfile`] evaluates the Dockerfile, and a [`Builder`] executes it on the store's layers:
+//! [`shoal_dockerfile`] evaluates the Dockerfile, and a [`Builder`] executes it on the store's
+//! layers:
 //!
 //! - `solve` runs the stages that the target needs, concurrently.
 //! - `source` provides build contexts, URLs and Git repositories.
@@ -9,8 +10,9 @@
 //! - `cache` shares step results between concurrent builds and through registries.
 //! - `output` stores the result as an image or writes it as an archive.
 //!
-//! What always holds: a result is known by all that went into it, and by nothing else; a secret is in no key, no layer
-//! and no message; whoever drops a build stops it, and it leaves nothing but what its finished steps have made.
+//! What always holds: a result is known by all that went into it, and by nothing else; a secret is
+//! in no key, no layer and no message; whoever drops a build stops it, and it leaves nothing but
+//! what its finished steps have made.
 
 mod cache;
 mod copy;
@@ -42,33 +44,33 @@ pub use run::{
     Running,
 };
 pub use source::context::Context;
-pub use source::context_sync::Listed;
+pub use source::context_sync::RemoteContext;
 
 use crate::error::ImageError;
 use crate::oci::reference::Reference;
-use crate::registry::{Logins, Reach};
-use crate::store::{CachedFolder, CachedStep, ImageStore, PruneSteps};
-use crate::task::blocking::aside;
-use crate::task::cancel::Stop;
+use crate::registry::{RegistryCredentials, SsrfGuard};
+use crate::store::{CachedDir, CachedStep, ImageStore, PruneSteps};
+use crate::task::blocking::run_blocking;
+use crate::task::cancel::CancelToken;
 use cache::remote;
-use cache::step_dedup::Twins;
-use copy::hash_cache::Hashes;
-use output::Finished;
-use progress::Report;
+use cache::step_dedup::InflightSteps;
+use copy::hash_cache::HashCache;
+use output::BuiltImage;
+use progress::Reporter;
 use solve::solver::Solver;
 use solve::{builtin_args, solver};
-use source::context::Opened;
+use source::context::OpenContext;
 use source::{context, git_workdir};
 
 /// Default Dockerfile names, in lookup order.
-const USUAL: [&str; 3] = ["Dockerfile", "dockerfile", "Containerfile"];
+const DEFAULT_DOCKERFILE_NAMES: [&str; 3] = ["Dockerfile", "dockerfile", "Containerfile"];
 /// Idle time after which cache mounts and synced contexts are removed.
-const AGE: Duration = Duration::from_secs(30 * 24 * 3600);
+const MAX_CACHE_IDLE_TIME: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Maximum number of concurrent pulls, downloads and clones per build.
-const FETCHES: usize = 8;
+const MAX_CONCURRENT_FETCHES: usize = 8;
 /// Maximum bytes of base image configs to load for lint checks.
-const CHECKED: usize = 4 << 20;
+const MAX_LINT_CONFIG_BYTES: usize = 4 << 20;
 
 /// The inputs of a build.
 pub struct BuildRequest {
@@ -77,7 +79,7 @@ pub struct BuildRequest {
     /// Build contexts by name. The main context has the empty name.
     pub contexts: BTreeMap<String, Context>,
     /// Registry credentials.
-    pub logins: Logins,
+    pub credentials: RegistryCredentials,
     /// SSH agent sockets by ID.
     pub ssh: BTreeMap<String, HostSocket>,
 }
@@ -93,9 +95,9 @@ pub struct Builder {
 #[derive(Default)]
 struct SharedState {
     /// Cached hashes of the files that builds have read.
-    hashes: Hashes,
+    hashes: HashCache,
     /// Build steps in progress, so that identical steps run only once.
-    inflight_steps: Twins,
+    inflight_steps: InflightSteps,
 }
 
 impl Builder {
@@ -107,7 +109,7 @@ impl Builder {
     /// Fails if the cleanup is interrupted.
     pub async fn new(store: ImageStore) -> Result<Self, ImageError> {
         let cleanup = store.blocking("the cleanup of Git checkouts", |store| {
-            git_workdir::clear_all(&store.content.workshops());
+            git_workdir::clear_all(&store.content.git_workdirs());
             Ok(())
         });
         cleanup.await?;
@@ -127,15 +129,16 @@ impl Builder {
         request: BuildRequest,
         progress: mpsc::Sender<BuildProgress>,
     ) -> Result<BuildDone, BuildError> {
-        let BuildRequest { spec, contexts, logins, ssh } = request;
-        let (mut spec, report) = (Arc::new(spec), Report::new(progress));
+        let BuildRequest { spec, contexts, credentials, ssh } = request;
+        let (mut spec, report) = (Arc::new(spec), Reporter::new(progress));
         let names = names(&spec)?;
-        let exchange = remote::Exchange::read(&spec)?;
+        let exchange = remote::RemoteCache::read(&spec)?;
         let commands = Arc::clone(&runner);
-        let reach = Reach::of_strangers(Arc::new(move |address| commands.is_apart(address)));
+        let reach =
+            SsrfGuard::for_untrusted(Arc::new(move |address| commands.is_isolated(address)));
         let (contexts, images) = self.open_contexts(&spec, contexts, &reach, &report).await?;
-        let (name, text) = script(&spec, &contexts[""])?;
-        let file = Arc::new(aside(|| Dockerfile::parse(&name, &text))?);
+        let (name, text) = load_dockerfile(&spec, &contexts[""])?;
+        let file = Arc::new(run_blocking(|| Dockerfile::parse(&name, &text))?);
         // Validate the platforms, because they are also used as directory names.
         let platforms = spec.platforms.iter().map(|one| one.to_string().parse());
         let platforms = platforms.collect::<Result<_, PlatformError>>();
@@ -144,31 +147,31 @@ impl Builder {
         if platforms.is_empty() {
             platforms.push(Platform::host());
         }
-        let imported = Arc::new(exchange.import(&self.store, &logins, &report).await);
-        let (_here, here) = watch::channel(());
+        let imported = Arc::new(exchange.import(&self.store, &credentials, &report).await);
+        let (_alive, alive) = watch::channel(());
         let (contexts, images) = (Arc::new(contexts), Arc::new(images));
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         // Even on a single core, one step can run while another waits for the network.
-        let at_work = cores.max(2);
-        let turns = Arc::new(Semaphore::new(at_work));
-        let told = Arc::default();
+        let parallelism = cores.max(2);
+        let permits = Arc::new(Semaphore::new(parallelism));
+        let cache_records = Arc::default();
         let mut finished = Vec::new();
         let mut stages = Vec::new();
         for (number, platform) in platforms.into_iter().enumerate() {
             let options = options(&spec, &platform, contexts.keys().chain(images.keys()));
-            let plan = aside(|| file.plan(&options))?;
-            builtin_args::dated(Arc::make_mut(&mut spec), &plan.globals)?;
+            let plan = run_blocking(|| file.plan(&options))?;
+            builtin_args::apply_source_date_epoch(Arc::make_mut(&mut spec), &plan.globals)?;
             if number == 0 {
-                let bases = self.bases(&plan);
+                let bases = self.local_base_configs(&plan);
                 let ignore = Some(&*contexts[""].ignore);
-                for warning in aside(|| file.check(&plan, &options, &bases, ignore))? {
-                    report.warn(warned(warning)).await;
+                for warning in run_blocking(|| file.check(&plan, &options, &bases, ignore))? {
+                    report.warn(to_build_warning(warning)).await;
                 }
                 if spec.check {
                     return Ok(BuildDone::default());
                 }
             }
-            let (further, wanted) = mpsc::unbounded_channel();
+            let (stage_requests, wanted) = mpsc::unbounded_channel();
             let solver = Arc::new(Solver {
                 store: Arc::clone(&self.store.inner),
                 shared: Arc::clone(&self.shared),
@@ -176,46 +179,46 @@ impl Builder {
                 spec: Arc::clone(&spec),
                 file: Arc::clone(&file),
                 stages: file.stages.iter().map(|_| watch::Sender::default()).collect(),
-                further,
+                stage_requests,
                 plan,
                 platform,
                 contexts: Arc::clone(&contexts),
                 images: Arc::clone(&images),
-                logins: logins.for_strangers(),
+                credentials: credentials.for_untrusted_names(),
                 reach: reach.clone(),
                 ssh: Arc::new(ssh.clone()),
                 report: report.clone(),
-                stop: Stop::default(),
-                turns: Arc::clone(&turns),
-                hashing: Arc::new(Semaphore::new(at_work)),
-                begun: Semaphore::new(4 * at_work + FETCHES),
+                stop: CancelToken::default(),
+                work_permits: Arc::clone(&permits),
+                hashing: Arc::new(Semaphore::new(parallelism)),
+                start_permits: Semaphore::new(4 * parallelism + MAX_CONCURRENT_FETCHES),
                 layers: Arc::default(),
-                fetches: Semaphore::new(FETCHES),
-                twins: Arc::default(),
-                kept: Arc::default(),
-                told: Arc::clone(&told),
+                fetches: Semaphore::new(MAX_CONCURRENT_FETCHES),
+                inflight: Arc::default(),
+                cache_writes: Arc::default(),
+                cache_records: Arc::clone(&cache_records),
                 imported: Arc::clone(&imported),
-                here: here.clone(),
+                alive: alive.clone(),
                 now: SystemTime::now(),
             });
             let solved = solver.solve(wanted).await;
             // Cache the completed steps even if the build failed.
-            solver.remember().await;
+            solver.flush_cache_writes().await;
             if solved.is_err() {
                 report.cancel().await;
             }
             let stage = solved?;
-            let mut image = Finished::of(&stage, &spec).await?;
-            exchange.add_inline(&mut image, &told);
+            let mut image = BuiltImage::from_stage(&stage, &spec).await?;
+            exchange.add_inline(&mut image, &cache_records);
             finished.push(image);
             stages.push(stage);
         }
-        let done = self.put(&spec, finished, stages, names, &report).await?;
-        exchange.export(&self.store, &logins, &told, &report).await?;
+        let done = self.export_result(&spec, finished, stages, names, &report).await?;
+        exchange.export(&self.store, &credentials, &cache_records, &report).await?;
         let store = Arc::clone(&self.store.inner);
         tokio::task::spawn_blocking(move || {
             store.trim_steps();
-            store.trim_caches(AGE);
+            store.trim_caches(MAX_CACHE_IDLE_TIME);
         });
         Ok(done)
     }
@@ -225,13 +228,13 @@ impl Builder {
         &self,
         spec: &BuildSpec,
         contexts: BTreeMap<String, Context>,
-        reach: &Reach,
-        report: &Report,
-    ) -> Result<(BTreeMap<String, Opened>, BTreeMap<String, String>), BuildError> {
-        let (mut folders, mut images) = (BTreeMap::new(), BTreeMap::new());
+        reach: &SsrfGuard,
+        report: &Reporter,
+    ) -> Result<(BTreeMap<String, OpenContext>, BTreeMap<String, String>), BuildError> {
+        let (mut dirs, mut images) = (BTreeMap::new(), BTreeMap::new());
         let store = &self.store.inner;
         let dockerfile = match spec.dockerfile_name.as_str() {
-            "" => USUAL[0],
+            "" => DEFAULT_DOCKERFILE_NAMES[0],
             name => name,
         };
         let open = contexts.into_iter().map(|(name, context)| async move {
@@ -247,21 +250,22 @@ impl Builder {
                 Ok(opened) => {
                     let is_main = name.is_empty();
                     let text = spec.ignore.as_deref().filter(|_| is_main);
-                    let opened = opened.ignoring(text, if is_main { dockerfile } else { "" })?;
-                    folders.insert(name, opened);
+                    let opened =
+                        opened.with_ignore_rules(text, if is_main { dockerfile } else { "" })?;
+                    dirs.insert(name, opened);
                 }
             }
         }
-        folders.entry(String::new()).or_insert_with(Opened::empty);
-        Ok((folders, images))
+        dirs.entry(String::new()).or_insert_with(OpenContext::empty);
+        Ok((dirs, images))
     }
 
     /// Loads the configs of locally available base images for the lint checks.
-    fn bases(&self, plan: &shoal_dockerfile::Plan) -> BTreeMap<usize, RunConfig> {
+    fn local_base_configs(&self, plan: &shoal_dockerfile::Plan) -> BTreeMap<usize, RunConfig> {
         let mut read = 0;
         let config = |number: &usize| {
             let Origin::Image(name) = &plan.stages[*number].base else { return None };
-            if read > CHECKED {
+            if read > MAX_LINT_CONFIG_BYTES {
                 return None;
             }
             let id = self.store.inner.catalog.current().find(name).ok()??;
@@ -277,22 +281,22 @@ impl Builder {
     }
 
     /// Exports the build result to the requested output.
-    async fn put(
+    async fn export_result(
         &self,
         spec: &BuildSpec,
-        images: Vec<Finished>,
+        images: Vec<BuiltImage>,
         stages: Vec<Arc<solver::Stage>>,
         names: Vec<Reference>,
-        report: &Report,
+        report: &Reporter,
     ) -> Result<BuildDone, BuildError> {
         let kind = spec.output.map(|output| output.kind()).unwrap_or_default();
         let epoch = spec.source_date_epoch;
         let output = report.archive();
         let tags: Vec<String> = names.iter().map(Reference::familiar).collect();
-        let given = match kind {
+        let exported = match kind {
             Kind::None => return Ok(BuildDone::default()),
             Kind::Image => {
-                let keep = move |store: &Arc<_>| output::keep(store, images, &names);
+                let keep = move |store: &Arc<_>| output::store_images(store, images, &names);
                 self.store.blocking("the build result", keep).await?
             }
             Kind::Oci | Kind::Docker => {
@@ -314,7 +318,7 @@ impl Builder {
                 return Ok(BuildDone::default());
             }
         };
-        let (id, digest) = given;
+        let (id, digest) = exported;
         tracing::info!(%id, tags = tags.join(", "), "image built");
         Ok(BuildDone { id: id.to_string(), digest: digest.to_string(), tags })
     }
@@ -326,14 +330,13 @@ impl ImageStore {
     /// # Errors
     ///
     /// Returns an error if a directory cannot be read.
-    pub async fn build_cache(&self) -> Result<(Vec<CachedStep>, Vec<CachedFolder>), ImageError> {
-        let list = self.blocking("the build cache", |store| {
-            Ok((store.cached_steps(), store.cached_folders()?))
-        });
+    pub async fn build_cache(&self) -> Result<(Vec<CachedStep>, Vec<CachedDir>), ImageError> {
+        let list = self
+            .blocking("the build cache", |store| Ok((store.cached_steps(), store.cached_dirs()?)));
         list.await
     }
 
-    /// Removes cached build steps, and also cache mounts if `folders` is set. Entries in use are
+    /// Removes cached build steps, and also cache mounts if `dirs` is set. Entries in use are
     /// kept. Returns the removed IDs and the number of bytes freed.
     ///
     /// # Errors
@@ -342,14 +345,14 @@ impl ImageStore {
     pub async fn prune_build_cache(
         &self,
         options: PruneSteps,
-        folders: bool,
+        dirs: bool,
     ) -> Result<(Vec<String>, u64), ImageError> {
         self.blocking("the build cache", move |store| {
             let (steps, mut freed) = store.prune_steps(&options);
             let mut removed: Vec<String> = steps.iter().map(ToString::to_string).collect();
-            if folders {
-                let (gone, size) = store.prune_caches(options.until, options.keep_bytes)?;
-                removed.extend(gone);
+            if dirs {
+                let (pruned, size) = store.prune_caches(options.until, options.keep_bytes)?;
+                removed.extend(pruned);
                 freed += size;
             }
             Ok((removed, freed))
@@ -359,29 +362,29 @@ impl ImageStore {
 }
 
 /// Returns the name and contents of the Dockerfile, from the request or else from the main context.
-fn script(spec: &BuildSpec, main: &Opened) -> Result<(String, String), BuildError> {
+fn load_dockerfile(spec: &BuildSpec, main: &OpenContext) -> Result<(String, String), BuildError> {
     let named = Some(spec.dockerfile_name.as_str());
-    let named = named.filter(|name| !name.is_empty() && !main.is_script);
-    let names = named.as_ref().map_or(&USUAL[..], std::slice::from_ref);
+    let named = named.filter(|name| !name.is_empty() && !main.is_dockerfile_only);
+    let names = named.as_ref().map_or(&DEFAULT_DOCKERFILE_NAMES[..], std::slice::from_ref);
     if let Some(text) = &spec.dockerfile {
         return Ok((names[0].to_owned(), text.clone()));
     }
     for name in names {
-        let text = main.origin.tree.text(Path::new(name));
+        let text = main.origin.tree.read_to_string(Path::new(name));
         let text = text.map_err(|error| BuildError::Context(format!("{name}: {error}")))?;
         if let Some(text) = text {
             return Ok(((*name).to_owned(), text));
         }
     }
-    let why = "no such file in the context; use -f to specify another Dockerfile";
-    Err(BuildError::Context(format!("{}: {why}", names[0])))
+    let reason = "no such file in the context; use -f to specify another Dockerfile";
+    Err(BuildError::Context(format!("{}: {reason}", names[0])))
 }
 
 fn names(spec: &BuildSpec) -> Result<Vec<Reference>, BuildError> {
     let names = spec.tags.iter().map(|tag| {
         let name: Reference = tag.parse().map_err(ImageError::from)?;
         match name.digest() {
-            Some(_) => Err(ImageError::NewName(name).into()),
+            Some(_) => Err(ImageError::TagRequired(name).into()),
             None => Ok(name),
         }
     });
@@ -402,12 +405,12 @@ fn options<'a>(
     }
 }
 
-fn warned(warning: shoal_dockerfile::Warning) -> BuildWarning {
-    let place = warning.diagnostic;
+fn to_build_warning(warning: shoal_dockerfile::Warning) -> BuildWarning {
+    let diagnostic = warning.diagnostic;
     BuildWarning {
         rule: warning.rule.to_owned(),
         message: warning.message,
-        line: u32::try_from(place.line).unwrap_or(0),
-        column: u32::try_from(place.column).unwrap_or(0),
+        line: u32::try_from(diagnostic.line).unwrap_or(0),
+        column: u32::try_from(diagnostic.column).unwrap_or(0),
     }
 }

@@ -48,7 +48,7 @@ pub enum ImageError {
     #[error(transparent)]
     Registry(#[from] RegistryError),
     #[error("not available from any reachable node, and {0}")]
-    Nowhere(RegistryError),
+    Unavailable(RegistryError),
     #[error("invalid {what} of image {image}: {source}")]
     Manifest { image: String, what: &'static str, source: ManifestError },
     #[error(
@@ -56,8 +56,10 @@ pub enum ImageError {
          repository; sign it with \"cosign sign --key\", or change the [signatures] settings"
     )]
     Unsigned { image: String, digest: Digest },
-    #[error("image {image} needs a signature that is not available from any reachable node, and \
-         {source}")]
+    #[error(
+        "image {image} needs a signature that is not available from any reachable node, and \
+         {source}"
+    )]
     NoSignature { image: String, source: Box<RegistryError> },
     #[error(
         "image {image} has no variant for {wanted}; available platforms: {}",
@@ -73,7 +75,7 @@ pub enum ImageError {
     #[error("cannot read the archive to import as {image}: {source}")]
     ImportRead { image: String, source: Arc<io::Error> },
     #[error("a new image needs a tag and not a digest: {0}")]
-    NewName(Reference),
+    TagRequired(Reference),
     #[error(transparent)]
     Instruction(#[from] shoal_dockerfile::ChangeError),
     #[error("cannot pack the container's files into a layer: {0}")]
@@ -114,7 +116,7 @@ pub enum ImageError {
     )]
     NoManager,
     #[error("image {0} not found on this node; pull or import it first")]
-    NotHere(String),
+    NotFound(String),
     #[error("image ID {prefix} is ambiguous: {}; use a longer prefix", list(.candidates))]
     Ambiguous { prefix: String, candidates: Vec<String> },
     #[error("image {image} is used by {}; remove those containers first, or force its removal", list(.users))]
@@ -122,7 +124,7 @@ pub enum ImageError {
     #[error("image {image} has several names: {}; remove them one by one, or force its removal", list(.names))]
     SeveralNames { image: String, names: Vec<String> },
     #[error("the content of {content} is no longer on this node; pull its image again")]
-    ContentGone { content: Digest },
+    ContentMissing { content: Digest },
     #[error(
         "invalid snapshot name {0:?}: expected 1 to 128 letters, digits, dots, dashes and \
          underscores, starting with a letter or digit"
@@ -133,22 +135,22 @@ pub enum ImageError {
     #[error("snapshot {0} not found")]
     NoSnapshot(String),
     #[error("snapshot {id} already exists with different parent layers; remove it first")]
-    SnapshotTaken { id: String },
+    SnapshotConflict { id: String },
     #[error("image operation on {0} was interrupted unexpectedly; try again")]
     Interrupted(String),
 }
 
 /// Maximum number of items to list in a message. The rest are only counted.
-const LISTED: usize = 20;
+const MAX_LISTED: usize = 20;
 
 fn list<T: ToString>(items: &[T]) -> String {
     if items.is_empty() {
         return "none".to_owned();
     }
     let mut shown: Vec<_> =
-        items.iter().take(LISTED).map(|item| excerpt(&item.to_string())).collect();
-    if items.len() > LISTED {
-        shown.push(format!("and {} more", items.len() - LISTED));
+        items.iter().take(MAX_LISTED).map(|item| excerpt(&item.to_string())).collect();
+    if items.len() > MAX_LISTED {
+        shown.push(format!("and {} more", items.len() - MAX_LISTED));
     }
     shown.join(", ")
 }

@@ -42,16 +42,16 @@ fn target(test: shoal_fuzz::Test, corpus: &str) -> Target {
         memory: MEMORY,
         words: WORDS,
         block: 1,
-        make: |random: &mut Random| {
+        generate: |random: &mut Random| {
             (0..random.below(20)).flat_map(|_| random.pick(WORDS).to_vec()).collect()
         },
-        mend: |_| (),
+        fixup: |_| (),
     }
 }
 
 #[test]
 fn fuzz_documents() {
-    fuzz(&target(shoal_fuzz::test!("fuzz_documents"), "documents"), |bytes| {
+    fuzz(&target(shoal_fuzz::test!(), "documents"), |bytes| {
         let document = manifest::read(None, bytes).map(|document| match document {
             manifest::Document::Index(index) => format!("{:?}", index.choose(&Platform::host())),
             manifest::Document::Manifest(manifest) => format!("{} layers", manifest.layers.len()),
@@ -66,7 +66,7 @@ fn fuzz_documents() {
 /// Accepted names must round-trip and must not allow path traversal.
 #[test]
 fn fuzz_names() {
-    fuzz(&target(shoal_fuzz::test!("fuzz_names"), "names"), |bytes| {
+    fuzz(&target(shoal_fuzz::test!(), "names"), |bytes| {
         let Ok(text) = std::str::from_utf8(bytes) else { return "no text".to_owned() };
         if let Ok(digest) = text.parse::<Digest>() {
             assert!(digest.hex().bytes().all(|b| b.is_ascii_hexdigit()));

@@ -25,14 +25,16 @@ pub use extract::ExtractError;
 pub use pack::PackError;
 pub use shoal_files::archive::TarError;
 
-pub(crate) use decompress::{Foreign, PEEK};
+pub(crate) use decompress::{ArchiveCompression, PEEK_LEN};
 pub(crate) use dir_handles::{OPAQUE, is_whiteout};
 pub(crate) use extract::{extract as extract_layer, extract_files};
-pub(crate) use pack::{attribute, pack_as, pack_own, pack_timeless};
-pub(crate) use pack_limit::Bound;
+pub(crate) use pack::{pack_trusted, pack_untrusted, pack_without_dir_times, xattr_first_byte};
+pub(crate) use pack_limit::PackLimit;
 pub(crate) use path::clean;
 pub(crate) use shoal_files::archive::{Archive, Kind};
-pub(crate) use shoal_files::free_space::{Room, has_room, missing, with_relief};
+pub(crate) use shoal_files::free_space::{
+    FreeSpaceGuard, has_free_space, shortfall, with_reclaimer,
+};
 pub(crate) use stream_bridge::Feed;
 pub(crate) use unpack::{Expected, Unpacked, unpack};
 
@@ -58,26 +60,24 @@ pub enum LayerError {
     #[error("{0} compression is not supported; use gzip or zstd")]
     Compression(&'static str),
     #[error("cannot decompress: {0}")]
-    Packed(#[source] Arc<io::Error>),
+    Decompress(#[source] Arc<io::Error>),
     #[error("{compression} data is damaged: {source}")]
     Decode { compression: Compression, source: Arc<io::Error> },
-    #[error(
-        "possible decompression bomb: {packed} bytes expand to more than {total} bytes"
-    )]
-    Growth { packed: u64, total: u64 },
+    #[error("possible decompression bomb: {packed} bytes expand to more than {total} bytes")]
+    DecompressionBomb { packed: u64, total: u64 },
     #[error(transparent)]
     Extract(#[from] ExtractError),
     #[error("cannot store the layer blob: {0}")]
-    Keep(#[source] Arc<io::Error>),
+    Store(#[source] Arc<io::Error>),
     #[error("the transfer was stopped")]
     Stopped,
 }
 
 impl LayerError {
     /// Returns the underlying error if local I/O caused the failure.
-    pub(crate) fn local(&self) -> Option<&io::Error> {
+    pub(crate) fn local_io_error(&self) -> Option<&io::Error> {
         match self {
-            Self::Extract(ExtractError::Io { source, .. }) | Self::Keep(source) => Some(source),
+            Self::Extract(ExtractError::Io { source, .. }) | Self::Store(source) => Some(source),
             _ => None,
         }
     }

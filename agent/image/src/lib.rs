@@ -57,24 +57,26 @@ pub use archive::load::Loaded;
 pub use error::load::LoadError;
 pub use error::{ImageError, IndexError};
 pub use layer::{Compression, ExtractError, LayerError, PackError, TarError, decompress};
-pub use manage::registry_blobs::{Incoming, Shelf};
+pub use manage::registry_blobs::{BlobUpload, RegistryBlobs};
 pub use manage::{Details, LayerDetails, PruneOptions, Pruned};
 pub use oci::digest::{Algorithm, Digest, DigestError};
 pub use oci::image::{HealthCheck, Image, ImageSummary};
 pub use oci::manifest::{ManifestError, read_health_check};
-pub use oci::manifest_refs::Outline;
+pub use oci::manifest_refs::ManifestRefs;
 pub use oci::reference::{Reference, ReferenceError};
 pub use oci::signature_policy::{KeyError, PublicKey, Scope, Signers};
-pub use peers::upload::Given;
+pub use peers::upload::ServedPart;
 pub use progress::{LayerProgress, LayerState, PullEvent};
 pub use registry::{
-    ClientCertificate, Credentials, HostConfig, Logins, Mirror, MirrorError, RegistryConfig,
-    RegistryError,
+    ClientCertificate, Credentials, HostConfig, Mirror, MirrorError, RegistryConfig,
+    RegistryCredentials, RegistryError,
 };
 pub use shoal_proto::spec::platform::{Platform, PlatformError};
 pub use store::blob_reader::OpenBlob;
 pub use store::inventory::Inventory;
-pub use store::peer_client::{KnownAs, Part, Peer, PeerError, Peers, Removal, Wanted};
+pub use store::peer_client::{
+    BlobPart, BlobRequest, ImageIdentifiers, Peer, PeerError, Peers, Removal,
+};
 pub use store::verify::Damage;
-pub use store::{CachedFolder, CachedStep, ImageStore, Parents, PruneSteps, Removed, Snapshot};
+pub use store::{CachedDir, CachedStep, ImageStore, Parents, PruneSteps, Removed, Snapshot};
 pub use transfer::resolve::Pinned;

@@ -71,13 +71,13 @@ impl ImageStore {
     /// Fails if the image does not exist or `name` contains a digest.
     pub async fn tag(&self, image: &str, name: &Reference) -> Result<(), ImageError> {
         if name.digest().is_some() {
-            return Err(ImageError::NewName(name.clone()));
+            return Err(ImageError::TagRequired(name.clone()));
         }
         let (image, name) = (image.to_owned(), name.clone());
         self.blocking(&image.clone(), move |store| {
             store.add(|index| {
-                let top = image.parse().ok().and_then(|image| index.top(&image));
-                let id = index.find(&image)?.ok_or(ImageError::NotHere(image))?;
+                let top = image.parse().ok().and_then(|image| index.top_digest(&image));
+                let id = index.find(&image)?.ok_or(ImageError::NotFound(image))?;
                 index.name(&name, id, top);
                 Ok(())
             })
@@ -91,15 +91,15 @@ impl ImageStore {
     ///
     /// Fails in the same cases as [`Self::resolve`].
     pub async fn details(&self, name: &str) -> Result<Option<Details>, ImageError> {
-        let wanted = name.to_owned();
+        let query = name.to_owned();
         self.blocking(name, move |store| {
-            let Some(id) = store.catalog.current().find(&wanted)? else { return Ok(None) };
+            let Some(id) = store.catalog.current().find(&query)? else { return Ok(None) };
             let Some(image) = store.image(&id)? else { return Ok(None) };
             let config = String::from_utf8_lossy(&store.content.read_blob(&id)?).into_owned();
             let layer = |diff_id: &Digest| LayerDetails {
                 diff_id: diff_id.clone(),
                 size: store.content.layer_size(diff_id).unwrap_or(0),
-                on_disk: store.content.layer_room(diff_id),
+                on_disk: store.content.layer_disk_usage(diff_id),
             };
             let layers = image.layers.iter().map(layer).collect();
             Ok(Some(Details { image, config, layers }))
@@ -115,15 +115,15 @@ impl ImageStore {
     /// Fails if no manager is reachable or the index cannot be written.
     pub async fn prune(&self, options: PruneOptions) -> Result<Pruned, ImageError> {
         let options = Arc::new(options);
-        let wanted = Arc::clone(&options);
-        let unused = self.blocking(PRUNE, move |store| store.unused(&wanted)).await?;
+        let query = Arc::clone(&options);
+        let unused = self.blocking(PRUNE, move |store| store.unused(&query)).await?;
         let needed = self.inner.needed(unused.clone()).await.ok_or(ImageError::NoManager)?;
         self.blocking(PRUNE, move |store| {
-            let (needed, going): (Vec<_>, Vec<_>) =
+            let (needed, removable): (Vec<_>, Vec<_>) =
                 unused.into_iter().partition(|id| needed.contains(id));
-            let mut pruned = store.take_unused(&options, going)?;
+            let mut pruned = store.remove_unused(&options, removable)?;
             if options.until.is_none() && !options.has_labels() {
-                pruned.freed += store.drop_waiting();
+                pruned.freed += store.evict_retained();
             }
             tracing::info!(
                 images = pruned.removed.deleted.len(),
@@ -145,10 +145,10 @@ impl ImageStore {
     pub async fn labelled(&self, labels: Vec<String>) -> Result<Vec<ImageSummary>, ImageError> {
         self.blocking("", move |inner| {
             let options = PruneOptions { labels, ..PruneOptions::default() };
-            inner.catalog.hold(|index| {
+            inner.catalog.with_locked(|index| {
                 let mut found = Vec::new();
                 for image in index.summaries() {
-                    if options.fits(&inner.content.read_blob(&image.id)?) {
+                    if options.matches_labels(&inner.content.read_blob(&image.id)?) {
                         found.push(image);
                     }
                 }
@@ -163,10 +163,10 @@ impl Inner {
     /// Returns the images that can be pruned according to local state.
     fn unused(&self, options: &PruneOptions) -> Result<Vec<Digest>, ImageError> {
         // Hold the catalog so that no image is removed while its config is read.
-        self.catalog.hold(|index| {
+        self.catalog.with_locked(|index| {
             let mut unused = Vec::new();
             for id in index.images.keys().filter(|id| self.is_unused(index, id, options)) {
-                if !options.has_labels() || options.fits(&self.content.read_blob(id)?) {
+                if !options.has_labels() || options.matches_labels(&self.content.read_blob(id)?) {
                     unused.push(id.clone());
                 }
             }
@@ -178,26 +178,30 @@ impl Inner {
         let Some(image) = index.images.get(id) else { return false };
         let is_named = !options.all && index.is_tagged(id);
         !is_named
-            && !options.spares(image.created.map(SystemTime::from))
+            && !options.is_too_recent(image.created.map(SystemTime::from))
             && self.content.users(id).is_empty()
     }
 
-    fn take_unused(&self, options: &PruneOptions, ids: Vec<Digest>) -> Result<Pruned, ImageError> {
-        let (taken, freed) = self.freeing(|index| {
-            let mut taken = Vec::new();
+    fn remove_unused(
+        &self,
+        options: &PruneOptions,
+        ids: Vec<Digest>,
+    ) -> Result<Pruned, ImageError> {
+        let (removals, freed) = self.remove_and_collect(|index| {
+            let mut removals = Vec::new();
             for id in ids {
                 // Check again, because the image may have been used or tagged since it was
                 // selected.
                 if self.is_unused(index, &id, options) {
-                    let removed = index.take(&id);
-                    taken.push((id, removed));
+                    let removed = index.remove_image(&id);
+                    removals.push((id, removed));
                 }
             }
-            Ok(taken)
+            Ok(removals)
         })?;
-        self.tell_removed(taken.iter().map(|(id, gone)| Removal::new(id.clone(), gone, "")));
+        self.report_removed(removals.iter().map(|(id, gone)| Removal::new(id.clone(), gone, "")));
         let mut pruned = Pruned { freed, ..Pruned::default() };
-        for (_, Removed { untagged, deleted }) in taken {
+        for (_, Removed { untagged, deleted }) in removals {
             pruned.removed.untagged.extend(untagged);
             pruned.removed.deleted.extend(deleted);
         }
@@ -206,7 +210,7 @@ impl Inner {
 }
 
 impl PruneOptions {
-    fn spares(&self, created: Option<SystemTime>) -> bool {
+    fn is_too_recent(&self, created: Option<SystemTime>) -> bool {
         self.until.is_some_and(|until| created.is_some_and(|created| created >= until))
     }
 
@@ -214,12 +218,12 @@ impl PruneOptions {
         !(self.labels.is_empty() && self.without_labels.is_empty())
     }
 
-    fn fits(&self, config: &[u8]) -> bool {
+    fn matches_labels(&self, config: &[u8]) -> bool {
         let config: Value = serde_json::from_slice(config).unwrap_or_default();
         let labels = &config["config"]["Labels"];
-        let has = |wanted: &String| {
+        let has = |query: &String| {
             let (name, value) =
-                wanted.split_once('=').map_or((wanted.as_str(), None), |(n, v)| (n, Some(v)));
+                query.split_once('=').map_or((query.as_str(), None), |(n, v)| (n, Some(v)));
             let own = labels.get(name).and_then(Value::as_str);
             own.is_some_and(|own| value.is_none_or(|value| own == value))
         };

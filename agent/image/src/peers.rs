@@ -6,7 +6,7 @@
 mod blob_search;
 pub(crate) mod upload;
 
-pub(crate) use blob_search::Search;
+pub(crate) use blob_search::PeerFetch;
 
 /// Maximum number of bytes in one peer request or response.
-pub(crate) const PART: u64 = 1 << 20;
+pub(crate) const MAX_PART_BYTES: u64 = 1 << 20;

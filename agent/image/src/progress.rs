@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::oci::digest::Digest;
 
 /// Interval between progress updates.
-const TELL: Duration = Duration::from_millis(100);
+const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A progress event of a pull or push.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -97,13 +97,13 @@ impl Counter {
 /// The progress of one layer within a pull. If another pull is already fetching the layer, its
 /// counter is shared.
 #[derive(Debug)]
-pub(crate) struct Row {
+pub(crate) struct LayerTracker {
     digest: Digest,
     total: AtomicU64,
     counter: std::sync::Mutex<Arc<Counter>>,
 }
 
-impl Row {
+impl LayerTracker {
     pub(crate) fn new(digest: Digest, total: u64) -> Self {
         Self { digest, total: total.into(), counter: std::sync::Mutex::default() }
     }
@@ -132,30 +132,30 @@ impl Row {
 
 /// The shared progress state of one pull or push.
 #[derive(Debug, Default)]
-pub(crate) struct Board {
+pub(crate) struct PullTracker {
     pub(crate) resolved: OnceLock<Digest>,
-    pub(crate) rows: OnceLock<Vec<Row>>,
+    pub(crate) rows: OnceLock<Vec<LayerTracker>>,
 }
 
 /// The progress already reported to one waiter.
 #[derive(Default)]
-struct Seen {
+struct Reported {
     resolved: bool,
     rows: HashMap<usize, (LayerState, u64)>,
 }
 
-impl Board {
+impl PullTracker {
     /// Emits an event for everything that changed since `seen`.
-    fn tell(&self, seen: &mut Seen, mut tell: impl FnMut(PullEvent)) {
+    fn report_changes(&self, seen: &mut Reported, mut on_event: impl FnMut(PullEvent)) {
         if let Some(digest) = self.resolved.get().filter(|_| !seen.resolved) {
             seen.resolved = true;
-            tell(PullEvent::Resolved(digest.clone()));
+            on_event(PullEvent::Resolved(digest.clone()));
         }
         for (number, row) in self.rows.get().into_iter().flatten().enumerate() {
             let now = row.counter().get();
             if seen.rows.insert(number, now) != Some(now) {
                 let total = row.total();
-                tell(PullEvent::Layer(LayerProgress {
+                on_event(PullEvent::Layer(LayerProgress {
                     digest: row.digest.clone(),
                     state: now.0,
                     current: if now.0 == LayerState::Done { total } else { now.1 },
@@ -168,22 +168,22 @@ impl Board {
 
 /// Awaits `work` while reporting its progress periodically.
 pub(crate) async fn follow<T>(
-    board: &Board,
+    tracker: &PullTracker,
     work: impl Future<Output = T>,
-    mut tell: impl FnMut(PullEvent),
+    mut on_event: impl FnMut(PullEvent),
 ) -> T {
-    let mut seen = Seen::default();
-    let mut ticks = tokio::time::interval(TELL);
+    let mut seen = Reported::default();
+    let mut ticks = tokio::time::interval(REPORT_INTERVAL);
     let result = {
         tokio::pin!(work);
         loop {
             tokio::select! {
                 result = &mut work => break result,
-                _ = ticks.tick() => board.tell(&mut seen, &mut tell),
+                _ = ticks.tick() => tracker.report_changes(&mut seen, &mut on_event),
             }
         }
     };
-    board.tell(&mut seen, &mut tell);
+    tracker.report_changes(&mut seen, &mut on_event);
     result
 }
 
@@ -193,23 +193,23 @@ mod tests {
 
     #[test]
     fn each_waiter_receives_each_change_once() {
-        let board = Board::default();
-        let (mut early, mut late) = (Seen::default(), Seen::default());
-        let hear = |seen: &mut Seen| {
+        let tracker = PullTracker::default();
+        let (mut early, mut late) = (Reported::default(), Reported::default());
+        let poll = |seen: &mut Reported| {
             let mut events = Vec::new();
-            board.tell(seen, |event| events.push(event));
+            tracker.report_changes(seen, |event| events.push(event));
             events
         };
-        assert!(hear(&mut early).is_empty());
-        board.resolved.set(Digest::of(b"m")).unwrap();
-        board.rows.set(vec![Row::new(Digest::of(b"l"), 10)]).unwrap();
-        assert_eq!(hear(&mut early).len(), 2);
-        let counter = board.rows.get().unwrap()[0].counter();
+        assert!(poll(&mut early).is_empty());
+        tracker.resolved.set(Digest::of(b"m")).unwrap();
+        tracker.rows.set(vec![LayerTracker::new(Digest::of(b"l"), 10)]).unwrap();
+        assert_eq!(poll(&mut early).len(), 2);
+        let counter = tracker.rows.get().unwrap()[0].counter();
         counter.set(LayerState::Downloading);
         counter.add(4);
-        let PullEvent::Layer(layer) = hear(&mut early).remove(0) else { panic!("not a layer") };
+        let PullEvent::Layer(layer) = poll(&mut early).remove(0) else { panic!("not a layer") };
         assert_eq!((layer.state, layer.current, layer.total), (LayerState::Downloading, 4, 10));
-        assert!(hear(&mut early).is_empty());
-        assert_eq!(hear(&mut late).len(), 2);
+        assert!(poll(&mut early).is_empty());
+        assert_eq!(poll(&mut late).len(), 2);
     }
 }

@@ -23,7 +23,7 @@ mod upload;
 pub(crate) mod url_fetch;
 
 pub use config::{ClientCertificate, HostConfig, RegistryConfig};
-pub use credentials::{Credentials, Logins};
+pub use credentials::{Credentials, RegistryCredentials};
 pub use error::RegistryError;
 pub use mirror::{Mirror, MirrorError};
 
@@ -32,4 +32,4 @@ pub(crate) use manifests::Fetched;
 pub(crate) use pool::Registries;
 pub(crate) use session::Session;
 pub(crate) use sources::Sources;
-pub(crate) use ssrf_guard::{Near, Reach};
+pub(crate) use ssrf_guard::{BlockedHost, SsrfGuard};

@@ -30,11 +30,11 @@ const BUNDLE: &str = "application/vnd.dev.sigstore.bundle";
 const STATEMENT: &str = "application/vnd.in-toto+json";
 /// The predicate type of an image signature. Other attestations by the same key, such as
 /// vulnerability reports, do not count.
-const IS_SIGNED: &str = "https://sigstore.dev/cosign/sign/v1";
+const SIGN_PREDICATE: &str = "https://sigstore.dev/cosign/sign/v1";
 /// Maximum number of signatures to examine. Any user with push access can add more.
-const MOST: usize = 32;
+const MAX_SIGNATURES: usize = 32;
 /// Maximum size of a signature in bytes.
-const LONGEST: u64 = 64 << 10;
+const MAX_SIGNATURE_BYTES: u64 = 64 << 10;
 
 /// Verifies that one of `keys` has signed one of the image's `manifests`. Looks for signatures on
 /// peers first, then in the registry.
@@ -46,7 +46,7 @@ pub(crate) async fn check(
     keys: &[PublicKey],
 ) -> Result<Signed, ImageError> {
     for &manifest in manifests {
-        if let Some(proof) = proof::at_nodes(store, manifest, keys).await {
+        if let Some(proof) = proof::fetch_from_peers(store, manifest, keys).await {
             return Ok(Signed { manifest: manifest.clone(), proof });
         }
     }
@@ -68,8 +68,8 @@ async fn in_registry(
     manifest: &Digest,
     keys: &[PublicKey],
 ) -> Result<Option<Proof>, RegistryError> {
-    match tagged(sources, manifest, keys).await? {
-        None => referred(sources, manifest, keys).await,
+    match find_by_tag(sources, manifest, keys).await? {
+        None => find_by_referrers(sources, manifest, keys).await,
         found => Ok(found),
     }
 }
@@ -95,7 +95,7 @@ struct Layer {
 }
 
 /// Fetches a manifest and returns its descriptors, or an empty list if it is missing or malformed.
-async fn parts(
+async fn fetch_descriptors(
     sources: &Sources,
     version: Result<&str, &Digest>,
 ) -> Result<Vec<Layer>, RegistryError> {
@@ -108,28 +108,28 @@ async fn parts(
 
 fn read(bytes: &[u8]) -> Vec<Layer> {
     let Ok(Manifest { layers, manifests }) = json::read(bytes) else { return Vec::new() };
-    let small = |one: &Layer| one.size <= LONGEST;
-    layers.into_iter().chain(manifests).filter(small).take(MOST).collect()
+    let small = |one: &Layer| one.size <= MAX_SIGNATURE_BYTES;
+    layers.into_iter().chain(manifests).filter(small).take(MAX_SIGNATURES).collect()
 }
 
-async fn tagged(
+async fn find_by_tag(
     sources: &Sources,
     manifest: &Digest,
     keys: &[PublicKey],
 ) -> Result<Option<Proof>, RegistryError> {
     let tag = format!("{}.sig", manifest.as_str().replace(':', "-"));
-    for layer in parts(sources, Ok(&tag)).await? {
+    for layer in fetch_descriptors(sources, Ok(&tag)).await? {
         let Some(signature) = layer.annotations.get(SIGNATURE) else { continue };
         let signed = sources.small_blob(&layer.digest, layer.size).await?;
-        let proof = Proof::of_tag(&signed, signature);
-        if proof.is_of(manifest, keys) {
+        let proof = Proof::from_tag(&signed, signature);
+        if proof.verify(manifest, keys) {
             return Ok(Some(proof));
         }
     }
     Ok(None)
 }
 
-async fn referred(
+async fn find_by_referrers(
     sources: &Sources,
     manifest: &Digest,
     keys: &[PublicKey],
@@ -138,14 +138,14 @@ async fn referred(
         Some(index) => read(&index),
         // Fall back to the tag if there is no referrers API (distribution-spec 1.1, "Referrers Tag
         // Schema").
-        None => parts(sources, Ok(&manifest.as_str().replace(':', "-"))).await?,
+        None => fetch_descriptors(sources, Ok(&manifest.as_str().replace(':', "-"))).await?,
     };
     for referrer in referrers {
-        for layer in parts(sources, Err(&referrer.digest)).await? {
+        for layer in fetch_descriptors(sources, Err(&referrer.digest)).await? {
             if layer.media_type.starts_with(BUNDLE) {
                 let bundle = sources.small_blob(&layer.digest, layer.size).await?;
-                let proof = Proof::of_bundle(&bundle);
-                if proof.is_of(manifest, keys) {
+                let proof = Proof::from_bundle(&bundle);
+                if proof.verify(manifest, keys) {
                     return Ok(Some(proof));
                 }
             }
@@ -155,7 +155,7 @@ async fn referred(
 }
 
 /// Returns whether a signed payload refers to `manifest` (containers, "Simple Signing").
-fn is_about(signed: &[u8], manifest: &Digest) -> bool {
+fn payload_matches(signed: &[u8], manifest: &Digest) -> bool {
     let signed: serde_json::Value = json::read(signed).unwrap_or_default();
     signed["critical"]["image"]["docker-manifest-digest"] == manifest.as_str()
 }
@@ -191,21 +191,21 @@ struct Subject {
     digest: BTreeMap<String, String>,
 }
 
-fn is_bundle(bundle: &[u8], manifest: &Digest, keys: &[PublicKey]) -> bool {
+fn verify_bundle(bundle: &[u8], manifest: &Digest, keys: &[PublicKey]) -> bool {
     let Ok(Bundle { dsse_envelope: envelope }) = json::read(bundle) else { return false };
     let Ok(payload) = BASE64.decode(&envelope.payload) else { return false };
     // The signature covers the pre-authentication encoding (DSSE, protocol.md, "PAE").
     let kind = &envelope.payload_type;
     let head = format!("DSSEv1 {} {kind} {} ", kind.len(), payload.len());
     let signed = [head.as_bytes(), &payload].concat();
-    let mut signatures = envelope.signatures.iter().take(MOST);
+    let mut signatures = envelope.signatures.iter().take(MAX_SIGNATURES);
     let is_signed = signatures.any(|one| keys.iter().any(|key| key.has_signed(&signed, &one.sig)));
     let Ok(statement) = json::read::<Statement>(&payload) else { return false };
     let algorithm = manifest.algorithm().name();
     let names = |one: &Subject| one.digest.get(algorithm).is_some_and(|hex| hex == manifest.hex());
     is_signed
         && kind == STATEMENT
-        && statement.predicate_type == IS_SIGNED
+        && statement.predicate_type == SIGN_PREDICATE
         && statement.subject.iter().any(names)
 }
 

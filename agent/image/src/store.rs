@@ -36,17 +36,17 @@ use shoal_proto::spec::platform::Platform;
 use tokio::sync::Semaphore;
 
 pub use build_cache::{CachedStep, PruneSteps};
-pub use cache_mounts::CachedFolder;
+pub use cache_mounts::CachedDir;
 pub use index::Removed;
 pub use snapshot::{Parents, Snapshot};
 
-pub(crate) use build_cache::Made;
-pub(crate) use cache_mounts::{Fill, Held, Like, Sharing};
+pub(crate) use build_cache::StepResult;
+pub(crate) use cache_mounts::{CacheGuard, DirAttrs, Fill, Sharing};
 pub(crate) use content::{Content, LayerBlob, use_now};
 pub(crate) use index::{Index, Record};
 pub(crate) use layout::names;
 pub(crate) use lease::Lease;
-pub(crate) use retained_layers::boot;
+pub(crate) use retained_layers::boot_id;
 pub(crate) use staging::Staging;
 
 use crate::error::ImageError;
@@ -54,24 +54,25 @@ use crate::oci::digest::Digest;
 use crate::oci::image::{Image, ImageSummary};
 use crate::oci::manifest;
 use crate::oci::reference::Reference;
-use crate::progress::{Board, Counter};
-use crate::registry::{Logins, Registries, RegistryConfig};
-use crate::task::singleflight::Flights;
+use crate::progress::{Counter, PullTracker};
+use crate::registry::{Registries, RegistryConfig, RegistryCredentials};
+use crate::task::singleflight::SingleFlight;
 use background_delete::Janitor;
-use build_cache::Steps;
+use build_cache::BuildCache;
 use cache_mounts::Caches;
 use index_file::Catalog;
-use ingest::IntakeError;
+use ingest::IngestError;
 use layout::Layout;
 use peer_client::{Peers, Removal};
-use peer_denylist::Shunned;
+use peer_denylist::Denylist;
 
 /// In-flight pulls by reference, platform and credentials. Each resolves to an image ID.
-type Pulls = Flights<(String, Platform, Logins), Result<Digest, ImageError>, Board>;
+type Pulls =
+    SingleFlight<(String, Platform, RegistryCredentials), Result<Digest, ImageError>, PullTracker>;
 
 /// In-flight layer downloads by registry, diff ID and blob. The registry is part of the key so that
 /// a malicious registry cannot stall a layer that another registry also serves.
-type Layers = Flights<(String, Digest, Digest), Result<(), IntakeError>, Counter>;
+type Layers = SingleFlight<(String, Digest, Digest), Result<(), IngestError>, Counter>;
 
 /// The image store of a node. Clones are cheap and share the same store.
 #[derive(Clone)]
@@ -83,7 +84,7 @@ pub(crate) struct Inner {
     pub(crate) content: Content,
     pub(crate) catalog: Catalog,
     /// Serializes catalog flushes, so that waiters do not occupy blocking threads.
-    settling: Arc<tokio::sync::Mutex<()>>,
+    flush_lock: Arc<tokio::sync::Mutex<()>>,
     pub(crate) registries: Arc<Registries>,
     pub(crate) downloads: Semaphore,
     /// Serializes evictions.
@@ -91,12 +92,12 @@ pub(crate) struct Inner {
     pub(crate) pulls: Pulls,
     pub(crate) layers: Layers,
     /// Layers that are being packed for peers.
-    pub(crate) packs: Flights<Digest, Result<bool, ImageError>, ()>,
-    steps: Steps,
+    pub(crate) packs: SingleFlight<Digest, Result<bool, ImageError>, ()>,
+    steps: BuildCache,
     caches: Caches,
     /// The interface to other nodes, once it has been set.
     pub(crate) peers: OnceLock<Arc<dyn Peers>>,
-    pub(crate) shunned: Shunned,
+    pub(crate) denylist: Denylist,
 }
 
 impl ImageStore {
@@ -122,25 +123,25 @@ impl ImageStore {
                 });
                 Ok(())
             })?;
-            let steps = Steps::load(&layout, &content)?;
+            let steps = BuildCache::load(&layout, &content)?;
             let inner = Inner {
                 content,
                 catalog,
-                settling: Arc::default(),
+                flush_lock: Arc::default(),
                 downloads: Semaphore::new(registries.max_downloads.max(1)),
                 registries: Arc::new(Registries::new(registries)),
                 evictions: tokio::sync::Mutex::default(),
                 pulls: Pulls::new(),
                 layers: Layers::new(),
-                packs: Flights::new(),
+                packs: SingleFlight::new(),
                 steps,
                 caches: Caches::default(),
                 peers: OnceLock::new(),
-                shunned: Shunned::default(),
+                denylist: Denylist::default(),
             };
             inner.collect();
             let inner = Arc::new(inner);
-            inner.settle_soon();
+            inner.flush_in_background();
             Ok(Self { inner })
         };
         let opened = tokio::task::spawn_blocking(work).await;
@@ -154,8 +155,11 @@ impl ImageStore {
 
     /// Sets the predicate for container addresses that registries may not redirect to. Only the
     /// first call has an effect.
-    pub fn set_apart(&self, is_apart: impl Fn(IpAddr) -> bool + Send + Sync + 'static) {
-        let _ = self.inner.registries.apart.set(Arc::new(is_apart));
+    pub fn set_isolated_addresses(
+        &self,
+        is_isolated: impl Fn(IpAddr) -> bool + Send + Sync + 'static,
+    ) {
+        let _ = self.inner.registries.is_isolated.set(Arc::new(is_isolated));
     }
 
     /// Flushes all images to disk so that they survive a crash or power failure.
@@ -163,13 +167,13 @@ impl ImageStore {
     /// # Errors
     ///
     /// Fails if the disk cannot be written.
-    pub async fn settle(&self) -> Result<(), ImageError> {
+    pub async fn flush(&self) -> Result<(), ImageError> {
         let keep_uses = |inner: &Arc<Inner>| {
-            inner.keep_uses(true);
+            inner.persist_usage(true);
             Ok(())
         };
         self.blocking("the build cache", keep_uses).await?;
-        self.inner.settle().await
+        self.inner.flush().await
     }
 
     /// Looks up a local image by tag, `NAME@DIGEST`, digest, ID or unique ID prefix. Returns `None`
@@ -179,8 +183,8 @@ impl ImageStore {
     ///
     /// Fails if `name` is invalid or is an ambiguous ID prefix.
     pub async fn resolve(&self, name: &str) -> Result<Option<Image>, ImageError> {
-        let wanted = name.to_owned();
-        self.blocking(name, move |inner| match inner.catalog.current().find(&wanted)? {
+        let key = name.to_owned();
+        self.blocking(name, move |inner| match inner.catalog.current().find(&key)? {
             Some(id) => inner.image(&id),
             None => Ok(None),
         })
@@ -231,19 +235,19 @@ impl ImageStore {
         force: bool,
         snapshots: Vec<String>,
     ) -> Result<Removed, ImageError> {
-        let wanted = name.to_owned();
+        let key = name.to_owned();
         self.blocking(name, move |inner| {
             let counts = |user: &String| !force || snapshots.contains(user);
             let users = |id: &Digest| inner.content.users(id).into_iter().filter(counts).collect();
             let (id, removed) = inner.catalog.update(|index| {
-                let id = index.find(&wanted)?;
-                Ok((id, index.remove(&wanted, force, users)?))
+                let id = index.find(&key)?;
+                Ok((id, index.remove(&key, force, users)?))
             })?;
             if !removed.deleted.is_empty() {
                 inner.collect();
             }
-            inner.tell_removed(id.map(|id| Removal::new(id, &removed, "")));
-            tracing::info!(image = wanted, deleted = removed.deleted.len(), "image removed");
+            inner.report_removed(id.map(|id| Removal::new(id, &removed, "")));
+            tracing::info!(image = key, deleted = removed.deleted.len(), "image removed");
             Ok(removed)
         })
         .await
@@ -262,12 +266,12 @@ impl ImageStore {
     ) -> Result<Snapshot, ImageError> {
         let (id, parents) = (id.to_owned(), parents.into());
         // A container survives a host crash, so its image must be durable first.
-        if parents.image.as_ref().is_some_and(|image| self.inner.catalog.owes(image)) {
-            self.inner.settle().await?;
+        if parents.image.as_ref().is_some_and(|image| self.inner.catalog.is_pending(image)) {
+            self.inner.flush().await?;
         }
         self.blocking(&id.clone(), move |inner| {
             let snapshot = inner.content.prepare_snapshot(&id, &parents)?;
-            parents.image.iter().for_each(|image| inner.content.use_now(image));
+            parents.image.iter().for_each(|image| inner.content.mark_used(image));
             Ok(snapshot)
         })
         .await
@@ -294,12 +298,12 @@ impl ImageStore {
         &self,
         id: &str,
     ) -> Result<Option<(Snapshot, Option<Image>)>, ImageError> {
-        let wanted = id.to_owned();
-        let found = self.blocking(id, move |inner| match inner.content.snapshot(&wanted) {
+        let key = id.to_owned();
+        let found = self.blocking(id, move |inner| match inner.content.snapshot(&key) {
             Some((snapshot, Parents { image: Some(content), .. })) => {
-                let (image, is_broken) = (inner.image(&content)?, inner.content.is_broken(&wanted));
+                let (image, is_broken) = (inner.image(&content)?, inner.content.is_broken(&key));
                 match image {
-                    None if is_broken => Err(ImageError::ContentGone { content }),
+                    None if is_broken => Err(ImageError::ContentMissing { content }),
                     image => Ok(Some((snapshot, image, is_broken))),
                 }
             }
@@ -343,7 +347,7 @@ impl ImageStore {
             let parents = inner.content.snapshot(&id).map(|(_, parents)| parents);
             inner.content.remove_snapshot(&id)?;
             let image = parents.as_ref().and_then(|parents| parents.image.as_ref());
-            image.iter().for_each(|image| inner.content.use_now(image));
+            image.iter().for_each(|image| inner.content.mark_used(image));
             // No garbage collection is needed while the image still refers to the layers.
             let is_kept = |image| inner.catalog.current().images.contains_key(&image);
             if parents.is_some_and(|parents| !parents.image.is_some_and(is_kept)) {
@@ -370,8 +374,8 @@ impl ImageStore {
 
     /// Returns the sorted IDs of the snapshots that start with `prefix`.
     #[must_use]
-    pub fn snapshots_of(&self, prefix: &str) -> Vec<String> {
-        self.inner.content.snapshots_of(prefix)
+    pub fn snapshots_with_prefix(&self, prefix: &str) -> Vec<String> {
+        self.inner.content.snapshots_with_prefix(prefix)
     }
 
     /// Returns the sorted IDs of all snapshots.
@@ -403,30 +407,30 @@ impl Inner {
     }
 
     /// Flushes the catalog and its content to disk. One thread does this for all waiters.
-    async fn settle(self: &Arc<Self>) -> Result<(), ImageError> {
-        let turn = Arc::clone(&self.settling).lock_owned().await;
+    async fn flush(self: &Arc<Self>) -> Result<(), ImageError> {
+        let guard = Arc::clone(&self.flush_lock).lock_owned().await;
         // The previous lock holder has usually flushed these changes already.
-        if self.catalog.is_settled() {
+        if self.catalog.is_durable() {
             return Ok(());
         }
         let settle = move |inner: &Arc<Self>| {
             // Move the guard into the thread so that flushes stay serialized even if the caller is
             // cancelled.
-            let _turn = turn;
-            let Some(owed) = inner.catalog.owed() else { return Ok(()) };
-            if owed.has_content() {
+            let _guard = guard;
+            let Some(pending) = inner.catalog.pending_sync() else { return Ok(()) };
+            if pending.has_content() {
                 inner.sync()?;
             }
-            inner.catalog.settle(&owed)
+            inner.catalog.persist(&pending)
         };
         self.blocking("the index", settle).await
     }
 
     /// Flushes the catalog in the background.
-    fn settle_soon(self: &Arc<Self>) {
+    fn flush_in_background(self: &Arc<Self>) {
         let inner = Arc::clone(self);
         tokio::spawn(async move {
-            if let Err(error) = inner.settle().await {
+            if let Err(error) = inner.flush().await {
                 tracing::error!(%error, "cannot flush the image store; recent changes may be lost in a crash");
             }
         });
@@ -438,7 +442,7 @@ impl Inner {
         change: impl FnOnce(&mut Index) -> Result<T, ImageError>,
     ) -> Result<T, ImageError> {
         let added = self.catalog.add(change)?;
-        self.settle_soon();
+        self.flush_in_background();
         Ok(added)
     }
 
@@ -468,20 +472,20 @@ impl Inner {
 
     /// Deletes the content that no image, snapshot or lease refers to.
     pub(crate) fn collect(&self) {
-        self.catalog.hold(|index| self.content.collect(index));
+        self.catalog.with_locked(|index| self.content.collect(index));
     }
 
     /// Reports removed images to the cluster as events.
-    pub(crate) fn tell_removed(&self, images: impl IntoIterator<Item = Removal>) {
+    pub(crate) fn report_removed(&self, images: impl IntoIterator<Item = Removal>) {
         let images: Vec<Removal> = images.into_iter().collect();
         if let Some(peers) = self.peers.get().filter(|_| !images.is_empty()) {
-            peers.removed(images);
+            peers.report_removed(images);
         }
     }
 
     /// Applies `remove` to the index and collects garbage. Also returns the bytes freed, measured
     /// with a counter because the janitor may collect them first.
-    pub(crate) fn freeing<T>(
+    pub(crate) fn remove_and_collect<T>(
         &self,
         remove: impl FnOnce(&mut Index) -> Result<T, ImageError>,
     ) -> Result<(T, u64), ImageError> {
@@ -506,7 +510,7 @@ mod tests {
         runtime.block_on(async {
             let dir = tempfile::tempdir().unwrap();
             let store = ImageStore::open(dir.path(), RegistryConfig::default()).await.unwrap();
-            let _busy = store.inner.settling.lock().await;
+            let _busy = store.inner.flush_lock.lock().await;
             for _ in 0..=threads {
                 let added = store.blocking("nothing", |inner| inner.add(|_| Ok(())));
                 let added = tokio::time::timeout(Duration::from_secs(10), added).await;
@@ -525,8 +529,8 @@ mod tests {
         for (age, is_written) in [(90, true), (30, false)] {
             let before = SystemTime::now() - Duration::from_secs(age);
             blob.set_modified(before).unwrap();
-            content.use_now(&image);
-            assert_eq!(content.used(&image) != Some(before), is_written, "after {age} s");
+            content.mark_used(&image);
+            assert_eq!(content.last_used(&image) != Some(before), is_written, "after {age} s");
         }
     }
 }

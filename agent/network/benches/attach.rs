@@ -24,7 +24,7 @@ use shoal_network::{
 /// Number of iterations. All namespaces are kept until the end, because the kernel's asynchronous
 /// teardown would distort later measurements.
 const RUNS: u32 = 100;
-const TARGET: f64 = 3.0;
+const TARGET_MS: f64 = 3.0;
 
 const GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 1);
 const BARE_GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 65, 0, 1);
@@ -47,12 +47,12 @@ fn network() -> Network {
 }
 
 /// Creates an empty network namespace.
-fn fresh() -> File {
-    let make = || {
+fn new_namespace() -> File {
+    let create = || {
         unshare(CloneFlags::CLONE_NEWNET).unwrap();
         File::open("/proc/thread-self/ns/net").unwrap()
     };
-    std::thread::spawn(make).join().unwrap()
+    std::thread::spawn(create).join().unwrap()
 }
 
 fn connect() -> Handle {
@@ -85,13 +85,13 @@ async fn bare(netlink: &Handle, namespace: &File, number: u32) {
     std::thread::spawn(move || {
         setns(&namespace, CloneFlags::CLONE_NEWNET).unwrap();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        runtime.block_on(inside(own));
+        runtime.block_on(configure_namespace(own));
         done.send(()).unwrap();
     });
     outcome.await.unwrap();
 }
 
-async fn inside(own: Ipv4Addr) {
+async fn configure_namespace(own: Ipv4Addr) {
     let netlink = connect();
     let index = if_nametoindex("eth0").unwrap();
     netlink.address().add(index, own.into(), 16).execute().await.unwrap();
@@ -107,9 +107,9 @@ async fn inside(own: Ipv4Addr) {
 }
 
 /// Returns the median and the 99th percentile in milliseconds.
-fn figures(mut times: Vec<Duration>) -> (f64, f64) {
+fn percentiles(mut times: Vec<Duration>) -> (f64, f64) {
     times.sort();
-    let at = |place: usize| times[place].as_secs_f64() * 1000.0;
+    let at = |index: usize| times[index].as_secs_f64() * 1000.0;
     (at(times.len() / 2), at(times.len() * 99 / 100))
 }
 
@@ -148,8 +148,8 @@ async fn measure() {
     let mut times: BTreeMap<&str, Vec<Duration>> = BTreeMap::new();
     for number in 0..RUNS {
         let begin = Instant::now();
-        let namespace = fresh();
-        let made = begin.elapsed();
+        let namespace = new_namespace();
+        let create_time = begin.elapsed();
         let path = format!("/proc/self/fd/{}", namespace.as_raw_fd());
         let request = AttachRequest {
             network: network(),
@@ -163,25 +163,26 @@ async fn measure() {
         let attached = begin.elapsed();
         namespaces.push(namespace);
 
-        let namespace = fresh();
+        let namespace = new_namespace();
         let begin = Instant::now();
         bare(&netlink, &namespace, number).await;
-        let barely = begin.elapsed();
+        let bare_time = begin.elapsed();
         namespaces.push(namespace);
 
-        for (name, time) in [("namespace", made), ("attach", attached), ("bare", barely)] {
+        for (name, time) in [("namespace", create_time), ("attach", attached), ("bare", bare_time)]
+        {
             times.entry(name).or_default().push(time);
         }
     }
     println!("{:>12} {:>12} {:>12}", "", "median, ms", "p99, ms");
     let mut medians = BTreeMap::new();
     for (name, times) in times {
-        let (median, slow) = figures(times);
-        println!("{name:>12} {median:>12.2} {slow:>12.2}");
+        let (median, p99) = percentiles(times);
+        println!("{name:>12} {median:>12.2} {p99:>12.2}");
         medians.insert(name, median);
     }
     let ratio = medians["attach"] / medians["bare"];
-    println!("attach vs. bare: {ratio:.2} x; target: <= {TARGET} ms");
+    println!("attach vs. bare: {ratio:.2} x; target: <= {TARGET_MS} ms");
     engine.remove_all().await.unwrap();
 }
 

@@ -30,7 +30,7 @@ fn service(number: u32) -> Service {
             "net".to_owned(),
             address(number * (ENDPOINTS + 1) + slot + 1),
         )]),
-        way_out: None,
+        default_network: None,
     };
     let port = PublishedPort {
         protocol: Protocol::Sctp,
@@ -94,19 +94,19 @@ async fn measure() {
         let engine = Engine::open(config).await.unwrap();
         let all = desired(size);
         let first = timed(&engine, &all).await;
-        let (mut leaves, mut comes) = (Vec::new(), Vec::new());
+        let (mut removals, mut additions) = (Vec::new(), Vec::new());
         for run in 0..RUNS {
-            let mut less = all.clone();
-            let number = (run * 7919) % less.services.len();
-            less.services[number].endpoints.pop();
-            leaves.push(timed(&engine, &less).await);
-            comes.push(timed(&engine, &all).await);
+            let mut reduced = all.clone();
+            let number = (run * 7919) % reduced.services.len();
+            reduced.services[number].endpoints.pop();
+            removals.push(timed(&engine, &reduced).await);
+            additions.push(timed(&engine, &all).await);
         }
         println!(
             "{size:>8} {:>12.1} {:>12.2} {:>12.2}",
             first.as_secs_f64() * 1000.0,
-            median(leaves),
-            median(comes)
+            median(removals),
+            median(additions)
         );
         engine.remove_all().await.unwrap();
     }

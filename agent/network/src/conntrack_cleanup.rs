@@ -28,17 +28,17 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use ipnet::IpNet;
 use tokio::sync::Notify;
 
-pub(crate) use self::destinations::Places;
-use crate::kernel::conntrack::{Conntrack, Flow, Name, Which};
+pub(crate) use self::destinations::Destinations;
+use crate::kernel::conntrack::{Conntrack, Flow, FlowFilter, FlowKey};
 use crate::model::firewall::Family;
 use crate::model::marks::{MARK, MARK_MASK};
 
 /// Maximum number of addresses to query with filtered dumps. Beyond this, one full dump is cheaper.
-const MOST: usize = 8;
+const MAX_FILTERED_DUMPS: usize = 8;
 
 /// Tracks valid flow destinations and deletes stale conntrack entries.
 #[derive(Clone, Default)]
-pub(crate) struct Flows {
+pub(crate) struct FlowCleaner {
     shared: Arc<Shared>,
 }
 
@@ -47,30 +47,32 @@ struct Shared {
     state: Mutex<State>,
     wake: Notify,
     /// Held while the flows of exited containers are deleted.
-    forgetting: Mutex<()>,
+    cleanup_lock: Mutex<()>,
     /// Set after warning that the kernel cannot abort connections.
     warned: OnceLock<()>,
 }
 
 /// The set of flows to check.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Look {
+enum ScanScope {
     /// Flows forwarded to these addresses.
-    At(BTreeSet<IpAddr>),
+    Addresses(BTreeSet<IpAddr>),
     All,
 }
 
-impl Default for Look {
+impl Default for ScanScope {
     fn default() -> Self {
-        Self::At(BTreeSet::new())
+        Self::Addresses(BTreeSet::new())
     }
 }
 
-impl Look {
+impl ScanScope {
     fn add(&mut self, more: Self) {
         *self = match (std::mem::take(self), more) {
-            (Self::At(some), Self::At(more)) if some.len() + more.len() <= MOST => {
-                Self::At(&some | &more)
+            (Self::Addresses(some), Self::Addresses(more))
+                if some.len() + more.len() <= MAX_FILTERED_DUMPS =>
+            {
+                Self::Addresses(&some | &more)
             }
             _ => Self::All,
         };
@@ -83,57 +85,61 @@ impl Look {
 
 #[derive(Default)]
 struct State {
-    look: Look,
-    places: Places,
+    scan: ScanScope,
+    destinations: Destinations,
     /// Removed subnets whose flows are awaiting cleanup.
-    gone: BTreeSet<IpNet>,
+    removed_subnets: BTreeSet<IpNet>,
     /// Addresses of exited containers whose flows are awaiting cleanup. They may already have been
     /// reassigned.
-    ended: BTreeSet<IpAddr>,
+    exited: BTreeSet<IpAddr>,
     /// (port, endpoint) pairs awaiting cleanup, where the endpoint remains but the port is no
     /// longer published to it.
     unpublished: BTreeSet<(u16, IpAddr)>,
     /// Containers on unresponsive nodes whose hosts are also unreachable.
-    given_up: BTreeSet<IpAddr>,
+    unreachable: BTreeSet<IpAddr>,
     /// The node's addresses at the last full scan. Excludes loopback addresses, which no rule
     /// forwards.
     addresses: BTreeSet<IpAddr>,
     /// Whether all containers from the previous run are known.
-    is_whole: bool,
+    is_recovered: bool,
 }
 
 impl State {
     fn is_on_network(&self, address: &IpAddr) -> bool {
-        self.places.subnets.iter().chain(&self.gone).any(|subnet| subnet.contains(address))
+        self.destinations
+            .subnets
+            .iter()
+            .chain(&self.removed_subnets)
+            .any(|subnet| subnet.contains(address))
     }
 
-    fn keep(&self, flow: &Flow) -> bool {
-        if flow.mark & MARK_MASK == MARK && !self.places.marks.contains(&flow.mark) {
+    fn should_keep(&self, flow: &Flow) -> bool {
+        if flow.mark & MARK_MASK == MARK && !self.destinations.marks.contains(&flow.mark) {
             return false;
         }
-        if !flow.is_led {
-            return !self.places.has_wrong_port(flow)
-                && !self.places.is_between_networks(flow)
-                && !self.places.passes_by_its_way(flow, &self.addresses);
+        if !flow.is_dnat {
+            return !self.destinations.has_wrong_port(flow)
+                && !self.destinations.is_between_networks(flow)
+                && !self.destinations.bypasses_dnat(flow, &self.addresses);
         }
-        let is_gone = self.given_up.contains(&flow.to)
-            || self.gone.iter().any(|subnet| subnet.contains(&flow.to));
-        let port = self.places.published_port(flow).filter(|_| !flow.is_udp);
+        let is_gone = self.unreachable.contains(&flow.to)
+            || self.removed_subnets.iter().any(|subnet| subnet.contains(&flow.to));
+        let port = self.destinations.published_port(flow).filter(|_| !flow.is_udp);
         !is_gone
             && !port.is_some_and(|port| self.unpublished.contains(&(port, flow.to)))
-            && !self.places.is_astray(flow)
-            && self.places.keep(flow.to, flow.is_udp, flow.is_answered)
+            && !self.destinations.has_stale_mapping(flow)
+            && self.destinations.should_keep(flow.to, flow.is_udp, flow.seen_reply)
     }
 }
 
-impl Flows {
+impl FlowCleaner {
     /// Deletes stale flows whenever a change may have caused some. Never returns.
     pub(crate) async fn run(self) {
         loop {
             self.shared.wake.notified().await;
             let flows = self.clone();
             // On failure, the entries eventually expire.
-            match tokio::task::spawn_blocking(move || flows.forget()).await {
+            match tokio::task::spawn_blocking(move || flows.clean_up()).await {
                 Ok(Ok(count)) => tracing::debug!(count, "deleted stale conntrack entries"),
                 Ok(Err(error)) => {
                     tracing::warn!(%error, "cannot delete stale conntrack entries");
@@ -143,97 +149,104 @@ impl Flows {
         }
     }
 
-    pub(crate) fn follow(&self, places: Places) {
+    pub(crate) fn update(&self, destinations: Destinations) {
         let mut state = self.state();
         let state = &mut *state;
-        state.given_up.retain(|container| places.silent.contains(container));
-        state.gone.retain(|subnet| !places.subnets.contains(subnet));
-        let before = std::mem::replace(&mut state.places, places);
-        let mut lost = state.places.lost_since(&before);
-        state.unpublished.retain(|way| !state.places.streams.contains(way));
-        state.unpublished.extend(state.places.unpublished_since(&before));
-        state.ended.extend(state.places.ended_since(&before));
-        if let Look::At(places) = &mut lost {
-            places.retain(|address| !state.ended.contains(address));
+        state.unreachable.retain(|container| destinations.unresponsive.contains(container));
+        state.removed_subnets.retain(|subnet| !destinations.subnets.contains(subnet));
+        let before = std::mem::replace(&mut state.destinations, destinations);
+        let mut lost = state.destinations.stale_since(&before);
+        state.unpublished.retain(|mapping| !state.destinations.streams.contains(mapping));
+        state.unpublished.extend(state.destinations.unpublished_since(&before));
+        state.exited.extend(state.destinations.exited_since(&before));
+        if let ScanScope::Addresses(destinations) = &mut lost {
+            destinations.retain(|address| !state.exited.contains(address));
         }
-        if !lost.is_none() || !state.ended.is_empty() {
-            state.gone.extend(before.subnets.difference(&state.places.subnets).copied());
-            state.look.add(lost);
+        if !lost.is_none() || !state.exited.is_empty() {
+            state
+                .removed_subnets
+                .extend(before.subnets.difference(&state.destinations.subnets).copied());
+            state.scan.add(lost);
             self.shared.wake.notify_one();
         }
     }
 
     /// Marks addresses whose containers exited without this appearing in a desired state.
-    pub(crate) fn end(&self, addresses: BTreeSet<IpAddr>) {
-        self.state().ended.extend(addresses);
+    pub(crate) fn mark_exited(&self, addresses: BTreeSet<IpAddr>) {
+        self.state().exited.extend(addresses);
     }
 
     /// Schedules cleanup for detached addresses that are not in the desired state. They may have
     /// started flows since they were removed from it.
     pub(crate) fn detached<'a>(&self, addresses: impl Iterator<Item = &'a IpAddr>) {
         let mut state = self.state();
-        let State { places, ended, is_whole, .. } = &mut *state;
-        ended.extend(addresses.filter(|one| *is_whole && !places.containers.contains(one)));
-        if !ended.is_empty() {
+        let State { destinations, exited, is_recovered, .. } = &mut *state;
+        exited.extend(
+            addresses.filter(|one| *is_recovered && !destinations.containers.contains(one)),
+        );
+        if !exited.is_empty() {
             self.shared.wake.notify_one();
         }
     }
 
     /// Enables cleanup, once all existing containers are known.
-    pub(crate) fn begin(&self) {
-        self.state().is_whole = true;
-        self.look_at_all();
+    pub(crate) fn enable(&self) {
+        self.state().is_recovered = true;
+        self.schedule_full_scan();
     }
 
     /// Schedules a full scan, for example after the firewall rules were briefly missing.
-    pub(crate) fn look_at_all(&self) {
-        self.state().look = Look::All;
+    pub(crate) fn schedule_full_scan(&self) {
+        self.state().scan = ScanScope::All;
         self.shared.wake.notify_one();
     }
 
     /// Marks containers as unreachable and schedules deletion of the flows forwarded to them.
-    pub(crate) fn give_up(&self, containers: &BTreeSet<IpAddr>) {
+    pub(crate) fn mark_unreachable(&self, containers: &BTreeSet<IpAddr>) {
         let mut state = self.state();
-        state.given_up.extend(containers);
-        state.look.add(Look::At(containers.clone()));
+        state.unreachable.extend(containers);
+        state.scan.add(ScanScope::Addresses(containers.clone()));
         drop(state);
         self.shared.wake.notify_one();
     }
 
     /// Counts flows per container address. A flow between two containers counts toward its
     /// initiator.
-    pub(crate) fn holders(&self) -> io::Result<BTreeMap<IpAddr, usize>> {
+    pub(crate) fn count_by_container(&self) -> io::Result<BTreeMap<IpAddr, usize>> {
         let mut holders = BTreeMap::new();
-        self.each_held(|_, holder, _| *holders.entry(holder).or_default() += 1)?;
+        self.for_each_container_flow(|_, holder, _| *holders.entry(holder).or_default() += 1)?;
         Ok(holders)
     }
 
     /// Deletes up to `count` flows of the given containers.
-    pub(crate) fn relieve(&self, of: &BTreeSet<IpAddr>, count: usize) -> io::Result<()> {
+    pub(crate) fn evict(&self, of: &BTreeSet<IpAddr>, count: usize) -> io::Result<()> {
         let mut found = Vec::new();
-        self.each_held(|family, holder, name| {
+        self.for_each_container_flow(|family, holder, name| {
             if found.len() < count && of.contains(&holder) {
                 found.push((family, name));
             }
         })?;
         let conntrack = Conntrack::open()?;
-        found.iter().try_for_each(|(family, name)| conntrack.forget(*family, name))
+        found.iter().try_for_each(|(family, name)| conntrack.delete(*family, name))
     }
 
-    fn each_held(&self, mut look: impl FnMut(Family, IpAddr, Name)) -> io::Result<()> {
-        let places = self.state().places.clone();
+    fn for_each_container_flow(
+        &self,
+        mut scan: impl FnMut(Family, IpAddr, FlowKey),
+    ) -> io::Result<()> {
+        let destinations = self.state().destinations.clone();
         let is_container = |address: &IpAddr| {
-            !places.gateways.contains(address)
-                && places.subnets.iter().any(|subnet| subnet.contains(address))
+            !destinations.gateways.contains(address)
+                && destinations.subnets.iter().any(|subnet| subnet.contains(address))
         };
         let conntrack = Conntrack::open()?;
         for family in [Family::V4, Family::V6] {
-            if !places.subnets.iter().any(|subnet| family.has(subnet.addr())) {
+            if !destinations.subnets.iter().any(|subnet| family.has(subnet.addr())) {
                 continue;
             }
-            conntrack.each(family, None, |flow, name| {
+            conntrack.for_each(family, None, |flow, name| {
                 if let Some(holder) = [flow.from, flow.to].into_iter().find(is_container) {
-                    look(family, holder, name);
+                    scan(family, holder, name);
                 }
             })?;
         }
@@ -245,77 +258,81 @@ impl Flows {
     }
 
     /// Runs the pending cleanup and returns the number of deleted flows.
-    fn forget(&self) -> io::Result<usize> {
-        let (look, gone, unpublished) = {
+    fn clean_up(&self) -> io::Result<usize> {
+        let (scan, gone, unpublished) = {
             let mut state = self.state();
-            if !state.is_whole {
+            if !state.is_recovered {
                 return Ok(0);
             }
-            (std::mem::take(&mut state.look), state.gone.clone(), state.unpublished.clone())
+            (
+                std::mem::take(&mut state.scan),
+                state.removed_subnets.clone(),
+                state.unpublished.clone(),
+            )
         };
-        let forgotten = self.forget_ended().and_then(|sent| Ok(sent + self.forget_some(&look)?));
+        let deleted = self.delete_exited().and_then(|sent| Ok(sent + self.delete_stale(&scan)?));
         let mut state = self.state();
-        match &forgotten {
+        match &deleted {
             Ok(_) => {
-                state.gone.retain(|subnet| !gone.contains(subnet));
-                state.unpublished.retain(|way| !unpublished.contains(way));
+                state.removed_subnets.retain(|subnet| !gone.contains(subnet));
+                state.unpublished.retain(|mapping| !unpublished.contains(mapping));
             }
             // Retry in the next pass.
-            Err(_) => state.look.add(look),
+            Err(_) => state.scan.add(scan),
         }
-        forgotten
+        deleted
     }
 
     /// Deletes the old flows of reassigned addresses now. A later cleanup would also delete the new
     /// owner's flows.
-    pub(crate) async fn make_way(&self) {
+    pub(crate) async fn flush_reassigned(&self) {
         let is_taken_over = {
             let state = self.state();
-            let own = state.places.own.iter().map(|(address, _)| address);
-            own.chain(&state.places.elsewhere).any(|address| state.ended.contains(address))
+            let own = state.destinations.local.iter().map(|(address, _)| address);
+            own.chain(&state.destinations.remote).any(|address| state.exited.contains(address))
         };
         let flows = self.clone();
         if is_taken_over
-            && let Ok(Err(error)) = tokio::task::spawn_blocking(move || flows.forget_ended()).await
+            && let Ok(Err(error)) = tokio::task::spawn_blocking(move || flows.delete_exited()).await
         {
             tracing::warn!(%error, "cannot delete conntrack entries of the previous container with this address");
         }
     }
 
-    fn forget_ended(&self) -> io::Result<usize> {
-        let _alone = self.shared.forgetting.lock().unwrap_or_else(PoisonError::into_inner);
-        let ended = self.state().ended.clone();
-        let peers = ended.iter().filter(|address| self.state().is_on_network(address));
+    fn delete_exited(&self) -> io::Result<usize> {
+        let _guard = self.shared.cleanup_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let exited = self.state().exited.clone();
+        let peers = exited.iter().filter(|address| self.state().is_on_network(address));
         if let Err(error) = sockets::abort(&peers.copied().collect()) {
             self.shared.warned.get_or_init(|| {
                 tracing::warn!(%error, "cannot abort the host's connections to exited containers");
             });
         }
-        let forgotten = forget_all_of(&ended);
+        let deleted = delete_all_for(&exited);
         // Do not retry after a failure, because the addresses may have new owners by then.
-        self.state().ended.retain(|address| !ended.contains(address));
-        forgotten
+        self.state().exited.retain(|address| !exited.contains(address));
+        deleted
     }
 
-    fn forget_some(&self, look: &Look) -> io::Result<usize> {
+    fn delete_stale(&self, scan: &ScanScope) -> io::Result<usize> {
         let conntrack = Conntrack::open()?;
-        if *look == Look::All {
-            let addresses = crate::kernel::link::own_addresses().map_err(io::Error::other)?;
+        if *scan == ScanScope::All {
+            let addresses = crate::kernel::link::host_addresses().map_err(io::Error::other)?;
             self.state().addresses = addresses;
         }
         let mut count = 0;
         for family in [Family::V4, Family::V6] {
             let has_some = {
                 let state = self.state();
-                let mut subnets = state.places.subnets.iter().chain(&state.gone);
+                let mut subnets = state.destinations.subnets.iter().chain(&state.removed_subnets);
                 subnets.any(|subnet| family.has(subnet.addr()))
             };
-            match look {
+            match scan {
                 _ if !has_some => {}
-                Look::All => count += self.forget_of(&conntrack, family, None)?,
-                Look::At(places) => {
-                    for which in readings(family, places, &[Which::LedTo]) {
-                        count += self.forget_of(&conntrack, family, which)?;
+                ScanScope::All => count += self.delete_stale_matching(&conntrack, family, None)?,
+                ScanScope::Addresses(destinations) => {
+                    for which in dump_filters(family, destinations, &[FlowFilter::To]) {
+                        count += self.delete_stale_matching(&conntrack, family, which)?;
                     }
                 }
             }
@@ -323,21 +340,21 @@ impl Flows {
         Ok(count)
     }
 
-    fn forget_of(
+    fn delete_stale_matching(
         &self,
         conntrack: &Conntrack,
         family: Family,
-        which: Option<Which>,
+        which: Option<FlowFilter>,
     ) -> io::Result<usize> {
         let mut found = Vec::new();
-        conntrack.each(family, which, |flow, name| {
-            if !self.state().keep(&flow) {
+        conntrack.for_each(family, which, |flow, name| {
+            if !self.state().should_keep(&flow) {
                 found.push((flow, name));
             }
         })?;
         // Check again, because the state may have changed during the dump.
-        found.retain(|(flow, _)| !self.state().keep(flow));
-        found.iter().try_for_each(|(_, name)| conntrack.forget(family, name))?;
+        found.retain(|(flow, _)| !self.state().should_keep(flow));
+        found.iter().try_for_each(|(_, name)| conntrack.delete(family, name))?;
         Ok(found.len())
     }
 }
@@ -346,8 +363,8 @@ impl Flows {
 pub(crate) fn udp_source_ports() -> io::Result<BTreeSet<u16>> {
     let (conntrack, mut ports) = (Conntrack::open()?, BTreeSet::new());
     for family in [Family::V4, Family::V6] {
-        conntrack.each(family, None, |flow, _| {
-            ports.extend(flow.left_by.filter(|_| flow.is_udp).map(|(_, port)| port));
+        conntrack.for_each(family, None, |flow, _| {
+            ports.extend(flow.snat_ports.filter(|_| flow.is_udp).map(|(_, port)| port));
         })?;
     }
     Ok(ports)
@@ -355,17 +372,17 @@ pub(crate) fn udp_source_ports() -> io::Result<BTreeSet<u16>> {
 
 /// Returns the dump filters needed to find the flows of `addresses` at each of `ends`. A `None`
 /// entry means a full dump.
-fn readings(
+fn dump_filters(
     family: Family,
     addresses: &BTreeSet<IpAddr>,
-    ends: &[fn(Ipv4Addr) -> Which],
-) -> Vec<Option<Which>> {
+    ends: &[fn(Ipv4Addr) -> FlowFilter],
+) -> Vec<Option<FlowFilter>> {
     let own = addresses.iter().filter(|address| family.has(**address));
     let each = own.map(|address| match address {
         IpAddr::V4(four) => Some(*four),
         IpAddr::V6(_) => None,
     });
-    match each.collect::<Option<Vec<_>>>().filter(|each| each.len() <= MOST) {
+    match each.collect::<Option<Vec<_>>>().filter(|each| each.len() <= MAX_FILTERED_DUMPS) {
         Some(each) => {
             ends.iter().flat_map(|end| each.iter().map(|address| Some(end(*address)))).collect()
         }
@@ -374,19 +391,19 @@ fn readings(
 }
 
 /// Deletes all flows from or to these addresses and returns their number.
-fn forget_all_of(ended: &BTreeSet<IpAddr>) -> io::Result<usize> {
+fn delete_all_for(exited: &BTreeSet<IpAddr>) -> io::Result<usize> {
     let conntrack = Conntrack::open()?;
     let mut found = Vec::new();
     for family in [Family::V4, Family::V6] {
-        for which in readings(family, ended, &[Which::From, Which::LedTo]) {
-            conntrack.each(family, which, |flow, name| {
-                if ended.contains(&flow.from) && !flow.is_foreign || ended.contains(&flow.to) {
+        for which in dump_filters(family, exited, &[FlowFilter::From, FlowFilter::To]) {
+            conntrack.for_each(family, which, |flow, name| {
+                if exited.contains(&flow.from) && !flow.is_foreign || exited.contains(&flow.to) {
                     found.push((family, name));
                 }
             })?;
         }
     }
-    found.iter().try_for_each(|(family, name)| conntrack.forget(*family, name))?;
+    found.iter().try_for_each(|(family, name)| conntrack.delete(*family, name))?;
     Ok(found.len())
 }
 
@@ -402,23 +419,29 @@ mod tests {
     /// Returns a state in which .5 accepts connections, .6 is stopping, .7 is on an unresponsive
     /// node and .9 is on an unreachable node.
     fn state() -> State {
-        let places = Places {
+        let destinations = Destinations {
             subnets: BTreeSet::from(["10.0.0.0/24".parse().unwrap()]),
             gateways: set(&[1]),
             // .9 remains an endpoint because its service has no other.
             endpoints: set(&[5, 9]),
             containers: set(&[5, 6, 7, 9]),
-            silent: set(&[7, 9]),
-            ..Places::default()
+            unresponsive: set(&[7, 9]),
+            ..Destinations::default()
         };
-        let gone = BTreeSet::from(["10.9.0.0/24".parse().unwrap()]);
-        State { places, gone, given_up: set(&[9]), is_whole: true, ..State::default() }
+        let removed_subnets = BTreeSet::from(["10.9.0.0/24".parse().unwrap()]);
+        State {
+            destinations,
+            removed_subnets,
+            unreachable: set(&[9]),
+            is_recovered: true,
+            ..State::default()
+        }
     }
 
     #[test]
     fn deletes_stale_flows() {
         // (destination, UDP, reply seen, deleted)
-        for (address, is_udp, is_answered, is_forgotten) in [
+        for (address, is_udp, seen_reply, is_deleted) in [
             ([10, 0, 0, 5], true, true, false),
             ([10, 0, 0, 5], false, false, false),
             // A stopping container may drain its connections, and still responds to pending ones.
@@ -442,27 +465,27 @@ mod tests {
                 from: [9, 9, 9, 9].into(),
                 to,
                 is_udp,
-                is_answered,
-                is_led: true,
+                seen_reply,
+                is_dnat: true,
                 ports: Some((53, 53)),
                 // A service VIP.
-                asked: [10, 0, 0, 2].into(),
-                left_by: None,
+                original_dst: [10, 0, 0, 2].into(),
+                snat_ports: None,
                 is_foreign: false,
                 mark: 0,
             };
-            assert_eq!(!state().keep(&flow), is_forgotten, "{flow:?}");
+            assert_eq!(!state().should_keep(&flow), is_deleted, "{flow:?}");
             // Flows without DNAT cannot move to another endpoint.
-            assert!(state().keep(&Flow { is_led: false, ..flow }), "{flow:?}");
+            assert!(state().should_keep(&Flow { is_dnat: false, ..flow }), "{flow:?}");
         }
     }
 
     #[test]
     fn deletes_cross_network_flows_and_those_without_return_path() {
         let mut state = state();
-        state.places.subnets.insert("10.1.0.0/24".parse().unwrap());
-        state.places.marks.insert(MARK | 1);
-        state.places.elsewhere = set(&[7]);
+        state.destinations.subnets.insert("10.1.0.0/24".parse().unwrap());
+        state.destinations.marks.insert(MARK | 1);
+        state.destinations.remote = set(&[7]);
         for (from, to, mark, stays) in [
             ([9, 9, 9, 9], [10, 0, 0, 5], MARK | 1, true),
             ([9, 9, 9, 9], [10, 0, 0, 5], MARK | 2, false),
@@ -476,19 +499,19 @@ mod tests {
             let flow = Flow {
                 from: from.into(),
                 to: to.into(),
-                asked: to.into(),
+                original_dst: to.into(),
                 ports: None,
-                left_by: None,
+                snat_ports: None,
                 is_udp: false,
-                is_answered: true,
-                is_led: false,
+                seen_reply: true,
+                is_dnat: false,
                 is_foreign: false,
                 mark,
             };
-            assert_eq!(state.keep(&flow), stays, "{flow:?}");
+            assert_eq!(state.should_keep(&flow), stays, "{flow:?}");
         }
-        let alone = Places { marks: BTreeSet::new(), ..state.places.clone() };
-        assert_eq!(alone.lost_since(&state.places), Look::All);
+        let alone = Destinations { marks: BTreeSet::new(), ..state.destinations.clone() };
+        assert_eq!(alone.stale_since(&state.destinations), ScanScope::All);
     }
 
     /// Otherwise an attacker could free the flow's port and take it over.
@@ -497,42 +520,48 @@ mod tests {
         let flow = Flow {
             from: [10, 0, 0, 5].into(),
             to: [9, 9, 9, 9].into(),
-            asked: [9, 9, 9, 9].into(),
+            original_dst: [9, 9, 9, 9].into(),
             ports: None,
-            left_by: Some((40_000, 40_000)),
+            snat_ports: Some((40_000, 40_000)),
             is_udp: true,
-            is_answered: true,
-            is_led: false,
+            seen_reply: true,
+            is_dnat: false,
             is_foreign: false,
             mark: 0,
         };
         for (protocol, stays) in [(Protocol::Tcp, true), (Protocol::Udp, false)] {
             let mut state = state();
-            state.places.published.insert((protocol, 40_000));
-            assert_eq!(state.keep(&flow), stays, "{protocol}");
+            state.destinations.published.insert((protocol, 40_000));
+            assert_eq!(state.should_keep(&flow), stays, "{protocol}");
         }
     }
 
     #[test]
     fn scans_only_removed_destinations() {
-        let now = state().places;
-        assert!(now.lost_since(&now).is_none());
+        let now = state().destinations;
+        assert!(now.stale_since(&now).is_none());
         let without = |gone: &[u8]| {
             let stays = &now.containers - &set(gone);
-            Places { endpoints: &now.endpoints & &stays, containers: stays, ..now.clone() }
+            Destinations { endpoints: &now.endpoints & &stays, containers: stays, ..now.clone() }
         };
-        assert!(now.lost_since(&without(&[5])).is_none(), "adding an endpoint needs no scan");
-        assert_eq!(without(&[5]).lost_since(&now), Look::At(set(&[5])));
-        let heard = Places { silent: set(&[]), ..now.clone() };
-        assert_eq!(now.lost_since(&heard), Look::At(set(&[7, 9])), "their nodes became unresponsive");
+        assert!(now.stale_since(&without(&[5])).is_none(), "adding an endpoint needs no scan");
+        assert_eq!(without(&[5]).stale_since(&now), ScanScope::Addresses(set(&[5])));
+        let heard = Destinations { unresponsive: set(&[]), ..now.clone() };
+        assert_eq!(
+            now.stale_since(&heard),
+            ScanScope::Addresses(set(&[7, 9])),
+            "their nodes became unresponsive"
+        );
         // Flows may have started while the agent was stopped.
-        assert_eq!(now.lost_since(&Places::default()), Look::All);
-        assert_eq!(Places::default().lost_since(&now), Look::All);
-        let mut look = Look::default();
-        look.add(Look::At(set(&[1, 2, 3])));
-        look.add(Look::At(set(&[3, 4])));
-        assert_eq!(look, Look::At(set(&[1, 2, 3, 4])));
-        look.add(Look::At((10..20).map(|last| IpAddr::from([10, 0, 0, last])).collect()));
-        assert_eq!(look, Look::All, "a full scan is cheaper");
+        assert_eq!(now.stale_since(&Destinations::default()), ScanScope::All);
+        assert_eq!(Destinations::default().stale_since(&now), ScanScope::All);
+        let mut scan = ScanScope::default();
+        scan.add(ScanScope::Addresses(set(&[1, 2, 3])));
+        scan.add(ScanScope::Addresses(set(&[3, 4])));
+        assert_eq!(scan, ScanScope::Addresses(set(&[1, 2, 3, 4])));
+        scan.add(ScanScope::Addresses(
+            (10..20).map(|last| IpAddr::from([10, 0, 0, last])).collect(),
+        ));
+        assert_eq!(scan, ScanScope::All, "a full scan is cheaper");
     }
 }

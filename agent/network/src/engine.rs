@@ -25,27 +25,27 @@ use tokio::sync::{Mutex, MutexGuard, OnceCell, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::conntrack_cleanup::{Flows, Places};
+use crate::conntrack_cleanup::{Destinations, FlowCleaner};
 use crate::endpoint::antispoof::{Antispoof, LoadClassifier};
 use crate::error::NetworkError;
 use crate::firewall::coexist::Coexist;
-use crate::firewall::{Firewall, FirewallKind, Former};
+use crate::firewall::{Firewall, FirewallKind, PreviousBackend};
 use crate::kernel::{link, sysctl};
 use crate::model::desired::{Desired, Network, Peer, PublishedPort};
-use crate::model::firewall::{Device, Family, Host, View};
-use crate::model::name::Names;
+use crate::model::firewall::{Device, Family, FirewallModel, HostState};
+use crate::model::name::InstanceNames;
 use crate::overlay::{OVERHEAD, Overlay};
 use crate::proxy::{self, Proxy};
 
-use address_owners::Holders;
+use address_owners::AddressOwners;
 pub use attach::{AttachRequest, InterfaceSettings};
-use persisted_state::Kept;
-use port_conflicts::Led;
-pub use port_conflicts::TakenPort;
-use stale_endpoints::History;
+use persisted_state::Persisted;
+use port_conflicts::ForwardedPorts;
+pub use port_conflicts::PortConflict;
+use stale_endpoints::EndpointHistory;
 
 /// Delay before retrying a port that another process has bound.
-const TRY: Duration = Duration::from_secs(10);
+const PORT_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Configuration for the network [`Engine`].
 #[derive(Debug, Clone)]
@@ -82,7 +82,7 @@ pub struct Engine {
 
 struct Shared {
     config: EngineConfig,
-    names: Names,
+    names: InstanceNames,
     driver: FirewallKind,
     has_ipv6_firewall: bool,
     /// Set only with the nftables backend. The iptables backend manages the host's chains itself.
@@ -97,37 +97,37 @@ struct Shared {
     /// Whether the firewall rules were modified externally and could not be restored.
     are_rules_lost: AtomicBool,
     /// IDs of the networks whose firewall rules are applied.
-    in_force: watch::Sender<BTreeSet<String>>,
+    applied_networks: watch::Sender<BTreeSet<String>>,
     overlay_mtu: OnceCell<u32>,
-    flows: Flows,
-    taken: watch::Sender<Vec<TakenPort>>,
+    flows: FlowCleaner,
+    port_conflicts: watch::Sender<Vec<PortConflict>>,
     /// Overlay peers. Empty while this node has no networks.
     peers: watch::Sender<BTreeMap<Ipv4Addr, Peer>>,
 }
 
 struct Applied {
     firewall: Firewall,
-    former: Option<Former>,
+    previous_backend: Option<PreviousBackend>,
     overlay: Overlay,
-    host: Host,
-    led: Led,
-    holders: Holders,
-    history: Kept<History>,
+    host: HostState,
+    forwarded_ports: ForwardedPorts,
+    address_owners: AddressOwners,
+    history: Persisted<EndpointHistory>,
     /// Time of the next attempt to open ports that were in use.
-    next_try: Option<Instant>,
+    next_retry: Option<Instant>,
     /// The last applied state. `None` until the first apply, although rules from a previous run may
     /// exist.
     desired: Option<Arc<Desired>>,
     /// Time of the next check for missing routes.
-    next_look: Option<Instant>,
+    next_check: Option<Instant>,
     /// Address families used by at least one network.
     families: Vec<Family>,
     /// Whether firewall rules may be installed.
     has_rules: bool,
     /// Whether any rule forwards a VIP or a published port.
-    leads: bool,
+    is_forwarding: bool,
     /// Advertised peer addresses that cannot belong to another host.
-    nowhere: BTreeSet<Ipv4Addr>,
+    invalid_peers: BTreeSet<Ipv4Addr>,
 }
 
 impl Engine {
@@ -138,20 +138,21 @@ impl Engine {
     ///
     /// Returns an error if no firewall backend is available or the state directory is unusable.
     pub async fn open(config: EngineConfig) -> Result<Self, NetworkError> {
-        let names = Names::new(&config.instance);
+        let names = InstanceNames::new(&config.instance);
         let dir = config.state_dir.join("containers");
         fs::create_dir_all(&dir).map_err(NetworkError::io(&dir))?;
-        let (firewall, former) = Firewall::find(&names, config.firewall, &config.state_dir).await?;
+        let (firewall, previous_backend) =
+            Firewall::find(&names, config.firewall, &config.state_dir).await?;
         let netlink = link::connect()?;
-        if let Err(error) = sysctl::make_room_for_neighbours() {
+        if let Err(error) = sysctl::raise_neighbor_limits() {
             tracing::warn!(%error, "cannot raise the neighbor table limits; the table may overflow with many \
                  containers");
         }
-        let proxy = Proxy::open(proxy::Setup {
+        let proxy = Proxy::open(proxy::ProxyOptions {
             program: config.program.clone(),
             dir: config.state_dir.join("proxy"),
             resolv_conf: config.resolv_conf.clone(),
-            devices: names.veths().trim_end_matches('*').to_owned(),
+            veth_prefix: names.veths().trim_end_matches('*').to_owned(),
         });
         let proxy = proxy.await?;
         let (peers, known) = watch::channel(BTreeMap::new());
@@ -165,27 +166,27 @@ impl Engine {
             antispoof: Antispoof::new(config.load_classifier),
             applied: Mutex::new(Applied {
                 firewall,
-                former,
+                previous_backend,
                 overlay: Overlay::new(&config.state_dir),
-                host: Host::default(),
-                led: Led::open(config.state_dir.join("ports")),
-                holders: Holders::open(config.state_dir.join("holders")),
-                history: Kept::open(config.state_dir.join("history")),
-                next_try: None,
+                host: HostState::default(),
+                forwarded_ports: ForwardedPorts::open(config.state_dir.join("ports")),
+                address_owners: AddressOwners::open(config.state_dir.join("holders")),
+                history: Persisted::open(config.state_dir.join("history")),
+                next_retry: None,
                 desired: None,
-                next_look: None,
+                next_check: None,
                 families: Vec::new(),
                 has_rules: true,
-                leads: false,
-                nowhere: BTreeSet::new(),
+                is_forwarding: false,
+                invalid_peers: BTreeSet::new(),
             }),
             proxy: Mutex::new(proxy),
             detaching: Mutex::default(),
             are_rules_lost: AtomicBool::new(false),
-            in_force: watch::Sender::default(),
+            applied_networks: watch::Sender::default(),
             overlay_mtu: OnceCell::new(),
-            flows: Flows::default(),
-            taken: watch::Sender::default(),
+            flows: FlowCleaner::default(),
+            port_conflicts: watch::Sender::default(),
             peers,
             config,
         };
@@ -220,81 +221,83 @@ impl Engine {
         });
         let mut applied = self.shared.applied.lock().await;
         applied.host.has_ipv6 = has_ipv6;
-        self.bring_about(applied, desired).await
+        self.reconcile(applied, desired).await
     }
 
-    async fn bring_about(
+    async fn reconcile(
         &self,
         mut applied: MutexGuard<'_, Applied>,
         desired: Arc<Desired>,
     ) -> Result<ApplyReport, NetworkError> {
         let networks: BTreeSet<String> =
             desired.networks.iter().map(|one| one.id.clone()).collect();
-        self.shared.in_force.send_modify(|ids| ids.retain(|id| networks.contains(id)));
+        self.shared.applied_networks.send_modify(|ids| ids.retain(|id| networks.contains(id)));
         let before = applied.desired.as_ref().map(|before| &before.networks);
         if before != Some(&desired.networks) {
             let had = before.into_iter().flatten().map(|network| network.id.as_str());
             let gone = had.filter(|id| desired.networks.iter().all(|network| network.id != *id));
             self.detach_from(&gone.collect::<Vec<_>>()).await?;
             self.ensure_gateways(&desired.networks).await?;
-            applied.host.closed = self.closed().await?;
+            applied.host.restricted_devices = self.restricted_devices().await?;
         }
         // Peer addresses are self-reported, so an invalid one must affect only that peer. Gateway
         // addresses count as local even while they are missing from the interface.
         let peers = desired.overlay.iter().flat_map(|overlay| overlay.peers.keys().copied());
-        let mut nowhere = link::nowhere(peers.clone())?;
-        nowhere
+        let mut invalid_peers = link::invalid_peer_addresses(peers.clone())?;
+        invalid_peers
             .extend(peers.filter(|peer| desired.networks.iter().any(|one| one.gateway == *peer)));
-        let possible = desired.forgetting(&nowhere);
-        if applied.nowhere != nowhere {
+        let valid = desired.without_nodes(&invalid_peers);
+        if applied.invalid_peers != invalid_peers {
             tracing::warn!(
-                ?nowhere,
+                ?invalid_peers,
                 "ignoring nodes whose advertised address cannot belong to another host"
             );
-            applied.nowhere = nowhere;
+            applied.invalid_peers = invalid_peers;
         }
-        let marks = applied.overlay.number(possible.overlay.as_ref())?.clone();
-        let answering = possible.without(&applied.host.gone);
+        let marks = applied.overlay.assign_marks(valid.overlay.as_ref())?.clone();
+        let reachable = valid.without_endpoints_on(&applied.host.unreachable);
         // Bind ports before applying rules, so that the rules do not hijack a port that another
         // process uses.
         let mut proxy = self.shared.proxy.lock().await;
-        let (ports, acknowledgement) = proxy.apply(&answering).await;
-        applied.host.idle = proxy.idle_ports();
-        applied.host.dns.clone_from(proxy.moved());
+        let (ports, acknowledgement) = proxy.apply(&reachable).await;
+        applied.host.idle_ports = proxy.idle_ports();
+        applied.host.dns.clone_from(proxy.dns_fallback_ports());
         drop(proxy);
-        applied.host.taken = self.tell_taken(&answering, &ports, &applied.led);
+        applied.host.conflicting_ports =
+            self.report_conflicts(&reachable, &ports, &applied.forwarded_ports);
         applied.host.reserved = sysctl::reserved_ports();
         applied.host.first_local_port = sysctl::first_local_port();
         let lacks_port = !ports.is_empty() || applied.host.dns.values().any(Option::is_none);
-        applied.next_try = lacks_port.then(|| Instant::now() + TRY);
-        let taken_over = applied.holders.follow(&possible);
-        self.shared.flows.end(taken_over);
-        let history = applied.history.get().followed_by(&possible, SystemTime::now());
-        applied.host.unheard = history.unheard(&possible);
+        applied.next_retry = lacks_port.then(|| Instant::now() + PORT_RETRY_INTERVAL);
+        let reassigned = applied.address_owners.update(&valid);
+        self.shared.flows.mark_exited(reassigned);
+        let history = applied.history.get().updated(&valid, SystemTime::now());
+        applied.host.stale_endpoints = history.stale_endpoints(&valid);
         applied.history.set(history);
-        let mut views = View::all(&answering, &marks, &applied.host);
+        let mut views = FirewallModel::all(&reachable, &marks, &applied.host);
         // A node without networks needs no overlay.
-        let others = possible.overlay.as_ref().filter(|_| !desired.networks.is_empty());
+        let others = valid.overlay.as_ref().filter(|_| !desired.networks.is_empty());
         let Shared { netlink, names, .. } = &*self.shared;
         // Set up the overlay first, so that no rule forwards to an address without a route. A
         // failure does not affect local containers.
-        let (narrow, device) = (applied.host.narrow.clone(), names.overlay());
-        let overlay = applied.overlay.apply(netlink, &device, others, &views, &narrow).await.err();
+        let (path_mtus, device) = (applied.host.path_mtus.clone(), names.overlay());
+        let overlay =
+            applied.overlay.apply(netlink, &device, others, &views, &path_mtus).await.err();
         if applied.overlay.lacks_device() {
-            let all = views.iter_mut().filter_map(|view| view.others.as_mut());
-            all.for_each(|others| others.are_heard = false);
-            applied.next_try = Some(Instant::now() + TRY);
+            let all = views.iter_mut().filter_map(|view| view.peers.as_mut());
+            all.for_each(|others| others.accept_vxlan = false);
+            applied.next_retry = Some(Instant::now() + PORT_RETRY_INTERVAL);
         }
-        self.put_in_force(&mut applied, &views).await?;
-        applied.led.follow(&views);
+        self.apply_rules(&mut applied, &views).await?;
+        applied.forwarded_ports.update(&views);
         applied.desired = Some(Arc::clone(&desired));
-        self.shared.in_force.send_replace(networks);
-        applied.leads = views.iter().any(|view| !view.balanced.is_empty());
-        self.shared.flows.follow(Places::of(&answering, &views));
-        self.shared.flows.make_way().await;
+        self.shared.applied_networks.send_replace(networks);
+        applied.is_forwarding = views.iter().any(|view| !view.balancers.is_empty());
+        self.shared.flows.update(Destinations::new(&reachable, &views));
+        self.shared.flows.flush_reassigned().await;
         let peers = others.map(|others| others.peers.clone()).unwrap_or_default();
-        let is_news = |known: &mut _| std::mem::replace(known, peers.clone()) != peers;
-        self.shared.peers.send_if_modified(is_news);
+        let changed = |known: &mut _| std::mem::replace(known, peers.clone()) != peers;
+        self.shared.peers.send_if_modified(changed);
         drop(applied);
         acknowledgement.received().await;
         Ok(ApplyReport { ports, overlay })
@@ -302,33 +305,33 @@ impl Engine {
 
     /// Enables conntrack cleanup. Call this once the applied state includes all containers from the
     /// previous run, because their connections look stale until then.
-    pub fn settled(&self) {
-        self.shared.flows.begin();
+    pub fn finish_recovery(&self) {
+        self.shared.flows.enable();
     }
 
-    async fn put_in_force(
+    async fn apply_rules(
         &self,
         applied: &mut Applied,
-        views: &[View],
+        views: &[FirewallModel],
     ) -> Result<(), NetworkError> {
         let in_use = views.iter().filter(|view| !view.networks.is_empty());
         let families: Vec<Family> = in_use.map(|view| view.family).collect();
-        if views.iter().all(View::is_idle) {
+        if views.iter().all(FirewallModel::is_idle) {
             return if applied.has_rules { self.clear_rules(applied).await } else { Ok(()) };
         }
         applied.has_rules = true;
         // Apply the new backend's rules first. The coexistence check would otherwise remove the
         // previous iptables rules as its own leftovers.
-        if applied.former.is_some() {
+        if applied.previous_backend.is_some() {
             applied.firewall.apply(views).await?;
         }
-        if let Some(former) = applied.former.take() {
-            former.clear().await;
+        if let Some(previous_backend) = applied.previous_backend.take() {
+            previous_backend.clear().await;
         }
         if let Some(coexist) = &self.shared.coexist {
             let is_first = applied.desired.is_none();
             match (applied.families.is_empty(), families.is_empty()) {
-                (true, false) => coexist.lock().await.look(&families).await,
+                (true, false) => coexist.lock().await.check(&families).await,
                 (had_none, true) if is_first || !had_none => coexist.lock().await.clear().await,
                 _ => {}
             }
@@ -343,8 +346,8 @@ impl Engine {
         if let Some(coexist) = &self.shared.coexist {
             coexist.lock().await.clear().await;
         }
-        if let Some(former) = applied.former.take() {
-            former.clear().await;
+        if let Some(previous_backend) = applied.previous_backend.take() {
+            previous_backend.clear().await;
         }
         applied.firewall.clear().await?;
         applied.has_rules = false;
@@ -352,11 +355,11 @@ impl Engine {
     }
 
     /// Returns the host interfaces on which forwarding is restricted to container traffic.
-    async fn closed(&self) -> Result<BTreeMap<Family, Vec<Device>>, NetworkError> {
+    async fn restricted_devices(&self) -> Result<BTreeMap<Family, Vec<Device>>, NetworkError> {
         let Shared { netlink, names, config, .. } = &*self.shared;
         let bridges = link::bridges(netlink).await?;
         let closed = [Family::V4, Family::V6].map(|family| {
-            let devices = sysctl::closed(&config.state_dir, family).into_iter();
+            let devices = sysctl::non_forwarding_devices(&config.state_dir, family).into_iter();
             let device = |name: String| Device { is_bridge: bridges.contains(&name), name };
             (family, devices.filter(|name| !names.is_own(name)).map(device).collect())
         });
@@ -371,39 +374,39 @@ impl Engine {
         if networks.is_empty() && link::index(&anchor).is_err() {
             return Ok(false);
         }
-        let mut lacked = false;
+        let mut repaired = false;
         if !networks.is_empty() {
-            lacked = sysctl::enable_forwarding(&config.state_dir, Family::V4)?;
+            repaired = sysctl::enable_forwarding(&config.state_dir, Family::V4)?;
         }
         let index = link::ensure_anchor(netlink, &anchor).await?;
         if networks.iter().any(|network| network.subnet6.is_some()) {
-            lacked |= sysctl::enable_forwarding(&config.state_dir, Family::V6)?;
+            repaired |= sysctl::enable_forwarding(&config.state_dir, Family::V6)?;
             sysctl::enable_ipv6(&anchor)?;
         }
         let wanted: Vec<IpNet> = networks.iter().flat_map(Network::gateways).collect();
         let present = link::addresses(netlink, index).await?;
         for address in wanted.iter().filter(|address| !present.contains(address)) {
             link::add_address(netlink, index, *address).await?;
-            lacked = true;
+            repaired = true;
         }
         for address in present.into_iter().filter(|address| !wanted.contains(address)) {
             link::remove_address(netlink, index, address).await?;
         }
-        Ok(lacked)
+        Ok(repaired)
     }
 
-    /// Returns the overlay MTU in bytes for a node with the address `own`.
+    /// Returns the overlay MTU in bytes for a node with the address `local_addr`.
     ///
     /// # Errors
     ///
     /// Returns an error if the host's interfaces cannot be listed.
-    pub async fn overlay_mtu(&self, own: Ipv4Addr) -> Result<u32, NetworkError> {
-        let look = async {
-            let outer = link::mtu_of(&self.shared.netlink, own).await?;
+    pub async fn overlay_mtu(&self, local_addr: Ipv4Addr) -> Result<u32, NetworkError> {
+        let lookup = async {
+            let outer = link::mtu_of(&self.shared.netlink, local_addr).await?;
             Ok(outer.saturating_sub(OVERHEAD))
         };
         // Cached, because every container start needs it.
-        self.shared.overlay_mtu.get_or_try_init(|| look).await.copied()
+        self.shared.overlay_mtu.get_or_try_init(|| lookup).await.copied()
     }
 
     /// Binds a task's ports before it starts, to detect conflicts early.
@@ -450,10 +453,11 @@ impl Engine {
             return;
         }
         // Stop rejecting connections to the ports, which another process may now bind.
-        let has_tried = self.note(|host| host.idle.retain(|port| idle.contains(port))).await;
+        let has_tried =
+            self.update_observed(|host| host.idle_ports.retain(|port| idle.contains(port))).await;
         if !has_tried {
             // Another service may be waiting for a released port.
-            self.try_ports(|_| true).await;
+            self.retry_ports(|_| true).await;
         }
     }
 
@@ -475,8 +479,8 @@ impl Engine {
 
     /// Returns whether this node forwards any published port or VIP. Forwarding continues after the
     /// engine stops, unless [`Self::remove_all`] is called.
-    pub async fn leads(&self) -> bool {
-        self.shared.applied.lock().await.leads
+    pub async fn is_forwarding(&self) -> bool {
+        self.shared.applied.lock().await.is_forwarding
     }
 
     /// Reverts all changes to the host's network. The node must have no containers.
@@ -491,11 +495,11 @@ impl Engine {
             let _ = work.await;
         }
         let mut applied = self.shared.applied.lock().await;
-        self.shared.proxy.lock().await.end().await;
+        self.shared.proxy.lock().await.shutdown().await;
         applied.desired = None;
-        self.shared.in_force.send_replace(BTreeSet::new());
+        self.shared.applied_networks.send_replace(BTreeSet::new());
         applied.has_rules = true;
-        applied.leads = false;
+        applied.is_forwarding = false;
         let Shared { netlink, names, .. } = &*self.shared;
         let overlay = applied.overlay.remove(netlink, &names.overlay()).await;
         let table = self.clear_rules(&mut applied).await;

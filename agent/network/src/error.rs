@@ -11,8 +11,8 @@ use crate::model::desired::Protocol;
 pub enum NetworkError {
     /// The port is already in use.
     #[error("port {port}/{protocol} is already in use on this node{}{}",
-        on(*.address), by(.owner.as_deref()))]
-    PortTaken {
+        address_suffix(*.address), owner_suffix(.owner.as_deref()))]
+    PortInUse {
         /// Port number.
         port: u16,
         /// Transport protocol.
@@ -23,7 +23,7 @@ pub enum NetworkError {
         owner: Option<String>,
     },
     /// A port cannot be opened for a reason other than a conflict.
-    #[error("cannot open port {port}/{protocol}{}: {source}", on(*.address))]
+    #[error("cannot open port {port}/{protocol}{}: {source}", address_suffix(*.address))]
     Port {
         /// Port number.
         port: u16,
@@ -67,7 +67,7 @@ pub enum NetworkError {
     NoIpv6Firewall,
     /// A container cannot be attached because the network's firewall rules are not applied.
     #[error("network {0} is not on this node")]
-    NotInForce(String),
+    NetworkNotApplied(String),
     /// A firewall binary cannot be run.
     #[error(
         "cannot run {program}, which is required for published ports and network isolation: \
@@ -93,11 +93,11 @@ pub enum NetworkError {
     Iptables(String),
 }
 
-fn on(address: Option<IpAddr>) -> String {
+fn address_suffix(address: Option<IpAddr>) -> String {
     address.map(|address| format!(" (address {address})")).unwrap_or_default()
 }
 
-fn by(owner: Option<&str>) -> String {
+fn owner_suffix(owner: Option<&str>) -> String {
     owner.map(|owner| format!(" by {owner}")).unwrap_or_default()
 }
 

@@ -1,5 +1,5 @@
 //! Firewall backend selection. The nftables and iptables backends generate equivalent rules from a
-//! [`View`].
+//! [`FirewallModel`].
 
 pub(crate) mod coexist;
 pub(crate) mod iptables;
@@ -13,8 +13,8 @@ use std::str::FromStr;
 use crate::error::NetworkError;
 use crate::firewall::iptables::Iptables;
 use crate::firewall::nft::Nft;
-use crate::model::firewall::View;
-use crate::model::name::Names;
+use crate::model::firewall::FirewallModel;
+use crate::model::name::InstanceNames;
 
 /// A firewall backend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -61,14 +61,14 @@ pub(crate) enum Firewall {
 
 /// A different backend used by a previous run. Its rules isolate running containers until the new
 /// rules are applied.
-pub(crate) struct Former {
+pub(crate) struct PreviousBackend {
     firewall: Firewall,
     /// State file that lists the backends that may have rules installed.
     file: PathBuf,
     now: FirewallKind,
 }
 
-impl Former {
+impl PreviousBackend {
     /// Removes the previous backend's rules.
     pub(crate) async fn clear(mut self) {
         let cleared = self.firewall.clear().await.and_then(|()| {
@@ -88,28 +88,33 @@ impl Firewall {
     ///
     /// Returns an error if no suitable backend is available.
     pub(crate) async fn find(
-        names: &Names,
+        names: &InstanceNames,
         wanted: Option<FirewallKind>,
         state_dir: &Path,
-    ) -> Result<(Self, Option<Former>), NetworkError> {
+    ) -> Result<(Self, Option<PreviousBackend>), NetworkError> {
         let found = Self::open(names, wanted).await?;
         let (file, now) = (state_dir.join("firewall"), found.kind());
         let known = fs::read_to_string(&file).unwrap_or_default();
         let mut kinds = known.split_whitespace().filter_map(|kind| kind.parse().ok());
-        let mut former = None;
+        let mut previous = None;
         if let Some(before) = kinds.find(|kind: &FirewallKind| *kind != now) {
             match Self::open(names, Some(before)).await {
-                Ok(firewall) => former = Some(Former { firewall, file: file.clone(), now }),
+                Ok(firewall) => {
+                    previous = Some(PreviousBackend { firewall, file: file.clone(), now })
+                }
                 Err(error) => tracing::warn!(%error, "cannot remove old {before} rules"),
             }
         }
-        let other = former.as_ref().map(|former| format!(" {}", former.firewall.kind()));
+        let other = previous.as_ref().map(|previous| format!(" {}", previous.firewall.kind()));
         let kinds = format!("{now}{}", other.unwrap_or_default());
         fs::write(&file, kinds).map_err(NetworkError::io(&file))?;
-        Ok((found, former))
+        Ok((found, previous))
     }
 
-    async fn open(names: &Names, wanted: Option<FirewallKind>) -> Result<Self, NetworkError> {
+    async fn open(
+        names: &InstanceNames,
+        wanted: Option<FirewallKind>,
+    ) -> Result<Self, NetworkError> {
         let nft = async || Ok(Self::Nft(Nft::open(names.clone()).await?));
         let iptables = async || Ok(Self::Iptables(Iptables::open(names.clone()).await?));
         match wanted {
@@ -144,7 +149,7 @@ impl Firewall {
     /// # Errors
     ///
     /// Returns an error if the kernel rejects the rules. The previous rules are kept.
-    pub(crate) async fn apply(&mut self, views: &[View]) -> Result<(), NetworkError> {
+    pub(crate) async fn apply(&mut self, views: &[FirewallModel]) -> Result<(), NetworkError> {
         match self {
             Self::Nft(nft) => nft.apply(views).await,
             Self::Iptables(iptables) => iptables.apply(views).await,

@@ -16,7 +16,9 @@ mod overlay;
 mod proxy;
 
 pub use endpoint::antispoof::LoadClassifier;
-pub use engine::{ApplyReport, AttachRequest, Engine, EngineConfig, InterfaceSettings, TakenPort};
+pub use engine::{
+    ApplyReport, AttachRequest, Engine, EngineConfig, InterfaceSettings, PortConflict,
+};
 pub use error::NetworkError;
 pub use firewall::{FirewallKind, UnknownFirewall};
 pub use model::desired::{

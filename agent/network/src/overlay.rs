@@ -25,14 +25,14 @@ use rtnetlink::{Handle, IpVersion, LinkVxlan};
 use crate::error::NetworkError;
 use crate::kernel::{link, sysctl};
 use crate::model::desired::Overlay as Desired;
-use crate::model::firewall::{Family, View};
+use crate::model::firewall::{Family, FirewallModel};
 use crate::model::name;
 
 use crate::model::marks::Marks;
-use kernel::Part;
+use kernel::RoutingEntry;
 use peer::{
-    add_peer, add_route, add_second, forget_peer, forget_route, forget_rules, forget_way_back,
-    link_address, pass_unmarked, route_back, routes,
+    add_peer, add_peer_ipv6, add_return_route, add_route, add_skip_rules, link_address,
+    remove_peer, remove_return_route, remove_route, remove_rules, routes,
 };
 
 /// Shoal's VXLAN network identifier.
@@ -52,16 +52,16 @@ pub(crate) struct Overlay {
     file: PathBuf,
     marks: Marks,
     /// This node's address. `None` until the interface has been created or adopted.
-    own: Option<Ipv4Addr>,
+    local_addr: Option<Ipv4Addr>,
     peers: BTreeSet<Ipv4Addr>,
     /// Routes to remote containers.
-    routes: BTreeMap<IpAddr, Way>,
+    routes: BTreeMap<IpAddr, NextHop>,
     /// Reduced path MTUs of the return routes, by node.
-    narrow: BTreeMap<Ipv4Addr, u32>,
+    path_mtus: BTreeMap<Ipv4Addr, u32>,
     /// Whether the peers also have IPv6 entries.
-    six: bool,
+    has_ipv6: bool,
     /// The desired state, kept for [`Overlay::restore`].
-    wanted: Option<Wanted>,
+    wanted: Option<TargetState>,
     /// Whether the last update failed partway.
     incomplete: bool,
     /// Marks of removed nodes whose return routes must still be deleted.
@@ -69,57 +69,60 @@ pub(crate) struct Overlay {
     /// Whether policy routing rules may be installed.
     has_rules: bool,
     /// Number of drift checks so far.
-    looks: u32,
+    checks: u32,
 }
 
 /// Number of drift checks between rewrites of the neighbor entries. Rewriting is cheaper than
 /// dumping the neighbor tables, which can be very large.
-const LOOKS: u32 = 10;
+const CHECKS_PER_REFRESH: u32 = 10;
 
 /// The next-hop node and its reduced path MTU, if any.
-type Way = (Ipv4Addr, Option<u32>);
+type NextHop = (Ipv4Addr, Option<u32>);
 
 /// The desired overlay state.
 #[derive(Debug, Clone)]
-struct Wanted {
-    own: Ipv4Addr,
+struct TargetState {
+    local_addr: Ipv4Addr,
     peers: BTreeSet<Ipv4Addr>,
     /// Next hop for each remote container.
-    routes: BTreeMap<IpAddr, Way>,
-    narrow: BTreeMap<Ipv4Addr, u32>,
+    routes: BTreeMap<IpAddr, NextHop>,
+    path_mtus: BTreeMap<Ipv4Addr, u32>,
     /// Whether any network uses IPv6.
-    six: bool,
+    has_ipv6: bool,
 }
 
 impl Overlay {
     pub(crate) fn new(state_dir: &Path) -> Self {
         let file = state_dir.join("peers");
-        let marks = Marks::read(&fs::read_to_string(&file).unwrap_or_default());
+        let marks = Marks::parse(&fs::read_to_string(&file).unwrap_or_default());
         Self {
             file,
             marks,
-            own: None,
+            local_addr: None,
             peers: BTreeSet::new(),
             routes: BTreeMap::new(),
-            narrow: BTreeMap::new(),
-            six: false,
+            path_mtus: BTreeMap::new(),
+            has_ipv6: false,
             wanted: None,
             incomplete: false,
             dropped: Vec::new(),
             has_rules: true,
-            looks: 0,
+            checks: 0,
         }
     }
 
     /// Assigns and persists a conntrack mark for each peer.
-    pub(crate) fn number(&mut self, wanted: Option<&Desired>) -> Result<&Marks, NetworkError> {
+    pub(crate) fn assign_marks(
+        &mut self,
+        wanted: Option<&Desired>,
+    ) -> Result<&Marks, NetworkError> {
         let before = self.marks.clone();
         let peers = wanted.iter().flat_map(|wanted| wanted.peers.keys().copied());
-        self.marks.follow(&peers.collect());
+        self.marks.update(&peers.collect());
         if self.marks != before {
-            let is_gone = |mark: &u32| self.marks.iter().all(|(_, own)| own != *mark);
+            let is_gone = |mark: &u32| self.marks.iter().all(|(_, local_addr)| local_addr != *mark);
             self.dropped.extend(before.iter().map(|(_, mark)| mark).filter(is_gone));
-            fs::write(&self.file, self.marks.text()).map_err(NetworkError::io(&self.file))?;
+            fs::write(&self.file, self.marks.serialize()).map_err(NetworkError::io(&self.file))?;
         }
         Ok(&self.marks)
     }
@@ -130,91 +133,95 @@ impl Overlay {
         netlink: &Handle,
         device: &str,
         desired: Option<&Desired>,
-        views: &[View],
-        narrow: &BTreeMap<Ipv4Addr, u32>,
+        views: &[FirewallModel],
+        path_mtus: &BTreeMap<Ipv4Addr, u32>,
     ) -> Result<(), NetworkError> {
-        let others = views.iter().filter_map(|view| view.others.as_ref());
-        let way = |(of, node): (&IpAddr, &Ipv4Addr)| (*of, (*node, narrow.get(node).copied()));
-        self.wanted = desired.map(|desired| Wanted {
-            own: desired.own,
+        let others = views.iter().filter_map(|view| view.peers.as_ref());
+        let next_hop =
+            |(of, node): (&IpAddr, &Ipv4Addr)| (*of, (*node, path_mtus.get(node).copied()));
+        self.wanted = desired.map(|desired| TargetState {
+            local_addr: desired.local_addr,
             peers: desired.peers.keys().copied().collect(),
-            routes: others.flat_map(|others| others.homes.iter().map(way)).collect(),
-            narrow: narrow.clone(),
-            six: views.iter().any(|view| view.family == Family::V6 && !view.networks.is_empty()),
+            routes: others.flat_map(|others| others.container_nodes.iter().map(next_hop)).collect(),
+            path_mtus: path_mtus.clone(),
+            has_ipv6: views
+                .iter()
+                .any(|view| view.family == Family::V6 && !view.networks.is_empty()),
         });
-        self.bring_about(netlink, device).await
+        self.reconcile(netlink, device).await
     }
 
-    async fn bring_about(&mut self, netlink: &Handle, device: &str) -> Result<(), NetworkError> {
+    async fn reconcile(&mut self, netlink: &Handle, device: &str) -> Result<(), NetworkError> {
         let wanted = self.wanted.clone();
-        let done = self.follow(netlink, device, wanted.as_ref()).await;
+        let done = self.sync(netlink, device, wanted.as_ref()).await;
         self.incomplete = done.is_err();
         done
     }
 
-    async fn follow(
+    async fn sync(
         &mut self,
         netlink: &Handle,
         device: &str,
-        wanted: Option<&Wanted>,
+        wanted: Option<&TargetState>,
     ) -> Result<(), NetworkError> {
         while let Some(mark) = self.dropped.last() {
-            forget_way_back(netlink, *mark).await?;
+            remove_return_route(netlink, *mark).await?;
             self.dropped.pop();
         }
         let Some(wanted) = wanted.filter(|wanted| !wanted.peers.is_empty()) else {
             if std::mem::take(&mut self.has_rules) {
-                forget_rules(netlink).await?;
+                remove_rules(netlink).await?;
             }
-            self.own = None;
-            self.forget_known();
+            self.local_addr = None;
+            self.clear_cached();
             // This also removes an interface left by a previous run.
             return link::delete(netlink, device).await;
         };
         // Behind NAT the advertised address is not local, so let the kernel choose the source
         // address.
-        let own = wanted.own;
-        let source = link::device_of(own)?.map(|_| own);
-        let index = self.ensure_device(netlink, device, own, source).await?;
+        let local_addr = wanted.local_addr;
+        let source = link::device_of(local_addr)?.map(|_| local_addr);
+        let index = self.ensure_device(netlink, device, local_addr, source).await?;
         if self.peers.is_empty() {
-            pass_unmarked(netlink, &IpVersion::V4).await?;
+            add_skip_rules(netlink, &IpVersion::V4).await?;
         }
         self.has_rules = true;
         for peer in wanted.peers.difference(&self.peers) {
             add_peer(netlink, index, *peer).await?;
         }
-        let size = |peer: &Ipv4Addr| wanted.narrow.get(peer).copied();
-        let is_other = |peer: &Ipv4Addr| {
-            !self.peers.contains(peer) || size(peer) != self.narrow.get(peer).copied()
+        let path_mtu = |peer: &Ipv4Addr| wanted.path_mtus.get(peer).copied();
+        let has_changed = |peer: &Ipv4Addr| {
+            !self.peers.contains(peer) || path_mtu(peer) != self.path_mtus.get(peer).copied()
         };
-        for (peer, mark) in self.marks.iter().filter(|(peer, _)| is_other(peer)) {
-            route_back(netlink, index, peer.into(), mark, size(&peer)).await?;
+        for (peer, mark) in self.marks.iter().filter(|(peer, _)| has_changed(peer)) {
+            add_return_route(netlink, index, peer.into(), mark, path_mtu(&peer)).await?;
         }
-        let is_new = |peer: &Ipv4Addr| !self.six || is_other(peer);
-        if wanted.six {
-            if !self.six {
-                pass_unmarked(netlink, &IpVersion::V6).await?;
+        let is_new = |peer: &Ipv4Addr| !self.has_ipv6 || has_changed(peer);
+        if wanted.has_ipv6 {
+            if !self.has_ipv6 {
+                add_skip_rules(netlink, &IpVersion::V6).await?;
             }
             for peer in wanted.peers.iter().filter(|peer| is_new(peer)) {
-                add_second(netlink, index, *peer).await?;
+                add_peer_ipv6(netlink, index, *peer).await?;
             }
             for (peer, mark) in self.marks.iter().filter(|(peer, _)| is_new(peer)) {
-                route_back(netlink, index, link_address(peer).into(), mark, size(&peer)).await?;
+                add_return_route(netlink, index, link_address(peer).into(), mark, path_mtu(&peer))
+                    .await?;
             }
         }
-        self.six |= wanted.six;
+        self.has_ipv6 |= wanted.has_ipv6;
         for peer in self.peers.difference(&wanted.peers) {
-            forget_peer(netlink, index, *peer).await?;
+            remove_peer(netlink, index, *peer).await?;
         }
         self.peers.clone_from(&wanted.peers);
-        self.narrow.clone_from(&wanted.narrow);
-        for (address, way) in &wanted.routes {
-            if self.routes.get(address) != Some(way) {
-                add_route(netlink, index, *address, *way, source).await?;
+        self.path_mtus.clone_from(&wanted.path_mtus);
+        for (address, next_hop) in &wanted.routes {
+            if self.routes.get(address) != Some(next_hop) {
+                add_route(netlink, index, *address, *next_hop, source).await?;
             }
         }
         for address in self.routes.keys().filter(|address| !wanted.routes.contains_key(*address)) {
-            forget_route(netlink, index, *address).await?;
+            remove_route(netlink, index, *address).await?;
         }
         self.routes.clone_from(&wanted.routes);
         Ok(())
@@ -227,63 +234,64 @@ impl Overlay {
         netlink: &Handle,
         device: &str,
     ) -> Result<bool, NetworkError> {
-        if self.own.is_none() && !self.incomplete {
+        if self.local_addr.is_none() && !self.incomplete {
             return Ok(false);
         }
         if let Ok(index) = link::index(device)
             && !self.incomplete
         {
-            if kernel::has(netlink, index, &self.parts()).await? {
-                self.looks = self.looks.wrapping_add(1);
-                if self.looks.is_multiple_of(LOOKS) {
-                    self.meet_again(netlink, index).await?;
+            if kernel::all_exist(netlink, index, &self.expected_entries()).await? {
+                self.checks = self.checks.wrapping_add(1);
+                if self.checks.is_multiple_of(CHECKS_PER_REFRESH) {
+                    self.refresh_peers(netlink, index).await?;
                 }
                 return Ok(false);
             }
             bring_up(netlink, index, device).await?;
-            self.forget_known();
+            self.clear_cached();
         }
-        self.bring_about(netlink, device).await.map(|()| true)
+        self.reconcile(netlink, device).await.map(|()| true)
     }
 
     /// Rewrites the FDB and neighbor entries of all peers.
-    async fn meet_again(&self, netlink: &Handle, index: u32) -> Result<(), NetworkError> {
+    async fn refresh_peers(&self, netlink: &Handle, index: u32) -> Result<(), NetworkError> {
         for peer in &self.peers {
             add_peer(netlink, index, *peer).await?;
-            if self.six {
-                add_second(netlink, index, *peer).await?;
+            if self.has_ipv6 {
+                add_peer_ipv6(netlink, index, *peer).await?;
             }
         }
         Ok(())
     }
 
-    fn forget_known(&mut self) {
+    fn clear_cached(&mut self) {
         self.peers.clear();
         self.routes.clear();
-        self.six = false;
+        self.has_ipv6 = false;
     }
 
     /// Returns the routing rules and routes that should exist in the kernel.
-    fn parts(&self) -> BTreeSet<Part> {
-        let families = [Some(Family::V4), self.six.then_some(Family::V6)];
-        let ways = families.into_iter().flatten().flat_map(|family| {
-            let back = self.marks.iter().flat_map(move |(_, mark)| peer::ways_back(family, mark));
-            peer::ways_past(family).into_iter().chain(back)
+    fn expected_entries(&self) -> BTreeSet<RoutingEntry> {
+        let families = [Some(Family::V4), self.has_ipv6.then_some(Family::V6)];
+        let entries = families.into_iter().flatten().flat_map(|family| {
+            let back =
+                self.marks.iter().flat_map(move |(_, mark)| peer::return_entries(family, mark));
+            peer::skip_entries(family).into_iter().chain(back)
         });
-        ways.chain(self.routes.keys().map(|to| Part::Route(None, *to))).collect()
+        entries.chain(self.routes.keys().map(|to| RoutingEntry::Route(None, *to))).collect()
     }
 
     /// Returns the addresses of the containers on the given nodes.
-    pub(crate) fn on(&self, nodes: &BTreeSet<Ipv4Addr>) -> BTreeSet<IpAddr> {
+    pub(crate) fn containers_on(&self, nodes: &BTreeSet<Ipv4Addr>) -> BTreeSet<IpAddr> {
         let on = self.routes.iter().filter(|(_, (node, _))| nodes.contains(node));
         on.map(|(address, _)| *address).collect()
     }
 
     /// Returns this node's address and, for each peer, the mark that routes packets to it through
     /// the overlay.
-    pub(crate) fn ways(&self) -> Option<(Ipv4Addr, BTreeMap<Ipv4Addr, u32>)> {
+    pub(crate) fn peer_marks(&self) -> Option<(Ipv4Addr, BTreeMap<Ipv4Addr, u32>)> {
         let marks = self.marks.iter().filter(|(peer, _)| self.peers.contains(peer));
-        Some((self.own?, marks.collect()))
+        Some((self.local_addr?, marks.collect()))
     }
 
     /// Returns whether the last update failed, in which case the error was already reported.
@@ -295,32 +303,35 @@ impl Overlay {
         &mut self,
         netlink: &Handle,
         device: &str,
-        own: Ipv4Addr,
+        local_addr: Ipv4Addr,
         source: Option<Ipv4Addr>,
     ) -> Result<u32, NetworkError> {
-        let there = link::index(device).ok();
-        if let Some(index) = there {
-            if self.own == Some(own) {
+        let existing = link::index(device).ok();
+        if let Some(index) = existing {
+            if self.local_addr == Some(local_addr) {
                 return Ok(index);
             }
-            if self.own.is_none() && source.is_some() && local(netlink, index).await? == source {
+            if self.local_addr.is_none()
+                && source.is_some()
+                && source_address(netlink, index).await? == source
+            {
                 // The previous run may have configured it only partially.
                 bring_up(netlink, index, device).await?;
-                self.own = Some(own);
+                self.local_addr = Some(local_addr);
                 // Load the existing routes so that obsolete ones are deleted.
                 self.routes = routes(netlink, index).await?;
                 return Ok(index);
             }
             link::delete(netlink, device).await?;
         }
-        self.own = None;
-        self.forget_known();
+        self.local_addr = None;
+        self.clear_cached();
         let what = format!("create the VXLAN device {device} (requires kernel VXLAN support)");
-        let mtu = link::mtu_of(netlink, own).await?.saturating_sub(OVERHEAD);
+        let mtu = link::mtu_of(netlink, local_addr).await?.saturating_sub(OVERHEAD);
         let mut message = LinkVxlan::new(device, VNI)
             .port(PORT)
             .learning(false)
-            .address(name::hardware_address(own).to_vec())
+            .address(name::hardware_address(local_addr).to_vec())
             .mtu(mtu);
         if let Some(source) = source {
             message = message.local(source);
@@ -328,14 +339,14 @@ impl Overlay {
         netlink.link().add(message.build()).execute().await.map_err(NetworkError::netlink(what))?;
         let index = link::index(device)?;
         bring_up(netlink, index, device).await?;
-        self.own = Some(own);
+        self.local_addr = Some(local_addr);
         Ok(index)
     }
 
     /// Returns whether setup failed before the interface was up. Another process may then own the
     /// overlay port.
     pub(crate) fn lacks_device(&self) -> bool {
-        self.incomplete && self.own.is_none()
+        self.incomplete && self.local_addr.is_none()
     }
 
     /// Removes the overlay and its state file.
@@ -344,7 +355,7 @@ impl Overlay {
         netlink: &Handle,
         device: &str,
     ) -> Result<(), NetworkError> {
-        self.number(None)?;
+        self.assign_marks(None)?;
         self.apply(netlink, device, None, &[], &BTreeMap::new()).await?;
         match fs::remove_file(&self.file) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -362,7 +373,7 @@ async fn bring_up(netlink: &Handle, index: u32, device: &str) -> Result<(), Netw
 }
 
 /// Returns the source address of the VXLAN interface.
-async fn local(netlink: &Handle, index: u32) -> Result<Option<Ipv4Addr>, NetworkError> {
+async fn source_address(netlink: &Handle, index: u32) -> Result<Option<Ipv4Addr>, NetworkError> {
     let what = || NetworkError::netlink("inspect the VXLAN device");
     let mut found = netlink.link().get().match_index(index).execute();
     let Some(message) = found.try_next().await.map_err(what())? else { return Ok(None) };

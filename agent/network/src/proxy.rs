@@ -38,24 +38,24 @@ use tokio::sync::watch;
 use crate::error::NetworkError;
 use crate::kernel::port_owner::owner;
 use crate::model::DNS_PORT;
-use crate::model::desired::{Desired, OwnPort, PortMode, Protocol, PublishedPort};
-use config::{Config, Fronts, Role, encoded};
+use crate::model::desired::{Desired, HostPort, PortMode, Protocol, PublishedPort};
+use config::{Config, Listeners, Role, encoded};
 pub use process::run_if_proxy;
-use published_ports::Choice;
-use sockets::{Place, Sockets};
-use supervisor::Keeper;
-pub(crate) use udp_socket::sender;
+use published_ports::Backends;
+use sockets::{ListenAddr, Sockets};
+use supervisor::Supervisor;
+pub(crate) use udp_socket::to_socket_addr;
 
-const OWN_PROGRAM: &str = "/proc/self/exe";
+const SELF_EXE: &str = "/proc/self/exe";
 /// `argv[0]` of the proxy process.
 const NAME: &str = "shoal-proxy";
 /// How long to wait for the proxy to acknowledge a configuration. The supervisor restarts a hung
 /// proxy independently.
-const PATIENCE: Duration = Duration::from_secs(10);
+const ACK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Options for starting the proxy.
 #[derive(Clone)]
-pub(crate) struct Setup {
+pub(crate) struct ProxyOptions {
     /// Executable of the proxy process.
     pub(crate) program: PathBuf,
     /// Private runtime directory. Must not survive a reboot.
@@ -63,28 +63,28 @@ pub(crate) struct Setup {
     /// Path to the host's resolv.conf.
     pub(crate) resolv_conf: PathBuf,
     /// Name prefix of the containers' veth interfaces.
-    pub(crate) devices: String,
+    pub(crate) veth_prefix: String,
 }
 
 /// The agent's handle to the proxy.
 pub(crate) struct Proxy {
-    setup: Setup,
+    setup: ProxyOptions,
     sockets: Sockets,
     /// Ports reserved by each owner, kept open even while they are not in the desired state.
-    claims: BTreeMap<String, BTreeSet<Place>>,
+    claims: BTreeMap<String, BTreeSet<ListenAddr>>,
     /// Published ports in the desired state, with their backends.
-    ports: BTreeMap<Place, Choice>,
+    ports: BTreeMap<ListenAddr, Backends>,
     /// DNS listening addresses.
-    gateways: BTreeSet<Place>,
+    gateways: BTreeSet<ListenAddr>,
     /// Fallback DNS port of each gateway whose default port is in use. `None` if no port could be
     /// opened.
-    moved: BTreeMap<IpAddr, Option<u16>>,
+    dns_fallback_ports: BTreeMap<IpAddr, Option<u16>>,
     /// Whether any port forwards to a container on another node.
-    leads_elsewhere: bool,
+    has_remote_backends: bool,
     names: Arc<[u8]>,
     /// Whether a desired state has been applied. Until then, the previous agent's configuration is
     /// left untouched.
-    is_settled: bool,
+    is_configured: bool,
     config: watch::Sender<Arc<Config>>,
     done: watch::Receiver<u64>,
 }
@@ -100,7 +100,7 @@ impl Acknowledgement {
     /// Waits for the confirmation. Logs an error on timeout.
     pub(crate) async fn received(mut self) {
         let received = self.done.wait_for(|done| *done >= self.number);
-        if tokio::time::timeout(PATIENCE, received).await.is_err() {
+        if tokio::time::timeout(ACK_TIMEOUT, received).await.is_err() {
             tracing::error!("timed out waiting for the proxy to apply the latest configuration");
         }
     }
@@ -113,27 +113,29 @@ impl Proxy {
     ///
     /// Returns an error if the runtime directory cannot be created or the agent's executable cannot
     /// be inspected.
-    pub(crate) async fn open(setup: Setup) -> Result<Self, NetworkError> {
+    pub(crate) async fn open(setup: ProxyOptions) -> Result<Self, NetworkError> {
         // Keep the directory private: access to the control socket allows redirecting connections.
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(&setup.dir);
-        made.map_err(NetworkError::io(&setup.dir))?;
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(&setup.dir);
+        created.map_err(NetworkError::io(&setup.dir))?;
         // Raise the descriptor limit, because the agent also holds every listening socket.
-        fd_quota::limit();
-        let (config, hears) = watch::channel(Arc::default());
-        let (does, done) = watch::channel(0);
-        let version = pid_file::own_version().map_err(NetworkError::io(Path::new(OWN_PROGRAM)))?;
-        let (keeper, left) = Keeper::find(setup.clone(), hears, does, version).await;
-        tokio::spawn(keeper.run());
+        fd_quota::raise_fd_limit();
+        let (config, config_rx) = watch::channel(Arc::default());
+        let (done_tx, done) = watch::channel(0);
+        let version =
+            pid_file::executable_version().map_err(NetworkError::io(Path::new(SELF_EXE)))?;
+        let (supervisor, inherited) =
+            Supervisor::adopt(setup.clone(), config_rx, done_tx, version).await;
+        tokio::spawn(supervisor.run());
         Ok(Self {
             setup,
-            sockets: Sockets::take_over(left),
+            sockets: Sockets::adopt(inherited),
             claims: BTreeMap::new(),
             ports: BTreeMap::new(),
             gateways: BTreeSet::new(),
-            moved: BTreeMap::new(),
-            leads_elsewhere: false,
+            dns_fallback_ports: BTreeMap::new(),
+            has_remote_backends: false,
             names: Arc::default(),
-            is_settled: false,
+            is_configured: false,
             config,
             done,
         })
@@ -168,30 +170,31 @@ impl Proxy {
                 {
                     None
                 }
-                opened => opened.map_err(|error| refusal(port, error))?,
+                opened => opened.map_err(|error| bind_error(port, error))?,
             };
             // Ingress ports belong to the desired state, which can change them while tasks run.
-            if let Some(place) = opened.filter(|_| port.mode == PortMode::Host) {
-                self.claims.entry(owner.to_owned()).or_default().insert(place);
+            if let Some(listen_addr) = opened.filter(|_| port.mode == PortMode::Host) {
+                self.claims.entry(owner.to_owned()).or_default().insert(listen_addr);
             }
         }
         // Hand the sockets to the proxy so that clients fail fast until there are backends.
-        let _ = self.tell();
+        let _ = self.publish_config();
         Ok(())
     }
 
     /// Returns whether the proxy has the same port open on some address, so that a conflict is not
     /// with a host process.
     fn is_open_elsewhere(&self, port: &PublishedPort) -> bool {
-        let mut open = self.sockets.all().filter(|(place, _)| !self.gateways.contains(*place));
-        open.any(|(place, _)| place.is_port(port.protocol, port.published))
+        let mut open =
+            self.sockets.all().filter(|(listen_addr, _)| !self.gateways.contains(*listen_addr));
+        open.any(|(listen_addr, _)| listen_addr.is_port(port.protocol, port.published))
     }
 
     /// Releases the ports claimed by `owner`. Ports in the desired state stay open. Returns whether
     /// any socket was closed.
     pub(crate) fn release(&mut self, owner: &str) -> (bool, Acknowledgement) {
         self.claims.remove(owner);
-        (self.close_unused(), self.tell())
+        (self.close_unused(), self.publish_config())
     }
 
     /// Applies the desired state and returns errors for the ports that could not be opened.
@@ -199,48 +202,50 @@ impl Proxy {
         &mut self,
         desired: &Desired,
     ) -> (Vec<NetworkError>, Acknowledgement) {
-        self.is_settled = true;
-        self.follow_names(desired);
+        self.is_configured = true;
+        self.update_dns(desired);
         let mut errors = self.open_ports(desired);
-        self.correct_claims(desired);
+        self.prune_claims(desired);
         if self.close_unused() && !errors.is_empty() {
             // Specific and wildcard binds of one port conflict. Retry once the proxy has closed its
             // copy of the old socket.
-            self.tell().received().await;
+            self.publish_config().received().await;
             errors = self.open_ports(desired);
         }
-        (errors, self.tell())
+        (errors, self.publish_config())
     }
 
     /// Returns the open ports that have no backends.
-    pub(crate) fn idle_ports(&self) -> BTreeSet<OwnPort> {
-        let leads = |place: &Place| {
-            self.ports.get(place).is_some_and(|choice| !choice.endpoints.is_empty())
+    pub(crate) fn idle_ports(&self) -> BTreeSet<HostPort> {
+        let has_backends = |listen_addr: &ListenAddr| {
+            self.ports.get(listen_addr).is_some_and(|backends| !backends.endpoints.is_empty())
         };
-        let open = self.sockets.all().map(|(place, _)| place);
-        let idle = open.filter(|place| !self.gateways.contains(*place) && !leads(place));
-        idle.map(|place| place.port()).collect()
+        let open = self.sockets.all().map(|(listen_addr, _)| listen_addr);
+        let idle = open.filter(|listen_addr| {
+            !self.gateways.contains(*listen_addr) && !has_backends(listen_addr)
+        });
+        idle.map(|listen_addr| listen_addr.port()).collect()
     }
 
     /// Drops claims of local endpoints on ports that are no longer published. Ports can change
     /// after a task starts.
-    fn correct_claims(&mut self, desired: &Desired) {
+    fn prune_claims(&mut self, desired: &Desired) {
         let Self { claims, ports, .. } = self;
         let endpoints = desired.services.iter().flat_map(|service| &service.endpoints);
         for endpoint in endpoints.filter(|endpoint| endpoint.local) {
             if let Some(claimed) = claims.get_mut(&endpoint.task) {
-                claimed.retain(|place| ports.contains_key(place));
+                claimed.retain(|listen_addr| ports.contains_key(listen_addr));
             }
         }
     }
 
-    fn follow_names(&mut self, desired: &Desired) {
+    fn update_dns(&mut self, desired: &Desired) {
         self.gateways.clear();
-        let before = std::mem::take(&mut self.moved);
-        for gateway in desired.networks.iter().flat_map(|one| one.both(one.gateway)) {
-            let port = match self.sockets.listen_for_names(gateway) {
+        let before = std::mem::take(&mut self.dns_fallback_ports);
+        for gateway in desired.networks.iter().flat_map(|one| one.dual_stack(one.gateway)) {
+            let port = match self.sockets.listen_dns(gateway) {
                 Ok(port) => {
-                    self.gateways.extend(Place::for_names((gateway, port).into()));
+                    self.gateways.extend(ListenAddr::for_dns((gateway, port).into()));
                     Some(port)
                 }
                 Err(error) => {
@@ -252,30 +257,30 @@ impl Proxy {
                 }
             };
             if port != Some(DNS_PORT) {
-                self.moved.insert(gateway, port);
+                self.dns_fallback_ports.insert(gateway, port);
             }
         }
-        self.names = encoded(&dns::Names::of(desired, &self.setup.resolv_conf));
+        self.names = encoded(&dns::DnsConfig::from_desired(desired, &self.setup.resolv_conf));
     }
 
     /// Returns the gateways that do not use the default DNS port, each with its fallback port, if
     /// any.
-    pub(crate) fn moved(&self) -> &BTreeMap<IpAddr, Option<u16>> {
-        &self.moved
+    pub(crate) fn dns_fallback_ports(&self) -> &BTreeMap<IpAddr, Option<u16>> {
+        &self.dns_fallback_ports
     }
 
     /// Stops all proxy processes and closes their client connections.
-    pub(crate) async fn end(&mut self) {
+    pub(crate) async fn shutdown(&mut self) {
         self.claims.clear();
         let (_, acknowledgement) = self.apply(&Desired::default()).await;
         acknowledgement.received().await;
-        pid_file::end_all(&self.setup.dir).await;
+        pid_file::kill_all(&self.setup.dir).await;
     }
 
     fn open_ports(&mut self, desired: &Desired) -> Vec<NetworkError> {
         self.ports.clear();
         let mut errors = Vec::new();
-        let own_ports = desired.own_ports();
+        let own_ports = desired.host_ports();
         for service in &desired.services {
             for port in service.ports.iter().filter(|port| port.published != 0) {
                 let addresses = service.targets(port);
@@ -283,32 +288,32 @@ impl Proxy {
                     continue;
                 }
                 if !port.is_free(&own_ports) {
-                    errors.push(taken(port, desired.publisher_here(port)));
+                    errors.push(port_in_use(port, desired.local_publisher(port)));
                     continue;
                 }
                 let sockets = addresses.iter().map(|(_, address)| (*address, port.target).into());
-                let choice = Choice {
+                let backends = Backends {
                     endpoints: sockets.collect(),
                     sticky: service.sticky,
                     proxy_protocol: port.proxy_protocol,
                 };
                 match self.listen(port) {
-                    Ok(Some(place)) => drop(self.ports.insert(place, choice)),
+                    Ok(Some(listen_addr)) => drop(self.ports.insert(listen_addr, backends)),
                     Ok(None) => {}
-                    Err(error) => errors.push(refusal(port, error)),
+                    Err(error) => errors.push(bind_error(port, error)),
                 }
             }
         }
         let here = desired.containers.iter().flat_map(|container| &container.attachments);
         let here: BTreeSet<IpAddr> = here.map(|attachment| attachment.address.into()).collect();
-        let mut targets = self.ports.values().flat_map(|choice| &choice.endpoints);
-        self.leads_elsewhere = targets.any(|one| !here.contains(&one.ip()));
+        let mut targets = self.ports.values().flat_map(|backends| &backends.endpoints);
+        self.has_remote_backends = targets.any(|one| !here.contains(&one.ip()));
         errors
     }
 
     /// Opens the socket for a published port. Returns `None` if the proxy does not serve it on this
     /// node.
-    fn listen(&mut self, port: &PublishedPort) -> io::Result<Option<Place>> {
+    fn listen(&mut self, port: &PublishedPort) -> io::Result<Option<ListenAddr>> {
         // SCTP is forwarded only by firewall rules.
         if port.protocol == Protocol::Sctp {
             return Ok(None);
@@ -327,52 +332,58 @@ impl Proxy {
 
     /// Closes unused sockets and returns whether there were any.
     fn close_unused(&mut self) -> bool {
-        let Self { sockets, claims, ports, gateways, is_settled, .. } = self;
-        let is_used = |place: &Place| {
-            ports.contains_key(place)
-                || gateways.contains(place)
-                || claims.values().any(|claimed| claimed.contains(place))
+        let Self { sockets, claims, ports, gateways, is_configured, .. } = self;
+        let is_used = |listen_addr: &ListenAddr| {
+            ports.contains_key(listen_addr)
+                || gateways.contains(listen_addr)
+                || claims.values().any(|claimed| claimed.contains(listen_addr))
         };
-        *is_settled && sockets.retain(is_used)
+        *is_configured && sockets.retain(is_used)
     }
 
-    fn tell(&self) -> Acknowledgement {
-        if self.is_settled {
-            let role = |place: &Place| match self.gateways.contains(place) {
-                true => Role::Names,
-                false => Role::Port(self.ports.get(place).cloned().unwrap_or_default()),
+    fn publish_config(&self) -> Acknowledgement {
+        if self.is_configured {
+            let role = |listen_addr: &ListenAddr| match self.gateways.contains(listen_addr) {
+                true => Role::Dns,
+                false => Role::Port(self.ports.get(listen_addr).cloned().unwrap_or_default()),
             };
             let sockets = self.sockets.all();
-            let fronts = encoded(&Fronts {
-                sockets: sockets.map(|(place, socket)| (socket.id(), role(place))).collect(),
-                leads_elsewhere: self.leads_elsewhere,
-                devices: self.setup.devices.clone(),
+            let listeners = encoded(&Listeners {
+                sockets: sockets
+                    .map(|(listen_addr, socket)| (socket.id(), role(listen_addr)))
+                    .collect(),
+                leads_elsewhere: self.has_remote_backends,
+                devices: self.setup.veth_prefix.clone(),
             });
             self.config.send_if_modified(|config| {
-                let is_new = config.names != self.names || config.fronts != fronts;
+                let is_new = config.names != self.names || config.listeners != listeners;
                 if is_new {
                     let sockets = self.sockets.all().map(|(_, socket)| socket.clone());
-                    let (number, names) = (config.number + 1, Arc::clone(&self.names));
-                    *config =
-                        Arc::new(Config { number, names, fronts, sockets: sockets.collect() });
+                    let (generation, names) = (config.generation + 1, Arc::clone(&self.names));
+                    *config = Arc::new(Config {
+                        generation,
+                        names,
+                        listeners,
+                        sockets: sockets.collect(),
+                    });
                 }
                 is_new
             });
         }
-        Acknowledgement { number: self.config.borrow().number, done: self.done.clone() }
+        Acknowledgement { number: self.config.borrow().generation, done: self.done.clone() }
     }
 }
 
 /// Converts a bind error. For a conflict, scans all processes to identify the port's owner.
-fn refusal(port: &PublishedPort, source: io::Error) -> NetworkError {
+fn bind_error(port: &PublishedPort, source: io::Error) -> NetworkError {
     let PublishedPort { protocol, published, host_ip, .. } = *port;
     match source.kind() {
-        io::ErrorKind::AddrInUse => taken(port, owner(protocol, published)),
+        io::ErrorKind::AddrInUse => port_in_use(port, owner(protocol, published)),
         _ => NetworkError::Port { port: published, protocol, address: host_ip, source },
     }
 }
 
-fn taken(port: &PublishedPort, owner: Option<String>) -> NetworkError {
+fn port_in_use(port: &PublishedPort, owner: Option<String>) -> NetworkError {
     let PublishedPort { protocol, published, host_ip, .. } = *port;
-    NetworkError::PortTaken { port: published, protocol, address: host_ip, owner }
+    NetworkError::PortInUse { port: published, protocol, address: host_ip, owner }
 }

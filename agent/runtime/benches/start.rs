@@ -20,7 +20,7 @@ use shoal_runtime::{CreateRequest, LogConfig, Rootfs, Runtime, RuntimeConfig};
 
 const RUNS: usize = 60;
 /// Number of BPF instructions in the default seccomp profile on x86_64.
-const FILTER: usize = 500;
+const FILTER_LEN: usize = 500;
 
 fn main() {
     shoal_runtime::run_if_shim();
@@ -29,8 +29,8 @@ fn main() {
     }
     let dir = tempfile::tempdir().unwrap();
     let image = dir.path().join("image");
-    for folder in ["bin", "proc", "sys", "dev", "etc", "tmp"] {
-        fs::create_dir_all(image.join(folder)).unwrap();
+    for directory in ["bin", "proc", "sys", "dev", "etc", "tmp"] {
+        fs::create_dir_all(image.join(directory)).unwrap();
     }
     fs::copy("/bin/busybox", image.join("bin/busybox")).unwrap();
     std::os::unix::fs::symlink("busybox", image.join("bin/true")).unwrap();
@@ -40,8 +40,8 @@ fn main() {
     let (mut own, mut bare) = (Vec::new(), Vec::new());
     for run in 0..RUNS {
         let layer = dir.path().join(format!("layer{run}"));
-        own.push(by_runtime(&runtime, &image, &layer));
-        bare.push(by_prototype(&image, &dir.path().join(format!("bare{run}")), &parent));
+        own.push(time_runtime(&runtime, &image, &layer));
+        bare.push(time_prototype(&image, &dir.path().join(format!("bare{run}")), &parent));
     }
     runtime.close();
     let median = |times: &mut Vec<f64>| {
@@ -56,7 +56,7 @@ fn main() {
     );
 }
 
-fn by_runtime(runtime: &Runtime, image: &Path, layer: &Path) -> f64 {
+fn time_runtime(runtime: &Runtime, image: &Path, layer: &Path) -> f64 {
     let (upper, work) = (layer.join("upper"), layer.join("work"));
     fs::create_dir_all(&upper).unwrap();
     fs::create_dir_all(&work).unwrap();
@@ -105,10 +105,10 @@ fn hierarchies() -> (Vec<PathBuf>, Option<PathBuf>) {
     (v1.collect(), v2)
 }
 
-fn by_prototype(image: &Path, layer: &Path, parent: &str) -> f64 {
+fn time_prototype(image: &Path, layer: &Path, parent: &str) -> f64 {
     let (upper, work, root) = (layer.join("upper"), layer.join("work"), layer.join("root"));
-    for folder in [&upper, &work, &root] {
-        fs::create_dir_all(folder).unwrap();
+    for dir in [&upper, &work, &root] {
+        fs::create_dir_all(dir).unwrap();
     }
     let (v1, v2) = hierarchies();
     let started = Instant::now();
@@ -154,7 +154,7 @@ fn by_prototype(image: &Path, layer: &Path, parent: &str) -> f64 {
         let size = size_of::<libc::clone_args>();
         let child = libc::syscall(libc::SYS_clone3, &raw mut args, size);
         if child == 0 {
-            be_the_container(&tasks, &root, &options);
+            run_container_child(&tasks, &root, &options);
         }
         libc::close(pipe[1]);
         assert!(child > 0);
@@ -180,7 +180,7 @@ fn by_prototype(image: &Path, layer: &Path, parent: &str) -> f64 {
 /// # Safety
 ///
 /// Must be called in a child process that shares no memory with its parent.
-unsafe fn be_the_container(tasks: &[PathBuf], root: &Path, options: &str) -> ! {
+unsafe fn run_container_child(tasks: &[PathBuf], root: &Path, options: &str) -> ! {
     let text = |text: &str| CString::new(text).unwrap();
     let mount = |source: &str, target: &Path, kind: &str, flags: libc::c_ulong, data: &str| {
         let target = text(target.to_str().unwrap());
@@ -211,8 +211,8 @@ unsafe fn be_the_container(tasks: &[PathBuf], root: &Path, options: &str) -> ! {
     mount("overlay", root, "overlay", 0, options);
     mount("proc", &root.join("proc"), "proc", plain, "");
     mount("tmpfs", &root.join("dev"), "tmpfs", libc::MS_NOSUID, "mode=755");
-    for folder in ["pts", "shm", "mqueue"] {
-        fs::create_dir(root.join("dev").join(folder)).unwrap();
+    for dir in ["pts", "shm", "mqueue"] {
+        fs::create_dir(root.join("dev").join(dir)).unwrap();
     }
     mount("devpts", &root.join("dev/pts"), "devpts", 0, "newinstance,ptmxmode=0666");
     mount("shm", &root.join("dev/shm"), "tmpfs", plain, "mode=1777");
@@ -224,9 +224,9 @@ unsafe fn be_the_container(tasks: &[PathBuf], root: &Path, options: &str) -> ! {
         unsafe { libc::mknod(path.as_ptr(), libc::S_IFCHR | 0o666, libc::makedev(1, minor)) };
     }
     let allow = libc::sock_filter { code: 0x06, jt: 0, jf: 0, k: 0x7fff_0000 };
-    let mut filter = vec![libc::sock_filter { code: 0x20, jt: 0, jf: 0, k: 0 }; FILTER - 1];
+    let mut filter = vec![libc::sock_filter { code: 0x20, jt: 0, jf: 0, k: 0 }; FILTER_LEN - 1];
     filter.push(allow);
-    let program = libc::sock_fprog { len: FILTER as u16, filter: filter.as_mut_ptr() };
+    let program = libc::sock_fprog { len: FILTER_LEN as u16, filter: filter.as_mut_ptr() };
     let here = text(root.to_str().unwrap());
     let (name, end) = (c"/bin/true", null());
     let args = [name.as_ptr(), end];

@@ -27,26 +27,26 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
 use oci_spec::runtime::Mount;
 use serde::{Deserialize, Serialize};
-use shoal_files::Folder;
+use shoal_files::SafeDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
+pub(crate) use active_copies::ActiveCopies;
 use active_copies::Copier;
-pub(crate) use active_copies::Copies;
 pub use error::ArchiveError;
 use input::Input;
-pub use mount_sources::Origins;
+pub use mount_sources::MountSources;
 
 use crate::error::{Context, SetupError};
 use crate::init::enter_user_namespace;
 use crate::init::masked_paths::hide;
 use crate::init::mounts::{bind, mount_overlay, mount_root};
-use crate::init::nested_mounts::Nesting;
+use crate::init::nested_mounts::MountTracker;
 use crate::init_config::{IdRange, Rootfs};
 use crate::launch::user_namespace;
-use crate::rootfs::path_resolver::View;
-use crate::rootfs::root_dir::NotMade;
-use crate::rootfs::upperdir_lock::{self, Mounted};
+use crate::rootfs::path_resolver::PathResolver;
+use crate::rootfs::root_dir::CreateDenied;
+use crate::rootfs::upperdir_lock::{self, UpperdirLock};
 use crate::{shim, shim_protocol, sys};
 
 /// The `argv[0]` of the helper process.
@@ -74,7 +74,7 @@ pub enum Archive {
         /// Whether to preserve the owners in the archive. Otherwise files are owned by root.
         keep_owners: bool,
         /// Whether the destination must be an existing directory.
-        must_be_folder: bool,
+        must_be_dir: bool,
     },
 }
 
@@ -96,14 +96,14 @@ pub struct StoppedFiles {
 
 /// How the helper reaches a container's filesystem.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Files {
+pub(crate) enum ContainerFs {
     Running {
         /// The PID of the container's init process.
         pid: libc::pid_t,
         /// The inode of its mount namespace, to detect PID reuse.
         namespace: u64,
         /// The process start time, because namespace inodes are reused too.
-        born: u64,
+        start_time: u64,
         /// The path of the rootfs without submounts.
         bare_root: PathBuf,
         /// The device and inode of `bare_root`. Its path goes through the shim's PID, and the
@@ -114,16 +114,16 @@ pub(crate) enum Files {
     Stopped(StoppedFiles, PathBuf),
 }
 
-impl Files {
+impl ContainerFs {
     /// Identifies a running container's filesystem. Returns `None` if the process has exited.
-    pub(crate) fn of(pid: u32, dir: &Path) -> Option<Self> {
+    pub(crate) fn running(pid: u32, dir: &Path) -> Option<Self> {
         let pid = pid as libc::pid_t;
         let bare_root = dir.join(shim::BARE_ROOT);
         let root_identity = identity(fs::metadata(&bare_root));
         Some(Self::Running {
             pid,
             namespace: mount_namespace(pid).ok()?,
-            born: birth(pid)?,
+            start_time: process_start_time(pid)?,
             root_identity,
             bare_root,
         })
@@ -135,7 +135,7 @@ fn identity(found: io::Result<fs::Metadata>) -> Option<(u64, u64)> {
 }
 
 /// Returns a process's start time in ticks since boot (proc_pid_stat(5), `starttime`).
-fn birth(pid: libc::pid_t) -> Option<u64> {
+fn process_start_time(pid: libc::pid_t) -> Option<u64> {
     let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
     // Skip the command name, which may contain any character.
     let fields = stat.rsplit(|byte| *byte == b')').next()?;
@@ -162,11 +162,11 @@ impl ArchiveProcess {
     /// if the helper has to mount it.
     pub(crate) async fn start(
         program: &Path,
-        files: &Files,
-        (layer, claim): (&Path, Option<Mounted>),
+        files: &ContainerFs,
+        (layer, claim): (&Path, Option<UpperdirLock>),
         archive: &Archive,
-        origins: &Origins,
-        copies: &Copies,
+        sources: &MountSources,
+        copies: &ActiveCopies,
     ) -> io::Result<Self> {
         let mut command = Command::new(program);
         command.arg0(NAME).env_clear().current_dir("/").kill_on_drop(true);
@@ -177,13 +177,13 @@ impl ArchiveProcess {
         let copier = copies.add(layer, sys::Process::find(pid)?, claim)?;
         // Send the request on stdin, because arguments are limited in size and visible to local
         // users.
-        let work = shim_protocol::frame(
+        let request = shim_protocol::frame(
             shim_protocol::OK,
-            &serde_json::to_vec(&(files, layer, archive, origins))?,
+            &serde_json::to_vec(&(files, layer, archive, sources))?,
         );
         if let Some(input) = &mut child.stdin {
             // If the helper does not read the request, its exit status explains why.
-            let _ = input.write_all(&work).await;
+            let _ = input.write_all(&request).await;
         }
         Ok(Self { child, _copier: copier })
     }
@@ -203,42 +203,45 @@ impl ArchiveProcess {
     /// # Errors
     ///
     /// Returns the helper's error if the operation did not complete.
-    pub async fn end(mut self) -> Result<(), ArchiveError> {
+    pub async fn wait(mut self) -> Result<(), ArchiveError> {
         drop((self.child.stdin.take(), self.child.stdout.take()));
-        let mut said = Vec::new();
+        let mut report = Vec::new();
         if let Some(mut stderr) = self.child.stderr.take() {
             // Use whatever output could be read.
-            let _ = stderr.read_to_end(&mut said).await;
+            let _ = stderr.read_to_end(&mut report).await;
         }
-        let status =
-            self.child.wait().await.map_err(|error| ArchiveError::Ended(error.to_string()))?;
+        let status = self
+            .child
+            .wait()
+            .await
+            .map_err(|error| ArchiveError::HelperFailed(error.to_string()))?;
         if status.success() {
             return Ok(());
         }
         if status.signal() == Some(libc::SIGTERM) {
-            return Err(ArchiveError::Overtaken);
+            return Err(ArchiveError::Aborted);
         }
-        let said = serde_json::from_slice(&said);
-        Err(said.unwrap_or_else(|_| ArchiveError::Ended(status.to_string())))
+        let report = serde_json::from_slice(&report);
+        Err(report.unwrap_or_else(|_| ArchiveError::HelperFailed(status.to_string())))
     }
 }
 
 /// Runs the archive operation and exits if this process was started as the helper. Errors are
 /// written to standard error as JSON.
-pub(crate) fn run_if_asked() {
+pub(crate) fn run_if_helper() {
     if std::env::args_os().next().is_none_or(|name| name != NAME) {
         return;
     }
-    let done = match read_work() {
-        Ok((files, layer, archive, origins)) => run(&files, &layer, &archive, &origins),
-        Err(error) => Err(ArchiveError::Ended(error.to_string())),
+    let done = match read_request() {
+        Ok((files, layer, archive, sources)) => run(&files, &layer, &archive, &sources),
+        Err(error) => Err(ArchiveError::HelperFailed(error.to_string())),
     };
     let code = match done {
         Ok(()) => 0,
         Err(error) => {
-            let words = serde_json::to_vec(&error).unwrap_or_default();
+            let stringify = serde_json::to_vec(&error).unwrap_or_default();
             // This fails only if the agent is no longer listening.
-            let _ = io::stderr().write_all(&words);
+            let _ = io::stderr().write_all(&stringify);
             1
         }
     };
@@ -246,56 +249,59 @@ pub(crate) fn run_if_asked() {
 }
 
 /// Reads the request from standard input. The read is unbuffered because an archive may follow.
-fn read_work() -> io::Result<(Files, PathBuf, Archive, Origins)> {
+fn read_request() -> io::Result<(ContainerFs, PathBuf, Archive, MountSources)> {
     let mut input = fs::File::from(io::stdin().as_fd().try_clone_to_owned()?);
     Ok(serde_json::from_slice(&shim_protocol::read_frame(&mut input)?.1)?)
 }
 
 fn run(
-    files: &Files,
+    files: &ContainerFs,
     layer: &Path,
     archive: &Archive,
-    origins: &Origins,
+    sources: &MountSources,
 ) -> Result<(), ArchiveError> {
-    let written =
-        origins.written().map_err(|error| ArchiveError::Unreachable(error.to_string()))?;
+    let writable =
+        sources.writable_dirs().map_err(|error| ArchiveError::Unreachable(error.to_string()))?;
     let root = enter(files, layer, *archive == Archive::Export)
         .map_err(|error| ArchiveError::Unreachable(error.to_string()))?;
-    let root = View::of(root).with_written(written);
+    let root = PathResolver::new(root).with_writable(writable);
     match archive {
         Archive::Pack { path, follow } => pack::pack(&root, path, *follow, io::stdout().lock()),
         Archive::Export => pack::pack(&root, Path::new("/."), false, io::stdout().lock()),
-        Archive::Unpack { path, keep_owners, must_be_folder } => {
-            let input = Input::new().map_err(|error| ArchiveError::Ended(error.to_string()))?;
-            let done = unpack::unpack(&root, path, *keep_owners, *must_be_folder, &input);
-            done.map_err(|error| if input.is_over() { ArchiveError::Overtaken } else { error })
+        Archive::Unpack { path, keep_owners, must_be_dir } => {
+            let input =
+                Input::new().map_err(|error| ArchiveError::HelperFailed(error.to_string()))?;
+            let done = unpack::unpack(&root, path, *keep_owners, *must_be_dir, &input);
+            done.map_err(|error| if input.is_terminated() { ArchiveError::Aborted } else { error })
         }
     }
 }
 
 /// Chroots into the container's rootfs and opens it. `bare` excludes the container's mounts.
-fn enter(files: &Files, layer: &Path, bare: bool) -> Result<Folder, SetupError> {
+fn enter(files: &ContainerFs, layer: &Path, bare: bool) -> Result<SafeDir, SetupError> {
     // Prevent containers in the host PID namespace from inspecting this process.
     sys::prctl(libc::PR_SET_DUMPABLE, 0)?;
     // Hold the layer lock until this process exits, even if the agent exits first.
     std::mem::forget(upperdir_lock::share(layer)?);
-    let mut kept = None;
+    let mut bare_tree = None;
     let mut user = None;
     match files {
-        Files::Running { pid, namespace, born, bare_root, root_identity } => {
+        ContainerFs::Running { pid, namespace, start_time, bare_root, root_identity } => {
             // Open the root before verifying the container, so that its device number cannot be
             // reused in between.
             let opened = bare.then(|| fs::File::open(bare_root));
             let users = sys::namespace_of(pid, "user");
-            let mounts = sys::namespace_of(pid, "mnt").ok().filter(|_| birth(*pid) == Some(*born));
+            let mounts = sys::namespace_of(pid, "mnt")
+                .ok()
+                .filter(|_| process_start_time(*pid) == Some(*start_time));
             let Some(mounts) = mounts.filter(|found| inode(found).ok() == Some(*namespace)) else {
                 return Err(SetupError::ContainerExited);
             };
-            kept = opened.transpose()?;
-            let is_its = |root: &fs::File| {
+            bare_tree = opened.transpose()?;
+            let is_same_root = |root: &fs::File| {
                 root_identity.is_some() && identity(root.metadata()) == *root_identity
             };
-            if !kept.as_ref().is_none_or(is_its) {
+            if !bare_tree.as_ref().is_none_or(is_same_root) {
                 return Err(SetupError::ShimExited);
             }
             // The kernel may not support user namespaces.
@@ -306,7 +312,7 @@ fn enter(files: &Files, layer: &Path, bare: bool) -> Result<Folder, SetupError> 
             setns(&mounts, CloneFlags::CLONE_NEWNS)?;
             nix::unistd::chdir("/")?;
         }
-        Files::Stopped(files, at) => {
+        ContainerFs::Stopped(files, at) => {
             user = mount_stopped(files, at, bare)?;
             nix::unistd::chdir(at)?;
         }
@@ -317,8 +323,8 @@ fn enter(files: &Files, layer: &Path, bare: bool) -> Result<Folder, SetupError> 
     let none = None::<&str>;
     unshare(CloneFlags::CLONE_NEWNS)?;
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none)?;
-    let tree = match (kept, bare) {
-        (Some(kept), _) => kept.into(),
+    let tree = match (bare_tree, bare) {
+        (Some(bare_tree), _) => bare_tree.into(),
         (None, true) => sys::clone_mount(Path::new("."), false)?,
         // Use the attached tree: on a detached mount, a symlink with excess `..` components would
         // fail to resolve.
@@ -334,7 +340,7 @@ fn enter(files: &Files, layer: &Path, bare: bool) -> Result<Folder, SetupError> 
         // Join the user namespace so that owners match the container's view.
         enter_user_namespace(handle.as_fd())?;
     }
-    Ok(Folder::at(Path::new("/"))?)
+    Ok(SafeDir::from_path(Path::new("/"))?)
 }
 
 /// Mounts a stopped container's filesystem as it would be at runtime. Returns the user namespace of
@@ -350,8 +356,8 @@ fn mount_stopped(
     if bare {
         return mount_overlay(at, &files.rootfs).map(|()| None);
     }
-    let user = files.users.map(|ids| user_namespace::make(ids, 0)).transpose()?;
-    let user = user.map(|made| made.user);
+    let user = files.users.map(|ids| user_namespace::create(ids, 0)).transpose()?;
+    let user = user.map(|created| created.user);
     let handle = user.as_ref().map(AsFd::as_fd);
     if user.is_some() {
         // Scratch space for the ID-mapped layers. The rootfs is mounted over it.
@@ -359,7 +365,7 @@ fn mount_stopped(
     }
     let root = mount_root(at, &files.rootfs, at, files.users.zip(handle))?;
     let targets = files.mounts.iter().map(Mount::destination);
-    let mut nesting = Nesting::of(targets.cloned());
+    let mut nesting = MountTracker::new(targets.cloned());
     let mut in_memory = Vec::new();
     for mount in &files.mounts {
         match bind(&root, &mut nesting, mount, handle) {
@@ -367,7 +373,7 @@ fn mount_stopped(
             // directory.
             Err(error)
                 if matches!(error.raw_os_error(), Some(libc::EROFS | libc::EXDEV))
-                    || NotMade::is(&error) => {}
+                    || CreateDenied::is(&error) => {}
             Err(error) => {
                 return Err(SetupError::during(
                     format!("mount {}", mount.destination().display()),

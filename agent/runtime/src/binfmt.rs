@@ -18,27 +18,27 @@ use nix::sched::{CloneFlags, unshare};
 
 use crate::sys::{attach_mount, clone_mount, restrict_mount};
 
-const RULES: &str = "/proc/sys/fs/binfmt_misc";
+const BINFMT_DIR: &str = "/proc/sys/fs/binfmt_misc";
 /// A mode bit, ignored by the kernel, that marks a rule as protected by an agent. Rules registered
 /// by other programs lack it.
-const DONE: u32 = libc::S_ISVTX;
+const PROTECTED_BIT: u32 = libc::S_ISVTX;
 /// The name of the temporary rule that stays active while a rule is being replaced.
-const DOUBLE: &str = "shoal-meanwhile";
+const TEMP_RULE: &str = "shoal-meanwhile";
 
 /// The inodes of the rules that have already been examined.
-static LEFT: Mutex<Vec<u64>> = Mutex::new(Vec::new());
+static EXAMINED: Mutex<Vec<u64>> = Mutex::new(Vec::new());
 
 /// Protects the binfmt_misc rules that were added since the last call. Warns once about each rule
 /// that cannot be protected.
 pub fn protect_emulators() {
-    let mut left = LEFT.lock().unwrap_or_else(PoisonError::into_inner);
-    let rules = fs::read_dir(RULES).into_iter().flatten().flatten();
+    let mut examined = EXAMINED.lock().unwrap_or_else(PoisonError::into_inner);
+    let rules = fs::read_dir(BINFMT_DIR).into_iter().flatten().flatten();
     let found = rules.filter_map(|rule| Some((rule.path(), rule.metadata().ok()?)));
-    let found: Vec<_> = found.filter(|(_, found)| found.mode() & DONE == 0).collect();
-    left.retain(|inode| found.iter().any(|(_, found)| found.ino() == *inode));
+    let found: Vec<_> = found.filter(|(_, found)| found.mode() & PROTECTED_BIT == 0).collect();
+    examined.retain(|inode| found.iter().any(|(_, found)| found.ino() == *inode));
     // The newest rules are listed and matched first. Iterate in reverse to preserve that order.
     for (path, found) in found.iter().rev() {
-        if left.contains(&found.ino()) {
+        if examined.contains(&found.ino()) {
             continue;
         }
         // Do not record a disabled rule, because it may be enabled later.
@@ -56,7 +56,7 @@ pub fn protect_emulators() {
                  can modify it"
             ),
         }
-        left.push(found.ino());
+        examined.push(found.ino());
     }
 }
 
@@ -93,24 +93,28 @@ impl Rule {
         match File::options().write(true).open(&self.interpreter) {
             Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => {}
             Err(error) => return Err(error),
-            Ok(_) => return Err(io::Error::other("the file at the interpreter path is not the file that the rule uses")),
+            Ok(_) => {
+                return Err(io::Error::other(
+                    "the file at the interpreter path is not the file that the rule uses",
+                ));
+            }
         }
-        let apart = || {
+        let in_private_ns = || {
             unshare(CloneFlags::CLONE_NEWNS)?;
             let none = None::<&str>;
             mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none)?;
             let copy = clone_mount(&self.interpreter, false)?;
             restrict_mount(copy.as_fd(), MsFlags::MS_RDONLY, false)?;
             attach_mount(copy.as_fd(), File::open(&self.interpreter)?.as_fd())?;
-            self.register_anew(path)
+            self.reregister(path)
         };
         thread::scope(|scope| {
-            let done = thread::Builder::new().spawn_scoped(scope, apart)?.join();
+            let done = thread::Builder::new().spawn_scoped(scope, in_private_ns)?.join();
             done.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         })
     }
 
-    fn register_anew(&self, path: &Path) -> io::Result<()> {
+    fn reregister(&self, path: &Path) -> io::Result<()> {
         let write = |path: &Path, text: &str| {
             File::options().write(true).open(path)?.write_all(text.as_bytes())
         };
@@ -119,21 +123,21 @@ impl Rule {
             // The first character is the field separator.
             let line = format!("\u{1f}{name}\u{1f}{}", self.fields.join("\u{1f}"));
             write(&path.with_file_name("register"), &line)?;
-            fs::set_permissions(path, Permissions::from_mode(0o644 | DONE))
+            fs::set_permissions(path, Permissions::from_mode(0o644 | PROTECTED_BIT))
         };
         // Lock out other agents on this host. Unprivileged users cannot open this file.
-        let alone = File::options().write(true).open(path.with_file_name("register"))?;
-        alone.lock()?;
-        if fs::metadata(path)?.mode() & DONE != 0 {
+        let lock = File::options().write(true).open(path.with_file_name("register"))?;
+        lock.lock()?;
+        if fs::metadata(path)?.mode() & PROTECTED_BIT != 0 {
             return Ok(());
         }
-        let double = path.with_file_name(DOUBLE);
+        let temp = path.with_file_name(TEMP_RULE);
         // A killed agent may have left its temporary rule behind.
-        let _ = write(&double, "-1");
-        register(&double)?;
+        let _ = write(&temp, "-1");
+        register(&temp)?;
         write(path, "-1")?;
         register(path)?;
-        write(&double, "-1")
+        write(&temp, "-1")
     }
 }
 
@@ -148,7 +152,11 @@ mod tests {
         assert_eq!(fields(magic).unwrap(), r"M:2:\x7f\x45:\xff\xfe:/bin/qemu:POF");
         let extension = "enabled\ninterpreter /bin/java\nflags: F\nextension .jar\n";
         assert_eq!(fields(extension).unwrap(), "E::jar::/bin/java:F");
-        assert_eq!(fields(&magic.replace("POF", "PO")), None, "without the F flag the interpreter comes from the container");
+        assert_eq!(
+            fields(&magic.replace("POF", "PO")),
+            None,
+            "without the F flag the interpreter comes from the container"
+        );
         assert_eq!(fields("enabled\n"), None);
     }
 }

@@ -51,9 +51,9 @@ pub(crate) struct Hierarchy {
     pub(crate) v2: bool,
     /// Whether this is a v2 hierarchy that enforces resource limits. On hybrid hosts it has few or
     /// no controllers.
-    in_charge: bool,
+    enforces_limits: bool,
     /// Whether this hierarchy controls device access. v2 needs no controller for that.
-    rules_devices: bool,
+    controls_devices: bool,
 }
 
 /// The host's hierarchies.
@@ -68,9 +68,9 @@ const CONTROLLERS: [&str; 11] = [
     "net_prio", "hugetlb",
 ];
 /// How long to retry removing a cgroup whose processes are still being reaped.
-const BUSY_PATIENCE: Duration = Duration::from_secs(5);
+const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for all processes to freeze.
-const FREEZE_PATIENCE: Duration = Duration::from_secs(10);
+const FREEZE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Cgroups {
     /// Detects the mounted hierarchies. `parent` is the cgroup, relative to each hierarchy's root,
@@ -78,10 +78,10 @@ impl Cgroups {
     pub(crate) fn detect(parent: &str) -> Result<Self, RuntimeError> {
         let mounts =
             MountTable::read().map_err(RuntimeError::io("read", Path::new(MountTable::FILE)))?;
-        Self::among(&mounts, parent)
+        Self::from_mounts(&mounts, parent)
     }
 
-    fn among(mounts: &MountTable, parent: &str) -> Result<Self, RuntimeError> {
+    fn from_mounts(mounts: &MountTable, parent: &str) -> Result<Self, RuntimeError> {
         let mut hierarchies: Vec<Hierarchy> =
             mounts.entries().iter().filter_map(hierarchy).collect();
         if hierarchies.is_empty() {
@@ -91,15 +91,15 @@ impl Cgroups {
         }
         // On a v2-only host the hierarchy enforces limits, whichever controllers are delegated to
         // it.
-        let is_alone = hierarchies.iter().all(|hierarchy| hierarchy.v2);
-        let has_devices = hierarchies.iter().any(|hierarchy| hierarchy.rules_devices);
+        let is_unified = hierarchies.iter().all(|hierarchy| hierarchy.v2);
+        let has_devices = hierarchies.iter().any(|hierarchy| hierarchy.controls_devices);
         for one in hierarchies.iter_mut().filter(|hierarchy| hierarchy.v2) {
-            one.in_charge =
-                is_alone || ["memory", "cpu"].iter().any(|name| offers(&one.mount, name));
-            one.rules_devices = one.in_charge || !has_devices;
+            one.enforces_limits =
+                is_unified || ["memory", "cpu"].iter().any(|name| has_controller(&one.mount, name));
+            one.controls_devices = one.enforces_limits || !has_devices;
         }
         // Without device control, containers could open the host's disks.
-        if !hierarchies.iter().any(|hierarchy| hierarchy.rules_devices) {
+        if !hierarchies.iter().any(|hierarchy| hierarchy.controls_devices) {
             return Err(RuntimeError::Invalid(
                 "no cgroup hierarchy can restrict device access; mount cgroup2 or the v1 devices \
                  controller under /sys/fs/cgroup"
@@ -130,15 +130,15 @@ impl Cgroups {
         limits: Option<&LinuxResources>,
     ) -> Result<Group, RuntimeError> {
         let group = self.group(id, parent);
-        let made = self.make(&group, limits);
-        if made.is_err() {
+        let created = self.set_up(&group, limits);
+        if created.is_err() {
             // Report the original error rather than a cleanup error.
             let _ = group.delete();
         }
-        made.map(|()| group)
+        created.map(|()| group)
     }
 
-    fn make(&self, group: &Group, limits: Option<&LinuxResources>) -> Result<(), RuntimeError> {
+    fn set_up(&self, group: &Group, limits: Option<&LinuxResources>) -> Result<(), RuntimeError> {
         for (hierarchy, path) in &group.paths {
             if hierarchy.v2 {
                 enable_controllers(&hierarchy.mount, path)?;
@@ -186,19 +186,21 @@ impl Cgroups {
     }
 }
 
-fn hierarchy(MountEntry { root, place, kind, options, .. }: &MountEntry) -> Option<Hierarchy> {
+fn hierarchy(
+    MountEntry { root, mount_point, fs_type, options, .. }: &MountEntry,
+) -> Option<Hierarchy> {
     // Skip bind mounts of individual cgroups, as found inside containers.
-    if root != Path::new("/") || !place.starts_with("/sys/fs/cgroup") {
+    if root != Path::new("/") || !mount_point.starts_with("/sys/fs/cgroup") {
         return None;
     }
-    let mount = place.clone();
-    match kind.as_str() {
+    let mount = mount_point.clone();
+    match fs_type.as_str() {
         "cgroup2" => Some(Hierarchy {
             mount,
             controllers: Vec::new(),
             v2: true,
-            in_charge: false,
-            rules_devices: false,
+            enforces_limits: false,
+            controls_devices: false,
         }),
         "cgroup" => {
             let controllers = options.split(',').filter(|name| CONTROLLERS.contains(name));
@@ -206,8 +208,8 @@ fn hierarchy(MountEntry { root, place, kind, options, .. }: &MountEntry) -> Opti
                 mount,
                 controllers: controllers.map(str::to_owned).collect(),
                 v2: false,
-                in_charge: false,
-                rules_devices: options.split(',').any(|name| name == "devices"),
+                enforces_limits: false,
+                controls_devices: options.split(',').any(|name| name == "devices"),
             })
         }
         _ => None,
@@ -299,39 +301,43 @@ impl Group {
     /// Freezes or thaws all processes in the cgroup. A process in a long system call delays
     /// freezing. On timeout, the cgroup is thawed again.
     pub(crate) fn freeze(&self, frozen: bool) -> Result<(), RuntimeError> {
-        let Some((file, word, other)) = self.freezer() else {
-            let why = "this host has no cgroup freezer: containers can't be paused";
-            return Err(RuntimeError::Invalid(why.to_owned()));
+        let Some((file, freeze_value, thaw_value)) = self.freezer() else {
+            let message = "this host has no cgroup freezer: containers can't be paused";
+            return Err(RuntimeError::Invalid(message.to_owned()));
         };
-        let say = |word| fs::write(&file, word).map_err(RuntimeError::io("write", &file));
+        let set_state =
+            |freeze_value| fs::write(&file, freeze_value).map_err(RuntimeError::io("write", &file));
         if !frozen {
-            return say(other);
+            return set_state(thaw_value);
         }
         // v2 reports the state in a separate file (cgroup-v2.rst, "cgroup.freeze").
-        let (told, done) = match word {
+        let (status_file, done) = match freeze_value {
             "1" => (file.with_file_name("cgroup.events"), "frozen 1"),
-            _ => (file.clone(), word),
+            _ => (file.clone(), freeze_value),
         };
-        let (until, mut pause) = (Instant::now() + FREEZE_PATIENCE, Duration::from_micros(100));
-        while Instant::now() < until {
+        let (deadline, mut pause) = (Instant::now() + FREEZE_TIMEOUT, Duration::from_micros(100));
+        while Instant::now() < deadline {
             // Repeat the write, because v1 can miss a newly forked process.
-            say(word)?;
-            if fs::read_to_string(&told).is_ok_and(|text| text.lines().any(|line| line == done)) {
+            set_state(freeze_value)?;
+            if fs::read_to_string(&status_file)
+                .is_ok_and(|text| text.lines().any(|line| line == done))
+            {
                 return Ok(());
             }
             std::thread::sleep(pause);
             pause = (pause * 2).min(Duration::from_millis(50));
         }
-        say(other)?;
-        let why = "timed out pausing the container: one of its processes is blocked in the kernel";
-        Err(RuntimeError::Invalid(why.to_owned()))
+        set_state(thaw_value)?;
+        let message =
+            "timed out pausing the container: one of its processes is blocked in the kernel";
+        Err(RuntimeError::Invalid(message.to_owned()))
     }
 
     pub(crate) fn is_frozen(&self) -> bool {
-        let Some((file, word, _)) = self.freezer() else { return false };
+        let Some((file, freeze_value, _)) = self.freezer() else { return false };
         let text = fs::read_to_string(file).unwrap_or_default();
         // v1 reports FREEZING until the last process has stopped.
-        text.trim() == word || text.trim() == "FREEZING"
+        text.trim() == freeze_value || text.trim() == "FREEZING"
     }
 
     /// Returns the freezer's control file and the values that freeze and thaw it.
@@ -340,8 +346,8 @@ impl Group {
             if hierarchy.controllers.iter().any(|name| name == "freezer") {
                 return Some((path.join("freezer.state"), "FROZEN", "THAWED"));
             }
-            let alone = hierarchy.v2 && self.mode == CgroupMode::V2;
-            alone.then(|| (path.join("cgroup.freeze"), "1", "0"))
+            let is_unified = hierarchy.v2 && self.mode == CgroupMode::V2;
+            is_unified.then(|| (path.join("cgroup.freeze"), "1", "0"))
         })
     }
 
@@ -373,7 +379,7 @@ impl Group {
 
     /// Kills any remaining processes and removes the cgroup. Succeeds if it does not exist.
     pub(crate) fn delete(&self) -> Result<(), RuntimeError> {
-        let until = Instant::now() + BUSY_PATIENCE;
+        let deadline = Instant::now() + BUSY_TIMEOUT;
         let mut pause = Duration::from_millis(1);
         for (hierarchy, path) in &self.paths {
             loop {
@@ -381,7 +387,7 @@ impl Group {
                     Ok(()) => break,
                     Err(error)
                         if error.kind() == io::ErrorKind::ResourceBusy
-                            && Instant::now() < until =>
+                            && Instant::now() < deadline =>
                     {
                         self.kill().map_err(RuntimeError::io("kill cgroup", path))?;
                         if !hierarchy.v2 {
@@ -406,7 +412,7 @@ fn write(path: &Path, file: &str, value: impl ToString) -> Result<(), RuntimeErr
 }
 
 /// Returns whether `controller` is available in a v2 cgroup.
-fn offers(path: &Path, controller: &str) -> bool {
+fn has_controller(path: &Path, controller: &str) -> bool {
     let all = fs::read_to_string(path.join("cgroup.controllers")).unwrap_or_default();
     all.split_whitespace().any(|name| name == controller)
 }
@@ -433,8 +439,8 @@ mod tests {
                 format!("1 0 0:1 / /sys/fs/cgroup/{name} rw - {kind} cgroup rw,{name}\n")
             };
             let mounts = MountTable::parse(names.iter().map(line).collect::<String>().as_bytes());
-            let found = Cgroups::among(&mounts, "").ok()?;
-            Some(found.hierarchies.iter().map(|one| one.rules_devices).collect::<Vec<_>>())
+            let found = Cgroups::from_mounts(&mounts, "").ok()?;
+            Some(found.hierarchies.iter().map(|one| one.controls_devices).collect::<Vec<_>>())
         };
         assert_eq!(ruling(&["memory", "devices", "second"]), Some(vec![false, true, false]));
         assert_eq!(ruling(&["memory", "second"]), Some(vec![false, true]));

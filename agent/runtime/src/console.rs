@@ -90,8 +90,8 @@ impl ConsoleWriter {
     pub async fn send(&mut self, input: &ConsoleInput) -> io::Result<()> {
         match input {
             ConsoleInput::Data(bytes) => {
-                for piece in bytes.chunks(64 << 10) {
-                    self.0.write_all(&shim_protocol::frame(stream::INPUT, piece)).await?;
+                for chunk in bytes.chunks(64 << 10) {
+                    self.0.write_all(&shim_protocol::frame(stream::INPUT, chunk)).await?;
                 }
                 Ok(())
             }

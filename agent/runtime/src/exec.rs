@@ -32,7 +32,7 @@ impl ExecProcess {
     /// Fails if the process has exited or the signal is invalid.
     pub fn signal(&self, number: i32) -> io::Result<()> {
         let process = &self.process;
-        if has_ended(process) {
+        if has_exited(process) {
             return Err(io::Error::from_raw_os_error(libc::ESRCH));
         }
         match number {
@@ -44,7 +44,7 @@ impl ExecProcess {
     }
 }
 
-fn has_ended(process: &Process) -> bool {
+fn has_exited(process: &Process) -> bool {
     let mut fds = [PollFd::new(process.as_fd(), PollFlags::POLLIN)];
     poll(&mut fds, PollTimeout::ZERO).is_ok_and(|ended| ended > 0)
 }

@@ -30,13 +30,13 @@ use nix::sched::{CloneFlags, setns, unshare};
 use crate::error::{Context, SetupError};
 use crate::init_config::Plan;
 use crate::launch::mount_lock;
-use crate::launch::namespace_fds::Joined;
+use crate::launch::namespace_fds::SharedNamespaces;
 use crate::launch::settings::Settings;
 use crate::launch::user_namespace::UserNamespace;
 use crate::rootfs::root_dir::Root;
 use crate::sys::{self, Successor};
-use nested_mounts::Nesting;
-use process::{Crossing, ExecFailure, NOT_EXECUTABLE, Prepared};
+use nested_mounts::MountTracker;
+use process::{ExecFailure, NOT_EXECUTABLE, PidNsEntry, Prepared};
 use terminal::Terminal;
 
 /// Message that carries the master side of the container's terminal.
@@ -52,40 +52,41 @@ pub(crate) const START: u8 = b'S';
 
 /// Sets up the container and execs its command.
 ///
-/// `words` carries messages from the shim. Status is sent on `setting_up` before the start message
-/// and on `report` afterwards. If the container joins another container's PID namespace, the
-/// command runs as `successor` and this process stays outside.
+/// `control` carries messages from the shim. Status is sent on `setup_socket` before the start
+/// message and on `report` afterwards. If the container joins another container's PID namespace,
+/// the command runs as `successor` and this process stays outside.
 pub(crate) fn run(
     settings: &Settings,
-    words: OwnedFd,
-    (mut setting_up, report): (UnixStream, OwnedFd),
+    control: OwnedFd,
+    (mut setup_socket, report): (UnixStream, OwnedFd),
     user: Option<UserNamespace>,
-    joined: Joined,
+    joined: SharedNamespaces,
     successor: Option<Successor>,
 ) -> ! {
     sys::set_name(c"init");
     sys::set_command_line("init");
-    let (mut words, mut report) = (File::from(words), File::from(report));
-    let (prepared, terminal) = match prepare(settings, &setting_up, user, joined) {
+    let (mut control, mut report) = (File::from(control), File::from(report));
+    let (prepared, terminal) = match prepare(settings, &setup_socket, user, joined) {
         Ok(prepared) => prepared,
-        Err(error) => fail(&mut setting_up, FAILED, &error.to_string()),
+        Err(error) => fail(&mut setup_socket, FAILED, &error.to_string()),
     };
-    let mut word = [0];
-    let told = setting_up.write_all(&[READY]).and_then(|()| words.read_exact(&mut word));
-    if told.is_err() || word[0] != START {
+    let mut reply = [0];
+    let handshake = setup_socket.write_all(&[READY]).and_then(|()| control.read_exact(&mut reply));
+    if handshake.is_err() || reply[0] != START {
         // The shim has exited or cancelled the start, so there is no need to report.
         sys::exit_now(1);
     }
     // Close these now: a tracer could take them, and a socket gives access to its creator
     // (SO_PEERPIDFD).
-    drop((words, setting_up));
-    let crossing = successor.map(|command| Crossing { command, terminal: terminal.is_some() });
+    drop((control, setup_socket));
+    let pid_ns_entry =
+        successor.map(|command| PidNsEntry { command, terminal: terminal.is_some() });
     if let Some(terminal) = terminal {
-        let taken = terminal::take_over(&terminal).and_then(|()| match &crossing {
+        let attached = terminal::attach_stdio(&terminal).and_then(|()| match &pid_ns_entry {
             Some(_) => Ok(()),
-            None => terminal::control().context("set the controlling terminal"),
+            None => terminal::set_controlling().context("set the controlling terminal"),
         });
-        if let Err(error) = taken {
+        if let Err(error) = attached {
             fail(&mut report, NOT_EXECUTABLE, &error.to_string());
         }
     }
@@ -94,7 +95,7 @@ pub(crate) fn run(
     if let Err(error) = sys::close_others(&[report.as_fd()]) {
         fail(&mut report, NOT_EXECUTABLE, &format!("close host file descriptors: {error}"));
     }
-    let ExecFailure { code, message } = prepared.exec(crossing.as_ref());
+    let ExecFailure { code, message } = prepared.exec(pid_ns_entry.as_ref());
     fail(&mut report, code, &message)
 }
 
@@ -111,7 +112,7 @@ fn prepare(
     settings: &Settings,
     report: &UnixStream,
     user: Option<UserNamespace>,
-    mut joined: Joined,
+    mut joined: SharedNamespaces,
 ) -> Result<(Prepared, Option<OwnedFd>), SetupError> {
     let dir = &settings.dir;
     settings.enter_v1_groups()?;
@@ -137,12 +138,12 @@ fn prepare(
     }
     let (root, nesting) =
         mounts::set_up(dir, &plan, user.as_ref().map(|user| user.user.as_fd()), joined)?;
-    let host = Root::own().context("open the host's root")?;
+    let host = Root::current().context("open the host's root")?;
     // A shared /proc may be read-only and does not contain this process.
     set_sysctls(if joins_processes { &host } else { &root }, &plan)?;
     host.procfs()
         .context("open the host's /proc")
-        .and_then(|own| process::announce(&plan, &own))?;
+        .and_then(|own| process::set_process_attrs(&plan, &own))?;
     drop(host);
     let prepared = process::prepare(&root, &plan)?;
     let terminal = match plan.terminal {
@@ -159,15 +160,15 @@ fn prepare(
     masked_paths::protect(&root, &nesting, &plan)?;
     drop(nesting);
     mounts::switch_root(&root)?;
-    hand_over_root(report).context("send the rootfs to the shim")?;
+    send_rootfs(report).context("send the rootfs to the shim")?;
     // With a user namespace, mounts are locked further below. A container that may mount already
     // controls the host and may need to unmount.
     if user.is_none() && !prepared.may_mount() {
-        let locked = mount_lock::lock(report).and_then(|()| Root::own());
+        let locked = mount_lock::lock(report).and_then(|()| Root::current());
         let root = locked.context("lock the mounts")?;
         // Reopen /dev/null, because the open descriptor belongs to the old mounts and no longer has
         // a path.
-        process::own_streams(&root, prepared.uid())?;
+        process::chown_stdio(&root, prepared.uid())?;
     }
     if let Some(processes) = processes {
         setns(processes, CloneFlags::CLONE_NEWPID).context("enter the shared PID namespace")?;
@@ -177,12 +178,12 @@ fn prepare(
         // A mount namespace owned by the user namespace locks the mounts created by host root.
         unshare(CloneFlags::CLONE_NEWNS).context("unshare the mount namespace")?;
     }
-    Ok((prepared, terminal.map(terminal::by_its_name)))
+    Ok((prepared, terminal.map(terminal::reopen_by_path)))
 }
 
 /// Sends the shim a mount of the rootfs without submounts, for exports. It cannot be obtained once
 /// the mounts are locked.
-fn hand_over_root(shim: &UnixStream) -> std::io::Result<()> {
+fn send_rootfs(shim: &UnixStream) -> std::io::Result<()> {
     let bare = sys::clone_mount(Path::new("/"), false)?;
     sys::restrict_mount(bare.as_fd(), MsFlags::MS_NODEV, false)?;
     sys::send_descriptor(shim, ROOT, bare.as_fd())
@@ -204,18 +205,18 @@ pub(crate) fn enter_user_namespace(handle: BorrowedFd<'_>) -> Result<(), SetupEr
 /// Opens the container's terminal and mounts it at /dev/console (runtime-spec, "process.terminal").
 fn open_console(
     root: &Root,
-    nesting: &Nesting,
+    nesting: &MountTracker,
     plan: &Plan,
     uid: u32,
 ) -> Result<Terminal, SetupError> {
     let size = plan.spec.process().as_ref().and_then(|process| process.console_size());
     let size = size.map_or((0, 0), |size| (size.width() as u16, size.height() as u16));
     let terminal = terminal::open(root, size)?;
-    let say = |error: std::io::Error| SetupError::during("set up /dev/console", error);
-    let uid = plan.ids.map_or(uid, |ids| ids.outside((uid, 0)).0);
+    let context = |error: std::io::Error| SetupError::during("set up /dev/console", error);
+    let uid = plan.ids.map_or(uid, |ids| ids.to_host((uid, 0)).0);
     nix::unistd::fchown(&terminal.slave, Some(nix::unistd::Uid::from_raw(uid)), None)
-        .map_err(|error| say(error.into()))?;
-    mounts::show_console(root, nesting, &terminal.slave).map_err(say)?;
+        .map_err(|error| context(error.into()))?;
+    mounts::mount_console(root, nesting, &terminal.slave).map_err(context)?;
     Ok(terminal)
 }
 

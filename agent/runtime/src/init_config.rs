@@ -42,17 +42,18 @@ impl IdRange {
     /// IDs are never mapped into a container, whose root user could otherwise give a local user a
     /// setuid binary with such an ID. The range follows the one that systemd reserves for
     /// containers.
-    pub const OWNERS: Self = Self { uid: 0x7000_0000, gid: 0x7000_0000, count: 0x100_0000 };
+    pub const NAMESPACE_OWNERS: Self =
+        Self { uid: 0x7000_0000, gid: 0x7000_0000, count: 0x100_0000 };
 
     /// Maps a container UID and GID to host IDs.
-    pub(crate) fn outside(self, (uid, gid): (u32, u32)) -> (u32, u32) {
+    pub(crate) fn to_host(self, (uid, gid): (u32, u32)) -> (u32, u32) {
         (self.uid.saturating_add(uid), self.gid.saturating_add(gid))
     }
 
     /// Returns whether a host UID and GID are both mapped into the container. The capabilities of
     /// the container's root user apply only to files with such owners (user_namespaces(7),
     /// "Capabilities").
-    pub(crate) fn has(self, (uid, gid): (u32, u32)) -> bool {
+    pub(crate) fn contains(self, (uid, gid): (u32, u32)) -> bool {
         let is_in = |first: u32, id: u32| id.checked_sub(first).is_some_and(|id| id < self.count);
         is_in(self.uid, uid) && is_in(self.gid, gid)
     }

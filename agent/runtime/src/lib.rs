@@ -31,7 +31,7 @@ mod shim_spawner;
 pub mod spec;
 mod sys;
 
-pub use archive::{Archive, ArchiveError, ArchiveProcess, Origins, StoppedFiles};
+pub use archive::{Archive, ArchiveError, ArchiveProcess, MountSources, StoppedFiles};
 pub use binfmt::protect_emulators;
 pub use cgroup::{CgroupMode, DeviceUsage, Usage};
 pub use console::{ConsoleEvent, ConsoleInput, ConsoleReader, ConsoleWriter};
@@ -47,7 +47,7 @@ pub use request::{
     Namespaces, Seccomp, Streams,
 };
 pub use rootfs::diff::{MOUNT_POINTS, diff, mount_points};
-pub use rootfs::volume_populate::{Filling, VolumeFiles};
+pub use rootfs::volume_populate::{PopulateMode, VolumeFiles};
 pub use runtime::{Runtime, RuntimeConfig};
 pub use sys::{load_classifier, refuse_descriptors};
 
@@ -82,7 +82,7 @@ pub fn confine(profile: &str) -> Result<(), RuntimeError> {
 /// # Errors
 ///
 /// Fails on kernels older than Linux 5.11.
-pub fn keep_descriptors() -> Result<(), RuntimeError> {
+pub fn set_inherited_fds_cloexec() -> Result<(), RuntimeError> {
     let what = "mark file descriptors close-on-exec";
     sys::close_from_on_exec(3).map_err(|source| RuntimeError::System { what, source })
 }
@@ -90,6 +90,6 @@ pub fn keep_descriptors() -> Result<(), RuntimeError> {
 /// Runs the shim or the archive helper and exits, if this process was started as one. Must be the
 /// first call in `main`.
 pub fn run_if_shim() {
-    shim::run_if_asked();
-    archive::run_if_asked();
+    shim::run_if_shim();
+    archive::run_if_helper();
 }

@@ -102,7 +102,7 @@ pub enum Namespace {
     /// Use the host's namespace.
     Host,
     /// Join the namespace of the container with this ID.
-    Of(String),
+    Container(String),
 }
 
 /// Namespace configuration for a container. The mount namespace is always private.

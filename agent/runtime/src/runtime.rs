@@ -15,7 +15,9 @@ use nix::sys::socket::{getsockopt, sockopt};
 use oci_spec::runtime::LinuxResources;
 use tokio::io::AsyncReadExt;
 
-use crate::archive::{Archive, ArchiveProcess, Copies, Files, Origins, StoppedFiles};
+use crate::archive::{
+    ActiveCopies, Archive, ArchiveProcess, ContainerFs, MountSources, StoppedFiles,
+};
 use crate::cgroup::{CgroupMode, Cgroups, Group, Usage};
 use crate::error::RuntimeError;
 use crate::exit::ExitStatus;
@@ -23,23 +25,23 @@ use crate::init_config::{IdRange, Plan, Rootfs};
 use crate::request::ContainerState;
 use crate::rootfs::file_owner::owner;
 use crate::rootfs::upperdir_lock;
-use crate::rootfs::volume_populate::{VolumeFiles, fill};
+use crate::rootfs::volume_populate::{VolumeFiles, populate_volumes};
 use crate::security::seccomp::Program;
 use crate::security::{apparmor, capability};
 use crate::shim_protocol::{self, Request};
-use crate::shim_spawner::{PATIENCE, Spawner};
+use crate::shim_spawner::{SETUP_TIMEOUT, Spawner};
 use crate::sys;
 use shim_client::blocking;
 
 /// Timeout for a shim to acknowledge a kill request. The processes are also killed through their
 /// cgroup.
-const KILL_PATIENCE: Duration = Duration::from_secs(10);
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Time allowed for an exiting shim to write its exit record.
-const LAST_WORDS: Duration = Duration::from_secs(1);
+const EXIT_RECORD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Polling interval while a container's state is undetermined.
-const PAUSE: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Configuration for a [`Runtime`].
 #[derive(Debug, Clone)]
@@ -64,7 +66,7 @@ struct Shared {
     last_capability: u32,
     /// Cache of compiled default seccomp filters, keyed by capability set.
     filters: Mutex<Vec<(u64, Option<Program>)>>,
-    copies: Copies,
+    copies: ActiveCopies,
 }
 
 impl Runtime {
@@ -77,7 +79,7 @@ impl Runtime {
         if apparmor::is_enabled() {
             thread::spawn(apparmor::is_default_loaded);
         }
-        if crate::launch::mount_lock::allows_none() {
+        if crate::launch::mount_lock::userns_disabled() {
             tracing::warn!(
                 "cannot lock container mounts because user namespaces are disabled on this host \
                  (user.max_user_namespaces); on older kernels, two containers that share a \
@@ -95,7 +97,7 @@ impl Runtime {
             cgroups: Cgroups::detect(&config.cgroup_parent)?,
             last_capability: capability::last(),
             filters: Mutex::default(),
-            copies: Copies::default(),
+            copies: ActiveCopies::default(),
             config,
         };
         Ok(Self { shared: Arc::new(shared) })
@@ -110,7 +112,7 @@ impl Runtime {
     /// Returns the path of the copy of this binary that shims run from, for starting other
     /// processes that outlive the agent. The path is valid for the lifetime of the runtime.
     #[must_use]
-    pub fn program(&self) -> PathBuf {
+    pub fn binary_path(&self) -> PathBuf {
         self.shared.spawner.binary().path()
     }
 
@@ -175,7 +177,7 @@ impl Runtime {
 
     /// Returns the container's ID mapping, or `None` if it has no user namespace or does not exist.
     #[must_use]
-    pub fn users(&self, id: &str) -> Option<IdRange> {
+    pub fn id_mapping(&self, id: &str) -> Option<IdRange> {
         self.check_exists(id).ok()?;
         Plan::read(&self.dir(id)).ok()?.ids
     }
@@ -209,14 +211,15 @@ impl Runtime {
     /// # Errors
     ///
     /// Returns an error if copying fails. The affected volume is left unchanged.
-    pub fn fill_volumes(
+    pub fn populate_volumes(
         &self,
         rootfs: &Rootfs,
         volumes: &[VolumeFiles],
         remove: fn(&Path) -> io::Result<()>,
     ) -> Result<(), RuntimeError> {
-        self.make_way(upperdir_lock::of(rootfs))?;
-        fill(rootfs, volumes, &self.shared.config.run_dir, remove).map_err(RuntimeError::Prepare)
+        self.drain_copies(upperdir_lock::upper_dir(rootfs))?;
+        populate_volumes(rootfs, volumes, &self.shared.config.run_dir, remove)
+            .map_err(RuntimeError::Prepare)
     }
 
     /// Resolves `user[:group]` to a UID and GID in the rootfs of a container that has not started.
@@ -224,8 +227,8 @@ impl Runtime {
     /// # Errors
     ///
     /// Returns an error if the user or group does not exist in the rootfs.
-    pub fn owner(&self, rootfs: &Rootfs, user: &str) -> Result<(u32, u32), RuntimeError> {
-        self.make_way(upperdir_lock::of(rootfs))?;
+    pub fn resolve_user(&self, rootfs: &Rootfs, user: &str) -> Result<(u32, u32), RuntimeError> {
+        self.drain_copies(upperdir_lock::upper_dir(rootfs))?;
         owner(rootfs, user, &self.shared.config.run_dir).map_err(RuntimeError::Prepare)
     }
 
@@ -235,14 +238,14 @@ impl Runtime {
     /// # Errors
     ///
     /// Returns an error if the container's writable layer does not exist.
-    pub fn end_copies(&self, rootfs: &Rootfs) -> Result<(), RuntimeError> {
-        let layer = upperdir_lock::of(rootfs);
-        self.shared.copies.end(layer).map_err(RuntimeError::io("find", layer))
+    pub fn cancel_copies(&self, rootfs: &Rootfs) -> Result<(), RuntimeError> {
+        let layer = upperdir_lock::upper_dir(rootfs);
+        self.shared.copies.terminate(layer).map_err(RuntimeError::io("find", layer))
     }
 
     /// Gives active copies ten seconds to finish before `layer` is mounted for a new container.
-    fn make_way(&self, layer: &Path) -> Result<(), RuntimeError> {
-        self.shared.copies.make_way(layer).map_err(RuntimeError::io("lock", layer))
+    fn drain_copies(&self, layer: &Path) -> Result<(), RuntimeError> {
+        self.shared.copies.wait_until_free(layer).map_err(RuntimeError::io("lock", layer))
     }
 
     /// Starts a process that packs or unpacks a container's files. Uses the container's own mounts
@@ -258,14 +261,14 @@ impl Runtime {
         rootfs: &Rootfs,
         stopped: impl FnOnce() -> Result<StoppedFiles, E>,
         archive: &Archive,
-        origins: &Origins,
+        origins: &MountSources,
     ) -> Result<ArchiveProcess, RuntimeError> {
         let system = |what: &'static str| move |source| RuntimeError::System { what, source };
-        let layer = upperdir_lock::of(rootfs);
-        let deadline = Instant::now() + PATIENCE;
+        let layer = upperdir_lock::upper_dir(rootfs);
+        let deadline = Instant::now() + SETUP_TIMEOUT;
         let (running, claim) = loop {
             let (this, name) = (self.clone(), id.to_owned());
-            let found = blocking(move || Ok(this.files_in_view(&name))).await?;
+            let found = blocking(move || Ok(this.mounted_files(&name))).await?;
             if found.is_some() {
                 break (found, None);
             }
@@ -278,13 +281,13 @@ impl Runtime {
                 return Err(RuntimeError::State { id: id.to_owned(), state });
             }
             // The container is starting or stopping, or another copy is in progress.
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         };
         let files = match running {
             Some(files) => files,
             None => {
                 let files = stopped().map_err(|error| RuntimeError::Invalid(error.to_string()))?;
-                Files::Stopped(files, self.shared.config.run_dir.clone())
+                ContainerFs::Stopped(files, self.shared.config.run_dir.clone())
             }
         };
         let program = self.shared.spawner.binary().path();
@@ -295,14 +298,14 @@ impl Runtime {
     }
 
     /// Returns the mounted files of a created or running container.
-    fn files_in_view(&self, id: &str) -> Option<Files> {
+    fn mounted_files(&self, id: &str) -> Option<ContainerFs> {
         let pid = || match self.state(id) {
             Ok(ContainerState::Created { pid } | ContainerState::Running { pid, .. }) => Some(pid),
             _ => None,
         };
         let first = pid()?;
         // Check the PID again to guard against PID reuse.
-        Files::of(first, &self.dir(id)).filter(|_| pid() == Some(first))
+        ContainerFs::running(first, &self.dir(id)).filter(|_| pid() == Some(first))
     }
 
     /// Kills all processes in the container's cgroup, and its init process even if it has left the
@@ -323,10 +326,10 @@ impl Runtime {
         // Do both concurrently: a process in the cgroup may be blocking the shim or holding a lock
         // on the cgroup directory.
         thread::scope(|scope| {
-            let first = thread::Builder::new().spawn_scoped(scope, || self.kill_first(id));
+            let first = thread::Builder::new().spawn_scoped(scope, || self.kill_init(id));
             let killed = self.group(id).kill().map_err(RuntimeError::io("kill", &self.dir(id)));
             let first = first.ok().and_then(|first| first.join().ok());
-            first.unwrap_or_else(|| self.kill_first(id)).and(killed)
+            first.unwrap_or_else(|| self.kill_init(id)).and(killed)
         })
     }
 
@@ -336,7 +339,9 @@ impl Runtime {
     pub fn release_killed(&self) {
         for id in self.list().unwrap_or_default() {
             let group = self.group(&id);
-            if group.is_frozen() && group.processes().iter().all(|pid| is_killed(pid.as_raw())) {
+            if group.is_frozen()
+                && group.processes().iter().all(|pid| has_pending_sigkill(pid.as_raw()))
+            {
                 // Any problem is reported when that container is stopped.
                 let _ = group.kill();
             }
@@ -344,10 +349,10 @@ impl Runtime {
     }
 
     /// Sends SIGKILL to the init process through the shim.
-    fn kill_first(&self, id: &str) -> Result<(), RuntimeError> {
+    fn kill_init(&self, id: &str) -> Result<(), RuntimeError> {
         let number = [libc::SIGKILL as u8];
-        match self.request_within(id, Request::Signal, &number, Some(KILL_PATIENCE)) {
-            Err(RuntimeError::Shim { source, .. }) if is_late(&source) => self.end_shim(id),
+        match self.request_with_timeout(id, Request::Signal, &number, Some(KILL_TIMEOUT)) {
+            Err(RuntimeError::Shim { source, .. }) if is_timeout(&source) => self.kill_shim(id),
             Ok(_) | Err(RuntimeError::Shim { .. } | RuntimeError::Missing(_)) => {}
             Err(error) => return Err(error),
         }
@@ -356,13 +361,13 @@ impl Runtime {
 
     /// Kills a container's shim. The PID comes from the shim's socket and is valid while the socket
     /// has a listener (unix(7), "SO_PEERCRED").
-    fn end_shim(&self, id: &str) {
-        let end = || {
+    fn kill_shim(&self, id: &str) {
+        let kill = || {
             let connection = shim_protocol::connect(&self.dir(id))?;
             let shim = getsockopt(&connection, sockopt::PeerCredentials)?.pid();
             sys::Process::find(shim)?.signal(libc::SIGKILL)
         };
-        match end() {
+        match kill() {
             Ok(()) => tracing::warn!(container.id = id, "killed unresponsive shim"),
             Err(error) => {
                 tracing::warn!(container.id = id, %error, "cannot kill unresponsive shim")
@@ -383,22 +388,22 @@ impl Runtime {
     /// Returns an error if the container does not exist or its state cannot be determined within 30
     /// seconds. After a timeout, the container may still be running.
     pub fn state(&self, id: &str) -> Result<ContainerState, RuntimeError> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + SETUP_TIMEOUT;
         loop {
-            match self.ask_state(id) {
-                Err(RuntimeError::Shim { id, source }) => match self.fate(&id) {
+            match self.query_state(id) {
+                Err(RuntimeError::Shim { id, source }) => match self.state_without_shim(&id) {
                     Some(state) => return Ok(state),
                     None if Instant::now() >= deadline => {
                         return Err(RuntimeError::Shim { id, source });
                     }
-                    None => thread::sleep(PAUSE),
+                    None => thread::sleep(POLL_INTERVAL),
                 },
                 known => return known,
             }
         }
     }
 
-    fn ask_state(&self, id: &str) -> Result<ContainerState, RuntimeError> {
+    fn query_state(&self, id: &str) -> Result<ContainerState, RuntimeError> {
         match self.request(id, Request::State, &[])? {
             (shim_protocol::OK, text) => {
                 let mut fields = text.split(' ').map(|field| field.parse::<u64>().unwrap_or(0));
@@ -417,7 +422,7 @@ impl Runtime {
 
     /// Determines the state of a container whose shim did not respond. Returns `None` if the shim
     /// may still be alive: a failed connection alone does not mean that the container has exited.
-    fn fate(&self, id: &str) -> Option<ContainerState> {
+    fn state_without_shim(&self, id: &str) -> Option<ContainerState> {
         let recorded = || {
             let record = fs::read_to_string(ExitStatus::path(&self.dir(id))).ok()?;
             ExitStatus::decode(&record).map(ContainerState::Exited)
@@ -449,30 +454,30 @@ impl Runtime {
     /// Returns an error if the container does not exist.
     pub async fn wait(&self, id: &str) -> Result<Option<ExitStatus>, RuntimeError> {
         loop {
-            if let Ok(record) = self.hear_of_end(id).await
+            if let Ok(record) = self.wait_for_exit_record(id).await
                 && let Some(exit) = ExitStatus::decode(&record)
             {
                 return Ok(Some(exit));
             }
             self.check_exists(id)?;
             let (this, name) = (self.clone(), id.to_owned());
-            match blocking(move || Ok(this.fate(&name))).await? {
+            match blocking(move || Ok(this.state_without_shim(&name))).await? {
                 Some(ContainerState::Exited(exit)) => return Ok(Some(exit)),
                 Some(_) => return Ok(None),
-                None => tokio::time::sleep(PAUSE).await,
+                None => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
     }
 
-    async fn hear_of_end(&self, id: &str) -> io::Result<String> {
+    async fn wait_for_exit_record(&self, id: &str) -> io::Result<String> {
         let dir = self.dir(id);
-        let ask = move || {
+        let send_request = move || {
             let mut stream = shim_protocol::connect(&dir)?;
             io::Write::write_all(&mut stream, &shim_protocol::frame(Request::Wait.byte(), &[]))?;
             stream.set_nonblocking(true).map(|()| stream)
         };
         // Connecting blocks if the shim is hung.
-        let stream = tokio::task::spawn_blocking(ask).await??;
+        let stream = tokio::task::spawn_blocking(send_request).await??;
         let mut stream = tokio::net::UnixStream::from_std(stream)?;
         let mut head = [0; 5];
         stream.read_exact(&mut head).await?;
@@ -482,7 +487,7 @@ impl Runtime {
     }
 
     fn check_exists(&self, id: &str) -> Result<(), RuntimeError> {
-        if is_plain(id) && self.dir(id).is_dir() {
+        if is_safe_name(id) && self.dir(id).is_dir() {
             return Ok(());
         }
         Err(RuntimeError::Missing(id.to_owned()))
@@ -497,34 +502,34 @@ impl Runtime {
     pub fn delete(&self, id: &str) -> Result<(), RuntimeError> {
         match self.check_exists(id) {
             // A container lost in a reboot or crash may have left a cgroup behind.
-            Err(RuntimeError::Missing(_)) if is_plain(id) => {
+            Err(RuntimeError::Missing(_)) if is_safe_name(id) => {
                 return self.group(id).delete();
             }
             other => other?,
         }
         self.kill_processes(id)?;
         self.wait_for_shim(id);
-        self.remove_traces(id)
+        self.remove_state(id)
     }
 
     /// Waits for the shim to exit after its init process. Kills the shim on timeout.
     fn wait_for_shim(&self, id: &str) {
-        let ended = || {
+        let wait = || {
             let mut stream = shim_protocol::connect(&self.dir(id))?;
-            stream.set_read_timeout(Some(PATIENCE))?;
+            stream.set_read_timeout(Some(SETUP_TIMEOUT))?;
             io::Write::write_all(&mut stream, &shim_protocol::frame(Request::Wait.byte(), &[]))?;
             shim_protocol::read_frame(&mut stream).map(drop)
         };
         // A refused or closed connection means that the shim has already exited.
-        if ended().is_err_and(|error| is_late(&error)) {
-            self.end_shim(id);
+        if wait().is_err_and(|error| is_timeout(&error)) {
+            self.kill_shim(id);
         }
     }
 
-    fn remove_traces(&self, id: &str) -> Result<(), RuntimeError> {
+    fn remove_state(&self, id: &str) -> Result<(), RuntimeError> {
         let dir = self.dir(id);
         let group = self.group(id).delete();
-        let until = Instant::now() + LAST_WORDS;
+        let until = Instant::now() + EXIT_RECORD_TIMEOUT;
         let removed = loop {
             match fs::remove_dir_all(&dir) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => break Ok(()),
@@ -563,7 +568,7 @@ impl Runtime {
 }
 
 /// Returns whether the process has a pending SIGKILL (proc_pid_status(5)).
-fn is_killed(pid: i32) -> bool {
+fn has_pending_sigkill(pid: i32) -> bool {
     let status = fs::read(format!("/proc/{pid}/status")).unwrap_or_default();
     let status = String::from_utf8_lossy(&status);
     let pending = status.lines().find_map(|line| line.strip_prefix("ShdPnd:"));
@@ -572,7 +577,7 @@ fn is_killed(pid: i32) -> bool {
 }
 
 /// Returns whether `error` is a socket timeout (socket(7), "SO_RCVTIMEO").
-fn is_late(error: &io::Error) -> bool {
+fn is_timeout(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::WouldBlock
 }
 
@@ -582,6 +587,6 @@ fn parent_file(dir: &Path) -> PathBuf {
 }
 
 /// Returns whether `id` is a single path component that cannot escape its parent directory.
-fn is_plain(id: &str) -> bool {
+fn is_safe_name(id: &str) -> bool {
     !id.is_empty() && !id.contains(['/', '\0']) && !id.starts_with('.')
 }

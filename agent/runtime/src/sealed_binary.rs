@@ -24,10 +24,10 @@ use crate::shim::NAME;
 use crate::sys;
 
 /// Owner-only permissions. Even root needs at least one execute bit.
-const RIGHTS: Mode = Mode::RUSR.union(Mode::XUSR);
+const FILE_MODE: Mode = Mode::RUSR.union(Mode::XUSR);
 /// Size in bytes above which the executable, such as a debug build, is copied to huge pages. This
 /// is three times faster.
-const LARGE: u64 = 64 << 20;
+const HUGE_PAGE_THRESHOLD: u64 = 64 << 20;
 
 pub(crate) struct Binary {
     program: OwnedFd,
@@ -38,12 +38,12 @@ pub(crate) struct Binary {
 }
 
 impl Binary {
-    pub(crate) fn copy_own() -> Result<Self, RuntimeError> {
+    pub(crate) fn copy_self() -> Result<Self, RuntimeError> {
         let path = Path::new("/proc/self/exe");
         let copy = || {
             let system = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
-            let mut own = File::open(path)?;
-            if own.metadata()?.len() > LARGE {
+            let mut executable = File::open(path)?;
+            if executable.metadata()?.len() > HUGE_PAGE_THRESHOLD {
                 // The kernel may not support huge pages.
                 let _ = fsconfig_set_string(&system, "huge", "within_size");
             }
@@ -52,9 +52,9 @@ impl Binary {
             let mount = fsmount(&system, FsMountFlags::FSMOUNT_CLOEXEC, attributes)?;
             let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::CLOEXEC;
             let put = |name: &OsStr, from: &mut File| {
-                io::copy(from, &mut File::from(openat(&mount, name, flags, RIGHTS)?))
+                io::copy(from, &mut File::from(openat(&mount, name, flags, FILE_MODE)?))
             };
-            put(NAME.as_ref(), &mut own)?;
+            put(NAME.as_ref(), &mut executable)?;
             let mut loader = None;
             for library in sys::libraries() {
                 let name = library.path.file_name().unwrap_or_default();
@@ -76,13 +76,13 @@ impl Binary {
     pub(crate) fn command(&self) -> io::Result<Command> {
         // Use the child's own descriptor: the agent could exit while the loader is reading, and its
         // PID could be reused.
-        const FOLDER: &str = "/proc/self/fd/1";
+        const DIR: &str = "/proc/self/fd/1";
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let first = self.loader.as_deref().unwrap_or(NAME.as_ref());
-        let mut command = Command::new(Path::new(FOLDER).join(first));
+        let mut command = Command::new(Path::new(DIR).join(first));
         command.stdout(openat(&self.mount, ".", flags, Mode::empty())?);
         if self.loader.is_some() {
-            command.args(["--library-path", FOLDER, &format!("{FOLDER}/{NAME}")]);
+            command.args(["--library-path", DIR, &format!("{DIR}/{NAME}")]);
         }
         Ok(command)
     }

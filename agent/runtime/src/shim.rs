@@ -26,16 +26,16 @@ use shoal_files::atomic;
 
 use crate::error::{Context, SetupError};
 use crate::exit::ExitStatus;
-use crate::launch::namespace_fds::Joined;
+use crate::launch::namespace_fds::SharedNamespaces;
 use crate::launch::settings::{Settings, StreamSettings};
 use crate::launch::signals::wait_for_signals;
 use crate::launch::{mount_lock, user_namespace};
 use crate::log::sink::Sink;
-use crate::rootfs::upperdir_lock::{self, Mounted};
-use crate::sys::{self, End, Forked, Process, Successor};
+use crate::rootfs::upperdir_lock::{self, UpperdirLock};
+use crate::sys::{self, Forked, Process, Successor, Termination};
 use crate::{init, shim_protocol};
-use lease_watchdog::Keeper;
-use server::Asking;
+use lease_watchdog::LeaseWatchdog;
+use server::PartialRequest;
 use stdio_relay::{Relay, Streams, Token};
 
 /// `argv[0]` of a shim.
@@ -44,12 +44,12 @@ pub(crate) const NAME: &str = "shoal-shim";
 /// container runs.
 pub(crate) const BARE_ROOT: &str = "bare-root";
 /// How long to wait for other users of the writable layer to release it after being asked to stop.
-const LAYER_PATIENCE: Duration = Duration::from_secs(10);
+const LAYER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum length in bytes of the container directory shown in the process title.
-pub(crate) const MOST_TITLE: usize = 255;
+pub(crate) const MAX_TITLE_LEN: usize = 255;
 
 /// Runs the shim and never returns if `argv[0]` names it. Otherwise returns immediately.
-pub(crate) fn run_if_asked() {
+pub(crate) fn run_if_shim() {
     let mut args = std::env::args_os();
     if args.next().is_none_or(|path| std::path::Path::new(&path).file_name() != Some(NAME.as_ref()))
     {
@@ -82,7 +82,7 @@ pub(crate) fn run_if_asked() {
     // Wait for settings. A spare shim may never be used before the agent exits.
     let Ok((_, message)) = shim_protocol::read_frame(&mut agent) else { sys::exit_now(0) };
     let Some(settings) = Settings::decode(&message) else { sys::exit_now(2) };
-    let Ok(joined) = Joined::receive(&agent) else { sys::exit_now(2) };
+    let Ok(joined) = SharedNamespaces::receive(&agent) else { sys::exit_now(2) };
     sys::set_command_line(&format!("{NAME} {}", settings.dir.display()));
     let failed = match Shim::create(&settings, joined) {
         Ok((shim, pid)) => {
@@ -105,7 +105,7 @@ struct Shim<'a> {
     successor: Option<Successor>,
     is_reaped: bool,
     /// Pipe for sending init the start command. `None` once it has been sent.
-    words: Option<fs::File>,
+    start_pipe: Option<fs::File>,
     /// Socket for init's messages during setup.
     report: UnixStream,
     /// Pipe on which init reports its exec status.
@@ -115,21 +115,24 @@ struct Shim<'a> {
     relay: Relay,
     started: Option<SystemTime>,
     /// Connections with incomplete requests.
-    asking: Vec<Asking>,
+    partial_requests: Vec<PartialRequest>,
     /// Connections that wait for the exit.
     waiting: Vec<UnixStream>,
     /// The lease watchdog, once a lease has been set.
-    keeper: Option<Keeper>,
+    watchdog: Option<LeaseWatchdog>,
     /// See [`Settings::open_kill`].
     kill: Option<fs::File>,
     /// The rootfs without submounts, which exports access through [`BARE_ROOT`].
     bare_root: Option<OwnedFd>,
     /// Lock that prevents other mounts of the container's writable layer.
-    _layer: Mounted,
+    _layer: UpperdirLock,
 }
 
 impl<'a> Shim<'a> {
-    fn create(settings: &'a Settings, joined: Joined) -> Result<(Self, libc::pid_t), SetupError> {
+    fn create(
+        settings: &'a Settings,
+        joined: SharedNamespaces,
+    ) -> Result<(Self, libc::pid_t), SetupError> {
         sys::prctl(libc::PR_SET_CHILD_SUBREAPER, 1).context("cannot become a subreaper")?;
         sys::leave_session_keyring()
             .context("cannot create a session keyring for the container")?;
@@ -138,14 +141,14 @@ impl<'a> Shim<'a> {
         let sink =
             Sink::open(&settings.log, settings.log_size, settings.log_files, &settings.journal)
                 .with_context(|| format!("cannot open the log {}", settings.log.display()))?;
-        let layer = upperdir_lock::claim(&settings.layer, LAYER_PATIENCE).map_err(|error| {
+        let layer = upperdir_lock::claim(&settings.layer, LAYER_TIMEOUT).map_err(|error| {
             match error.kind() {
                 io::ErrorKind::TimedOut => SetupError::LayerBusy,
                 _ => SetupError::during(format!("cannot lock {}", settings.layer.display()), error),
             }
         })?;
         let listener = shim_protocol::listen(&settings.dir).context("listen")?;
-        let (words_in, words) = make_pipe()?;
+        let (start_reader, start_pipe) = make_pipe()?;
         let (report, report_out) = UnixStream::pair().context("cannot create a socket")?;
         let (outcome, outcome_out) = make_pipe()?;
         let Pipes { inner, outer } = Pipes::new(settings.streams)?;
@@ -155,24 +158,31 @@ impl<'a> Shim<'a> {
             Some(ids) => {
                 let owned = user_namespace::owned(namespaces);
                 namespaces &= !owned;
-                Some(user_namespace::make(ids, owned)?)
+                Some(user_namespace::create(ids, owned)?)
             }
             None => None,
         };
-        let successor = joined.pids.is_some().then(Successor::expect).transpose();
+        let successor = joined.pids.is_some().then(Successor::new).transpose();
         let successor = successor.context("cannot map shared memory for the command's PID")?;
         let forked = sys::clone3(namespaces, cgroup.as_ref().map(AsFd::as_fd));
         let init = match forked.context("cannot create new namespaces")? {
             Forked::Child => {
-                drop((words, report, outcome, outer, listener, cgroup, signals, sink, layer));
-                inner.take_over();
-                init::run(settings, words_in, (report_out, outcome_out), user, joined, successor)
+                drop((start_pipe, report, outcome, outer, listener, cgroup, signals, sink, layer));
+                inner.install();
+                init::run(
+                    settings,
+                    start_reader,
+                    (report_out, outcome_out),
+                    user,
+                    joined,
+                    successor,
+                )
             }
             Forked::Parent(pid) => {
                 Process::find(pid).context("cannot open a pidfd for the container's init")?
             }
         };
-        drop((words_in, report_out, outcome_out, inner, user, joined));
+        drop((start_reader, report_out, outcome_out, inner, user, joined));
         let mut relay = Relay::new(outer, Some(sink)).context("cannot set up a pipe")?;
         relay.input_once = settings.streams.stdin_once;
         let mut shim = Self {
@@ -180,16 +190,16 @@ impl<'a> Shim<'a> {
             init,
             successor,
             is_reaped: false,
-            words: Some(words.into()),
+            start_pipe: Some(start_pipe.into()),
             report,
             outcome,
             listener,
             signals,
             relay,
             started: None,
-            asking: Vec::new(),
+            partial_requests: Vec::new(),
             waiting: Vec::new(),
-            keeper: None,
+            watchdog: None,
             kill: settings.open_kill(),
             bare_root: None,
             _layer: layer,
@@ -214,13 +224,13 @@ impl<'a> Shim<'a> {
                     self.relay.set_terminal(terminal)?;
                 }
                 Ok((Some(init::ROOT), Some(root))) => {
-                    let held = format!("/proc/{}/fd/{}", std::process::id(), root.as_raw_fd());
-                    symlink(held, self.settings.dir.join(BARE_ROOT))
+                    let fd_path = format!("/proc/{}/fd/{}", std::process::id(), root.as_raw_fd());
+                    symlink(fd_path, self.settings.dir.join(BARE_ROOT))
                         .context("cannot create the rootfs symlink")?;
                     self.bare_root = Some(root);
                 }
                 Ok((Some(mount_lock::LOCK), _)) => {
-                    mount_lock::answer(&self.report, self.init.as_fd())
+                    mount_lock::handle_request(&self.report, self.init.as_fd())
                         .context("cannot lock the mounts")?;
                 }
                 Ok((Some(init::READY), _)) => return Ok(()),
@@ -232,7 +242,7 @@ impl<'a> Shim<'a> {
                 }
                 Ok((None, _)) => {
                     let signal = match self.kill_init() {
-                        Some(End::Killed(signal)) => Some(signal),
+                        Some(Termination::Killed(signal)) => Some(signal),
                         _ => None,
                     };
                     return Err(SetupError::InitExited { signal });
@@ -242,9 +252,9 @@ impl<'a> Shim<'a> {
         }
     }
 
-    fn tell_init(&mut self) -> io::Result<()> {
-        match &mut self.words {
-            Some(words) => words.write_all(&[init::START]),
+    fn send_start(&mut self) -> io::Result<()> {
+        match &mut self.start_pipe {
+            Some(start_pipe) => start_pipe.write_all(&[init::START]),
             None => Err(io::Error::from(io::ErrorKind::NotConnected)),
         }
     }
@@ -261,7 +271,7 @@ impl<'a> Shim<'a> {
     }
 
     /// Kills and reaps init. Returns `None` if it was already reaped.
-    fn kill_init(&mut self) -> Option<End> {
+    fn kill_init(&mut self) -> Option<Termination> {
         if std::mem::replace(&mut self.is_reaped, true) {
             return None;
         }
@@ -276,7 +286,7 @@ impl<'a> Shim<'a> {
             let ready = self.wait_for_events();
             let has = |wanted| ready.iter().any(|(token, _)| *token == wanted);
             self.relay.handle(&ready);
-            self.hear(&ready);
+            self.read_requests(&ready);
             if has(Token::Listener) {
                 self.accept();
             }
@@ -293,12 +303,12 @@ impl<'a> Shim<'a> {
         let mut fds = vec![PollFd::new(self.signals.as_fd(), PollFlags::POLLIN)];
         let mut tokens = vec![Token::Signals];
         self.register(&mut fds, &mut tokens);
-        let patience = self.relay.register(&mut fds, &mut tokens);
-        wait_for(&mut fds, &tokens, patience)
+        let timeout = self.relay.register(&mut fds, &mut tokens);
+        wait_for(&mut fds, &tokens, timeout)
     }
 
     /// Reaps terminated children. Returns init's status if it was among them.
-    fn reap(&mut self) -> Option<End> {
+    fn reap(&mut self) -> Option<Termination> {
         while let Ok(Some((pid, end))) = sys::reap() {
             if pid == self.init.pid() {
                 return Some(end);
@@ -308,8 +318,8 @@ impl<'a> Shim<'a> {
     }
 
     /// Records the exit status and notifies attached and waiting clients.
-    fn finish(mut self, end: End) {
-        drop((self.keeper.take(), self.bare_root.take()));
+    fn finish(mut self, end: Termination) {
+        drop((self.watchdog.take(), self.bare_root.take()));
         // In a private PID namespace, the kernel has already killed the remaining processes.
         // Otherwise kill them here, since the agent may not be running to do so.
         if self.settings.namespaces & libc::CLONE_NEWPID as u64 == 0 {
@@ -332,9 +342,9 @@ impl<'a> Shim<'a> {
 fn wait_for(
     fds: &mut [PollFd<'_>],
     tokens: &[Token],
-    patience: PollTimeout,
+    timeout: PollTimeout,
 ) -> Vec<(Token, PollFlags)> {
-    if poll(fds, patience).is_err() {
+    if poll(fds, timeout).is_err() {
         return Vec::new();
     }
     let found = fds.iter().zip(tokens).filter_map(|(fd, token)| {
@@ -344,7 +354,7 @@ fn wait_for(
     found.collect()
 }
 
-fn exit_status(end: End, oom_killed: bool) -> ExitStatus {
+fn exit_status(end: Termination, oom_killed: bool) -> ExitStatus {
     let (code, signal) = (end.code(), end.signal());
     ExitStatus { code, signal, oom_killed, finished_at: SystemTime::now() }
 }
@@ -355,12 +365,12 @@ fn make_pipe() -> Result<(OwnedFd, OwnedFd), SetupError> {
 
 /// Both ends of a process's stdio pipes. Empty for a terminal, which the process opens itself.
 struct Pipes {
-    inner: Inner,
+    inner: ChildPipes,
     outer: Streams,
 }
 
 /// The child's ends of the stdio pipes.
-struct Inner {
+struct ChildPipes {
     input: Option<OwnedFd>,
     output: Option<(OwnedFd, OwnedFd)>,
 }
@@ -369,7 +379,7 @@ impl Pipes {
     fn new(settings: StreamSettings) -> Result<Self, SetupError> {
         if settings.terminal {
             return Ok(Self {
-                inner: Inner { input: None, output: None },
+                inner: ChildPipes { input: None, output: None },
                 outer: Streams { output: [None, None], input: None, is_terminal: true, peer: None },
             });
         }
@@ -380,7 +390,7 @@ impl Pipes {
             false => (None, None),
         };
         Ok(Self {
-            inner: Inner { input, output: Some((stdout_in, stderr_in)) },
+            inner: ChildPipes { input, output: Some((stdout_in, stderr_in)) },
             outer: Streams {
                 output: [Some(stdout), Some(stderr)],
                 input: outer_input,
@@ -391,9 +401,9 @@ impl Pipes {
     }
 }
 
-impl Inner {
+impl ChildPipes {
     /// Installs the pipes as this process's standard streams. Missing streams remain /dev/null.
-    fn take_over(self) {
+    fn install(self) {
         // `dup2` cannot fail on these open descriptors.
         if let Some(input) = &self.input {
             let _ = nix::unistd::dup2_stdin(input);

@@ -16,7 +16,7 @@ use nix::sys::time::TimeVal;
 
 const SOCKET: &str = "shim.sock";
 /// Timeout for connecting to a hung shim whose listen(2) backlog is full.
-const PATIENCE: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum payload size in bytes, large enough for an exec's arguments and environment.
 const MAX_PAYLOAD: u32 = 1 << 20;
 
@@ -107,8 +107,8 @@ pub(crate) fn connect(dir: &Path) -> io::Result<UnixStream> {
     let socket =
         socket::socket(AddressFamily::Unix, SockType::Stream, SockFlag::SOCK_CLOEXEC, None)?;
     // The send timeout also applies to connect (socket(7), "SO_SNDTIMEO").
-    let patience = TimeVal::new(PATIENCE.as_secs() as _, 0);
-    socket::setsockopt(&socket, sockopt::SendTimeout, &patience)?;
+    let timeout = TimeVal::new(CONNECT_TIMEOUT.as_secs() as _, 0);
+    socket::setsockopt(&socket, sockopt::SendTimeout, &timeout)?;
     socket::connect(socket.as_raw_fd(), &UnixAddr::new(&path)?)?;
     let stream = UnixStream::from(socket);
     stream.set_write_timeout(None)?;

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use crate::error::RuntimeError;
-use crate::launch::namespace_fds::Joined;
+use crate::launch::namespace_fds::SharedNamespaces;
 use crate::launch::settings::Settings;
 use crate::sealed_binary::Binary;
 use crate::shim;
@@ -19,7 +19,7 @@ use crate::shim_protocol;
 
 /// Timeout for a shim's setup response. Setup takes milliseconds, so a shim that exceeds this is
 /// stuck.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const SETUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) struct Spawner {
     binary: Binary,
@@ -31,10 +31,10 @@ pub(crate) struct Spawner {
 
 impl Spawner {
     pub(crate) fn new() -> Result<Arc<Self>, RuntimeError> {
-        let binary = Binary::copy_own()?;
+        let binary = Binary::copy_self()?;
         let (spare, busy) = (Mutex::default(), AtomicUsize::new(0));
         let spawner = Arc::new(Self { binary, spare, busy });
-        spawner.stand_by();
+        spawner.prepare_spare();
         Ok(spawner)
     }
 
@@ -47,34 +47,34 @@ impl Spawner {
     pub(crate) fn run(
         self: &Arc<Self>,
         settings: &Settings,
-        joined: &Joined,
+        joined: &SharedNamespaces,
     ) -> Result<u32, RuntimeError> {
         self.busy.fetch_add(1, Ordering::Relaxed);
-        let made = self.try_run(settings, joined);
+        let result = self.try_run(settings, joined);
         if self.busy.fetch_sub(1, Ordering::Relaxed) == 1 {
-            self.stand_by();
+            self.prepare_spare();
         }
-        made
+        result
     }
 
-    fn try_run(&self, settings: &Settings, joined: &Joined) -> Result<u32, RuntimeError> {
+    fn try_run(&self, settings: &Settings, joined: &SharedNamespaces) -> Result<u32, RuntimeError> {
         let system = |what: &'static str| move |source| RuntimeError::System { what, source };
         let request = shim_protocol::frame(shim_protocol::OK, &settings.encode());
-        let ask = |mut shim: UnixStream| {
+        let send = |mut shim: UnixStream| {
             shim.write_all(&request).and_then(|()| joined.send(&shim)).map(|()| shim)
         };
-        let asked = self.take_spare().and_then(|spare| ask(spare).ok());
-        let mut shim = match asked {
+        let sent = self.take_spare().and_then(|spare| send(spare).ok());
+        let mut shim = match sent {
             Some(shim) => shim,
             // There is no spare shim, or it was killed.
-            None => ask(self.start()?).map_err(system("send settings to the shim"))?,
+            None => send(self.start()?).map_err(system("send settings to the shim"))?,
         };
         // A truncated response means that the shim was killed before it could report an error.
-        let (kind, answer) =
+        let (kind, response) =
             shim_protocol::read_frame(&mut shim).map_err(system("read the shim's response"))?;
-        match (kind, <[u8; 4]>::try_from(answer.as_slice())) {
+        match (kind, <[u8; 4]>::try_from(response.as_slice())) {
             (shim_protocol::OK, Ok(pid)) => Ok(u32::from_le_bytes(pid)),
-            _ => Err(RuntimeError::Setup(String::from_utf8_lossy(&answer).into_owned())),
+            _ => Err(RuntimeError::Setup(String::from_utf8_lossy(&response).into_owned())),
         }
     }
 
@@ -83,7 +83,7 @@ impl Spawner {
     }
 
     /// Starts a spare shim in the background.
-    fn stand_by(self: &Arc<Self>) {
+    fn prepare_spare(self: &Arc<Self>) {
         let this = self.clone();
         let ready = move || {
             // Spawn before locking so that container starts are not blocked.
@@ -100,7 +100,7 @@ impl Spawner {
         let system =
             |what: &'static str| move |source: io::Error| RuntimeError::System { what, source };
         let (own, shim) = UnixStream::pair().map_err(system("create a socket"))?;
-        own.set_read_timeout(Some(PATIENCE)).map_err(system("set up a socket"))?;
+        own.set_read_timeout(Some(SETUP_TIMEOUT)).map_err(system("set up a socket"))?;
         let mut child = self
             .binary
             .command()
@@ -108,7 +108,7 @@ impl Spawner {
             .arg0(shim::NAME)
             // Reserve argv space for the process title, which shows the container's directory in
             // `ps`.
-            .arg(" ".repeat(shim::MOST_TITLE))
+            .arg(" ".repeat(shim::MAX_TITLE_LEN))
             .env_clear()
             .current_dir("/")
             .stdin(Stdio::from(OwnedFd::from(shim)))

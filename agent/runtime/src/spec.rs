@@ -16,7 +16,7 @@ use oci_spec::runtime::{
     PosixRlimitBuilder, PosixRlimitType, ProcessBuilder, RootBuilder, Spec, SpecBuilder,
 };
 use rustix::fs::{FileType, RawDir};
-use shoal_files::{Folder, device};
+use shoal_files::{SafeDir, device};
 
 /// Docker's masked paths, which would expose the host. [`masked`] adds host-specific paths.
 const MASKED: [&str; 12] = [
@@ -196,7 +196,7 @@ pub enum SpecError {
     Oci(#[from] OciSpecError),
     /// The paths to protect could not be listed. A partial list would leave the host exposed.
     #[error("cannot list the paths to mask in the host's /proc and /sys: {0}")]
-    Covers(#[source] io::Error),
+    MaskedPaths(#[source] io::Error),
 }
 
 /// Builds a container's runtime spec with Docker's defaults.
@@ -234,8 +234,12 @@ pub fn build(options: ContainerOptions) -> Result<Spec, SpecError> {
     let open = options.privileged || options.unconfined_paths;
     let devices = options.devices.iter().map(device).collect::<Result<Vec<_>, _>>()?;
     let linux = LinuxBuilder::default()
-        .masked_paths(if open { Vec::new() } else { masked().map_err(SpecError::Covers)? })
-        .readonly_paths(if open { Vec::new() } else { read_only().map_err(SpecError::Covers)? })
+        .masked_paths(if open { Vec::new() } else { masked().map_err(SpecError::MaskedPaths)? })
+        .readonly_paths(if open {
+            Vec::new()
+        } else {
+            read_only().map_err(SpecError::MaskedPaths)?
+        })
         .sysctl(options.sysctls.clone().into_iter().collect::<HashMap<_, _>>())
         .devices(devices)
         .resources(resources(&options)?)
@@ -264,12 +268,12 @@ fn masked() -> io::Result<Vec<String>> {
     let counts = cpus.map(|cpu| cpu.join("thermal_throttle")).filter(|path| path.exists());
     let counts = counts.filter_map(|path| path.to_str().map(str::to_owned));
     let all = MASKED.into_iter().chain(ALSO_MASKED).map(str::to_owned);
-    Ok(all.chain(counts).chain(pci::insides()?).collect())
+    Ok(all.chain(counts).chain(pci::resource_files()?).collect())
 }
 
 /// Lists a directory in sorted order. A missing directory yields no entries.
-fn entries(folder: &Path) -> io::Result<Vec<PathBuf>> {
-    let entries = match fs::read_dir(folder) {
+fn entries(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
     };
@@ -288,7 +292,7 @@ fn read_only() -> io::Result<Vec<String>> {
     let mut paths = BTreeSet::from(READ_ONLY.map(str::to_owned));
     // PID entries come last and may number in the thousands, so stop at the first.
     let mut buffer = Vec::with_capacity(1 << 10);
-    let procfs = Folder::at(Path::new("/proc"))?;
+    let procfs = SafeDir::from_path(Path::new("/proc"))?;
     let mut entries = RawDir::new(&procfs, buffer.spare_capacity_mut());
     while let Some(entry) = entries.next() {
         let entry = entry?;
@@ -349,20 +353,20 @@ fn ulimit((name, soft, hard): &(String, u64, u64)) -> Result<PosixRlimit, SpecEr
 }
 
 /// Option for a read-only bind mount that leaves its submounts writable.
-pub const TOP_ALONE: &str = "shoal.top-alone";
+pub const NON_RECURSIVE_READ_ONLY: &str = "shoal.top-alone";
 /// Prefix of the mount option that selects a subpath of the source.
-pub(crate) const PART: &str = "shoal.part=";
+pub(crate) const SUBPATH_PREFIX: &str = "shoal.part=";
 
 /// Bind mount option that forbids symlinks in the source path.
 pub const PLAIN_SOURCE: &str = "shoal.plain-source";
-/// Mount option, used with [`part`], that forbids all symlinks in the subpath.
-pub const NO_LINKS: &str = "shoal.no-links";
+/// Mount option, used with [`subpath_option`], that forbids all symlinks in the subpath.
+pub const NO_SYMLINKS: &str = "shoal.no-links";
 
 /// Returns the option that mounts only `path` within the source, or `None` if `path` is empty. The
 /// subpath cannot escape the source.
 #[must_use]
-pub fn part(path: &str) -> Option<String> {
-    (!path.is_empty()).then(|| format!("{PART}{path}"))
+pub fn subpath_option(path: &str) -> Option<String> {
+    (!path.is_empty()).then(|| format!("{SUBPATH_PREFIX}{path}"))
 }
 
 /// Prefix of the overlay option that lists the lower layers (overlayfs.rst).
@@ -382,7 +386,7 @@ pub fn image(
     subpath: &str,
     target: &Path,
 ) -> Result<Mount, OciSpecError> {
-    layers_with(name, layers, subpath, target, None)
+    overlay(name, layers, subpath, target, None)
 }
 
 /// Creates an overlay mount of `layers`. If `writes` gives upper and work directories, the mount is
@@ -391,7 +395,7 @@ pub fn image(
 /// # Errors
 ///
 /// Does not fail in practice; see [`mount`].
-pub fn layers_with(
+pub fn overlay(
     name: &str,
     layers: &[PathBuf],
     subpath: &str,
@@ -407,7 +411,7 @@ pub fn layers_with(
             options.push(format!("{WORK}{}", work.display()));
         }
     }
-    options.extend(part(subpath));
+    options.extend(subpath_option(subpath));
     let options: Vec<&str> = options.iter().map(String::as_str).collect();
     mount("overlay", Path::new(name), target, &options)
 }
@@ -550,29 +554,29 @@ fn block_io(limits: &BlockIo) -> Result<LinuxBlockIo, OciSpecError> {
 
 /// Parses a device cgroup rule such as `c 1:3 rwm`.
 fn rule(text: &str) -> Result<LinuxDeviceCgroup, SpecError> {
-    let wrong = || SpecError::DeviceRule(text.to_owned());
+    let invalid = || SpecError::DeviceRule(text.to_owned());
     let fields: Vec<&str> = text.split_whitespace().collect();
-    let [kind, numbers, access] = fields[..] else { return Err(wrong()) };
+    let [kind, numbers, access] = fields[..] else { return Err(invalid()) };
     let kind = match kind {
         "a" => LinuxDeviceType::A,
         "b" => LinuxDeviceType::B,
         "c" => LinuxDeviceType::C,
-        _ => return Err(wrong()),
+        _ => return Err(invalid()),
     };
     let number = |text: &str| match text {
         "*" => Ok(None),
-        text => text.parse::<u32>().map(|number| Some(i64::from(number))).map_err(|_| wrong()),
+        text => text.parse::<u32>().map(|number| Some(i64::from(number))).map_err(|_| invalid()),
     };
-    let (major, minor) = numbers.split_once(':').ok_or_else(wrong)?;
+    let (major, minor) = numbers.split_once(':').ok_or_else(invalid)?;
     if access.is_empty() || access.chars().any(|c| !"rwm".contains(c)) {
-        return Err(wrong());
+        return Err(invalid());
     }
-    Ok(device_rule(true, kind, number(major)?, number(minor)?, &made(access))?)
+    Ok(device_rule(true, kind, number(major)?, number(minor)?, &with_mknod(access))?)
 }
 
 /// Adds the `m` (mknod) permission, because most users of a device rule create the nodes
 /// themselves.
-fn made(access: &str) -> String {
+fn with_mknod(access: &str) -> String {
     access.replace('m', "") + "m"
 }
 
@@ -604,18 +608,18 @@ fn devices(options: &ContainerOptions) -> Result<Vec<LinuxDeviceCgroup>, SpecErr
     let mut rules = vec![device_rule(false, LinuxDeviceType::A, None, None, "rwm")?];
     // Allow creating the placeholder that replaces devices in images. Overlayfs recreates the node
     // on copy-up after `chown` or `chmod`.
-    let nobodys = Some(device::NOBODYS.into());
+    let placeholder_major = Some(device::UNNAMED_MAJOR.into());
     for kind in [character, LinuxDeviceType::B] {
-        rules.push(device_rule(true, kind, nobodys, None, "m")?);
+        rules.push(device_rule(true, kind, placeholder_major, None, "m")?);
     }
     for (major, minor) in device::HARMLESS {
         rules.push(device_rule(true, character, Some(major.into()), Some(minor.into()), "rwm")?);
     }
-    rules.push(device_rule(true, character, Some(device::TERMINALS.into()), None, "rwm")?);
+    rules.push(device_rule(true, character, Some(device::PTS_MAJOR.into()), None, "rwm")?);
     for device in &options.devices {
         let kind = if device.block { LinuxDeviceType::B } else { character };
         let (major, minor) = device.number;
-        rules.push(device_rule(true, kind, Some(major), Some(minor), &made(&device.access))?);
+        rules.push(device_rule(true, kind, Some(major), Some(minor), &with_mknod(&device.access))?);
     }
     for text in &options.device_rules {
         rules.push(rule(text)?);

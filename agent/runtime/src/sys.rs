@@ -16,8 +16,8 @@ use nix::mount::MsFlags;
 use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
 
 pub(crate) use process::{
-    End, Forked, Process, Successor, clone3, fork, is_of_own_users, namespace_of, owner_of, reap,
-    send_signal, wait, wait_among_all,
+    Forked, Process, Successor, Termination, clone3, fork, is_in_own_userns, namespace_of,
+    owner_of, reap, send_signal, wait, wait_reaping_others,
 };
 pub(crate) use shared_libraries::libraries;
 
@@ -33,7 +33,7 @@ fn c_path(path: &Path) -> io::Result<CString> {
 /// A classic BPF instruction.
 #[repr(C)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Filter {
+pub(crate) struct SockFilter {
     pub(crate) code: u16,
     pub(crate) jt: u8,
     pub(crate) jf: u8,
@@ -42,13 +42,13 @@ pub(crate) struct Filter {
 
 /// Installs a seccomp filter on this process and its future children. `flags` are
 /// `SECCOMP_FILTER_FLAG_*` values.
-pub(crate) fn load_seccomp(program: &[Filter], flags: u32) -> io::Result<()> {
+pub(crate) fn load_seccomp(program: &[SockFilter], flags: u32) -> io::Result<()> {
     const SECCOMP_SET_MODE_FILTER: libc::c_ulong = 1;
     let header = libc::sock_fprog {
         len: u16::try_from(program.len()).map_err(|_| io::Error::from_raw_os_error(libc::E2BIG))?,
         filter: program.as_ptr() as *mut libc::sock_filter,
     };
-    // SAFETY: `Filter` has the layout of `sock_filter`; the kernel copies the program.
+    // SAFETY: `SockFilter` has the layout of `sock_filter`; the kernel copies the program.
     check(unsafe {
         libc::syscall(
             libc::SYS_seccomp,
@@ -485,17 +485,12 @@ pub(crate) fn clone_opened(opened: BorrowedFd<'_>, recursive: bool) -> io::Resul
     open_tree(opened.as_raw_fd(), c"", libc::AT_EMPTY_PATH, recursive)
 }
 
-fn open_tree(
-    folder: RawFd,
-    path: &CStr,
-    flags: libc::c_int,
-    recursive: bool,
-) -> io::Result<OwnedFd> {
+fn open_tree(dir: RawFd, path: &CStr, flags: libc::c_int, recursive: bool) -> io::Result<OwnedFd> {
     const OPEN_TREE_CLONE: libc::c_int = 1;
     let depth = if recursive { libc::AT_RECURSIVE } else { 0 };
     let flags = OPEN_TREE_CLONE | libc::O_CLOEXEC | flags | depth;
     // SAFETY: the path is a C string; the descriptor is new and ours.
-    let fd = check(unsafe { libc::syscall(libc::SYS_open_tree, folder, path.as_ptr(), flags) })?;
+    let fd = check(unsafe { libc::syscall(libc::SYS_open_tree, dir, path.as_ptr(), flags) })?;
     // SAFETY: see above.
     Ok(unsafe { OwnedFd::from_raw_fd(fd as RawFd) })
 }

@@ -23,7 +23,7 @@ pub(crate) fn local_user<B>(request: &Request<B>, node_name: &str) -> Principal 
 impl Members for Managers {
     fn check_node(&self, peer: &NodeIdentity) -> Result<(), Status> {
         let id = peer.node.to_string();
-        match self.standing().borrow().as_ref() {
+        match self.membership().borrow().as_ref() {
             None => Err(Status::unavailable("this node has not reached a manager yet")),
             Some(report) if report.removed_ids.contains(&id) => {
                 Err(Status::permission_denied(format!("node {id} was removed from the cluster")))
@@ -33,7 +33,7 @@ impl Members for Managers {
     }
 
     fn check_manager(&self, peer: &NodeIdentity) -> Result<(), Status> {
-        match self.standing().borrow().as_ref() {
+        match self.membership().borrow().as_ref() {
             Some(report) if report.manager_ids.contains(&peer.node.to_string()) => Ok(()),
             _ => {
                 Err(Status::permission_denied("only managers may access another node's resources"))

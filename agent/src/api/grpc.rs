@@ -44,7 +44,7 @@ fn caller_of<T>(request: &Request<T>) -> Caller {
 }
 
 /// Returns the client's PID if the request came over the local socket.
-fn process_of<T>(request: &Request<T>) -> Option<i32> {
+fn client_pid<T>(request: &Request<T>) -> Option<i32> {
     let peer = request.extensions().get::<UdsConnectInfo>()?.peer_cred?;
     peer.pid().filter(|pid| *pid > 0)
 }

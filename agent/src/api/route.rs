@@ -18,11 +18,11 @@ use tonic::body::Body;
 use tonic::service::Routes;
 use tower::Service;
 
-use self::container_router::Reach;
+use self::container_router::ContainerRouter;
 use self::control::Control;
 use crate::cluster::managers::Managers;
-use crate::cluster::role::OwnRole;
-use crate::engine::standalone::Singles;
+use crate::cluster::role::RoleHandle;
+use crate::engine::standalone::StandaloneContainers;
 
 /// Suffix of an authority that addresses a node by its ID, as in `http://ID.node`.
 const NODE_SUFFIX: &str = ".node";
@@ -30,7 +30,7 @@ const NODE_SUFFIX: &str = ".node";
 /// Sends a user's request, which must already be authorized, where the method table says.
 #[derive(Clone)]
 pub(crate) struct Router {
-    nodes: Reach,
+    nodes: ContainerRouter,
     control: Control,
 }
 
@@ -38,23 +38,26 @@ impl Router {
     /// Creates a router that serves requests for this node with `handlers`.
     pub(crate) fn new(
         handlers: Routes,
-        containers: Singles,
-        role: OwnRole,
+        containers: StandaloneContainers,
+        role: RoleHandle,
         managers: Managers,
         credentials: watch::Receiver<Option<Credentials>>,
     ) -> Self {
         let control = Control::new(role.clone(), managers.clone(), containers.node().name.clone());
-        Self { nodes: Reach::new(handlers, containers, role, managers, credentials), control }
+        Self {
+            nodes: ContainerRouter::new(handlers, containers, role, managers, credentials),
+            control,
+        }
     }
 
     async fn route(self, request: Request<Body>) -> Result<Response<Body>, Status> {
         let method = Method::lookup(request.uri().path())?;
-        let node = target_node(request.uri(), method).filter(|node| !self.nodes.is_here(node));
+        let node = target_node(request.uri(), method).filter(|node| !self.nodes.is_local(node));
         if let Some(node) = node.map(str::to_owned) {
-            return self.nodes.to_node(&node, request).await;
+            return self.nodes.forward_to_node(&node, request).await;
         }
         match method.route {
-            Route::Local | Route::Node => Ok(self.nodes.here(request).await),
+            Route::Local | Route::Node => Ok(self.nodes.serve_local(request).await),
             Route::Container(field) => self.nodes.serve(method.name, field, request).await,
             Route::Manager | Route::Leader => Ok(self.control.serve(request).await),
         }

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use shoal_proto::v1::Standing;
+use shoal_proto::v1::NodeMembership;
 use tokio::sync::watch;
 
 /// Manager addresses and this node's last reported membership. Clones share state.
@@ -14,7 +14,7 @@ pub(crate) struct Managers {
 
 struct Shared {
     addresses: Mutex<Addresses>,
-    standing: watch::Sender<Option<Standing>>,
+    membership: watch::Sender<Option<NodeMembership>>,
     removed: AtomicBool,
     /// This node's advertised address.
     advertise: String,
@@ -26,7 +26,7 @@ struct Addresses {
     /// This node's current address, if it is a manager itself.
     own: Option<String>,
     /// Round-robin index of the next manager to try.
-    turn: usize,
+    next_index: usize,
     /// Address that a manager redirected this node to.
     redirect: Option<String>,
 }
@@ -41,9 +41,9 @@ impl Addresses {
 impl Managers {
     /// Creates an empty list for the node with the advertised address `advertise`.
     pub(crate) fn new(advertise: String) -> Self {
-        let (addresses, standing) = (Mutex::default(), watch::channel(None).0);
+        let (addresses, membership) = (Mutex::default(), watch::channel(None).0);
         let removed = AtomicBool::new(false);
-        Self { shared: Arc::new(Shared { addresses, standing, removed, advertise }) }
+        Self { shared: Arc::new(Shared { addresses, membership, removed, advertise }) }
     }
 
     /// Returns this node's advertised address.
@@ -61,14 +61,14 @@ impl Managers {
 
     /// Returns the managers to try for certificate renewal. This node comes last, because a removed
     /// manager has no leader and would block.
-    pub(crate) fn judges(&self) -> Vec<String> {
+    pub(crate) fn renewal_addresses(&self) -> Vec<String> {
         let mut all = self.addresses();
         all.sort_by_key(|address| *address == self.shared.advertise);
         all
     }
 
     /// Records whether this node is a manager.
-    pub(crate) fn set_own(&self, is_manager: bool) {
+    pub(crate) fn set_is_manager(&self, is_manager: bool) {
         self.lock().own = is_manager.then(|| self.shared.advertise.clone());
     }
 
@@ -77,9 +77,9 @@ impl Managers {
     }
 
     /// Switches to a single manager and discards the membership reported by the previous ones.
-    pub(crate) fn go_over_to(&self, address: String) {
+    pub(crate) fn switch_to(&self, address: String) {
         self.set_addresses(vec![address]);
-        self.shared.standing.send_replace(None);
+        self.shared.membership.send_replace(None);
     }
 
     /// Returns whether this node was removed from the cluster.
@@ -87,24 +87,24 @@ impl Managers {
         self.shared.removed.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn note_removed(&self, is_removed: bool) {
+    pub(crate) fn set_removed(&self, is_removed: bool) {
         self.shared.removed.store(is_removed, Ordering::Relaxed);
     }
 
     /// Subscribes to this node's membership as reported by the managers.
-    pub(crate) fn standing(&self) -> watch::Receiver<Option<Standing>> {
-        self.shared.standing.subscribe()
+    pub(crate) fn membership(&self) -> watch::Receiver<Option<NodeMembership>> {
+        self.shared.membership.subscribe()
     }
 
     /// Records a membership update. Returns whether the manager addresses changed.
-    pub(crate) fn take(&self, standing: &Standing) -> bool {
+    pub(crate) fn update(&self, membership: &NodeMembership) -> bool {
         let mut addresses = self.lock();
-        let differ = !standing.managers.is_empty() && addresses.known != standing.managers;
+        let differ = !membership.managers.is_empty() && addresses.known != membership.managers;
         if differ {
-            addresses.known.clone_from(&standing.managers);
+            addresses.known.clone_from(&membership.managers);
         }
         drop(addresses);
-        self.shared.standing.send_replace(Some(standing.clone()));
+        self.shared.membership.send_replace(Some(membership.clone()));
         differ
     }
 
@@ -114,10 +114,10 @@ impl Managers {
         if let Some(address) = addresses.redirect.take() {
             return Some(address);
         }
-        let turn = addresses.turn;
-        addresses.turn = turn.wrapping_add(1);
+        let index = addresses.next_index;
+        addresses.next_index = index.wrapping_add(1);
         let all = addresses.all();
-        (!all.is_empty()).then(|| all[turn % all.len()].clone())
+        (!all.is_empty()).then(|| all[index % all.len()].clone())
     }
 
     /// Sets or clears the manager to try next.

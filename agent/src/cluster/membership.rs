@@ -9,18 +9,18 @@ mod state_dir;
 use std::num::NonZeroU64;
 
 use anyhow::{Context, bail};
-use shoal_manager::Founding;
+use shoal_manager::Bootstrap;
 use shoal_manager::ca::NodeCertificate;
 use shoal_manager::keys::{self, KeyError, UnlockKey};
-use shoal_manager::raft::{Begin, DataKey};
+use shoal_manager::raft::{BootstrapMode, DataKey};
 use shoal_proto::v1::NodeRole;
 
 use crate::config::Config;
 use crate::host::identity::Identity;
 
 pub(crate) use bootstrap::check;
-pub(crate) use reconcile::Keeper;
-pub(crate) use state_dir::NodeFolder;
+pub(crate) use reconcile::MembershipReconciler;
+pub(crate) use state_dir::NodeDir;
 
 /// A node's stored cluster membership.
 pub(crate) struct Membership {
@@ -28,21 +28,21 @@ pub(crate) struct Membership {
     /// Manager addresses.
     pub(crate) managers: Vec<String>,
     /// Manager startup state, or `None` on a worker.
-    pub(crate) manager: Option<ManagerPart>,
+    pub(crate) manager: Option<ManagerState>,
 }
 
 /// State needed to start a manager.
-pub(crate) struct ManagerPart {
+pub(crate) struct ManagerState {
     pub(crate) raft_id: NonZeroU64,
     pub(crate) key: DataKey,
     pub(crate) unlock: Option<UnlockKey>,
-    pub(crate) begin: Begin,
+    pub(crate) mode: BootstrapMode,
     /// A bootstrap that is not known to have completed.
-    pub(crate) founding: Option<Founding>,
+    pub(crate) bootstrap: Option<Bootstrap>,
 }
 
 /// Outcome of loading the stored membership.
-pub(crate) enum Found {
+pub(crate) enum LoadOutcome {
     /// The membership was loaded.
     Member(Box<Membership>),
     /// A manager whose data key is sealed.
@@ -51,28 +51,28 @@ pub(crate) enum Found {
 
 /// Returns the node's identity. On the first start, creates, restores or joins a cluster.
 pub(crate) async fn establish(config: &Config, address: &str) -> anyhow::Result<Identity> {
-    let folder = NodeFolder::new(&config.data_dir);
+    let dir = NodeDir::new(&config.data_dir);
     if !Identity::exists(&config.data_dir) {
         if let Some(file) = &config.restore {
-            return bootstrap::restore(config, &folder, file, address);
+            return bootstrap::restore(config, &dir, file, address);
         }
         if let Some((addresses, token)) = &config.join {
-            return join::join(config, &folder, addresses, token, address).await;
+            return join::join(config, &dir, addresses, token, address).await;
         }
-    } else if config.restore.is_some() && !folder.restore_file().exists() {
+    } else if config.restore.is_some() && !dir.restore_file().exists() {
         bail!(
             "{} belongs to a cluster already; to restore a backup, use an empty --data-dir",
             config.data_dir.display()
         );
-    } else if config.join.is_some() && folder.is_founders()? {
+    } else if config.join.is_some() && dir.is_first_node()? {
         bail!(
             "{} belongs to a cluster of its own already; to join another, use an empty --data-dir",
             config.data_dir.display()
         );
     }
     let identity = Identity::load_or_create(&config.data_dir)?;
-    if !folder.has_certificate() {
-        bootstrap::found(config, &folder, &identity, address)?;
+    if !dir.has_certificate() {
+        bootstrap::create_cluster(config, &dir, &identity, address)?;
     }
     Ok(identity)
 }
@@ -83,56 +83,66 @@ pub(crate) fn load(
     identity: &Identity,
     address: &str,
     unlock: Option<&UnlockKey>,
-) -> anyhow::Result<Found> {
-    let folder = NodeFolder::new(&config.data_dir);
-    let managers = folder.managers()?;
-    if !keys::exist(folder.path()) {
+) -> anyhow::Result<LoadOutcome> {
+    let dir = NodeDir::new(&config.data_dir);
+    let managers = dir.managers()?;
+    if !keys::exist(dir.path()) {
         if config.force_new_cluster {
             bail!("--force-new-cluster is for managers, and this node is a worker");
         }
-        let certificate = folder.certificate(&identity.cluster, None)?;
+        let certificate = dir.certificate(&identity.cluster, None)?;
         if certificate.identity().role == NodeRole::Manager {
-            bail!("{} lacks a manager's key; restore it from a backup", folder.path().display());
+            bail!("{} lacks a manager's key; restore it from a backup", dir.path().display());
         }
-        return Ok(Found::Member(Box::new(Membership { certificate, managers, manager: None })));
+        return Ok(LoadOutcome::Member(Box::new(Membership {
+            certificate,
+            managers,
+            manager: None,
+        })));
     }
-    let key = match keys::load_or_create(folder.path(), unlock) {
+    let key = match keys::load_or_create(dir.path(), unlock) {
         Ok(key) => key,
-        Err(KeyError::Locked) => return Ok(Found::Locked),
+        Err(KeyError::Locked) => return Ok(LoadOutcome::Locked),
         Err(error) => return Err(error.into()),
     };
-    let certificate = folder.certificate(&identity.cluster, Some(&key))?;
+    let certificate = dir.certificate(&identity.cluster, Some(&key))?;
     if certificate.identity().role == NodeRole::Worker {
         // The node was demoted but stopped before its manager state was removed.
-        folder.leave_managers()?;
-        return Ok(Found::Member(Box::new(Membership { certificate, managers, manager: None })));
+        dir.remove_manager_state()?;
+        return Ok(LoadOutcome::Member(Box::new(Membership {
+            certificate,
+            managers,
+            manager: None,
+        })));
     }
-    let raft_id = folder.raft_id()?.context("the manager's raft-id file is missing")?;
-    let founding = bootstrap::pending(config, &folder, identity, address, raft_id)?;
-    let (begin, founding) = match founding {
-        Some((begin, founding)) => (begin, Some(founding)),
-        None if folder.is_going_alone() => {
-            bootstrap::alone(config, identity, address, raft_id, &folder)?
+    let raft_id = dir.raft_id()?.context("the manager's raft-id file is missing")?;
+    let bootstrap = bootstrap::pending(config, &dir, identity, address, raft_id)?;
+    let (mode, bootstrap) = match bootstrap {
+        Some((mode, bootstrap)) => (mode, Some(bootstrap)),
+        None if dir.is_forcing_new_cluster() => {
+            bootstrap::force_new_cluster(config, identity, address, raft_id, &dir)?
         }
         None if !config.force_new_cluster => {
-            folder.forget_alone();
-            (Begin::Join, None)
+            dir.clear_forced();
+            (BootstrapMode::Join, None)
         }
-        None if folder.was_alone() => {
+        None if dir.was_forced() => {
             tracing::warn!("--force-new-cluster was already applied; start the agent without it");
-            (Begin::Join, None)
+            (BootstrapMode::Join, None)
         }
-        None => bootstrap::alone(config, identity, address, raft_id, &folder)?,
+        None => bootstrap::force_new_cluster(config, identity, address, raft_id, &dir)?,
     };
-    if matches!(begin, Begin::Join | Begin::Alone) && !folder.raft_dir().exists() {
+    if matches!(mode, BootstrapMode::Join | BootstrapMode::ForceNewCluster)
+        && !dir.raft_dir().exists()
+    {
         bail!(
             "{} is missing, but the node is a manager; restore it, or remove the node from the \
              cluster and rejoin with an empty --data-dir",
-            folder.raft_dir().display()
+            dir.raft_dir().display()
         );
     }
     // An unlock key that was not needed has not been verified, so ignore it.
-    let unlock = unlock.filter(|_| keys::are_sealed(folder.path())).cloned();
-    let manager = Some(ManagerPart { raft_id, key, unlock, begin, founding });
-    Ok(Found::Member(Box::new(Membership { certificate, managers, manager })))
+    let unlock = unlock.filter(|_| keys::are_sealed(dir.path())).cloned();
+    let manager = Some(ManagerState { raft_id, key, unlock, mode, bootstrap });
+    Ok(LoadOutcome::Member(Box::new(Membership { certificate, managers, manager })))
 }

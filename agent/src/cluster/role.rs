@@ -9,8 +9,8 @@ use anyhow::Context;
 use shoal_core::store::Store;
 use shoal_manager::ca::{Credentials, NodeCertificate};
 use shoal_manager::keys::{self, UnlockKey};
-use shoal_manager::raft::{Begin, DataKey};
-use shoal_manager::{ControlGate, Manager, ManagerConfig, NodeInfo};
+use shoal_manager::raft::{BootstrapMode, DataKey};
+use shoal_manager::{LeaderProxy, Manager, ManagerConfig, NodeInfo};
 use shoal_proto::v1::Payload;
 use shoal_proto::{NodeId, PayloadId};
 use shoal_rpc::auth::PeerAuth;
@@ -19,13 +19,13 @@ use tokio::task::JoinHandle;
 use tonic::service::Routes;
 
 use crate::cluster::managers::Managers;
-use crate::cluster::membership::{ManagerPart, NodeFolder};
+use crate::cluster::membership::{ManagerState, NodeDir};
 
 /// Delay before retrying a failed write of the data key.
-const RETRY: Duration = Duration::from_secs(1);
+const KEY_WRITE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Settings for starting a manager on this node.
-pub(crate) struct Setup {
+pub(crate) struct ManagerSetup {
     pub(crate) data_dir: PathBuf,
     pub(crate) node: NodeId,
     pub(crate) info: NodeInfo,
@@ -45,37 +45,41 @@ pub(crate) enum Role {
     /// A worker.
     Worker,
     /// A running manager.
-    Manager(Arc<Running>),
+    Manager(Arc<RunningManager>),
 }
 
 /// A running manager and its gRPC services.
-pub(crate) struct Running {
+pub(crate) struct RunningManager {
     manager: Arc<Manager>,
     raft_id: NonZeroU64,
     key: DataKey,
-    pub(crate) control: ControlGate,
+    pub(crate) control: LeaderProxy,
     pub(crate) routes: PeerAuth<Routes>,
     upkeep: JoinHandle<()>,
 }
 
-impl Running {
+impl RunningManager {
     /// Returns a snapshot of this manager's cluster state.
     pub(crate) fn store(&self) -> Store {
         self.manager.store()
     }
 
-    /// Issues a server certificate and key for this node. See [`Manager::vouch`].
-    pub(crate) fn vouch(&self, names: Vec<String>, validity: Duration) -> Option<(String, String)> {
-        self.manager.vouch(names, validity)
+    /// Issues a server certificate and key for this node. See [`Manager::issue_server_cert`].
+    pub(crate) fn issue_server_cert(
+        &self,
+        names: Vec<String>,
+        validity: Duration,
+    ) -> Option<(String, String)> {
+        self.manager.issue_server_cert(names, validity)
     }
 
     /// Waits until the store satisfies `done` or the manager stops.
-    pub(crate) async fn until(&self, done: impl Fn(&Store) -> bool) {
+    pub(crate) async fn wait_until(&self, done: impl Fn(&Store) -> bool) {
         self.manager.store_until(done).await;
     }
 }
 
-impl Drop for Running {
+impl Drop for RunningManager {
     fn drop(&mut self) {
         self.upkeep.abort();
     }
@@ -83,20 +87,20 @@ impl Drop for Running {
 
 /// Shared handle to this node's role and its manager, if any.
 #[derive(Clone)]
-pub(crate) struct OwnRole {
-    setup: Arc<Setup>,
+pub(crate) struct RoleHandle {
+    setup: Arc<ManagerSetup>,
     managers: Managers,
     current: Arc<watch::Sender<Role>>,
 }
 
-impl OwnRole {
-    pub(crate) fn new(setup: Setup, managers: Managers) -> Self {
+impl RoleHandle {
+    pub(crate) fn new(setup: ManagerSetup, managers: Managers) -> Self {
         let current = Arc::new(watch::channel(Role::Unknown).0);
         Self { setup: Arc::new(setup), managers, current }
     }
 
     /// Returns the current role, waiting until it is known.
-    pub(crate) async fn now(&self) -> Role {
+    pub(crate) async fn current(&self) -> Role {
         let mut current = self.current.subscribe();
         let known = current.wait_for(|now| !matches!(now, Role::Unknown)).await;
         // The sender is in `self`.
@@ -112,7 +116,7 @@ impl OwnRole {
         self.current.send_replace(Role::Unknown);
     }
 
-    pub(crate) fn be_worker(&self) {
+    pub(crate) fn set_worker(&self) {
         self.current.send_replace(Role::Worker);
     }
 
@@ -126,7 +130,7 @@ impl OwnRole {
         self.running().map(|running| running.key.clone())
     }
 
-    fn running(&self) -> Option<Arc<Running>> {
+    fn running(&self) -> Option<Arc<RunningManager>> {
         match &*self.current.borrow() {
             Role::Manager(running) => Some(Arc::clone(running)),
             Role::Unknown | Role::Locked | Role::Worker => None,
@@ -134,7 +138,7 @@ impl OwnRole {
     }
 
     /// Waits until the local manager stops unexpectedly.
-    pub(crate) async fn manager_fails(&self) {
+    pub(crate) async fn wait_for_failure(&self) {
         let mut current = self.current.subscribe();
         loop {
             let manager = manager_of(&current.borrow_and_update());
@@ -163,14 +167,14 @@ impl OwnRole {
         let mut current = self.current.subscribe();
         loop {
             let manager = manager_of(&current.borrow_and_update());
-            let said = async {
+            let dismissal = async {
                 match &manager {
                     Some(manager) => manager.dismissed().await,
                     None => std::future::pending().await,
                 }
             };
             tokio::select! {
-                address = said => return address,
+                address = dismissal => return address,
                 // The sender is in `self`.
                 _ = current.changed() => {}
             }
@@ -203,40 +207,40 @@ impl OwnRole {
     /// Starts the manager after this node has been promoted.
     pub(crate) async fn promote(
         &self,
-        folder: &NodeFolder,
+        dir: &NodeDir,
         credentials: &Credentials,
         key: Option<DataKey>,
     ) -> anyhow::Result<()> {
         let key = match key {
             Some(key) => key,
-            None => keys::load_or_create(folder.path(), None)?,
+            None => keys::load_or_create(dir.path(), None)?,
         };
-        let part = ManagerPart {
-            raft_id: folder.raft_id()?.context("the manager's raft-id file is missing")?,
+        let part = ManagerState {
+            raft_id: dir.raft_id()?.context("the manager's raft-id file is missing")?,
             key,
             unlock: None,
-            begin: Begin::Join,
-            founding: None,
+            mode: BootstrapMode::Join,
+            bootstrap: None,
         };
-        self.start_manager(folder, credentials, part).await
+        self.start_manager(dir, credentials, part).await
     }
 
     /// Starts a manager.
     pub(crate) async fn start_manager(
         &self,
-        folder: &NodeFolder,
+        dir: &NodeDir,
         credentials: &Credentials,
-        part: ManagerPart,
+        part: ManagerState,
     ) -> anyhow::Result<()> {
-        let alone = part.founding.as_ref().is_some_and(|founding| founding.alone);
+        let forced = part.bootstrap.as_ref().is_some_and(|founding| founding.force_new_cluster);
         let manager = Manager::start(ManagerConfig {
             data_dir: self.setup.data_dir.clone(),
             node: self.setup.node,
             info: self.setup.info.clone(),
             address: self.setup.address.clone(),
             raft_id: part.raft_id,
-            begin: part.begin,
-            founding: part.founding,
+            bootstrap_mode: part.mode,
+            bootstrap: part.bootstrap,
             credentials: credentials.clone(),
             key: part.key.clone(),
             election_timeout: self.setup.election_timeout,
@@ -244,24 +248,30 @@ impl OwnRole {
         .await?;
         let manager = Arc::new(manager);
         let (key, unlock) = (part.key.clone(), part.unlock);
-        let running = Running {
+        let running = RunningManager {
             raft_id: part.raft_id,
             key: part.key,
             control: manager.control_service(),
             routes: manager.node_routes(),
-            upkeep: tokio::spawn(keep_up(folder.clone(), Arc::clone(&manager), key, unlock, alone)),
+            upkeep: tokio::spawn(maintain_files(
+                dir.clone(),
+                Arc::clone(&manager),
+                key,
+                unlock,
+                forced,
+            )),
             manager,
         };
         self.current.send_replace(Role::Manager(Arc::new(running)));
-        self.managers.set_own(true);
+        self.managers.set_is_manager(true);
         Ok(())
     }
 
     /// Stops the local manager, if any, and waits until it has released its files.
     pub(crate) async fn stop_manager(&self) {
         if let Some(running) = self.running() {
-            self.managers.set_own(false);
-            self.be_worker();
+            self.managers.set_is_manager(false);
+            self.set_worker();
             running.manager.shutdown().await;
         }
     }
@@ -276,32 +286,38 @@ fn manager_of(current: &Role) -> Option<Arc<Manager>> {
 
 /// Maintains a running manager's files: removes the bootstrap files once they are committed, and
 /// seals the data key according to the autolock setting.
-async fn keep_up(
-    folder: NodeFolder,
+async fn maintain_files(
+    dir: NodeDir,
     manager: Arc<Manager>,
     key: DataKey,
     mut unlock: Option<UnlockKey>,
-    alone: bool,
+    forced: bool,
 ) {
-    if !manager.is_founded().await {
+    if !manager.wait_bootstrapped().await {
         return;
     }
-    folder.is_founded();
-    if alone && let Err(error) = folder.note_alone() {
-        tracing::warn!(error = format!("{error:#}"), "cannot record that --force-new-cluster was applied; it would run again at the next \
-             start with that flag");
+    dir.finish_bootstrap();
+    if forced && let Err(error) = dir.mark_forced() {
+        tracing::warn!(
+            error = format!("{error:#}"),
+            "cannot record that --force-new-cluster was applied; it would run again at the next \
+             start with that flag"
+        );
     }
     while manager.unlock_key_differs(unlock.as_ref()).await {
         let state = manager.store();
-        let wanted = state.cluster().and_then(|cluster| UnlockKey::of(&cluster.state));
-        match keys::store(folder.path(), &key, wanted.as_ref()) {
+        let wanted = state.cluster().and_then(|cluster| UnlockKey::from_state(&cluster.state));
+        match keys::store(dir.path(), &key, wanted.as_ref()) {
             Ok(()) => {
-                tracing::info!(locked = wanted.is_some(), "updated the manager's data key for the autolock setting");
+                tracing::info!(
+                    locked = wanted.is_some(),
+                    "updated the manager's data key for the autolock setting"
+                );
                 unlock = wanted;
             }
             Err(error) => {
                 tracing::error!(%error, "cannot save the manager's data key");
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(KEY_WRITE_RETRY_INTERVAL).await;
             }
         }
     }

@@ -4,12 +4,15 @@ use std::collections::BTreeMap;
 
 use shoal_proto::v1::GenericResource;
 
-const FORM: &str = "expected NAME=VALUE with a count, as in gpu=2, or an instance name, as in gpu=UUID-1";
-const NAME: &str = "the name must be non-empty and contain only letters, digits, '_', '.' and '-'";
-const COUNT: &str = "expected a whole number of 1 or more";
-const VALUE: &str = "the value must be non-empty and contain no spaces or commas; repeat the option for each value";
+const INVALID_FORM: &str =
+    "expected NAME=VALUE with a count, as in gpu=2, or an instance name, as in gpu=UUID-1";
+const INVALID_NAME: &str =
+    "the name must be non-empty and contain only letters, digits, '_', '.' and '-'";
+const INVALID_COUNT: &str = "expected a whole number of 1 or more";
+const INVALID_VALUE: &str =
+    "the value must be non-empty and contain no spaces or commas; repeat the option for each value";
 const MIXED: &str = "a resource must have either a single count or only named values";
-const TWICE: &str = "duplicate value";
+const DUPLICATE: &str = "duplicate value";
 
 /// An invalid generic resource declaration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -34,10 +37,10 @@ pub(crate) fn parse(declared: &[String]) -> Result<Vec<GenericResource>, Generic
 }
 
 fn add(kinds: &mut BTreeMap<String, GenericResource>, text: &str) -> Result<(), &'static str> {
-    let (kind, value) = text.split_once('=').ok_or(FORM)?;
+    let (kind, value) = text.split_once('=').ok_or(INVALID_FORM)?;
     let (kind, value) = (kind.trim(), value.trim());
     if !is_kind(kind) {
-        return Err(NAME);
+        return Err(INVALID_NAME);
     }
     let resource = kinds.entry(kind.to_owned()).or_default();
     resource.kind = kind.to_owned();
@@ -45,17 +48,18 @@ fn add(kinds: &mut BTreeMap<String, GenericResource>, text: &str) -> Result<(), 
         if resource.count > 0 || !resource.names.is_empty() {
             return Err(MIXED);
         }
-        resource.count = value.parse::<u64>().ok().filter(|count| *count > 0).ok_or(COUNT)?;
+        resource.count =
+            value.parse::<u64>().ok().filter(|count| *count > 0).ok_or(INVALID_COUNT)?;
         return Ok(());
     }
     if !is_name(value) {
-        return Err(VALUE);
+        return Err(INVALID_VALUE);
     }
     if resource.count > 0 {
         return Err(MIXED);
     }
     if resource.names.iter().any(|name| name == value) {
-        return Err(TWICE);
+        return Err(DUPLICATE);
     }
     resource.names.push(value.to_owned());
     Ok(())
@@ -106,20 +110,20 @@ mod tests {
     #[test]
     fn rejects_invalid_declarations() {
         let cases: [(&[&str], &str, &str); 15] = [
-            (&["gpu"], "gpu", FORM),
-            (&["=2"], "=2", NAME),
-            (&["my gpu=2"], "my gpu=2", NAME),
-            (&["gpu=0"], "gpu=0", COUNT),
-            (&["gpu=-1"], "gpu=-1", COUNT),
-            (&["gpu=2.5"], "gpu=2.5", COUNT),
-            (&["gpu=99999999999999999999"], "gpu=99999999999999999999", COUNT),
-            (&["gpu="], "gpu=", VALUE),
-            (&["gpu=a,b"], "gpu=a,b", VALUE),
-            (&["gpu=a b"], "gpu=a b", VALUE),
+            (&["gpu"], "gpu", INVALID_FORM),
+            (&["=2"], "=2", INVALID_NAME),
+            (&["my gpu=2"], "my gpu=2", INVALID_NAME),
+            (&["gpu=0"], "gpu=0", INVALID_COUNT),
+            (&["gpu=-1"], "gpu=-1", INVALID_COUNT),
+            (&["gpu=2.5"], "gpu=2.5", INVALID_COUNT),
+            (&["gpu=99999999999999999999"], "gpu=99999999999999999999", INVALID_COUNT),
+            (&["gpu="], "gpu=", INVALID_VALUE),
+            (&["gpu=a,b"], "gpu=a,b", INVALID_VALUE),
+            (&["gpu=a b"], "gpu=a b", INVALID_VALUE),
             (&["gpu=2", "gpu=3"], "gpu=3", MIXED),
             (&["gpu=2", "gpu=a"], "gpu=a", MIXED),
             (&["gpu=a", "gpu=2"], "gpu=2", MIXED),
-            (&["gpu=a", "gpu=b", "gpu=a"], "gpu=a", TWICE),
+            (&["gpu=a", "gpu=b", "gpu=a"], "gpu=a", DUPLICATE),
             (&["ssd=a", "gpu=a", "gpu=0"], "gpu=0", MIXED),
         ];
         for (declared, text, rule) in cases {

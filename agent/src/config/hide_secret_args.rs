@@ -8,7 +8,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 /// Secret flags and their equivalent environment variables.
-const HIDDEN: [(&str, &str); 2] =
+const SECRET_FLAGS: [(&str, &str); 2] =
     [("--token", "SHOAL_TOKEN"), ("--unlock-key", "SHOAL_UNLOCK_KEY")];
 
 /// Re-executes the agent without secret arguments. Returns `None` if there are none, or the error
@@ -20,8 +20,8 @@ pub(crate) fn hide_secrets() -> Option<std::io::Error> {
     if variables.is_empty() {
         return None;
     }
-    let mut again = Command::new("/proc/self/exe");
-    Some(again.arg0(name).args(rest).envs(variables).exec())
+    let mut command = Command::new("/proc/self/exe");
+    Some(command.arg0(name).args(rest).envs(variables).exec())
 }
 
 /// Splits the arguments into public ones and environment variables for the secrets.
@@ -31,7 +31,7 @@ fn split(
     let (mut rest, mut variables) = (Vec::new(), Vec::new());
     let mut arguments = arguments;
     while let Some(argument) = arguments.next() {
-        let hidden = HIDDEN.iter().find_map(|(flag, variable)| {
+        let hidden = SECRET_FLAGS.iter().find_map(|(flag, variable)| {
             let value = argument.as_bytes().strip_prefix(flag.as_bytes())?;
             let value = match value {
                 [] => None,

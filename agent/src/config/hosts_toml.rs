@@ -17,11 +17,11 @@ const DOCKER_HUB: [&str; 3] = ["docker.io", "index.docker.io", "registry-1.docke
 /// Contents of a hosts.toml file.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-struct Hosts {
+struct HostsFile {
     server: Option<String>,
     /// CA certificates for the server.
-    ca: Files,
-    client: Client,
+    ca: CaFiles,
+    client: ClientCerts,
     skip_verify: bool,
     /// Mirrors to try before the server, in file order.
     host: BTreeMap<String, Spanned<Host>>,
@@ -31,8 +31,8 @@ struct Hosts {
 #[serde(default, deny_unknown_fields)]
 struct Host {
     capabilities: Vec<String>,
-    ca: Files,
-    client: Client,
+    ca: CaFiles,
+    client: ClientCerts,
     skip_verify: bool,
     override_path: bool,
 }
@@ -40,19 +40,19 @@ struct Host {
 impl Default for Host {
     fn default() -> Self {
         let capabilities = ["pull", "resolve", "push"].map(str::to_owned).into();
-        let (ca, client) = (Files::default(), Client::default());
+        let (ca, client) = (CaFiles::default(), ClientCerts::default());
         Self { capabilities, ca, client, skip_verify: false, override_path: false }
     }
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
-enum Files {
+enum CaFiles {
     One(PathBuf),
     Several(Vec<PathBuf>),
 }
 
-impl Default for Files {
+impl Default for CaFiles {
     fn default() -> Self {
         Self::Several(Vec::new())
     }
@@ -61,13 +61,13 @@ impl Default for Files {
 /// Client certificates, as combined PEM files or as certificate and key pairs.
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
-enum Client {
+enum ClientCerts {
     One(PathBuf),
     Several(Vec<PathBuf>),
     Pairs(Vec<(PathBuf, PathBuf)>),
 }
 
-impl Default for Client {
+impl Default for ClientCerts {
     fn default() -> Self {
         Self::Several(Vec::new())
     }
@@ -79,15 +79,15 @@ impl Default for Client {
 /// # Errors
 ///
 /// Returns an error if a file is unreadable or invalid, or uses an unsupported option.
-pub(super) fn read(folder: &Path) -> anyhow::Result<BTreeMap<String, HostConfig>> {
+pub(super) fn read(dir: &Path) -> anyhow::Result<BTreeMap<String, HostConfig>> {
     let mut all = BTreeMap::new();
-    let entries = match fs::read_dir(folder) {
+    let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(all),
-        entries => entries.with_context(|| format!("can't read {}", folder.display()))?,
+        entries => entries.with_context(|| format!("can't read {}", dir.display()))?,
     };
     for entry in entries {
         let entry = entry?;
-        let (folder, path) = (entry.path(), entry.path().join(FILE));
+        let (dir, path) = (entry.path(), entry.path().join(FILE));
         let text = match fs::read_to_string(&path) {
             Err(error)
                 if [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory]
@@ -98,23 +98,26 @@ pub(super) fn read(folder: &Path) -> anyhow::Result<BTreeMap<String, HostConfig>
             text => text.with_context(|| format!("can't read {}", path.display()))?,
         };
         let registry = entry.file_name().to_string_lossy().into_owned();
-        let told = toml::from_str(&text).map_err(anyhow::Error::from);
-        let told = told.and_then(|hosts: Hosts| hosts.tell(&registry, &folder, &mut all));
-        told.with_context(|| format!("invalid registry configuration {}", path.display()))?;
+        let result = toml::from_str(&text).map_err(anyhow::Error::from);
+        let result =
+            result.and_then(|hosts: HostsFile| hosts.merge_into(&registry, &dir, &mut all));
+        result.with_context(|| format!("invalid registry configuration {}", path.display()))?;
     }
     Ok(all)
 }
 
-impl Hosts {
-    fn tell(
+impl HostsFile {
+    fn merge_into(
         self,
         registry: &str,
-        folder: &Path,
+        dir: &Path,
         all: &mut BTreeMap<String, HostConfig>,
     ) -> anyhow::Result<()> {
         if registry == "_default" {
-            bail!("_default is not supported: name the directory after its registry, such as \
-                 docker.io");
+            bail!(
+                "_default is not supported: name the directory after its registry, such as \
+                 docker.io"
+            );
         }
         let mut hosts: Vec<_> = self.host.into_iter().collect();
         hosts.sort_by_key(|(_, host)| host.span().start);
@@ -125,22 +128,22 @@ impl Hosts {
             if !can("pull") {
                 continue;
             }
-            let place = Place::read(&address, host.override_path)?;
-            let mirror = place.mirror()?;
+            let url = RegistryUrl::parse(&address, host.override_path)?;
+            let mirror = url.mirror()?;
             mirrors.push(if can("resolve") { mirror } else { mirror.without_tags() });
-            let settings = all.entry(place.host.clone()).or_default();
-            place.settle(settings, folder, host.ca, host.client, host.skip_verify)?;
+            let settings = all.entry(url.host.clone()).or_default();
+            url.apply(settings, dir, host.ca, host.client, host.skip_verify)?;
         }
         // `server` defaults to the registry itself.
-        let place = Place::read(self.server.as_deref().unwrap_or(registry), false)?;
-        let is_hub = [registry, place.host.as_str()].iter().all(|one| DOCKER_HUB.contains(one));
-        let is_own = is_hub || place.host == registry;
+        let url = RegistryUrl::parse(self.server.as_deref().unwrap_or(registry), false)?;
+        let is_hub = [registry, url.host.as_str()].iter().all(|one| DOCKER_HUB.contains(one));
+        let is_own = is_hub || url.host == registry;
         if !is_own {
-            mirrors.push(place.mirror()?);
+            mirrors.push(url.mirror()?);
         }
-        let name = if is_own { registry } else { place.host.as_str() };
+        let name = if is_own { registry } else { url.host.as_str() };
         let settings = all.entry(name.to_owned()).or_default();
-        place.settle(settings, folder, self.ca, self.client, self.skip_verify)?;
+        url.apply(settings, dir, self.ca, self.client, self.skip_verify)?;
         all.entry(registry.to_owned()).or_default().mirrors = mirrors;
         Ok(())
     }
@@ -148,7 +151,7 @@ impl Hosts {
 
 /// A parsed registry or mirror URL.
 #[derive(Debug, PartialEq, Eq)]
-struct Place {
+struct RegistryUrl {
     /// Host and port as written in image references.
     host: String,
     /// Repository prefix. May be empty.
@@ -156,10 +159,10 @@ struct Place {
     is_plain: bool,
 }
 
-impl Place {
+impl RegistryUrl {
     /// Parses a URL. With `overrides`, it includes the API path and an optional prefix
     /// (`https://HOST/v2/NAME`).
-    fn read(address: &str, overrides: bool) -> anyhow::Result<Self> {
+    fn parse(address: &str, overrides: bool) -> anyhow::Result<Self> {
         let (scheme, rest) = address.split_once("://").unwrap_or(("https", address));
         let is_plain = match scheme {
             "http" => true,
@@ -174,8 +177,10 @@ impl Place {
             false => Some(path).filter(|path| path.is_empty()),
         };
         let Some(prefix) = prefix else {
-            bail!("invalid URL {address:?}: expected https://HOST, or https://HOST/v2/NAME with \
-                 override_path");
+            bail!(
+                "invalid URL {address:?}: expected https://HOST, or https://HOST/v2/NAME with \
+                 override_path"
+            );
         };
         // Without a dot or a port, an image reference would treat the host as part of the path.
         let port = match host.contains(['.', ':']) || host == "localhost" {
@@ -191,32 +196,34 @@ impl Place {
         Ok(format!("{}{slash}{}", self.host, self.prefix).parse()?)
     }
 
-    /// Merges the transport options into `settings`. Relative paths are resolved against `folder`.
-    fn settle(
+    /// Merges the transport options into `settings`. Relative paths are resolved against `dir`.
+    fn apply(
         &self,
         settings: &mut HostConfig,
-        folder: &Path,
-        ca: Files,
-        client: Client,
+        dir: &Path,
+        ca: CaFiles,
+        client: ClientCerts,
         skips_verify: bool,
     ) -> anyhow::Result<()> {
         if skips_verify {
             bail!("skip_verify is not supported: set ca to the certificate of {}", self.host);
         }
         let ca = match ca {
-            Files::One(path) => vec![path],
-            Files::Several(paths) => paths,
+            CaFiles::One(path) => vec![path],
+            CaFiles::Several(paths) => paths,
         };
         let client = match client {
-            Client::One(path) => Some((path.clone(), path)),
-            Client::Several(paths) => paths.into_iter().next().map(|path| (path.clone(), path)),
-            Client::Pairs(pairs) => pairs.into_iter().next(),
+            ClientCerts::One(path) => Some((path.clone(), path)),
+            ClientCerts::Several(paths) => {
+                paths.into_iter().next().map(|path| (path.clone(), path))
+            }
+            ClientCerts::Pairs(pairs) => pairs.into_iter().next(),
         };
         settings.plain_http |= self.is_plain;
-        settings.ca_files.extend(ca.into_iter().map(|path| folder.join(path)));
+        settings.ca_files.extend(ca.into_iter().map(|path| dir.join(path)));
         let client = client.map(|(certificate, key)| ClientCertificate {
-            certificate: folder.join(certificate),
-            key: folder.join(key),
+            certificate: dir.join(certificate),
+            key: dir.join(key),
         });
         settings.certificate = settings.certificate.take().or(client);
         Ok(())
@@ -227,7 +234,7 @@ impl Place {
 mod tests {
     use super::*;
 
-    fn told(registry: &str, text: &str) -> anyhow::Result<BTreeMap<String, HostConfig>> {
+    fn load(registry: &str, text: &str) -> anyhow::Result<BTreeMap<String, HostConfig>> {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join(registry)).unwrap();
         fs::write(dir.path().join(registry).join(FILE), text).unwrap();
@@ -243,7 +250,7 @@ mod tests {
 
     #[test]
     fn keeps_mirrors_in_file_order() {
-        let all = told(
+        let all = load(
             "docker.io",
             r#"
             server = "https://registry-1.docker.io"
@@ -275,10 +282,10 @@ mod tests {
 
     #[test]
     fn different_server_becomes_mirror() {
-        let own = told("r.lan:5000", "server = \"http://r.lan:5000\"\nca = \"ca.crt\"").unwrap();
+        let own = load("r.lan:5000", "server = \"http://r.lan:5000\"\nca = \"ca.crt\"").unwrap();
         let own = &own["r.lan:5000"];
         assert!(own.plain_http && own.mirrors.is_empty() && own.ca_files.len() == 1);
-        let other = told("r.lan:5000", "server = \"https://s.lan\"").unwrap();
+        let other = load("r.lan:5000", "server = \"https://s.lan\"").unwrap();
         assert_eq!(other["r.lan:5000"].mirrors, ["s.lan".parse().unwrap()]);
     }
 
@@ -292,7 +299,7 @@ mod tests {
             ("[host.\"ftp://a.lan\"]", "ftp"),
             ("server = 1", "server"),
         ] {
-            let error = format!("{:#}", told("r.lan", text).unwrap_err());
+            let error = format!("{:#}", load("r.lan", text).unwrap_err());
             assert!(error.contains(word) && error.contains("r.lan/hosts.toml"), "{error}");
         }
     }

@@ -6,23 +6,23 @@
 
 use std::time::Duration;
 
-use crate::engine::standalone::Singles;
+use crate::engine::standalone::StandaloneContainers;
 use crate::engine::task::Tasks;
 use crate::host::systemd;
 
 /// Time added to the longest grace period, for killed containers to exit.
 const MARGIN: Duration = Duration::from_secs(20);
 /// Maximum shutdown time, matching systemd's own limit (reboot.target).
-const LONGEST: Duration = Duration::from_secs(30 * 60);
+const MAX_SHUTDOWN_TIME: Duration = Duration::from_secs(30 * 60);
 
 /// Stops all containers as "ctl stop" does.
-pub(crate) async fn end_containers(tasks: &Tasks, singles: &Singles) {
-    let longest = tasks.longest_stop().max(singles.longest_stop());
-    let time = longest.saturating_add(MARGIN).min(LONGEST);
-    systemd::ask_for(time);
+pub(crate) async fn stop_containers(tasks: &Tasks, standalone: &StandaloneContainers) {
+    let longest = tasks.max_stop_duration().max(standalone.max_stop_duration());
+    let time = longest.saturating_add(MARGIN).min(MAX_SHUTDOWN_TIME);
+    systemd::extend_timeout(time);
     tracing::info!("host is shutting down; stopping containers");
-    let ends = async { tokio::join!(tasks.end_all(), singles.end_all()) };
-    if tokio::time::timeout(time, ends).await.is_err() {
+    let stops = async { tokio::join!(tasks.stop_all(), standalone.stop_all()) };
+    if tokio::time::timeout(time, stops).await.is_err() {
         tracing::error!(?time, "timed out waiting for containers to stop");
     }
 }

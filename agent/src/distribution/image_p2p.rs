@@ -8,6 +8,6 @@ mod client;
 mod report;
 mod server;
 
-pub(crate) use client::Neighbours;
-pub(crate) use report::Report;
-pub(crate) use server::Giver;
+pub(crate) use client::PeerClient;
+pub(crate) use report::ImageReporter;
+pub(crate) use server::BlobServer;

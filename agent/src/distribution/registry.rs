@@ -28,20 +28,20 @@ use std::sync::{Arc, Mutex};
 use axum::body::Body;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
-use shoal_image::Shelf;
+use shoal_image::RegistryBlobs;
 use shoal_manager::ca::Credentials;
 use shoal_proto::NodeId;
-use shoal_rpc::limit::concurrency::Turns;
+use shoal_rpc::limit::concurrency::ConcurrencyLimiter;
 use tokio::sync::watch;
 use tonic::transport::Channel;
 
 use crate::cluster::managers::Managers;
-use crate::cluster::role::{OwnRole, Role, Running};
+use crate::cluster::role::{Role, RoleHandle, RunningManager};
 use crate::engine::node::Node;
-use error::Refusal;
+use error::RegistryError;
 use route::Route;
 use uploads::Uploads;
-use users::{Right, Suspect, User, Users};
+use users::{Access, Authenticator, ThrottleKey, User};
 
 /// The cluster registry service. Clones share state.
 #[derive(Clone)]
@@ -51,14 +51,14 @@ pub(crate) struct Registry {
 
 struct Shared {
     node: Node,
-    shelf: Shelf,
-    role: OwnRole,
+    blobs: RegistryBlobs,
+    role: RoleHandle,
     managers: Managers,
     credentials: watch::Receiver<Option<Credentials>>,
-    users: Users,
+    users: Authenticator,
     uploads: Uploads,
     /// Concurrency limits per worker.
-    turns: Turns<NodeId>,
+    limits: ConcurrencyLimiter<NodeId>,
     /// Cached connections to managers, by address.
     channels: Mutex<BTreeMap<String, Channel>>,
 }
@@ -67,47 +67,48 @@ struct Shared {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Caller {
     /// The local agent, on behalf of a user of its socket.
-    Own,
+    Local,
     /// Another node, pulling for its containers.
     Node(NodeId),
     /// An external client, and the node that forwarded its request, if any.
-    Stranger(IpAddr, Option<NodeId>),
+    External(IpAddr, Option<NodeId>),
 }
 
 /// Context of an authenticated request handled on this manager.
-struct Call<'a> {
+struct RequestContext<'a> {
     registry: &'a Registry,
-    manager: &'a Arc<Running>,
+    manager: &'a Arc<RunningManager>,
     user: User,
-    is_own: bool,
+    is_local: bool,
     /// Whether the request must be served without consulting other managers.
-    is_for_here: bool,
+    no_forward: bool,
 }
 
 impl Registry {
     pub(crate) fn new(
         node: Node,
-        role: OwnRole,
+        role: RoleHandle,
         managers: Managers,
         credentials: watch::Receiver<Option<Credentials>>,
     ) -> Self {
-        let shelf = node.images.shelf();
-        let (users, uploads, channels) = (Users::new(), Uploads::default(), Mutex::default());
-        let turns = Turns::default();
+        let blobs = node.images.registry_blobs();
+        let (users, uploads, channels) =
+            (Authenticator::new(), Uploads::default(), Mutex::default());
+        let limits = ConcurrencyLimiter::default();
         let shared =
-            Shared { node, shelf, role, managers, credentials, users, uploads, turns, channels };
+            Shared { node, blobs, role, managers, credentials, users, uploads, limits, channels };
         Self { shared: Arc::new(shared) }
     }
 
     /// Returns the current role of this node.
     pub(crate) async fn role(&self) -> Role {
-        self.shared.role.now().await
+        self.shared.role.current().await
     }
 
-    pub(crate) async fn answer(&self, request: Request<Body>, caller: Caller) -> Response<Body> {
+    pub(crate) async fn handle(&self, request: Request<Body>, caller: Caller) -> Response<Body> {
         let path = request.uri().path().to_owned();
         match self.serve(request, caller).await {
-            Ok(answer) => answer,
+            Ok(response) => response,
             Err(refusal) => {
                 tracing::debug!(path, %refusal, "registry request rejected");
                 refusal.into_response()
@@ -119,62 +120,63 @@ impl Registry {
         &self,
         request: Request<Body>,
         caller: Caller,
-    ) -> Result<Response<Body>, Refusal> {
-        let manager = match self.shared.role.now().await {
+    ) -> Result<Response<Body>, RegistryError> {
+        let manager = match self.shared.role.current().await {
             Role::Manager(manager) => manager,
-            Role::Worker => return self.ask_managers(request, caller).await,
-            Role::Locked | Role::Unknown => return Err(Refusal::NotReady),
+            Role::Worker => return self.forward_to_manager(request, caller).await,
+            Role::Locked | Role::Unknown => return Err(RegistryError::NotReady),
         };
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
-        let user = self.user(&manager, request.headers(), caller).await?;
-        let route = Route::read(request.uri().path())?;
+        let user = self.authenticate(&manager, request.headers(), caller).await?;
+        let route = Route::parse(request.uri().path())?;
         let right = match (is_read, route.is_list()) {
-            (true, false) => Right::Fetch,
-            (true, true) => Right::Pull,
-            (false, _) => Right::Push,
+            (true, false) => Access::Fetch,
+            (true, true) => Access::Pull,
+            (false, _) => Access::Push,
         };
-        if user.right < right {
+        if user.access < right {
             // Challenge a node, which can retry with user credentials.
             return Err(match caller {
-                Caller::Node(_) => Refusal::NoLogin,
-                Caller::Own | Caller::Stranger(..) => Refusal::PullOnly(user.name),
+                Caller::Node(_) => RegistryError::Unauthenticated,
+                Caller::Local | Caller::External(..) => RegistryError::PullOnly(user.name),
             });
         }
-        let (is_own, is_for_here) = (caller == Caller::Own, forward::is_for_here(&request, caller));
-        let call = Call { registry: self, manager: &manager, user, is_own, is_for_here };
-        call.answer(route, request).await
+        let (is_local, no_forward) =
+            (caller == Caller::Local, forward::is_no_forward(&request, caller));
+        let call = RequestContext { registry: self, manager: &manager, user, is_local, no_forward };
+        call.dispatch(route, request).await
     }
 
     /// Authenticates a request and returns its user and permissions.
-    async fn user(
+    async fn authenticate(
         &self,
-        manager: &Running,
+        manager: &RunningManager,
         headers: &HeaderMap,
         caller: Caller,
-    ) -> Result<User, Refusal> {
-        let login = users::login(headers)?;
+    ) -> Result<User, RegistryError> {
+        let login = users::basic_auth(headers)?;
         let from = match caller {
-            Caller::Own => return Ok(User { name: "root".to_owned(), right: Right::Push }),
+            Caller::Local => return Ok(User { name: "root".to_owned(), access: Access::Push }),
             Caller::Node(_) if login.is_none() => {
-                return Ok(User { name: "a node".to_owned(), right: Right::Fetch });
+                return Ok(User { name: "a node".to_owned(), access: Access::Fetch });
             }
-            Caller::Node(node) => vec![Suspect::Node(node)],
-            Caller::Stranger(from, by) => {
-                let by = by.map(Suspect::Node);
-                [Suspect::Address(from)].into_iter().chain(by).collect()
+            Caller::Node(node) => vec![ThrottleKey::Node(node)],
+            Caller::External(from, by) => {
+                let by = by.map(ThrottleKey::Node);
+                [ThrottleKey::Address(from)].into_iter().chain(by).collect()
             }
         };
-        let login = login.ok_or(Refusal::NoLogin)?;
+        let login = login.ok_or(RegistryError::Unauthenticated)?;
         self.shared.users.check(&manager.store(), login, from).await
     }
 }
 
-impl Call<'_> {
-    async fn answer(
+impl RequestContext<'_> {
+    async fn dispatch(
         &self,
         route: Route,
         request: Request<Body>,
-    ) -> Result<Response<Body>, Refusal> {
+    ) -> Result<Response<Body>, RegistryError> {
         let is_head = request.method() == Method::HEAD;
         match (request.method().as_str(), route) {
             ("GET" | "HEAD", Route::Root) => Ok(json(&serde_json::json!({}))),
@@ -196,36 +198,36 @@ impl Call<'_> {
             ("DELETE", Route::Blob(_, digest)) => self.delete_blob(&digest).await,
             ("POST", Route::Uploads(repository)) => self.begin_upload(&repository, request).await,
             (_, Route::Upload(repository, id)) => self.upload(&repository, &id, request).await,
-            (method, _) => Err(Refusal::Method(method.to_owned())),
+            (method, _) => Err(RegistryError::Method(method.to_owned())),
         }
     }
 }
 
 fn json(value: &serde_json::Value) -> Response<Body> {
-    whole(StatusCode::OK, &[(CONTENT_TYPE, "application/json")], value.to_string())
+    full_response(StatusCode::OK, &[(CONTENT_TYPE, "application/json")], value.to_string())
 }
 
 /// Builds a response with an in-memory body.
-fn whole(
+fn full_response(
     status: StatusCode,
     headers: &[(HeaderName, &str)],
     body: impl Into<bytes::Bytes>,
 ) -> Response<Body> {
     let body = body.into();
     let length = body.len().to_string();
-    let mut answer = Response::new(Body::from(body));
-    *answer.status_mut() = status;
+    let mut response = Response::new(Body::from(body));
+    *response.status_mut() = status;
     for (name, value) in headers.iter().chain([&(CONTENT_LENGTH, length.as_str())]) {
         // Values from a manifest may not be valid header values.
         if let Ok(value) = HeaderValue::from_str(value) {
-            answer.headers_mut().append(name.clone(), value);
+            response.headers_mut().append(name.clone(), value);
         }
     }
-    answer
+    response
 }
 
 /// Returns a query parameter of the request.
-fn field(request: &Request<Body>, name: &str) -> Option<String> {
+fn query_param(request: &Request<Body>, name: &str) -> Option<String> {
     // Keep `+` literal: media types contain it, and no parameter contains spaces.
     let query = request.uri().query()?.replace('+', "%2B");
     let mut fields = form_urlencoded::parse(query.as_bytes());

@@ -5,23 +5,23 @@ use tokio_util::sync::CancellationToken;
 /// Handle for detecting that a request's client has disconnected.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Caller {
-    gone: CancellationToken,
+    disconnected: CancellationToken,
 }
 
 impl Caller {
-    /// Creates a caller that counts as disconnected once `gone` is cancelled.
-    pub(crate) fn new(gone: CancellationToken) -> Self {
-        Self { gone }
+    /// Creates a caller that counts as disconnected once `disconnected` is cancelled.
+    pub(crate) fn new(disconnected: CancellationToken) -> Self {
+        Self { disconnected }
     }
 
     /// Waits until the client disconnects. Never returns otherwise.
-    pub(crate) async fn gone(&self) {
-        self.gone.cancelled().await;
+    pub(crate) async fn disconnected(&self) {
+        self.disconnected.cancelled().await;
     }
 
     /// Returns whether the client has disconnected. Check this at the end of a request stream,
     /// because a disconnect can look like a normal end.
-    pub(crate) fn is_gone(&self) -> bool {
-        self.gone.is_cancelled()
+    pub(crate) fn is_disconnected(&self) -> bool {
+        self.disconnected.is_cancelled()
     }
 }

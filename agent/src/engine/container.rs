@@ -23,20 +23,22 @@ mod stop;
 mod userns;
 
 pub(crate) use commit::configuration as committed;
-pub(crate) use limits::limit;
+pub(crate) use limits::apply_limits;
 pub(crate) use mount_sources::origins;
 pub(crate) use mounts::{
-    clean, make_volumes, provide_volumes, rootfs, stopped_files, volume, wanted,
+    clean, create_volumes, effective_mounts, prepare_volumes, rootfs, stopped_files, volume,
 };
 pub(crate) use namespaces::{UnknownMode, namespaces};
 pub(crate) use remove::remove_layer;
 pub(crate) use runtime_request::{
-    Place, Wanted, check, command, hostname, links, renew_files, short, uts_name,
+    CreateParams, Sandbox, check, command, hostname, links, short_id, update_etc_files, uts_name,
 };
 pub(crate) use start::{StartError, attach, blocking, may_run, start, state};
-pub(crate) use stop::{grace, kill, killed, longest_stop, send_signal, stop, stop_signal};
-pub(crate) use userns::ids;
+pub(crate) use stop::{
+    grace, kill, max_stop_duration, send_signal, stop, stop_signal, wait_killed,
+};
+pub(crate) use userns::id_mapping;
 
 /// Exit code reported when the real one is unknown, because the host rebooted or the shim was
 /// killed. Matches Docker and counts as a failure.
-pub(crate) const UNKNOWN_END: i32 = 255;
+pub(crate) const UNKNOWN_EXIT_CODE: i32 = 255;

@@ -34,20 +34,20 @@ use tokio::sync::watch;
 use crate::host::opaque_arc::Handle;
 
 pub(crate) use cluster_view::ClusterView;
-pub(crate) use health_results::Checks;
+pub(crate) use health_results::HealthResults;
 pub(crate) use leader_client::{LeaderError, Uplink};
 pub(crate) use lease::Lease;
-pub(crate) use network::{Fabric, Local};
+pub(crate) use network::{Fabric, LocalNetwork};
 pub(crate) use payload::Payloads;
-pub(crate) use peer_addresses::Hosts;
+pub(crate) use peer_addresses::PeerAddresses;
 pub(crate) use ports::{PortError, Ports, Publisher, port};
 pub(crate) use restarts::Restarts;
-pub(crate) use state_files::Records;
+pub(crate) use state_files::StateFiles;
 pub(crate) use status::StatusStore;
 pub(crate) use status_reports::{Reports, shorten};
-pub(crate) use userns::Users;
+pub(crate) use userns::UsernsPolicy;
 pub(crate) use volume::{Volume, VolumeError, Volumes, is_by_name};
-pub(crate) use writable_dirs::WrittenFolders;
+pub(crate) use writable_dirs::WritableDirStore;
 
 /// Handle to the node's shared state.
 #[derive(Clone)]
@@ -60,7 +60,7 @@ pub(crate) struct Shared {
     pub(crate) name: String,
     /// Address at which peers reach this node. `None` unless it is a non-loopback IPv4 address.
     pub(crate) address: Option<Ipv4Addr>,
-    pub(crate) hosts: Hosts,
+    pub(crate) peer_addresses: PeerAddresses,
     pub(crate) data_dir: PathBuf,
     pub(crate) run_dir: PathBuf,
     pub(crate) runtime: Runtime,
@@ -70,22 +70,22 @@ pub(crate) struct Shared {
     pub(crate) fabric: Fabric,
     pub(crate) ports: Ports,
     pub(crate) volumes: Volumes,
-    pub(crate) written: WrittenFolders,
+    pub(crate) writable_dirs: WritableDirStore,
     pub(crate) payloads: Payloads,
     /// Generic resources from the agent's configuration.
     pub(crate) generic_resources: Vec<GenericResource>,
     /// Engine labels from the agent's configuration.
     pub(crate) labels: BTreeMap<String, String>,
-    pub(crate) users: Users,
+    pub(crate) userns: UsernsPolicy,
     pub(crate) reports: Reports,
-    pub(crate) checks: Checks,
+    pub(crate) health_results: HealthResults,
     pub(crate) lease: Lease,
     pub(crate) statuses: StatusStore,
     pub(crate) uplink: Arc<Uplink>,
     /// The cluster's network state, published once it has been applied.
     pub(crate) cluster: watch::Sender<ClusterView>,
     /// Error that is impairing container connectivity, if any.
-    pub(crate) network_trouble: watch::Sender<Option<String>>,
+    pub(crate) network_error: watch::Sender<Option<String>>,
     /// Why this node accepts no new tasks, or `None` if it accepts them. See [`disk`].
     pub(crate) unschedulable_reason: watch::Sender<Option<UnschedulableReason>>,
     pub(crate) restarts: Restarts,

@@ -29,21 +29,21 @@ use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{ContainerRecord, ContainerStateInfo, ContainerStatus};
 use tokio::sync::watch;
 
-pub(crate) use attachment::{Attached, networks};
-pub(crate) use events::History;
-use exit::{Requests, Run};
+pub(crate) use attachment::{Attachment, networks};
+pub(crate) use events::EventLog;
+use exit::{RequestSequence, Run};
 pub(crate) use lookup::Target;
 pub(crate) use network::{port_warning, shown_ports};
 use store::Store;
 
-use crate::cluster::role::OwnRole;
+use crate::cluster::role::RoleHandle;
 use crate::engine::container::UnknownMode;
-use crate::engine::node::{Node, Records};
+use crate::engine::node::{Node, StateFiles};
 use crate::host::opaque_arc::Handle;
 
 /// An error from a standalone container operation. The variants map to gRPC status codes.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum SingleError {
+pub(crate) enum StandaloneError {
     #[error("no such container: {0}")]
     Missing(String),
     #[error("{message}")]
@@ -64,39 +64,39 @@ pub(crate) enum SingleError {
 
 /// The node's standalone containers. Clones share state.
 #[derive(Clone)]
-pub(crate) struct Singles {
+pub(crate) struct StandaloneContainers {
     shared: Handle<Shared>,
 }
 
 struct Shared {
     node: Node,
     /// This node's role, for access to the local manager.
-    role: OwnRole,
+    role: RoleHandle,
     store: Store,
-    list: Mutex<BTreeMap<String, Arc<Single>>>,
+    list: Mutex<BTreeMap<String, Arc<StandaloneContainer>>>,
     /// IDs of containers whose records are unreadable.
     lost: Vec<String>,
     /// Serializes name changes so that names stay unique.
     naming: tokio::sync::Mutex<()>,
     /// Node-local addresses leased to build containers, by container ID.
-    lent: Mutex<BTreeMap<String, Ipv4Addr>>,
+    leased: Mutex<BTreeMap<String, Ipv4Addr>>,
     /// IDs of containers being created, which the managers may already know.
-    being_made: Mutex<BTreeSet<String>>,
+    creating: Mutex<BTreeSet<String>>,
     /// Notified when network attachments must be synced to the managers.
-    placing: tokio::sync::Notify,
+    sync_needed: tokio::sync::Notify,
     /// ID, name and exit code of recently removed containers.
     removed: Mutex<VecDeque<(String, String, i32)>>,
-    history: Arc<History>,
+    history: Arc<EventLog>,
 }
 
 /// A standalone container.
-pub(crate) struct Single {
+pub(crate) struct StandaloneContainer {
     pub(crate) id: String,
     record: Mutex<ContainerRecord>,
     /// Whether the record has been deleted. The lock is held while the record is saved.
-    is_forgotten: Mutex<bool>,
+    is_deleted: Mutex<bool>,
     /// Whether the last durable save was incomplete. The lock serializes durable saves.
-    is_behind: Mutex<bool>,
+    needs_sync: Mutex<bool>,
     /// Notifies waiters of each state change.
     changed: watch::Sender<u64>,
     /// Held while the container is being started, stopped or removed.
@@ -106,25 +106,25 @@ pub(crate) struct Single {
     settings: tokio::sync::Mutex<()>,
     /// The most recent run.
     run: Mutex<Arc<Run>>,
-    requests: Requests,
+    requests: RequestSequence,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Single {
+impl StandaloneContainer {
     fn new(record: ContainerRecord) -> Arc<Self> {
         Arc::new(Self {
             id: record.id.clone(),
             record: Mutex::new(record),
-            is_forgotten: Mutex::new(false),
-            is_behind: Mutex::default(),
+            is_deleted: Mutex::new(false),
+            needs_sync: Mutex::default(),
             changed: watch::Sender::new(0),
             busy: tokio::sync::Mutex::default(),
             settings: tokio::sync::Mutex::default(),
             run: Mutex::default(),
-            requests: Requests::default(),
+            requests: RequestSequence::default(),
         })
     }
 
@@ -137,7 +137,7 @@ impl Single {
     }
 
     /// Returns whether a start or stop is in progress.
-    fn is_on_its_way(&self) -> bool {
+    fn is_transitioning(&self) -> bool {
         let record = lock(&self.record);
         record.restarting || record.stopping.is_some()
     }
@@ -159,7 +159,7 @@ impl Single {
     }
 
     /// Returns guards that exclude all starts, stops and removals.
-    pub(crate) async fn between_starts(&self) -> [tokio::sync::MutexGuard<'_, ()>; 2] {
+    pub(crate) async fn lock_lifecycle(&self) -> [tokio::sync::MutexGuard<'_, ()>; 2] {
         [self.settings.lock().await, self.busy.lock().await]
     }
 
@@ -168,7 +168,7 @@ impl Single {
     }
 
     /// Waits until the state satisfies `done`, and returns that state.
-    pub(crate) async fn until(
+    pub(crate) async fn wait_until(
         &self,
         done: impl Fn(&ContainerStateInfo) -> bool,
     ) -> ContainerStateInfo {
@@ -185,27 +185,27 @@ impl Single {
     }
 }
 
-impl Singles {
+impl StandaloneContainers {
     /// Loads the container records from disk.
-    pub(crate) fn open(node: Node, role: OwnRole) -> std::io::Result<Self> {
-        let spare = node.run_dir.join("records/containers");
-        let has_booted = !spare.exists();
-        let newest = Records::open(node.data_dir.join("containers"), spare)?;
-        let made = node.data_dir.join("containers/made");
-        let made = Records::open(made, node.run_dir.join("records/made"))?;
-        let store = Store::new(newest, made);
+    pub(crate) fn open(node: Node, role: RoleHandle) -> std::io::Result<Self> {
+        let fallback = node.run_dir.join("records/containers");
+        let has_booted = !fallback.exists();
+        let newest = StateFiles::open(node.data_dir.join("containers"), fallback)?;
+        let durable = node.data_dir.join("containers/made");
+        let durable = StateFiles::open(durable, node.run_dir.join("records/made"))?;
+        let store = Store::new(newest, durable);
         if has_booted {
-            store.give_up_starts()?;
+            store.abandon_pending_starts()?;
         }
         let loaded = store.load()?;
         let list = loaded.records.into_iter().map(|mut record| {
             // The container had exited, but its cleanup was interrupted. This agent finishes it.
-            record.state = record.ended.take().or(record.state);
-            (record.id.clone(), Single::new(record))
+            record.state = record.exit_state.take().or(record.state);
+            (record.id.clone(), StandaloneContainer::new(record))
         });
-        let list: BTreeMap<String, Arc<Single>> = list.collect();
+        let list: BTreeMap<String, Arc<StandaloneContainer>> = list.collect();
         for single in list.values().filter(|single| single.may_run()) {
-            node.ports.keep(&single.id, single.record().ports);
+            node.ports.insert(&single.id, single.record().ports);
         }
         let shared = Shared {
             node,
@@ -214,9 +214,9 @@ impl Singles {
             list: Mutex::new(list),
             lost: loaded.lost,
             naming: tokio::sync::Mutex::default(),
-            lent: Mutex::default(),
-            being_made: Mutex::default(),
-            placing: tokio::sync::Notify::new(),
+            leased: Mutex::default(),
+            creating: Mutex::default(),
+            sync_needed: tokio::sync::Notify::new(),
             removed: Mutex::default(),
             history: Arc::default(),
         };
@@ -227,7 +227,7 @@ impl Singles {
         &self.shared.node
     }
 
-    pub(crate) fn all(&self) -> Vec<Arc<Single>> {
+    pub(crate) fn all(&self) -> Vec<Arc<StandaloneContainer>> {
         lock(&self.shared.list).values().cloned().collect()
     }
 
@@ -238,7 +238,7 @@ impl Singles {
     }
 
     /// Returns the IDs of the containers that may be running.
-    pub(crate) fn ids_of_runs(&self) -> Vec<String> {
+    pub(crate) fn running_ids(&self) -> Vec<String> {
         let all = self.all().into_iter().filter(|single| single.may_run());
         all.map(|single| single.id.clone()).chain(self.shared.lost.iter().cloned()).collect()
     }
@@ -249,14 +249,14 @@ impl Singles {
     }
 
     /// Looks up a container by exact name or ID.
-    pub(crate) fn called(&self, text: &str) -> Option<Arc<Single>> {
+    pub(crate) fn find_exact(&self, text: &str) -> Option<Arc<StandaloneContainer>> {
         let text = text.trim_start_matches('/');
         self.all().into_iter().find(|one| one.id == text || one.name() == text)
     }
 
     /// Looks up a container by name, ID or unique ID prefix.
-    pub(crate) fn find(&self, text: &str) -> Result<Arc<Single>, SingleError> {
-        if let Some(found) = self.called(text) {
+    pub(crate) fn find(&self, text: &str) -> Result<Arc<StandaloneContainer>, StandaloneError> {
+        if let Some(found) = self.find_exact(text) {
             return Ok(found);
         }
         let text = text.trim_start_matches('/');
@@ -264,21 +264,20 @@ impl Singles {
         let mut matching = all.iter().filter(|one| !text.is_empty() && one.id.starts_with(text));
         match (matching.next(), matching.next()) {
             (Some(found), None) => Ok(found.clone()),
-            (Some(_), Some(_)) => Err(SingleError::Invalid(format!(
+            (Some(_), Some(_)) => Err(StandaloneError::Invalid(format!(
                 "ID prefix {text:?} matches several containers; use a longer prefix"
             ))),
-            (None, _) => Err(SingleError::Missing(text.to_owned())),
+            (None, _) => Err(StandaloneError::Missing(text.to_owned())),
         }
     }
 
     /// Modifies a container's record, saves it and notifies waiters.
-    fn change(&self, single: &Single, change: impl FnOnce(&mut ContainerRecord)) {
+    fn change(&self, single: &StandaloneContainer, change: impl FnOnce(&mut ContainerRecord)) {
         change(&mut lock(&single.record));
         {
-            let is_forgotten = lock(&single.is_forgotten);
+            let is_deleted = lock(&single.is_deleted);
             // Read the record again, in case it was changed concurrently.
-            let saved =
-                if *is_forgotten { Ok(()) } else { self.shared.store.save(&single.record()) };
+            let saved = if *is_deleted { Ok(()) } else { self.shared.store.save(&single.record()) };
             if let Err(error) = saved {
                 tracing::warn!(container.id = single.id, %error, "cannot save the container's state");
             }
@@ -286,16 +285,24 @@ impl Singles {
         single.changed.send_modify(|count| *count += 1);
     }
 
-    fn change_state(&self, single: &Single, change: impl FnOnce(&mut ContainerStateInfo)) {
+    fn change_state(
+        &self,
+        single: &StandaloneContainer,
+        change: impl FnOnce(&mut ContainerStateInfo),
+    ) {
         self.change_with_state(single, |record| change(record.state.get_or_insert_default()));
     }
 
     /// Modifies a container's record, and emits events and a log line for any state change.
-    fn change_with_state(&self, single: &Single, change: impl FnOnce(&mut ContainerRecord)) {
+    fn change_with_state(
+        &self,
+        single: &StandaloneContainer,
+        change: impl FnOnce(&mut ContainerRecord),
+    ) {
         let state = single.state();
         let before = state.status();
         self.change(single, change);
-        self.note_change(single, &state);
+        self.emit_state_events(single, &state);
         let after = single.state();
         if after.status() != before {
             tracing::info!(

@@ -16,16 +16,16 @@ mod worker;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use shoal_core::lookup::{self, LookupError, Named};
+use shoal_core::lookup::{self, LookupError, TaskNames};
 use shoal_proto::v1::{Assignments, Task, TaskState};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
 pub(crate) use assignments::{Assigned, mtu};
-pub(crate) use cleanup::{collect_garbage, forget_files, release_run};
-pub(crate) use container::{described, name, settings};
-pub(crate) use stop::stop_by_hand;
-pub(crate) use template::fill_in;
+pub(crate) use cleanup::{collect_garbage, purge_files, release_run};
+pub(crate) use container::{effective_spec, name, settings};
+pub(crate) use stop::stop_manually;
+pub(crate) use template::expand_templates;
 
 use crate::engine::node::Node;
 
@@ -48,7 +48,7 @@ pub(crate) fn find(node: &Node, text: &str) -> Result<Task, LookupError> {
     });
     let named = tasks.map(|task| {
         let spec = task.spec.as_ref().and_then(|spec| spec.container.as_ref());
-        let named = Named {
+        let named = TaskNames {
             id: task.id.clone(),
             service: &task.service_name,
             short: short.get(&*task.service_id).copied().unwrap_or(&task.service_name),
@@ -56,19 +56,19 @@ pub(crate) fn find(node: &Node, text: &str) -> Result<Task, LookupError> {
             slot: task.slot,
             desired: task.desired_state(),
             state: node.statuses.status(&task.id).unwrap_or_default().state(),
-            made: task.meta.map_or(0, |meta| meta.created_version),
+            created_version: task.meta.map_or(0, |meta| meta.created_version),
         };
         (named, task)
     });
-    lookup::named(text, named).cloned()
+    lookup::resolve_name(text, named).cloned()
 }
 
 /// Looks up a local task by a unique ID prefix of at least six characters. Shorter prefixes are
 /// unsafe: a task could restart until its ID matches a short name that this node does not know.
 pub(crate) fn find_by_id(node: &Node, text: &str) -> Option<Task> {
-    const SHORTEST: usize = 6;
+    const MIN_PREFIX_LEN: usize = 6;
     let mut matching = all(node).into_iter().filter(|task| task.id.starts_with(text));
-    matching.next().filter(|_| text.len() >= SHORTEST && matching.next().is_none())
+    matching.next().filter(|_| text.len() >= MIN_PREFIX_LEN && matching.next().is_none())
 }
 
 /// Returns all tasks assigned to this node.
@@ -93,12 +93,12 @@ struct Worker {
     task: Task,
     desired: watch::Sender<TaskState>,
     /// Notifies the worker that a service has published one of its automatically allocated ports.
-    overtaken: watch::Sender<Option<String>>,
+    port_conflict: watch::Sender<Option<String>>,
     handle: JoinHandle<()>,
 }
 
 impl Worker {
-    fn as_last_wanted(&self) -> Task {
+    fn with_desired_state(&self) -> Task {
         Task { desired_state: (*self.desired.borrow()).into(), ..self.task.clone() }
     }
 }
@@ -110,9 +110,9 @@ impl Tasks {
 
     /// Resumes the assignments saved by the previous run.
     pub(crate) async fn resume(&mut self) {
-        let kept = self.node.statuses.assignments();
-        if !kept.changes.is_empty() {
-            self.apply(vec![kept]).await;
+        let saved = self.node.statuses.assignments();
+        if !saved.changes.is_empty() {
+            self.apply(vec![saved]).await;
         }
     }
 
@@ -120,16 +120,16 @@ impl Tasks {
     /// without its rules and no endpoint stops while it still gets traffic.
     pub(crate) async fn apply(&mut self, assignments: Vec<Assignments>) {
         let epoch = self.assigned.epoch();
-        assignments.into_iter().for_each(|one| self.assigned.take(one));
-        self.assigned.note_ends(|task| self.node.statuses.status(task));
-        self.keep_payloads();
+        assignments.into_iter().for_each(|one| self.assigned.update(one));
+        self.assigned.merge_terminal_statuses(|task| self.node.statuses.status(task));
+        self.store_payloads();
         let hostname = |task: &Task| template::hostname(&self.node, task);
-        let given = |task: &str| self.node.ports.of(task);
+        let allocated = |task: &str| self.node.ports.get(task);
         let own = self.node.id.to_string();
-        self.node.hosts.retain(self.assigned.peer_addresses());
-        let find = |host: &str| self.node.hosts.address(host);
-        let desired = self.assigned.network(&own, self.node.address, hostname, given, find);
-        let trouble = match self.node.fabric.set_cluster(desired).await {
+        self.node.peer_addresses.retain(self.assigned.peer_addresses());
+        let find = |host: &str| self.node.peer_addresses.address(host);
+        let desired = self.assigned.network(&own, self.node.address, hostname, allocated, find);
+        let network_error = match self.node.fabric.set_cluster(desired).await {
             Ok(report) => {
                 for error in report.ports {
                     tracing::warn!(%error, "cannot open a published port");
@@ -140,23 +140,24 @@ impl Tasks {
             }
             Err(error) => Some(format!("cannot configure the node's network: {error}")),
         };
-        if let Some(words) = &trouble {
-            tracing::error!("{words}");
+        if let Some(message) = &network_error {
+            tracing::error!("{message}");
         }
-        self.node.network_trouble.send_replace(trouble);
+        self.node.network_error.send_replace(network_error);
         self.node.cluster.send_if_modified(|known| {
             let now = self.assigned.view(&own);
             let differs = *known != now;
             *known = now;
             differs
         });
-        let gone = self.workers.iter().filter(|(id, _)| !self.assigned.tasks().contains_key(*id));
-        let gone: Vec<Task> = gone.map(|(_, worker)| worker.as_last_wanted()).collect();
+        let removed =
+            self.workers.iter().filter(|(id, _)| !self.assigned.tasks().contains_key(*id));
+        let removed: Vec<Task> = removed.map(|(_, worker)| worker.with_desired_state()).collect();
         if self.assigned.epoch() != epoch {
-            orphaned::keep_volumes(&self.node, &gone, self.assigned.tasks()).await;
+            orphaned::keep_volumes(&self.node, &removed, self.assigned.tasks()).await;
         }
-        for task in gone {
-            self.forget(&task.id);
+        for task in removed {
+            self.remove(&task.id);
         }
         // Save before starting workers, so that they do not allocate a port that a service has just
         // published.
@@ -167,8 +168,10 @@ impl Tasks {
             match self.workers.get(id) {
                 Some(worker) => {
                     worker.desired.send_replace(storage_reuse::desired(task));
-                    if let Some(by) = self.assigned.overtaken(&own, task, &self.node.ports.of(id)) {
-                        worker.overtaken.send_replace(Some(by));
+                    if let Some(by) =
+                        self.assigned.port_conflict(&own, task, &self.node.ports.get(id))
+                    {
+                        worker.port_conflict.send_replace(Some(by));
                     }
                 }
                 None => {
@@ -177,19 +180,19 @@ impl Tasks {
                 }
             }
         }
-        self.leave_layers().await;
+        self.release_layers().await;
     }
 
     /// Moves received secrets and configs to the tmpfs. They are never written to disk.
-    fn keep_payloads(&mut self) {
+    fn store_payloads(&mut self) {
         // Failures are retried with the next assignment.
-        self.assigned.hand_over(|payload| {
-            let kept = self.node.payloads.keep(payload);
-            if let Err(error) = &kept {
+        self.assigned.drain_payloads(|payload| {
+            let saved = self.node.payloads.store(payload);
+            if let Err(error) = &saved {
                 let name = payload.spec.as_ref().map(|spec| spec.name.as_str());
                 tracing::error!(%error, name, "cannot store a secret or config in memory");
             }
-            kept.is_ok()
+            saved.is_ok()
         });
         if let Err(error) = self.node.payloads.retain(&self.assigned.payloads()) {
             tracing::warn!(%error, "cannot delete a secret or config");
@@ -197,17 +200,17 @@ impl Tasks {
     }
 
     /// Removes the storage of finished tasks that no successor will reuse.
-    async fn leave_layers(&self) {
+    async fn release_layers(&self) {
         for id in self.node.images.snapshots().await.unwrap_or_default() {
             let is_over = self.workers.get(&id).is_some_and(|worker| worker.handle.is_finished());
             if let Some(task) = self.assigned.tasks().get(&id).filter(|_| is_over) {
-                storage_reuse::leave(&self.node, task, storage_reuse::desired(task)).await;
+                storage_reuse::release_layer(&self.node, task, storage_reuse::desired(task)).await;
             }
         }
     }
 
     /// Stops a task that is no longer assigned, then deletes its local state.
-    fn forget(&mut self, id: &str) {
+    fn remove(&mut self, id: &str) {
         let Some(worker) = self.workers.remove(id) else { return };
         worker.desired.send_replace(TaskState::Remove);
         let node = self.node.clone();
@@ -217,27 +220,27 @@ impl Tasks {
             // Clean up even if the worker panicked.
             let _ = worker.handle.await;
             node.leaving().remove(&id);
-            cleanup::forget(&node, &id).await;
+            cleanup::purge(&node, &id).await;
         });
     }
 
     /// Stops all task containers for a host shutdown. The managers handle their slots as after a
     /// crash.
-    pub(crate) async fn end_all(&self) {
-        let mut ends = JoinSet::new();
+    pub(crate) async fn stop_all(&self) {
+        let mut stops = JoinSet::new();
         for worker in self.running() {
             worker.handle.abort();
             let (node, task) = (self.node.clone(), worker.task.clone());
-            ends.spawn(async move { stop::stop(&node, &task, None, None).await });
+            stops.spawn(async move { stop::stop(&node, &task, None, None).await });
         }
-        while ends.join_next().await.is_some() {}
+        while stops.join_next().await.is_some() {}
     }
 
     /// Returns the longest time that stopping any running task can take.
-    pub(crate) fn longest_stop(&self) -> Duration {
+    pub(crate) fn max_stop_duration(&self) -> Duration {
         let specs =
             self.running().filter_map(|worker| worker.task.spec.as_ref()?.container.as_ref());
-        specs.map(crate::engine::container::longest_stop).max().unwrap_or_default()
+        specs.map(crate::engine::container::max_stop_duration).max().unwrap_or_default()
     }
 
     fn running(&self) -> impl Iterator<Item = &Worker> {
@@ -250,8 +253,8 @@ impl Tasks {
     }
 
     /// Returns the IDs of the saved tasks that may still have a container.
-    pub(crate) fn begun(&self) -> BTreeSet<String> {
-        let mut tasks = self.kept();
+    pub(crate) fn active_ids(&self) -> BTreeSet<String> {
+        let mut tasks = self.saved_ids();
         tasks.retain(|id| {
             let status = self.node.statuses.status(id).unwrap_or_default();
             !status.state().is_terminal()
@@ -260,15 +263,15 @@ impl Tasks {
     }
 
     /// Returns the IDs of all tasks in the saved assignments.
-    pub(crate) fn kept(&self) -> BTreeSet<String> {
+    pub(crate) fn saved_ids(&self) -> BTreeSet<String> {
         all(&self.node).into_iter().map(|task| task.id).collect()
     }
 }
 
 fn start(node: Node, task: Task, assigned: Assigned) -> Worker {
     let (desired, wanted) = watch::channel(storage_reuse::desired(&task));
-    let (overtaken, lost) = watch::channel(None);
+    let (port_conflict, lost) = watch::channel(None);
     let networks = assigned.networks().clone();
     let handle = tokio::spawn(worker::run(node, task.clone(), networks, wanted, lost));
-    Worker { task, desired, overtaken, handle }
+    Worker { task, desired, port_conflict, handle }
 }

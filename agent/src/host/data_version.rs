@@ -12,7 +12,7 @@ use anyhow::{Context, bail};
 const FORMAT: &str = "6";
 const FILE: &str = "format";
 /// Entries that may exist in an otherwise unused data directory.
-const OTHERS: [&str; 2] = ["agent.lock", "lost+found"];
+const IGNORED_ENTRIES: [&str; 2] = ["agent.lock", "lost+found"];
 
 /// Checks that the data directory is unused or has the current format.
 ///
@@ -24,7 +24,7 @@ pub(crate) fn check(data_dir: &Path) -> anyhow::Result<()> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         entries => entries.with_context(|| format!("can't read {}", data_dir.display()))?,
     };
-    let is_ours = |name: &OsStr| OTHERS.iter().all(|other| name != *other);
+    let is_ours = |name: &OsStr| IGNORED_ENTRIES.iter().all(|other| name != *other);
     let is_used = entries.flatten().any(|entry| is_ours(&entry.file_name()));
     let found = match fs::read_to_string(data_dir.join(FILE)) {
         Ok(text) => text.trim().to_owned(),
@@ -42,7 +42,7 @@ pub(crate) fn check(data_dir: &Path) -> anyhow::Result<()> {
 }
 
 /// Writes the format version file if it is missing.
-pub(crate) fn keep(data_dir: &Path) -> anyhow::Result<()> {
+pub(crate) fn write_version(data_dir: &Path) -> anyhow::Result<()> {
     let path = data_dir.join(FILE);
     if path.exists() {
         return Ok(());
@@ -63,13 +63,19 @@ mod tests {
         fs::create_dir(&data).unwrap();
         fs::write(data.join("agent.lock"), "7\n").unwrap();
         check(&data).unwrap();
-        keep(&data).unwrap();
+        write_version(&data).unwrap();
         fs::create_dir(data.join("raft")).unwrap();
         check(&data).unwrap();
         fs::write(data.join(FILE), "99\n").unwrap();
         let error = check(&data).unwrap_err().to_string();
-        assert!(error.contains("format 99") && error.contains("move the directory away"), "{error}");
+        assert!(
+            error.contains("format 99") && error.contains("move the directory away"),
+            "{error}"
+        );
         fs::remove_file(data.join(FILE)).unwrap();
-        assert!(check(&data).unwrap_err().to_string().contains("format 1"), "a missing version file means format 1");
+        assert!(
+            check(&data).unwrap_err().to_string().contains("format 1"),
+            "a missing version file means format 1"
+        );
     }
 }

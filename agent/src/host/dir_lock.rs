@@ -13,7 +13,7 @@ use nix::fcntl::{Flock, FlockArg};
 use crate::host::dir_permissions;
 
 /// How long to wait for the lock. A forked child of a killed agent holds it until it calls exec.
-const PATIENCE: Duration = Duration::from_secs(1);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An exclusive directory lock. The kernel releases it when the agent exits for any reason.
 pub(crate) struct Lock {
@@ -26,7 +26,7 @@ pub(crate) struct Lock {
 /// # Errors
 ///
 /// Returns an error if another agent holds the lock or a non-root user can modify the directory.
-pub(crate) fn take(dir: &Path, mode: u32, flag: &str) -> anyhow::Result<Lock> {
+pub(crate) fn acquire(dir: &Path, mode: u32, flag: &str) -> anyhow::Result<Lock> {
     DirBuilder::new()
         .recursive(true)
         .mode(mode)
@@ -35,14 +35,14 @@ pub(crate) fn take(dir: &Path, mode: u32, flag: &str) -> anyhow::Result<Lock> {
     dir_permissions::check(dir, flag)?;
     let path = dir.join("agent.lock");
     // Any user who can open the file could lock it and keep the agent from starting.
-    let roots_alone = || {
+    let open_private = || {
         let mut options = OpenOptions::new();
         let file = options.write(true).create(true).truncate(false).mode(0o600).open(&path)?;
         file.set_permissions(Permissions::from_mode(0o600))?;
         Ok::<_, std::io::Error>(file)
     };
-    let mut file = roots_alone().with_context(|| format!("can't open {}", path.display()))?;
-    let until = Instant::now() + PATIENCE;
+    let mut file = open_private().with_context(|| format!("can't open {}", path.display()))?;
+    let until = Instant::now() + LOCK_TIMEOUT;
     let mut lock = loop {
         file = match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
             Ok(lock) => break lock,

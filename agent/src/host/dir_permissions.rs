@@ -13,7 +13,7 @@ use rustix::io::Errno;
 use crate::host::user;
 
 /// Maximum number of symlinks to follow, as in the kernel (path_resolution(7)).
-const LINKS: usize = 40;
+const MAX_SYMLINKS: usize = 40;
 /// Write permission bits for the group and others.
 const OTHERS_WRITE: u32 = 0o022;
 /// The sticky bit: only an entry's owner can rename or delete it (inode(7)).
@@ -25,35 +25,35 @@ const STICKY: u32 = 0o1000;
 /// # Errors
 ///
 /// Returns an error if a non-root user could modify or replace the directory.
-pub(crate) fn check(folder: &Path, flag: &str) -> anyhow::Result<()> {
-    let look = || format!("cannot inspect {}", folder.display());
-    let (way, end) = way(folder).with_context(look)?;
-    for step in way {
-        let found = fs::symlink_metadata(&step).with_context(look)?;
+pub(crate) fn check(dir: &Path, flag: &str) -> anyhow::Result<()> {
+    let context = || format!("cannot inspect {}", dir.display());
+    let (steps, end) = trace_path(dir).with_context(context)?;
+    for step in steps {
+        let found = fs::symlink_metadata(&step).with_context(context)?;
         let is_open = !found.is_symlink() && found.mode() & OTHERS_WRITE != 0;
-        let wrong = match found.uid() {
+        let problem = match found.uid() {
             0 if !is_open || found.mode() & STICKY != 0 && step != end => continue,
             0 => "is writable by non-root users".to_owned(),
             owner => format!("is owned by {}", user::name(owner)),
         };
         bail!(
-            "insecure directory: {} {wrong}, who could use {} to gain root; use directories that \
+            "insecure directory: {} {problem}, who could use {} to gain root; use directories that \
              only root can modify, including their parents ({flag})",
             step.display(),
-            folder.display()
+            dir.display()
         );
     }
     Ok(())
 }
 
-/// Returns every directory and symlink traversed while resolving `folder`, and the resolved path.
-fn way(folder: &Path) -> io::Result<(Vec<PathBuf>, PathBuf)> {
+/// Returns every directory and symlink traversed while resolving `dir`, and the resolved path.
+fn trace_path(dir: &Path) -> io::Result<(Vec<PathBuf>, PathBuf)> {
     let names = |path: &Path| {
         let names = path.components().rev().map(|name| name.as_os_str().to_owned());
         names.collect::<Vec<_>>()
     };
-    let (mut way, mut at, mut links) = (Vec::new(), PathBuf::new(), 0);
-    let mut left = names(folder);
+    let (mut steps, mut at, mut links) = (Vec::new(), PathBuf::new(), 0);
+    let mut left = names(dir);
     while let Some(name) = left.pop() {
         if name == ".." {
             at.pop();
@@ -61,11 +61,11 @@ fn way(folder: &Path) -> io::Result<(Vec<PathBuf>, PathBuf)> {
         }
         // A root component resets the path.
         let next = at.join(name);
-        way.push(next.clone());
+        steps.push(next.clone());
         match fs::read_link(&next) {
             Ok(target) => {
                 links += 1;
-                if links > LINKS {
+                if links > MAX_SYMLINKS {
                     return Err(Errno::LOOP.into());
                 }
                 left.extend(names(&target));
@@ -75,7 +75,7 @@ fn way(folder: &Path) -> io::Result<(Vec<PathBuf>, PathBuf)> {
             Err(error) => return Err(error),
         }
     }
-    Ok((way, at))
+    Ok((steps, at))
 }
 
 #[cfg(test)]
@@ -91,13 +91,13 @@ mod tests {
         fs::create_dir_all(top.join("a/data")).unwrap();
         symlink("../a/./data", top.join("a/near")).unwrap();
         symlink(top.join("a/near"), top.join("far")).unwrap();
-        let (way, end) = way(&top.join("a/../far")).unwrap();
+        let (steps, end) = trace_path(&top.join("a/../far")).unwrap();
         assert_eq!(end, top.join("a/data"));
-        let below: Vec<_> = way.iter().filter_map(|step| step.strip_prefix(&top).ok()).collect();
+        let below: Vec<_> = steps.iter().filter_map(|step| step.strip_prefix(&top).ok()).collect();
         let expected = ["", "a", "far", "", "a", "a/near", "a", "a/data"].map(Path::new);
         assert_eq!(below, expected);
-        assert!(way.starts_with(&["/".into()]));
+        assert!(steps.starts_with(&["/".into()]));
         symlink("loop", top.join("loop")).unwrap();
-        assert!(super::way(&top.join("loop")).is_err());
+        assert!(super::trace_path(&top.join("loop")).is_err());
     }
 }

@@ -10,7 +10,7 @@ use tracing_subscriber::field::MakeExt;
 use tracing_subscriber::fmt::format::{Writer, debug_fn};
 
 /// Initializes logging to stderr. `filter` is the value of `--log`.
-pub(crate) fn begin(filter: &str) -> anyhow::Result<()> {
+pub(crate) fn init(filter: &str) -> anyhow::Result<()> {
     let filter = EnvFilter::try_new(filter)
         .map_err(|error| anyhow::anyhow!("invalid --log filter {filter:?}: {error}"))?;
     tracing_subscriber::fmt()

@@ -12,22 +12,22 @@ use crate::config::Config;
 
 const DATA: [&str; 6] = ["agent", "containers", "files", "images", "logs", "volumes"];
 const RUN: [&str; 3] = ["containers", "network", "payloads"];
-const ROOTS_ALONE: u32 = 0o700;
+const PRIVATE_MODE: u32 = 0o700;
 
 /// Creates the private directories and restricts existing ones to root.
-pub(crate) fn close(config: &Config) -> anyhow::Result<()> {
+pub(crate) fn restrict_all(config: &Config) -> anyhow::Result<()> {
     let data = DATA.iter().map(|name| config.data_dir.join(name));
-    for folder in data.chain(RUN.iter().map(|name| config.run_dir.join(name))) {
-        close_one(&folder).with_context(|| format!("cannot restrict {} to root", folder.display()))?;
+    for dir in data.chain(RUN.iter().map(|name| config.run_dir.join(name))) {
+        restrict(&dir).with_context(|| format!("cannot restrict {} to root", dir.display()))?;
     }
     Ok(())
 }
 
-fn close_one(folder: &Path) -> std::io::Result<()> {
-    DirBuilder::new().recursive(true).mode(ROOTS_ALONE).create(folder)?;
-    let found = fs::metadata(folder)?;
-    if found.mode() & 0o7777 & !ROOTS_ALONE != 0 {
-        fs::set_permissions(folder, Permissions::from_mode(ROOTS_ALONE))?;
+fn restrict(dir: &Path) -> std::io::Result<()> {
+    DirBuilder::new().recursive(true).mode(PRIVATE_MODE).create(dir)?;
+    let found = fs::metadata(dir)?;
+    if found.mode() & 0o7777 & !PRIVATE_MODE != 0 {
+        fs::set_permissions(dir, Permissions::from_mode(PRIVATE_MODE))?;
     }
     Ok(())
 }

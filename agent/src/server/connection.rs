@@ -18,7 +18,7 @@ use shoal_manager::ca::NodeCertificate;
 use shoal_proto::NodeId;
 use shoal_proto::v1::NodeRole;
 use shoal_rpc::identity::NodeIdentity;
-use shoal_rpc::limit::preauth::{Places, host};
+use shoal_rpc::limit::preauth::{FairSlots, host_key};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -28,32 +28,33 @@ use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOw
 use tonic::transport::server::Connected;
 
 /// Maximum number of concurrent unauthenticated connections.
-const STRANGERS: usize = 128;
+const MAX_PREAUTH_CONNS: usize = 128;
 /// Maximum lifetime of an unauthenticated connection. Joining takes only seconds.
-const STRANGERS_STAY: Duration = Duration::from_secs(30);
+const PREAUTH_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum bytes read from an unauthenticated connection. A join needs a few kilobytes, and
 /// incomplete requests are buffered.
-const STRANGERS_BYTES: usize = 32 << 10;
+const MAX_PREAUTH_BYTES: usize = 32 << 10;
 /// Maximum number of calls per unauthenticated connection. A join needs one.
-const STRANGERS_CALLS: usize = 2;
-/// What a connection costs his host ([`shoal_core::dispatch::rate_limit`]), and one that he has made more calls by.
-const A_STRANGER: Duration = Duration::from_millis(10);
-const TOO_MANY_CALLS: Duration = Duration::from_secs(1);
+const MAX_PREAUTH_CALLS: usize = 2;
+/// What a connection costs his host ([`shoal_core::dispatch::rate_limit`]), and one that he has
+/// made more calls by.
+const CONNECTION_COST: Duration = Duration::from_millis(10);
+const EXCESS_CALL_COST: Duration = Duration::from_secs(1);
 /// Bytes included in the connection's cost, and the cost of each further byte.
-const USUAL_BYTES: usize = 2 << 10;
-const A_FURTHER_BYTE: Duration = Duration::from_micros(20);
+const FREE_BYTES: usize = 2 << 10;
+const COST_PER_BYTE: Duration = Duration::from_micros(20);
 
 /// Maximum number of connections per worker. It needs a few for its session, layers and the
 /// registry.
-const WORKERS_EACH: usize = 32;
+const MAX_CONNS_PER_WORKER: usize = 32;
 /// Time after which a connection that accepts no writes is closed. Pings cannot detect this because
 /// they are blocked too. Slow readers are unaffected because they use flow control (RFC 9113,
 /// section 5.2).
-const STALL: Duration = Duration::from_secs(30);
+const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) struct Connection {
     stream: TlsStream<TcpStream>,
-    stranger: Option<Stranger>,
+    preauth: Option<PreauthLimits>,
     /// For authenticated peers, a future that completes when their root CA is no longer trusted.
     trusted: Option<BoxFuture<'static, ()>>,
     /// Timer that runs while writes are blocked.
@@ -62,36 +63,36 @@ pub(super) struct Connection {
     _worker: Option<Arc<NodeId>>,
 }
 
-struct Stranger {
+struct PreauthLimits {
     /// Releases the connection slot on drop.
-    _place: DropGuard,
+    _slot: DropGuard,
     /// Completes when the connection times out or is evicted.
     until: Pin<Box<Timeout<WaitForCancellationFutureOwned>>>,
     /// Remaining read budget in bytes.
-    room: usize,
+    remaining: usize,
     /// The tracker and source address to charge on drop.
-    of: (Strangers, IpAddr),
+    source: (UnauthenticatedConns, IpAddr),
 }
 
 /// Charges for the bytes read, because frames other than requests also cost work (RFC 9113, section
 /// 10.5).
-impl Drop for Stranger {
+impl Drop for PreauthLimits {
     fn drop(&mut self) {
-        let (Strangers(present), from) = &self.of;
-        let more = (STRANGERS_BYTES - self.room).saturating_sub(USUAL_BYTES);
-        let cost = A_FURTHER_BYTE * u32::try_from(more).unwrap_or(u32::MAX);
-        let mut present = present.lock().unwrap_or_else(PoisonError::into_inner);
-        let now = present.origin.elapsed();
-        present.allowances.spend(host(*from), cost, now);
+        let (UnauthenticatedConns(state), from) = &self.source;
+        let more = (MAX_PREAUTH_BYTES - self.remaining).saturating_sub(FREE_BYTES);
+        let cost = COST_PER_BYTE * u32::try_from(more).unwrap_or(u32::MAX);
+        let mut state = state.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = state.origin.elapsed();
+        state.allowances.spend(host_key(*from), cost, now);
     }
 }
 
 /// Tracker of unauthenticated connections. Clones share state.
 #[derive(Clone)]
-pub(super) struct Strangers(Arc<Mutex<Present>>);
+pub(super) struct UnauthenticatedConns(Arc<Mutex<PreauthState>>);
 
-struct Present {
-    places: Places<CancellationToken>,
+struct PreauthState {
+    slots: FairSlots<CancellationToken>,
     /// Slot and call count of each connection.
     calls: BTreeMap<SocketAddr, (CancellationToken, usize)>,
     allowances: Limiter<IpAddr>,
@@ -99,57 +100,62 @@ struct Present {
     origin: Instant,
 }
 
-impl Default for Strangers {
+impl Default for UnauthenticatedConns {
     fn default() -> Self {
         let (calls, allowances) = Default::default();
-        let (places, origin) = (Places::new(STRANGERS), Instant::now());
-        Self(Arc::new(Mutex::new(Present { places, calls, allowances, origin })))
+        let (slots, origin) = (FairSlots::new(MAX_PREAUTH_CONNS), Instant::now());
+        Self(Arc::new(Mutex::new(PreauthState { slots, calls, allowances, origin })))
     }
 }
 
-impl Strangers {
+impl UnauthenticatedConns {
     /// Admits a connection. Returns `None` if its host has exceeded the rate limit.
-    fn admit(&self, from: SocketAddr) -> Option<Stranger> {
-        let place = CancellationToken::new();
-        let mut present = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let now = present.origin.elapsed();
-        present.allowances.admit(host(from.ip()), A_STRANGER, Duration::ZERO, now)?;
-        present.places.forget(CancellationToken::is_cancelled);
-        present.places.add(from.ip(), place.clone()).iter().for_each(CancellationToken::cancel);
-        present.calls.retain(|_, (place, _)| !place.is_cancelled());
-        present.calls.insert(from, (place.clone(), 0));
-        let until = tokio::time::timeout(STRANGERS_STAY, place.clone().cancelled_owned());
-        let (until, of) = (Box::pin(until), (self.clone(), from.ip()));
-        Some(Stranger { _place: place.drop_guard(), until, room: STRANGERS_BYTES, of })
+    fn admit(&self, from: SocketAddr) -> Option<PreauthLimits> {
+        let slot = CancellationToken::new();
+        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = state.origin.elapsed();
+        state.allowances.admit(host_key(from.ip()), CONNECTION_COST, Duration::ZERO, now)?;
+        state.slots.remove_if(CancellationToken::is_cancelled);
+        state.slots.add(from.ip(), slot.clone()).iter().for_each(CancellationToken::cancel);
+        state.calls.retain(|_, (slot, _)| !slot.is_cancelled());
+        state.calls.insert(from, (slot.clone(), 0));
+        let until = tokio::time::timeout(PREAUTH_TIMEOUT, slot.clone().cancelled_owned());
+        let (until, source) = (Box::pin(until), (self.clone(), from.ip()));
+        Some(PreauthLimits {
+            _slot: slot.drop_guard(),
+            until,
+            remaining: MAX_PREAUTH_BYTES,
+            source,
+        })
     }
 
     /// Counts a call and returns whether it is allowed. An excess call closes the connection,
     /// because rejecting a call costs more than sending one.
     pub(super) fn may_call(&self, from: SocketAddr) -> bool {
-        let mut present = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some((place, calls)) = present.calls.get_mut(&from) else { return false };
+        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some((slot, calls)) = state.calls.get_mut(&from) else { return false };
         *calls += 1;
-        if *calls <= STRANGERS_CALLS {
+        if *calls <= MAX_PREAUTH_CALLS {
             return true;
         }
-        place.cancel();
-        present.calls.remove(&from);
-        let now = present.origin.elapsed();
-        present.allowances.spend(host(from.ip()), TOO_MANY_CALLS, now);
+        slot.cancel();
+        state.calls.remove(&from);
+        let now = state.origin.elapsed();
+        state.allowances.spend(host_key(from.ip()), EXCESS_CALL_COST, now);
         false
     }
 }
 
 /// Connection counts per worker. Clones share state.
 #[derive(Clone, Default)]
-pub(super) struct Workers(Arc<Mutex<BTreeMap<NodeId, Weak<NodeId>>>>);
+pub(super) struct WorkerConns(Arc<Mutex<BTreeMap<NodeId, Weak<NodeId>>>>);
 
-impl Workers {
+impl WorkerConns {
     /// Admits a connection. Returns `None` if the worker is at its limit.
     fn admit(&self, node: NodeId) -> Option<Arc<NodeId>> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(known) = all.get(&node).and_then(Weak::upgrade) {
-            return Some(known).filter(|known| Arc::strong_count(known) <= WORKERS_EACH);
+            return Some(known).filter(|known| Arc::strong_count(known) <= MAX_CONNS_PER_WORKER);
         }
         all.retain(|_, connections| connections.strong_count() > 0);
         let first = Arc::new(node);
@@ -161,29 +167,30 @@ impl Workers {
 impl Connection {
     /// Wraps an accepted TLS stream. Returns `None` if the worker or unauthenticated host is over
     /// its limit.
-    pub(super) fn of(
+    pub(super) fn admit(
         stream: TlsStream<TcpStream>,
         from: SocketAddr,
-        strangers: &Strangers,
-        workers: &Workers,
+        unauthenticated: &UnauthenticatedConns,
+        workers: &WorkerConns,
         own: watch::Receiver<NodeCertificate>,
     ) -> Option<Self> {
-        let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let (stranger, worker) = match shown.and_then(|shown| NodeIdentity::from_der(shown).ok()) {
-            None => (Some(strangers.admit(from)?), None),
-            Some(known) if known.role == NodeRole::Manager => (None, None),
-            Some(known) => (None, Some(workers.admit(known.node)?)),
-        };
-        let shown = stream.get_ref().1.peer_certificates().filter(|_| stranger.is_none());
-        let trusted = shown.map(|shown| while_trusted(shown.to_vec(), own).boxed());
-        Some(Self { stream, stranger, trusted, stalled: None, _worker: worker })
+        let peer_cert = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let (preauth, worker) =
+            match peer_cert.and_then(|peer_cert| NodeIdentity::from_der(peer_cert).ok()) {
+                None => (Some(unauthenticated.admit(from)?), None),
+                Some(known) if known.role == NodeRole::Manager => (None, None),
+                Some(known) => (None, Some(workers.admit(known.node)?)),
+            };
+        let peer_cert = stream.get_ref().1.peer_certificates().filter(|_| preauth.is_none());
+        let trusted = peer_cert.map(|peer_cert| while_trusted(peer_cert.to_vec(), own).boxed());
+        Some(Self { stream, preauth, trusted, stalled: None, _worker: worker })
     }
 
     /// Fails if the connection must be closed. Called on both reads and writes, because the server
     /// may be polling only one of them.
     fn check(&mut self, context: &mut Context<'_>) -> io::Result<()> {
-        if let Some(stranger) = &mut self.stranger
-            && stranger.until.as_mut().poll(context).is_ready()
+        if let Some(preauth) = &mut self.preauth
+            && preauth.until.as_mut().poll(context).is_ready()
         {
             return Err(io::ErrorKind::TimedOut.into());
         }
@@ -209,7 +216,8 @@ impl Connection {
             self.stalled = None;
             return written;
         }
-        let stalled = self.stalled.get_or_insert_with(|| Box::pin(tokio::time::sleep(STALL)));
+        let stalled =
+            self.stalled.get_or_insert_with(|| Box::pin(tokio::time::sleep(WRITE_STALL_TIMEOUT)));
         stalled.poll_unpin(context).map(|()| Err(io::ErrorKind::TimedOut.into()))
     }
 }
@@ -217,20 +225,20 @@ impl Connection {
 /// Completes when the peer's root CA is no longer trusted. A root is rotated when its key may be
 /// compromised, so existing connections must close.
 async fn while_trusted(
-    shown: Vec<CertificateDer<'static>>,
+    peer_cert: Vec<CertificateDer<'static>>,
     mut own: watch::Receiver<NodeCertificate>,
 ) {
     let mut before = own.borrow_and_update().clone();
     // The root CA may have been rotated during the handshake.
-    let mut is_trusted = before.lets_in(&shown);
+    let mut is_trusted = before.accepts_client(&peer_cert);
     while is_trusted {
         if own.changed().await.is_err() {
             return std::future::pending().await;
         }
         let now = own.borrow_and_update().clone();
         let roots = now.trusted_roots();
-        is_trusted =
-            before.trusted_roots().iter().all(|root| roots.contains(root)) || now.lets_in(&shown);
+        is_trusted = before.trusted_roots().iter().all(|root| roots.contains(root))
+            || now.accepts_client(&peer_cert);
         before = now;
     }
 }
@@ -252,11 +260,11 @@ impl AsyncRead for Connection {
         self.check(context)?;
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
-        if let Some(stranger) = &mut self.stranger {
-            match stranger.room.checked_sub(buffer.filled().len() - before) {
-                Some(room) => stranger.room = room,
+        if let Some(preauth) = &mut self.preauth {
+            match preauth.remaining.checked_sub(buffer.filled().len() - before) {
+                Some(remaining) => preauth.remaining = remaining,
                 None => {
-                    stranger.room = 0;
+                    preauth.remaining = 0;
                     return Poll::Ready(Err(io::ErrorKind::QuotaExceeded.into()));
                 }
             }
@@ -298,8 +306,8 @@ mod tests {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let (now, day) = (SystemTime::now(), Duration::from_hours(24));
         let [old, new] = [(); 2].map(|()| {
-            let root = Some(ClusterCa::make_root("cluster", now).unwrap());
-            ClusterCa::of(&ClusterState {
+            let root = Some(ClusterCa::generate_root("cluster", now).unwrap());
+            ClusterCa::from_state(&ClusterState {
                 id: "cluster".to_owned(),
                 root,
                 ..ClusterState::default()
@@ -309,11 +317,11 @@ mod tests {
         let issue =
             |ca: &ClusterCa| ca.issue(NodeId::from_bits(1), NodeRole::Manager, day, now).unwrap();
         let key = NodeKey::generate().unwrap();
-        let shown =
+        let peer_cert =
             old.sign(key.request_pem(), NodeId::from_bits(2), NodeRole::Manager, day, now).unwrap();
-        let shown = CertificateDer::from_pem_slice(shown.as_bytes()).unwrap();
+        let peer_cert = CertificateDer::from_pem_slice(peer_cert.as_bytes()).unwrap();
         let own = watch::Sender::new(issue(&old));
-        let mut trusted = while_trusted(vec![shown], own.subscribe()).boxed();
+        let mut trusted = while_trusted(vec![peer_cert], own.subscribe()).boxed();
         for (ca, is_over) in [(&old, false), (&old, false), (&new, true)] {
             own.send_replace(issue(ca));
             assert_eq!((&mut trusted).now_or_never().is_some(), is_over);
@@ -322,11 +330,11 @@ mod tests {
 
     #[test]
     fn limits_connections_per_worker() {
-        let workers = Workers::default();
+        let workers = WorkerConns::default();
         let [greedy, honest] = [1, 2].map(NodeId::from_bits);
         let mut held: Vec<_> =
-            (0..2 * WORKERS_EACH).filter_map(|_| workers.admit(greedy)).collect();
-        assert_eq!(held.len(), WORKERS_EACH);
+            (0..2 * MAX_CONNS_PER_WORKER).filter_map(|_| workers.admit(greedy)).collect();
+        assert_eq!(held.len(), MAX_CONNS_PER_WORKER);
         assert!(workers.admit(honest).is_some());
         held.pop();
         assert!(workers.admit(greedy).is_some());
@@ -334,42 +342,49 @@ mod tests {
 
     #[tokio::test]
     async fn excess_calls_disconnect_and_throttle_host() {
-        let strangers = Strangers::default();
+        let unauthenticated = UnauthenticatedConns::default();
         let [greedy, honest] = [1, 2].map(|host| SocketAddr::from(([192, 0, 2, host], 1)));
         let mut connections = 0;
-        while let Some(mut stranger) = strangers.admit(greedy) {
-            assert_eq!((0..100).filter(|_| strangers.may_call(greedy)).count(), STRANGERS_CALLS);
-            assert!(stranger.until.as_mut().await.is_ok());
+        while let Some(mut preauth) = unauthenticated.admit(greedy) {
+            assert_eq!(
+                (0..100).filter(|_| unauthenticated.may_call(greedy)).count(),
+                MAX_PREAUTH_CALLS
+            );
+            assert!(preauth.until.as_mut().await.is_ok());
             connections += 1;
             assert!(connections < 100);
         }
-        let _joins = strangers.admit(honest).unwrap();
-        assert!(strangers.may_call(honest));
+        let _joins = unauthenticated.admit(honest).unwrap();
+        assert!(unauthenticated.may_call(honest));
     }
 
     #[tokio::test]
     async fn large_requests_throttle_host() {
-        let (strangers, greedy) = (Strangers::default(), SocketAddr::from(([192, 0, 2, 1], 1)));
-        let send = || strangers.admit(greedy).map(|mut stranger| stranger.room = 0);
+        let (unauthenticated, greedy) =
+            (UnauthenticatedConns::default(), SocketAddr::from(([192, 0, 2, 1], 1)));
+        let send = || unauthenticated.admit(greedy).map(|mut preauth| preauth.remaining = 0);
         assert!(std::iter::from_fn(send).take(100).count() < 20);
     }
 
     #[tokio::test]
     async fn evicts_from_host_with_most_connections() {
-        let strangers = Strangers::default();
+        let unauthenticated = UnauthenticatedConns::default();
         let [greedy, honest] = [1, 2].map(|host| SocketAddr::from(([192, 0, 2, host], 1)));
-        let mut held: Vec<Stranger> =
-            (0..STRANGERS).map(|_| strangers.admit(greedy).unwrap()).collect();
-        let mut newcomer = strangers.admit(honest).unwrap();
-        assert!(held[0].until.as_mut().await.is_ok(), "the connection should be evicted, not timed out");
+        let mut held: Vec<PreauthLimits> =
+            (0..MAX_PREAUTH_CONNS).map(|_| unauthenticated.admit(greedy).unwrap()).collect();
+        let mut newcomer = unauthenticated.admit(honest).unwrap();
+        assert!(
+            held[0].until.as_mut().await.is_ok(),
+            "the connection should be evicted, not timed out"
+        );
         let soon = Duration::from_millis(10);
         for stays in [&mut held[1], &mut newcomer] {
             assert!(tokio::time::timeout(soon, stays.until.as_mut()).await.is_err());
         }
         // Closed connections free their slots.
         held.truncate(2);
-        let _more: Vec<Stranger> =
-            (3..STRANGERS).map(|_| strangers.admit(greedy).unwrap()).collect();
+        let _more: Vec<PreauthLimits> =
+            (3..MAX_PREAUTH_CONNS).map(|_| unauthenticated.admit(greedy).unwrap()).collect();
         assert!(tokio::time::timeout(soon, held[1].until.as_mut()).await.is_err());
     }
 }

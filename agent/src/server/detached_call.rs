@@ -18,19 +18,19 @@ use crate::engine::Caller;
 
 /// A service whose calls outlive their clients.
 #[derive(Clone)]
-pub(crate) struct ToItsEnd<S> {
+pub(crate) struct DetachedCalls<S> {
     service: S,
     /// In-flight calls.
     calls: TaskTracker,
 }
 
-impl<S> ToItsEnd<S> {
+impl<S> DetachedCalls<S> {
     pub(crate) fn new(service: S, calls: TaskTracker) -> Self {
         Self { service, calls }
     }
 }
 
-impl<S> Service<Request<Body>> for ToItsEnd<S>
+impl<S> Service<Request<Body>> for DetachedCalls<S>
 where
     S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
     S::Future: Send + 'static,
@@ -59,10 +59,11 @@ where
         let work = self.calls.spawn(self.service.call(request));
         let waiting = gone.drop_guard();
         Box::pin(async move {
-            let answer = work.await;
+            let response = work.await;
             waiting.disarm();
-            answer.unwrap_or_else(|error| {
-                Ok(Status::internal(format!("the request handler failed unexpectedly: {error}")).into_http())
+            response.unwrap_or_else(|error| {
+                Ok(Status::internal(format!("the request handler failed unexpectedly: {error}"))
+                    .into_http())
             })
         })
     }
@@ -82,16 +83,16 @@ mod tests {
             let caller = request.extensions().get::<Caller>().unwrap().clone();
             async move {
                 steps.send("begun").unwrap();
-                caller.gone().await;
+                caller.disconnected().await;
                 tokio::task::yield_now().await;
                 steps.send("done").unwrap();
                 Ok::<_, Infallible>(Response::new(Body::empty()))
             }
         });
-        let mut service = ToItsEnd::new(service, TaskTracker::new());
-        let answer = service.call(Request::new(Body::empty()));
+        let mut service = DetachedCalls::new(service, TaskTracker::new());
+        let response = service.call(Request::new(Body::empty()));
         assert_eq!(seen.recv().await, Some("begun"));
-        drop(answer);
+        drop(response);
         assert_eq!(seen.recv().await, Some("done"));
     }
 }

@@ -12,7 +12,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
 
-use super::connection::{Connection, Strangers, Workers};
+use super::connection::{Connection, UnauthenticatedConns, WorkerConns};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -20,14 +20,14 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) fn connections(
     listener: TcpListener,
     credentials: Credentials,
-    strangers: Strangers,
+    unauthenticated: UnauthenticatedConns,
 ) -> impl Stream<Item = io::Result<Connection>> + Send {
     let tls =
         NodeTls { certificate: credentials.watch(), cached: acceptor(&credentials.current()) };
-    let workers = Workers::default();
+    let workers = WorkerConns::default();
     let established = ReceiverStream::new(incoming(listener, tls, HANDSHAKE_TIMEOUT));
     established.filter_map(move |(stream, peer)| {
-        Connection::of(stream, peer, &strangers, &workers, credentials.watch()).map(Ok)
+        Connection::admit(stream, peer, &unauthenticated, &workers, credentials.watch()).map(Ok)
     })
 }
 

@@ -10,18 +10,18 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Time of a connection's last read or write.
 #[derive(Clone)]
-pub(crate) struct Pulse(Arc<Mutex<Instant>>);
+pub(crate) struct LastActivity(Arc<Mutex<Instant>>);
 
-impl Pulse {
-    fn beat(&self) {
+impl LastActivity {
+    fn touch(&self) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
     }
 
-    /// Waits until the connection has been idle for `silence`.
-    pub(crate) async fn ends(&self, silence: Duration) {
+    /// Waits until the connection has been idle for `idle_timeout`.
+    pub(crate) async fn wait_idle(&self, idle_timeout: Duration) {
         loop {
             let idle = self.0.lock().unwrap_or_else(PoisonError::into_inner).elapsed();
-            match silence.checked_sub(idle).filter(|rest| !rest.is_zero()) {
+            match idle_timeout.checked_sub(idle).filter(|rest| !rest.is_zero()) {
                 Some(rest) => tokio::time::sleep(rest).await,
                 None => return,
             }
@@ -29,19 +29,19 @@ impl Pulse {
     }
 }
 
-pub(crate) struct Live<S> {
+pub(crate) struct TrackedStream<S> {
     stream: S,
-    pulse: Pulse,
+    activity: LastActivity,
 }
 
-impl<S> Live<S> {
-    pub(crate) fn new(stream: S) -> (Self, Pulse) {
-        let pulse = Pulse(Arc::new(Mutex::new(Instant::now())));
-        (Self { stream, pulse: pulse.clone() }, pulse)
+impl<S> TrackedStream<S> {
+    pub(crate) fn new(stream: S) -> (Self, LastActivity) {
+        let activity = LastActivity(Arc::new(Mutex::new(Instant::now())));
+        (Self { stream, activity: activity.clone() }, activity)
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Live<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for TrackedStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -49,13 +49,13 @@ impl<S: AsyncRead + Unpin> AsyncRead for Live<S> {
     ) -> Poll<io::Result<()>> {
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
         if read.is_ready() {
-            self.pulse.beat();
+            self.activity.touch();
         }
         read
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Live<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for TrackedStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -63,7 +63,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Live<S> {
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(context, bytes);
         if written.is_ready() {
-            self.pulse.beat();
+            self.activity.touch();
         }
         written
     }
@@ -86,19 +86,19 @@ mod tests {
     #[tokio::test]
     async fn times_out_only_when_idle() {
         let (near, mut far) = duplex(8);
-        let (mut live, pulse) = Live::new(near);
-        let silence = Duration::from_millis(200);
+        let (mut live, activity) = TrackedStream::new(near);
+        let idle_timeout = Duration::from_millis(200);
         let talk = async {
             for _ in 0..6 {
-                tokio::time::sleep(silence / 4).await;
+                tokio::time::sleep(idle_timeout / 4).await;
                 far.write_all(b"x").await.unwrap();
                 live.read_u8().await.unwrap();
             }
         };
         tokio::select! {
             () = talk => {}
-            () = pulse.ends(silence) => panic!("an active connection timed out"),
+            () = activity.wait_idle(idle_timeout) => panic!("an active connection timed out"),
         }
-        tokio::time::timeout(silence * 10, pulse.ends(silence)).await.unwrap();
+        tokio::time::timeout(idle_timeout * 10, activity.wait_idle(idle_timeout)).await.unwrap();
     }
 }

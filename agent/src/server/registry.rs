@@ -16,37 +16,37 @@ use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use shoal_rpc::accept::{TlsSource, incoming};
-use shoal_rpc::limit::preauth::host;
+use shoal_rpc::limit::preauth::host_key;
 use shoal_rpc::limit::quota::Quota;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
-use super::idle_timeout::Live;
+use super::idle_timeout::TrackedStream;
 use crate::cluster::role::Role;
 use crate::distribution::registry::{Caller, Registry};
 
 /// Maximum number of concurrent connections.
-const MOST: usize = 1024;
-/// Maximum number of connections per [`host`]. All containers on a node share its address.
-const MOST_EACH: usize = 128;
-const HANDSHAKE: Duration = Duration::from_secs(10);
+const MAX_CONNECTIONS: usize = 1024;
+/// Maximum number of connections per [`host_key`]. All containers on a node share its address.
+const MAX_CONNECTIONS_PER_HOST: usize = 128;
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for reading request headers.
-const HEAD: Duration = Duration::from_secs(30);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time without traffic after which a connection is closed.
-const SILENCE: Duration = Duration::from_secs(150);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(150);
 /// Delay after a failed accept.
-const AGAIN: Duration = Duration::from_secs(1);
+const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval for reloading or reissuing the certificate, because the files or the root CA may have
 /// changed.
-const RENEWAL: Duration = Duration::from_secs(3600);
+const CERT_RELOAD_INTERVAL: Duration = Duration::from_secs(3600);
 /// Validity period of a certificate issued by the cluster CA.
-const VALIDITY: Duration = Duration::from_secs(30 * 86_400);
+const CERT_VALIDITY: Duration = Duration::from_secs(30 * 86_400);
 
 /// Configuration of the registry's external listener.
 #[derive(Debug, Clone)]
-pub(crate) struct Port {
+pub(crate) struct ListenerConfig {
     pub(crate) listen: SocketAddr,
     /// Certificate and key files, or `None` to use the cluster CA.
     pub(crate) certificate: Option<(PathBuf, PathBuf)>,
@@ -54,7 +54,7 @@ pub(crate) struct Port {
     pub(crate) names: Vec<String>,
 }
 
-impl Port {
+impl ListenerConfig {
     /// Binds the listener.
     ///
     /// # Errors
@@ -76,8 +76,8 @@ impl Port {
         let config = match (&self.certificate, registry.role().await) {
             (Some((certificate, key)), _) => read(certificate, key)?,
             (None, Role::Manager(manager)) => {
-                let made = manager.vouch(self.names.clone(), VALIDITY);
-                let (certificate, key) = made.context("the cluster is being set up")?;
+                let issued = manager.issue_server_cert(self.names.clone(), CERT_VALIDITY);
+                let (certificate, key) = issued.context("the cluster is being set up")?;
                 config(certificate.as_bytes(), key.as_bytes())?
             }
             (None, _) => bail!(
@@ -107,29 +107,30 @@ fn config(certificate: &[u8], key: &[u8]) -> anyhow::Result<ServerConfig> {
 /// Serves external clients until `stop` is canceled.
 pub(crate) async fn serve_port(
     registry: Registry,
-    port: Port,
+    port: ListenerConfig,
     listener: TcpListener,
     stop: CancellationToken,
 ) {
-    let connections = Quota::new(MOST, MOST_EACH);
+    let connections = Quota::new(MAX_CONNECTIONS, MAX_CONNECTIONS_PER_HOST);
     let tls =
         RegistryTls { registry: registry.clone(), port, cached: None, last_error: String::new() };
-    let mut established = incoming(listener, tls, HANDSHAKE);
+    let mut established = incoming(listener, tls, HANDSHAKE_TIMEOUT);
     while let Some(Some((stream, peer))) = stop.run_until_cancelled(established.recv()).await {
         let peer = peer.ip().to_canonical();
-        let Some(permit) = connections.try_acquire(host(peer)) else { continue };
+        let Some(permit) = connections.try_acquire(host_key(peer)) else { continue };
         let registry = registry.clone();
         tokio::spawn(async move {
-            talk(registry, stream, Caller::Stranger(peer, None)).await;
+            serve_connection(registry, stream, Caller::External(peer, None)).await;
             drop(permit);
         });
     }
 }
 
-/// The registry port's TLS configuration. If a renewal fails, the previous certificate stays in use.
+/// The registry port's TLS configuration. If a renewal fails, the previous certificate stays in
+/// use.
 struct RegistryTls {
     registry: Registry,
-    port: Port,
+    port: ListenerConfig,
     cached: Option<(TlsAcceptor, Instant)>,
     /// Prevents logging the same error for every connection.
     last_error: String,
@@ -137,7 +138,8 @@ struct RegistryTls {
 
 impl TlsSource for RegistryTls {
     async fn current(&mut self) -> Option<TlsAcceptor> {
-        if self.cached.as_ref().is_none_or(|(_, created)| created.elapsed() > RENEWAL) {
+        if self.cached.as_ref().is_none_or(|(_, created)| created.elapsed() > CERT_RELOAD_INTERVAL)
+        {
             match self.port.acceptor(&self.registry).await {
                 Ok(acceptor) => self.cached = Some((acceptor, Instant::now())),
                 Err(error) => {
@@ -165,29 +167,31 @@ pub(crate) async fn serve_socket(
             () = stop.cancelled() => return,
         };
         match connection {
-            Ok((stream, _)) => drop(tokio::spawn(talk(registry.clone(), stream, Caller::Own))),
-            Err(_) => tokio::time::sleep(AGAIN).await,
+            Ok((stream, _)) => {
+                drop(tokio::spawn(serve_connection(registry.clone(), stream, Caller::Local)))
+            }
+            Err(_) => tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await,
         }
     }
 }
 
-async fn talk(
+async fn serve_connection(
     registry: Registry,
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     caller: Caller,
 ) {
-    let (stream, pulse) = Live::new(stream);
+    let (stream, activity) = TrackedStream::new(stream);
     let service = hyper::service::service_fn(move |request: Request<Incoming>| {
         let registry = registry.clone();
-        async move { Ok::<_, Infallible>(registry.answer(request.map(Body::new), caller).await) }
+        async move { Ok::<_, Infallible>(registry.handle(request.map(Body::new), caller).await) }
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD)
+        .header_read_timeout(HEADER_TIMEOUT)
         .serve_connection(TokioIo::new(stream), service);
     tokio::select! {
         // Client connection errors are not worth reporting.
         _ = connection => {}
-        () = pulse.ends(SILENCE) => {}
+        () = activity.wait_idle(IDLE_TIMEOUT) => {}
     }
 }

@@ -11,41 +11,42 @@ use tokio::task::JoinSet;
 use crate::engine::task::Tasks;
 
 /// Channel for the sequence number of a session's last applied assignments.
-pub(super) type Followed = watch::Sender<u64>;
+pub(super) type AppliedSequence = watch::Sender<u64>;
 
 /// A queue entry. `None` reapplies the current assignments.
-type Order = Option<(Assignments, Followed)>;
+type QueueEntry = Option<(Assignments, AppliedSequence)>;
 
 /// Applies assignments in order on a background task until dropped.
-pub(super) struct Orders {
-    waiting: mpsc::UnboundedSender<Order>,
+pub(super) struct AssignmentQueue {
+    waiting: mpsc::UnboundedSender<QueueEntry>,
     _work: JoinSet<()>,
 }
 
-impl Orders {
+impl AssignmentQueue {
     pub(super) fn new(tasks: Arc<Mutex<Tasks>>) -> Self {
         let (waiting, queue) = mpsc::unbounded_channel();
         let mut work = JoinSet::new();
-        work.spawn(follow(tasks, queue));
+        work.spawn(apply_queued(tasks, queue));
         Self { waiting, _work: work }
     }
 
-    pub(super) fn give(&self, assignments: Assignments, followed: &Followed) {
+    pub(super) fn push(&self, assignments: Assignments, applied: &AppliedSequence) {
         // The receiver lives as long as `self`.
-        let _ = self.waiting.send(Some((assignments, followed.clone())));
+        let _ = self.waiting.send(Some((assignments, applied.clone())));
     }
 
     /// Reapplies the current assignments, after a peer's address has changed.
-    pub(super) fn repeat(&self) {
+    pub(super) fn reapply(&self) {
         let _ = self.waiting.send(None);
     }
 }
 
-async fn follow(tasks: Arc<Mutex<Tasks>>, mut queue: mpsc::UnboundedReceiver<Order>) {
-    let mut come = Vec::new();
+async fn apply_queued(tasks: Arc<Mutex<Tasks>>, mut queue: mpsc::UnboundedReceiver<QueueEntry>) {
+    let mut batch = Vec::new();
     // Apply all queued updates together, so that a slow node does not fall behind.
-    while queue.recv_many(&mut come, usize::MAX).await > 0 {
-        let (all, sessions): (Vec<Assignments>, Vec<Followed>) = come.drain(..).flatten().unzip();
+    while queue.recv_many(&mut batch, usize::MAX).await > 0 {
+        let (all, sessions): (Vec<Assignments>, Vec<AppliedSequence>) =
+            batch.drain(..).flatten().unzip();
         let sequences: Vec<u64> = all.iter().map(|one| one.sequence).collect();
         tasks.lock().await.apply(all).await;
         for (session, sequence) in sessions.into_iter().zip(sequences) {

@@ -16,7 +16,7 @@ use tonic::transport::{Channel, Endpoint};
 use crate::engine::node::Node;
 
 /// Maximum number of entries per message.
-const BATCH: usize = 200;
+const MAX_BATCH_ENTRIES: usize = 200;
 /// Maximum bytes of log lines in a multi-entry message, and the read budget per round for all logs
 /// together. A single line with invalid UTF-8 can be three times as large, and managers accept four
 /// times.
@@ -24,10 +24,10 @@ const BATCH_BYTES: usize = 1 << 20;
 /// Number of queued outbound messages.
 const BACKLOG: usize = 4;
 /// Polling interval when following a log.
-const POLL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum number of log connections, beyond which subscriptions share them. A slow reader fills
 /// its connection's flow control window (RFC 9113, section 5.2) and blocks the other streams on it.
-const CONNECTIONS: usize = 8;
+const MAX_CONNECTIONS: usize = 8;
 
 /// A session's log subscriptions. Dropping this cancels them.
 pub(super) struct Publishers {
@@ -44,7 +44,7 @@ impl Publishers {
         Self { node, manager, connections: Vec::new(), running: BTreeMap::new() }
     }
 
-    pub(super) fn take(&mut self, subscription: LogSubscription) {
+    pub(super) fn handle(&mut self, subscription: LogSubscription) {
         self.running.retain(|_, (_, publisher)| !publisher.is_finished());
         if subscription.close {
             self.running.remove(&subscription.id);
@@ -60,7 +60,7 @@ impl Publishers {
     fn least_used(&mut self) -> usize {
         let readers =
             |number: &usize| self.running.values().filter(|(own, _)| own == number).count();
-        let number = (0..CONNECTIONS).min_by_key(readers).unwrap_or_default();
+        let number = (0..MAX_CONNECTIONS).min_by_key(readers).unwrap_or_default();
         if number == self.connections.len() {
             self.connections.push(self.manager.connect_lazy());
         }
@@ -96,7 +96,7 @@ async fn read(node: Node, subscription: LogSubscription, sender: mpsc::Sender<Pu
         let Some((mut source, opened)) = open(&node, &assigned, task, &options) else { continue };
         match opened {
             Ok(reader) => source.reader = Some(reader),
-            Err(error) => unread.push(source.trouble(&own, &error)),
+            Err(error) => unread.push(source.error_entry(&own, &error)),
         }
         sources.push(source);
     }
@@ -109,17 +109,17 @@ async fn read(node: Node, subscription: LogSubscription, sender: mpsc::Sender<Pu
         let mut entries = std::mem::take(&mut unread);
         let (share, mut more) = (BATCH_BYTES.div_ceil(sources.len().max(1)), false);
         sources.retain_mut(|source| {
-            let is_deleted = source.reader.as_ref().is_some_and(LogReader::is_cut_short);
-            let taken = source.take(&own, share);
+            let is_deleted = source.reader.as_ref().is_some_and(LogReader::was_removed_early);
+            let taken = source.read_batch(&own, share);
             // Close a deleted log once it is drained, to free its disk space.
             let is_over = is_deleted && taken.is_empty();
-            more |= taken.len() >= BATCH || bytes(&taken) >= share;
+            more |= taken.len() >= MAX_BATCH_ENTRIES || bytes(&taken) >= share;
             entries.extend(taken);
             !is_over
         });
         entries.sort_by_key(|entry| entry.time.map(|time| (time.seconds, time.nanos)));
         while !entries.is_empty() {
-            let rest = entries.split_off(fitting(&entries));
+            let rest = entries.split_off(batch_len(&entries));
             if !send(std::mem::replace(&mut entries, rest)).await {
                 return;
             }
@@ -136,14 +136,14 @@ async fn read(node: Node, subscription: LogSubscription, sender: mpsc::Sender<Pu
             // Keep the stream open, or the manager would assume that the node was lost.
             return sender.closed().await;
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Returns how many entries fit in the next message.
-fn fitting(entries: &[LogEntry]) -> usize {
-    let most = entries.len().min(BATCH);
-    (1..most).find(|count| bytes(&entries[..=*count]) > BATCH_BYTES).unwrap_or(most)
+fn batch_len(entries: &[LogEntry]) -> usize {
+    let max = entries.len().min(MAX_BATCH_ENTRIES);
+    (1..max).find(|count| bytes(&entries[..=*count]) > BATCH_BYTES).unwrap_or(max)
 }
 
 fn bytes(entries: &[LogEntry]) -> usize {
@@ -174,9 +174,9 @@ fn open(
 
 impl Source {
     /// Reads the available entries, stopping after one batch or `share` bytes.
-    fn take(&mut self, node: &str, share: usize) -> Vec<LogEntry> {
+    fn read_batch(&mut self, node: &str, share: usize) -> Vec<LogEntry> {
         let (mut entries, mut taken) = (Vec::new(), 0);
-        while entries.len() < BATCH
+        while entries.len() < MAX_BATCH_ENTRIES
             && taken < share
             && let Some(reader) = &mut self.reader
         {
@@ -185,7 +185,7 @@ impl Source {
                 Ok(None) => break,
                 Err(error) => {
                     self.reader = None;
-                    entries.push(self.trouble(node, &error));
+                    entries.push(self.error_entry(node, &error));
                     break;
                 }
             };
@@ -199,7 +199,7 @@ impl Source {
                 time: Some(timestamp(entry.time)),
                 stream: stream.into(),
                 line: entry.line,
-                unfinished: entry.unfinished,
+                partial: entry.unfinished,
                 ..LogEntry::default()
             });
         }
@@ -208,7 +208,7 @@ impl Source {
 
     /// Returns an error entry for an unreadable log, so that the client knows that the output is
     /// incomplete.
-    fn trouble(&self, node: &str, error: &io::Error) -> LogEntry {
+    fn error_entry(&self, node: &str, error: &io::Error) -> LogEntry {
         tracing::warn!(task.id = self.task, %error, "can't read the log");
         LogEntry {
             task_id: self.task.clone(),
@@ -230,7 +230,7 @@ mod tests {
     fn sends_oversized_line_alone() {
         let line = |length| LogEntry { line: vec![0; length], ..LogEntry::default() };
         let entries = [1, BATCH_BYTES - 2, 3 * BATCH_BYTES, 1].map(line);
-        assert_eq!([fitting(&entries), fitting(&entries[2..])], [2, 1]);
+        assert_eq!([batch_len(&entries), batch_len(&entries[2..])], [2, 1]);
     }
 
     #[test]
@@ -240,8 +240,11 @@ mod tests {
         let reader = LogReader::open(dir.path(), LogQuery::default()).unwrap();
         let (task, service) = ("id".to_owned(), "web".to_owned());
         let mut source = Source { task, service, slot: 2, reader: Some(reader) };
-        let told = source.take("node", BATCH_BYTES);
-        assert!(told.len() == 1 && told[0].error.starts_with("web.2: its log"), "{told:?}");
-        assert!(source.take("node", BATCH_BYTES).is_empty());
+        let entries = source.read_batch("node", BATCH_BYTES);
+        assert!(
+            entries.len() == 1 && entries[0].error.starts_with("web.2: its log"),
+            "{entries:?}"
+        );
+        assert!(source.read_batch("node", BATCH_BYTES).is_empty());
     }
 }

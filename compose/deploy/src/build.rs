@@ -20,7 +20,7 @@ pub use schedule::{BuildError, ProgressSender, run};
 
 /// The policy for building images during a deploy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum When {
+pub enum BuildPolicy {
     /// Rebuild changed images, subject to their `pull_policy`.
     Changed,
     /// Every image, regardless of `pull_policy`.
@@ -37,14 +37,17 @@ pub async fn plan<S: ProjectSource>(
     client: &mut Client,
     source: &S,
     stack: &Stack,
-    when: When,
+    policy: BuildPolicy,
 ) -> Result<Vec<Job<S::Context>>, DeployError> {
-    if when == When::Never {
+    if policy == BuildPolicy::Never {
         return Ok(Vec::new());
     }
     let mut builds = Vec::new();
     for build in &stack.builds {
-        if when == When::Always || !build.only_missing || !is_there(client, source, build).await {
+        if policy == BuildPolicy::Always
+            || !build.only_missing
+            || !image_exists(client, source, build).await
+        {
             builds.push(build);
         }
     }
@@ -54,17 +57,17 @@ pub async fn plan<S: ProjectSource>(
             client.control.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
         let used = nodes.into_iter().filter_map(|node| node.description?.platform);
         let used: Vec<Platform> = used.collect();
-        jobs.iter_mut().for_each(|job| only_for(&mut job.spec.platforms, &used));
+        jobs.iter_mut().for_each(|job| retain_used_platforms(&mut job.spec.platforms, &used));
     }
     Ok(jobs)
 }
 
-/// Returns the builds of `services` and of the services whose images they use. An empty list selects every build.
-/// `with_dependencies` also follows `depends_on`.
+/// Returns the builds of `services` and of the services whose images they use. An empty list
+/// selects every build. `with_dependencies` also follows `depends_on`.
 ///
 /// # Errors
 /// Returns [`DeployError::UnknownService`] if the project does not define one of `services`.
-pub fn chosen<'a>(
+pub fn select_builds<'a>(
     stack: &'a Stack,
     services: &[String],
     with_dependencies: bool,
@@ -73,11 +76,11 @@ pub fn chosen<'a>(
     if let Some(name) = services.iter().find(|name| known(name).is_none()) {
         return Err(DeployError::UnknownService { name: name.clone() });
     }
-    let mut wanted: BTreeSet<&str> = services.iter().map(String::as_str).collect();
+    let mut selected: BTreeSet<&str> = services.iter().map(String::as_str).collect();
     if services.is_empty() {
-        wanted.extend(stack.builds.iter().map(|build| build.name.as_str()));
+        selected.extend(stack.builds.iter().map(|build| build.name.as_str()));
     }
-    let mut next: Vec<&str> = wanted.iter().copied().collect();
+    let mut next: Vec<&str> = selected.iter().copied().collect();
     while let Some(name) = next.pop() {
         let build = stack.builds.iter().find(|build| build.name == name);
         let mut others = build.map(ServiceBuild::bases).unwrap_or_default();
@@ -91,9 +94,9 @@ pub fn chosen<'a>(
             let services = stack.spec.services.iter().filter(|service| own(&service.spec));
             others.extend(services.map(|service| service.name.as_str()));
         }
-        next.extend(others.into_iter().filter(|other| wanted.insert(other)));
+        next.extend(others.into_iter().filter(|other| selected.insert(other)));
     }
-    Ok(stack.builds.iter().filter(|build| wanted.contains(build.name.as_str())).collect())
+    Ok(stack.builds.iter().filter(|build| selected.contains(build.name.as_str())).collect())
 }
 
 fn task_of(spec: &mut Option<ServiceSpec>) -> Option<&mut TaskSpec> {
@@ -113,26 +116,31 @@ fn image_of(stack: &Stack, service: &str) -> Option<String> {
 pub fn max_parallel(stack: &Stack) -> Result<NonZeroUsize, DeployError> {
     const NAME: &str = "COMPOSE_PARALLEL_LIMIT";
     let value = stack.variable(NAME).unwrap_or_default().trim();
-    let most = match value {
+    let limit = match value {
         "" => 0,
         value => {
             value.parse::<i64>().map_err(|_| DeployError::InvalidParallelLimit(value.to_owned()))?
         }
     };
     // Docker Compose uses -1 for unlimited.
-    Ok(usize::try_from(most).ok().and_then(NonZeroUsize::new).unwrap_or(NonZeroUsize::MAX))
+    Ok(usize::try_from(limit).ok().and_then(NonZeroUsize::new).unwrap_or(NonZeroUsize::MAX))
 }
 
 /// Returns whether the image exists on this node or in its registry.
-async fn is_there(client: &mut Client, source: &impl ProjectSource, build: &ServiceBuild) -> bool {
+async fn image_exists(
+    client: &mut Client,
+    source: &impl ProjectSource,
+    build: &ServiceBuild,
+) -> bool {
     let Some(name) = build.spec.tags.first() else { return false };
-    let request = ResolveImageRequest { reference: name.clone(), login: source.credentials(name) };
+    let request =
+        ResolveImageRequest { reference: name.clone(), registry_auth: source.credentials(name) };
     client.images.resolve_image(request).await.is_ok()
 }
 
 /// Drops the platforms that no node runs from a multi-platform build, unless none would remain.
-fn only_for(platforms: &mut Vec<Platform>, used: &[Platform]) {
-    let is_used = |wanted: &Platform| used.iter().any(|own| own.runs(wanted));
+fn retain_used_platforms(platforms: &mut Vec<Platform>, used: &[Platform]) {
+    let is_used = |selected: &Platform| used.iter().any(|own| own.can_run(selected));
     if platforms.len() > 1 && platforms.iter().any(is_used) {
         platforms.retain(is_used);
     }
@@ -140,12 +148,12 @@ fn only_for(platforms: &mut Vec<Platform>, used: &[Platform]) {
 
 /// Pins every service that uses a built image to its digest, including services without a `build`
 /// section.
-pub fn pin(stack: &mut Stack, tags: &[String], made: &[BuildDone]) {
+pub fn pin(stack: &mut Stack, tags: &[String], results: &[BuildDone]) {
     for service in &mut stack.spec.services {
         let Some(task) = task_of(&mut service.spec) else { continue };
         let Some(container) = &mut task.container else { continue };
-        let name = image_name::tagged(&container.image);
-        let built = tags.iter().zip(made).find(|(tag, _)| **tag == name);
+        let name = image_name::with_default_tag(&container.image);
+        let built = tags.iter().zip(results).find(|(tag, _)| **tag == name);
         if let Some((_, done)) = built.filter(|(_, done)| !done.digest.is_empty()) {
             container.image = format!("{name}@{}", done.digest);
             // Nodes fetch the image from their peers, so it need not be in a registry.

@@ -69,7 +69,10 @@ impl fmt::Display for Event {
                 write!(f, "{name} is pinned to node {node}: {}", reasons.join("; "))
             }
             Self::DataLeftBehind { service, path: source, node: name } => {
-                write!(f, "warning: the data that {service} wrote to {source} remains on node {name}")
+                write!(
+                    f,
+                    "warning: the data that {service} wrote to {source} remains on node {name}"
+                )
             }
             Self::DigestKept { service, image: name } => write!(
                 f,

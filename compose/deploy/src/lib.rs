@@ -1,13 +1,15 @@
 //! Deploys a compose project to a cluster.
 //!
-//! 1. [`load`] parses the compose files, and [`read_files`] adds the contents of secrets and configs. Neither
-//!    needs an agent.
-//! 2. [`build::plan`] selects the images to build, [`build::run`] builds them in dependency order, and
-//!    [`build::pin`] makes the services use the results.
-//! 3. [`deploy`] distributes mounted project files, resolves image tags to digests and submits the stack.
+//! 1. [`load`] parses the compose files, and [`read_files`] adds the contents of secrets and
+//!    configs. Neither needs an agent.
+//! 2. [`build::plan`] selects the images to build, [`build::run`] builds them in dependency order,
+//!    and [`build::pin`] makes the services use the results.
+//! 3. [`deploy`] distributes mounted project files, resolves image tags to digests and submits the
+//!    stack.
 //!
-//! Files, variables, credentials and build contexts come only from a [`ProjectSource`], never from this process's
-//! disk or environment. The crate neither prints nor prompts: it emits [`Event`]s and returns [`DeployError`]s.
+//! Files, variables, credentials and build contexts come only from a [`ProjectSource`], never from
+//! this process's disk or environment. The crate neither prints nor prompts: it emits [`Event`]s
+//! and returns [`DeployError`]s.
 
 pub mod build;
 mod error;

@@ -29,7 +29,7 @@ pub fn read_files(source: &impl ProjectSource, stack: &mut Stack) -> Result<(), 
             (Err(error), _) => errors.push(error),
         }
     }
-    project_mounts::missing(source, stack).into_iter().for_each(|error| errors.push(error));
+    project_mounts::missing_sources(source, stack).into_iter().for_each(|error| errors.push(error));
     match errors.as_slice() {
         [] => Ok(()),
         _ => Err(DeployError::InvalidProject { errors }),

@@ -10,7 +10,7 @@ use std::io::ErrorKind;
 use prost::Message;
 use sha2::{Digest, Sha256};
 use shoal_compose::{Diagnostic, Errors, ProjectPath, Stack};
-use shoal_proto::spec::host_path::names_file;
+use shoal_proto::spec::host_path::looks_like_file;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
     Dependency, DependencyCondition, FileTree, GetInfoRequest, ListNodesRequest,
@@ -23,24 +23,25 @@ use crate::{DeployError, Event, EventSink, ProjectSource, TreeError};
 
 /// Maximum total size in bytes of the project files copied for a stack, bounded by the request size
 /// limit.
-const MOST_OF_ALL: usize = 15 << 20;
-const HERE: &str = "node.id==";
+const MAX_TOTAL_BYTES: usize = 15 << 20;
+const NODE_CONSTRAINT_PREFIX: &str = "node.id==";
 
 /// Reports the mount sources that do not exist and cannot be created as directories.
-pub(crate) fn missing(source: &impl ProjectSource, stack: &Stack) -> Vec<Diagnostic> {
-    let wrong = stack.paths.iter().filter_map(|path| {
+pub(crate) fn missing_sources(source: &impl ProjectSource, stack: &Stack) -> Vec<Diagnostic> {
+    let errors = stack.paths.iter().filter_map(|path| {
         let is_missing =
             source.is_dir(&path.path).is_err_and(|error| error.kind() == ErrorKind::NotFound);
         let mount = mount_of(&stack.spec, path)?;
-        let may_be_made =
-            mount.create_host_path && !names_file(&path.path) && !names_file(&path.target);
+        let may_create = mount.create_host_path
+            && !looks_like_file(&path.path)
+            && !looks_like_file(&path.target);
         let rule = match mount.create_host_path {
             true => "does not exist, and it looks like a file, so no directory is created",
             false => "does not exist",
         };
-        (is_missing && !may_be_made).then(|| path.diagnostic(format!("{} {rule}", path.path)))
+        (is_missing && !may_create).then(|| path.diagnostic(format!("{} {rule}", path.path)))
     });
-    wrong.collect()
+    errors.collect()
 }
 
 fn task_of<'a>(spec: &'a StackSpec, path: &ProjectPath) -> Option<&'a TaskSpec> {
@@ -49,21 +50,21 @@ fn task_of<'a>(spec: &'a StackSpec, path: &ProjectPath) -> Option<&'a TaskSpec> 
 
 fn mount_of<'a>(spec: &'a StackSpec, path: &ProjectPath) -> Option<&'a Mount> {
     let container = task_of(spec, path)?.container.as_ref()?;
-    container.mounts.iter().find(|mount| is_it(mount, path))
+    container.mounts.iter().find(|mount| is_mount_of(mount, path))
 }
 
-fn is_it(mount: &Mount, path: &ProjectPath) -> bool {
+fn is_mount_of(mount: &Mount, path: &ProjectPath) -> bool {
     mount.r#type() == MountType::Bind && mount.target == path.target
 }
 
 /// The node that has the project files.
-struct Home {
+struct LocalNode {
     id: String,
     name: String,
 }
 
 /// Copies each project mount into the spec or pins its service to this node.
-pub(crate) async fn settle(
+pub(crate) async fn resolve(
     client: &mut Client,
     source: &impl ProjectSource,
     stack: &mut Stack,
@@ -73,63 +74,63 @@ pub(crate) async fn settle(
         return Ok(());
     }
     let info = client.control.get_info(GetInfoRequest {}).await?.into_inner();
-    let is_here = !info.boot_id.is_empty() && source.boot_id() == Some(info.boot_id);
-    let home = is_here.then_some(Home { id: info.node_id, name: info.node_name });
-    let is_alone = info.nodes == 1;
-    let (mut wrong, mut size) = (Errors::default(), 0);
-    let mut staying: BTreeMap<usize, Vec<(String, TreeError)>> = BTreeMap::new();
+    let is_local = !info.boot_id.is_empty() && source.boot_id() == Some(info.boot_id);
+    let home = is_local.then_some(LocalNode { id: info.node_id, name: info.node_name });
+    let is_single_node = info.nodes == 1;
+    let (mut errors, mut size) = (Errors::default(), 0);
+    let mut pinned: BTreeMap<usize, Vec<(String, TreeError)>> = BTreeMap::new();
     for path in &stack.paths {
         let Some(mount) = mount_of(&stack.spec, path) else { continue };
-        if home.is_some() && is_alone {
+        if home.is_some() && is_single_node {
             if runs_to_completion(&stack.spec, path)
                 && !source.is_untrusted(stack, &path.path)
-                && let Ok((payload, _)) = packed(source, stack, &path.path, mount, None)
+                && let Ok((payload, _)) = pack(source, stack, &path.path, mount, None)
             {
-                tell_content(&mut stack.spec, path, payload.key);
+                annotate_digest(&mut stack.spec, path, payload.key);
             }
-            staying.entry(path.service).or_default();
+            pinned.entry(path.service).or_default();
             continue;
         }
-        match packed(source, stack, &path.path, mount, source.writing_service(stack, &path.path)) {
+        match pack(source, stack, &path.path, mount, source.writing_service(stack, &path.path)) {
             Ok((payload, reference)) => {
                 if reference.writable {
                     events(Event::WritableCopy { path: path.path.clone() });
                 }
                 size += payload.data.len();
-                carry(&mut stack.spec, path, payload, reference);
+                replace_mount(&mut stack.spec, path, payload, reference);
             }
-            Err(why) if home.is_some() => {
-                staying.entry(path.service).or_default().push((path.path.clone(), why))
+            Err(reason) if home.is_some() => {
+                pinned.entry(path.service).or_default().push((path.path.clone(), reason))
             }
-            Err(why) => {
+            Err(reason) => {
                 let rule = "and it cannot be mounted directly because the agent is on another host; use \
                      a volume";
-                wrong.push(path.diagnostic(format!("{} {why}, {rule}", path.path)));
+                errors.push(path.diagnostic(format!("{} {reason}, {rule}", path.path)));
             }
         }
     }
-    if !wrong.as_slice().is_empty() {
-        return Err(DeployError::InvalidProject { errors: wrong });
+    if !errors.as_slice().is_empty() {
+        return Err(DeployError::InvalidProject { errors });
     }
-    if size > MOST_OF_ALL {
-        return Err(DeployError::MountsTooLarge { size: size >> 20, most: MOST_OF_ALL >> 20 });
+    if size > MAX_TOTAL_BYTES {
+        return Err(DeployError::MountsTooLarge { size: size >> 20, most: MAX_TOTAL_BYTES >> 20 });
     }
     let Some(home) = home else { return Ok(()) };
-    check_moves(client, stack, &staying, &home, events).await?;
-    for (service, why) in staying {
+    check_moves(client, stack, &pinned, &home, events).await?;
+    for (service, reason) in pinned {
         let Some(spec) = stack.spec.services.get_mut(service).and_then(|one| one.spec.as_mut())
         else {
             continue;
         };
-        if !why.is_empty() {
+        if !reason.is_empty() {
             events(Event::PinnedToNode {
                 service: spec.name.clone(),
                 node: home.name.clone(),
-                paths: why,
+                paths: reason,
             });
         }
         let placement = spec.task.get_or_insert_default().placement.get_or_insert_default();
-        placement.constraints.push(format!("{HERE}{}", home.id));
+        placement.constraints.push(format!("{NODE_CONSTRAINT_PREFIX}{}", home.id));
     }
     Ok(())
 }
@@ -143,9 +144,9 @@ pub fn tree_digest(tree: &FileTree) -> String {
     digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Packs a mounted path into a payload, and returns it with the reference that replaces the mount. `writer` is a service
-/// with an overlapping writable mount.
-fn packed(
+/// Packs a mounted path into a payload, and returns it with the reference that replaces the mount.
+/// `writer` is a service with an overlapping writable mount.
+fn pack(
     source: &impl ProjectSource,
     stack: &Stack,
     path: &str,
@@ -176,7 +177,8 @@ fn packed(
     Ok((StackPayload { key, spec: Some(spec), external: false, data }, reference))
 }
 
-/// Returns whether the service that mounts `path` is a job, or another service waits for it to complete.
+/// Returns whether the service that mounts `path` is a job, or another service waits for it to
+/// complete.
 fn runs_to_completion(spec: &StackSpec, path: &ProjectPath) -> bool {
     let services = || spec.services.iter().filter_map(|service| service.spec.as_ref());
     let Some(own) = spec.services.get(path.service).and_then(|service| service.spec.as_ref())
@@ -193,7 +195,7 @@ fn runs_to_completion(spec: &StackSpec, path: &ProjectPath) -> bool {
 
 /// Records the digest of directly mounted files in a run-to-completion service's spec. Otherwise a
 /// completed job, such as a migration, would not rerun when its files change.
-fn tell_content(spec: &mut StackSpec, path: &ProjectPath, digest: String) {
+fn annotate_digest(spec: &mut StackSpec, path: &ProjectPath, digest: String) {
     let service = spec.services.get_mut(path.service).and_then(|service| service.spec.as_mut());
     let Some(service) = service else { return };
     let container = service.task.get_or_insert_default().container.get_or_insert_default();
@@ -201,7 +203,7 @@ fn tell_content(spec: &mut StackSpec, path: &ProjectPath, digest: String) {
 }
 
 /// Replaces a bind mount with a reference to the copied files.
-fn carry(
+fn replace_mount(
     spec: &mut StackSpec,
     path: &ProjectPath,
     payload: StackPayload,
@@ -210,7 +212,7 @@ fn carry(
     let service = spec.services.get_mut(path.service).and_then(|service| service.spec.as_mut());
     let Some(service) = service else { return };
     let container = service.task.get_or_insert_default().container.get_or_insert_default();
-    container.mounts.retain(|mount| !is_it(mount, path));
+    container.mounts.retain(|mount| !is_mount_of(mount, path));
     container.payloads.push(reference);
     if !spec.payloads.iter().any(|one| one.key == payload.key) {
         spec.payloads.push(payload);
@@ -222,29 +224,30 @@ fn carry(
 async fn check_moves(
     client: &mut Client,
     stack: &Stack,
-    staying: &BTreeMap<usize, Vec<(String, TreeError)>>,
-    home: &Home,
+    pinned: &BTreeMap<usize, Vec<(String, TreeError)>>,
+    home: &LocalNode,
     events: EventSink<'_>,
 ) -> Result<(), DeployError> {
     let request = ListServicesRequest::default();
     let services = client.control.list_services(request).await?.into_inner().services;
-    let there: BTreeMap<String, ServiceSpec> = services
+    let deployed: BTreeMap<String, ServiceSpec> = services
         .into_iter()
         .filter_map(|summary| summary.service?.spec)
         .map(|spec| (spec.name.clone(), spec))
         .collect();
     let nodes = client.control.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
-    for service in staying.keys() {
+    for service in pinned.keys() {
         let own = stack.spec.services.get(*service).and_then(|one| one.spec.as_ref());
-        let Some(old) = own.and_then(|own| there.get(&own.name)) else { continue };
+        let Some(old) = own.and_then(|own| deployed.get(&own.name)) else { continue };
         let Some(task) = &old.task else { continue };
         let constraints = task.placement.iter().flat_map(|placement| &placement.constraints);
-        let mut homes = constraints.filter_map(|text| text.strip_prefix(HERE));
+        let mut homes = constraints.filter_map(|text| text.strip_prefix(NODE_CONSTRAINT_PREFIX));
         let other = homes.find(|id| *id != home.id);
         let node = other.and_then(|id| nodes.iter().find(|node| node.id == id));
         let mounts = task.container.iter().flat_map(|container| &container.mounts);
         let mut written = mounts.filter(|mount| {
-            let is_same = |path: &&ProjectPath| path.service == *service && is_it(mount, path);
+            let is_same =
+                |path: &&ProjectPath| path.service == *service && is_mount_of(mount, path);
             !mount.read_only && stack.paths.iter().any(|path| is_same(&path))
         });
         let Some((node, mount)) = node.zip(written.next()) else { continue };

@@ -3,23 +3,24 @@
 use std::io;
 
 use shoal_compose::{LoadOptions, ServiceBuild, SourceFile, Stack};
-use shoal_proto::v1::{FileTree, RegistryLogin};
+use shoal_proto::v1::{FileTree, RegistryAuth};
 
 use crate::build::{BuildContext, Job};
 
-/// Maximum size in bytes of a file tree that is copied to the nodes. It is slightly below the managers' payload limit.
+/// Maximum size in bytes of a file tree that is copied to the nodes. It is slightly below the
+/// managers' payload limit.
 pub const MAX_TREE_SIZE: usize = 1000 * 1024;
 
 /// An error whose type depends on the [`ProjectSource`].
 pub type SourceError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Returns the user's credentials for the registry of an image.
-pub type CredentialLookup<'a> = &'a (dyn Fn(&str) -> Option<RegistryLogin> + Sync);
+pub type CredentialLookup<'a> = &'a (dyn Fn(&str) -> Option<RegistryAuth> + Sync);
 
 /// Provides a project's files, variables, registry credentials and build contexts.
 ///
-/// Paths come from the compose files and may point anywhere. An implementation that serves an untrusted project must
-/// confine them.
+/// Paths come from the compose files and may point anywhere. An implementation that serves an
+/// untrusted project must confine them.
 pub trait ProjectSource: Sync {
     /// An opened build context.
     type Context: BuildContext;
@@ -38,9 +39,8 @@ pub trait ProjectSource: Sync {
 
     /// Reads the file of a secret or config.
     ///
-    /// # Errors
-    /// Fails if the file is unreadable. The error kind is `IsADirectory` for a directory, and `FileTooLarge` for a file
-    /// of more than `limit` bytes.
+    /// # Errors Fails if the file is unreadable. The error kind is `IsADirectory` for a directory,
+    /// and `FileTooLarge` for a file of more than `limit` bytes.
     fn read_file(&self, path: &str, limit: usize) -> io::Result<Vec<u8>>;
 
     /// Returns whether `path` is a directory, following symlinks.
@@ -61,14 +61,15 @@ pub trait ProjectSource: Sync {
     /// Returns whether a container could have planted a symlink along `path`.
     fn is_untrusted(&self, stack: &Stack, path: &str) -> bool;
 
-    /// Returns the boot ID of the host on which the project's paths can be bind-mounted, if there is such a host.
+    /// Returns the boot ID of the host on which the project's paths can be bind-mounted, if there
+    /// is such a host.
     fn boot_id(&self) -> Option<String>;
 
     /// Returns the user's credentials for the registry of `image`.
-    fn credentials(&self, image: &str) -> Option<RegistryLogin>;
+    fn credentials(&self, image: &str) -> Option<RegistryAuth>;
 
-    /// Opens the Dockerfile, secrets and contexts of each build, except `service:` contexts. Returns one result per
-    /// build, in order.
+    /// Opens the Dockerfile, secrets and contexts of each build, except `service:` contexts.
+    /// Returns one result per build, in order.
     fn open_builds(
         &self,
         stack: &Stack,
@@ -76,7 +77,8 @@ pub trait ProjectSource: Sync {
     ) -> Vec<Result<Job<Self::Context>, SourceError>>;
 }
 
-/// The reason why a mounted path cannot be copied to other nodes. Each message is printed after the path.
+/// The reason why a mounted path cannot be copied to other nodes. Each message is printed after the
+/// path.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TreeError {
     /// The path does not exist, so the node creates it.

@@ -5,30 +5,32 @@ use std::collections::BTreeMap;
 use shoal_compose::Stack;
 use shoal_proto::spec::image_name;
 use shoal_proto::v1::{
-    DeployStackRequest, DeployStackResponse, ListServicesRequest, RegistryLogin, Service,
+    DeployStackRequest, DeployStackResponse, ListServicesRequest, RegistryAuth, Service,
     ServiceSpec, StackSpec,
 };
 use shoal_rpc::client::Client;
 use tonic::{Code, Status};
 
-use crate::pin::{Pinned, Resolve, pin};
+use crate::pin::{PinTarget, ResolvePolicy, pin};
 use crate::{CredentialLookup, DeployError, Event, EventSink, ProjectSource, project_mounts};
 
 /// Options for [`deploy`].
 #[derive(Debug, Clone, Copy)]
 pub struct DeployOptions {
     /// When to resolve image tags to digests.
-    pub resolve: Resolve,
+    pub resolve: ResolvePolicy,
     /// Whether to remove all services of the stack that the project does not define.
     pub prune: bool,
-    /// Whether to store the user's registry credentials in the cluster, so that nodes can pull private images.
+    /// Whether to store the user's registry credentials in the cluster, so that nodes can pull
+    /// private images.
     pub send_credentials: bool,
 }
 
-/// Distributes mounted project files, pins images and submits the stack. Does not wait for the rollout.
+/// Distributes mounted project files, pins images and submits the stack. Does not wait for the
+/// rollout.
 ///
-/// # Errors
-/// Fails if a mounted path cannot be made available, the managers reject the stack, or a call to the agent fails.
+/// # Errors Fails if a mounted path cannot be made available, the managers reject the stack, or a
+/// call to the agent fails.
 pub async fn deploy(
     client: &mut Client,
     source: &impl ProjectSource,
@@ -37,26 +39,28 @@ pub async fn deploy(
     events: EventSink<'_>,
 ) -> Result<DeployStackResponse, DeployError> {
     let credentials = |image: &str| source.credentials(image);
-    project_mounts::settle(client, source, stack, events).await?;
+    project_mounts::resolve(client, source, stack, events).await?;
     pin_images(client, &mut stack.spec, options.resolve, &credentials, events).await?;
-    let logins = match options.send_credentials {
+    let registry_auths = match options.send_credentials {
         true => credentials_by_service(&stack.spec, &credentials, events),
         false => BTreeMap::new(),
     };
     let request =
-        DeployStackRequest { spec: Some(stack.spec.clone()), prune: options.prune, logins };
+        DeployStackRequest { spec: Some(stack.spec.clone()), prune: options.prune, registry_auths };
     let deployed = client.control.deploy_stack(request).await;
-    Ok(deployed.map_err(|status| refused(stack, status))?.into_inner())
+    Ok(deployed.map_err(|status| deploy_error(stack, status))?.into_inner())
 }
 
-/// Returns the services whose rollout the caller should wait for: all except orphaned, inactive and removed services.
+/// Returns the services whose rollout the caller should wait for: all except orphaned, inactive and
+/// removed services.
 pub fn awaited_services<'a>(
     stack: &'a Stack,
     deployed: &'a DeployStackResponse,
 ) -> impl Iterator<Item = &'a Service> {
     deployed.services.iter().filter(|service| {
         let name = service.spec.as_ref().map(|spec| &spec.name);
-        let is_other = |name| deployed.left.contains(name) || stack.spec.inactive.contains(name);
+        let is_other =
+            |name| deployed.orphaned_services.contains(name) || stack.spec.inactive.contains(name);
         !service.removing && !name.is_some_and(is_other)
     })
 }
@@ -64,7 +68,7 @@ pub fn awaited_services<'a>(
 async fn pin_images(
     client: &mut Client,
     stack: &mut StackSpec,
-    resolve: Resolve,
+    resolve: ResolvePolicy,
     credentials: CredentialLookup<'_>,
     events: EventSink<'_>,
 ) -> Result<(), Status> {
@@ -79,17 +83,18 @@ async fn pin_images(
     let specs = services.into_iter().filter_map(|one| one.service?.spec);
     let mut current: BTreeMap<String, String> = specs.filter_map(current).collect();
     let specs = stack.services.iter_mut().filter_map(|service| service.spec.as_mut());
-    let pinned = specs.map(|spec| Pinned { current: current.remove(&spec.name), spec });
+    let pinned = specs.map(|spec| PinTarget { current: current.remove(&spec.name), spec });
     pin(client, pinned.collect(), resolve, credentials, events).await;
     Ok(())
 }
 
-/// Looks up the credentials to store with a service that runs `image`. Emits a warning if there are none.
+/// Looks up the credentials to store with a service that runs `image`. Emits a warning if there are
+/// none.
 pub fn credentials_to_send(
     image: &str,
     credentials: CredentialLookup<'_>,
     events: EventSink<'_>,
-) -> Option<RegistryLogin> {
+) -> Option<RegistryAuth> {
     let found = credentials(image);
     if found.is_none() {
         let registry = image_name::split_registry(image).0.to_owned();
@@ -103,7 +108,7 @@ fn credentials_by_service(
     spec: &StackSpec,
     credentials: CredentialLookup<'_>,
     events: EventSink<'_>,
-) -> BTreeMap<String, RegistryLogin> {
+) -> BTreeMap<String, RegistryAuth> {
     let mut by_registry = BTreeMap::new();
     let services = spec.services.iter().filter_map(|service| service.spec.as_ref());
     let lookup = |service: &ServiceSpec| {
@@ -116,9 +121,9 @@ fn credentials_by_service(
 }
 
 /// Converts a deploy error, adding its location in the compose file if the manager supplied one.
-fn refused(stack: &Stack, status: Status) -> DeployError {
-    let place = status.metadata().get("shoal-place").and_then(|place| place.to_str().ok());
-    match place.and_then(|place| stack.diagnostic(place, status.message())) {
+fn deploy_error(stack: &Stack, status: Status) -> DeployError {
+    let location = status.metadata().get("shoal-place").and_then(|location| location.to_str().ok());
+    match location.and_then(|location| stack.diagnostic(location, status.message())) {
         Some(shown) => DeployError::Rejected { shown: Box::new(shown) },
         None => status.into(),
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 
 use shoal_compose::{LoadOptions, ServiceBuild, SourceFile, Stack};
-use shoal_proto::v1::{FileTree, RegistryLogin};
+use shoal_proto::v1::{FileTree, RegistryAuth};
 
 use super::*;
 use crate::build::{BuildContext, Job};
@@ -76,7 +76,7 @@ impl ProjectSource for MemoryProject {
         None
     }
 
-    fn credentials(&self, _: &str) -> Option<RegistryLogin> {
+    fn credentials(&self, _: &str) -> Option<RegistryAuth> {
         None
     }
 
@@ -115,7 +115,7 @@ fn _steps_are_send(
     options: DeployOptions,
 ) -> impl Send {
     async move {
-        build::plan(client, source, stack, build::When::Always).await?;
+        build::plan(client, source, stack, build::BuildPolicy::Always).await?;
         deploy(client, source, stack, options, &drop).await
     }
 }

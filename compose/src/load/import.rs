@@ -8,7 +8,7 @@ use indexmap::map::Entry;
 
 use super::Loader;
 use crate::merge::merge;
-use crate::spec::{Kind, TOP};
+use crate::spec::{Kind, TOP_LEVEL};
 use crate::tree::{Map, Node, Value};
 
 impl Loader<'_> {
@@ -23,36 +23,37 @@ impl Loader<'_> {
                     if let (Some(own), Value::Map(others)) =
                         (entry.get_mut().as_map_mut(), node.value)
                     {
-                        self.join(&kind, own, others);
+                        self.merge_section(&kind, own, others);
                     }
                 }
             }
         }
     }
 
-    fn join(&mut self, kind: &str, all: &mut Map, others: Map) {
-        let below = TOP.child(kind).unwrap_or(&Kind::Any);
+    fn merge_section(&mut self, kind: &str, all: &mut Map, others: Map) {
+        let below = TOP_LEVEL.child(kind).unwrap_or(&Kind::Any);
         for (key, node) in others {
             let Some((first, own)) = all.get_key_value(&key) else {
                 all.insert(key, node);
                 continue;
             };
-            if self.is_another_variable(own, &node) {
-                let file = &self.log.source(first.place.file).path;
+            if self.has_conflicting_variable(own, &node) {
+                let file = &self.log.source(first.location.file).path;
                 let rule = format!("already defined in {file} with a different value");
-                let want = "rename one of them, or include both files as one project: path: [FILE, FILE]";
-                self.log.error(key.place, format!("{kind}.{}: {rule}; {want}", key.name));
+                let want =
+                    "rename one of them, or include both files as one project: path: [FILE, FILE]";
+                self.log.error(key.location, format!("{kind}.{}: {rule}; {want}", key.name));
                 continue;
             }
-            if own.is_same(&node) {
+            if own.value_eq(&node) {
                 continue;
             }
             // Each additional file traverses the merged resource again, so charge for it again.
-            if self.log.admit(key.place, own.weight()).is_none() {
+            if self.log.charge(key.location, own.weight()).is_none() {
                 return;
             }
             if let Some(own) = all.get_mut(&key) {
-                let first = std::mem::replace(own, Node::new(key.place, Value::Null));
+                let first = std::mem::replace(own, Node::new(key.location, Value::Null));
                 *own = merge(below.child(&key.name).unwrap_or(&Kind::Any), node, first);
             }
         }
@@ -60,10 +61,10 @@ impl Loader<'_> {
 
     /// Returns whether two secrets or configs read the same environment variable but get different
     /// values. Each included project can have its own environment.
-    fn is_another_variable(&self, one: &Node, other: &Node) -> bool {
+    fn has_conflicting_variable(&self, one: &Node, other: &Node) -> bool {
         let value = |node: &Node| {
             let name = node.text_of("environment")?;
-            Some((name.to_owned(), self.environments.of(node).get(name).cloned()))
+            Some((name.to_owned(), self.environments.for_node(node).get(name).cloned()))
         };
         value(one)
             .zip(value(other))
@@ -72,16 +73,16 @@ impl Loader<'_> {
 }
 
 /// Merges `document` over the resources it includes, deduplicating identical definitions.
-pub(super) fn over(mut included: Map, document: Node) -> Node {
+pub(super) fn merge_over_included(mut included: Map, document: Node) -> Node {
     for (kind, all) in &mut included {
         let (Some(own), Some(all)) =
             (document.get(&kind.name).and_then(Node::as_map), all.as_map_mut())
         else {
             continue;
         };
-        all.retain(|key, node| own.get(key).is_none_or(|own| !own.is_same(node)));
+        all.retain(|key, node| own.get(key).is_none_or(|own| !own.value_eq(node)));
     }
-    merge(&TOP, Node::new(document.place, Value::Map(included)), document)
+    merge(&TOP_LEVEL, Node::new(document.location, Value::Map(included)), document)
 }
 
 #[cfg(test)]
@@ -91,9 +92,9 @@ mod tests {
 
     use serde_json::json;
 
-    use crate::{LoadOptions, Loaded, SourceFile, load};
+    use crate::{LoadOptions, LoadedProject, SourceFile, load};
 
-    fn read(files: &[(&str, &str)]) -> Result<Loaded, String> {
+    fn read(files: &[(&str, &str)]) -> Result<LoadedProject, String> {
         let options = LoadOptions {
             project_name: None,
             default_name: "shop",

@@ -3,16 +3,17 @@
 use std::io::ErrorKind;
 use std::sync::Arc;
 
-use super::import::over;
+use super::import::merge_over_included;
 use super::{Environment, Loader, MAX_DEPTH, Scope};
 use crate::tree::{Map, Node, Value};
 use crate::{dotenv, path};
 
 /// Maximum number of included projects. Including the same files with different environments can
 /// grow exponentially.
-const MOST: usize = 1000;
+const MAX_INCLUDES: usize = 1000;
 /// Sections imported from an included project.
-const SHARED: [&str; 6] = ["services", "volumes", "networks", "secrets", "configs", "models"];
+const IMPORTED_SECTIONS: [&str; 6] =
+    ["services", "volumes", "networks", "secrets", "configs", "models"];
 
 impl Loader<'_> {
     pub(super) fn include(&mut self, mut document: Node, scope: &Scope) -> Node {
@@ -20,67 +21,76 @@ impl Loader<'_> {
         let Some(included) = entries.swap_remove("include") else { return document };
         let mut all = Map::new();
         for entry in included.as_list() {
-            if let Some(project) = self.included(entry, scope) {
+            if let Some(project) = self.load_include(entry, scope) {
                 self.import(&mut all, project);
             }
         }
-        over(all, document)
+        merge_over_included(all, document)
     }
 
-    fn included(&mut self, entry: &Node, scope: &Scope) -> Option<Node> {
+    fn load_include(&mut self, entry: &Node, scope: &Scope) -> Option<Node> {
         let texts = |name: &str| entry.get(name).map(Node::as_list).unwrap_or_default();
         let paths: Vec<&str> = texts("path").iter().filter_map(Node::as_text).collect();
         let Some(first) = paths.first().copied() else {
-            self.log.error(entry.place, "include.path: is missing");
+            self.log.error(entry.location, "include.path: is missing");
             return None;
         };
-        if scope.trail.iter().any(|file| file == first) || scope.trail.len() > MAX_DEPTH {
-            let way = scope.trail.join(" -> ");
-            let rule = format!("include cycle detected: {way} -> {first}");
-            self.log.error(entry.place, format!("include: {rule}"));
+        if scope.include_chain.iter().any(|file| file == first)
+            || scope.include_chain.len() > MAX_DEPTH
+        {
+            let chain = scope.include_chain.join(" -> ");
+            let rule = format!("include cycle detected: {chain} -> {first}");
+            self.log.error(entry.location, format!("include: {rule}"));
             return None;
         }
         let own = entry.text_of("project_directory");
-        let folder = own.unwrap_or_else(|| path::parent(first)).to_owned();
+        let dir = own.unwrap_or_else(|| path::parent(first)).to_owned();
         let owned = |texts: &[Node]| -> Vec<String> {
             texts.iter().filter_map(Node::as_text).map(str::to_owned).collect()
         };
         let included =
-            (scope.number, folder.clone(), owned(texts("path")), owned(texts("env_file")));
+            (scope.env_index, dir.clone(), owned(texts("path")), owned(texts("env_file")));
         if let Some(project) = self.included.get(&included) {
-            self.log.admit(entry.place, project.weight())?;
+            self.log.charge(entry.location, project.weight())?;
             return Some(project.clone());
         }
-        if self.included.len() == MOST {
-            self.log.error(entry.place, format!("include: more than {MOST} projects are included"));
+        if self.included.len() == MAX_INCLUDES {
+            self.log.error(
+                entry.location,
+                format!("include: more than {MAX_INCLUDES} projects are included"),
+            );
             return None;
         }
-        let own = self.variables(entry, texts("env_file"), &folder, scope)?;
-        let mut trail = scope.trail.clone();
-        trail.push(first.to_owned());
+        let own = self.load_env_files(entry, texts("env_file"), &dir, scope)?;
+        let mut include_chain = scope.include_chain.clone();
+        include_chain.push(first.to_owned());
         let mut documents = Vec::new();
         for path in paths {
-            let file = self.open(entry.place, "include", path)?;
+            let file = self.open(entry.location, "include", path)?;
             documents.extend(self.documents(file)?);
         }
-        let (environment, number) = self.with(own, scope);
-        let scope = Scope { folder, environment, number, trail };
+        let (environment, env_index) = self.extend_environment(own, scope);
+        let scope = Scope { dir, environment, env_index, include_chain };
         let mut project = self.project(documents, &scope);
         if let Value::Map(entries) = &mut project.value {
-            entries.retain(|key, _| SHARED.contains(&key.name.as_str()));
+            entries.retain(|key, _| IMPORTED_SECTIONS.contains(&key.name.as_str()));
         }
         // The cached copy also counts toward the size limit.
-        self.log.admit(entry.place, project.weight())?;
+        self.log.charge(entry.location, project.weight())?;
         self.included.insert(included, project.clone());
         Some(project)
     }
 
     /// Adds an included project's variables to the parent environment, which takes precedence.
     /// Returns the result and its index.
-    fn with(&mut self, mut own: Environment, scope: &Scope) -> (Arc<Environment>, usize) {
+    fn extend_environment(
+        &mut self,
+        mut own: Environment,
+        scope: &Scope,
+    ) -> (Arc<Environment>, usize) {
         own.retain(|name, _| !scope.environment.contains_key(name));
         if own.is_empty() {
-            return (Arc::clone(&scope.environment), scope.number);
+            return (Arc::clone(&scope.environment), scope.env_index);
         }
         own.extend(scope.environment.iter().map(|(name, value)| (name.clone(), value.clone())));
         let own = Arc::new(own);
@@ -89,33 +99,33 @@ impl Loader<'_> {
     }
 
     /// Loads an included project's env files, or by default the `.env` file in its directory.
-    fn variables(
+    fn load_env_files(
         &mut self,
         entry: &Node,
         files: &[Node],
-        folder: &str,
+        dir: &str,
         scope: &Scope,
     ) -> Option<Environment> {
-        let usual = Node::text(entry.place, format!("{folder}/.env"));
-        let is_asked = !files.is_empty();
-        let files = if is_asked { files } else { std::slice::from_ref(&usual) };
+        let default_file = Node::text(entry.location, format!("{dir}/.env"));
+        let is_explicit = !files.is_empty();
+        let files = if is_explicit { files } else { std::slice::from_ref(&default_file) };
         let mut own = Environment::new();
         for file in files {
             let path = file.as_text().unwrap_or_default();
             let text = match (self.files)(path) {
                 Ok(text) => text,
-                Err(error) if !is_asked && is_absent(error.kind()) => continue,
+                Err(error) if !is_explicit && is_absent(error.kind()) => continue,
                 Err(error) => {
                     let rule = format!("include.env_file: cannot read {path}: {error}");
-                    self.log.error(file.place, rule);
+                    self.log.error(file.location, rule);
                     return None;
                 }
             };
             let outside = |name: &str| scope.environment.get(name).cloned();
             match dotenv::parse(&text, &mut own, &outside) {
-                Ok(unset) => self.log.unset(path, unset),
+                Ok(unset) => self.log.warn_unset(path, unset),
                 Err(rule) => {
-                    self.log.error(file.place, format!("include.env_file: {path}: {rule}"));
+                    self.log.error(file.location, format!("include.env_file: {path}: {rule}"));
                     return None;
                 }
             }

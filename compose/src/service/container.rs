@@ -7,12 +7,16 @@ use shoal_proto::v1::{ContainerSpec, Ulimit};
 
 use super::{health, hook, port, secrets_configs, volume};
 use crate::diagnostic::Log;
-use crate::mapping_reader::{Section, whole};
-use crate::stack::Names;
+use crate::mapping_reader::{Section, parse_int};
+use crate::stack::ProjectIndex;
 use crate::tree::{Node, Value};
 use crate::value_error::ValueError;
 
-pub(super) fn read(names: &Names<'_>, section: &mut Section<'_>, log: &mut Log) -> ContainerSpec {
+pub(super) fn read(
+    names: &ProjectIndex<'_>,
+    section: &mut Section<'_>,
+    log: &mut Log,
+) -> ContainerSpec {
     let mut spec = ContainerSpec {
         image: section.text("image").unwrap_or_default(),
         env: environment(section, log),
@@ -50,11 +54,11 @@ pub(super) fn read(names: &Names<'_>, section: &mut Section<'_>, log: &mut Log) 
     }
     let shm = section.parsed("shm_size", log, super::deploy::bytes);
     spec.shm_size_bytes = shm.unwrap_or(0);
-    let path = section.at("expose");
+    let path = section.key_path("expose");
     for item in section.items("expose") {
         let text = item.as_text().unwrap_or_default();
-        if let Err(rule) = port::exposed(text) {
-            log.error(item.place, format!("{path}: {text:?}: {rule}"));
+        if let Err(rule) = port::check_expose(text) {
+            log.error(item.location, format!("{path}: {text:?}: {rule}"));
         }
     }
     spec
@@ -69,10 +73,10 @@ fn working_dir(text: &str) -> Result<String, ValueError> {
 
 fn hostname(text: &str) -> Result<String, ValueError> {
     /// `HOST_NAME_MAX` of gethostname(2).
-    const LONGEST: usize = 64;
-    match text.len() <= LONGEST || template::is_meant(text) {
+    const MAX_HOSTNAME_LEN: usize = 64;
+    match text.len() <= MAX_HOSTNAME_LEN || template::has_placeholders(text) {
         true => Ok(text.to_owned()),
-        false => Err(ValueError::HostnameTooLong { length: text.len(), max: LONGEST }),
+        false => Err(ValueError::HostnameTooLong { length: text.len(), max: MAX_HOSTNAME_LEN }),
     }
 }
 
@@ -91,13 +95,13 @@ pub(super) fn words(section: &mut Section<'_>, key: &str) -> Option<Vec<String>>
 /// Converts `environment:` to `NAME=VALUE` strings. A bare `NAME` unsets the variable, even if the
 /// image sets it.
 pub(super) fn environment(section: &mut Section<'_>, log: &mut Log) -> Vec<String> {
-    let path = section.at("environment");
+    let path = section.key_path("environment");
     let mut set = Vec::new();
     for (key, value) in section.pairs("environment") {
         let name = &key.name;
         match value {
             _ if name.is_empty() => {
-                log.error(key.place, format!("{path}: variable name is empty"));
+                log.error(key.location, format!("{path}: variable name is empty"));
             }
             Some(value) => set.push(format!("{name}={value}")),
             None => set.push(name.clone()),
@@ -107,14 +111,14 @@ pub(super) fn environment(section: &mut Section<'_>, log: &mut Log) -> Vec<Strin
 }
 
 pub(crate) fn ulimits(section: &mut Section<'_>, log: &mut Log) -> Vec<Ulimit> {
-    let Some(limits) = section.part("ulimits") else { return Vec::new() };
+    let Some(limits) = section.subsection("ulimits") else { return Vec::new() };
     let mut read = Vec::new();
     for (name, node) in limits.entries() {
         let mut ulimit = Ulimit { name: name.to_owned(), ..Ulimit::default() };
         if let Value::Map(_) = node.value {
-            let mut both = Section::of(&limits.at(name), node);
-            let soft = both.parsed("soft", log, whole::<i64>);
-            let hard = both.parsed("hard", log, whole::<i64>);
+            let mut both = Section::new(&limits.key_path(name), node);
+            let soft = both.parsed("soft", log, parse_int::<i64>);
+            let hard = both.parsed("hard", log, parse_int::<i64>);
             (ulimit.soft, ulimit.hard) = (soft.unwrap_or(0), hard.unwrap_or(0));
         } else {
             let limit = node.as_text().and_then(|text| text.parse().ok()).unwrap_or(0);
@@ -128,7 +132,7 @@ pub(crate) fn ulimits(section: &mut Section<'_>, log: &mut Log) -> Vec<Ulimit> {
 /// Converts `extra_hosts:` to `NAME=ADDRESS` strings. `host-gateway` is resolved later by the
 /// container's node.
 pub(crate) fn extra_hosts(section: &mut Section<'_>, log: &mut Log) -> Vec<String> {
-    let path = section.at("extra_hosts");
+    let path = section.key_path("extra_hosts");
     let mut hosts = Vec::new();
     for item in section.items("extra_hosts") {
         let Some((name, address)) = item.as_text().and_then(|text| text.split_once('=')) else {
@@ -140,7 +144,7 @@ pub(crate) fn extra_hosts(section: &mut Section<'_>, log: &mut Log) -> Vec<Strin
         }
         match address.parse::<IpAddr>() {
             Ok(address) => hosts.push(format!("{name}={address}")),
-            Err(_) => log.error(item.place, format!("{path}: invalid IP address {address:?}")),
+            Err(_) => log.error(item.location, format!("{path}: invalid IP address {address:?}")),
         }
     }
     // Sort as in the printed config, so that loading that output yields the same spec.

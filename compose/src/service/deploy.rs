@@ -5,13 +5,13 @@ use shoal_proto::v1::{EndpointMode, Resources, RestartCondition, ServiceSpec, Ta
 
 use super::{device, generic_resources, placement, update};
 use crate::diagnostic::Log;
-use crate::mapping_reader::{Section, whole};
-use crate::stack::Names;
+use crate::mapping_reader::{Section, parse_int};
+use crate::stack::ProjectIndex;
 use crate::value_error::ValueError;
 
 /// Converts all `deploy:` attributes except the mode and replica count.
 pub(super) fn read(
-    names: &Names<'_>,
+    names: &ProjectIndex<'_>,
     mut deploy: Section<'_>,
     spec: &mut ServiceSpec,
     task: &mut TaskSpec,
@@ -24,8 +24,8 @@ pub(super) fn read(
         other => Err(format!("invalid endpoint mode {other:?}: expected vip or dnsrr")),
     });
     spec.set_endpoint_mode(mode.unwrap_or(EndpointMode::Vip));
-    if let Some(mut resources) = deploy.part("resources") {
-        if let Some(limits) = resources.part("limits") {
+    if let Some(mut resources) = deploy.subsection("resources") {
+        if let Some(limits) = resources.subsection("limits") {
             let container = task.container.get_or_insert_default();
             let own = container.limits.get_or_insert_default();
             let mut limited = Resources {
@@ -33,20 +33,20 @@ pub(super) fn read(
                 memory_bytes: own.memory_bytes,
                 pids: own.pids,
             };
-            amounts(limits, &mut limited, log);
+            read_resources(limits, &mut limited, log);
             own.nano_cpus = limited.nano_cpus;
             own.memory_bytes = limited.memory_bytes;
             own.pids = limited.pids;
         }
-        if let Some(mut reserved) = resources.part("reservations") {
+        if let Some(mut reserved) = resources.subsection("reservations") {
             task.generic_reservations = generic_resources::read(&mut reserved, log);
             let container = task.container.get_or_insert_default();
-            device::requested(&mut reserved, "devices", container, log);
-            amounts(reserved, task.reservations.get_or_insert_default(), log);
+            device::read_requests(&mut reserved, "devices", container, log);
+            read_resources(reserved, task.reservations.get_or_insert_default(), log);
         }
         resources.finish(log);
     }
-    if let Some(section) = deploy.part("restart_policy") {
+    if let Some(section) = deploy.subsection("restart_policy") {
         let mode = spec.mode.as_ref().and_then(|mode| mode.mode.as_ref());
         let is_job = matches!(mode, Some(Mode::ReplicatedJob(_) | Mode::GlobalJob(_)));
         restart(section, task, is_job, log);
@@ -63,15 +63,15 @@ fn priority(text: &str) -> Result<i32, ValueError> {
 }
 
 /// Copies the CPU, memory and PID values into `amounts`. Zero means unset and is skipped.
-fn amounts(mut section: Section<'_>, amounts: &mut Resources, log: &mut Log) {
-    let said = |amount: Option<i64>| amount.filter(|amount| *amount > 0);
-    if let Some(cpus) = said(section.parsed("cpus", log, cpus)) {
+fn read_resources(mut section: Section<'_>, amounts: &mut Resources, log: &mut Log) {
+    let positive = |amount: Option<i64>| amount.filter(|amount| *amount > 0);
+    if let Some(cpus) = positive(section.parsed("cpus", log, cpus)) {
         amounts.nano_cpus = cpus;
     }
-    if let Some(bytes) = said(section.parsed("memory", log, bytes)) {
+    if let Some(bytes) = positive(section.parsed("memory", log, bytes)) {
         amounts.memory_bytes = bytes;
     }
-    if let Some(pids) = said(section.parsed("pids", log, whole::<i64>)) {
+    if let Some(pids) = positive(section.parsed("pids", log, parse_int::<i64>)) {
         amounts.pids = pids;
     }
     section.finish(log);
@@ -94,7 +94,7 @@ fn restart(mut section: Section<'_>, task: &mut TaskSpec, is_job: bool, log: &mu
     }
     policy.delay = section.duration("delay");
     policy.window = section.duration("window");
-    if let Some(attempts) = section.parsed("max_attempts", log, whole::<u32>) {
+    if let Some(attempts) = section.parsed("max_attempts", log, parse_int::<u32>) {
         policy.max_attempts = attempts;
     }
     section.finish(log);
@@ -110,5 +110,5 @@ pub(super) fn cpus(text: &str) -> Result<i64, ValueError> {
 
 /// Parses a byte count. Negative values mean unlimited and become 0.
 pub(crate) fn bytes(text: &str) -> Result<i64, ValueError> {
-    whole::<i64>(text).map(|bytes| bytes.max(0))
+    parse_int::<i64>(text).map(|bytes| bytes.max(0))
 }

@@ -3,10 +3,10 @@
 use shoal_proto::v1::{ContainerSpec, Device};
 
 use crate::diagnostic::Log;
-use crate::mapping_reader::{Section, whole};
+use crate::mapping_reader::{Section, parse_int};
 
 /// Capabilities of the NVIDIA driver. A CDI spec provides all of them.
-const OF_GPUS: [&str; 10] = [
+const GPU_CAPABILITIES: [&str; 10] = [
     "gpu",
     "nvidia",
     "compute",
@@ -20,18 +20,20 @@ const OF_GPUS: [&str; 10] = [
 ];
 
 pub(super) fn read(service: &mut Section<'_>, spec: &mut ContainerSpec, log: &mut Log) {
-    let path = service.at("devices");
+    let path = service.key_path("devices");
     for item in service.items("devices") {
-        let mut section = Section::of(&path, item);
+        let mut section = Section::new(&path, item);
         let source = section.text("source").unwrap_or_default();
         let target = section.text("target").unwrap_or_default();
         let access = section.parsed("permissions", log, |text| {
             match text.chars().all(|one| "rwm".contains(one)) {
                 true => Ok(text.to_owned()),
-                false => Err(format!("invalid permissions {text:?}: expected a combination of r, w and m")),
+                false => Err(format!(
+                    "invalid permissions {text:?}: expected a combination of r, w and m"
+                )),
             }
         });
-        let place = section.place();
+        let place = section.location();
         section.finish(log);
         match source.starts_with('/') {
             true => spec.devices.push(Device {
@@ -41,30 +43,32 @@ pub(super) fn read(service: &mut Section<'_>, spec: &mut ContainerSpec, log: &mu
             }),
             false if source.contains('=') => spec.cdi_devices.push(source),
             false => {
-                let rule = "expected a path such as /dev/dri, or a CDI name such as nvidia.com/gpu=0";
+                let rule =
+                    "expected a path such as /dev/dri, or a CDI name such as nvidia.com/gpu=0";
                 log.error(place, format!("{path}: invalid device {source:?}: {rule}"));
             }
         }
     }
     spec.device_cgroup_rules = service.texts("device_cgroup_rules");
-    requested(service, "gpus", spec, log);
+    read_requests(service, "gpus", spec, log);
 }
 
 /// Converts `gpus` or `deploy.resources.reservations.devices` to CDI device names.
-pub(super) fn requested(
+pub(super) fn read_requests(
     section: &mut Section<'_>,
     key: &str,
     spec: &mut ContainerSpec,
     log: &mut Log,
 ) {
-    let path = section.at(key);
+    let path = section.key_path(key);
     for item in section.items(key) {
-        let mut section = Section::of(&path, item);
+        let mut section = Section::new(&path, item);
         let capabilities = section.texts("capabilities");
         let ids = section.texts("device_ids");
-        let count = section.parsed("count", log, whole::<i64>);
-        section.idle("options", "devices are configured by the vendor's CDI spec", log);
-        let class = match capabilities.iter().find(|one| !OF_GPUS.contains(&one.as_str())) {
+        let count = section.parsed("count", log, parse_int::<i64>);
+        section.warn_no_effect("options", "devices are configured by the vendor's CDI spec", log);
+        let class = match capabilities.iter().find(|one| !GPU_CAPABILITIES.contains(&one.as_str()))
+        {
             Some(other) if !capabilities.iter().any(|one| one == "gpu") => other.as_str(),
             _ => "gpu",
         };
@@ -73,12 +77,13 @@ pub(super) fn requested(
             "cdi" => Ok(String::new()),
             _ => Err(format!("unknown driver {text:?}: expected nvidia, amd, intel or cdi")),
         });
-        let place = section.place();
+        let place = section.location();
         section.finish(log);
         let kind = kind.unwrap_or_else(|| class.to_owned());
         match (kind.as_str(), ids.is_empty(), count) {
             ("", true, _) => {
-                let rule = "the cdi driver requires device names, as in device_ids: [nvidia.com/gpu=0]";
+                let rule =
+                    "the cdi driver requires device names, as in device_ids: [nvidia.com/gpu=0]";
                 log.error(place, format!("{path}: {rule}"));
             }
             ("", false, _) => spec.cdi_devices.extend(ids),

@@ -8,21 +8,21 @@ use crate::mapping_reader::Section;
 
 pub(super) fn read(section: &mut Section<'_>, spec: &mut ContainerSpec, log: &mut Log) {
     let server = |text: &str| resolver::server(text).map(|server| server.to_string());
-    spec.dns = each(section, "dns", log, server);
-    spec.dns_search = each(section, "dns_search", log, resolver::word);
-    spec.dns_options = each(section, "dns_opt", log, resolver::word);
+    spec.dns = parse_items(section, "dns", log, server);
+    spec.dns_search = parse_items(section, "dns_search", log, resolver::word);
+    spec.dns_options = parse_items(section, "dns_opt", log, resolver::word);
 }
 
-fn each<E: ToString>(
+fn parse_items<E: ToString>(
     section: &mut Section<'_>,
     key: &str,
     log: &mut Log,
     parse: impl Fn(&str) -> Result<String, E>,
 ) -> Vec<String> {
-    let path = section.at(key);
+    let path = section.key_path(key);
     let read = section.items(key).iter().filter_map(|item| {
         parse(item.as_text()?)
-            .map_err(|error| log.error(item.place, format!("{path}: {}", error.to_string())))
+            .map_err(|error| log.error(item.location, format!("{path}: {}", error.to_string())))
             .ok()
     });
     read.collect()

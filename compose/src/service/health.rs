@@ -3,11 +3,11 @@
 use shoal_proto::v1::HealthCheck;
 
 use crate::diagnostic::Log;
-use crate::mapping_reader::{Section, whole};
+use crate::mapping_reader::{Section, parse_int};
 use crate::tree::Node;
 
 pub(super) fn read(service: &mut Section<'_>, log: &mut Log) -> Option<HealthCheck> {
-    let mut section = service.part("healthcheck")?;
+    let mut section = service.subsection("healthcheck")?;
     let test = section.take("test");
     let words = test.map(Node::as_list).unwrap_or_default().iter().filter_map(Node::as_text);
     let mut check = HealthCheck {
@@ -16,13 +16,13 @@ pub(super) fn read(service: &mut Section<'_>, log: &mut Log) -> Option<HealthChe
         timeout: section.duration("timeout"),
         start_period: section.duration("start_period"),
         start_interval: section.duration("start_interval"),
-        retries: section.parsed("retries", log, whole::<u32>).unwrap_or(0),
+        retries: section.parsed("retries", log, parse_int::<u32>).unwrap_or(0),
     };
     if section.flag("disable") == Some(true) {
         check.test = vec!["NONE".to_owned()];
     }
     let words: Vec<&str> = check.test.iter().map(String::as_str).collect();
-    let path = section.at("test");
+    let path = section.key_path("test");
     match (test, &words[..]) {
         // An empty test inherits the image's health check command.
         (None, _) | (_, [] | ["NONE"] | ["CMD", _, ..] | ["CMD-SHELL", _]) => {}
@@ -31,11 +31,15 @@ pub(super) fn read(service: &mut Section<'_>, log: &mut Log) -> Option<HealthChe
                 "as in Docker, the shell runs only {first:?} and receives the remaining items as \
                  $0, $1, etc."
             );
-            log.warn(test.place, format!("{path}: {rule}; write the command as a single string"));
+            log.warn(
+                test.location,
+                format!("{path}: {rule}; write the command as a single string"),
+            );
         }
         (Some(test), _) => {
-            let rule = "expected [\"CMD\", COMMAND…], [\"CMD-SHELL\", LINE], [\"NONE\"] or a string";
-            log.error(test.place, format!("{path}: {rule}"));
+            let rule =
+                "expected [\"CMD\", COMMAND…], [\"CMD-SHELL\", LINE], [\"NONE\"] or a string";
+            log.error(test.location, format!("{path}: {rule}"));
         }
     }
     section.finish(log);

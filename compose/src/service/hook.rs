@@ -7,10 +7,10 @@ use crate::diagnostic::Log;
 use crate::mapping_reader::Section;
 
 pub(super) fn read(service: &mut Section<'_>, key: &str, log: &mut Log) -> Vec<Hook> {
-    let path = service.at(key);
+    let path = service.key_path(key);
     let items = service.items(key).iter();
     let read = items.filter_map(|item| {
-        let mut section = Section::of(&path, item);
+        let mut section = Section::new(&path, item);
         let hook = Hook {
             command: words(&mut section, "command").unwrap_or_default(),
             env: environment(&mut section, log),
@@ -18,7 +18,7 @@ pub(super) fn read(service: &mut Section<'_>, key: &str, log: &mut Log) -> Vec<H
             working_dir: section.text("working_dir").unwrap_or_default(),
             privileged: section.flag("privileged").unwrap_or(false),
         };
-        let place = section.place();
+        let place = section.location();
         section.finish(log);
         if hook.command.is_empty() {
             log.error(place, format!("{path}.command: is missing; expected a command to run"));

@@ -6,7 +6,7 @@ use shoal_proto::v1::{ContainerSpec, LogDriver};
 use super::{device, namespace};
 use crate::diagnostic::Log;
 use crate::mapping_reader::Section;
-use crate::stack::Names;
+use crate::stack::ProjectIndex;
 use crate::tree::weight_of;
 
 /// OCI runtimes that are accepted as equivalent to the built-in runtime.
@@ -14,11 +14,11 @@ const RUNTIMES: [&str; 4] = ["runc", "crun", "youki", "io.containerd.runc.v2"];
 
 /// Docker log options for entry metadata and delivery mode. They are ignored with a warning unless
 /// the driver is journald.
-const IDLE_OPTIONS: [&str; 7] =
+const IGNORED_LOG_OPTIONS: [&str; 7] =
     ["tag", "labels", "labels-regex", "env", "env-regex", "mode", "max-buffer-size"];
 
 pub(super) fn read(
-    names: &Names<'_>,
+    names: &ProjectIndex<'_>,
     name: &str,
     service: &mut Section<'_>,
     spec: &mut ContainerSpec,
@@ -30,10 +30,10 @@ pub(super) fn read(
     spec.ipc_mode =
         namespace::read(names, name, service, "ipc", &["private", "shareable", "host"], log);
     spec.pid_mode = namespace::read(names, name, service, "pid", &["private", "host"], log);
-    let host = |key: &str, why: &'static str, service: &mut Section<'_>, log: &mut Log| {
+    let host = |key: &str, hint: &'static str, service: &mut Section<'_>, log: &mut Log| {
         let mode = service.parsed(key, log, |text| match text {
             "host" => Ok(text.to_owned()),
-            _ => Err(format!("invalid value {text:?}: expected host, {why}")),
+            _ => Err(format!("invalid value {text:?}: expected host, {hint}")),
         });
         mode.unwrap_or_default()
     };
@@ -76,8 +76,13 @@ fn runtime(service: &mut Section<'_>, spec: &mut ContainerSpec, log: &mut Log) {
     spec.cdi_devices = chosen.map(|one| format!("nvidia.com/gpu={one}")).collect();
 }
 
-fn security(names: &Names<'_>, service: &mut Section<'_>, spec: &mut ContainerSpec, log: &mut Log) {
-    let path = service.at("security_opt");
+fn security(
+    names: &ProjectIndex<'_>,
+    service: &mut Section<'_>,
+    spec: &mut ContainerSpec,
+    log: &mut Log,
+) {
+    let path = service.key_path("security_opt");
     for item in service.items("security_opt") {
         let text = item.as_text().unwrap_or_default();
         // Docker's legacy syntax uses a colon.
@@ -90,7 +95,7 @@ fn security(names: &Names<'_>, service: &mut Section<'_>, spec: &mut ContainerSp
             ("no-new-privileges", "false") => continue,
             ("seccomp", "unconfined") => Ok(format!("seccomp={value}")),
             ("seccomp", file) if !file.is_empty() => names
-                .profile(file)
+                .seccomp_profile(file)
                 .map(|profile| format!("seccomp={profile}"))
                 .map_err(|error| format!("cannot read {file}: {error}")),
             ("apparmor" | "label", value) if !value.is_empty() => Ok(format!("{name}={value}")),
@@ -103,34 +108,34 @@ fn security(names: &Names<'_>, service: &mut Section<'_>, spec: &mut ContainerSp
         match option {
             // Each service holds its own copy of the profile.
             Ok(option) => {
-                if log.admit(item.place, weight_of(option.len())).is_some() {
+                if log.charge(item.location, weight_of(option.len())).is_some() {
                     spec.security.push(option);
                 }
             }
-            Err(rule) => log.error(item.place, format!("{path}: {rule}")),
+            Err(rule) => log.error(item.location, format!("{path}: {rule}")),
         }
     }
 }
 
 fn logging(service: &mut Section<'_>, log: &mut Log) -> Option<LogDriver> {
-    let mut section = service.part("logging")?;
+    let mut section = service.subsection("logging")?;
     let mut driver = LogDriver {
         name: section
-            .parsed("driver", log, |text| logs::driver(text).map(|()| text.to_owned()))
+            .parsed("driver", log, |text| logs::validate_driver(text).map(|()| text.to_owned()))
             .unwrap_or_default(),
         ..LogDriver::default()
     };
-    let path = section.at("options");
+    let path = section.key_path("options");
     for (key, value) in section.pairs("options") {
         let (name, value) = (&key.name, value.unwrap_or_default());
-        if driver.name != "journald" && IDLE_OPTIONS.contains(&name.as_str()) {
+        if driver.name != "journald" && IGNORED_LOG_OPTIONS.contains(&name.as_str()) {
             let rule = "has no effect: log entries contain only a timestamp, stream and message";
-            log.warn(key.place, format!("{path}.{name}: {rule}"));
+            log.warn(key.location, format!("{path}.{name}: {rule}"));
             continue;
         }
-        match logs::option(&driver.name, name, value) {
+        match logs::validate_option(&driver.name, name, value) {
             Ok(()) => drop(driver.options.insert(name.clone(), value.to_owned())),
-            Err(rule) => log.error(key.place, format!("{path}.{name}: {rule}")),
+            Err(rule) => log.error(key.location, format!("{path}.{name}: {rule}")),
         }
     }
     section.finish(log);
@@ -138,7 +143,7 @@ fn logging(service: &mut Section<'_>, log: &mut Log) -> Option<LogDriver> {
 }
 
 /// Converts the `NAME[:ALIAS]` entries of `links` and `external_links`.
-fn links(names: &Names<'_>, service: &mut Section<'_>, spec: &mut ContainerSpec) {
+fn links(names: &ProjectIndex<'_>, service: &mut Section<'_>, spec: &mut ContainerSpec) {
     for key in ["links", "external_links"] {
         for item in service.items(key) {
             let text = item.as_text().unwrap_or_default();
@@ -146,7 +151,7 @@ fn links(names: &Names<'_>, service: &mut Section<'_>, spec: &mut ContainerSpec)
             let target = match key {
                 // The `depends_on` check has already reported missing required services.
                 "links" if !names.has_service(other) => continue,
-                "links" => names.full(other),
+                "links" => names.qualified_name(other),
                 _ => other.to_owned(),
             };
             if !alias.is_empty() && alias != target {

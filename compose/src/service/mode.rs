@@ -4,20 +4,20 @@ use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{GlobalJobMode, GlobalMode, ReplicatedJobMode, ReplicatedMode, ServiceMode};
 
 use crate::diagnostic::Log;
-use crate::mapping_reader::{Section, whole};
-use crate::tree::Place;
+use crate::mapping_reader::{Section, parse_int};
+use crate::tree::SourceLocation;
 use crate::value_error::ValueError;
 
 /// A value of `deploy.mode`.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum ModeKind {
     Replicated,
     Global,
     ReplicatedJob,
     GlobalJob,
 }
 
-impl Kind {
+impl ModeKind {
     const ALL: [Self; 4] = [Self::Replicated, Self::Global, Self::ReplicatedJob, Self::GlobalJob];
 
     fn name(self) -> &'static str {
@@ -38,9 +38,9 @@ impl Kind {
 }
 
 /// A count with its attribute path and source location.
-struct Number {
+struct LocatedCount {
     path: String,
-    place: Place,
+    location: SourceLocation,
     value: u64,
 }
 
@@ -51,64 +51,70 @@ pub(super) fn read(
     deploy: Option<&mut Section<'_>>,
     log: &mut Log,
 ) -> ServiceMode {
-    let schedule = service.place_of("x-shoal-schedule");
-    let usual = if schedule.is_some() { Kind::ReplicatedJob } else { Kind::Replicated };
-    let mut replicas: Vec<Number> = number(service, "scale", log).into_iter().collect();
+    let schedule = service.location_of("x-shoal-schedule");
+    let default_kind =
+        if schedule.is_some() { ModeKind::ReplicatedJob } else { ModeKind::Replicated };
+    let mut replicas: Vec<LocatedCount> = number(service, "scale", log).into_iter().collect();
     let mut concurrent = None;
-    let mut kind = Some(usual);
+    let mut kind = Some(default_kind);
     if let Some(deploy) = deploy {
         if deploy.has("mode") {
-            kind = deploy.parsed("mode", log, Kind::parse);
+            kind = deploy.parsed("mode", log, ModeKind::parse);
         }
         replicas.extend(number(deploy, "replicas", log));
         concurrent = number(deploy, "x-shoal-max-concurrent", log);
     }
     if let Some(kind) = kind {
         check(kind, &replicas, concurrent.as_ref(), log);
-        if let (Some(place), Kind::Replicated | Kind::Global) = (schedule, kind) {
-            let path = service.at("x-shoal-schedule");
+        if let (Some(location), ModeKind::Replicated | ModeKind::Global) = (schedule, kind) {
+            let path = service.key_path("x-shoal-schedule");
             let rule =
                 "only jobs can have a schedule; use mode replicated-job or global-job instead of";
-            log.error(place, format!("{path}: {rule} {}", kind.name()));
+            log.error(location, format!("{path}: {rule} {}", kind.name()));
         }
     }
     let count = replicas.last().map_or(1, |replicas| replicas.value);
-    let mode = match kind.unwrap_or(usual) {
-        Kind::Replicated => Mode::Replicated(ReplicatedMode { replicas: count }),
-        Kind::Global => Mode::Global(GlobalMode {}),
-        Kind::ReplicatedJob => Mode::ReplicatedJob(ReplicatedJobMode {
+    let mode = match kind.unwrap_or(default_kind) {
+        ModeKind::Replicated => Mode::Replicated(ReplicatedMode { replicas: count }),
+        ModeKind::Global => Mode::Global(GlobalMode {}),
+        ModeKind::ReplicatedJob => Mode::ReplicatedJob(ReplicatedJobMode {
             max_concurrent: concurrent.map_or(0, |concurrent| concurrent.value),
             total_completions: count,
         }),
-        Kind::GlobalJob => Mode::GlobalJob(GlobalJobMode {}),
+        ModeKind::GlobalJob => Mode::GlobalJob(GlobalJobMode {}),
     };
     ServiceMode { mode: Some(mode) }
 }
 
-fn number(section: &mut Section<'_>, key: &str, log: &mut Log) -> Option<Number> {
-    let (path, place) = (section.at(key), section.place_of(key));
-    let value = section.parsed(key, log, whole::<u64>)?;
-    Some(Number { path, place: place?, value })
+fn number(section: &mut Section<'_>, key: &str, log: &mut Log) -> Option<LocatedCount> {
+    let (path, location) = (section.key_path(key), section.location_of(key));
+    let value = section.parsed(key, log, parse_int::<u64>)?;
+    Some(LocatedCount { path, location: location?, value })
 }
 
-fn check(kind: Kind, replicas: &[Number], concurrent: Option<&Number>, log: &mut Log) {
-    let mut refuse = |number: &Number, rule: &str| {
-        log.error(number.place, format!("{}: {rule}", number.path));
+fn check(
+    kind: ModeKind,
+    replicas: &[LocatedCount],
+    concurrent: Option<&LocatedCount>,
+    log: &mut Log,
+) {
+    let mut reject = |number: &LocatedCount, rule: &str| {
+        log.error(number.location, format!("{}: {rule}", number.path));
     };
-    if let Kind::Global | Kind::GlobalJob = kind {
+    if let ModeKind::Global | ModeKind::GlobalJob = kind {
         let rule = format!(
             "cannot be set in mode {}, which runs one task per node; remove it",
             kind.name()
         );
-        replicas.iter().for_each(|number| refuse(number, &rule));
+        replicas.iter().for_each(|number| reject(number, &rule));
     }
-    if let (Some(number), Kind::ReplicatedJob) = (replicas.last(), kind)
+    if let (Some(number), ModeKind::ReplicatedJob) = (replicas.last(), kind)
         && number.value == 0
     {
-        refuse(number, "a job must have at least 1 task");
+        reject(number, "a job must have at least 1 task");
     }
-    if let (Some(number), false) = (concurrent, kind == Kind::ReplicatedJob) {
+    if let (Some(number), false) = (concurrent, kind == ModeKind::ReplicatedJob) {
         let rule = format!("requires mode replicated-job, not {}", kind.name());
-        refuse(number, &rule);
+        reject(number, &rule);
     }
 }

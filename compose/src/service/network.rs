@@ -8,11 +8,11 @@ use shoal_proto::v1::{InterfaceSpec, NetworkAttachmentSpec, NetworkSpec};
 
 use super::namespace;
 use crate::diagnostic::Log;
-use crate::mapping_reader::{Section, whole};
-use crate::stack::{Names, ranges};
+use crate::mapping_reader::{Section, parse_int};
+use crate::stack::{ProjectIndex, ranges};
 
 /// Network-related attributes, and whether each still applies with `network_mode` `host` or `none`.
-const OF_NETWORKS: [(&str, bool); 7] = [
+const NETWORK_ATTRIBUTES: [(&str, bool); 7] = [
     ("ports", false),
     ("links", false),
     ("external_links", false),
@@ -24,13 +24,15 @@ const OF_NETWORKS: [(&str, bool); 7] = [
 
 /// Warns about attributes that have no effect in the given network mode.
 pub(super) fn check_mode(service: &Section<'_>, mode: &str, log: &mut Log) {
-    let is_others = mode.starts_with("service:") || mode.starts_with("container:");
-    if !is_others && !["host", "none"].contains(&mode) {
+    let is_shared = mode.starts_with("service:") || mode.starts_with("container:");
+    if !is_shared && !["host", "none"].contains(&mode) {
         return;
     }
-    for (key, _) in OF_NETWORKS.into_iter().filter(|(_, goes_without)| is_others || !goes_without) {
-        if let Some(place) = service.place_of(key) {
-            let path = service.at(key);
+    for (key, _) in
+        NETWORK_ATTRIBUTES.into_iter().filter(|(_, still_applies)| is_shared || !still_applies)
+    {
+        if let Some(place) = service.location_of(key) {
+            let path = service.key_path(key);
             log.warn(place, format!("{path}: has no effect with network_mode {mode}"));
         }
     }
@@ -38,7 +40,7 @@ pub(super) fn check_mode(service: &Section<'_>, mode: &str, log: &mut Log) {
 
 /// Converts `network_mode:`. Returns an empty string if the service attaches to networks instead.
 pub(super) fn mode(
-    names: &Names<'_>,
+    names: &ProjectIndex<'_>,
     name: &str,
     service: &mut Section<'_>,
     log: &mut Log,
@@ -53,13 +55,13 @@ pub(super) fn mode(
     if !mode.is_empty() {
         service.ignore(&["networks"]);
         let rule = "cannot be combined with network_mode; remove one of them";
-        service.refuse("mac_address", rule, log);
+        service.reject("mac_address", rule, log);
     }
     mode
 }
 
 /// Warns about a name that Docker Compose accepts but that is invalid in DNS (RFC 1035, 2.3.4).
-fn check_name(name: &str, (place, path): (crate::tree::Place, &str), log: &mut Log) {
+fn check_name(name: &str, (place, path): (crate::tree::SourceLocation, &str), log: &mut Log) {
     let is_label = |label: &str| label.len() <= 63 && !label.contains(char::is_whitespace);
     if name.len() > 253 || !name.split('.').all(is_label) {
         let rule = "DNS labels are limited to 63 characters and cannot contain spaces";
@@ -70,12 +72,12 @@ fn check_name(name: &str, (place, path): (crate::tree::Place, &str), log: &mut L
 /// Returns the service's network attachments in interface order, with the service and container
 /// names as aliases.
 pub(super) fn read(
-    names: &Names<'_>,
+    names: &ProjectIndex<'_>,
     (name, container_name): (&str, &str),
     service: &mut Section<'_>,
     log: &mut Log,
 ) -> Vec<NetworkAttachmentSpec> {
-    check_name(name, (service.place(), service.path()), log);
+    check_name(name, (service.location(), service.path()), log);
     let own_mac = service.parsed("mac_address", log, mac_address);
     let attach = |network: &str, mut aliases: Vec<String>| {
         aliases.extend((!container_name.is_empty()).then(|| container_name.to_owned()));
@@ -84,19 +86,19 @@ pub(super) fn read(
         NetworkAttachmentSpec { network_id, aliases, ..NetworkAttachmentSpec::default() }
     };
     let mut read: Vec<(i64, NetworkAttachmentSpec)> = Vec::new();
-    match service.part("networks") {
+    match service.subsection("networks") {
         None => read.push((0, attach("default", Vec::new()))),
         Some(networks) => {
             for (name, node) in networks.entries() {
-                let mut section = Section::of(&networks.at(name), node);
-                let place = section.place_of("aliases").unwrap_or(section.place());
+                let mut section = Section::new(&networks.key_path(name), node);
+                let place = section.location_of("aliases").unwrap_or(section.location());
                 let aliases = section.texts("aliases");
-                let path = section.at("aliases");
+                let path = section.key_path("aliases");
                 aliases.iter().for_each(|alias| check_name(alias, (place, &path), log));
                 let mut attached = attach(name, aliases);
                 addresses(names.networks.get(name), &mut section, &mut attached, log);
-                attached.interface = interface_of(&mut section, log);
-                let priority = section.parsed("priority", log, whole::<i64>).unwrap_or(0);
+                attached.interface = read_interface(&mut section, log);
+                let priority = section.parsed("priority", log, parse_int::<i64>).unwrap_or(0);
                 section.finish(log);
                 read.push((priority, attached));
             }
@@ -115,30 +117,30 @@ pub(super) fn read(
 }
 
 fn mac_address(text: &str) -> Result<String, mac::MacError> {
-    mac::parse(text).map(mac::text)
+    mac::parse(text).map(mac::format)
 }
 
 /// Converts the interface options of an attachment. Returns `None` if none are set.
-fn interface_of(section: &mut Section<'_>, log: &mut Log) -> Option<InterfaceSpec> {
+fn read_interface(section: &mut Section<'_>, log: &mut Log) -> Option<InterfaceSpec> {
     let mut interface = InterfaceSpec {
         mac_address: section.parsed("mac_address", log, mac_address).unwrap_or_default(),
         name: section.parsed("interface_name", log, interface::device_name).unwrap_or_default(),
-        gateway_priority: section.parsed("gw_priority", log, whole::<i32>).unwrap_or(0),
+        gateway_priority: section.parsed("gw_priority", log, parse_int::<i32>).unwrap_or(0),
         ..InterfaceSpec::default()
     };
-    let path = section.at("link_local_ips");
+    let path = section.key_path("link_local_ips");
     for item in section.items("link_local_ips") {
         let text = item.as_text().unwrap_or_default();
         match text.parse::<IpAddr>() {
             Ok(address) => interface.link_local.push(address.to_string()),
-            Err(_) => log.error(item.place, format!("{path}: invalid IP address {text:?}")),
+            Err(_) => log.error(item.location, format!("{path}: invalid IP address {text:?}")),
         }
     }
-    let path = section.at("driver_opts");
+    let path = section.key_path("driver_opts");
     for (key, value) in section.pairs("driver_opts") {
         let read = interface::set(&mut interface, &key.name, value.unwrap_or_default());
         if let Err(rule) = read {
-            log.error(key.place, format!("{path}.{}: {rule}", key.name));
+            log.error(key.location, format!("{path}.{}: {rule}", key.name));
         }
     }
     (interface != InterfaceSpec::default()).then_some(interface)
@@ -152,8 +154,8 @@ fn addresses(
     attached: &mut NetworkAttachmentSpec,
     log: &mut Log,
 ) {
-    let is_alone = !section.has("ipv4_address");
-    let can_be = |address: IpAddr| match network {
+    let is_ipv6_only = !section.has("ipv4_address");
+    let validate = |address: IpAddr| match network {
         Some(network) => host_address::check(network, address).map_err(|error| error.to_string()),
         // The network is external, so its subnets are unknown.
         None => Ok(()),
@@ -161,14 +163,14 @@ fn addresses(
     let first = section.parsed("ipv4_address", log, |text| {
         let address = text.parse::<Ipv4Addr>();
         let address = address.map_err(|_| format!("{text:?} is not an IPv4 address"))?;
-        can_be(address.into()).map(|()| address)
+        validate(address.into()).map(|()| address)
     });
     let second = section.parsed("ipv6_address", log, |text| {
         let address = text.parse::<Ipv6Addr>();
         let address = address.map_err(|_| format!("{text:?} is not an IPv6 address"))?;
-        can_be(address.into())?;
-        match network.and_then(ranges).filter(|_| is_alone) {
-            Some((subnet, subnet6)) if dual_stack::first(subnet, subnet6, address).is_none() => {
+        validate(address.into())?;
+        match network.and_then(ranges).filter(|_| is_ipv6_only) {
+            Some((subnet, subnet6)) if dual_stack::to_ipv4(subnet, subnet6, address).is_none() => {
                 let rule = "set ipv4_address as well";
                 Err(format!("{address} does not map to an IPv4 address in {subnet}; {rule}"))
             }

@@ -4,22 +4,22 @@ use shoal_proto::spec::platform::PlatformError;
 use shoal_proto::v1::{Affinity, Placement, PlacementStrategy, Platform};
 
 use crate::diagnostic::Log;
-use crate::mapping_reader::{Section, whole};
-use crate::stack::Names;
+use crate::mapping_reader::{Section, parse_int};
+use crate::stack::ProjectIndex;
 use crate::value_error::ValueError;
 
 /// Converts `deploy.placement`. Returns `None` if nothing is set.
 pub(super) fn read(
-    names: &Names<'_>,
+    names: &ProjectIndex<'_>,
     deploy: &mut Section<'_>,
     log: &mut Log,
 ) -> Option<Placement> {
-    let mut section = deploy.part("placement")?;
-    let most = section.parsed("max_replicas_per_node", log, whole::<u64>);
+    let mut section = deploy.subsection("placement")?;
+    let max_per_node = section.parsed("max_replicas_per_node", log, parse_int::<u64>);
     let mut placement = Placement {
         constraints: section.texts("constraints"),
         spread: preferences(&mut section, log),
-        max_replicas_per_node: most.unwrap_or(0),
+        max_replicas_per_node: max_per_node.unwrap_or(0),
         ..Placement::default()
     };
     for (key, anti) in [("x-shoal-affinity", false), ("x-shoal-anti-affinity", true)] {
@@ -35,21 +35,21 @@ pub(super) fn read(
 
 /// Converts preferences such as `[{spread: node.labels.zone}]`.
 fn preferences(placement: &mut Section<'_>, log: &mut Log) -> Vec<String> {
-    let path = placement.at("preferences");
+    let path = placement.key_path("preferences");
     let items = placement.items("preferences").iter();
-    items.filter_map(|item| Section::of(&path, item).parsed("spread", log, topology)).collect()
+    items.filter_map(|item| Section::new(&path, item).parsed("spread", log, topology)).collect()
 }
 
 fn affinities(
-    names: &Names<'_>,
+    names: &ProjectIndex<'_>,
     placement: &mut Section<'_>,
     key: &str,
     anti: bool,
     log: &mut Log,
 ) -> Vec<Affinity> {
-    let path = placement.at(key);
+    let path = placement.key_path(key);
     let read = placement.items(key).iter().filter_map(|item| {
-        let mut section = Section::of(&path, item);
+        let mut section = Section::new(&path, item);
         let service = section.parsed("service", log, |name| service(names, name));
         let topology = section.parsed("topology", log, topology).unwrap_or_default();
         let preferred = section.flag("preferred").unwrap_or(false);
@@ -60,10 +60,10 @@ fn affinities(
 
 /// Returns a service's cluster-wide name. A name that this project does not define is used
 /// unchanged.
-fn service(names: &Names<'_>, name: &str) -> Result<String, ValueError> {
+fn service(names: &ProjectIndex<'_>, name: &str) -> Result<String, ValueError> {
     match name {
         "" => Err(ValueError::EmptyServiceName),
-        name if names.has_service(name) => Ok(names.full(name)),
+        name if names.has_service(name) => Ok(names.qualified_name(name)),
         name => Ok(name.to_owned()),
     }
 }

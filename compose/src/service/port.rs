@@ -3,28 +3,28 @@
 use shoal_proto::v1::{PortProtocol, PortSpec, PublishMode};
 
 use crate::diagnostic::Log;
-use crate::mapping_reader::{Section, whole};
+use crate::mapping_reader::{Section, parse_int};
 use crate::short_syntax::{PortError, address, protocol, range};
 
 pub(super) fn read(service: &mut Section<'_>, log: &mut Log) -> Vec<PortSpec> {
-    let path = service.at("ports");
+    let path = service.key_path("ports");
     let mut ports = Vec::new();
     for item in service.items("ports") {
-        let Some(port) = one(Section::of(&path, item), log) else { continue };
+        let Some(port) = read_port(Section::new(&path, item), log) else { continue };
         // A range expands to many ports, so charge them against the size limit.
         let others = (port.published_to - port.published_from) as usize;
-        if others == 0 || log.admit(item.place, others * WEIGHT).is_some() {
-            ports.extend(port.each());
+        if others == 0 || log.charge(item.location, others * PORT_WEIGHT).is_some() {
+            ports.extend(port.expand_range());
         }
     }
     ports
 }
 
 /// Number of tree nodes in a long-syntax port.
-const WEIGHT: usize = 9;
+const PORT_WEIGHT: usize = 9;
 
-fn one(mut section: Section<'_>, log: &mut Log) -> Option<PortSpec> {
-    let target = section.parsed("target", log, |text| match whole::<u32>(text) {
+fn read_port(mut section: Section<'_>, log: &mut Log) -> Option<PortSpec> {
+    let target = section.parsed("target", log, |text| match parse_int::<u32>(text) {
         Ok(port @ 1..=65535) => Ok(port),
         _ => Err(PortError::Number(text.to_owned())),
     });
@@ -71,18 +71,18 @@ fn proxy_protocol(
     log: &mut Log,
 ) -> bool {
     let key = "x-shoal-proxy-protocol";
-    let (path, place) = (section.at(key), section.place_of(key));
-    let is_wanted = section.flag(key).unwrap_or(false);
-    if let (true, Some(place), Some(protocol)) = (is_wanted, place, protocol)
+    let (path, place) = (section.key_path(key), section.location_of(key));
+    let is_enabled = section.flag(key).unwrap_or(false);
+    if let (true, Some(place), Some(protocol)) = (is_enabled, place, protocol)
         && protocol != PortProtocol::Tcp
     {
         log.error(place, format!("{path}: requires tcp, but the port uses {protocol}"));
     }
-    is_wanted
+    is_enabled
 }
 
 /// Validates an `expose:` entry: `PORT[-PORT][/PROTOCOL]`.
-pub(super) fn exposed(text: &str) -> Result<(), PortError> {
+pub(super) fn check_expose(text: &str) -> Result<(), PortError> {
     let ports = match text.split_once('/') {
         Some((ports, name)) => {
             protocol(name)?;
@@ -95,15 +95,15 @@ pub(super) fn exposed(text: &str) -> Result<(), PortError> {
 
 #[cfg(test)]
 mod tests {
-    use super::exposed;
+    use super::check_expose;
 
     #[test]
     fn expose_accepts_only_ports_and_ranges() {
         for text in ["80", "9000-9002", "53/udp"] {
-            assert_eq!(exposed(text), Ok(()), "{text}");
+            assert_eq!(check_expose(text), Ok(()), "{text}");
         }
         for text in ["", "0", "80-x", "80-", "9-8", "80/x", "80:80", "70000"] {
-            assert!(exposed(text).is_err(), "{text}");
+            assert!(check_expose(text).is_err(), "{text}");
         }
     }
 }

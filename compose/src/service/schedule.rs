@@ -6,12 +6,13 @@ use shoal_proto::v1::{ConcurrencyPolicy, Schedule};
 use crate::diagnostic::Log;
 use crate::mapping_reader::Section;
 
-const NAMES: [&str; 6] = ["@yearly", "@annually", "@monthly", "@weekly", "@daily", "@hourly"];
+const CRON_ALIASES: [&str; 6] =
+    ["@yearly", "@annually", "@monthly", "@weekly", "@daily", "@hourly"];
 
 /// A malformed cron expression.
 #[derive(Debug, thiserror::Error)]
 enum CronError {
-    #[error("unknown schedule {0:?}; valid values: {names}", names = NAMES.join(", "))]
+    #[error("unknown schedule {0:?}; valid values: {names}", names = CRON_ALIASES.join(", "))]
     UnknownName(String),
     #[error(
         "{text:?} has {count} fields; expected five fields (minute, hour, day, month, weekday) \
@@ -21,7 +22,7 @@ enum CronError {
 }
 
 pub(super) fn read(service: &mut Section<'_>, log: &mut Log) -> Option<Schedule> {
-    let mut section = service.part("x-shoal-schedule")?;
+    let mut section = service.subsection("x-shoal-schedule")?;
     let mut schedule = Schedule {
         cron: section.parsed("cron", log, cron).unwrap_or_default(),
         time_zone: section.text("time_zone").unwrap_or_default(),
@@ -41,7 +42,7 @@ pub(super) fn read(service: &mut Section<'_>, log: &mut Log) -> Option<Schedule>
 fn cron(text: &str) -> Result<String, CronError> {
     let fields: Vec<&str> = text.split_whitespace().collect();
     match fields[..] {
-        [name] if NAMES.contains(&name) => Ok(name.to_owned()),
+        [name] if CRON_ALIASES.contains(&name) => Ok(name.to_owned()),
         [name] if name.starts_with('@') => Err(CronError::UnknownName(name.to_owned())),
         [_, _, _, _, _] => Ok(fields.join(" ")),
         _ => Err(CronError::FieldCount { text: text.to_owned(), count: fields.len() }),

@@ -3,28 +3,31 @@
 use shoal_proto::v1::{PayloadKind, PayloadReference};
 
 use crate::diagnostic::Log;
-use crate::mapping_reader::{Section, whole};
-use crate::stack::Names;
+use crate::mapping_reader::{Section, parse_int};
+use crate::stack::ProjectIndex;
 use crate::value_error::ValueError;
 
 pub(super) fn read(
-    names: &Names<'_>,
+    names: &ProjectIndex<'_>,
     service: &mut Section<'_>,
     log: &mut Log,
 ) -> Vec<PayloadReference> {
     let mut read: Vec<PayloadReference> = Vec::new();
     for kind in [PayloadKind::Secret, PayloadKind::Config] {
         let key = format!("{kind}s");
-        let path = service.at(&key);
+        let path = service.key_path(&key);
         for item in service.items(&key) {
-            let Some(reference) = one(names, kind, Section::of(&path, item), log) else { continue };
+            let Some(reference) = read_reference(names, kind, Section::new(&path, item), log)
+            else {
+                continue;
+            };
             let place = |one: &PayloadReference| match one.env.is_empty() {
                 true => one.target.clone(),
                 false => one.env.clone(),
             };
             let own = place(&reference);
             if read.iter().any(|other| place(other) == own) {
-                log.error(item.place, format!("{path}: duplicate target {own:?}"));
+                log.error(item.location, format!("{path}: duplicate target {own:?}"));
                 continue;
             }
             read.push(reference);
@@ -33,8 +36,8 @@ pub(super) fn read(
     read
 }
 
-fn one(
-    names: &Names<'_>,
+fn read_reference(
+    names: &ProjectIndex<'_>,
     kind: PayloadKind,
     mut section: Section<'_>,
     log: &mut Log,
@@ -43,9 +46,9 @@ fn one(
     let has_variable = section.has("x-shoal-env");
     if has_variable {
         for key in ["target", "uid", "gid", "mode"] {
-            if let Some(place) = section.place_of(key) {
+            if let Some(place) = section.location_of(key) {
                 let rule = "cannot be combined with x-shoal-env; remove one of them";
-                log.error(place, format!("{}: {rule}", section.at(key)));
+                log.error(place, format!("{}: {rule}", section.key_path(key)));
             }
         }
         section.ignore(&["target"]);
@@ -60,8 +63,8 @@ fn one(
     });
     let has_target = section.has("target");
     let target = section.parsed("target", log, |text| target(kind, text));
-    let uid = section.parsed("uid", log, whole::<u32>);
-    let gid = section.parsed("gid", log, whole::<u32>);
+    let uid = section.parsed("uid", log, parse_int::<u32>);
+    let gid = section.parsed("gid", log, parse_int::<u32>);
     let mode = section.parsed("mode", log, |text| match u32::from_str_radix(text, 8) {
         Ok(mode @ 1..=0o7777) => Ok(mode),
         _ => Err(format!("invalid file mode {text:?}: expected octal digits such as 0440")),
@@ -73,7 +76,7 @@ fn one(
         (Some(variable), _) => (String::new(), variable),
         (None, Some(target)) => (target, String::new()),
         (None, None) if has_target => return None,
-        (None, None) => (format!("{}/{source}", folder(kind)), String::new()),
+        (None, None) => (format!("{}/{source}", dir(kind)), String::new()),
     };
     let mut reference = PayloadReference {
         name: names.payload(kind, &source)?.to_owned(),
@@ -90,7 +93,7 @@ fn one(
 }
 
 /// Returns the base directory for relative targets.
-fn folder(kind: PayloadKind) -> &'static str {
+fn dir(kind: PayloadKind) -> &'static str {
     match kind {
         PayloadKind::Secret => "/run/secrets",
         _ => "",
@@ -99,7 +102,7 @@ fn folder(kind: PayloadKind) -> &'static str {
 
 /// Resolves a target to an absolute file path in the container.
 fn target(kind: PayloadKind, text: &str) -> Result<String, ValueError> {
-    let folder = if text.starts_with('/') { "" } else { folder(kind) };
+    let directory = if text.starts_with('/') { "" } else { dir(kind) };
     let parts: Vec<&str> = text.split('/').filter(|part| !matches!(*part, "" | ".")).collect();
     if parts.is_empty() || parts.contains(&"..") || text.ends_with('/') {
         return Err(ValueError::invalid(
@@ -108,7 +111,7 @@ fn target(kind: PayloadKind, text: &str) -> Result<String, ValueError> {
             "a file path that does not contain \"..\"",
         ));
     }
-    Ok(format!("{folder}/{}", parts.join("/")))
+    Ok(format!("{directory}/{}", parts.join("/")))
 }
 
 #[cfg(test)]

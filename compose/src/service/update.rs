@@ -3,7 +3,7 @@
 use shoal_proto::v1::{UpdateConfig, UpdateFailureAction, UpdateOrder};
 
 use crate::diagnostic::Log;
-use crate::mapping_reader::{Section, whole};
+use crate::mapping_reader::{Section, parse_int};
 use crate::value_error::ValueError;
 
 pub(super) const UPDATE: &str = "update_config";
@@ -11,12 +11,12 @@ pub(super) const ROLLBACK: &str = "rollback_config";
 
 /// Converts the update or rollback configuration in `key`. Returns `None` if nothing is set.
 pub(super) fn read(deploy: &mut Section<'_>, key: &str, log: &mut Log) -> Option<UpdateConfig> {
-    let mut section = deploy.part(key)?;
+    let mut section = deploy.subsection(key)?;
     let mut config = UpdateConfig {
         delay: section.duration("delay"),
         monitor: section.duration("monitor"),
         progress_deadline: section.duration("x-shoal-progress-deadline"),
-        parallelism: section.parsed("parallelism", log, whole::<u64>),
+        parallelism: section.parsed("parallelism", log, parse_int::<u64>),
         max_failure_ratio: section.parsed("max_failure_ratio", log, ratio).unwrap_or(0.0),
         ..UpdateConfig::default()
     };

@@ -7,27 +7,31 @@ use crate::diagnostic::Log;
 use crate::mapping_reader::Section;
 use crate::number;
 use crate::path;
-use crate::stack::Names;
-use crate::tree::{Place, Value};
+use crate::stack::ProjectIndex;
+use crate::tree::{SourceLocation, Value};
 use crate::value_error::ValueError;
 
-pub(super) fn read(names: &Names<'_>, service: &mut Section<'_>, log: &mut Log) -> Vec<Mount> {
-    let path = service.at("volumes");
+pub(super) fn read(
+    names: &ProjectIndex<'_>,
+    service: &mut Section<'_>,
+    log: &mut Log,
+) -> Vec<Mount> {
+    let path = service.key_path("volumes");
     let mut mounts = Vec::new();
     for item in service.items("volumes") {
-        let mount = one(names, Section::of(&path, item), log);
-        mounts.extend(mount.inspect(|mount| check(&path, item.place, mount, log)));
+        let mount = read_mount(names, Section::new(&path, item), log);
+        mounts.extend(mount.inspect(|mount| check(&path, item.location, mount, log)));
     }
-    let path = service.at("tmpfs");
+    let path = service.key_path("tmpfs");
     for item in service.items("tmpfs") {
-        let mount = tmpfs(&path, item.place, item.as_text().unwrap_or_default(), log);
-        check(&path, item.place, &mount, log);
+        let mount = tmpfs(&path, item.location, item.as_text().unwrap_or_default(), log);
+        check(&path, item.location, &mount, log);
         mounts.push(mount);
     }
     mounts
 }
 
-fn check(path: &str, place: Place, mount: &Mount, log: &mut Log) {
+fn check(path: &str, place: SourceLocation, mount: &Mount, log: &mut Log) {
     if !mount.target.starts_with('/') {
         let rule = "the path in the container must be absolute";
         log.error(place, format!("{path}: {:?}: {rule}", mount.target));
@@ -35,7 +39,7 @@ fn check(path: &str, place: Place, mount: &Mount, log: &mut Log) {
 }
 
 /// Parses a `tmpfs:` entry: `TARGET[:OPTIONS]`.
-fn tmpfs(path: &str, place: Place, entry: &str, log: &mut Log) -> Mount {
+fn tmpfs(path: &str, place: SourceLocation, entry: &str, log: &mut Log) -> Mount {
     let (target, options) = entry.split_once(':').unwrap_or((entry, ""));
     let mut mount = Mount { target: target.to_owned(), ..Mount::default() };
     mount.set_type(MountType::Tmpfs);
@@ -49,12 +53,12 @@ fn tmpfs(path: &str, place: Place, entry: &str, log: &mut Log) -> Mount {
 
 /// Returns whether `source` is the Docker socket. Repeated slashes, as in the `//var/run` form for
 /// Windows shells, are ignored.
-fn is_dockers_socket(source: &str) -> bool {
+fn is_docker_socket(source: &str) -> bool {
     ["/var/run/docker.sock", "/run/docker.sock"].contains(&path::clean(source).as_str())
 }
 
 /// Validates a subpath within a volume or image.
-fn part(text: &str) -> Result<String, ValueError> {
+fn parse_subpath(text: &str) -> Result<String, ValueError> {
     let mut parts = text.split('/').filter(|part| !matches!(*part, "" | "."));
     match text.starts_with('/') || parts.any(|part| part == "..") {
         true => {
@@ -64,7 +68,7 @@ fn part(text: &str) -> Result<String, ValueError> {
     }
 }
 
-fn one(names: &Names<'_>, mut section: Section<'_>, log: &mut Log) -> Option<Mount> {
+fn read_mount(names: &ProjectIndex<'_>, mut section: Section<'_>, log: &mut Log) -> Option<Mount> {
     let kind = section.parsed("type", log, |text| match text {
         "volume" => Ok(MountType::Volume),
         "bind" => Ok(MountType::Bind),
@@ -74,9 +78,9 @@ fn one(names: &Names<'_>, mut section: Section<'_>, log: &mut Log) -> Option<Mou
             Err(format!("unsupported mount type {other:?}: expected volume, bind, tmpfs or image"))
         }
     });
-    let place = section.place_of("source").unwrap_or(section.place());
+    let place = section.location_of("source").unwrap_or(section.location());
     let source = section.text("source").unwrap_or_default();
-    if kind == Some(MountType::Bind) && is_dockers_socket(&source) {
+    if kind == Some(MountType::Bind) && is_docker_socket(&source) {
         let rule =
             "is the Docker socket, and the Docker API is not supported yet; remove the mount";
         log.error(place, format!("{}: {source} {rule}", section.path()));
@@ -96,7 +100,7 @@ fn one(names: &Names<'_>, mut section: Section<'_>, log: &mut Log) -> Option<Mou
         Some(MountType::Image) => {
             if source.is_empty() {
                 log.error(
-                    section.place(),
+                    section.location(),
                     format!("{}: an image mount requires a source image", section.path()),
                 );
             }
@@ -114,7 +118,7 @@ fn one(names: &Names<'_>, mut section: Section<'_>, log: &mut Log) -> Option<Mou
         }
         Some(MountType::Tmpfs) | None => {}
     }
-    if let Some(mut bind) = section.part("bind") {
+    if let Some(mut bind) = section.subsection("bind") {
         mount.propagation = bind.text("propagation").unwrap_or_default();
         let is_bind = kind == Some(MountType::Bind);
         mount.create_host_path = bind.flag("create_host_path").unwrap_or(is_bind);
@@ -128,9 +132,9 @@ fn one(names: &Names<'_>, mut section: Section<'_>, log: &mut Log) -> Option<Mou
         bind.ignore(&["selinux"]);
         bind.finish(log);
     }
-    if let Some(mut volume) = section.part("volume") {
+    if let Some(mut volume) = section.subsection("volume") {
         mount.no_copy = volume.flag("nocopy").unwrap_or(false);
-        let subpath = volume.parsed("subpath", log, part);
+        let subpath = volume.parsed("subpath", log, parse_subpath);
         mount.subpath = subpath.unwrap_or_default();
         let labels: Vec<(String, String)> = volume.labels("labels");
         if !labels.is_empty() && !mount.external {
@@ -138,20 +142,20 @@ fn one(names: &Names<'_>, mut section: Section<'_>, log: &mut Log) -> Option<Mou
         }
         volume.finish(log);
     }
-    if let Some(mut image) = section.part("image") {
+    if let Some(mut image) = section.subsection("image") {
         mount.subpath = image
-            .parsed("subpath", log, |text| part(text.trim_start_matches('/')))
+            .parsed("subpath", log, |text| parse_subpath(text.trim_start_matches('/')))
             .unwrap_or_default();
         image.finish(log);
     }
-    if let Some(mut tmpfs) = section.part("tmpfs") {
+    if let Some(mut tmpfs) = section.subsection("tmpfs") {
         mount.tmpfs_size_bytes = tmpfs.parsed("size", log, bytes).unwrap_or(0);
-        let path = tmpfs.at("mode");
+        let path = tmpfs.key_path("mode");
         if let Some(node) = tmpfs.take("mode") {
             let is_number = matches!(node.value, Value::Number(_));
             match number::file_mode(node.as_text().unwrap_or_default(), is_number) {
                 Ok(mode) => mount.tmpfs_mode = mode,
-                Err(rule) => log.error(node.place, format!("{path}: {rule}")),
+                Err(rule) => log.error(node.location, format!("{path}: {rule}")),
             }
         }
         tmpfs.finish(log);

@@ -6,7 +6,7 @@ use shoal_proto::v1::{Mount, MountType, VolumesFrom};
 use super::volume;
 use crate::diagnostic::Log;
 use crate::mapping_reader::Section;
-use crate::stack::Names;
+use crate::stack::ProjectIndex;
 use crate::tree::Node;
 
 /// Maximum length of a `volumes_from` chain.
@@ -15,23 +15,23 @@ const MAX_DEPTH: usize = 50;
 /// Adds inherited mounts that have a source to `mounts`. Returns the services whose anonymous and
 /// image-declared volumes the node must also mount, since those exist per container.
 pub(super) fn read(
-    names: &Names<'_>,
+    names: &ProjectIndex<'_>,
     service: &mut Section<'_>,
     mounts: &mut Vec<Mount>,
     log: &mut Log,
 ) -> Vec<VolumesFrom> {
-    of_others(names, service, mounts, &[], log)
+    inherit_mounts(names, service, mounts, &[], log)
 }
 
-fn of_others(
-    names: &Names<'_>,
+fn inherit_mounts(
+    names: &ProjectIndex<'_>,
     service: &mut Section<'_>,
     mounts: &mut Vec<Mount>,
-    trail: &[&str],
+    chain: &[&str],
     log: &mut Log,
 ) -> Vec<VolumesFrom> {
     let mut owners: Vec<VolumesFrom> = Vec::new();
-    let path = service.at("volumes_from");
+    let path = service.key_path("volumes_from");
     for item in service.items("volumes_from") {
         let text = item.as_text().unwrap_or_default();
         let (name, access) = match text.rsplit_once(':') {
@@ -40,33 +40,37 @@ fn of_others(
         };
         if name.starts_with("container:") {
             let rule = "a standalone container may be on another node; use named volumes instead";
-            log.error(item.place, format!("{path}: {text:?}: {rule}"));
+            log.error(item.location, format!("{path}: {text:?}: {rule}"));
             continue;
         }
         // The `depends_on` check has already reported missing required services.
         let Some(other) = names.service(name) else { continue };
         // The cycle has already been reported as a dependency cycle.
-        if trail.contains(&name) {
+        if chain.contains(&name) {
             continue;
         }
-        if trail.len() > MAX_DEPTH {
-            log.error(item.place, format!("{path}: the volumes_from chain has more than {MAX_DEPTH} services"));
+        if chain.len() > MAX_DEPTH {
+            log.error(
+                item.location,
+                format!("{path}: the volumes_from chain has more than {MAX_DEPTH} services"),
+            );
             return owners;
         }
         // Every path to the service is traversed, and the number of paths can grow exponentially.
         let volumes = other.get("volumes").map_or(0, Node::weight);
-        if log.admit(item.place, 1 + volumes).is_none() {
+        if log.charge(item.location, 1 + volumes).is_none() {
             return owners;
         }
         // Errors in the other service are deduplicated and reported at its own location.
-        let mut other = Section::of(&format!("services.{name}"), other);
-        let mut theirs = volume::read(names, &mut other, log);
-        let further = of_others(names, &mut other, &mut theirs, &[trail, &[name]].concat(), log);
+        let mut other = Section::new(&format!("services.{name}"), other);
+        let mut inherited = volume::read(names, &mut other, log);
+        let transitive =
+            inherit_mounts(names, &mut other, &mut inherited, &[chain, &[name]].concat(), log);
         let is_scheduled = names.is_scheduled(name);
-        if let Some(rule) = passing(&theirs).filter(|_| is_scheduled) {
-            log.error(item.place, format!("{path}: {text:?}: {rule}"));
+        if let Some(rule) = scheduled_job_error(&inherited).filter(|_| is_scheduled) {
+            log.error(item.location, format!("{path}: {text:?}: {rule}"));
         }
-        for mut mount in theirs {
+        for mut mount in inherited {
             if is_shared(&mount) && mounts.iter().all(|one| one.target != mount.target) {
                 mount.read_only |= access == "ro";
                 // Do not populate an inherited volume from the image, even if it is empty.
@@ -74,10 +78,10 @@ fn of_others(
                 mounts.push(mount);
             }
         }
-        let own = VolumesFrom { service: names.full(name), read_only: false };
+        let own = VolumesFrom { service: names.qualified_name(name), read_only: false };
         // Do not make the service wait for a scheduled job's next run.
         let own = (!is_scheduled).then_some(own);
-        for mut owner in own.into_iter().chain(further) {
+        for mut owner in own.into_iter().chain(transitive) {
             owner.read_only |= access == "ro";
             if owners.iter().all(|one| one.service != owner.service) {
                 owners.push(owner);
@@ -95,13 +99,13 @@ fn is_shared(mount: &Mount) -> bool {
 
 /// Returns an error message if a scheduled job has an anonymous volume, which changes on every run,
 /// or has no mounts to inherit.
-fn passing(theirs: &[Mount]) -> Option<String> {
-    let is_unnamed =
+fn scheduled_job_error(inherited: &[Mount]) -> Option<String> {
+    let is_anonymous =
         |mount: &&Mount| mount.source.is_empty() && mount.r#type() == MountType::Volume;
     let rule = "a scheduled job gets new anonymous volumes on every run";
-    match theirs.iter().find(is_unnamed) {
+    match inherited.iter().find(is_anonymous) {
         Some(mount) => Some(format!("{rule}; use a named volume at {}", mount.target)),
-        None if theirs.iter().any(is_shared) => None,
+        None if inherited.iter().any(is_shared) => None,
         None => Some(format!("{rule}, and this job has no other mounts to inherit")),
     }
 }

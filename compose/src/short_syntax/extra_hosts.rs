@@ -7,12 +7,12 @@ use crate::tree::{Node, Value};
 /// address.
 pub(crate) fn hosts(reader: &mut Reader<'_>, node: &mut Node) {
     let mut hosts = Vec::new();
-    match std::mem::replace(&mut node.value, Value::Wrong) {
+    match std::mem::replace(&mut node.value, Value::Invalid) {
         Value::Null => {
             node.value = Value::Null;
             return;
         }
-        Value::Wrong => return,
+        Value::Invalid => return,
         Value::Map(entries) => {
             for (key, value) in entries {
                 match value.value {
@@ -29,7 +29,10 @@ pub(crate) fn hosts(reader: &mut Reader<'_>, node: &mut Node) {
                 let text = item.as_text().unwrap_or_default();
                 let Some((name, addresses)) = text.split_once('=').or_else(|| text.split_once(':'))
                 else {
-                    reader.refuse(item.place, format!("invalid entry {text:?}: expected NAME=ADDRESS"));
+                    reader.error(
+                        item.location,
+                        format!("invalid entry {text:?}: expected NAME=ADDRESS"),
+                    );
                     continue;
                 };
                 for address in addresses.split(',') {
@@ -39,7 +42,7 @@ pub(crate) fn hosts(reader: &mut Reader<'_>, node: &mut Node) {
         }
         other => {
             let rule = format!("expected a mapping or a list, found {}", other.describe());
-            return reader.refuse(node.place, rule);
+            return reader.error(node.location, rule);
         }
     }
     node.value = Value::List(hosts);
@@ -54,11 +57,12 @@ fn host(
 ) {
     let Some(address) = address else {
         let found = node.value.describe();
-        return reader.refuse(node.place, format!("expected an address for {name}, found {found}"));
+        return reader
+            .error(node.location, format!("expected an address for {name}, found {found}"));
     };
     if name.is_empty() || name.contains([':', '=']) {
-        return reader.refuse(node.place, format!("invalid hostname {name:?}"));
+        return reader.error(node.location, format!("invalid hostname {name:?}"));
     }
     let bare = address.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
-    hosts.push(Node::text(node.place, format!("{name}={}", bare.unwrap_or(address))));
+    hosts.push(Node::text(node.location, format!("{name}={}", bare.unwrap_or(address))));
 }

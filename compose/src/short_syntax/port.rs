@@ -33,14 +33,14 @@ pub(crate) fn ports(reader: &mut Reader<'_>, node: &mut Node) {
                 continue;
             }
         };
-        match Ports::parse(text) {
+        match PortMapping::parse(text) {
             // A range expands to many ports, so charge them against the size limit.
             Ok(read) => {
-                if reader.log.admit(item.place, read.weight()).is_some() {
-                    ports.extend(read.each().map(|port| Node::map(item.place, port)));
+                if reader.log.charge(item.location, read.weight()).is_some() {
+                    ports.extend(read.expand().map(|port| Node::map(item.location, port)));
                 }
             }
-            Err(rule) => reader.refuse(item.place, format!("{text:?}: {rule}")),
+            Err(rule) => reader.error(item.location, format!("{text:?}: {rule}")),
         }
     }
     node.value = Value::List(ports);
@@ -48,7 +48,7 @@ pub(crate) fn ports(reader: &mut Reader<'_>, node: &mut Node) {
 
 /// Returns a port's merge key, which prevents publishing the same port twice.
 pub(crate) fn port_key(port: &Node) -> String {
-    let text = |name, usual| port.text_of(name).unwrap_or(usual);
+    let text = |name, fallback| port.text_of(name).unwrap_or(fallback);
     let (host, published) = (text("host_ip", "0.0.0.0"), text("published", ""));
     format!("{host}:{published}:{}/{}", text("target", ""), text("protocol", "tcp"))
 }
@@ -56,7 +56,7 @@ pub(crate) fn port_key(port: &Node) -> String {
 type Port = Vec<(String, Value)>;
 
 /// A parsed short-syntax port mapping.
-struct Ports {
+struct PortMapping {
     host_ip: String,
     /// Published ports, or `None` to use any free port.
     published: Option<RangeInclusive<u32>>,
@@ -64,7 +64,7 @@ struct Ports {
     protocol: &'static str,
 }
 
-impl Ports {
+impl PortMapping {
     fn parse(text: &str) -> Result<Self, PortError> {
         let (addresses, protocol) = match text.split_once('/') {
             Some((addresses, name)) => (addresses, protocol(name)?),
@@ -89,10 +89,10 @@ impl Ports {
             "" => None,
             published => Some(range(published, 0)?),
         };
-        let is_alike = |published: &RangeInclusive<u32>| {
+        let is_compatible = |published: &RangeInclusive<u32>| {
             length(published) == length(&targets) || length(&targets) == 1
         };
-        match published.as_ref().is_none_or(is_alike) {
+        match published.as_ref().is_none_or(is_compatible) {
             true => Ok(Self { host_ip, published, targets, protocol }),
             false => Err(PortError::RangeLengths),
         }
@@ -104,7 +104,7 @@ impl Ports {
         length(&self.targets) * (1 + 2 * (3 + given.iter().sum::<usize>()))
     }
 
-    fn each(&self) -> impl Iterator<Item = Port> {
+    fn expand(&self) -> impl Iterator<Item = Port> {
         self.targets.clone().map(|target| {
             let published = self.published(target);
             let texts = [("host_ip", self.host_ip.as_str()), ("published", published.as_str())];
@@ -145,10 +145,10 @@ pub(crate) fn protocol(text: &str) -> Result<&'static str, PortError> {
     known.ok_or_else(|| PortError::Protocol(text.to_owned()))
 }
 
-/// Parses `PORT[-PORT]`, accepting ports from `least` to 65535.
-pub(crate) fn range(text: &str, least: u32) -> Result<RangeInclusive<u32>, PortError> {
+/// Parses `PORT[-PORT]`, accepting ports from `min` to 65535.
+pub(crate) fn range(text: &str, min: u32) -> Result<RangeInclusive<u32>, PortError> {
     let number = |text: &str| match text.parse::<u32>() {
-        Ok(port) if (least..=65535).contains(&port) => Ok(port),
+        Ok(port) if (min..=65535).contains(&port) => Ok(port),
         _ => Err(PortError::Number(text.to_owned())),
     };
     let (first, last) = match text.split_once('-') {
@@ -163,8 +163,8 @@ pub(crate) fn range(text: &str, least: u32) -> Result<RangeInclusive<u32>, PortE
 
 #[cfg(test)]
 mod tests {
-    use super::{Ports, port_key};
-    use crate::tree::{Node, Place};
+    use super::{PortMapping, port_key};
+    use crate::tree::{Node, SourceLocation};
 
     #[test]
     fn short_syntax_matches_docker_compose() {
@@ -178,8 +178,9 @@ mod tests {
             ("90-91:80-81", vec!["0.0.0.0:90:80/tcp", "0.0.0.0:91:81/tcp"]),
             ("8000-8010:80", vec!["0.0.0.0:8000-8010:80/tcp"]),
         ] {
-            let ports = Ports::parse(text).unwrap();
-            let ports = ports.each().map(|port| port_key(&Node::map(Place::default(), port)));
+            let ports = PortMapping::parse(text).unwrap();
+            let ports =
+                ports.expand().map(|port| port_key(&Node::map(SourceLocation::default(), port)));
             let keys: Vec<String> = ports.collect();
             assert_eq!(keys, expected, "{text}");
         }
@@ -188,7 +189,7 @@ mod tests {
     #[test]
     fn rejects_invalid_short_syntax() {
         for text in ["", "0", "70000", "a:b", "80/x", "1-2:3-5", "9-8", "nowhere:1:2", "[::1:1:2"] {
-            assert!(Ports::parse(text).is_err(), "{text}");
+            assert!(PortMapping::parse(text).is_err(), "{text}");
         }
     }
 }

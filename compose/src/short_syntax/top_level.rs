@@ -7,19 +7,19 @@ use crate::tree::{Key, Node, Value};
 pub(crate) fn external(reader: &mut Reader<'_>, node: &mut Node) {
     let Value::Map(entries) = &mut node.value else { return };
     let Some(external) = entries.get_mut("external") else { return };
-    let place = external.place;
+    let location = external.location;
     let Value::Map(old) = &mut external.value else { return };
     let name = old.swap_remove("name");
     for key in old.keys().filter(|key| !key.name.starts_with("x-")) {
-        reader.refuse(key.place, format!("external: unknown key {:?}", key.name));
+        reader.error(key.location, format!("external: unknown key {:?}", key.name));
     }
     external.value = Value::Bool(true);
     let Some(name) = name else { return };
     match entries.get("name") {
         Some(own) if own.as_text() != name.as_text() => {
-            reader.refuse(place, "name conflicts with external.name; use only name");
+            reader.error(location, "name conflicts with external.name; use only name");
         }
-        _ => drop(entries.insert(Key { place, name: "name".to_owned() }, name)),
+        _ => drop(entries.insert(Key { location, name: "name".to_owned() }, name)),
     }
 }
 
@@ -39,7 +39,7 @@ pub(crate) fn volume_resource(reader: &mut Reader<'_>, node: &mut Node) {
     let Some(device) = options.get_mut("device") else { return };
     match device.as_text().map(|text| reader.absolute(text)) {
         Some(Ok(path)) => device.value = Value::Text(path),
-        Some(Err(rule)) => reader.refuse(device.place, rule),
+        Some(Err(rule)) => reader.error(device.location, rule),
         None => {}
     }
 }

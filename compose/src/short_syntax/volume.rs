@@ -2,7 +2,7 @@
 
 use crate::normalize::Reader;
 use crate::path;
-use crate::tree::{Map, Node, Origin, Place, Value};
+use crate::tree::{Map, Node, Origin, SourceLocation, Value};
 
 /// An invalid volume in the short syntax.
 #[derive(Debug, thiserror::Error)]
@@ -16,15 +16,15 @@ enum VolumeSyntaxError {
 /// Expands a service's mount to long syntax and makes a bind source absolute.
 pub(crate) fn volume(reader: &mut Reader<'_>, node: &mut Node) {
     if let Value::Text(text) = &node.value {
-        match short(text) {
-            Ok(entries) => node.value = Node::map(node.place, entries).value,
+        match parse_short(text) {
+            Ok(entries) => node.value = Node::map(node.location, entries).value,
             Err(rule) => {
-                reader.refuse(node.place, rule);
-                node.value = Value::Wrong;
+                reader.error(node.location, rule);
+                node.value = Value::Invalid;
             }
         }
     }
-    let place = node.place;
+    let place = node.location;
     let Value::Map(entries) = &mut node.value else { return };
     if let Some(Value::Text(target)) = entries.get_mut("target").map(|target| &mut target.value)
         && target.starts_with('/')
@@ -36,22 +36,22 @@ pub(crate) fn volume(reader: &mut Reader<'_>, node: &mut Node) {
     }
 }
 
-fn source(reader: &mut Reader<'_>, place: Place, entries: &mut Map) {
+fn source(reader: &mut Reader<'_>, place: SourceLocation, entries: &mut Map) {
     match entries.get_mut("source") {
         Some(node) => {
             let Value::Text(text) = &node.value else { return };
             match reader.absolute(text) {
                 Ok(path) => {
-                    if path != *text || path::is_in(&path, reader.folder) {
+                    if path != *text || path::is_within(&path, reader.dir) {
                         node.origin = Origin::Project;
                     }
                     node.value = Value::Text(path);
                 }
-                Err(rule) => reader.refuse(place, rule),
+                Err(rule) => reader.error(place, rule),
             }
         }
-        None => reader.below("source", |reader| {
-            reader.refuse(place, "is missing; a bind mount needs a host path");
+        None => reader.with_key("source", |reader| {
+            reader.error(place, "is missing; a bind mount needs a host path");
         }),
     }
 }
@@ -63,11 +63,15 @@ fn is_path(source: &str) -> bool {
 
 /// Returns the length of a leading Windows drive prefix, or 0. `C:/a` counts only if another path
 /// follows, because `v:/a` mounts the volume `v`.
-fn drive(text: &str) -> usize {
-    let leads = |rest: &[u8]| rest.windows(2).any(|pair| pair == b":/");
+fn drive_prefix_len(text: &str) -> usize {
+    let has_second_path = |rest: &[u8]| rest.windows(2).any(|pair| pair == b":/");
     match text.as_bytes() {
         [letter, b':', b'\\', ..] if letter.is_ascii_alphabetic() => 2,
-        [letter, b':', b'/', rest @ ..] if letter.is_ascii_alphabetic() && leads(rest) => 2,
+        [letter, b':', b'/', rest @ ..]
+            if letter.is_ascii_alphabetic() && has_second_path(rest) =>
+        {
+            2
+        }
         _ => 0,
     }
 }
@@ -77,7 +81,7 @@ fn split(text: &str) -> Vec<&str> {
     let mut parts = Vec::new();
     let mut rest = text;
     loop {
-        let drive = drive(rest);
+        let drive = drive_prefix_len(rest);
         let Some(at) = rest[drive..].find(':') else {
             parts.push(rest);
             return parts;
@@ -87,7 +91,7 @@ fn split(text: &str) -> Vec<&str> {
     }
 }
 
-fn short(text: &str) -> Result<Vec<(String, Value)>, VolumeSyntaxError> {
+fn parse_short(text: &str) -> Result<Vec<(String, Value)>, VolumeSyntaxError> {
     let parts = split(text);
     let (source, target, options) = match parts[..] {
         [target] if !target.is_empty() => ("", target, ""),
@@ -124,7 +128,7 @@ fn short(text: &str) -> Result<Vec<(String, Value)>, VolumeSyntaxError> {
     }
     for (name, options) in [("bind", bind), ("volume", volume)] {
         if name == kind || !options.is_empty() {
-            mount.push((name.to_owned(), Node::map(Place::default(), options).value));
+            mount.push((name.to_owned(), Node::map(SourceLocation::default(), options).value));
         }
     }
     Ok(mount)

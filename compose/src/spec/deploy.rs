@@ -1,99 +1,104 @@
 //! Schema of a service's `deploy:` section.
 
-use super::{Attribute, Kind, LABELS, Same, TEXTS, a, always, there, wanted};
+use super::{
+    Attribute, Kind, LABELS, MergeKey, STRINGS, attr, print_always, print_if_set,
+    required_with_hint,
+};
 use crate::short_syntax;
 
 pub(super) const DEPLOY: &[Attribute] = &[
-    a("endpoint_mode", Kind::Text),
-    a("labels", LABELS),
-    a("mode", Kind::Text),
-    always("placement", Kind::Record(PLACEMENT)),
-    there("replicas", Kind::Count),
-    always("resources", Kind::Record(RESOURCES)),
-    there("restart_policy", Kind::Record(RESTART)),
-    there("rollback_config", Kind::Record(UPDATE)),
-    there("update_config", Kind::Record(UPDATE)),
-    there("x-shoal-max-concurrent", Kind::Whole),
-    there("x-shoal-priority", Kind::Whole),
+    attr("endpoint_mode", Kind::Text),
+    attr("labels", LABELS),
+    attr("mode", Kind::Text),
+    print_always("placement", Kind::Record(PLACEMENT)),
+    print_if_set("replicas", Kind::Count),
+    print_always("resources", Kind::Record(RESOURCES)),
+    print_if_set("restart_policy", Kind::Record(RESTART)),
+    print_if_set("rollback_config", Kind::Record(UPDATE)),
+    print_if_set("update_config", Kind::Record(UPDATE)),
+    print_if_set("x-shoal-max-concurrent", Kind::Integer),
+    print_if_set("x-shoal-priority", Kind::Integer),
 ];
 
 const PLACEMENT: &[Attribute] = &[
-    a("constraints", TEXTS),
-    a("max_replicas_per_node", Kind::Whole),
-    a(
+    attr("constraints", STRINGS),
+    attr("max_replicas_per_node", Kind::Integer),
+    attr(
         "preferences",
         Kind::List(
-            &Kind::Record(&[wanted(
+            &Kind::Record(&[required_with_hint(
                 "spread",
                 Kind::Text,
                 "a node attribute to spread over, as in {spread: node.labels.zone}",
             )]),
-            Same::Whole,
+            MergeKey::Whole,
         ),
     ),
-    a("x-shoal-affinity", AFFINITIES),
-    a("x-shoal-anti-affinity", AFFINITIES),
-    a("x-shoal-strategy", Kind::Choice(&["spread", "pack"])),
+    attr("x-shoal-affinity", AFFINITIES),
+    attr("x-shoal-anti-affinity", AFFINITIES),
+    attr("x-shoal-strategy", Kind::Choice(&["spread", "pack"])),
 ];
 
 const AFFINITIES: Kind = Kind::List(
     &Kind::Named(
         "service",
         &Kind::Record(&[
-            a("preferred", Kind::Bool),
-            wanted("service", Kind::Text, "the name of a service"),
-            a("topology", Kind::Text),
+            attr("preferred", Kind::Bool),
+            required_with_hint("service", Kind::Text, "the name of a service"),
+            attr("topology", Kind::Text),
         ]),
     ),
-    Same::Whole,
+    MergeKey::Whole,
 );
 
-const RESOURCES: &[Attribute] =
-    &[there("limits", Kind::Record(AMOUNTS)), there("reservations", Kind::Record(AMOUNTS))];
-
-const AMOUNTS: &[Attribute] = &[
-    a("cpus", Kind::Fraction),
-    a("devices", DEVICE_REQUESTS),
-    a("generic_resources", Kind::List(&Kind::Record(GENERIC), Same::Whole)),
-    a("memory", Kind::Bytes),
-    a("pids", Kind::Whole),
+const RESOURCES: &[Attribute] = &[
+    print_if_set("limits", Kind::Record(RESOURCE_VALUES)),
+    print_if_set("reservations", Kind::Record(RESOURCE_VALUES)),
 ];
 
-const GENERIC: &[Attribute] = &[wanted(
+const RESOURCE_VALUES: &[Attribute] = &[
+    attr("cpus", Kind::Float),
+    attr("devices", DEVICE_REQUESTS),
+    attr("generic_resources", Kind::List(&Kind::Record(GENERIC), MergeKey::Whole)),
+    attr("memory", Kind::Bytes),
+    attr("pids", Kind::Integer),
+];
+
+const GENERIC: &[Attribute] = &[required_with_hint(
     "discrete_resource_spec",
     Kind::Record(&[
-        wanted("kind", Kind::Text, "a name such as gpu"),
-        wanted("value", Kind::Whole, "a count"),
+        required_with_hint("kind", Kind::Text, "a name such as gpu"),
+        required_with_hint("value", Kind::Integer, "a count"),
     ]),
     "a kind and a number, as in {kind: gpu, value: 2}",
 )];
 
 pub(super) const DEVICE_REQUESTS: Kind = Kind::List(
     &Kind::Short(short_syntax::device_request, &Kind::Record(DEVICE_REQUEST)),
-    Same::Whole,
+    MergeKey::Whole,
 );
 
 const DEVICE_REQUEST: &[Attribute] = &[
-    a("capabilities", TEXTS),
-    a("count", Kind::Whole),
-    a("device_ids", TEXTS),
-    a("driver", Kind::Text),
-    a("options", LABELS),
+    attr("capabilities", STRINGS),
+    attr("count", Kind::Integer),
+    attr("device_ids", STRINGS),
+    attr("driver", Kind::Text),
+    attr("options", LABELS),
 ];
 
 const RESTART: &[Attribute] = &[
-    a("condition", Kind::Text),
-    there("delay", Kind::Duration),
-    there("max_attempts", Kind::Whole),
-    there("window", Kind::Duration),
+    attr("condition", Kind::Text),
+    print_if_set("delay", Kind::Duration),
+    print_if_set("max_attempts", Kind::Integer),
+    print_if_set("window", Kind::Duration),
 ];
 
 const UPDATE: &[Attribute] = &[
-    a("delay", Kind::Duration),
-    a("failure_action", Kind::Text),
-    a("max_failure_ratio", Kind::Fraction),
-    a("monitor", Kind::Duration),
-    a("order", Kind::Choice(&["start-first", "stop-first"])),
-    there("parallelism", Kind::Whole),
-    there("x-shoal-progress-deadline", Kind::Duration),
+    attr("delay", Kind::Duration),
+    attr("failure_action", Kind::Text),
+    attr("max_failure_ratio", Kind::Float),
+    attr("monitor", Kind::Duration),
+    attr("order", Kind::Choice(&["start-first", "stop-first"])),
+    print_if_set("parallelism", Kind::Integer),
+    print_if_set("x-shoal-progress-deadline", Kind::Duration),
 ];

@@ -1,66 +1,68 @@
 //! Schemas of top-level networks, volumes, secrets, configs and models.
 
-use super::{Attribute, Kind, LABELS, OPTIONS, Same, TEXTS, a, always, needed, there};
+use super::{
+    Attribute, Kind, LABELS, MergeKey, OPTIONS, STRINGS, attr, print_always, print_if_set, required,
+};
 
 pub(super) const NETWORK: &[Attribute] = &[
-    a("attachable", Kind::Bool),
-    a("driver", Kind::Text),
-    a("driver_opts", OPTIONS),
-    there("enable_ipv4", Kind::Bool),
-    there("enable_ipv6", Kind::Bool),
-    a("external", Kind::Bool),
-    a("internal", Kind::Bool),
-    always("ipam", Kind::Record(IPAM)),
-    a("labels", LABELS),
-    a("name", Kind::Text),
+    attr("attachable", Kind::Bool),
+    attr("driver", Kind::Text),
+    attr("driver_opts", OPTIONS),
+    print_if_set("enable_ipv4", Kind::Bool),
+    print_if_set("enable_ipv6", Kind::Bool),
+    attr("external", Kind::Bool),
+    attr("internal", Kind::Bool),
+    print_always("ipam", Kind::Record(IPAM)),
+    attr("labels", LABELS),
+    attr("name", Kind::Text),
 ];
 
 const IPAM: &[Attribute] = &[
-    a("config", Kind::List(&Kind::Record(RANGE), Same::Merged("subnet"))),
-    a("driver", Kind::Text),
-    a("options", OPTIONS),
+    attr("config", Kind::List(&Kind::Record(RANGE), MergeKey::Merged("subnet"))),
+    attr("driver", Kind::Text),
+    attr("options", OPTIONS),
 ];
 
 const RANGE: &[Attribute] = &[
-    a("aux_addresses", OPTIONS),
-    a("gateway", Kind::Text),
-    a("ip_range", Kind::Text),
-    a("subnet", Kind::Text),
+    attr("aux_addresses", OPTIONS),
+    attr("gateway", Kind::Text),
+    attr("ip_range", Kind::Text),
+    attr("subnet", Kind::Text),
 ];
 
 pub(super) const VOLUME: &[Attribute] = &[
-    a("driver", Kind::Text),
-    a("driver_opts", OPTIONS),
-    a("external", Kind::Bool),
-    a("labels", LABELS),
-    a("name", Kind::Text),
-    a("x-shoal-movable", Kind::Bool),
+    attr("driver", Kind::Text),
+    attr("driver_opts", OPTIONS),
+    attr("external", Kind::Bool),
+    attr("labels", LABELS),
+    attr("name", Kind::Text),
+    attr("x-shoal-movable", Kind::Bool),
 ];
 
 pub(super) const SECRET: &[Attribute] = &[
-    a("driver", Kind::Text),
-    a("driver_opts", OPTIONS),
-    a("environment", Kind::Text),
-    a("external", Kind::Bool),
-    a("file", Kind::Path),
-    a("labels", LABELS),
-    a("name", Kind::Text),
-    a("template_driver", Kind::Text),
+    attr("driver", Kind::Text),
+    attr("driver_opts", OPTIONS),
+    attr("environment", Kind::Text),
+    attr("external", Kind::Bool),
+    attr("file", Kind::Path),
+    attr("labels", LABELS),
+    attr("name", Kind::Text),
+    attr("template_driver", Kind::Text),
 ];
 
 pub(super) const CONFIG: &[Attribute] = &[
-    there("content", Kind::Content),
-    a("environment", Kind::Text),
-    a("external", Kind::Bool),
-    a("file", Kind::Path),
-    a("labels", LABELS),
-    a("name", Kind::Text),
-    a("template_driver", Kind::Text),
+    print_if_set("content", Kind::Content),
+    attr("environment", Kind::Text),
+    attr("external", Kind::Bool),
+    attr("file", Kind::Path),
+    attr("labels", LABELS),
+    attr("name", Kind::Text),
+    attr("template_driver", Kind::Text),
 ];
 
 pub(super) const MODEL: &[Attribute] = &[
-    a("context_size", Kind::Whole),
-    needed("model", Kind::Text),
-    a("name", Kind::Text),
-    a("runtime_flags", TEXTS),
+    attr("context_size", Kind::Integer),
+    required("model", Kind::Text),
+    attr("name", Kind::Text),
+    attr("runtime_flags", STRINGS),
 ];

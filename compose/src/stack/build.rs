@@ -37,15 +37,15 @@ pub struct ServiceBuild {
     /// Whether to skip the build if the image exists locally or in its registry (`pull_policy`).
     pub only_missing: bool,
     /// Location of the `build:` section.
-    place: Diagnostic,
+    location: Diagnostic,
 }
 
 impl ServiceBuild {
     /// Creates a diagnostic that points at the `build:` section.
     #[must_use]
     pub fn diagnostic(&self, rule: impl Display) -> Diagnostic {
-        let message = format!("{}: {rule}", self.place.message);
-        Diagnostic { message, ..self.place.clone() }
+        let message = format!("{}: {rule}", self.location.message);
+        Diagnostic { message, ..self.location.clone() }
     }
 
     /// Returns the services whose images this build uses as additional contexts.
@@ -66,21 +66,22 @@ pub(super) fn read(
     for (index, service) in services.iter().enumerate() {
         let Some(node) = nodes.get(service.name.as_str()) else { continue };
         if let Some(build) = node.get("build").filter(|build| build.as_map().is_some()) {
-            builds.push(one(project, (index, service), node, build, log));
+            builds.push(read_build(project, (index, service), node, build, log));
         }
     }
     let edges: Edges<'_> =
         builds.iter().map(|build| (build.name.as_str(), build.bases())).collect();
     for cycle in cycles(&edges) {
-        let (way, first) = (cycle.join(" -> "), cycle.first().copied().unwrap_or_default());
-        let place = nodes.get(first).and_then(|node| node.get("build")).map(|build| build.place);
-        let rule = format!("build dependency cycle detected: {way} -> {first}");
-        log.error(place.unwrap_or_default(), format!("services.{first}.build: {rule}"));
+        let (chain, first) = (cycle.join(" -> "), cycle.first().copied().unwrap_or_default());
+        let location =
+            nodes.get(first).and_then(|node| node.get("build")).map(|build| build.location);
+        let rule = format!("build dependency cycle detected: {chain} -> {first}");
+        log.error(location.unwrap_or_default(), format!("services.{first}.build: {rule}"));
     }
     builds
 }
 
-fn one(
+fn read_build(
     project: &Project,
     (index, service): (usize, &StackService),
     node: &Node,
@@ -88,15 +89,15 @@ fn one(
     log: &mut Log,
 ) -> ServiceBuild {
     let at = format!("services.{}.build", service.name);
-    let place = log.diagnostic(build.place, at.clone());
-    let mut section = Section::of(&at, build);
+    let location = log.diagnostic(build.location, at.clone());
+    let mut section = Section::new(&at, build);
     for (key, rule) in [
         ("provenance", "attestations are not generated; see the image history for the build steps"),
         ("sbom", "attestations are not generated"),
     ] {
-        match section.place_of(key).and(build.text_of(key)) {
+        match section.location_of(key).and(build.text_of(key)) {
             Some("" | "false") => section.ignore(&[key]),
-            _ => section.idle(key, rule, log),
+            _ => section.warn_no_effect(key, rule, log),
         }
     }
     section.parsed("isolation", log, |text| match text {
@@ -150,7 +151,7 @@ fn one(
         secret_files,
         ssh: section.texts("ssh").iter().map(|text| ssh(text)).collect(),
         only_missing: !matches!(node.text_of("pull_policy"), None | Some("" | "build" | "never")),
-        place,
+        location,
     };
     section.finish(log);
     read
@@ -163,9 +164,9 @@ fn image(node: &Node, service: &StackService, log: &mut Log) -> String {
     let name = name.collect::<String>();
     if let Some(node) = node.get("image").filter(|_| name.contains('@')) {
         let rule = "cannot contain a digest when the image is built; remove the digest";
-        log.error(node.place, format!("services.{}.image: {rule}", service.name));
+        log.error(node.location, format!("services.{}.image: {rule}", service.name));
     }
-    image_name::tagged(&name)
+    image_name::with_default_tag(&name)
 }
 
 /// Validates the network mode for `RUN` steps. The project's networks are not available to builds.
@@ -178,12 +179,12 @@ fn network(text: &str) -> Result<String, ValueError> {
 
 /// Returns the target platforms: `build.platforms`, or else the service's `platform`.
 fn platforms(section: &mut Section<'_>, service: &Node, log: &mut Log) -> Vec<Platform> {
-    let path = section.at("platforms");
+    let path = section.key_path("platforms");
     let mut platforms = Vec::new();
     for item in section.items("platforms") {
         match platform(item.as_text().unwrap_or_default()) {
             Ok(platform) => platforms.push(platform),
-            Err(rule) => log.error(item.place, format!("{path}: {rule}")),
+            Err(rule) => log.error(item.location, format!("{path}: {rule}")),
         }
     }
     if platforms.is_empty() {
@@ -205,11 +206,11 @@ fn secrets(
     section: &mut Section<'_>,
     log: &mut Log,
 ) -> (Vec<BuildSecret>, Vec<(String, String)>) {
-    let (path, mut secrets, mut files) = (section.at("secrets"), Vec::new(), Vec::new());
+    let (path, mut secrets, mut files) = (section.key_path("secrets"), Vec::new(), Vec::new());
     for item in section.items("secrets") {
-        let mut own = Section::of(&path, item);
+        let mut own = Section::new(&path, item);
         for key in ["uid", "gid", "mode"] {
-            own.idle(key, "set it on RUN --mount=type=secret in the Dockerfile", log);
+            own.warn_no_effect(key, "set it on RUN --mount=type=secret in the Dockerfile", log);
         }
         let source = own.text("source").unwrap_or_default();
         let id = own.text("target").unwrap_or_else(|| source.clone());
@@ -219,14 +220,14 @@ fn secrets(
             continue;
         };
         let variable = secret.text_of("environment");
-        let variable = variable.and_then(|name| project.environments.of(secret).get(name));
+        let variable = variable.and_then(|name| project.environments.for_node(secret).get(name));
         match (secret.text_of("file"), variable.map(String::as_str).or(secret.text_of("content"))) {
             (Some(file), _) => files.push((id, file.to_owned())),
             (None, Some(data)) => secrets.push(BuildSecret { id, data: data.into() }),
             _ if secret.is_true("external") => {
                 let rule = "external secrets are not available to builds; use a file or environment \
                      secret";
-                log.error(item.place, format!("{path}: {source:?}: {rule}"));
+                log.error(item.location, format!("{path}: {source:?}: {rule}"));
             }
             _ => {}
         }

@@ -7,68 +7,73 @@ use crate::mapping_reader::Section;
 
 /// Validates the driver options and returns the requested MTU, or 0 if none is set.
 pub(super) fn mtu(network: &mut Section<'_>, has_ipv6: bool, log: &mut Log) -> u32 {
-    let at = network.at("driver_opts");
-    let mut asked = 0;
+    let at = network.key_path("driver_opts");
+    let mut requested = 0;
     for (key, value) in network.pairs("driver_opts") {
         let (path, value) = (format!("{at}.{}", key.name), value.unwrap_or_default());
-        if let Some(option) = key.name.strip_prefix(OF_BRIDGES) {
-            match of_bridge(option, value) {
-                Bearing::Usual => continue,
-                Bearing::Idle(rule) => {
-                    log.warn(key.place, format!("{path}: has no effect: {rule}"));
+        if let Some(option) = key.name.strip_prefix(BRIDGE_OPTION_PREFIX) {
+            match bridge_option_support(option, value) {
+                OptionSupport::Default => continue,
+                OptionSupport::Ignored(rule) => {
+                    log.warn(key.location, format!("{path}: has no effect: {rule}"));
                     continue;
                 }
-                Bearing::Refused(rule) => {
-                    log.error(key.place, format!("{path}: {rule}"));
+                OptionSupport::Unsupported(rule) => {
+                    log.error(key.location, format!("{path}: {rule}"));
                     continue;
                 }
-                Bearing::Unknown => {}
+                OptionSupport::Unknown => {}
             }
         }
-        match mtu::of_option(&key.name, value, has_ipv6) {
-            Ok(mtu) if asked != 0 && asked != mtu => {
-                log.error(key.place, format!("{path}: another option already sets the MTU to {asked}"));
+        match mtu::from_option(&key.name, value, has_ipv6) {
+            Ok(mtu) if requested != 0 && requested != mtu => {
+                log.error(
+                    key.location,
+                    format!("{path}: another option already sets the MTU to {requested}"),
+                );
             }
-            Ok(mtu) => asked = mtu,
+            Ok(mtu) => requested = mtu,
             Err(error @ MtuError::Unknown { .. }) => {
-                log.error(key.place, format!("{at}: {error}"));
+                log.error(key.location, format!("{at}: {error}"));
             }
-            Err(error) => log.error(key.place, format!("{path}: {error}")),
+            Err(error) => log.error(key.location, format!("{path}: {error}")),
         }
     }
-    asked
+    requested
 }
 
 /// Prefix of Docker's bridge options (Docker docs, "Bridge network driver").
-const OF_BRIDGES: &str = "com.docker.network.bridge.";
+const BRIDGE_OPTION_PREFIX: &str = "com.docker.network.bridge.";
 
 /// How a Docker bridge option is handled, given that Shoal networks have no bridge.
-enum Bearing {
+enum OptionSupport {
     /// The option matches the default behavior.
-    Usual,
+    Default,
     /// The option is ignored with this warning.
-    Idle(&'static str),
+    Ignored(&'static str),
     /// The option is rejected with this error.
-    Refused(&'static str),
+    Unsupported(&'static str),
     Unknown,
 }
 
-fn of_bridge(option: &str, value: &str) -> Bearing {
+fn bridge_option_support(option: &str, value: &str) -> OptionSupport {
     let is_on = ["true", "1"].contains(&value);
     match option {
-        "name" => {
-            Bearing::Idle("networks have no bridge interface; match on the subnet in host firewall rules")
-        }
-        "enable_icc" | "enable_ip_masquerade" if is_on => Bearing::Usual,
-        "enable_icc" => {
-            Bearing::Refused("traffic between containers on one network cannot be disabled; use separate \
-                 networks")
-        }
+        "name" => OptionSupport::Ignored(
+            "networks have no bridge interface; match on the subnet in host firewall rules",
+        ),
+        "enable_icc" | "enable_ip_masquerade" if is_on => OptionSupport::Default,
+        "enable_icc" => OptionSupport::Unsupported(
+            "traffic between containers on one network cannot be disabled; use separate \
+                 networks",
+        ),
         "enable_ip_masquerade" => {
-            Bearing::Refused("masquerading cannot be disabled; remove this option")
+            OptionSupport::Unsupported("masquerading cannot be disabled; remove this option")
         }
-        "host_binding_ipv4" if ["", "0.0.0.0"].contains(&value) => Bearing::Usual,
-        "host_binding_ipv4" => Bearing::Refused("not supported; set the host IP on each published port instead"),
-        _ => Bearing::Unknown,
+        "host_binding_ipv4" if ["", "0.0.0.0"].contains(&value) => OptionSupport::Default,
+        "host_binding_ipv4" => OptionSupport::Unsupported(
+            "not supported; set the host IP on each published port instead",
+        ),
+        _ => OptionSupport::Unknown,
     }
 }

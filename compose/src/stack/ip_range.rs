@@ -5,21 +5,21 @@ use shoal_proto::v1::NetworkSpec;
 
 use crate::diagnostic::Log;
 use crate::mapping_reader::Section;
-use crate::tree::Place;
+use crate::tree::SourceLocation;
 
 /// The unvalidated `ip_range` and `aux_addresses` values.
-pub(super) struct Given {
-    range: Option<(Place, String)>,
-    auxiliary: Vec<(Place, String, String)>,
+pub(super) struct RangeOptions {
+    range: Option<(SourceLocation, String)>,
+    auxiliary: Vec<(SourceLocation, String, String)>,
     path: String,
 }
 
-impl Given {
+impl RangeOptions {
     pub(super) fn read(entry: &mut Section<'_>) -> Self {
-        let range = entry.place_of("ip_range").zip(entry.text("ip_range"));
+        let range = entry.location_of("ip_range").zip(entry.text("ip_range"));
         let path = entry.path().to_owned();
         let auxiliary = entry.pairs("aux_addresses").map(|(key, address)| {
-            (key.place, key.name.clone(), address.unwrap_or_default().to_owned())
+            (key.location, key.name.clone(), address.unwrap_or_default().to_owned())
         });
         Self { range, auxiliary: auxiliary.collect(), path }
     }
@@ -29,9 +29,9 @@ impl Given {
     pub(super) fn apply(self, spec: &mut NetworkSpec, log: &mut Log) {
         let Self { range, auxiliary, path } = self;
         if let Some((place, text)) = range {
-            let with = NetworkSpec { ip_range: text, ..spec.clone() };
-            match ip_range::range(&with) {
-                Ok(_) => *spec = with,
+            let updated = NetworkSpec { ip_range: text, ..spec.clone() };
+            match ip_range::range(&updated) {
+                Ok(_) => *spec = updated,
                 Err(error) => log.error(place, format!("{path}.ip_range: {error}")),
             }
         }

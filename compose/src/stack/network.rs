@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{Ipv4Net, Ipv6Net};
-use shoal_proto::net::dual_stack::{self, DualStackError, Pairs};
+use shoal_proto::net::dual_stack::{self, AddressPairs, DualStackError};
 use shoal_proto::net::host_address;
 use shoal_proto::v1::{AddressPair, NetworkSpec, StackNetwork, StackService};
 
@@ -12,44 +12,45 @@ use super::{driver_opts, ip_range};
 use crate::Project;
 use crate::diagnostic::Log;
 use crate::mapping_reader::Section;
-use crate::tree::{Key, Node, Place};
+use crate::tree::{Key, Node, SourceLocation};
 
 /// Returns the non-external networks, keyed as in the compose file.
-pub(super) fn own(networks: &[StackNetwork]) -> BTreeMap<String, NetworkSpec> {
+pub(super) fn owned_networks(networks: &[StackNetwork]) -> BTreeMap<String, NetworkSpec> {
     let own = networks.iter().filter(|network| !network.external);
     own.filter_map(|network| Some((network.key.clone(), network.spec.clone()?))).collect()
 }
 
 /// Returns a network's IPv4 and IPv6 subnets if both are set.
 pub(crate) fn ranges(spec: &NetworkSpec) -> Option<(Ipv4Net, Ipv6Net)> {
-    Some((spec.subnet.parse().ok()?, dual_stack::asked(spec).ok()??))
+    Some((spec.subnet.parse().ok()?, dual_stack::requested_subnet(spec).ok()??))
 }
 
 /// Records in each network the static IPv4/IPv6 address pairs that differ from the default mapping.
 /// Returns the first conflict and its network's key.
-pub(super) fn pair(
+pub(super) fn record_address_pairs(
     networks: &mut [StackNetwork],
     services: &[StackService],
 ) -> Option<(String, DualStackError)> {
     let tasks = services.iter().filter_map(|service| service.spec.as_ref()?.task.as_ref());
-    let mut asked: BTreeMap<&str, Vec<(Ipv4Addr, Ipv6Addr)>> = BTreeMap::new();
+    let mut requested: BTreeMap<&str, Vec<(Ipv4Addr, Ipv6Addr)>> = BTreeMap::new();
     for one in tasks.flat_map(|task| &task.networks).filter(|one| !one.address6.is_empty()) {
         if let (Ok(first), Ok(second)) = (one.address.parse(), one.address6.parse()) {
-            asked.entry(&one.network_id).or_default().push((first, second));
+            requested.entry(&one.network_id).or_default().push((first, second));
         }
     }
     for network in networks.iter_mut().filter(|network| !network.external) {
-        let Some(asked) = asked.get(network.key.as_str()) else { continue };
+        let Some(requested) = requested.get(network.key.as_str()) else { continue };
         let Some(spec) = &mut network.spec else { continue };
         let Some((subnet, subnet6)) = ranges(spec) else { continue };
         // Invalid addresses have already been reported.
-        let can_be = |address: IpAddr| host_address::check(spec, address).is_ok();
-        let pairs =
-            asked.iter().filter(|(one, two)| can_be((*one).into()) && can_be((*two).into()));
+        let is_valid = |address: IpAddr| host_address::check(spec, address).is_ok();
+        let pairs = requested
+            .iter()
+            .filter(|(one, two)| is_valid((*one).into()) && is_valid((*two).into()));
         let pairs = pairs.filter_map(|(one, two)| dual_stack::pair(subnet, subnet6, *one, *two));
         let pairs: Vec<AddressPair> = pairs.collect();
         spec.pairs.extend(pairs);
-        if let Err(error) = Pairs::of(spec) {
+        if let Err(error) = AddressPairs::from_spec(spec) {
             return Some((network.key.clone(), error));
         }
     }
@@ -57,19 +58,19 @@ pub(super) fn pair(
 }
 
 /// Returns the location and attribute path of the `ipv6_address` that caused `error`.
-pub(super) fn asker(
+pub(super) fn locate_error(
     project: &Project,
     network: &str,
     error: &DualStackError,
-) -> Option<(Place, String)> {
+) -> Option<(SourceLocation, String)> {
     let DualStackError::Pair { address, address6, .. } = error else { return None };
     project.services().find_map(|(key, service)| {
         let attached = service.get("networks")?.get(network)?;
-        let is = |name: &str, asked: &str| {
+        let is = |name: &str, requested: &str| {
             let own = attached.text_of(name).and_then(|text| text.parse::<IpAddr>().ok());
-            own.is_some_and(|own| own.to_string() == asked)
+            own.is_some_and(|own| own.to_string() == requested)
         };
-        let place = attached.get("ipv6_address")?.place;
+        let place = attached.get("ipv6_address")?.location;
         let path = format!("services.{}.networks.{network}.ipv6_address", key.name);
         (is("ipv4_address", address) && is("ipv6_address", address6)).then_some((place, path))
     })
@@ -80,7 +81,7 @@ pub(super) fn read<'a>(
     log: &mut Log,
 ) -> Vec<StackNetwork> {
     let read = networks.map(|(key, node)| {
-        let mut section = Section::of(&format!("networks.{}", key.name), node);
+        let mut section = Section::new(&format!("networks.{}", key.name), node);
         section.parsed("driver", log, |driver| match driver {
             "bridge" | "overlay" | "default" | "" => Ok(()),
             "macvlan" | "ipvlan" => {
@@ -110,8 +111,8 @@ pub(super) fn read<'a>(
         ipam(&mut section, &mut spec, log);
         let external = section.flag("external").unwrap_or(false);
         if section.flag("enable_ipv4") == Some(false) {
-            let path = section.at("enable_ipv4");
-            log.error(key.place, format!("{path}: a network without IPv4 is not supported yet"));
+            let path = section.key_path("enable_ipv4");
+            log.error(key.location, format!("{path}: a network without IPv4 is not supported yet"));
         }
         section.finish(log);
         StackNetwork { key: key.name.clone(), spec: Some(spec), external }
@@ -120,21 +121,21 @@ pub(super) fn read<'a>(
 }
 
 /// An `ipam.config` entry.
-struct Range {
-    place: Place,
-    subnet: Option<(Place, String)>,
-    gateway: Option<(Place, String)>,
-    given: ip_range::Given,
+struct IpamEntry {
+    place: SourceLocation,
+    subnet: Option<(SourceLocation, String)>,
+    gateway: Option<(SourceLocation, String)>,
+    options: ip_range::RangeOptions,
 }
 
-impl Range {
+impl IpamEntry {
     fn read(path: &str, node: &Node, log: &mut Log) -> Self {
-        let mut section = Section::of(path, node);
-        let mut text = |key| section.place_of(key).zip(section.text(key));
+        let mut section = Section::new(path, node);
+        let mut text = |key| section.location_of(key).zip(section.text(key));
         let (subnet, gateway) = (text("subnet"), text("gateway"));
-        let given = ip_range::Given::read(&mut section);
+        let options = ip_range::RangeOptions::read(&mut section);
         section.finish(log);
-        Self { place: node.place, subnet, gateway, given }
+        Self { place: node.location, subnet, gateway, options }
     }
 
     fn is_ipv6(&self) -> bool {
@@ -145,19 +146,19 @@ impl Range {
 
 /// Converts `ipam:`, allowing one IPv4 and one IPv6 subnet, as in Docker.
 fn ipam(section: &mut Section<'_>, spec: &mut NetworkSpec, log: &mut Log) {
-    let path = section.at("ipam");
-    let Some(mut ipam) = section.part("ipam") else { return };
+    let path = section.key_path("ipam");
+    let Some(mut ipam) = section.subsection("ipam") else { return };
     ipam.parsed("driver", log, |driver| match driver {
         "default" | "" => Ok(()),
         other => Err(format!("unsupported IPAM driver {other:?}; remove it to use the default")),
     });
-    ipam.refuse("options", "the default IPAM driver has no options; remove them", log);
+    ipam.reject("options", "the default IPAM driver has no options; remove them", log);
     let path = format!("{path}.config");
     let entries = ipam.items("config");
     ipam.finish(log);
     let (mut first, mut second) = (None, None);
     for node in entries {
-        let range = Range::read(&path, node, log);
+        let range = IpamEntry::read(&path, node, log);
         let (own, family) = match range.is_ipv6() {
             true => (&mut second, "IPv6"),
             false => (&mut first, "IPv4"),
@@ -171,14 +172,14 @@ fn ipam(section: &mut Section<'_>, spec: &mut NetworkSpec, log: &mut Log) {
     if let Some(range) = first {
         spec.subnet = range.subnet.map(|(_, text)| text).unwrap_or_default();
         spec.gateway = range.gateway.map(|(_, text)| text).unwrap_or_default();
-        range.given.apply(spec, log);
+        range.options.apply(spec, log);
     }
     if let Some(range) = second {
         ipv6(&path, range, spec, log);
     }
 }
 
-fn ipv6(path: &str, range: Range, spec: &mut NetworkSpec, log: &mut Log) {
+fn ipv6(path: &str, range: IpamEntry, spec: &mut NetworkSpec, log: &mut Log) {
     if !spec.enable_ipv6 {
         // Docker also ignores it.
         log.warn(range.place, format!("{path}: has no effect without enable_ipv6: true"));
@@ -186,12 +187,12 @@ fn ipv6(path: &str, range: Range, spec: &mut NetworkSpec, log: &mut Log) {
     }
     if let Some((place, text)) = range.subnet {
         spec.subnet6 = text;
-        if let Err(error) = dual_stack::asked(spec) {
+        if let Err(error) = dual_stack::requested_subnet(spec) {
             log.error(place, format!("{path}.subnet: {error}"));
             return;
         }
     }
-    range.given.apply(spec, log);
+    range.options.apply(spec, log);
     if let Some((place, gateway)) = range.gateway {
         match dual_stack::gateway_pair(spec, &gateway) {
             Ok(pair) => spec.pairs.extend(pair),

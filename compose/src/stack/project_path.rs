@@ -21,19 +21,19 @@ pub struct ProjectPath {
     /// Absolute source path.
     pub path: String,
     /// Location of the mount source in the compose file.
-    place: Diagnostic,
+    location: Diagnostic,
 }
 
 impl ProjectPath {
     /// Creates a diagnostic that points at the mount source.
     #[must_use]
     pub fn diagnostic(&self, rule: impl Display) -> Diagnostic {
-        let message = format!("{}: {rule}", self.place.message);
-        Diagnostic { message, ..self.place.clone() }
+        let message = format!("{}: {rule}", self.location.message);
+        Diagnostic { message, ..self.location.clone() }
     }
 }
 
-pub(crate) fn written(project: &Project) -> Vec<(String, String)> {
+pub(crate) fn writable_paths(project: &Project) -> Vec<(String, String)> {
     let path = |mount: &Node| {
         let source = mount.text_of("source")?;
         if mount.text_of("type")? == "bind" {
@@ -46,12 +46,12 @@ pub(crate) fn written(project: &Project) -> Vec<(String, String)> {
         // source matches no directory.
         upper.or(options.text_of("device")).map(str::to_owned)
     };
-    let with_part = |mount: &Node| {
-        let part = mount.get("volume").and_then(|volume| volume.text_of("subpath"));
-        let part = path(mount).zip(part).map(|(path, part)| format!("{path}/{part}"));
-        path(mount).into_iter().chain(part)
+    let with_subpath = |mount: &Node| {
+        let subpath = mount.get("volume").and_then(|volume| volume.text_of("subpath"));
+        let subpath = path(mount).zip(subpath).map(|(path, subpath)| format!("{path}/{subpath}"));
+        path(mount).into_iter().chain(subpath)
     };
-    let is_written = |mount: &&Node| {
+    let is_writable = |mount: &&Node| {
         let below = mount.get("bind").and_then(|bind| bind.text_of("recursive"));
         !mount.is_true("read_only") || below == Some("writable")
     };
@@ -59,7 +59,7 @@ pub(crate) fn written(project: &Project) -> Vec<(String, String)> {
     for (key, service) in project.services().chain(&project.inactive) {
         let mounts = service.get("volumes").map(Node::as_list).unwrap_or_default().iter();
         paths.extend(
-            mounts.filter(is_written).flat_map(with_part).map(|path| (path, key.name.clone())),
+            mounts.filter(is_writable).flat_map(with_subpath).map(|path| (path, key.name.clone())),
         );
     }
     paths
@@ -79,21 +79,21 @@ pub(super) fn read(project: &Project, services: &[StackService], log: &Log) -> V
                 service: index,
                 target: mount.text_of("target")?.to_owned(),
                 path: source.as_text()?.to_owned(),
-                place: log.diagnostic(source.place, message),
+                location: log.diagnostic(source.location, message),
             })
         }));
     }
-    paths.extend(taken_over(&paths, services));
+    paths.extend(inherited_paths(&paths, services));
     paths
 }
 
 /// Returns the project mounts that services inherit through `volumes_from`.
-fn taken_over(paths: &[ProjectPath], services: &[StackService]) -> Vec<ProjectPath> {
+fn inherited_paths(paths: &[ProjectPath], services: &[StackService]) -> Vec<ProjectPath> {
     let by_path: BTreeMap<&str, &ProjectPath> =
         paths.iter().map(|path| (path.path.as_str(), path)).collect();
     let own: BTreeSet<(usize, &str)> =
         paths.iter().map(|path| (path.service, path.target.as_str())).collect();
-    let mut taken = Vec::new();
+    let mut inherited = Vec::new();
     for (index, service) in services.iter().enumerate() {
         let task = service.spec.iter().flat_map(|spec| &spec.task);
         let mounts = task.flat_map(|task| &task.container).flat_map(|container| &container.mounts);
@@ -101,8 +101,8 @@ fn taken_over(paths: &[ProjectPath], services: &[StackService]) -> Vec<ProjectPa
         for mount in binds.filter(|mount| !own.contains(&(index, mount.target.as_str()))) {
             let path = by_path.get(mount.source.as_str()).map(|path| (*path).clone());
             let target = mount.target.clone();
-            taken.extend(path.map(|path| ProjectPath { service: index, target, ..path }));
+            inherited.extend(path.map(|path| ProjectPath { service: index, target, ..path }));
         }
     }
-    taken
+    inherited
 }

@@ -21,20 +21,20 @@ pub struct PayloadFile {
     /// Maximum file size in bytes.
     pub limit: usize,
     /// Location of the `file:` attribute.
-    place: Diagnostic,
+    location: Diagnostic,
 }
 
 impl PayloadFile {
     /// Creates a diagnostic that points at the `file:` attribute.
     #[must_use]
     pub fn diagnostic(&self, rule: impl Display) -> Diagnostic {
-        let message = format!("{}: {rule}", self.place.message);
-        Diagnostic { message, ..self.place.clone() }
+        let message = format!("{}: {rule}", self.location.message);
+        Diagnostic { message, ..self.location.clone() }
     }
 }
 
 /// A declared secret or config, which may be unused.
-pub(super) struct Declared {
+pub(super) struct DeclaredPayload {
     payload: StackPayload,
     file: Option<PayloadFile>,
 }
@@ -44,23 +44,23 @@ pub(super) fn read<'a>(
     kind: PayloadKind,
     payloads: impl Iterator<Item = (&'a Key, &'a Node)>,
     log: &mut Log,
-) -> Vec<Declared> {
+) -> Vec<DeclaredPayload> {
     let read = payloads.filter_map(|(key, node)| {
         let path = format!("{kind}s.{}", key.name);
         node.as_map()?;
         // The key is the default file name in the container.
         if matches!(key.name.as_str(), "." | "..") {
-            log.error(key.place, format!("{path}: is not a valid file name"));
+            log.error(key.location, format!("{path}: is not a valid file name"));
             return None;
         }
-        let environment = project.environments.of(node);
-        Some(declared(environment, kind, &key.name, Section::of(&path, node), log))
+        let environment = project.environments.for_node(node);
+        Some(declared(environment, kind, &key.name, Section::new(&path, node), log))
     });
     read.collect()
 }
 
 /// Maps compose keys to cluster-wide names.
-pub(super) fn names(declared: &[Declared]) -> BTreeMap<String, String> {
+pub(super) fn names(declared: &[DeclaredPayload]) -> BTreeMap<String, String> {
     let payloads = declared.iter().map(|declared| &declared.payload);
     payloads
         .map(|payload| {
@@ -71,8 +71,8 @@ pub(super) fn names(declared: &[Declared]) -> BTreeMap<String, String> {
 }
 
 /// Returns the secrets and configs that are used or external, with the files that hold their data.
-pub(super) fn kept(
-    declared: impl Iterator<Item = Declared>,
+pub(super) fn retain_used(
+    declared: impl Iterator<Item = DeclaredPayload>,
     services: &[StackService],
 ) -> (Vec<StackPayload>, Vec<PayloadFile>) {
     let used: BTreeSet<(PayloadKind, &str)> = services
@@ -82,7 +82,7 @@ pub(super) fn kept(
         .map(|reference| (reference.kind(), reference.payload_id.as_str()))
         .collect();
     let (mut payloads, mut files) = (Vec::new(), Vec::new());
-    for Declared { payload, file } in declared {
+    for DeclaredPayload { payload, file } in declared {
         let kind = payload.spec.as_ref().map(PayloadSpec::kind).unwrap_or_default();
         if payload.external || used.contains(&(kind, payload.key.as_str())) {
             files.extend(file.map(|file| PayloadFile { payload: payloads.len(), ..file }));
@@ -107,12 +107,12 @@ fn check(kind: PayloadKind, section: &Section<'_>, external: Option<bool>, log: 
     // If `external` is absent, project validation has already reported the missing source.
     if external == Some(false) && !SOURCES.into_iter().any(|key| section.has(key)) {
         let path = section.path();
-        log.error(section.place(), format!("{path}: has no data, and is not external"));
+        log.error(section.location(), format!("{path}: has no data, and is not external"));
     }
     for key in SOURCES.into_iter().chain(["labels", "template_driver"]) {
-        if let (Some(true), Some(place)) = (external, section.place_of(key)) {
+        if let (Some(true), Some(location)) = (external, section.location_of(key)) {
             let rule = format!("cannot be set on an external {kind}; remove it");
-            log.error(place, format!("{}: {rule}", section.at(key)));
+            log.error(location, format!("{}: {rule}", section.key_path(key)));
         }
     }
 }
@@ -123,7 +123,7 @@ fn declared(
     key: &str,
     mut section: Section<'_>,
     log: &mut Log,
-) -> Declared {
+) -> DeclaredPayload {
     let external = section.flag("external");
     check(kind, &section, external, log);
     let mut spec = PayloadSpec {
@@ -137,17 +137,19 @@ fn declared(
         other => Err(format!("unknown template driver {other:?}: expected golang")),
     });
     spec.is_template = driver.is_some();
-    let why = "drivers are not supported; use file or environment, or create the secret with ctl and \
+    let reason = "drivers are not supported; use file or environment, or create the secret with ctl and \
          declare it external";
-    ["driver", "driver_opts"].into_iter().for_each(|key| section.refuse(key, why, log));
+    ["driver", "driver_opts"].into_iter().for_each(|key| section.reject(key, reason, log));
     let data = data(environment, kind, &mut section, log);
     // Many entries can copy the same variable.
-    let data = data.filter(|data| log.admit(section.place(), weight_of(data.len())).is_some());
+    let data = data.filter(|data| log.charge(section.location(), weight_of(data.len())).is_some());
     let data = data.unwrap_or_default();
-    let place = section.place_of("file").map(|place| log.diagnostic(place, section.at("file")));
-    let file = place.zip(section.text("file"));
+    let location = section
+        .location_of("file")
+        .map(|location| log.diagnostic(location, section.key_path("file")));
+    let file = location.zip(section.text("file"));
     let file =
-        file.map(|(place, path)| PayloadFile { payload: 0, path, limit: limit(kind), place });
+        file.map(|(location, path)| PayloadFile { payload: 0, path, limit: limit(kind), location });
     section.finish(log);
     let payload = StackPayload {
         key: key.to_owned(),
@@ -155,7 +157,7 @@ fn declared(
         external: external.unwrap_or(false),
         data,
     };
-    Declared { payload, file }
+    DeclaredPayload { payload, file }
 }
 
 /// Returns the data from `environment:` or `content:`, if either is set.

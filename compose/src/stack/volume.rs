@@ -16,7 +16,7 @@ pub(super) fn read<'a>(
     log: &mut Log,
 ) -> Vec<(StackVolume, bool)> {
     let read = volumes.map(|(key, node)| {
-        let mut section = Section::of(&format!("volumes.{}", key.name), node);
+        let mut section = Section::new(&format!("volumes.{}", key.name), node);
         section.parsed("driver", log, |driver| match driver {
             "local" | "default" => Ok(()),
             other => Err(format!(
@@ -31,7 +31,7 @@ pub(super) fn read<'a>(
             key: key.name.clone(),
             name: section.text("name").unwrap_or_default(),
             external,
-            options: (!external).then_some(VolumeOptions { options, labels, labels_alone: false }),
+            options: (!external).then_some(VolumeOptions { options, labels, labels_only: false }),
         };
         let movable = section.flag("x-shoal-movable").unwrap_or(false);
         section.finish(log);
@@ -45,14 +45,14 @@ fn options<M: FromIterator<(String, String)>>(
     section: &mut Section<'_>,
     log: &mut Log,
 ) -> (M, Kind) {
-    let path = section.at("driver_opts");
-    let place = section.place_of("driver_opts").unwrap_or(section.place());
+    let path = section.key_path("driver_opts");
+    let place = section.location_of("driver_opts").unwrap_or(section.location());
     let mut options = BTreeMap::new();
     for (key, value) in section.pairs("driver_opts") {
         let value = value.unwrap_or_default().to_owned();
         let one = BTreeMap::from([(key.name.clone(), value.clone())]);
         if let Err(error @ VolumeOptionError::Unknown { .. }) = volume::source(&one) {
-            log.error(key.place, format!("{path}: {error}"));
+            log.error(key.location, format!("{path}: {error}"));
         } else {
             options.insert(key.name.clone(), value);
         }
@@ -61,7 +61,7 @@ fn options<M: FromIterator<(String, String)>>(
         Ok(source) => source.kind,
         Err(error) => {
             log.error(place, format!("{path}: {error}"));
-            Kind::Folder
+            Kind::Dir
         }
     };
     (options.into_iter().collect(), kind)

@@ -8,14 +8,14 @@ use crate::short_syntax::address;
 use crate::tree::{Node, Value};
 
 pub(super) fn image(_: &Checker<'_>, at: &str, service: &Node, log: &mut Log) {
-    let is_given = |name| match service.get(name).map(|node| &node.value) {
+    let is_set = |name| match service.get(name).map(|node| &node.value) {
         None => false,
         Some(Value::Text(text)) => !text.trim().is_empty(),
         Some(_) => true,
     };
-    if service.value != Value::Wrong && !["image", "build", "provider"].into_iter().any(is_given) {
+    if service.value != Value::Invalid && !["image", "build", "provider"].into_iter().any(is_set) {
         let rule = "is missing; a service needs an image";
-        log.error(service.place, format!("{at}.image: {rule}"));
+        log.error(service.location, format!("{at}.image: {rule}"));
     }
 }
 
@@ -24,12 +24,15 @@ pub(super) fn build(checker: &Checker<'_>, at: &str, service: &Node, log: &mut L
     let at = format!("{at}.build");
     let file = build.text_of("dockerfile").filter(|name| !name.is_empty());
     if let (Some(inline), Some(_)) = (build.get("dockerfile_inline"), file) {
-        log.error(inline.place, format!("{at}.dockerfile_inline: cannot be combined with dockerfile"));
+        log.error(
+            inline.location,
+            format!("{at}.dockerfile_inline: cannot be combined with dockerfile"),
+        );
     }
     for key in build.get("ssh").map(Node::as_list).unwrap_or_default() {
         if let Some(name) = key.as_text().filter(|name| !name.contains(": ") && *name != "default")
         {
-            log.error(key.place, format!("{at}.ssh: {name:?} needs a path, as in {name}=./key"));
+            log.error(key.location, format!("{at}.ssh: {name:?} needs a path, as in {name}=./key"));
         }
     }
     let platforms = build.get("platforms").map(Node::as_list).unwrap_or_default();
@@ -37,17 +40,20 @@ pub(super) fn build(checker: &Checker<'_>, at: &str, service: &Node, log: &mut L
         && !platforms.is_empty()
         && !platforms.iter().any(|own| own.as_text() == Some(platform))
     {
-        log.error(build.place, format!("{at}.platforms: must include the service's platform, {platform}"));
+        log.error(
+            build.location,
+            format!("{at}.platforms: must include the service's platform, {platform}"),
+        );
     }
     let contexts = build.get("additional_contexts").and_then(Node::as_map).into_iter().flatten();
     for (_, context) in contexts {
         let other = context.as_text().and_then(|text| text.strip_prefix("service:"));
-        let services = checker.all("services");
+        let services = checker.section("services");
         if let Some(other) = other
             && services.and_then(|all| all.get(other)).and_then(|it| it.get("build")).is_none()
         {
             let rule = format!("{other:?} is not a service with a build section");
-            log.error(context.place, format!("{at}.additional_contexts: {rule}"));
+            log.error(context.location, format!("{at}.additional_contexts: {rule}"));
         }
     }
 }
@@ -58,12 +64,12 @@ pub(super) fn network_mode(_: &Checker<'_>, at: &str, service: &Node, log: &mut 
         && networks.is_some_and(|networks| !networks.is_empty())
     {
         let rule = "cannot be combined with networks; remove one of them";
-        log.error(mode.place, format!("{at}.network_mode: {rule}"));
+        log.error(mode.location, format!("{at}.network_mode: {rule}"));
     }
 }
 
 /// Legacy service attributes and the paths of their equivalents under `deploy`.
-const AMOUNTS: [(&str, &[&str]); 5] = [
+const LEGACY_ATTRIBUTES: [(&str, &[&str]); 5] = [
     ("scale", &["replicas"]),
     ("cpus", &["resources", "limits", "cpus"]),
     ("mem_limit", &["resources", "limits", "memory"]),
@@ -71,10 +77,10 @@ const AMOUNTS: [(&str, &[&str]); 5] = [
     ("mem_reservation", &["resources", "reservations", "memory"]),
 ];
 
-pub(super) fn amounts(_: &Checker<'_>, at: &str, service: &Node, log: &mut Log) {
-    for (name, way) in AMOUNTS {
+pub(super) fn legacy_attributes(_: &Checker<'_>, at: &str, service: &Node, log: &mut Log) {
+    for (name, path) in LEGACY_ATTRIBUTES {
         let deploy = service.get("deploy");
-        let other = way.iter().fold(deploy, |node, name| node.and_then(|node| node.get(name)));
+        let other = path.iter().fold(deploy, |node, name| node.and_then(|node| node.get(name)));
         let (Some(own), Some(other)) = (service.get(name), other) else { continue };
         // A limit of 0 means unset, but `scale: 0` means zero containers.
         let number = |node: &Node| {
@@ -82,9 +88,9 @@ pub(super) fn amounts(_: &Checker<'_>, at: &str, service: &Node, log: &mut Log) 
             number.filter(|number| *number != 0.0 || name == "scale")
         };
         if number(own).zip(number(other)).is_some_and(|(own, other)| own != other) {
-            let way = way.join(".");
-            let rule = format!("conflicts with deploy.{way}; remove one of them");
-            log.error(own.place, format!("{at}.{name}: {rule}"));
+            let path = path.join(".");
+            let rule = format!("conflicts with deploy.{path}; remove one of them");
+            log.error(own.location, format!("{at}.{name}: {rule}"));
         }
     }
 }
@@ -94,10 +100,9 @@ pub(super) fn container_name(_: &Checker<'_>, at: &str, service: &Node, log: &mu
     let replicas = service.get("deploy").and_then(|deploy| deploy.text_of("replicas"));
     let count = service.text_of("scale").or(replicas).and_then(|text| text.parse::<i64>().ok());
     if count.is_some_and(|count| count > 1) {
-        let rule =
-            "cannot be set with multiple replicas; remove it to use the names SERVICE.1, \
+        let rule = "cannot be set with multiple replicas; remove it to use the names SERVICE.1, \
              SERVICE.2, etc.";
-        log.error(name.place, format!("{at}.container_name: {rule}"));
+        log.error(name.location, format!("{at}.container_name: {rule}"));
     }
 }
 
@@ -110,13 +115,13 @@ pub(super) fn mounts(_: &Checker<'_>, at: &str, service: &Node, log: &mut Log) {
             if let Some(size) =
                 size.filter(|size| size.as_text().is_some_and(|it| it.starts_with('-')))
             {
-                log.error(size.place, format!("{at}.volumes.tmpfs.size: must not be negative"));
+                log.error(size.location, format!("{at}.volumes.tmpfs.size: must not be negative"));
             }
             let text = mount.as_text().map(|text| text.split(':').next().unwrap_or(text));
             let Some(target) = text.or_else(|| mount.text_of("target")) else { continue };
             if let Some(other) = seen.insert(target, name) {
                 let rule = format!("duplicate mount target {target:?}, already used in {other}");
-                log.error(mount.place, format!("{at}.{name}: {rule}"));
+                log.error(mount.location, format!("{at}.{name}: {rule}"));
             }
         }
     }
@@ -128,7 +133,7 @@ pub(super) fn watch(_: &Checker<'_>, at: &str, service: &Node, log: &mut Log) {
         let Some(action) = one.text_of("action") else { continue };
         if one.get("target").is_none() && !matches!(action, "rebuild" | "restart") {
             let rule = format!("is missing; {action} needs a path in the container");
-            log.error(one.place, format!("{at}.develop.watch.target: {rule}"));
+            log.error(one.location, format!("{at}.develop.watch.target: {rule}"));
         }
     }
 }
@@ -138,26 +143,26 @@ pub(super) fn health_test(_: &Checker<'_>, at: &str, service: &Node, log: &mut L
     let words: Vec<&str> = test.as_list().iter().filter_map(Node::as_text).collect();
     if !matches!(words[..], [] | ["CMD" | "CMD-SHELL" | "NONE", ..]) {
         let rule = "expected [\"CMD\", COMMAND…], [\"CMD-SHELL\", LINE], [\"NONE\"] or a string";
-        log.error(test.place, format!("{at}.healthcheck.test: {rule}"));
+        log.error(test.location, format!("{at}.healthcheck.test: {rule}"));
     }
 }
 
 /// Validates device requests in `gpus` and `deploy.resources.reservations.devices`.
 pub(super) fn devices(_: &Checker<'_>, at: &str, service: &Node, log: &mut Log) {
-    let way = ["deploy", "resources", "reservations", "devices"];
-    let reserved = way.iter().try_fold(service, |node, name| node.get(name));
+    let path = ["deploy", "resources", "reservations", "devices"];
+    let reserved = path.iter().try_fold(service, |node, name| node.get(name));
     for (at, devices, needs) in [
-        (format!("{at}.{}", way.join(".")), reserved, true),
+        (format!("{at}.{}", path.join(".")), reserved, true),
         (format!("{at}.gpus"), service.get("gpus"), false),
     ] {
         for device in devices.map(Node::as_list).unwrap_or_default() {
             if needs && device.get("capabilities").is_none() {
                 let rule = "is missing; expected a list of device capabilities, such as [gpu]";
-                log.error(device.place, format!("{at}.capabilities: {rule}"));
+                log.error(device.location, format!("{at}.capabilities: {rule}"));
             }
             if let (Some(count), Some(_)) = (device.get("count"), device.get("device_ids")) {
                 let rule = "cannot be combined with device_ids; remove one of them";
-                log.error(count.place, format!("{at}.count: {rule}"));
+                log.error(count.location, format!("{at}.count: {rule}"));
             }
         }
     }
@@ -168,7 +173,7 @@ pub(super) fn host_ip(_: &Checker<'_>, at: &str, service: &Node, log: &mut Log) 
         let Some(node) = port.get("host_ip") else { continue };
         let text = node.as_text().unwrap_or_default();
         if address(text).is_err() {
-            log.error(node.place, format!("{at}.ports.host_ip: invalid IP address {text:?}"));
+            log.error(node.location, format!("{at}.ports.host_ip: invalid IP address {text:?}"));
         }
     }
 }

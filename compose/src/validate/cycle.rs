@@ -11,7 +11,7 @@ pub(crate) type Edges<'a> = BTreeMap<&'a str, Vec<&'a str>>;
 
 /// Reports each dependency cycle at its alphabetically first service.
 pub(super) fn check(checker: &Checker<'_>, log: &mut Log) {
-    let services = checker.all("services").into_iter().flatten();
+    let services = checker.section("services").into_iter().flatten();
     let edges: Edges<'_> = services
         .map(|(key, service)| {
             let others = service.get("depends_on").and_then(Node::as_map).into_iter().flatten();
@@ -19,10 +19,10 @@ pub(super) fn check(checker: &Checker<'_>, log: &mut Log) {
         })
         .collect();
     for cycle in cycles(&edges) {
-        let (way, first) = (cycle.join(" -> "), cycle.first().copied().unwrap_or_default());
-        let place = checker.all("services").and_then(|all| all.get_key_value(first));
-        let place = place.map(|(key, _)| key.place).unwrap_or_default();
-        log.error(place, format!("dependency cycle detected: {way} -> {first}"));
+        let (path, first) = (cycle.join(" -> "), cycle.first().copied().unwrap_or_default());
+        let place = checker.section("services").and_then(|all| all.get_key_value(first));
+        let place = place.map(|(key, _)| key.location).unwrap_or_default();
+        log.error(place, format!("dependency cycle detected: {path} -> {first}"));
     }
 }
 
@@ -35,28 +35,28 @@ pub(crate) fn cycles<'a>(edges: &Edges<'a>) -> Vec<Vec<&'a str>> {
         if !seen.insert(start) {
             continue;
         }
-        let mut way = vec![(start, next(start))];
-        let mut on_way = BTreeSet::from([start]);
-        while let Some((name, rest)) = way.last_mut() {
+        let mut path = vec![(start, next(start))];
+        let mut on_path = BTreeSet::from([start]);
+        while let Some((name, rest)) = path.last_mut() {
             match rest.next() {
-                Some(&other) if on_way.contains(other) => {
-                    let circle =
-                        way.iter().map(|(name, _)| *name).skip_while(|name| *name != other);
-                    let mut circle: Vec<&str> = circle.collect();
-                    let first = circle.iter().min().copied();
-                    let first = circle.iter().position(|it| Some(*it) == first);
-                    circle.rotate_left(first.unwrap_or(0));
-                    found.push(circle);
+                Some(&other) if on_path.contains(other) => {
+                    let cycle =
+                        path.iter().map(|(name, _)| *name).skip_while(|name| *name != other);
+                    let mut cycle: Vec<&str> = cycle.collect();
+                    let first = cycle.iter().min().copied();
+                    let first = cycle.iter().position(|it| Some(*it) == first);
+                    cycle.rotate_left(first.unwrap_or(0));
+                    found.push(cycle);
                 }
                 Some(&other) => {
                     if seen.insert(other) {
-                        on_way.insert(other);
-                        way.push((other, next(other)));
+                        on_path.insert(other);
+                        path.push((other, next(other)));
                     }
                 }
                 None => {
-                    on_way.remove(*name);
-                    way.pop();
+                    on_path.remove(*name);
+                    path.pop();
                 }
             }
         }

@@ -1,47 +1,61 @@
 //! Checks that everything a service references is defined.
 
-use super::{Checker, unknown};
+use super::{Checker, report_undefined};
 use crate::diagnostic::Log;
-use crate::tree::{Node, Place};
+use crate::tree::{Node, SourceLocation};
 
 /// Attributes that can share a namespace with another service.
 const NAMESPACES: [&str; 4] = ["network_mode", "ipc", "pid", "uts"];
 
 /// Returns `NAME` if the attribute `namespace` is set to `service:NAME`.
-fn shared<'a>(service: &'a Node, namespace: &str) -> Option<&'a str> {
+fn namespace_owner<'a>(service: &'a Node, namespace: &str) -> Option<&'a str> {
     service.text_of(namespace)?.strip_prefix("service:")
 }
 
 /// Returns the name and location of the attribute that creates an implicit dependency on `other`.
-fn naming(service: &Node, other: &str) -> Option<(&'static str, Place)> {
-    let is_shared = |name: &&str| shared(service, name) == Some(other);
+fn implicit_dependency(service: &Node, other: &str) -> Option<(&'static str, SourceLocation)> {
+    let is_shared = |name: &&str| namespace_owner(service, name) == Some(other);
     let namespace = NAMESPACES.into_iter().find(is_shared);
     let listed = |name: &'static str| {
-        let is_it =
+        let is_match =
             |item: &&Node| item.as_text().and_then(|text| text.split(':').next()) == Some(other);
-        Some((name, service.get(name)?.as_list().iter().find(is_it)?.place))
+        Some((name, service.get(name)?.as_list().iter().find(is_match)?.location))
     };
-    let namespace = namespace.and_then(|name| Some((name, service.get(name)?.place)));
+    let namespace = namespace.and_then(|name| Some((name, service.get(name)?.location)));
     namespace.or_else(|| listed("links")).or_else(|| listed("volumes_from"))
 }
 
 /// Reports a reference to a service that is undefined or whose profiles are inactive.
-fn absent(checker: &Checker<'_>, place: Place, at: &str, name: &str, log: &mut Log) {
+fn report_missing_service(
+    checker: &Checker<'_>,
+    location: SourceLocation,
+    at: &str,
+    name: &str,
+    log: &mut Log,
+) {
     let Some(other) = checker.inactive.get(name) else {
-        return unknown(log, place, at, ("service", name), checker.names("services"), "");
+        return report_undefined(
+            log,
+            location,
+            at,
+            ("service", name),
+            checker.names("services"),
+            "",
+        );
     };
     let profiles = other.get("profiles").map(Node::as_list).unwrap_or_default().iter();
     let profiles: Vec<&str> = profiles.filter_map(Node::as_text).collect();
     let rule = format!("is disabled; enable it with --profile {}", profiles.join(" or "));
-    log.error(place, format!("{at}: {name:?} {rule}"));
+    log.error(location, format!("{at}: {name:?} {rule}"));
 }
 
 pub(super) fn dependencies(checker: &Checker<'_>, at: &str, service: &Node, log: &mut Log) {
     let dependencies = service.get("depends_on").and_then(Node::as_map).into_iter().flatten();
     for (key, dependency) in dependencies {
         if !checker.has("services", &key.name) && dependency.is_true("required") {
-            let (name, place) = naming(service, &key.name).unwrap_or(("depends_on", key.place));
-            absent(checker, place, &format!("{at}.{name}"), &key.name, log);
+            let (name, location) =
+                implicit_dependency(service, &key.name).unwrap_or(("depends_on", key.location));
+            report_missing_service(checker, location, &format!("{at}.{name}"), &key.name, log);
         }
     }
 }
@@ -49,11 +63,11 @@ pub(super) fn dependencies(checker: &Checker<'_>, at: &str, service: &Node, log:
 /// Checks `service:NAME` references in `network_mode`, `ipc`, `pid` and `uts`.
 pub(super) fn namespace(checker: &Checker<'_>, at: &str, service: &Node, log: &mut Log) {
     for name in NAMESPACES {
-        let (Some(node), Some(other)) = (service.get(name), shared(service, name)) else {
+        let (Some(node), Some(other)) = (service.get(name), namespace_owner(service, name)) else {
             continue;
         };
         if !checker.has("services", other) {
-            absent(checker, node.place, &format!("{at}.{name}"), other, log);
+            report_missing_service(checker, node.location, &format!("{at}.{name}"), other, log);
         }
     }
 }
@@ -63,7 +77,14 @@ pub(super) fn networks(checker: &Checker<'_>, at: &str, service: &Node, log: &mu
         if !checker.has("networks", &key.name) {
             let rule = "declare it under networks: at the top level";
             let known = checker.names("networks").filter(|name| *name != "default");
-            unknown(log, key.place, &format!("{at}.networks"), ("network", &key.name), known, rule);
+            report_undefined(
+                log,
+                key.location,
+                &format!("{at}.networks"),
+                ("network", &key.name),
+                known,
+                rule,
+            );
         }
     }
 }
@@ -78,7 +99,14 @@ pub(super) fn volumes(checker: &Checker<'_>, at: &str, service: &Node, log: &mut
         if !checker.has("volumes", source) {
             let rule = "declare it under volumes: at the top level, or begin a path with ./";
             let known = checker.names("volumes");
-            unknown(log, mount.place, &format!("{at}.volumes"), ("volume", source), known, rule);
+            report_undefined(
+                log,
+                mount.location,
+                &format!("{at}.volumes"),
+                ("volume", source),
+                known,
+                rule,
+            );
         }
     }
 }
@@ -101,7 +129,7 @@ pub(super) fn payloads(checker: &Checker<'_>, at: &str, service: &Node, log: &mu
             let rule = format!("declare it under {kind}: at the top level");
             let what = (kind.trim_end_matches('s'), name);
             let at = format!("{at}.{kind}");
-            unknown(log, source.place, &at, what, checker.names(kind), &rule);
+            report_undefined(log, source.location, &at, what, checker.names(kind), &rule);
         }
     }
 }
@@ -111,7 +139,14 @@ pub(super) fn models(checker: &Checker<'_>, at: &str, service: &Node, log: &mut 
         if !checker.has("models", &key.name) {
             let rule = "declare it under models: at the top level";
             let known = checker.names("models");
-            unknown(log, key.place, &format!("{at}.models"), ("model", &key.name), known, rule);
+            report_undefined(
+                log,
+                key.location,
+                &format!("{at}.models"),
+                ("model", &key.name),
+                known,
+                rule,
+            );
         }
     }
 }

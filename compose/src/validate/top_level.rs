@@ -9,7 +9,7 @@ use crate::tree::{Node, Value};
 const SOURCES: [&str; 3] = ["file", "environment", "content"];
 
 pub(super) fn check(checker: &Checker<'_>, log: &mut Log) {
-    for (key, volume) in checker.all("volumes").into_iter().flatten() {
+    for (key, volume) in checker.section("volumes").into_iter().flatten() {
         if volume.is_true("external") {
             external(&format!("volumes.{}", key.name), volume, log);
         }
@@ -18,8 +18,8 @@ pub(super) fn check(checker: &Checker<'_>, log: &mut Log) {
         ("secrets", "file, environment or external"),
         ("configs", "file, environment, content or external"),
     ] {
-        for (key, payload) in checker.all(kind).into_iter().flatten() {
-            if payload.value != Value::Wrong {
+        for (key, payload) in checker.section(kind).into_iter().flatten() {
+            if payload.value != Value::Invalid {
                 source(&format!("{kind}.{}", key.name), payload, all, log);
             }
         }
@@ -29,10 +29,10 @@ pub(super) fn check(checker: &Checker<'_>, log: &mut Log) {
 fn external(at: &str, volume: &Node, log: &mut Log) {
     for (key, node) in volume.as_map().into_iter().flatten() {
         let name = key.name.as_str();
-        let is_own = name.starts_with("x-") || matches!(name, "external" | "name");
-        if !is_own && !matches!(node.value, Value::Null | Value::Wrong) {
+        let is_allowed = name.starts_with("x-") || matches!(name, "external" | "name");
+        if !is_allowed && !matches!(node.value, Value::Null | Value::Invalid) {
             let rule = "cannot be set on an external volume; remove it";
-            log.error(node.place, format!("{at}.{name}: {rule}"));
+            log.error(node.location, format!("{at}.{name}: {rule}"));
         }
     }
 }
@@ -43,11 +43,14 @@ fn source(at: &str, payload: &Node, all: &str, log: &mut Log) {
     match sources[..] {
         // A driver supplies the data, or the resource is external.
         [] if payload.get("driver").or(payload.get("external")).is_some() => {}
-        [] => log.error(payload.place, format!("{at}: no source specified; expected {all}")),
+        [] => log.error(payload.location, format!("{at}: no source specified; expected {all}")),
         [_] => {}
         _ => {
             let several = sources.join(" and ");
-            log.error(payload.place, format!("{at}: {several} are mutually exclusive; set only one"));
+            log.error(
+                payload.location,
+                format!("{at}: {several} are mutually exclusive; set only one"),
+            );
         }
     }
 }

@@ -51,7 +51,10 @@ const DIFFERENCES: &[(&str, &[&str])] = &[
             "volumes /tmp:/${VAR:-default}/path",
         ],
     ),
-    ("volume names that cannot be declared are rejected", &["volumes a/b:/x", "volumes ${HOME}/x:/y"]),
+    (
+        "volume names that cannot be declared are rejected",
+        &["volumes a/b:/x", "volumes ${HOME}/x:/y"],
+    ),
     (
         "durations are unsigned, and surrounding spaces are ignored",
         &[
@@ -129,8 +132,8 @@ fn vectors_match_reference() {
             failures.push(format!("{name:?}: {found:?}, expected {expected:?}"));
         }
     };
-    for one in vectors(&files, "interpolation") {
-        let environment = match &one["env"] {
+    for case in vectors(&files, "interpolation") {
+        let environment = match &case["env"] {
             Value::String(_) => {
                 let all = &files[&format!("{ROOT}/vectors/interpolation.json")];
                 let all: Value = serde_json::from_slice(all).unwrap();
@@ -139,27 +142,27 @@ fn vectors_match_reference() {
             own => own.clone(),
         };
         let environment = serde_json::from_value(environment).unwrap();
-        let found = attribute("labels", &json!({"it": one["template"]}), &environment);
-        let expected = one["compose_go"].get("result").cloned();
+        let found = attribute("labels", &json!({"it": case["template"]}), &environment);
+        let expected = case["compose_go"].get("result").cloned();
         check(
             "interpolation",
-            &one["template"],
+            &case["template"],
             found.map(|labels| labels["it"].clone()),
             expected,
         );
     }
-    for one in vectors(&files, "dotenv") {
+    for case in vectors(&files, "dotenv") {
         let outside: BTreeMap<String, String> =
-            serde_json::from_value(one["lookup"].clone()).unwrap();
+            serde_json::from_value(case["lookup"].clone()).unwrap();
         let mut read = BTreeMap::new();
-        let text = one["source_text"].as_str().unwrap();
+        let text = case["source_text"].as_str().unwrap();
         let done = dotenv::parse(text, &mut read, &|name| outside.get(name).cloned());
-        let expected = one.get("result").cloned().map(|mut all| {
+        let expected = case.get("result").cloned().map(|mut all| {
             // The reference stores a bare name on the last line under an empty key.
             all.as_object_mut().unwrap().remove("");
             all
         });
-        check("dotenv", &one["source_text"], done.ok().map(|_| json!(read)), expected);
+        check("dotenv", &case["source_text"], done.ok().map(|_| json!(read)), expected);
     }
     for (vector, name, is_list) in [
         ("ports-short-syntax", "ports", true),
@@ -169,11 +172,11 @@ fn vectors_match_reference() {
         ("byte-sizes", "mem_limit", false),
         ("command-shell-words", "command", false),
     ] {
-        for one in vectors(&files, vector) {
-            let input = escaped(&one["input"]);
+        for case in vectors(&files, vector) {
+            let input = escaped(&case["input"]);
             let value = if is_list { json!([input]) } else { input };
             let mut found = attribute(name, &value, &none);
-            let mut expected = one.get("result").cloned();
+            let mut expected = case.get("result").cloned();
             match name {
                 "volumes" => {
                     found = found.map(|all| all[0].clone());
@@ -190,7 +193,7 @@ fn vectors_match_reference() {
                 }
                 _ => {}
             }
-            check(name, &one["input"], found, expected);
+            check(name, &case["input"], found, expected);
         }
     }
     assert!(count > 300, "{count} vectors");

@@ -9,7 +9,7 @@ use crate::ui::output;
 
 /// Runs `work` locally, or on every ready node if `is_all` is set. A failure on one node does not
 /// stop the others.
-pub(crate) async fn each(
+pub(crate) async fn for_each_node(
     client: &mut Client,
     is_all: bool,
     mut work: impl AsyncFnMut(&mut Client) -> anyhow::Result<ExitCode>,
@@ -28,15 +28,15 @@ pub(crate) async fn each(
         }
         // Use stderr so that stdout stays machine-readable.
         output::note(format!("{name}:"));
-        let done = match client.at(&node.id).await {
-            Ok(mut there) => work(&mut there).await,
+        let result = match client.for_node(&node.id).await {
+            Ok(mut remote) => work(&mut remote).await,
             Err(error) => Err(error.into()),
         };
-        match done {
-            Ok(done) if done == ExitCode::SUCCESS => {}
+        match result {
+            Ok(result) if result == ExitCode::SUCCESS => {}
             Ok(_) => code = ExitCode::FAILURE,
             Err(error) => {
-                output::complain(&error);
+                output::print_error(&error);
                 code = ExitCode::FAILURE;
             }
         }

@@ -6,8 +6,8 @@ use clap::{Arg, ArgAction, Command};
 
 /// Makes all boolean flags accept an optional value, and makes the last of a repeated option win.
 /// Generate help from the unmodified command, or every flag shows a value.
-pub(crate) fn taught(command: Command) -> Command {
-    command.args_override_self(true).mut_args(switch).mut_subcommands(taught)
+pub(crate) fn allow_values(command: Command) -> Command {
+    command.args_override_self(true).mut_args(switch).mut_subcommands(allow_values)
 }
 
 fn switch(arg: Arg) -> Arg {
@@ -23,11 +23,11 @@ fn switch(arg: Arg) -> Arg {
         _ => return arg,
     };
     // Require `=`, because the next word may be a positional argument.
-    arg.num_args(0..=1).require_equals(true).default_missing_value("true").value_parser(value)
+    arg.num_args(0..=1).require_equals(true).default_missing_value("true").value_parser(parse_bool)
 }
 
 /// Parses a boolean like Go's `strconv.ParseBool`.
-pub(crate) fn value(text: &str) -> Result<bool, String> {
+pub(crate) fn parse_bool(text: &str) -> Result<bool, String> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),

@@ -11,19 +11,19 @@ use shoal_proto::v1::{
     ListPayloadsRequest, ListServicesRequest, ListStacksRequest, ListVolumesRequest, PayloadKind,
 };
 
-use crate::client::{self, Client, Freshness};
+use crate::client::{self, Client, ReadConsistency};
 use crate::command::Cli;
 use crate::ui::output;
 pub(crate) use scripts::Completion;
 
 /// Timeout for fetching names from the agent. It is short because completion is interactive.
-const PATIENCE: Duration = Duration::from_secs(2);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Completion kind for network names plus `bridge`, `host` and `none`.
-const MODE: &str = "NETWORK MODE";
+const NETWORK_MODE: &str = "NETWORK MODE";
 /// Completion kind for the `CONTAINER:` prefix of a container path.
-const PATH: &str = "CONTAINER:";
+const CONTAINER_PATH: &str = "CONTAINER:";
 /// Completion kind for the `SERVICE=` prefix of a replica count.
-const SCALED: &str = "SERVICE=";
+const SERVICE_SCALE: &str = "SERVICE=";
 
 /// Print completions for the last word.
 #[derive(Debug, Args)]
@@ -35,10 +35,10 @@ pub(crate) struct Complete {
 
 /// The source of completions for a word.
 #[derive(Debug, PartialEq, Eq)]
-enum Wanted {
+enum Candidates {
     Words(Vec<String>),
-    /// Names of objects of one kind: a usage placeholder such as `CONTAINER`, or [`MODE`] or
-    /// [`PATH`].
+    /// Names of objects of one kind: a usage placeholder such as `CONTAINER`, or [`NETWORK_MODE`]
+    /// or [`CONTAINER_PATH`].
     Names(String),
     /// File names, which the shell completes.
     Files,
@@ -48,18 +48,18 @@ impl Complete {
     /// Prints one completion per line, or nothing if the shell should complete file names.
     pub(crate) async fn run(&self, host: &str) -> anyhow::Result<()> {
         let last = self.words.last().map(String::as_str).unwrap_or_default();
-        let (typed, option) = apart(&self.words);
-        let mut words = match wanted(&Cli::command(), &typed) {
-            Wanted::Words(words) => words,
-            Wanted::Names(kind) => tokio::time::timeout(PATIENCE, names(host, &kind))
+        let (typed, option) = split_inline_value(&self.words);
+        let mut words = match candidates(&Cli::command(), &typed) {
+            Candidates::Words(words) => words,
+            Candidates::Names(kind) => tokio::time::timeout(LOOKUP_TIMEOUT, names(host, &kind))
                 .await
                 .ok()
                 .and_then(Result::ok)
                 .into_iter()
                 .flatten()
-                .filter(|name| is_plain(name))
+                .filter(|name| is_shell_safe(name))
                 .collect(),
-            Wanted::Files => Vec::new(),
+            Candidates::Files => Vec::new(),
         };
         words.iter_mut().for_each(|word| word.insert_str(0, &option));
         words.retain(|word| word.starts_with(last));
@@ -71,13 +71,13 @@ impl Complete {
 
 /// Returns whether `name` is safe to insert into a command line. Bash does not quote completions,
 /// and nodes choose their own names.
-fn is_plain(name: &str) -> bool {
+fn is_shell_safe(name: &str) -> bool {
     !name.starts_with('-')
         && name.chars().all(|one| one.is_alphanumeric() || "_-.:/=@+".contains(one))
 }
 
 /// Splits a final `--option=value` into two words. Also returns the `--option=` prefix, if any.
-fn apart(words: &[String]) -> (Vec<String>, String) {
+fn split_inline_value(words: &[String]) -> (Vec<String>, String) {
     let last = words.last().filter(|last| last.starts_with("--"));
     match last.and_then(|last| last.split_once('=')) {
         Some((option, value)) => {
@@ -94,7 +94,7 @@ fn takes_value(arg: &Arg) -> bool {
 }
 
 /// Returns the option that `word` names if its value is the next word.
-fn awaiting<'c>(root: &'c Command, command: &'c Command, word: &str) -> Option<&'c Arg> {
+fn pending_option<'c>(root: &'c Command, command: &'c Command, word: &str) -> Option<&'c Arg> {
     let own = command.get_arguments().chain(root.get_arguments());
     let own: Vec<&Arg> = own.filter(|arg| !arg.is_positional()).collect();
     let mut own = own.into_iter();
@@ -112,8 +112,8 @@ fn awaiting<'c>(root: &'c Command, command: &'c Command, word: &str) -> Option<&
     found.filter(|arg| takes_value(arg))
 }
 
-fn wanted(root: &Command, words: &[String]) -> Wanted {
-    let Some((last, before)) = words.split_last() else { return Wanted::Files };
+fn candidates(root: &Command, words: &[String]) -> Candidates {
+    let Some((last, before)) = words.split_last() else { return Candidates::Files };
     let (mut command, mut path, mut positionals) = (root, Vec::new(), 0);
     let mut option = None;
     for word in before {
@@ -121,7 +121,7 @@ fn wanted(root: &Command, words: &[String]) -> Wanted {
             continue;
         }
         if word.len() > 1 && word.starts_with('-') {
-            option = awaiting(root, command, word);
+            option = pending_option(root, command, word);
         } else if let Some(next) = command.find_subcommand(word).filter(|_| positionals == 0) {
             command = next;
             path.push(next.get_name());
@@ -132,7 +132,7 @@ fn wanted(root: &Command, words: &[String]) -> Wanted {
     if let Some(option) = option {
         // `--name` needs a new name, so do not offer existing ones.
         let long = option.get_long().unwrap_or_default();
-        return if long == "name" { Wanted::Files } else { value(option, long) };
+        return if long == "name" { Candidates::Files } else { value(option, long) };
     }
     let mut positional = command.get_positionals();
     let ends_options = command.get_positionals().any(Arg::is_trailing_var_arg_set);
@@ -140,14 +140,14 @@ fn wanted(root: &Command, words: &[String]) -> Wanted {
         let all =
             command.get_arguments().chain(root.get_arguments().filter(|arg| arg.is_global_set()));
         let long = all.filter(|arg| !arg.is_hide_set()).filter_map(Arg::get_long);
-        return Wanted::Words(long.chain(["help"]).map(|long| format!("--{long}")).collect());
+        return Candidates::Words(long.chain(["help"]).map(|long| format!("--{long}")).collect());
     }
     if command.has_subcommands() && command.get_positionals().next().is_none() {
         let shown = command.get_subcommands().filter(|one| !one.is_hide_set());
-        return Wanted::Words(shown.map(|one| one.get_name().to_owned()).collect());
+        return Candidates::Words(shown.map(|one| one.get_name().to_owned()).collect());
     }
     let Some(arg) = positional.nth(positionals).or_else(|| command.get_positionals().last()) else {
-        return Wanted::Files;
+        return Candidates::Files;
     };
     // Do not offer existing names to `create`. Elsewhere, NAME means the command's own object type.
     let about = path.first().copied().unwrap_or_default();
@@ -155,36 +155,36 @@ fn wanted(root: &Command, words: &[String]) -> Wanted {
         path.last(),
         arg.get_value_names().and_then(|names| names.get(positionals).or(names.first())),
     ) {
-        (Some(&"create"), Some(name)) if *name != "IMAGE" => Wanted::Files,
-        (Some(&"cp"), _) => Wanted::Names(PATH.to_owned()),
-        (_, Some(name)) if *name == "COMMAND" => Wanted::Files,
+        (Some(&"create"), Some(name)) if *name != "IMAGE" => Candidates::Files,
+        (Some(&"cp"), _) => Candidates::Names(CONTAINER_PATH.to_owned()),
+        (_, Some(name)) if *name == "COMMAND" => Candidates::Files,
         (_, Some(name)) if *name == "NAME" && about != "inspect" => {
-            Wanted::Names(about.trim_end_matches('s').to_uppercase())
+            Candidates::Names(about.trim_end_matches('s').to_uppercase())
         }
         (_, Some(name)) => value(arg, name),
         (_, None) => value(arg, arg.get_id().as_str()),
     }
 }
 
-fn value(arg: &Arg, name: &str) -> Wanted {
+fn value(arg: &Arg, name: &str) -> Candidates {
     let possible: Vec<String> =
         arg.get_possible_values().iter().map(|value| value.get_name().to_owned()).collect();
     if !possible.is_empty() {
-        return Wanted::Words(possible);
+        return Candidates::Words(possible);
     }
     let kind = name.to_uppercase();
     // Accept plural placeholders.
     let kind = kind.strip_suffix('S').unwrap_or(&kind);
     match kind {
-        "FILTER" => Wanted::Words(keys(arg)),
-        "NETWORK" if !arg.is_positional() => Wanted::Names(MODE.to_owned()),
+        "FILTER" => Candidates::Words(keys(arg)),
+        "NETWORK" if !arg.is_positional() => Candidates::Names(NETWORK_MODE.to_owned()),
         "CONTAINER" | "SERVICE" | "STACK" | "NODE" | "NETWORK" | "VOLUME" | "IMAGE" | "NAME" => {
-            Wanted::Names(kind.to_owned())
+            Candidates::Names(kind.to_owned())
         }
-        "VOLUMES-FROM" | "LINK" => Wanted::Names("CONTAINER".to_owned()),
-        "SERVICE=REPLICA" => Wanted::Names(SCALED.to_owned()),
-        "LIKE" => Wanted::Names("SERVICE".to_owned()),
-        _ => Wanted::Files,
+        "VOLUMES-FROM" | "LINK" => Candidates::Names("CONTAINER".to_owned()),
+        "SERVICE=REPLICA" => Candidates::Names(SERVICE_SCALE.to_owned()),
+        "LIKE" => Candidates::Names("SERVICE".to_owned()),
+        _ => Candidates::Files,
     }
 }
 
@@ -196,16 +196,16 @@ fn keys(arg: &Arg) -> Vec<String> {
 }
 
 async fn names(host: &str, kind: &str) -> anyhow::Result<Vec<String>> {
-    let mut client = client::connect(host, Freshness { stale: true }).await?;
+    let mut client = client::connect(host, ReadConsistency { stale: true }).await?;
     // Ignore errors: a worker can list only its local objects.
-    let mut known = async |kind: &str| of_kind(&mut client, kind).await.unwrap_or_default();
+    let mut known = async |kind: &str| list_names(&mut client, kind).await.unwrap_or_default();
     Ok(match kind {
-        MODE => {
+        NETWORK_MODE => {
             let own = ["bridge", "host", "none"].map(str::to_owned);
             known("NETWORK").await.into_iter().chain(own).collect()
         }
-        PATH => known("CONTAINER").await.into_iter().map(|name| name + ":").collect(),
-        SCALED => known("SERVICE").await.into_iter().map(|name| name + "=").collect(),
+        CONTAINER_PATH => known("CONTAINER").await.into_iter().map(|name| name + ":").collect(),
+        SERVICE_SCALE => known("SERVICE").await.into_iter().map(|name| name + "=").collect(),
         "NAME" => {
             let mut all = Vec::new();
             for kind in ["CONTAINER", "IMAGE", "VOLUME", "NETWORK", "SERVICE", "NODE"] {
@@ -218,7 +218,7 @@ async fn names(host: &str, kind: &str) -> anyhow::Result<Vec<String>> {
 }
 
 /// Lists the names of all objects of the given kind.
-pub(crate) async fn of_kind(client: &mut Client, kind: &str) -> anyhow::Result<Vec<String>> {
+pub(crate) async fn list_names(client: &mut Client, kind: &str) -> anyhow::Result<Vec<String>> {
     Ok(match kind {
         "CONTAINER" => {
             let request = ListContainersRequest { all: true, sizes: false };
@@ -278,16 +278,16 @@ mod tests {
     #[test]
     fn rejects_names_with_shell_metacharacters() {
         for name in ["web.1", "127.0.0.1:5000/a_b:1", "web:", "web=", "küche"] {
-            assert!(is_plain(name), "{name}");
+            assert!(is_shell_safe(name), "{name}");
         }
         for name in ["a;id", "a b", "$(id)", "`id`", "a>b", "a*", "!!", "~", "--force"] {
-            assert!(!is_plain(name), "{name}");
+            assert!(!is_shell_safe(name), "{name}");
         }
     }
 
-    fn at(line: &str) -> Wanted {
+    fn at(line: &str) -> Candidates {
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
-        wanted(&Cli::command(), &apart(&words).0)
+        candidates(&Cli::command(), &split_inline_value(&words).0)
     }
 
     #[test]
@@ -299,13 +299,13 @@ mod tests {
             ("exec -u 0 w", "CONTAINER"),
             ("container logs --tail 5 ", "CONTAINER"),
             ("run --rm ", "IMAGE"),
-            ("run --network ", MODE),
-            ("run --network=n", MODE),
+            ("run --network ", NETWORK_MODE),
+            ("run --network=n", NETWORK_MODE),
             ("run -eA=w ", "IMAGE"),
             ("images ", "IMAGE"),
-            ("service scale ", SCALED),
-            ("cp ", PATH),
-            ("cp file w", PATH),
+            ("service scale ", SERVICE_SCALE),
+            ("cp ", CONTAINER_PATH),
+            ("cp file w", CONTAINER_PATH),
             ("run --volumes-from ", "CONTAINER"),
             ("run --like ", "SERVICE"),
             ("rmi ", "IMAGE"),
@@ -320,7 +320,7 @@ mod tests {
             ("network connect net ", "CONTAINER"),
             ("inspect ", "NAME"),
         ] {
-            assert_eq!(at(line), Wanted::Names(kind.to_owned()), "{line}");
+            assert_eq!(at(line), Candidates::Names(kind.to_owned()), "{line}");
         }
         for line in [
             "exec web ",
@@ -331,14 +331,14 @@ mod tests {
             "build ",
             "build -t app ",
         ] {
-            assert_eq!(at(line), Wanted::Files, "{line}");
+            assert_eq!(at(line), Candidates::Files, "{line}");
         }
     }
 
     #[test]
     fn completes_commands_options_and_values() {
         let words = |line: &str| match at(line) {
-            Wanted::Words(words) => words.join(" "),
+            Candidates::Words(words) => words.join(" "),
             other => format!("{other:?}"),
         };
         assert!(words("").contains("run") && !words("").contains("complete"));

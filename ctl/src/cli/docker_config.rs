@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use clap::Command;
 
 use super::unsupported;
-use crate::command::container::run::Keys;
+use crate::command::container::run::DetachKeys;
 use crate::host::credentials;
 use crate::template::Template;
 use crate::ui::listing::Format;
@@ -47,22 +47,22 @@ fn setting(path: &str) -> Option<Setting> {
         "run" | "exec" | "attach" | "start" => Setting {
             name: "detachKeys",
             option: "detach_keys",
-            check: |text| Keys::parse(text).map(drop),
+            check: |text| DetachKeys::parse(text).map(drop),
         },
         _ => return None,
     })
 }
 
 /// Returns the directory given by a global `--config` option.
-pub(crate) fn folder(words: &[OsString]) -> Option<PathBuf> {
+pub(crate) fn config_dir(words: &[OsString]) -> Option<PathBuf> {
     let mut words = words.iter().skip(1);
     while let Some(word) = words.next() {
         match word.to_str()? {
             "--config" => return words.next().map(PathBuf::from),
             "-H" | "--host" | "-l" | "--log-level" => drop(words.next()),
             option if option.starts_with('-') => {
-                if let Some(folder) = option.strip_prefix("--config=") {
-                    return Some(folder.into());
+                if let Some(dir) = option.strip_prefix("--config=") {
+                    return Some(dir.into());
                 }
             }
             _ => return None,
@@ -72,23 +72,31 @@ pub(crate) fn folder(words: &[OsString]) -> Option<PathBuf> {
 }
 
 /// Applies the configured default to the command invoked by `words`.
-pub(crate) fn usual(root: Command, words: &[OsString]) -> Command {
+pub(crate) fn apply_defaults(root: Command, words: &[OsString]) -> Command {
     let path = unsupported::path(&root, words);
     let Some(setting) = setting(&path.join(" ")) else { return root };
     let Some(text) = credentials::setting(setting.name) else { return root };
     match (setting.check)(&text) {
-        Ok(()) => with(root, &path, setting.option, text.leak()),
-        Err(why) => {
-            output::note(format!("warning: invalid {} in Docker's config.json: {why}", setting.name));
+        Ok(()) => set_default(root, &path, setting.option, text.leak()),
+        Err(reason) => {
+            output::note(format!(
+                "warning: invalid {} in Docker's config.json: {reason}",
+                setting.name
+            ));
             root
         }
     }
 }
 
 /// Sets the default of `option` on the subcommand at `path`. clap requires a `'static` value.
-fn with(command: Command, path: &[String], option: &'static str, text: &'static str) -> Command {
+fn set_default(
+    command: Command,
+    path: &[String],
+    option: &'static str,
+    text: &'static str,
+) -> Command {
     if let Some((first, rest)) = path.split_first() {
-        return command.mut_subcommand(first, |command| with(command, rest, option, text));
+        return command.mut_subcommand(first, |command| set_default(command, rest, option, text));
     }
     let has_ids = command.get_arguments().any(|arg| arg.get_id().as_str() == "quiet");
     command.mut_arg(option, |arg| {
@@ -113,7 +121,7 @@ pub(crate) fn add_prune_filters(root: &Command, words: &mut Vec<OsString>) {
 fn prune_filters(path: &str, typed: &[OsString], filters: &[String]) -> Vec<OsString> {
     let is_typed = |text: &str| typed.iter().any(|word| word.to_string_lossy().ends_with(text));
     let is_about_time = |word: &OsString| word.to_string_lossy().contains("until=");
-    let is_wanted = |filter: &&String| match filter.split_once('=') {
+    let applies = |filter: &&String| match filter.split_once('=') {
         Some(("until", _)) => match path.split(' ').next() {
             // `until` does not apply to volumes or the registry, and the build cache accepts only
             // one.
@@ -133,7 +141,7 @@ fn prune_filters(path: &str, typed: &[OsString], filters: &[String]) -> Vec<OsSt
     // `system prune` rejects an explicit `until` with `--volumes`, so pass configured filters
     // through a separate option.
     let option = if path == "system prune" { "--usual-filter" } else { "--filter" };
-    let wanted = filters.iter().filter(is_wanted);
+    let wanted = filters.iter().filter(applies);
     wanted.map(|filter| format!("{option}={filter}").into()).collect()
 }
 
@@ -147,11 +155,11 @@ mod tests {
 
     fn read(line: &str, text: &'static str) -> String {
         let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-        let root = bool_flag::taught(Cli::command());
+        let root = bool_flag::allow_values(Cli::command());
         let path = unsupported::path(&root, &words);
         let setting = setting(&path.join(" ")).unwrap();
         (setting.check)(text).unwrap();
-        let command = with(root, &path, setting.option, text);
+        let command = set_default(root, &path, setting.option, text);
         let mut found = command.try_get_matches_from(words).unwrap();
         format!("{:?}", Cli::from_arg_matches_mut(&mut found).unwrap())
     }
@@ -181,7 +189,7 @@ mod tests {
             ("ctl service create --config x app", None),
         ] {
             let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-            assert_eq!(folder(&words), expected.map(PathBuf::from), "{line}");
+            assert_eq!(config_dir(&words), expected.map(PathBuf::from), "{line}");
         }
     }
 

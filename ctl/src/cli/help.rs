@@ -1,4 +1,5 @@
-//! Groups the top-level commands under headings, as `docker --help` does. Clap has headings only for options.
+//! Groups the top-level commands under headings, as `docker --help` does. Clap has headings only
+//! for options.
 
 use clap::Command;
 
@@ -69,7 +70,8 @@ mod tests {
     #[test]
     fn help_lists_each_command_under_its_heading() {
         for line in ["ctl", "ctl -h", "ctl --help", "ctl help"] {
-            let help = Cli::read(line.split(' ').map(OsString::from)).unwrap_err().to_string();
+            let help =
+                Cli::parse_args(line.split(' ').map(OsString::from)).unwrap_err().to_string();
             for (heading, names) in GROUPS {
                 let (_, rest) = help.split_once(&format!("{heading}:")).expect(line);
                 let section = rest.split("Commands:").next().unwrap();

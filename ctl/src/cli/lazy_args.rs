@@ -8,29 +8,29 @@ use clap::{ArgMatches, Args, Command, Error, FromArgMatches, Id};
 
 thread_local! {
     /// The command line, set while the command tree is being built for it.
-    static TYPED: RefCell<Option<Vec<OsString>>> = const { RefCell::new(None) };
+    static COMMAND_LINE: RefCell<Option<Vec<OsString>>> = const { RefCell::new(None) };
 }
 
 /// Builds the command tree, including lazy arguments only for commands named in `words`.
-pub(crate) fn made_for(words: &[OsString], make: impl FnOnce() -> Command) -> Command {
-    TYPED.set(Some(words.to_owned()));
-    let made = make();
-    TYPED.set(None);
-    made
+pub(crate) fn build_for(words: &[OsString], build: impl FnOnce() -> Command) -> Command {
+    COMMAND_LINE.set(Some(words.to_owned()));
+    let command = build();
+    COMMAND_LINE.set(None);
+    command
 }
 
 /// Arguments that are added to their command only when needed.
 #[derive(Debug)]
-pub(crate) struct Late<T>(pub(crate) Box<T>);
+pub(crate) struct LazyArgs<T>(pub(crate) Box<T>);
 
-impl<T: Args> Args for Late<T> {
+impl<T: Args> Args for LazyArgs<T> {
     fn group_id() -> Option<Id> {
         T::group_id()
     }
 
     fn augment_args(command: Command) -> Command {
         let is_named = |words: &Vec<OsString>| words.iter().any(|word| word == command.get_name());
-        match TYPED.with_borrow(|words| words.as_ref().is_none_or(is_named)) {
+        match COMMAND_LINE.with_borrow(|words| words.as_ref().is_none_or(is_named)) {
             true => T::augment_args(command),
             false => command,
         }
@@ -41,17 +41,17 @@ impl<T: Args> Args for Late<T> {
     }
 }
 
-impl<T: FromArgMatches> FromArgMatches for Late<T> {
-    fn from_arg_matches(found: &ArgMatches) -> Result<Self, Error> {
-        T::from_arg_matches(found).map(|own| Self(Box::new(own)))
+impl<T: FromArgMatches> FromArgMatches for LazyArgs<T> {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, Error> {
+        T::from_arg_matches(matches).map(|own| Self(Box::new(own)))
     }
 
-    fn from_arg_matches_mut(found: &mut ArgMatches) -> Result<Self, Error> {
-        T::from_arg_matches_mut(found).map(|own| Self(Box::new(own)))
+    fn from_arg_matches_mut(matches: &mut ArgMatches) -> Result<Self, Error> {
+        T::from_arg_matches_mut(matches).map(|own| Self(Box::new(own)))
     }
 
-    fn update_from_arg_matches(&mut self, found: &ArgMatches) -> Result<(), Error> {
-        self.0.update_from_arg_matches(found)
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), Error> {
+        self.0.update_from_arg_matches(matches)
     }
 }
 
@@ -65,17 +65,18 @@ mod tests {
     #[test]
     fn builds_options_only_for_invoked_command_or_help() {
         let has_options = |root: Command, path: [&str; 2]| {
-            let found = path.iter().try_fold(&root, |command, name| command.find_subcommand(name));
-            let options = found.unwrap().get_arguments().count();
+            let matches =
+                path.iter().try_fold(&root, |command, name| command.find_subcommand(name));
+            let options = matches.unwrap().get_arguments().count();
             // A lazy command invoked by an alias would have no options.
-            assert_eq!(found.unwrap().get_all_aliases().count(), 0, "{path:?}");
+            assert_eq!(matches.unwrap().get_all_aliases().count(), 0, "{path:?}");
             options > 0
         };
         for path in [["service", "create"], ["service", "update"], ["container", "run"]] {
             let words = ["ctl", path[0], path[1]].map(OsString::from);
-            assert!(has_options(made_for(&words, Cli::command), path));
+            assert!(has_options(build_for(&words, Cli::command), path));
             let words = ["ctl", "ps"].map(OsString::from);
-            assert!(!has_options(made_for(&words, Cli::command), path));
+            assert!(!has_options(build_for(&words, Cli::command), path));
             assert!(has_options(Cli::command(), path));
         }
     }

@@ -9,9 +9,9 @@ use crate::command::Cli;
 /// Write the man pages to a directory.
 #[derive(Debug, Args)]
 pub(crate) struct Manual {
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 pub(crate) fn manual(args: &Manual) -> anyhow::Result<()> {
-    Ok(clap_mangen::generate_to(Cli::command(), &args.folder)?)
+    Ok(clap_mangen::generate_to(Cli::command(), &args.dir)?)
 }

@@ -5,17 +5,17 @@ use shoal_proto::text::suggest;
 use shoal_proto::v1::{ErrorReason, ListServicesRequest};
 use tonic::Status;
 
-use super::completion::of_kind;
+use super::completion::list_names;
 use crate::client::Client;
 
 /// Maximum number of suggestions.
-pub(crate) const MOST: usize = 3;
+pub(crate) const MAX_SUGGESTIONS: usize = 3;
 
 /// Returns a hint such as `did you mean shop_app?` if `status` reports a missing object.
 pub(crate) async fn hint(client: &mut Client, status: &Status) -> Option<String> {
     let missing = status.error_info().filter(|info| info.reason() == ErrorReason::NotFound)?;
     let (kind, name) = (missing.kind.as_str(), missing.name.as_str());
-    let mut known = of_kind(client, &kind.to_uppercase()).await.ok()?;
+    let mut known = list_names(client, &kind.to_uppercase()).await.ok()?;
     if kind == "container" {
         // Containers can also be addressed by service name.
         let services = client.control.list_services(ListServicesRequest::default()).await;
@@ -23,13 +23,13 @@ pub(crate) async fn hint(client: &mut Client, status: &Status) -> Option<String>
         let service = services.into_iter().map(|one| one.service.unwrap_or_default());
         known.extend(service.map(|one| one.spec.unwrap_or_default().name));
     }
-    let near = alike(name, known);
+    let near = similar_names(name, known);
     (!near.is_empty()).then(|| format!("did you mean {}?", near.join(", ")))
 }
 
 /// Returns the known names whose last component is `name`, or else those within a small edit
 /// distance.
-fn alike(name: &str, mut known: Vec<String>) -> Vec<String> {
+fn similar_names(name: &str, mut known: Vec<String>) -> Vec<String> {
     known.sort();
     known.dedup();
     let is_last = |one: &&String| {
@@ -38,11 +38,11 @@ fn alike(name: &str, mut known: Vec<String>) -> Vec<String> {
     };
     let mut found: Vec<String> = known.iter().filter(is_last).cloned().collect();
     if found.is_empty() {
-        let most = if name.chars().count() > 4 { 2 } else { 1 };
-        let is_near = |one: &String| suggest::slips(name, one) <= most;
+        let max_distance = if name.chars().count() > 4 { 2 } else { 1 };
+        let is_near = |one: &String| suggest::edit_distance(name, one) <= max_distance;
         found = known.into_iter().filter(is_near).collect();
     }
-    found.truncate(MOST);
+    found.truncate(MAX_SUGGESTIONS);
     found
 }
 
@@ -53,10 +53,10 @@ mod tests {
     #[test]
     fn suggests_by_suffix_or_edit_distance() {
         let known = ["shop_app", "shop_web", "blog_app", "db"].map(str::to_owned).to_vec();
-        assert_eq!(alike("app", known.clone()), ["blog_app", "shop_app"]);
-        assert_eq!(alike("shop_wbe", known.clone()), ["shop_web"]);
-        assert_eq!(alike("dc", known.clone()), ["db"]);
-        assert_eq!(alike("bd", known.clone()), ["db"]);
-        assert!(alike("mail", known).is_empty());
+        assert_eq!(similar_names("app", known.clone()), ["blog_app", "shop_app"]);
+        assert_eq!(similar_names("shop_wbe", known.clone()), ["shop_web"]);
+        assert_eq!(similar_names("dc", known.clone()), ["db"]);
+        assert_eq!(similar_names("bd", known.clone()), ["db"]);
+        assert!(similar_names("mail", known).is_empty());
     }
 }

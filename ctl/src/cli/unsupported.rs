@@ -9,60 +9,72 @@ use crate::command::Cli;
 
 /// An unsupported feature: its parent command (empty for any), its names and the explanation.
 /// `docs/cli.md` must list the same entries.
-struct Absent(&'static str, &'static [&'static str], &'static str);
+struct Unsupported(&'static str, &'static [&'static str], &'static str);
 
 /// Unsupported Docker options.
-const OPTIONS: &[Absent] = &[
-    Absent("", &["--checkpoint", "--checkpoint-dir"], CHECKPOINT),
-    Absent("", &["--config-from", "--config-only"], "networks are created once and span all nodes"),
-    Absent("", &["--cpu-rt-period", "--cpu-rt-runtime"], "container cgroups have no real-time CPU budget"),
-    Absent("", &["--ingress"], "published ports do not need an ingress network"),
-    Absent(
+const OPTIONS: &[Unsupported] = &[
+    Unsupported("", &["--checkpoint", "--checkpoint-dir"], CHECKPOINT),
+    Unsupported(
+        "",
+        &["--config-from", "--config-only"],
+        "networks are created once and span all nodes",
+    ),
+    Unsupported(
+        "",
+        &["--cpu-rt-period", "--cpu-rt-runtime"],
+        "container cgroups have no real-time CPU budget",
+    ),
+    Unsupported("", &["--ingress"], "published ports do not need an ingress network"),
+    Unsupported(
         "",
         &["--ipam-driver", "--ipam-opt"],
         "the managers allocate addresses; use --subnet and --ip-range",
     ),
-    Absent(
+    Unsupported(
         "",
         &["--isolation", "--cpu-count", "--cpu-percent", "--io-maxbandwidth", "--io-maxiops"],
         "it applies only to Windows",
     ),
-    Absent("", &["--kernel-memory"], "the kernel has removed this limit"),
-    Absent("", &["--link"], "links are removed with the container that defines them"),
-    Absent("", &["--no-descriptions"], "completions have no descriptions"),
-    Absent("", &["--no-prune"], "layers are always removed when no image uses them"),
-    Absent("", &["--orchestrator"], "there is only one orchestrator"),
-    Absent(
+    Unsupported("", &["--kernel-memory"], "the kernel has removed this limit"),
+    Unsupported("", &["--link"], "links are removed with the container that defines them"),
+    Unsupported("", &["--no-descriptions"], "completions have no descriptions"),
+    Unsupported("", &["--no-prune"], "layers are always removed when no image uses them"),
+    Unsupported("", &["--orchestrator"], "there is only one orchestrator"),
+    Unsupported(
         "",
         &["--platform", "--tree"],
         "a node stores an image for one platform; see \"ctl image inspect\"",
     ),
-    Absent(
+    Unsupported(
         "",
         &["--skip-interpolation"],
         "validation requires interpolation; use \"ctl stack config --variables\" to list the \
          variables",
     ),
-    Absent(
+    Unsupported(
         "",
         &["--storage-opt"],
         "the container's writable layer cannot be limited; limit a volume or tmpfs instead",
     ),
-    Absent(
+    Unsupported(
         "",
         &["--use-api-socket"],
         "mount the agent socket with -v /run/shoal/shoal.sock:/run/shoal/shoal.sock",
     ),
-    Absent(
+    Unsupported(
         "create",
         &["-a", "--attach"],
         "use \"ctl start -a\" to attach after creating the container",
     ),
-    Absent("network create", &["--scope"], "networks are created once and span all nodes"),
-    Absent("pull", &["-a", "--all-tags"], "pull each tag by name"),
-    Absent("rm", &["-l"], "links are removed with the container that defines them"),
-    Absent("secret create", &["-d", "--driver"], "the managers store secrets without external drivers"),
-    Absent(
+    Unsupported("network create", &["--scope"], "networks are created once and span all nodes"),
+    Unsupported("pull", &["-a", "--all-tags"], "pull each tag by name"),
+    Unsupported("rm", &["-l"], "links are removed with the container that defines them"),
+    Unsupported(
+        "secret create",
+        &["-d", "--driver"],
+        "the managers store secrets without external drivers",
+    ),
+    Unsupported(
         "volume",
         &[
             "--availability",
@@ -83,30 +95,26 @@ const OPTIONS: &[Absent] = &[
 const CHECKPOINT: &str = "containers cannot be checkpointed";
 
 /// Docker commands that are unsupported or have a different name.
-const COMMANDS: &[Absent] = &[
-    Absent("", &["buildx"], "use \"ctl build\", which supports multi-platform builds"),
-    Absent("", &["checkpoint"], CHECKPOINT),
-    Absent("", &["compose", "up"], "use \"ctl stack deploy\" to run compose files"),
-    Absent("", &["context"], "use --host or SHOAL_HOST to select an agent"),
-    Absent("", &["manifest"], "use \"ctl build --platform\" to build a multi-platform image"),
-    Absent("", &["plugin"], "there is no plugin system"),
-    Absent(
-        "",
-        &["search"],
-        "search Docker Hub at https://hub.docker.com/search",
-    ),
-    Absent(
+const COMMANDS: &[Unsupported] = &[
+    Unsupported("", &["buildx"], "use \"ctl build\", which supports multi-platform builds"),
+    Unsupported("", &["checkpoint"], CHECKPOINT),
+    Unsupported("", &["compose", "up"], "use \"ctl stack deploy\" to run compose files"),
+    Unsupported("", &["context"], "use --host or SHOAL_HOST to select an agent"),
+    Unsupported("", &["manifest"], "use \"ctl build --platform\" to build a multi-platform image"),
+    Unsupported("", &["plugin"], "there is no plugin system"),
+    Unsupported("", &["search"], "search Docker Hub at https://hub.docker.com/search"),
+    Unsupported(
         "",
         &["swarm"],
         "use \"ctl cluster\"; every agent creates or joins a cluster when it starts",
     ),
-    Absent("", &["trust"], "configure signature requirements in the agent's configuration"),
-    Absent("volume", &["update"], "volumes cannot be changed after creation"),
+    Unsupported("", &["trust"], "configure signature requirements in the agent's configuration"),
+    Unsupported("volume", &["update"], "volumes cannot be changed after creation"),
 ];
 
 /// Replaces a clap error about a known Docker option or command with an explanation. `words` is the
 /// raw command line.
-pub(crate) fn explained(error: Error, words: &[OsString]) -> Error {
+pub(crate) fn explain(error: Error, words: &[OsString]) -> Error {
     let (kind, about, known) = match error.kind() {
         ErrorKind::UnknownArgument => {
             (ErrorKind::UnknownArgument, ContextKind::InvalidArg, OPTIONS)
@@ -119,12 +127,17 @@ pub(crate) fn explained(error: Error, words: &[OsString]) -> Error {
     let Some(ContextValue::String(typed)) = error.get(about) else { return error };
     let typed = typed.split('=').next().unwrap_or_default();
     let command = command(words);
-    let is_of = |of: &str| {
-        let rest = command.strip_prefix(of);
-        of.is_empty() || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
+    let applies_to = |parent: &str| {
+        let rest = command.strip_prefix(parent);
+        parent.is_empty() || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
     };
-    match known.iter().find(|Absent(of, names, _)| names.contains(&typed) && is_of(of)) {
-        Some(Absent(.., why)) => Error::raw(kind, format!("{typed} is not supported: {why}\n")),
+    match known
+        .iter()
+        .find(|Unsupported(parent, names, _)| names.contains(&typed) && applies_to(parent))
+    {
+        Some(Unsupported(.., explanation)) => {
+            Error::raw(kind, format!("{typed} is not supported: {explanation}\n"))
+        }
         None => error,
     }
 }
@@ -143,7 +156,7 @@ pub(crate) fn path(root: &Command, words: &[OsString]) -> Vec<String> {
             }
             // Skip global options and their values, which may look like command names.
             None if path.is_empty() => {
-                if has_next(root, word) {
+                if consumes_next_arg(root, word) {
                     words.next();
                 }
             }
@@ -154,13 +167,13 @@ pub(crate) fn path(root: &Command, words: &[OsString]) -> Vec<String> {
 }
 
 /// Returns whether `word` is a global option that consumes the next argument.
-fn has_next(root: &Command, word: &OsStr) -> bool {
-    let is_it = |arg: &&Arg| {
+fn consumes_next_arg(root: &Command, word: &OsStr) -> bool {
+    let is_match = |arg: &&Arg| {
         let long = arg.get_long().map(|long| format!("--{long}"));
         let short = arg.get_short().map(|short| format!("-{short}"));
         [long, short].iter().flatten().any(|own| word == own.as_str())
     };
-    let option = root.get_arguments().find(is_it);
+    let option = root.get_arguments().find(is_match);
     option.is_some_and(|arg| arg.get_action().takes_values() && !arg.is_require_equals_set())
 }
 
@@ -203,9 +216,9 @@ mod tests {
     /// Returns the explanation printed for an unsupported command or option.
     fn reason(words: &[&str]) -> Option<String> {
         let line = ["ctl"].iter().chain(words).map(OsString::from);
-        let error = Cli::read(line).err()?.to_string();
-        let told = error.split_once(" is not supported")?.1;
-        Some(told.split_once(": ")?.1.trim_end().to_owned())
+        let error = Cli::parse_args(line).err()?.to_string();
+        let explained = error.split_once(" is not supported")?.1;
+        Some(explained.split_once(": ")?.1.trim_end().to_owned())
     }
 
     #[test]
@@ -222,11 +235,11 @@ mod tests {
 
     #[test]
     fn every_docker_option_is_supported_or_explained() {
-        let mut told = BTreeSet::new();
+        let mut explained = BTreeSet::new();
         let mut missing = Vec::new();
         let all = Cli::command();
         let mut note = |words: &[&str]| match reason(words) {
-            Some(why) => drop(told.insert(why)),
+            Some(explanation) => drop(explained.insert(explanation)),
             None => missing.push(words.join(" ")),
         };
         for line in DOCKER.replace("\n    ", " ").lines().skip(1) {
@@ -246,18 +259,18 @@ mod tests {
         assert!(missing.is_empty(), "neither supported nor explained: {missing:#?}");
         // Docker's plugins are not in the list.
         let of_plugins = ["buildx", "compose"];
-        for Absent(_, names, why) in OPTIONS.iter().chain(COMMANDS) {
-            let is_needed = told.contains(*why) || of_plugins.contains(&names[0]);
+        for Unsupported(_, names, explanation) in OPTIONS.iter().chain(COMMANDS) {
+            let is_needed = explained.contains(*explanation) || of_plugins.contains(&names[0]);
             assert!(is_needed, "{names:?} is not in Docker, or is now supported");
         }
     }
 
     #[test]
     fn docs_list_unsupported_features() {
-        for Absent(of, names, why) in OPTIONS.iter().chain(COMMANDS) {
+        for Unsupported(parent, names, explanation) in OPTIONS.iter().chain(COMMANDS) {
             let names: Vec<String> = names.iter().map(|name| format!("`{name}`")).collect();
-            let of = if of.is_empty() { String::new() } else { format!("`{of}` ") };
-            let line = format!("| {of}{} | {why} |\n", names.join(", "));
+            let parent = if parent.is_empty() { String::new() } else { format!("`{parent}` ") };
+            let line = format!("| {parent}{} | {explanation} |\n", names.join(", "));
             assert!(DOCS.contains(&line), "docs/cli.md lacks this line:\n{line}");
         }
     }

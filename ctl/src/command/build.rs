@@ -17,7 +17,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 
-use crate::cli::lazy_args::Late;
+use crate::cli::lazy_args::LazyArgs;
 use crate::client::Client;
 
 /// Build an image from a Dockerfile.
@@ -54,7 +54,7 @@ enum Cache {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Builder {
     /// Build an image from a Dockerfile (alias for "ctl build")
-    Build(Late<Build>),
+    Build(LazyArgs<Build>),
     /// Show build cache disk usage
     Du(cache::Du),
     /// Remove build cache

@@ -128,14 +128,16 @@ async fn join_token(client: &mut Client, command: JoinToken) -> anyhow::Result<(
         Role::Manager => NodeRole::Manager,
     };
     let request = GetJoinTokenRequest { rotate, role: role.into() };
-    let answer = client.control.get_join_token(request).await?.into_inner();
+    let response = client.control.get_join_token(request).await?.into_inner();
     if quiet {
-        return output::line(answer.token);
+        return output::line(response.token);
     }
-    output::line(format!("To add a {role} to this cluster, run the following command on the new host as root:"))?;
+    output::line(format!(
+        "To add a {role} to this cluster, run the following command on the new host as root:"
+    ))?;
     output::line("")?;
-    let addresses = answer.addresses.join(",");
-    output::line(format!("    agent --join {addresses} --token {}", answer.token))?;
+    let addresses = response.addresses.join(",");
+    output::line(format!("    agent --join {addresses} --token {}", response.token))?;
     output::line("")?;
     output::line(
         "With sudo, omit --token and paste the token at the prompt: other users can see sudo's \
@@ -152,11 +154,11 @@ async fn update(client: &mut Client, command: Update) -> anyhow::Result<()> {
         rebalance: command.rebalance,
         rebalance_interval: command.rebalance_interval,
     };
-    let answer = client.control.update_cluster(request).await?.into_inner();
-    show(&answer.spec.unwrap_or_default())?;
-    match answer.unlock_key.as_str() {
+    let response = client.control.update_cluster(request).await?.into_inner();
+    show(&response.spec.unwrap_or_default())?;
+    match response.unlock_key.as_str() {
         "" => Ok(()),
-        key => tell_key(key),
+        key => print_unlock_key(key),
     }
 }
 
@@ -172,11 +174,9 @@ fn show(spec: &ClusterSpec) -> anyhow::Result<()> {
     output::line(format!("rebalance-interval: {}", time(&spec.rebalance_interval)))
 }
 
-fn tell_key(key: &str) -> anyhow::Result<()> {
+fn print_unlock_key(key: &str) -> anyhow::Result<()> {
     output::line("")?;
-    output::line(
-        "To unlock a manager after it restarts, run the following command on it:",
-    )?;
+    output::line("To unlock a manager after it restarts, run the following command on it:")?;
     output::line("")?;
     output::line("    ctl cluster unlock")?;
     output::line("")?;
@@ -192,6 +192,6 @@ async fn unlock_key(client: &mut Client, command: UnlockKey) -> anyhow::Result<(
     match (key.as_str(), command.quiet) {
         ("", _) => bail!("autolock is off: no key is needed"),
         (key, true) => output::line(key),
-        (key, false) => tell_key(key),
+        (key, false) => print_unlock_key(key),
     }
 }

@@ -35,15 +35,15 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use super::inspect::Inspect;
-use crate::cli::lazy_args::Late;
+use crate::cli::lazy_args::LazyArgs;
 use crate::client::Client;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Create and run a new container from an image
-    Run(Late<run::Run>),
+    Run(LazyArgs<run::Run>),
     /// Create a new container
-    Create(Late<create::Create>),
+    Create(LazyArgs<create::Create>),
     /// Start one or more stopped containers
     Start(lifecycle::Start),
     /// Stop one or more running containers
@@ -55,11 +55,11 @@ pub(crate) enum Command {
     /// Send a signal to containers
     Kill(lifecycle::Kill),
     /// Pause all processes within one or more containers
-    Pause(Names),
+    Pause(ContainerNames),
     /// Unpause all processes within one or more containers
-    Unpause(Names),
+    Unpause(ContainerNames),
     /// Block until one or more containers stop, then print their exit codes
-    Wait(Names),
+    Wait(ContainerNames),
     /// Remove containers
     #[command(visible_alias = "remove")]
     Rm(lifecycle::Remove),
@@ -106,14 +106,14 @@ pub(crate) enum Command {
 
 /// Containers identified by name, ID or ID prefix.
 #[derive(Debug, Args)]
-pub(crate) struct Names {
+pub(crate) struct ContainerNames {
     /// Container names or IDs
     #[arg(required = true, value_name = "CONTAINER")]
     containers: Vec<String>,
 }
 
 /// Fetches the details of a container.
-async fn look(
+async fn inspect_container(
     client: &mut ContainersClient<Channel>,
     container: &str,
 ) -> Result<InspectContainerResponse, Status> {

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
-use shoal_docker::filter::{Filter, FilterError, pass};
+use shoal_docker::filter::{Filter, FilterError, passes_filters};
 use shoal_docker::{Value, object};
 use shoal_proto::Timestamp;
 use shoal_proto::api::time::timestamp;
@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tonic::{Code, Response, Status, Streaming};
 
 use crate::client::Client;
-use crate::stream_resume::{RETRY, ask_again, is_over};
+use crate::stream_resume::{RETRY_INTERVAL, should_reconnect, with_retry};
 use crate::ui::listing::Format;
 use crate::ui::{output, time};
 
@@ -38,11 +38,11 @@ const KEYS: [&str; 16] = [
     "from",
 ];
 /// Event types that are local to a node.
-const LOCAL: [&str; 3] = ["container", "volume", "image"];
+const LOCAL_TYPES: [&str; 3] = ["container", "volume", "image"];
 /// Capacity of the event channel.
-const BACKLOG: usize = 64;
+const CHANNEL_CAPACITY: usize = 64;
 /// How long to buffer events so that the cluster and node streams can be merged in time order.
-const SETTLED: Duration = Duration::from_millis(150);
+const REORDER_WINDOW: Duration = Duration::from_millis(150);
 
 /// Stream events from the cluster and this node.
 ///
@@ -96,18 +96,18 @@ pub(super) async fn run(client: &mut Client, args: Events) -> anyhow::Result<Exi
 }
 
 async fn show(client: &mut Client, args: &Events) -> anyhow::Result<()> {
-    let (told, mut entries) = mpsc::channel(BACKLOG);
+    let (sender, mut entries) = mpsc::channel(CHANNEL_CAPACITY);
     let request = WatchHistoryRequest { since: args.since, until: args.until, after: 0 };
     let (mut control, mut node) = (client.control.clone(), client.containers.clone());
-    let (of_cluster, of_node) = (told.clone(), told);
+    let (cluster_sender, node_sender) = (sender.clone(), sender);
     let cluster = async {
         if is_all_local(&args.filter) {
             return Ok(());
         }
-        let ask = async |request: WatchHistoryRequest| {
+        let watch = async |request: WatchHistoryRequest| {
             control.watch_history(request).await.map(Response::into_inner)
         };
-        match follow(ask, request, of_cluster).await {
+        match follow(watch, request, cluster_sender).await {
             // This node is a worker. Its error message points to the managers.
             Err(status) if status.code() == Code::FailedPrecondition => {
                 output::note(format!("showing only this node's events: {}", status.message()));
@@ -117,23 +117,23 @@ async fn show(client: &mut Client, args: &Events) -> anyhow::Result<()> {
         }
     };
     let node = async {
-        let ask = async |request: WatchHistoryRequest| {
+        let watch = async |request: WatchHistoryRequest| {
             node.watch_node(request).await.map(Response::into_inner)
         };
-        follow(ask, request, of_node).await.map_err(anyhow::Error::from)
+        follow(watch, request, node_sender).await.map_err(anyhow::Error::from)
     };
     let printed = async {
         while let Some(first) = entries.recv().await {
-            let mut some = vec![first];
+            let mut batch = vec![first];
             let rest = async {
                 while let Some(next) = entries.recv().await {
-                    some.push(next);
+                    batch.push(next);
                 }
             };
             // Events that arrive after the window are newer than this batch.
-            let _ = tokio::time::timeout(SETTLED, rest).await;
-            some.sort_by_key(|entry| entry.time.map(|time| (time.seconds, time.nanos)));
-            for entry in some.iter().filter(|entry| is_wanted(&args.filter, entry)) {
+            let _ = tokio::time::timeout(REORDER_WINDOW, rest).await;
+            batch.sort_by_key(|entry| entry.time.map(|time| (time.seconds, time.nanos)));
+            for entry in batch.iter().filter(|entry| matches_filters(&args.filter, entry)) {
                 print(entry, &args.format)?;
             }
         }
@@ -144,31 +144,31 @@ async fn show(client: &mut Client, args: &Events) -> anyhow::Result<()> {
 
 /// Forwards events to the channel, resuming after an agent restart.
 async fn follow(
-    mut ask: impl AsyncFnMut(WatchHistoryRequest) -> Result<Streaming<HistoryEntry>, Status>,
+    mut watch: impl AsyncFnMut(WatchHistoryRequest) -> Result<Streaming<HistoryEntry>, Status>,
     mut request: WatchHistoryRequest,
-    told: mpsc::Sender<HistoryEntry>,
+    sender: mpsc::Sender<HistoryEntry>,
 ) -> Result<(), Status> {
     let begun = timestamp(SystemTime::now());
     loop {
-        let mut entries = ask_again(async || ask(request).await).await?;
+        let mut entries = with_retry(async || watch(request).await).await?;
         loop {
             match entries.message().await {
                 Ok(Some(entry)) => {
                     request.after = entry.number;
                     // The printer has failed and reports its own error.
-                    if told.send(entry).await.is_err() {
+                    if sender.send(entry).await.is_err() {
                         return Ok(());
                     }
                 }
                 Ok(None) if request.until.is_some() => return Ok(()),
-                Err(status) if !is_over(&status) => return Err(status),
+                Err(status) if !should_reconnect(&status) => return Err(status),
                 // The agent stopped. Resume after the last event received.
                 Ok(None) | Err(_) => break,
             }
         }
         // If no event has arrived yet, resume from when the command started.
         request.since.get_or_insert(begun);
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -187,11 +187,11 @@ fn attribute<'a>(entry: &'a HistoryEntry, name: &str) -> &'a str {
 
 /// Returns Docker's event scope: `local` for node events and `swarm` for cluster events.
 fn scope(entry: &HistoryEntry) -> &'static str {
-    if LOCAL.contains(&entry.kind.as_str()) { "local" } else { "swarm" }
+    if LOCAL_TYPES.contains(&entry.kind.as_str()) { "local" } else { "swarm" }
 }
 
 /// Returns whether `value` is the object's name, an image name without its tag, or an ID prefix.
-fn is_called(entry: &HistoryEntry, value: &str) -> bool {
+fn matches_name(entry: &HistoryEntry, value: &str) -> bool {
     let digits = entry.id.strip_prefix("sha256:").unwrap_or(&entry.id);
     let is_tag = |(name, _): (&str, &str)| entry.kind == "image" && name == value;
     entry.name == value
@@ -200,10 +200,10 @@ fn is_called(entry: &HistoryEntry, value: &str) -> bool {
         || digits.starts_with(value)
 }
 
-fn is_wanted(filters: &[Filter], entry: &HistoryEntry) -> bool {
+fn matches_filters(filters: &[Filter], entry: &HistoryEntry) -> bool {
     let author = entry.author.clone().unwrap_or_default();
-    pass(filters, |Filter { key, value }| {
-        let is_it = is_called(entry, value);
+    passes_filters(filters, |Filter { key, value }| {
+        let is_match = matches_name(entry, value);
         match *key {
             "type" => entry.kind == *value,
             // `health_status` matches "health_status: healthy".
@@ -217,17 +217,18 @@ fn is_wanted(filters: &[Filter], entry: &HistoryEntry) -> bool {
             "image" => {
                 // Service images have a digest after the tag.
                 let of = attribute(entry, "image").split('@').next().unwrap_or_default();
-                (entry.kind == "image" && is_it)
-                    || image_name::tagged(of) == image_name::tagged(value)
+                (entry.kind == "image" && is_match)
+                    || image_name::with_default_tag(of) == image_name::with_default_tag(value)
             }
             "by" => author.user == *value,
             "from" => author.node == *value,
             "stack" => {
                 let is_of = entry.name.strip_prefix(value.as_str());
-                (entry.kind == "stack" && is_it) || is_of.is_some_and(|rest| rest.starts_with('_'))
+                (entry.kind == "stack" && is_match)
+                    || is_of.is_some_and(|rest| rest.starts_with('_'))
             }
             // Service and node filters also match the events of their tasks.
-            key => (entry.kind == key && is_it) || attribute(entry, key) == value,
+            key => (entry.kind == key && is_match) || attribute(entry, key) == value,
         }
     })
 }
@@ -258,10 +259,10 @@ fn print(entry: &HistoryEntry, format: &Format) -> anyhow::Result<()> {
     let nanos = time.seconds.saturating_mul(1_000_000_000).saturating_add(time.nanos.into());
     // Docker duplicates some fields under legacy names for containers and images.
     let is_old = matches!(kind.as_str(), "container" | "image");
-    let twice = |value: &str| Value::from(if is_old { value } else { "" }).or_omitted();
+    let legacy = |value: &str| Value::from(if is_old { value } else { "" }).or_omitted();
     let event = object! {
-        "status": twice(action),
-        "id": twice(id),
+        "status": legacy(action),
+        "id": legacy(id),
         "from": Value::from(match kind.as_str() {
             "container" => attribute(entry, "image"),
             _ => "",
@@ -298,7 +299,7 @@ mod tests {
             name: "registry:5000/app:1".to_owned(),
             ..HistoryEntry::default()
         };
-        let shows = |text: &str| is_wanted(&[parse(text).unwrap()], &entry);
+        let shows = |text: &str| matches_filters(&[parse(text).unwrap()], &entry);
         for text in ["registry:5000/app", "registry:5000/app:1", "5ca1", "sha256:5ca1"] {
             assert!(shows(&format!("image={text}")), "{text}");
         }
@@ -319,7 +320,7 @@ mod tests {
             attributes: vec![attribute("image", "app"), attribute("team", "a")],
             ..HistoryEntry::default()
         };
-        let shows = |text: &str| is_wanted(&[parse(text).unwrap()], &entry);
+        let shows = |text: &str| matches_filters(&[parse(text).unwrap()], &entry);
         for text in [
             "container=web",
             "container=ab",
@@ -356,7 +357,7 @@ mod tests {
             author: Some(Author { user: "root".to_owned(), node: "m1".to_owned() }),
             ..HistoryEntry::default()
         };
-        let shows = |text: &str| is_wanted(&[parse(text).unwrap()], &entry);
+        let shows = |text: &str| matches_filters(&[parse(text).unwrap()], &entry);
         for text in [
             "type=task",
             "event=health_status",

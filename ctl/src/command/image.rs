@@ -22,12 +22,12 @@ use shoal_proto::v1::{
 use tonic::Code;
 
 use super::build::{self, Build};
-use super::prune::{Only, section, total};
-use super::{Ids, inspect};
+use super::prune::{PruneFilter, print_deleted, print_reclaimed};
+use super::{ListArgs, inspect};
 use crate::cli::all_nodes;
-use crate::cli::lazy_args::Late;
+use crate::cli::lazy_args::LazyArgs;
 use crate::client::Client;
-use crate::ui::batch::Outcome;
+use crate::ui::batch::Batch;
 use crate::ui::confirm::confirm;
 use crate::ui::listing::{Row, Table};
 use crate::ui::{output, time};
@@ -35,7 +35,7 @@ use crate::ui::{output, time};
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Build an image from a Dockerfile (alias for "ctl build")
-    Build(Late<Build>),
+    Build(LazyArgs<Build>),
     /// Download an image from a registry
     Pull(pull::Pull),
     /// Upload an image to a registry
@@ -46,7 +46,7 @@ pub(crate) enum Command {
     /// Create a tag that refers to an image
     Tag(Tag),
     /// Display detailed information on one or more images
-    Inspect(inspect::Named),
+    Inspect(inspect::TypedInspect),
     /// Show the history of an image
     History(history::History),
     /// Save images to a Docker-compatible tar archive
@@ -100,7 +100,7 @@ pub(crate) struct Prune {
     #[arg(short, long)]
     pub(super) force: bool,
     #[command(flatten)]
-    pub(super) only: Only,
+    pub(super) only: PruneFilter,
     /// Prune images on every node
     #[arg(long)]
     pub(super) all_nodes: bool,
@@ -121,7 +121,7 @@ impl Prune {
 #[derive(Debug, Args)]
 pub(crate) struct Ls {
     #[command(flatten)]
-    ids: Ids,
+    ids: ListArgs,
     /// Only show images matching NAME[:TAG]; supports * and ?
     #[arg(value_name = "NAME")]
     name: Option<String>,
@@ -169,7 +169,7 @@ pub(super) async fn tag(client: &mut Client, args: Tag) -> anyhow::Result<ExitCo
 
 async fn verify(client: &mut Client, images: Vec<String>) -> anyhow::Result<ExitCode> {
     let request = VerifyImagesRequest { images };
-    let damages = client.images.verify_images(request).await?.into_inner().damages;
+    let damages = client.images.verify_images(request).await?.into_inner().corruptions;
     for damage in &damages {
         output::line(format!("{}: {}", short_id(&damage.image, false), damage.reason))?;
     }
@@ -177,18 +177,18 @@ async fn verify(client: &mut Client, images: Vec<String>) -> anyhow::Result<Exit
 }
 
 pub(super) async fn rm(client: &mut Client, args: Rm) -> anyhow::Result<ExitCode> {
-    let mut outcome = Outcome::new();
+    let mut outcome = Batch::new();
     for image in args.images {
         let request = RemoveImageRequest { image, force: args.force };
         match client.images.remove_image(request).await {
             // Report the error without failing, as Docker does.
             Err(status) if args.force && status.code() == Code::NotFound => {
-                output::complain(&status.into());
+                output::print_error(&status.into());
             }
             removed => {
                 let Some(removed) = outcome.value(removed) else { continue };
                 let removed = removed.into_inner();
-                tell(&removed.untagged, &removed.deleted)?;
+                print_removed(&removed.untagged, &removed.deleted)?;
             }
         }
     }
@@ -197,16 +197,16 @@ pub(super) async fn rm(client: &mut Client, args: Rm) -> anyhow::Result<ExitCode
 
 async fn prune(client: &mut Client, args: &Prune) -> anyhow::Result<ExitCode> {
     let what = if args.all { "all images" } else { "all untagged images" };
-    let place = if args.all_nodes { "the same node" } else { "this node" };
-    if !args.force && !confirm(&format!("{what} that no container on {place} uses"))? {
+    let scope = if args.all_nodes { "the same node" } else { "this node" };
+    if !args.force && !confirm(&format!("{what} that no container on {scope} uses"))? {
         return Ok(ExitCode::SUCCESS);
     }
     let mut freed = 0;
-    let code = all_nodes::each(client, args.all_nodes, async |client| {
+    let code = all_nodes::for_each_node(client, args.all_nodes, async |client| {
         remove_unused(client, args, &mut freed).await
     })
     .await?;
-    total(freed)?;
+    print_reclaimed(freed)?;
     Ok(code)
 }
 
@@ -217,7 +217,7 @@ pub(super) async fn remove_unused(
     freed: &mut u64,
 ) -> anyhow::Result<ExitCode> {
     let pruned = client.images.prune_images(args.request()).await?.into_inner();
-    section("Images", &gone(&pruned.untagged, &pruned.deleted))?;
+    print_deleted("Images", &prune_lines(&pruned.untagged, &pruned.deleted))?;
     if !pruned.needed.is_empty() {
         let count = pruned.needed.len();
         output::note(format!(
@@ -230,37 +230,38 @@ pub(super) async fn remove_unused(
 }
 
 /// Formats prune results as Docker does. `docker rmi` capitalizes the same lines.
-fn gone(untagged: &[String], deleted: &[String]) -> Vec<String> {
+fn prune_lines(untagged: &[String], deleted: &[String]) -> Vec<String> {
     let untagged = untagged.iter().map(|name| format!("untagged: {name}"));
     untagged.chain(deleted.iter().map(|id| format!("deleted: {id}"))).collect()
 }
 
-fn tell(untagged: &[String], deleted: &[String]) -> anyhow::Result<()> {
+fn print_removed(untagged: &[String], deleted: &[String]) -> anyhow::Result<()> {
     untagged.iter().try_for_each(|name| output::line(format!("Untagged: {name}")))?;
     deleted.iter().try_for_each(|id| output::line(format!("Deleted: {id}")))
 }
 
-pub(super) fn short_id(id: &str, whole: bool) -> String {
+pub(super) fn short_id(id: &str, no_trunc: bool) -> String {
     let digits = id.strip_prefix("sha256:").unwrap_or(id);
-    if whole { id.to_owned() } else { digits.chars().take(12).collect() }
+    if no_trunc { id.to_owned() } else { digits.chars().take(12).collect() }
 }
 
 pub(super) async fn ls(client: &mut Client, args: Ls) -> anyhow::Result<ExitCode> {
-    all_nodes::each(client, args.all_nodes, async |client| ls_here(client, &args).await).await
+    all_nodes::for_each_node(client, args.all_nodes, async |client| ls_node(client, &args).await)
+        .await
 }
 
-async fn ls_here(client: &mut Client, args: &Ls) -> anyhow::Result<ExitCode> {
+async fn ls_node(client: &mut Client, args: &Ls) -> anyhow::Result<ExitCode> {
     let mut images =
         client.images.list_images(ListImagesRequest::default()).await?.into_inner().images;
     let named = args.name.clone().map(|value| Filter { key: filter::REFERENCE, value });
-    filter::keep(&args.filter, &mut images)?;
+    filter::retain_matching(&args.filter, &mut images)?;
     let labels = filter::labels(&args.filter);
     if !labels.is_empty() {
         let request = ListImagesRequest { labels };
         let labelled = client.images.list_images(request).await?.into_inner().images;
         images.retain(|image| labelled.iter().any(|one| one.id == image.id));
     }
-    filter::keep(named.as_slice(), &mut images)?;
+    filter::retain_matching(named.as_slice(), &mut images)?;
     // Sort by tag, with untagged images last.
     images.sort_by(|one, two| {
         (one.tags.is_empty(), &one.tags).cmp(&(two.tags.is_empty(), &two.tags))
@@ -271,11 +272,11 @@ async fn ls_here(client: &mut Client, args: &Ls) -> anyhow::Result<ExitCode> {
     if args.digests {
         shown.insert(2, "Digest");
     }
-    args.ids.print(Table { heads: HEADS, shown: &shown }, &rows, &images)?;
+    args.ids.print(Table { headers: HEADERS, shown: &shown }, &rows, &images)?;
     Ok(ExitCode::SUCCESS)
 }
 
-const HEADS: &[(&str, &str)] = &[
+const HEADERS: &[(&str, &str)] = &[
     ("Repository", "REPOSITORY"),
     ("Tag", "TAG"),
     ("Digest", "DIGEST"),
@@ -290,8 +291,8 @@ const HEADS: &[(&str, &str)] = &[
 ];
 
 /// Returns one table row per name of the image.
-fn rows(image: &ImageSummary, whole: bool, with_digests: bool) -> Vec<Row> {
-    let id = short_id(&image.id, whole);
+fn rows(image: &ImageSummary, no_trunc: bool, with_digests: bool) -> Vec<Row> {
+    let id = short_id(&image.id, no_trunc);
     let row = |(name, tag, digest): (&str, &str, &str)| {
         let fields = object! {
             "Repository": name,
@@ -299,7 +300,7 @@ fn rows(image: &ImageSummary, whole: bool, with_digests: bool) -> Vec<Row> {
             "Digest": digest,
             "ID": &id,
             "CreatedSince": time::ago(image.created.as_ref()),
-            "CreatedAt": time::go(image.created.as_ref()),
+            "CreatedAt": time::format_go(image.created.as_ref()),
             "Size": ByteSize(image.size).to_string(),
             "VirtualSize": ByteSize(image.size).to_string(),
             // Docker fills these in only for `system df`.
@@ -326,9 +327,9 @@ fn names(image: &ImageSummary, with_digests: bool) -> Vec<(&str, &str, &str)> {
     let mut names = Vec::new();
     for (repository, tag) in tags.into_iter().chain(untagged.into_iter().map(|one| (one, NONE))) {
         let own = digests.iter().filter(|(of, _)| *of == repository).map(|(_, digest)| *digest);
-        let most = if with_digests { usize::MAX } else { 1 };
+        let limit = if with_digests { usize::MAX } else { 1 };
         let before = names.len();
-        names.extend(own.take(most).map(|digest| (repository, tag, digest)));
+        names.extend(own.take(limit).map(|digest| (repository, tag, digest)));
         if names.len() == before {
             names.push((repository, tag, NONE));
         }
@@ -370,7 +371,10 @@ mod tests {
     #[test]
     fn untagged_lines_precede_deleted_lines() {
         let one = |text: &str| [text.to_owned()];
-        assert_eq!(gone(&one("web:1"), &one("sha256:0")), ["untagged: web:1", "deleted: sha256:0"]);
+        assert_eq!(
+            prune_lines(&one("web:1"), &one("sha256:0")),
+            ["untagged: web:1", "deleted: sha256:0"]
+        );
     }
 
     #[test]

@@ -11,25 +11,25 @@ use shoal_proto::v1::{
     ListContainersRequest, ListImagesRequest,
 };
 
-use super::inspect::{Found, Look};
-use crate::client::{self, Client, Freshness};
+use super::inspect::{FormatArgs, Inspected};
+use crate::client::{self, Client, ReadConsistency};
 use crate::ui::output;
 
 /// Show the versions of ctl and of the agent.
 #[derive(Debug, Args)]
 pub(crate) struct Version {
     #[command(flatten)]
-    look: Look,
+    output_format: FormatArgs,
 }
 
 pub(super) async fn version(host: &str, args: &Version) -> anyhow::Result<ExitCode> {
     let own = env!("CARGO_PKG_VERSION");
-    if args.look.is_usual() {
+    if args.output_format.is_default() {
         output::line(format!("ctl:   {own}"))?;
     }
-    let mut client = client::connect(host, Freshness { stale: true }).await?;
+    let mut client = client::connect(host, ReadConsistency { stale: true }).await?;
     let info = client.control.get_info(GetInfoRequest {}).await?.into_inner();
-    if args.look.is_usual() {
+    if args.output_format.is_default() {
         output::line(format!("agent: {}", info.version))?;
         return Ok(ExitCode::SUCCESS);
     }
@@ -46,12 +46,12 @@ pub(super) async fn version(host: &str, args: &Version) -> anyhow::Result<ExitCo
             "KernelVersion": info.description.clone().unwrap_or_default().kernel_version,
         },
     };
-    args.look.print_one(&Found { shown, api: json::value(&info) })?;
+    args.output_format.print_one(&Inspected { shown, api: json::value(&info) })?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Builds the `docker info` fields that have an equivalent in Shoal.
-fn docker(info: &GetInfoResponse, containers: &[ContainerSummary], images: usize) -> Value {
+fn docker_info(info: &GetInfoResponse, containers: &[ContainerSummary], images: usize) -> Value {
     let in_state = |wanted: &[ContainerStatus]| {
         let state = |one: &&ContainerSummary| {
             wanted.contains(&one.state.as_ref().map(|state| state.status()).unwrap_or_default())
@@ -103,22 +103,25 @@ fn docker(info: &GetInfoResponse, containers: &[ContainerSummary], images: usize
     }
 }
 
-pub(super) async fn info(client: &mut Client, look: &Look) -> anyhow::Result<ExitCode> {
+pub(super) async fn info(
+    client: &mut Client,
+    output_format: &FormatArgs,
+) -> anyhow::Result<ExitCode> {
     let info = client.control.get_info(GetInfoRequest {}).await?.into_inner();
     let request = ListContainersRequest { all: true, sizes: false };
     let containers = client.containers.list_containers(request).await?.into_inner().containers;
     let images = client.images.list_images(ListImagesRequest::default()).await?.into_inner().images;
-    let shown = docker(&info, &containers, images.len());
-    match look.is_usual() {
-        true => output::lines(&page(&shown, &info))?,
-        false => look.print_one(&Found { shown, api: json::value(&info) })?,
+    let shown = docker_info(&info, &containers, images.len());
+    match output_format.is_default() {
+        true => output::lines(&render(&shown, &info))?,
+        false => output_format.print_one(&Inspected { shown, api: json::value(&info) })?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Formats the text output with the lines of `docker info`, which scripts parse, plus Shoal's own
 /// fields.
-fn page(shown: &Value, info: &GetInfoResponse) -> String {
+fn render(shown: &Value, info: &GetInfoResponse) -> String {
     let of = |name: &str| shown.get(name).map(ToString::to_string).unwrap_or_default();
     let host = info.description.clone().unwrap_or_default();
     let memory = host.resources.unwrap_or_default().memory_bytes;
@@ -152,7 +155,7 @@ fn page(shown: &Value, info: &GetInfoResponse) -> String {
         (" Architecture", of("Architecture")),
         (" CPUs", of("NCPU")),
         (" Total Memory", ByteSize(u64::try_from(memory).unwrap_or_default()).to_string()),
-        (" Generic resources", declared(&host.generic_resources)),
+        (" Generic resources", format_generic_resources(&host.generic_resources)),
         (" Name", of("Name")),
         (" ID", of("ID")),
         (" Docker Root Dir", of("DockerRootDir")),
@@ -165,7 +168,7 @@ fn page(shown: &Value, info: &GetInfoResponse) -> String {
 }
 
 /// Formats generic resources in the syntax of the agent's configuration.
-fn declared(resources: &[GenericResource]) -> String {
+fn format_generic_resources(resources: &[GenericResource]) -> String {
     let mut words = Vec::new();
     for GenericResource { kind, count, names } in resources {
         if names.is_empty() {
@@ -198,8 +201,8 @@ mod tests {
             ..GetInfoResponse::default()
         };
         let containers = [state(ContainerStatus::Running), state(ContainerStatus::Exited)];
-        let shown = docker(&info, &containers, 3);
-        let text = page(&shown, &info);
+        let shown = docker_info(&info, &containers, 3);
+        let text = render(&shown, &info);
         for lines in [
             "\nServer:\n Containers: 2\n  Running: 1\n  Paused: 0\n  Stopped: 1\n Images: 3\n",
             " Server Version: 1.2\n Storage Driver: overlay2\n Logging Driver: json-file\n",
@@ -221,7 +224,7 @@ mod tests {
             names: names.iter().map(|name| (*name).to_owned()).collect(),
         };
         let resources = [resource("gpu", 2, &[]), resource("ssd", 0, &["disk-a", "disk-b"])];
-        assert_eq!(declared(&resources), "gpu=2, ssd=disk-a, ssd=disk-b");
-        assert_eq!(declared(&[]), "");
+        assert_eq!(format_generic_resources(&resources), "gpu=2, ssd=disk-a, ssd=disk-b");
+        assert_eq!(format_generic_resources(&[]), "");
     }
 }

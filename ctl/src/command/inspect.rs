@@ -15,7 +15,7 @@ pub(crate) use find::{Kind, summary};
 
 use crate::client::Client;
 use crate::template::Template;
-use crate::ui::batch::Outcome;
+use crate::ui::batch::Batch;
 use crate::ui::output;
 
 /// Display detailed information on containers, images, networks, volumes, services, tasks, nodes,
@@ -26,7 +26,7 @@ use crate::ui::output;
 )]
 pub(crate) struct Inspect {
     #[command(flatten)]
-    look: Look,
+    output_format: FormatArgs,
     /// Only inspect objects of this type [default: the first type with a match]
     #[arg(long, value_enum)]
     r#type: Option<Kind>,
@@ -45,64 +45,64 @@ impl Inspect {
         client: &mut Client,
         kind: Option<Kind>,
     ) -> anyhow::Result<ExitCode> {
-        all(client, self.r#type.or(kind), self.names, &self.look, self.size).await
+        inspect_all(client, self.r#type.or(kind), self.names, &self.output_format, self.size).await
     }
 }
 
 /// Options for inspecting objects of one type.
 #[derive(Debug, Args)]
-pub(crate) struct Named {
+pub(crate) struct TypedInspect {
     #[command(flatten)]
-    look: Look,
+    output_format: FormatArgs,
     /// Names, IDs or ID prefixes
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
 }
 
-impl Named {
+impl TypedInspect {
     pub(crate) async fn run(self, client: &mut Client, kind: Kind) -> anyhow::Result<ExitCode> {
-        all(client, Some(kind), self.names, &self.look, false).await
+        inspect_all(client, Some(kind), self.names, &self.output_format, false).await
     }
 }
 
 /// Prints the objects that exist and returns a failure code if any is missing.
-pub(crate) async fn all(
+pub(crate) async fn inspect_all(
     client: &mut Client,
     kind: Option<Kind>,
     names: Vec<String>,
-    look: &Look,
+    output_format: &FormatArgs,
     sizes: bool,
 ) -> anyhow::Result<ExitCode> {
-    let mut outcome = Outcome::new();
+    let mut outcome = Batch::new();
     let mut found = Vec::new();
     for name in names {
         let one = match kind {
-            Some(kind) => find::one(client, kind, &name, sizes).await,
-            None => find::any(client, &name, sizes, look).await,
+            Some(kind) => find::by_kind(client, kind, &name, sizes).await,
+            None => find::by_name(client, &name, sizes, output_format).await,
         };
         found.extend(outcome.value(one));
     }
-    look.print(found)?;
+    output_format.print(found)?;
     Ok(outcome.code)
 }
 
 /// The `--format` option of the `inspect` commands.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct Look {
+pub(crate) struct FormatArgs {
     /// Output format: json (one line), api (all fields, with gRPC names), or a template such as
     /// '{{.Name}}' [default: Docker-compatible JSON]
-    #[arg(short, long, value_parser = Form::parse)]
-    format: Option<Form>,
+    #[arg(short, long, value_parser = InspectFormat::parse)]
+    format: Option<InspectFormat>,
 }
 
 #[derive(Debug, Clone)]
-enum Form {
+enum InspectFormat {
     Json,
     Api,
     Template(Template),
 }
 
-impl Form {
+impl InspectFormat {
     fn parse(text: &str) -> Result<Self, String> {
         match text {
             "json" => Ok(Self::Json),
@@ -114,23 +114,23 @@ impl Form {
 
 /// An inspected object in both output representations.
 #[derive(Debug)]
-pub(crate) struct Found {
+pub(crate) struct Inspected {
     /// Docker-compatible representation.
     pub(crate) shown: Value,
     /// gRPC API representation.
     pub(crate) api: Json,
 }
 
-impl Look {
+impl FormatArgs {
     /// Returns whether `--format` was omitted.
-    pub(crate) fn is_usual(&self) -> bool {
+    pub(crate) fn is_default(&self) -> bool {
         self.format.is_none()
     }
 
     /// Returns whether the template, if any, renders successfully for the object.
-    fn suits(&self, one: &Found) -> bool {
+    fn can_render(&self, one: &Inspected) -> bool {
         match &self.format {
-            Some(Form::Template(template)) => template.render(&one.shown).is_ok(),
+            Some(InspectFormat::Template(template)) => template.render(&one.shown).is_ok(),
             _ => true,
         }
     }
@@ -140,44 +140,46 @@ impl Look {
     /// # Errors
     ///
     /// Returns an error if the template refers to a missing field or writing fails.
-    pub(crate) fn print(&self, found: Vec<Found>) -> anyhow::Result<()> {
+    pub(crate) fn print(&self, found: Vec<Inspected>) -> anyhow::Result<()> {
         let shown = || found.iter().map(|one| one.shown.to_json()).collect::<Json>();
         match &self.format {
-            None => document(&shown()),
-            Some(Form::Json) => output::raw_line(shown()),
-            Some(Form::Api) => document(&found.into_iter().map(|one| one.api).collect()),
-            Some(Form::Template(template)) => lines(template, &found),
+            None => print_pretty(&shown()),
+            Some(InspectFormat::Json) => output::raw_line(shown()),
+            Some(InspectFormat::Api) => {
+                print_pretty(&found.into_iter().map(|one| one.api).collect())
+            }
+            Some(InspectFormat::Template(template)) => lines(template, &found),
         }
     }
 
     /// Prints a singleton object, such as the output of `info`, without an array.
-    pub(crate) fn print_one(&self, one: &Found) -> anyhow::Result<()> {
+    pub(crate) fn print_one(&self, one: &Inspected) -> anyhow::Result<()> {
         match &self.format {
-            Some(Form::Template(template)) => made(template, one),
-            Some(Form::Api) => document(&one.api),
+            Some(InspectFormat::Template(template)) => print_template(template, one),
+            Some(InspectFormat::Api) => print_pretty(&one.api),
             _ => output::raw_line(one.shown.to_json_text()),
         }
     }
 }
 
-fn made(template: &Template, one: &Found) -> anyhow::Result<()> {
+fn print_template(template: &Template, one: &Inspected) -> anyhow::Result<()> {
     output::raw_line(template.render(&one.shown).map_err(anyhow::Error::msg)?)
 }
 
 /// Renders one line per object and then returns the first error. Prints an empty line if nothing
 /// renders, as Docker does.
-fn lines(template: &Template, found: &[Found]) -> anyhow::Result<()> {
-    let made: Vec<_> = found.iter().map(|one| template.render(&one.shown)).collect();
-    made.iter().flatten().try_for_each(output::raw_line)?;
-    if !made.iter().any(Result::is_ok) {
+fn lines(template: &Template, found: &[Inspected]) -> anyhow::Result<()> {
+    let rendered: Vec<_> = found.iter().map(|one| template.render(&one.shown)).collect();
+    rendered.iter().flatten().try_for_each(output::raw_line)?;
+    if !rendered.iter().any(Result::is_ok) {
         output::line("")?;
     }
-    let wrong = made.into_iter().find_map(Result::err);
-    wrong.map_or(Ok(()), |error| Err(anyhow::Error::msg(error)))
+    let first_error = rendered.into_iter().find_map(Result::err);
+    first_error.map_or(Ok(()), |error| Err(anyhow::Error::msg(error)))
 }
 
 /// Pretty-prints JSON with Docker's four-space indentation, which scripts rely on.
-fn document(value: &Json) -> anyhow::Result<()> {
+fn print_pretty(value: &Json) -> anyhow::Result<()> {
     let mut text = Vec::new();
     let pretty = PrettyFormatter::with_indent(b"    ");
     value.serialize(&mut Serializer::with_formatter(&mut text, pretty))?;
@@ -192,9 +194,13 @@ mod tests {
 
     #[test]
     fn template_applies_only_to_matching_object() {
-        let container = Found { shown: object! { "Id": "a" }, api: Json::Null };
-        let look = |text: &str| Look { format: Some(Form::parse(text).unwrap()) };
-        assert!(look("{{.Id}}").suits(&container) && look("json").suits(&container));
-        assert!(!look("{{.Status.ContainerStatus.ContainerID}}").suits(&container));
+        let container = Inspected { shown: object! { "Id": "a" }, api: Json::Null };
+        let output_format =
+            |text: &str| FormatArgs { format: Some(InspectFormat::parse(text).unwrap()) };
+        assert!(
+            output_format("{{.Id}}").can_render(&container)
+                && output_format("json").can_render(&container)
+        );
+        assert!(!output_format("{{.Status.ContainerStatus.ContainerID}}").can_render(&container));
     }
 }

@@ -8,12 +8,12 @@ use clap::Args;
 use prost::Message as _;
 use shoal_proto::spec::image_name;
 use shoal_proto::v1::{
-    CheckLoginRequest, CreatePayloadRequest, PayloadKind, PayloadSpec, RegistryLogin,
+    CheckLoginRequest, CreatePayloadRequest, PayloadKind, PayloadSpec, RegistryAuth,
     RemovePayloadRequest, UpdatePayloadRequest,
 };
 use tonic::Code;
 
-use super::container::terminal::Raw;
+use super::container::terminal::RawMode;
 use crate::client::Client;
 use crate::host::credentials;
 use crate::ui::output;
@@ -61,24 +61,24 @@ fn registry(given: Option<&String>) -> String {
 
 pub(super) async fn login(client: &mut Client, args: Login) -> anyhow::Result<ExitCode> {
     let registry = registry(args.registry.as_ref());
-    let says_nothing = args.username.is_none() && args.password.is_none() && !args.cluster;
-    if says_nothing && is_logged_in(client, &registry).await {
+    let has_no_flags = args.username.is_none() && args.password.is_none() && !args.cluster;
+    if has_no_flags && is_logged_in(client, &registry).await {
         output::line("Login Succeeded")?;
         return Ok(ExitCode::SUCCESS);
     }
     let username = match args.username {
         Some(username) => username,
-        None => ask_for_name(&registry)?,
+        None => prompt_username(&registry)?,
     };
     let password = password(args.password, args.password_stdin)?;
     if username.is_empty() || password.is_empty() {
         bail!("a username and a password are required");
     }
-    let login = RegistryLogin { registry, username, password, ..RegistryLogin::default() };
-    client.images.check_login(CheckLoginRequest { login: Some(login.clone()) }).await?;
+    let login = RegistryAuth { registry, username, password, ..RegistryAuth::default() };
+    client.images.check_login(CheckLoginRequest { registry_auth: Some(login.clone()) }).await?;
     if args.cluster {
-        keep_for_all(client, &login).await?;
-    } else if let Some(path) = credentials::keep(&login)? {
+        store_in_cluster(client, &login).await?;
+    } else if let Some(path) = credentials::store(&login)? {
         output::note(format!(
             "Your password is stored unencrypted in {}, readable only by you. Configure a \
              credential helper to encrypt it.",
@@ -95,7 +95,7 @@ pub(super) async fn login(client: &mut Client, args: Login) -> anyhow::Result<Ex
 async fn is_logged_in(client: &mut Client, registry: &str) -> bool {
     let Some(login) = credentials::find(registry).ok().flatten() else { return false };
     output::note("Authenticating with existing credentials...");
-    let checked = client.images.check_login(CheckLoginRequest { login: Some(login) }).await;
+    let checked = client.images.check_login(CheckLoginRequest { registry_auth: Some(login) }).await;
     if let Err(status) = &checked {
         output::note(format!("Login did not succeed: {}", status.message()));
     }
@@ -103,20 +103,22 @@ async fn is_logged_in(client: &mut Client, registry: &str) -> bool {
 }
 
 /// Returns the password from the flag, from stdin or from a prompt.
-pub(super) fn password(given: Option<String>, is_on_input: bool) -> anyhow::Result<String> {
+pub(super) fn password(given: Option<String>, from_stdin: bool) -> anyhow::Result<String> {
     match given {
         Some(password) => Ok(password),
-        None if is_on_input => {
+        None if from_stdin => {
             let mut text = String::new();
-            io::stdin().read_to_string(&mut text).context("cannot read the password from standard input")?;
+            io::stdin()
+                .read_to_string(&mut text)
+                .context("cannot read the password from standard input")?;
             Ok(text.trim_end_matches(['\n', '\r']).to_owned())
         }
-        None => ask_for_password(),
+        None => prompt_password(),
     }
 }
 
 /// Creates or updates the cluster-wide credentials. This does not trigger service updates.
-async fn keep_for_all(client: &mut Client, login: &RegistryLogin) -> anyhow::Result<()> {
+async fn store_in_cluster(client: &mut Client, login: &RegistryAuth) -> anyhow::Result<()> {
     let (kind, data) = (PayloadKind::Login.into(), login.encode_to_vec());
     let request = UpdatePayloadRequest {
         kind,
@@ -141,7 +143,7 @@ pub(super) async fn logout(client: &mut Client, args: Logout) -> anyhow::Result<
     if args.cluster {
         let (kind, payload) = (PayloadKind::Login.into(), registry.clone());
         client.control.remove_payload(RemovePayloadRequest { kind, payload }).await?;
-    } else if !credentials::forget(&registry)? {
+    } else if !credentials::erase(&registry)? {
         output::note(format!("Not logged in to {registry}"));
         return Ok(ExitCode::SUCCESS);
     }
@@ -149,35 +151,35 @@ pub(super) async fn logout(client: &mut Client, args: Logout) -> anyhow::Result<
     Ok(ExitCode::SUCCESS)
 }
 
-fn ask_for_name(registry: &str) -> anyhow::Result<String> {
+fn prompt_username(registry: &str) -> anyhow::Result<String> {
     if !io::stdin().is_terminal() {
         bail!("cannot prompt without a terminal; use -u/--username and --password-stdin");
     }
     let known = credentials::find(registry).ok().flatten().map(|login| login.username);
     let known = known.filter(|name| !name.is_empty()).unwrap_or_default();
     let shown = if known.is_empty() { String::new() } else { format!(" ({known})") };
-    output::ask(format!("Username at {registry}{shown}: "))?;
+    output::prompt(format!("Username at {registry}{shown}: "))?;
     let mut line = String::new();
     io::stdin().read_line(&mut line)?;
     Ok(if line.trim().is_empty() { known } else { line.trim().to_owned() })
 }
 
 /// Prompts for a password without echoing it.
-fn ask_for_password() -> anyhow::Result<String> {
+fn prompt_password() -> anyhow::Result<String> {
     if !io::stdin().is_terminal() {
         bail!("cannot prompt without a terminal; use --password-stdin");
     }
-    output::ask("Password: ")?;
+    output::prompt("Password: ")?;
     let typed = {
-        let _raw = Raw::enter()?;
-        typed(io::stdin().lock().bytes())
+        let _raw = RawMode::enter()?;
+        read_raw_line(io::stdin().lock().bytes())
     };
     output::note("");
     typed?.ok_or_else(|| anyhow::anyhow!("interrupted"))
 }
 
 /// Reads a line from a raw-mode terminal, handling the erase keys. Returns `None` on Ctrl-C.
-fn typed(keys: impl Iterator<Item = io::Result<u8>>) -> anyhow::Result<Option<String>> {
+fn read_raw_line(keys: impl Iterator<Item = io::Result<u8>>) -> anyhow::Result<Option<String>> {
     const INTERRUPT: u8 = 3;
     const END: u8 = 4;
     const ERASE_LINE: u8 = 21;
@@ -203,7 +205,7 @@ mod tests {
 
     #[test]
     fn password_input_handles_erase_keys() {
-        let line = |keys: &str| typed(keys.bytes().map(Ok)).unwrap();
+        let line = |keys: &str| read_raw_line(keys.bytes().map(Ok)).unwrap();
         assert_eq!(line("abc\rrest").as_deref(), Some("abc"));
         assert_eq!(line("wrong\u{15}gö\u{7f}ood\n").as_deref(), Some("good"));
         assert_eq!(line("\u{7f}a").as_deref(), Some("a"));

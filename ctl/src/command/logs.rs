@@ -12,7 +12,7 @@ use shoal_proto::v1::{
 use tokio_stream::StreamExt;
 
 use crate::client::Client;
-use crate::stream_resume::{GAP, Place, Resume, ask_again, is_broken};
+use crate::stream_resume::{EntryPosition, GAP_NOTICE, LogCursor, is_connection_error, with_retry};
 use crate::ui::{output, time};
 
 /// Options for selecting and formatting task logs.
@@ -63,16 +63,16 @@ async fn details(client: &mut Client, request: &LogsRequest) -> anyhow::Result<D
     let shown = |spec: ServiceSpec| {
         let container = spec.task.unwrap_or_default().container.unwrap_or_default();
         let options = container.log.unwrap_or_default().options;
-        let told = shoal_proto::spec::log::attributes(&options, &container.labels, &container.env);
-        (spec.name, attributes(&told))
+        let attrs = shoal_proto::spec::log::attributes(&options, &container.labels, &container.env);
+        (spec.name, attributes(&attrs))
     };
     Ok(specs.map(shown).collect())
 }
 
 /// Formats attributes as `a=1,b=2`. As in Docker, they are URL-encoded so that values cannot
 /// contain separators.
-pub(super) fn attributes(told: &BTreeMap<String, String>) -> String {
-    let pairs = told.iter().map(|(name, value)| format!("{}={}", escaped(name), escaped(value)));
+pub(super) fn attributes(attrs: &BTreeMap<String, String>) -> String {
+    let pairs = attrs.iter().map(|(name, value)| format!("{}={}", escaped(name), escaped(value)));
     pairs.collect::<Vec<_>>().join(",")
 }
 
@@ -99,17 +99,17 @@ pub(super) async fn show(
     mut request: LogsRequest,
     args: &LogArgs,
 ) -> anyhow::Result<ExitCode> {
-    let follow = args.follow && time::is_to_come(args.until.as_ref());
+    let follow = args.follow && time::is_pending(args.until.as_ref());
     request.options =
         Some(LogOptions { follow, tail: args.tail, since: args.since, until: args.until });
     let details = if args.details { details(client, &request).await? } else { Details::default() };
     let mut entries = client.control.logs(request.clone()).await?.into_inner();
-    let mut resume = Resume::default();
+    let mut resume = LogCursor::default();
     let mut code = ExitCode::SUCCESS;
     loop {
         let entry = tokio::select! {
             entry = entries.next() => entry.transpose(),
-            () = time::comes(args.until.as_ref()), if follow => return Ok(code),
+            () = time::wait_until(args.until.as_ref()), if follow => return Ok(code),
             _ = tokio::signal::ctrl_c() => return Ok(ExitCode::from(130)),
         };
         match entry {
@@ -118,26 +118,26 @@ pub(super) async fn show(
                 code = ExitCode::FAILURE;
             }
             Ok(Some(entry)) => {
-                let place = resume.take(&entry);
-                if place == Place::AfterGap {
-                    output::note(format!("{}.{}: {GAP}", entry.service_name, entry.slot));
+                let position = resume.observe(&entry);
+                if position == EntryPosition::AfterGap {
+                    output::note(format!("{}.{}: {GAP_NOTICE}", entry.service_name, entry.slot));
                 }
-                if place != Place::Shown {
+                if position != EntryPosition::Shown {
                     print(&entry, args, &details)?;
                 }
             }
             Ok(None) if !follow => return Ok(code),
-            Err(status) if !(follow && is_broken(&status)) => return Err(status.into()),
+            Err(status) if !(follow && is_connection_error(&status)) => return Err(status.into()),
             // A followed stream closes only when the agent stops, so reconnect.
             Ok(None) | Err(_) => {
-                if let Some(since) = resume.begin_again()
+                if let Some(since) = resume.reconnect()
                     && let Some(options) = &mut request.options
                 {
                     (options.since, options.tail) = (Some(since), -1);
                 }
-                let again = ask_again(async || client.control.logs(request.clone()).await);
+                let again = with_retry(async || client.control.logs(request.clone()).await);
                 entries = tokio::select! {
-                    answer = again => answer?.into_inner(),
+                    response = again => response?.into_inner(),
                     _ = tokio::signal::ctrl_c() => return Ok(ExitCode::from(130)),
                 };
             }
@@ -150,7 +150,7 @@ fn print(entry: &LogEntry, args: &LogArgs, details: &Details) -> io::Result<()> 
     if !args.no_task {
         let name = match args.no_resolve {
             true => entry.task_id.clone(),
-            false => output::harmless(format_args!("{}.{}", entry.service_name, entry.slot)),
+            false => output::sanitize(format_args!("{}.{}", entry.service_name, entry.slot)),
         };
         if io::stdout().is_terminal() && !args.no_color && std::env::var_os("NO_COLOR").is_none() {
             // Pick one of six colors by slot.
@@ -160,14 +160,14 @@ fn print(entry: &LogEntry, args: &LogArgs, details: &Details) -> io::Result<()> 
             line.extend(format!("{name} | ").bytes());
         }
     }
-    let head = before(entry, line, args.timestamps, details.get(&entry.service_name));
+    let head = line_prefix(entry, line, args.timestamps, details.get(&entry.service_name));
     // Prefix every line, so that a node cannot forge another task's output with embedded newlines.
     let mut lines = entry.line.split(|byte| *byte == b'\n');
     lines.try_for_each(|line| write(entry.stream(), &[&head, line, b"\n"].concat()))
 }
 
 /// Builds a line prefix by appending the optional timestamp and details to `head`.
-pub(super) fn before(
+pub(super) fn line_prefix(
     entry: &LogEntry,
     head: Vec<u8>,
     timestamps: bool,
@@ -197,7 +197,7 @@ mod tests {
 
     #[test]
     fn details_match_docker_format() {
-        let told = [("team", "a b"), ("list", "1,2")].map(|(a, b)| (a.to_owned(), b.to_owned()));
-        assert_eq!(attributes(&told.into()), "list=1%2C2,team=a+b");
+        let attrs = [("team", "a b"), ("list", "1,2")].map(|(a, b)| (a.to_owned(), b.to_owned()));
+        assert_eq!(attributes(&attrs.into()), "list=1%2C2,team=a+b");
     }
 }

@@ -20,9 +20,9 @@ use super::container::lifecycle::warn;
 use super::container::network::interface_of;
 use super::container::options::pairs;
 use super::inspect;
-use super::prune::{Only, section};
+use super::prune::{PruneFilter, print_deleted};
 use crate::client::Client;
-use crate::ui::batch::Outcome;
+use crate::ui::batch::Batch;
 use crate::ui::confirm::confirm;
 use crate::ui::output;
 
@@ -65,7 +65,7 @@ pub(crate) enum Command {
 #[derive(Debug, Args)]
 pub(crate) struct Inspect {
     #[command(flatten)]
-    named: inspect::Named,
+    named: inspect::TypedInspect,
     /// Ignored; endpoints are always shown
     #[arg(short, long, hide = true)]
     verbose: bool,
@@ -78,7 +78,7 @@ pub(crate) struct Prune {
     #[arg(short, long)]
     force: bool,
     #[command(flatten)]
-    only: Only,
+    only: PruneFilter,
 }
 
 #[derive(Debug, Args)]
@@ -189,7 +189,7 @@ impl Create {
         if let Some((option, text)) = without {
             bail!("{option} {text} has no effect without --ipv6");
         }
-        dual_stack::asked(&spec).map_err(|error| anyhow!("--subnet: {error}"))?;
+        dual_stack::requested_subnet(&spec).map_err(|error| anyhow!("--subnet: {error}"))?;
         if !gateway6.is_empty() {
             let pair = dual_stack::gateway_pair(&spec, &gateway6)
                 .map_err(|error| anyhow!("--gateway: {error}"))?;
@@ -204,7 +204,7 @@ impl Create {
 fn option(text: &str) -> Result<u32, MtuError> {
     let (name, value) = text.split_once('=').unwrap_or((text, ""));
     // The IPv6 minimum is checked later, once `--ipv6` is known.
-    mtu::of_option(name, value, false)
+    mtu::from_option(name, value, false)
 }
 
 fn reserved(text: &str) -> Result<(String, String), String> {
@@ -236,8 +236,8 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
     match command {
         Command::Create(create) => {
             let request = CreateNetworkRequest { spec: Some(create.spec()?) };
-            let made = client.control.create_network(request).await?.into_inner();
-            output::line(made.network.unwrap_or_default().id)?;
+            let created = client.control.create_network(request).await?.into_inner();
+            output::line(created.network.unwrap_or_default().id)?;
         }
         Command::Ls(args) => ls::ls(client, &args).await?,
         Command::Inspect(args) => return args.named.run(client, inspect::Kind::Network).await,
@@ -276,18 +276,18 @@ async fn prune(client: &mut Client, args: &Prune) -> anyhow::Result<()> {
     }
 }
 
-pub(super) async fn remove_unused(client: &mut Client, only: &Only) -> anyhow::Result<()> {
+pub(super) async fn remove_unused(client: &mut Client, only: &PruneFilter) -> anyhow::Result<()> {
     let request = PruneNetworksRequest {
         until: only.until(),
         labels: only.labels(),
         without_labels: only.without_labels(),
     };
     let pruned = client.control.prune_networks(request).await?.into_inner();
-    section("Networks", &pruned.names)
+    print_deleted("Networks", &pruned.names)
 }
 
 async fn rm(client: &mut Client, networks: Vec<String>, force: bool) -> anyhow::Result<ExitCode> {
-    let mut outcome = Outcome::new();
+    let mut outcome = Batch::new();
     for network in networks {
         let removed = client.control.remove_network(RemoveNetworkRequest { network }).await;
         if force && removed.as_ref().is_err_and(|status| status.code() == Code::NotFound) {
@@ -351,11 +351,14 @@ mod tests {
         }
         let words = "--subnet 10.9.0.0/16 --ip-range 10.9.5.0/24 --aux-address a=10.9.0.5 \
                      --aux-address b=10.9.0.6";
-        let made = spec(words).unwrap();
-        assert_eq!((made.subnet.as_str(), made.ip_range.as_str()), ("10.9.0.0/16", "10.9.5.0/24"));
-        assert_eq!(made.aux_addresses.get("b").map(String::as_str), Some("10.9.0.6"));
-        assert_eq!(made.aux_addresses.len(), 2);
-        for (words, said) in [
+        let created = spec(words).unwrap();
+        assert_eq!(
+            (created.subnet.as_str(), created.ip_range.as_str()),
+            ("10.9.0.0/16", "10.9.5.0/24")
+        );
+        assert_eq!(created.aux_addresses.get("b").map(String::as_str), Some("10.9.0.6"));
+        assert_eq!(created.aux_addresses.len(), 2);
+        for (words, fragment) in [
             ("--opt encrypted", "cannot be encrypted yet"),
             ("--opt mtu=100", "100 must be between 576 and 65535"),
             ("--opt mtu", "\"\" is not a number of bytes"),
@@ -365,13 +368,13 @@ mod tests {
             ("--aux-address a=b", "expected NAME=ADDRESS"),
         ] {
             let error = spec(words).unwrap_err().to_string();
-            assert!(error.contains(said), "{words}: {error}");
+            assert!(error.contains(fragment), "{words}: {error}");
         }
     }
 
     #[test]
     fn errors_name_the_option() {
-        for (words, said) in [
+        for (words, fragment) in [
             ("--subnet fd00:1::/64", "--subnet fd00:1::/64 has no effect without --ipv6"),
             ("--gateway fd00:1::1", "--gateway fd00:1::1 has no effect without --ipv6"),
             (
@@ -382,12 +385,18 @@ mod tests {
                 "--subnet 10.1.0.0/24 --subnet 10.2.0.0/24",
                 "--subnet 10.1.0.0/24 and --subnet 10.2.0.0/24: only one IPv4 value is allowed",
             ),
-            ("--ipv6 --subnet fe80::/64", "--subnet: subnet fe80::/64 includes link-local addresses"),
-            ("--ipv6 --subnet fd00:1::/64 --gateway fd00:1::2", "--gateway: gateway fd00:1::2 does not correspond"),
+            (
+                "--ipv6 --subnet fe80::/64",
+                "--subnet: subnet fe80::/64 includes link-local addresses",
+            ),
+            (
+                "--ipv6 --subnet fd00:1::/64 --gateway fd00:1::2",
+                "--gateway: gateway fd00:1::2 does not correspond",
+            ),
             ("--ipv6 --gateway fd00:1::1", "--gateway: gateway fd00:1::1 has no subnet"),
         ] {
             let error = spec(words).unwrap_err().to_string();
-            assert!(error.starts_with(said), "{words}: {error}");
+            assert!(error.starts_with(fragment), "{words}: {error}");
         }
     }
 }

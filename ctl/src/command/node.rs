@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 use clap::{Args, Subcommand, ValueEnum};
-use shoal_docker::filter::{Filter, FilterError, has_label, pass};
+use shoal_docker::filter::{Filter, FilterError, has_label, passes_filters};
 use shoal_docker::object;
 use shoal_proto::ByteSize;
 use shoal_proto::v1::{
@@ -17,11 +17,11 @@ use shoal_proto::v1::{
 use tonic::Status;
 
 use super::tasks::{self, TaskListing};
-use super::{Ids, inspect};
+use super::{ListArgs, inspect};
 use crate::client::Client;
-use crate::ui::batch::Outcome;
+use crate::ui::batch::Batch;
 use crate::ui::listing::{Row, Table};
-use crate::ui::natural_sort::natural;
+use crate::ui::natural_sort::natural_key;
 use crate::ui::output;
 
 #[derive(Debug, Subcommand)]
@@ -63,7 +63,7 @@ pub(crate) enum Command {
 #[derive(Debug, Args)]
 pub(crate) struct Inspect {
     #[command(flatten)]
-    look: inspect::Look,
+    output_format: inspect::FormatArgs,
     /// Node names or IDs, or "self" for the current node
     #[arg(required = true, value_name = "NODE")]
     nodes: Vec<String>,
@@ -76,7 +76,7 @@ pub(crate) struct Inspect {
 #[derive(Debug, Args)]
 pub(crate) struct Ls {
     #[command(flatten)]
-    ids: Ids,
+    ids: ListArgs,
     /// Filter output: name=PREFIX, id=PREFIX, label=…[=…], role=worker|manager
     #[arg(short, long, value_name = "FILTER", value_parser = filter)]
     filter: Vec<Filter>,
@@ -91,7 +91,7 @@ fn filter(text: &str) -> Result<Filter, FilterError> {
 
 fn matches(filters: &[Filter], node: &Node) -> bool {
     let spec = node.spec.clone().unwrap_or_default();
-    pass(filters, |Filter { key, value }| match *key {
+    passes_filters(filters, |Filter { key, value }| match *key {
         "name" => spec.name.starts_with(value.as_str()),
         "id" => node.id.starts_with(value.as_str()),
         "label" => has_label(&spec.labels, value),
@@ -100,7 +100,7 @@ fn matches(filters: &[Filter], node: &Node) -> bool {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = tasks::EXAMPLES_OF_NODES)]
+#[command(after_help = tasks::NODE_PS_EXAMPLES)]
 pub(crate) struct Ps {
     /// Node names or IDs [default: the current node]
     #[arg(value_name = "NODE")]
@@ -150,7 +150,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
                 nodes.push(SELF.to_owned());
             }
             for node in &mut nodes {
-                *node = named(client, std::mem::take(node)).await?;
+                *node = resolve_self(client, std::mem::take(node)).await?;
             }
             let request = |node| ListTasksRequest { node, ..ListTasksRequest::default() };
             let requests = nodes.into_iter().map(request).collect();
@@ -179,7 +179,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
         Command::Promote { nodes } => set_role(client, nodes, NodeRole::Manager).await,
         Command::Demote { nodes } => set_role(client, nodes, NodeRole::Worker).await,
         Command::Rm { nodes, force } => {
-            let mut outcome = Outcome::new();
+            let mut outcome = Batch::new();
             for node in nodes {
                 let request = RemoveNodeRequest { node: node.clone(), force };
                 outcome.add(client.control.remove_node(request).await, |_| node)?;
@@ -193,7 +193,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
 const SELF: &str = "self";
 
 /// Resolves `self` to the current node's ID and returns other names unchanged.
-pub(super) async fn named(client: &mut Client, node: String) -> Result<String, Status> {
+pub(super) async fn resolve_self(client: &mut Client, node: String) -> Result<String, Status> {
     match node.as_str() {
         SELF => Ok(client.control.get_info(GetInfoRequest {}).await?.into_inner().node_id),
         _ => Ok(node),
@@ -202,12 +202,18 @@ pub(super) async fn named(client: &mut Client, node: String) -> Result<String, S
 
 async fn inspect(client: &mut Client, args: Inspect) -> anyhow::Result<ExitCode> {
     if !args.pretty {
-        return inspect::all(client, Some(inspect::Kind::Node), args.nodes, &args.look, false)
-            .await;
+        return inspect::inspect_all(
+            client,
+            Some(inspect::Kind::Node),
+            args.nodes,
+            &args.output_format,
+            false,
+        )
+        .await;
     }
-    let mut outcome = Outcome::new();
+    let mut outcome = Batch::new();
     for (index, node) in args.nodes.into_iter().enumerate() {
-        let node = named(client, node).await?;
+        let node = resolve_self(client, node).await?;
         let found = client.control.get_node(GetNodeRequest { node }).await;
         let Some(node) = outcome.value(found).and_then(|found| found.into_inner().node) else {
             continue;
@@ -246,15 +252,15 @@ async fn ls(client: &mut Client, args: &Ls) -> anyhow::Result<ExitCode> {
     let mut nodes =
         client.control.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
     nodes.retain(|node| matches(&args.filter, node));
-    nodes.sort_by_cached_key(|node| node.spec.as_ref().map(|spec| natural(&spec.name)));
-    let answering = client.control.get_info(GetInfoRequest {}).await?.into_inner().node_id;
-    let rows: Vec<Row> = nodes.iter().map(|node| row(node, &answering)).collect();
+    nodes.sort_by_cached_key(|node| node.spec.as_ref().map(|spec| natural_key(&spec.name)));
+    let current_id = client.control.get_info(GetInfoRequest {}).await?.into_inner().node_id;
+    let rows: Vec<Row> = nodes.iter().map(|node| row(node, &current_id)).collect();
     args.ids.print(TABLE, &rows, &nodes)?;
     Ok(ExitCode::SUCCESS)
 }
 
 const TABLE: Table<'_> = Table {
-    heads: &[
+    headers: &[
         ("ID", "ID"),
         // The ID with an asterisk for the current node, as in Docker.
         ("Identity", "ID"),
@@ -283,8 +289,8 @@ const TABLE: Table<'_> = Table {
     ],
 };
 
-/// Builds a node's table row. `answering` is the ID of the current node.
-fn row(node: &Node, answering: &str) -> Row {
+/// Builds a node's table row. `current_id` is the ID of the current node.
+fn row(node: &Node, current_id: &str) -> Row {
     let spec = node.spec.clone().unwrap_or_default();
     let status = node.status.clone().unwrap_or_default();
     let host = node.description.clone().unwrap_or_default();
@@ -302,7 +308,7 @@ fn row(node: &Node, answering: &str) -> Row {
     };
     let fields = object! {
         "ID": &node.id,
-        "Identity": format!("{}{}", node.id, if node.id == answering { " *" } else { "" }),
+        "Identity": format!("{}{}", node.id, if node.id == current_id { " *" } else { "" }),
         "Hostname": &spec.name,
         "Condition": condition,
         "Status": state,
@@ -310,16 +316,16 @@ fn row(node: &Node, answering: &str) -> Row {
         "Role": role,
         "ManagerStatus": manager,
         "Address": &status.address,
-        "Reserved": amounts(node.reserved.as_ref()),
-        "Free": amounts(node.free.as_ref()),
+        "Reserved": format_resources(node.reserved.as_ref()),
+        "Free": format_resources(node.free.as_ref()),
         "EngineVersion": &host.agent_version,
-        "Self": node.id == answering,
+        "Self": node.id == current_id,
     };
     Row::new(&node.id, fields)
 }
 
 /// Formats resources as `1.5 CPUs, 512MiB`.
-fn amounts(resources: Option<&Resources>) -> String {
+fn format_resources(resources: Option<&Resources>) -> String {
     let Some(resources) = resources else { return String::new() };
     // Two decimal places are enough for display.
     let cpus = resources.nano_cpus as f64 / 1e9;

@@ -8,12 +8,12 @@ use shoal_proto::{ByteSize, Timestamp};
 use crate::ui::{output, time};
 
 /// Prints the removed objects of one kind in Docker's format.
-pub(super) fn section(kind: &str, gone: &[String]) -> anyhow::Result<()> {
-    if gone.is_empty() {
+pub(super) fn print_deleted(kind: &str, removed: &[String]) -> anyhow::Result<()> {
+    if removed.is_empty() {
         return Ok(());
     }
     output::line(format!("Deleted {kind}:"))?;
-    gone.iter().try_for_each(output::line)?;
+    removed.iter().try_for_each(output::line)?;
     output::line("")
 }
 
@@ -26,18 +26,18 @@ pub(crate) fn report(
     for error in errors {
         output::note(format_args!("error: {error}"));
     }
-    section(kind, removed)?;
+    print_deleted(kind, removed)?;
     Ok(if errors.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Prints the final line with the total reclaimed space.
-pub(super) fn total(freed: u64) -> anyhow::Result<()> {
+pub(super) fn print_reclaimed(freed: u64) -> anyhow::Result<()> {
     output::line(format!("Total reclaimed space: {}", ByteSize(freed)))
 }
 
 /// The `--filter` option of `prune` commands. Without filters, everything matches.
 #[derive(Debug, Clone, Default, Args)]
-pub(super) struct Only {
+pub(super) struct PruneFilter {
     /// Provide filter values: until=TIME (created before a timestamp or relative time such as 24h),
     /// label=…[=…], label!=…[=…]
     #[arg(long, value_name = "FILTER", value_parser = rule)]
@@ -60,7 +60,7 @@ pub(super) fn rule(text: &str) -> Result<Rule, String> {
     }
 }
 
-impl Only {
+impl PruneFilter {
     /// Appends filter rules.
     pub(super) fn add(&mut self, rules: &[Rule]) {
         self.filter.extend_from_slice(rules);
@@ -104,14 +104,15 @@ mod tests {
 
     #[test]
     fn parses_label_and_age_filters() {
-        let only = Only {
+        let filters = PruneFilter {
             filter: ["label=team=a", "label!=other", "until=1h"]
                 .map(|text| rule(text).unwrap())
                 .into(),
         };
-        assert_eq!([only.labels(), only.without_labels()], [["team=a"], ["other"]]);
+        assert_eq!([filters.labels(), filters.without_labels()], [["team=a"], ["other"]]);
         assert!(rule("until=yesterday").is_err() && rule("name=a").is_err());
-        let only = Only { filter: vec![rule("until=9").unwrap(), rule("until=5").unwrap()] };
-        assert_eq!(only.until().unwrap().seconds, 5);
+        let filters =
+            PruneFilter { filter: vec![rule("until=9").unwrap(), rule("until=5").unwrap()] };
+        assert_eq!(filters.until().unwrap().seconds, 5);
     }
 }

@@ -11,12 +11,12 @@ use shoal_proto::v1::{
     ListPayloadsRequest, PayloadKind, PayloadSummary, PruneRegistryRequest, RemovePayloadRequest,
 };
 
-use super::Ids;
+use super::ListArgs;
 use crate::client::Client;
-use crate::ui::batch::Outcome;
+use crate::ui::batch::Batch;
 use crate::ui::confirm::confirm;
 use crate::ui::listing::{Row, Table};
-use crate::ui::natural_sort::natural;
+use crate::ui::natural_sort::natural_key;
 use crate::ui::{output, time};
 
 #[derive(Debug, Subcommand)]
@@ -41,7 +41,7 @@ pub(crate) enum Command {
 #[derive(Debug, Args)]
 pub(crate) struct Ls {
     #[command(flatten)]
-    ids: Ids,
+    ids: ListArgs,
     /// Only list tags of this repository
     repository: Option<String>,
 }
@@ -72,7 +72,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
 }
 
 /// Strips the `cluster/` prefix, giving the name as the registry stores it.
-fn own(name: &str) -> &str {
+fn strip_cluster_prefix(name: &str) -> &str {
     name.strip_prefix(CLUSTER).and_then(|name| name.strip_prefix('/')).unwrap_or(name)
 }
 
@@ -80,16 +80,16 @@ async fn ls(client: &mut Client, args: Ls) -> anyhow::Result<ExitCode> {
     let request = ListPayloadsRequest { kind: PayloadKind::Tag.into() };
     let mut tags = client.control.list_payloads(request).await?.into_inner().payloads;
     if let Some(repository) = &args.repository {
-        tags.retain(|tag| name(tag).split(':').next() == Some(own(repository)));
+        tags.retain(|tag| name(tag).split(':').next() == Some(strip_cluster_prefix(repository)));
     }
-    tags.sort_by_cached_key(|tag| natural(name(tag)));
+    tags.sort_by_cached_key(|tag| natural_key(name(tag)));
     let rows: Vec<Row> = tags.iter().map(row).collect();
     args.ids.print(TABLE, &rows, &tags)?;
     Ok(ExitCode::SUCCESS)
 }
 
 const TABLE: Table<'_> = Table {
-    heads: &[
+    headers: &[
         ("Repository", "REPOSITORY"),
         ("Tag", "TAG"),
         ("Digest", "DIGEST"),
@@ -120,14 +120,14 @@ fn row(tag: &PayloadSummary) -> Row {
 }
 
 async fn rm(client: &mut Client, args: Rm) -> anyhow::Result<ExitCode> {
-    let mut outcome = Outcome::new();
+    let mut outcome = Batch::new();
     for name in args.names {
-        let payload = image_name::tagged(own(&name));
+        let payload = image_name::with_default_tag(strip_cluster_prefix(&name));
         if payload.contains('@') {
             // Remove the tags first so that none is left dangling.
             let request = ListPayloadsRequest { kind: PayloadKind::Tag.into() };
             let tags = client.control.list_payloads(request).await?.into_inner().payloads;
-            for tag in tags.iter().filter(|tag| means(tag, &payload)) {
+            for tag in tags.iter().filter(|tag| points_to(tag, &payload)) {
                 let removed = remove(client, PayloadKind::Tag, self::name(tag).to_owned()).await;
                 outcome.add(removed, |name| format!("Untagged: {CLUSTER}/{name}"))?;
             }
@@ -142,7 +142,7 @@ async fn rm(client: &mut Client, args: Rm) -> anyhow::Result<ExitCode> {
 }
 
 /// Returns whether `tag` points to `manifest`, given as `NAME@DIGEST`.
-fn means(tag: &PayloadSummary, manifest: &str) -> bool {
+fn points_to(tag: &PayloadSummary, manifest: &str) -> bool {
     let digest = tag.payload.as_ref().map(|payload| payload.data.as_slice()).unwrap_or_default();
     let repository = name(tag).split(':').next().unwrap_or_default();
     manifest.split_once('@') == Some((repository, &*String::from_utf8_lossy(digest)))

@@ -24,18 +24,18 @@ pub(super) use options::port::published;
 
 use super::logs::{self, LogArgs};
 use super::tasks::{self, TaskListing};
-use crate::cli::lazy_args::Late;
+use crate::cli::lazy_args::LazyArgs;
 use crate::client::Client;
-use crate::ui::batch::Outcome;
+use crate::ui::batch::Batch;
 use crate::ui::output;
-use crate::ui::rollout_progress::until_gone;
+use crate::ui::rollout_progress::wait_for_removal;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Create a service, print its ID and wait until it is running
-    Create(Late<create::Create>),
+    Create(LazyArgs<create::Create>),
     /// Update a service and wait for it to converge
-    Update(Late<update::Update>),
+    Update(LazyArgs<update::Update>),
     /// Replace all tasks of one or more services with a rolling update
     Restart(update::Restart),
     /// Revert a service to its previous revision and wait for it to converge
@@ -46,7 +46,7 @@ pub(crate) enum Command {
     #[command(visible_alias = "list")]
     Ls(Ls),
     /// List the current and past tasks of one or more services
-    #[command(after_help = tasks::EXAMPLES_OF_SERVICES)]
+    #[command(after_help = tasks::SERVICE_PS_EXAMPLES)]
     Ps {
         /// Service names or IDs
         #[arg(required = true)]
@@ -102,18 +102,19 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
 /// Removes the services concurrently and waits unless `detach` is set. Their names, secrets and
 /// networks stay in use until removal finishes.
 async fn rm(client: &mut Client, services: Vec<String>, detach: bool) -> anyhow::Result<ExitCode> {
-    let mut outcome = Outcome::new();
-    let mut leaving = Vec::new();
+    let mut outcome = Batch::new();
+    let mut removing = Vec::new();
     for service in services {
         let request = RemoveServiceRequest { service: service.clone() };
         let removed = client.control.remove_service(request).await;
         if let Some(removed) = outcome.value(removed) {
-            leaving.push(removed.into_inner().id);
+            removing.push(removed.into_inner().id);
             output::line(service)?;
         }
     }
-    for service in leaving.into_iter().filter(|_| !detach) {
-        let code = until_gone(client, WatchRequest { service, ..WatchRequest::default() }).await?;
+    for service in removing.into_iter().filter(|_| !detach) {
+        let code =
+            wait_for_removal(client, WatchRequest { service, ..WatchRequest::default() }).await?;
         if code != ExitCode::SUCCESS {
             return Ok(code);
         }

@@ -23,16 +23,16 @@ use tonic::{Code, Status};
 
 use super::logs::{self, LogArgs};
 use super::tasks::{self, TaskListing};
-use super::{Ids, service};
+use super::{ListArgs, service};
 use crate::cli::suggest;
 use crate::client::Client;
-use crate::ui::batch::Outcome;
+use crate::ui::batch::Batch;
 use crate::ui::listing::{Row, Table};
-use crate::ui::natural_sort::natural;
+use crate::ui::natural_sort::natural_key;
 use crate::ui::output;
-use crate::ui::rollout_progress::until_gone;
-pub(super) use files::Loaded;
-use volumes::Volumes;
+use crate::ui::rollout_progress::wait_for_removal;
+pub(super) use files::LoadedStack;
+use volumes::StackVolumes;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -47,9 +47,9 @@ pub(crate) enum Command {
     Config(config::Config),
     /// List stacks
     #[command(visible_alias = "list")]
-    Ls(Ids),
+    Ls(ListArgs),
     /// List the current and past tasks in a stack
-    #[command(after_help = tasks::EXAMPLES_OF_STACKS)]
+    #[command(after_help = tasks::STACK_PS_EXAMPLES)]
     Ps {
         /// Stack name
         stack: String,
@@ -87,7 +87,7 @@ pub(crate) enum Command {
 
 impl Command {
     /// Loads the command's compose files, so that their errors are reported even without an agent.
-    pub(super) fn load(&self) -> anyhow::Result<Option<Loaded>> {
+    pub(super) fn load(&self) -> anyhow::Result<Option<LoadedStack>> {
         match self {
             Self::Deploy(args) => args.load().map(Some),
             Self::Build(args) => args.load().map(Some),
@@ -100,7 +100,7 @@ impl Command {
 pub(super) async fn run(
     client: &mut Client,
     command: Command,
-    loaded: Option<Loaded>,
+    loaded: Option<LoadedStack>,
 ) -> anyhow::Result<ExitCode> {
     match command {
         Command::Deploy(args) => deploy::run(client, &args, read(loaded)?).await,
@@ -117,7 +117,7 @@ pub(super) async fn run(
             let request = ListServicesRequest { stack: stack.clone() };
             match service::ls(client, request, &args).await {
                 Err(error) if is_missing(&error) => {
-                    tell_nothing(client, &stack, &error).await;
+                    note_missing_stack(client, &stack, &error).await;
                     Ok(ExitCode::SUCCESS)
                 }
                 listed => listed,
@@ -130,20 +130,20 @@ pub(super) async fn run(
     }
 }
 
-fn read(loaded: Option<Loaded>) -> anyhow::Result<Loaded> {
+fn read(loaded: Option<LoadedStack>) -> anyhow::Result<LoadedStack> {
     loaded.ok_or_else(|| anyhow::anyhow!("no compose file was loaded"))
 }
 
-async fn ls(client: &mut Client, ids: &Ids) -> anyhow::Result<ExitCode> {
+async fn ls(client: &mut Client, ids: &ListArgs) -> anyhow::Result<ExitCode> {
     let mut stacks = client.control.list_stacks(ListStacksRequest {}).await?.into_inner().stacks;
-    stacks.sort_by_cached_key(|summary| natural(&row(summary).cell("Name")));
+    stacks.sort_by_cached_key(|summary| natural_key(&row(summary).cell("Name")));
     let rows: Vec<Row> = stacks.iter().map(row).collect();
     ids.print(TABLE, &rows, &stacks)?;
     Ok(ExitCode::SUCCESS)
 }
 
 const TABLE: Table<'_> = Table {
-    heads: &[
+    headers: &[
         ("Name", "NAME"),
         ("Services", "SERVICES"),
         ("Tasks", "TASKS"),
@@ -172,7 +172,7 @@ fn is_missing(error: &anyhow::Error) -> bool {
 }
 
 /// Prints Docker's note for an unknown stack, which is not treated as an error.
-async fn tell_nothing(client: &mut Client, stack: &str, error: &anyhow::Error) {
+async fn note_missing_stack(client: &mut Client, stack: &str, error: &anyhow::Error) {
     output::note(format!("Nothing found in stack: {stack}"));
     if let Some(status) = error.downcast_ref::<Status>()
         && let Some(hint) = suggest::hint(client, status).await
@@ -187,16 +187,16 @@ async fn rm(
     detach: bool,
     volumes: bool,
 ) -> anyhow::Result<ExitCode> {
-    let mut outcome = Outcome::new();
+    let mut outcome = Batch::new();
     for stack in stacks {
         let volumes = match volumes {
-            true => Some(Volumes::of(client, &stack).await?),
+            true => Some(StackVolumes::load(client, &stack).await?),
             false => None,
         };
         let request = RemoveStackRequest { stack: stack.clone() };
         let removed = match client.control.remove_stack(request).await {
             Err(status) if status.code() == Code::NotFound => {
-                tell_nothing(client, &stack, &status.into()).await;
+                note_missing_stack(client, &stack, &status.into()).await;
                 continue;
             }
             removed => removed,
@@ -215,7 +215,7 @@ async fn rm(
         }
         if !detach {
             let code =
-                until_gone(client, WatchRequest { stack, ..WatchRequest::default() }).await?;
+                wait_for_removal(client, WatchRequest { stack, ..WatchRequest::default() }).await?;
             if code != ExitCode::SUCCESS {
                 return Ok(code);
             }

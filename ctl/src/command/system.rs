@@ -7,8 +7,8 @@ use std::process::ExitCode;
 use anyhow::bail;
 use clap::{Args, Subcommand};
 
-use super::inspect::Look;
-use super::prune::{Only, Rule, rule, total};
+use super::inspect::FormatArgs;
+use super::prune::{PruneFilter, Rule, print_reclaimed, rule};
 use super::{build, container, events, image, info, network, volume};
 use crate::cli::all_nodes;
 use crate::client::Client;
@@ -21,7 +21,7 @@ pub(crate) enum Command {
     /// Remove stopped containers, unused networks, untagged images and build cache
     Prune(Prune),
     /// Display information about the cluster and this node (alias for "ctl info")
-    Info(Look),
+    Info(FormatArgs),
     /// Show cluster events (alias for "ctl events")
     Events(events::Events),
 }
@@ -39,7 +39,7 @@ pub(crate) struct Prune {
     #[arg(short, long)]
     force: bool,
     #[command(flatten)]
-    only: Only,
+    filters: PruneFilter,
     /// Filters from `pruneFilters` in Docker's config.json
     #[arg(long, hide = true, value_name = "FILTER", value_parser = rule)]
     usual_filter: Vec<Rule>,
@@ -65,13 +65,13 @@ impl Prune {
     /// Returns an error if an explicit `until` filter is combined with `--volumes`. A configured
     /// `until` is ignored for volumes, as in `volume prune`.
     fn checked(mut self) -> anyhow::Result<Self> {
-        if self.volumes && self.only.until().is_some() {
+        if self.volumes && self.filters.until().is_some() {
             bail!(
                 "--filter until=… and --volumes are mutually exclusive, because the age of a \
                  volume's data is unknown; use \"ctl volume prune\" separately"
             );
         }
-        self.only.add(&self.usual_filter);
+        self.filters.add(&self.usual_filter);
         Ok(self)
     }
 }
@@ -79,20 +79,20 @@ impl Prune {
 async fn prune(client: &mut Client, args: &Prune) -> anyhow::Result<ExitCode> {
     let images = if args.all { "all unused images" } else { "untagged images" };
     let volumes = if args.volumes { ", unused anonymous volumes" } else { "" };
-    let place = if args.all_nodes { ", on each node" } else { "" };
+    let scope = if args.all_nodes { ", on each node" } else { "" };
     let what = format!(
-        "all stopped containers, unused networks{volumes}, {images}, and unused build cache{place}"
+        "all stopped containers, unused networks{volumes}, {images}, and unused build cache{scope}"
     );
     if !args.force && !confirm(&what)? {
         return Ok(ExitCode::SUCCESS);
     }
     let mut freed = 0;
-    let pruned = all_nodes::each(client, args.all_nodes, async |client| {
-        prune_here(client, args, &mut freed).await
+    let pruned = all_nodes::for_each_node(client, args.all_nodes, async |client| {
+        prune_node(client, args, &mut freed).await
     })
     .await?;
-    let networks = network::remove_unused(client, &args.only).await;
-    total(freed)?;
+    let networks = network::remove_unused(client, &args.filters).await;
+    print_reclaimed(freed)?;
     // A worker cannot prune cluster networks, which is not a failure.
     let is_worker = |error: &anyhow::Error| {
         error
@@ -105,19 +105,19 @@ async fn prune(client: &mut Client, args: &Prune) -> anyhow::Result<ExitCode> {
     }
 }
 
-async fn prune_here(
+async fn prune_node(
     client: &mut Client,
     args: &Prune,
     freed: &mut u64,
 ) -> anyhow::Result<ExitCode> {
-    let only = args.only.clone();
-    let mut codes = vec![container::lifecycle::remove_stopped(client, &only, freed).await?];
+    let filters = args.filters.clone();
+    let mut codes = vec![container::lifecycle::remove_stopped(client, &filters, freed).await?];
     if args.volumes {
-        let volumes = volume::Prune::anonymous(&only);
+        let volumes = volume::Prune::anonymous(&filters);
         codes.push(volume::remove_unused(client, &volumes, freed).await?);
     }
-    let steps = build::cache::Prune::with(args.all, &only);
-    let images = image::Prune { all: args.all, force: true, only, all_nodes: false };
+    let steps = build::cache::Prune::confirmed(args.all, &filters);
+    let images = image::Prune { all: args.all, force: true, only: filters, all_nodes: false };
     codes.push(image::remove_unused(client, &images, freed).await?);
     if let Some(steps) = steps {
         codes.push(build::cache::remove_unused(client, &steps, freed).await?);
@@ -141,9 +141,10 @@ mod tests {
     #[test]
     fn volumes_allow_configured_until_but_reject_explicit_until() {
         let checked = |line: &str| Line::try_parse_from(line.split(' ')).unwrap().prune.checked();
-        let usual = checked("ctl --volumes --usual-filter until=24h --usual-filter label!=keep");
-        let only = usual.unwrap().only;
-        assert!(only.until().is_some() && only.without_labels() == ["keep"]);
+        let configured =
+            checked("ctl --volumes --usual-filter until=24h --usual-filter label!=keep");
+        let filters = configured.unwrap().only;
+        assert!(filters.until().is_some() && filters.without_labels() == ["keep"]);
         assert!(checked("ctl --filter until=24h").is_ok());
         let refused = checked("ctl --volumes --filter until=24h").unwrap_err().to_string();
         assert!(refused.contains("ctl volume prune"), "{refused}");

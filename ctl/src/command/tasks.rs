@@ -14,23 +14,23 @@ use shoal_proto::v1::{
     ListNodesRequest, ListTasksRequest, Node, NodeState, Task, TaskActivity, TaskState,
 };
 
-use super::Ids;
+use super::ListArgs;
 use super::service::published;
 use crate::client::Client;
 use crate::ui::listing::{Format, Row, Table};
 use crate::ui::output::{self, capitalized, short};
 use crate::ui::{port_conflicts, time};
 
-pub(super) const EXAMPLES_OF_SERVICES: &str = "Examples:\n  ctl service ps web\n  ctl service ps -f desired-state=running -f node=w1 web api\n  ctl service ps -w web";
-pub(super) const EXAMPLES_OF_STACKS: &str = "Examples:\n  ctl stack ps shop\n  ctl stack ps -f name=shop_web -f state=failed --no-trunc shop\n  ctl stack ps -w shop";
-pub(super) const EXAMPLES_OF_NODES: &str =
+pub(super) const SERVICE_PS_EXAMPLES: &str = "Examples:\n  ctl service ps web\n  ctl service ps -f desired-state=running -f node=w1 web api\n  ctl service ps -w web";
+pub(super) const STACK_PS_EXAMPLES: &str = "Examples:\n  ctl stack ps shop\n  ctl stack ps -f name=shop_web -f state=failed --no-trunc shop\n  ctl stack ps -w shop";
+pub(super) const NODE_PS_EXAMPLES: &str =
     "Examples:\n  ctl node ps\n  ctl node ps -f desired-state=running w1 w2\n  ctl node ps -w w1";
 
 /// Options for listing tasks.
 #[derive(Debug, Args)]
 pub(crate) struct TaskListing {
     #[command(flatten)]
-    ids: Ids,
+    ids: ListArgs,
     /// Do not truncate output
     #[arg(long)]
     no_trunc: bool,
@@ -76,7 +76,7 @@ pub(super) async fn list(
 }
 
 /// The data of one task listing.
-struct Found {
+struct TaskList {
     tasks: Vec<Task>,
     nodes: Nodes,
     /// Warnings printed after the table.
@@ -87,13 +87,13 @@ async fn find(
     client: &mut Client,
     requests: &[ListTasksRequest],
     listing: &TaskListing,
-) -> anyhow::Result<Found> {
+) -> anyhow::Result<TaskList> {
     let mut tasks = Vec::new();
     for request in requests {
         tasks.extend(client.control.list_tasks(request.clone()).await?.into_inner().tasks);
     }
     let nodes = client.control.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
-    let notes = port_conflicts::words(&tasks, &nodes);
+    let notes = port_conflicts::messages(&tasks, &nodes);
     let listed = |node: Node| {
         let is_down = node.status.is_some_and(|status| status.state() == NodeState::Down);
         (node.id, ListedNode { name: node.spec.unwrap_or_default().name, is_down })
@@ -103,7 +103,7 @@ async fn find(
     tasks.retain(|task| {
         filter::matches(&listing.filter, task, &node_of(task, &nodes).name, is_node)
     });
-    Ok(Found { tasks, nodes, notes })
+    Ok(TaskList { tasks, nodes, notes })
 }
 
 /// Returns a task's node. A node that has left the cluster is named by its ID.
@@ -112,7 +112,7 @@ fn node_of(task: &Task, nodes: &Nodes) -> ListedNode {
     nodes.get(&task.node_id).cloned().unwrap_or_else(gone)
 }
 
-impl Found {
+impl TaskList {
     fn show(&self, listing: &TaskListing) -> anyhow::Result<()> {
         let mut rows = Vec::new();
         let mut last = String::new();
@@ -141,7 +141,7 @@ impl Found {
 }
 
 const TABLE: Table<'_> = Table {
-    heads: &[
+    headers: &[
         ("ID", "ID"),
         ("Name", "NAME"),
         ("Image", "IMAGE"),
@@ -165,27 +165,27 @@ const TABLE: Table<'_> = Table {
     ],
 };
 
-fn row(task: &Task, name: String, node: &ListedNode, whole: bool) -> Row {
+fn row(task: &Task, name: String, node: &ListedNode, no_trunc: bool) -> Row {
     let status = task.status.clone().unwrap_or_default();
     let container = task.spec.clone().unwrap_or_default().container.unwrap_or_default();
     // The status predates the node going down, and no stop reason has been set.
     let is_lost = node.is_down && !state(task).is_terminal();
-    let silence = if is_lost { "node is unreachable" } else { "" };
-    let reason = [status.error.as_str(), &task.stop_reason, silence];
+    let lost_reason = if is_lost { "node is unreachable" } else { "" };
+    let reason = [status.error.as_str(), &task.stop_reason, lost_reason];
     let reason = reason.into_iter().find(|reason| !reason.is_empty()).unwrap_or_default();
     let ports: Vec<String> = status.host_ports(&task.ports).map(published).collect();
     let fields = object! {
-        "ID": short(&task.id, whole),
+        "ID": short(&task.id, no_trunc),
         "Name": name,
-        "Image": match whole {
+        "Image": match no_trunc {
             true => container.image.as_str(),
             false => image_name::without_digest(&container.image),
         },
         "Node": &node.name,
         "DesiredState": capitalized(&desired(task).to_string()),
-        "CurrentState": current(task, whole),
+        "CurrentState": current(task, no_trunc),
         "Health": health(task).to_string(),
-        "Error": if whole { reason.to_owned() } else { output::brief(reason, ERROR_WIDTH) },
+        "Error": if no_trunc { reason.to_owned() } else { output::summarize(reason, ERROR_WIDTH) },
         "Ports": ports.join(","),
     };
     Row::new(&task.id, fields)
@@ -193,12 +193,12 @@ fn row(task: &Task, name: String, node: &ListedNode, whole: bool) -> Row {
 
 /// Formats the current state, such as `Running 5 seconds ago`, with any wait reason or progress
 /// message.
-fn current(task: &Task, whole: bool) -> String {
+fn current(task: &Task, no_trunc: bool) -> String {
     let state = state(task);
     let status = task.status.clone().unwrap_or_default();
     let word = capitalized(&state.to_string());
     let since = format!("{word} {}", time::ago(status.since.as_ref()).to_lowercase());
-    let doing = match state {
+    let detail = match state {
         _ if state.is_terminal() => "",
         _ if status.activity() == TaskActivity::PullingImage => status.message.as_str(),
         _ if !task.waiting_for.is_empty() => task.waiting_for.as_str(),
@@ -211,11 +211,13 @@ fn current(task: &Task, whole: bool) -> String {
         _ if status.activity() == TaskActivity::None => "",
         _ => status.message.as_str(),
     };
-    match doing {
+    match detail {
         "" => since.trim_end().to_owned(),
         // A volume warning is never truncated: its end says where the data is.
-        doing if whole || state == TaskState::Running => format!("{} ({doing})", since.trim_end()),
-        doing => format!("{} ({})", since.trim_end(), output::brief(doing, STATE_WIDTH)),
+        detail if no_trunc || state == TaskState::Running => {
+            format!("{} ({detail})", since.trim_end())
+        }
+        detail => format!("{} ({})", since.trim_end(), output::summarize(detail, STATE_WIDTH)),
     }
 }
 
@@ -266,10 +268,10 @@ mod tests {
         let error = "health check failed: exit code 1: connecting\ntrying again\nrefused\n";
         failed.status.get_or_insert_default().error = error.to_owned();
         let shown =
-            |whole| row(&failed, String::new(), &ListedNode::default(), whole).cell("Error");
+            |no_trunc| row(&failed, String::new(), &ListedNode::default(), no_trunc).cell("Error");
         assert_eq!(shown(false), "health check failed: … refused");
         assert_eq!(shown(true), error);
-        assert_eq!(output::brief("one line", 60), "one line");
+        assert_eq!(output::summarize("one line", 60), "one line");
         let waits = task(TaskState::Starting, &format!("health check: {}", "x\n".repeat(4000)));
         let row = row(&waits, String::new(), &ListedNode::default(), false);
         assert_eq!(row.cell("CurrentState"), "Starting (health check: … x)");

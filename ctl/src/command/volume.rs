@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use shoal_docker::filter::{Filter, FilterError, has_label, pass, pattern, truth};
+use shoal_docker::filter::{Filter, FilterError, has_label, parse_bool, passes_filters, pattern};
 use shoal_docker::object;
 use shoal_proto::v1::{
     CreateVolumeRequest, ListVolumesRequest, PruneVolumesRequest, Volume, VolumeRequest,
@@ -13,13 +13,13 @@ use shoal_proto::v1::{
 use tonic::Code;
 
 use super::container::options::pairs;
-use super::prune::{Only, report, total};
-use super::{Ids, inspect};
+use super::prune::{PruneFilter, print_reclaimed, report};
+use super::{ListArgs, inspect};
 use crate::client::Client;
-use crate::ui::batch::Outcome;
+use crate::ui::batch::Batch;
 use crate::ui::confirm::confirm;
 use crate::ui::listing::{Row, Table, label, labels};
-use crate::ui::natural_sort::natural;
+use crate::ui::natural_sort::natural_key;
 use crate::ui::output;
 
 #[derive(Debug, Subcommand)]
@@ -30,7 +30,7 @@ pub(crate) enum Command {
     #[command(visible_alias = "list")]
     Ls(Ls),
     /// Display detailed information on one or more volumes
-    Inspect(inspect::Named),
+    Inspect(inspect::TypedInspect),
     /// Remove unused volumes and their data from this node
     #[command(visible_alias = "remove")]
     Rm {
@@ -73,7 +73,7 @@ pub(crate) struct Create {
 #[derive(Debug, Args)]
 pub(crate) struct Ls {
     #[command(flatten)]
-    ids: Ids,
+    ids: ListArgs,
     /// Filter output: name=PATTERN, label=…[=…], driver=…, dangling=true|false
     #[arg(short, long, value_name = "FILTER", value_parser = filter)]
     filter: Vec<Filter>,
@@ -89,16 +89,16 @@ pub(crate) struct Prune {
     #[arg(short, long)]
     pub(super) force: bool,
     /// Provide filter values: name=PATTERN, label=…[=…], label!=…[=…], all=true (same as --all)
-    #[arg(long, value_name = "FILTER", value_parser = pruned)]
+    #[arg(long, value_name = "FILTER", value_parser = prune_filter)]
     pub(super) filter: Vec<Filter>,
 }
 
 impl Prune {
     /// Creates options that prune the anonymous volumes matching the label filters.
-    pub(super) fn anonymous(only: &Only) -> Self {
+    pub(super) fn anonymous(filters: &PruneFilter) -> Self {
         let filter = |key| move |value| Filter { key, value };
-        let labels = only.labels().into_iter().map(filter("label"));
-        let others = only.without_labels().into_iter().map(filter("label!"));
+        let labels = filters.labels().into_iter().map(filter("label"));
+        let others = filters.without_labels().into_iter().map(filter("label!"));
         Self { all: false, force: true, filter: labels.chain(others).collect() }
     }
 }
@@ -108,16 +108,16 @@ fn filter(text: &str) -> Result<Filter, FilterError> {
     if filter.key == "dangling" { filter.boolean() } else { Ok(filter) }
 }
 
-fn pruned(text: &str) -> Result<Filter, FilterError> {
+fn prune_filter(text: &str) -> Result<Filter, FilterError> {
     Filter::with_pattern(text, &["name", "label", "label!", "all"])
 }
 
 fn matches(filters: &[Filter], volume: &Volume) -> bool {
-    pass(filters, |Filter { key, value }| match *key {
+    passes_filters(filters, |Filter { key, value }| match *key {
         "name" => pattern(value).is_ok_and(|pattern| pattern.is_match(volume.name.as_bytes())),
         "label" => has_label(&volume.labels, value),
         "driver" => volume.driver == *value,
-        _ => truth(value) == Some(volume.used_by.is_empty()),
+        _ => parse_bool(value) == Some(volume.used_by.is_empty()),
     })
 }
 
@@ -125,10 +125,10 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
     match command {
         Command::Create(Create { name, named, label, opt, .. }) => {
             let options = pairs(&opt);
-            let name = name.or(named).unwrap_or_else(made_up);
+            let name = name.or(named).unwrap_or_else(generate_name);
             let request = CreateVolumeRequest { name, labels: pairs(&label), options };
-            let made = client.volumes.create_volume(request).await?.into_inner();
-            output::line(made.name)?;
+            let created = client.volumes.create_volume(request).await?.into_inner();
+            output::line(created.name)?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Ls(args) => ls(client, &args).await,
@@ -140,7 +140,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
 
 /// Generates a name of 64 hex digits, as Docker does, from the standard library's random hash
 /// seeds.
-fn made_up() -> String {
+fn generate_name() -> String {
     let digits = |_| format!("{:016x}", RandomState::new().hash_one(0));
     (0..4).map(digits).collect()
 }
@@ -152,14 +152,14 @@ async fn list(client: &mut Client) -> anyhow::Result<Vec<Volume>> {
 async fn ls(client: &mut Client, args: &Ls) -> anyhow::Result<ExitCode> {
     let mut volumes = list(client).await?;
     volumes.retain(|volume| matches(&args.filter, volume));
-    volumes.sort_by_cached_key(|volume| natural(&volume.name));
+    volumes.sort_by_cached_key(|volume| natural_key(&volume.name));
     let rows: Vec<Row> = volumes.iter().map(row).collect();
     args.ids.print(TABLE, &rows, &volumes)?;
     Ok(ExitCode::SUCCESS)
 }
 
 const TABLE: Table<'_> = Table {
-    heads: &[
+    headers: &[
         ("Driver", "DRIVER"),
         ("Name", "VOLUME NAME"),
         ("Scope", "SCOPE"),
@@ -187,7 +187,7 @@ fn row(volume: &Volume) -> Row {
 }
 
 async fn rm(client: &mut Client, volumes: Vec<String>, force: bool) -> anyhow::Result<ExitCode> {
-    let mut outcome = Outcome::new();
+    let mut outcome = Batch::new();
     for name in volumes {
         let removed = client.volumes.remove_volume(VolumeRequest { name: name.clone() }).await;
         let is_missing = removed.as_ref().is_err_and(|status| status.code() == Code::NotFound);
@@ -209,7 +209,7 @@ pub(super) async fn prune(client: &mut Client, args: &Prune) -> anyhow::Result<E
     }
     let mut freed = 0;
     let code = remove_unused(client, args, &mut freed).await?;
-    total(freed)?;
+    print_reclaimed(freed)?;
     Ok(code)
 }
 
@@ -225,7 +225,7 @@ pub(super) async fn remove_unused(
 }
 
 fn prune_request(args: &Prune) -> PruneVolumesRequest {
-    let is_all = |filter: &Filter| filter.key == "all" && truth(&filter.value) == Some(true);
+    let is_all = |filter: &Filter| filter.key == "all" && parse_bool(&filter.value) == Some(true);
     let all = args.all || args.filter.iter().any(is_all);
     let values = |key| {
         let filters = args.filter.iter().filter(|filter| filter.key == key);
@@ -283,7 +283,7 @@ mod tests {
         assert!(
             filter("size=1").unwrap_err().to_string().contains("name, label, driver, dangling")
         );
-        assert!(filter("name=(").is_err() && pruned("name=(").is_err());
+        assert!(filter("name=(").is_err() && prune_filter("name=(").is_err());
     }
 
     #[test]

@@ -16,13 +16,13 @@ use shoal_files::kind;
 use tokio::signal::unix::{SignalKind, signal};
 use tonic::Streaming;
 
-use crate::host::untrusted_path::{Foreign, Found, How, planted};
+use crate::host::untrusted_path::{ResolveMode, ResolvedPath, UntrustedDirs, planted_error};
 
 /// Paths of all current temporary files, for cleanup on a signal.
-static PARTS: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
+static TEMP_PATHS: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 
-fn parts() -> MutexGuard<'static, BTreeSet<PathBuf>> {
-    PARTS.lock().unwrap_or_else(PoisonError::into_inner)
+fn temp_paths() -> MutexGuard<'static, BTreeSet<PathBuf>> {
+    TEMP_PATHS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Installs SIGHUP, SIGINT and SIGTERM handlers that remove temporary files and exit. Use it in
@@ -31,14 +31,14 @@ fn parts() -> MutexGuard<'static, BTreeSet<PathBuf>> {
 /// # Errors
 ///
 /// Returns an error if a handler cannot be registered.
-pub(crate) fn mind_signals() -> io::Result<()> {
+pub(crate) fn clean_up_on_signal() -> io::Result<()> {
     for kind in [SignalKind::hangup(), SignalKind::interrupt(), SignalKind::terminate()] {
-        let mut told = signal(kind)?;
+        let mut signals = signal(kind)?;
         // Use a separate task, because the command may be blocked on a disk or pipe.
         tokio::spawn(async move {
-            if told.recv().await.is_some() {
+            if signals.recv().await.is_some() {
                 // Hold the lock until exit so that no new temporary file is created.
-                let parts = parts();
+                let parts = temp_paths();
                 parts.iter().for_each(|part| drop(fs::remove_file(part)));
                 std::process::exit(128 + kind.as_raw_value())
             }
@@ -49,15 +49,15 @@ pub(crate) fn mind_signals() -> io::Result<()> {
 
 /// A temporary path next to the destination. The file is removed on drop.
 #[derive(Debug)]
-pub(crate) struct Part(PathBuf);
+pub(crate) struct TempPath(PathBuf);
 
-impl Part {
-    pub(crate) fn beside(path: &Path) -> Self {
+impl TempPath {
+    pub(crate) fn next_to(path: &Path) -> Self {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         // Do not derive the name from the destination, which may already be `NAME_MAX` long.
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
         let part = path.with_file_name(format!(".ctl-{}-{count}.part", std::process::id()));
-        parts().insert(part.clone());
+        temp_paths().insert(part.clone());
         Self(part)
     }
 
@@ -75,32 +75,32 @@ impl Part {
     }
 }
 
-impl Drop for Part {
+impl Drop for TempPath {
     fn drop(&mut self) {
         // Usually the file has already been renamed.
         let _ = fs::remove_file(&self.0);
-        parts().remove(&self.0);
+        temp_paths().remove(&self.0);
     }
 }
 
 /// An output file that is replaced atomically. Pipes and devices are written directly.
 #[derive(Debug)]
-pub(crate) struct Unfinished {
+pub(crate) struct AtomicFile {
     file: File,
     /// Destination as specified by the user, for messages.
     path: PathBuf,
     /// Temporary path and resolved destination, or `None` when writing directly.
-    part: Option<(Part, Found)>,
+    part: Option<(TempPath, ResolvedPath)>,
 }
 
-impl Unfinished {
+impl AtomicFile {
     /// Creates an output file that inherits the owner and mode of any file it replaces.
     ///
     /// # Errors
     ///
     /// Returns an error if the file cannot be created.
-    pub(crate) fn new(path: &Path, foreign: &Foreign) -> anyhow::Result<Self> {
-        Self::begin(path, foreign, 0o666, true)
+    pub(crate) fn new(path: &Path, untrusted: &UntrustedDirs) -> anyhow::Result<Self> {
+        Self::begin(path, untrusted, 0o666, true)
             .with_context(|| format!("cannot create {}", path.display()))
     }
 
@@ -109,8 +109,8 @@ impl Unfinished {
     /// # Errors
     ///
     /// Returns an error if the file cannot be created.
-    pub(crate) fn private(path: &Path, foreign: &Foreign) -> anyhow::Result<Self> {
-        Self::begin(path, foreign, 0o600, false)
+    pub(crate) fn private(path: &Path, untrusted: &UntrustedDirs) -> anyhow::Result<Self> {
+        Self::begin(path, untrusted, 0o600, false)
             .with_context(|| format!("cannot create {}", path.display()))
     }
 
@@ -119,27 +119,32 @@ impl Unfinished {
     /// # Errors
     ///
     /// Returns an error if the file cannot be created.
-    pub(crate) fn discreet(path: &Path, foreign: &Foreign) -> anyhow::Result<Self> {
-        Self::begin(path, foreign, 0o600, true)
+    pub(crate) fn private_if_new(path: &Path, untrusted: &UntrustedDirs) -> anyhow::Result<Self> {
+        Self::begin(path, untrusted, 0o600, true)
             .with_context(|| format!("cannot create {}", path.display()))
     }
 
     /// Opens the output. `mode` applies to a new file; `inherits` copies the owner and mode of an
     /// existing file.
-    fn begin(path: &Path, foreign: &Foreign, mode: u32, inherits: bool) -> io::Result<Self> {
-        let place = foreign.find(path, How::Follow)?;
-        if is_special(&place)? {
+    fn begin(
+        path: &Path,
+        untrusted: &UntrustedDirs,
+        mode: u32,
+        inherits: bool,
+    ) -> io::Result<Self> {
+        let resolved = untrusted.resolve(path, ResolveMode::Follow)?;
+        if is_special(&resolved)? {
             return Ok(Self {
-                file: File::create(place.itself()?)?,
+                file: File::create(resolved.fd_path()?)?,
                 path: path.to_owned(),
                 part: None,
             });
         }
-        if place.stat().is_some_and(|found| kind(found) == FileType::Directory) {
+        if resolved.stat().is_some_and(|found| kind(found) == FileType::Directory) {
             return Err(io::ErrorKind::IsADirectory.into());
         }
-        let found = place.stat().filter(|_| !place.is_planted);
-        let part = Part::beside(&place.place());
+        let found = resolved.stat().filter(|_| !resolved.is_planted);
+        let part = TempPath::next_to(&resolved.entry_path());
         // Keep the file private until its final mode is set.
         let first = if found.is_some() { 0o600 } else { mode };
         let mut options = OpenOptions::new();
@@ -150,7 +155,7 @@ impl Unfinished {
             let _ = fchown(&file, Some(found.st_uid), Some(found.st_gid));
             file.set_permissions(Permissions::from_mode(found.st_mode & 0o777))?;
         }
-        Ok(Self { file, path: path.to_owned(), part: Some((part, place)) })
+        Ok(Self { file, path: path.to_owned(), part: Some((part, resolved)) })
     }
 
     /// Appends `bytes` to the file.
@@ -169,9 +174,9 @@ impl Unfinished {
     /// Returns an error if the fsync or rename fails.
     pub(crate) fn finish(self) -> anyhow::Result<()> {
         let Self { file, path, part } = self;
-        let Some((part, place)) = part else { return Ok(()) };
+        let Some((part, resolved)) = part else { return Ok(()) };
         // Sync first, or a power failure could leave the renamed file without its data.
-        let finished = file.sync_all().and_then(|()| part.finish(&place.place()));
+        let finished = file.sync_all().and_then(|()| part.finish(&resolved.entry_path()));
         finished.with_context(|| format!("cannot write {}", path.display()))
     }
 }
@@ -183,14 +188,16 @@ impl Unfinished {
 ///
 /// Returns an error if another user planted it, or if it is a device in an untrusted directory,
 /// which could refer to the host's disk.
-pub(crate) fn is_special(place: &Found) -> io::Result<bool> {
-    match place.stat().map(kind) {
-        _ if place.is_descriptor => Ok(true),
+pub(crate) fn is_special(resolved: &ResolvedPath) -> io::Result<bool> {
+    match resolved.stat().map(kind) {
+        _ if resolved.is_descriptor => Ok(true),
         None | Some(FileType::RegularFile | FileType::Directory) => Ok(false),
-        Some(_) if place.is_planted => Err(planted(&place.real)),
-        Some(FileType::BlockDevice | FileType::CharacterDevice) if place.is_foreign => {
-            Err(io::Error::other("refusing to write to a device in a directory that a container or build may have \
-                 modified"))
+        Some(_) if resolved.is_planted => Err(planted_error(&resolved.real)),
+        Some(FileType::BlockDevice | FileType::CharacterDevice) if resolved.is_untrusted => {
+            Err(io::Error::other(
+                "refusing to write to a device in a directory that a container or build may have \
+                 modified",
+            ))
         }
         Some(_) => Ok(true),
     }
@@ -204,24 +211,24 @@ pub(crate) fn is_special(place: &Found) -> io::Result<bool> {
 /// Returns an error if the stream or a write fails.
 pub(crate) async fn write_archive<T>(
     output: Option<&Path>,
-    mut pieces: Streaming<T>,
+    mut chunks: Streaming<T>,
     data: impl Fn(&T) -> &[u8],
 ) -> anyhow::Result<()> {
-    let mut next = pieces.message().await?;
+    let mut next = chunks.message().await?;
     let Some(path) = output else {
-        while let Some(piece) = next {
-            io::stdout().write_all(data(&piece))?;
-            next = pieces.message().await?;
+        while let Some(chunk) = next {
+            io::stdout().write_all(data(&chunk))?;
+            next = chunks.message().await?;
         }
         return Ok(io::stdout().flush()?);
     };
-    mind_signals()?;
+    clean_up_on_signal()?;
     // Private by default, as in Docker, because the archive may contain files that only root can
     // read.
-    let mut file = Unfinished::discreet(path, &Foreign::default())?;
-    while let Some(piece) = next {
-        file.write(data(&piece))?;
-        next = pieces.message().await?;
+    let mut file = AtomicFile::private_if_new(path, &UntrustedDirs::default())?;
+    while let Some(chunk) = next {
+        file.write(data(&chunk))?;
+        next = chunks.message().await?;
     }
     file.finish()
 }
@@ -233,8 +240,8 @@ mod tests {
 
     use super::*;
 
-    fn names(folder: &Path) -> Vec<String> {
-        let entries = fs::read_dir(folder).unwrap().flatten();
+    fn names(dir: &Path) -> Vec<String> {
+        let entries = fs::read_dir(dir).unwrap().flatten();
         let mut names: Vec<String> =
             entries.map(|entry| entry.file_name().into_string().unwrap()).collect();
         names.sort();
@@ -243,30 +250,30 @@ mod tests {
 
     #[test]
     fn keeps_old_file_until_new_file_is_complete() {
-        let folder = tempfile::tempdir().unwrap();
-        let (path, link) = (folder.path().join("a"), folder.path().join("link"));
+        let dir = tempfile::tempdir().unwrap();
+        let (path, link) = (dir.path().join("a"), dir.path().join("link"));
         fs::write(&path, "old").unwrap();
         fs::set_permissions(&path, Permissions::from_mode(0o640)).unwrap();
         symlink("a", &link).unwrap();
 
-        let mut broken = Unfinished::new(&path, &Foreign::default()).unwrap();
+        let mut broken = AtomicFile::new(&path, &UntrustedDirs::default()).unwrap();
         broken.write(b"half").unwrap();
-        assert_eq!(names(folder.path()).len(), 3);
+        assert_eq!(names(dir.path()).len(), 3);
         drop(broken);
         assert_eq!(
-            (fs::read_to_string(&path).unwrap(), names(folder.path()).len()),
+            (fs::read_to_string(&path).unwrap(), names(dir.path()).len()),
             ("old".into(), 2)
         );
 
-        let mut whole = Unfinished::new(&link, &Foreign::default()).unwrap();
+        let mut whole = AtomicFile::new(&link, &UntrustedDirs::default()).unwrap();
         whole.write(b"new").unwrap();
         whole.finish().unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "new");
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o640);
         assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
-        assert_eq!(names(folder.path()), ["a", "link"]);
+        assert_eq!(names(dir.path()), ["a", "link"]);
 
-        let mut private = Unfinished::private(&path, &Foreign::default()).unwrap();
+        let mut private = AtomicFile::private(&path, &UntrustedDirs::default()).unwrap();
         private.write(b"key").unwrap();
         private.finish().unwrap();
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
@@ -274,61 +281,71 @@ mod tests {
 
     #[test]
     fn planted_files_are_neither_followed_nor_inherited_from() {
-        let folder = tempfile::tempdir().unwrap();
-        fs::set_permissions(folder.path(), Permissions::from_mode(0o1777)).unwrap();
-        let [victim, link, his] = ["victim", "link", "his"].map(|name| folder.path().join(name));
+        let dir = tempfile::tempdir().unwrap();
+        fs::set_permissions(dir.path(), Permissions::from_mode(0o1777)).unwrap();
+        let [victim, link, attacker_file] =
+            ["victim", "link", "his"].map(|name| dir.path().join(name));
         symlink(&victim, &link).unwrap();
-        fs::write(&his, "").unwrap();
-        if [&link, &his]
+        fs::write(&attacker_file, "").unwrap();
+        if [&link, &attacker_file]
             .iter()
             .any(|path| std::os::unix::fs::lchown(path, Some(4242), None).is_err())
         {
             return;
         }
-        assert!(Unfinished::new(&link, &Foreign::default()).is_err() && !victim.exists());
-        Unfinished::discreet(&his, &Foreign::default()).unwrap().finish().unwrap();
-        let made = fs::metadata(&his).unwrap();
-        assert_eq!((made.uid(), made.mode() & 0o777), (0, 0o600));
+        assert!(AtomicFile::new(&link, &UntrustedDirs::default()).is_err() && !victim.exists());
+        AtomicFile::private_if_new(&attacker_file, &UntrustedDirs::default())
+            .unwrap()
+            .finish()
+            .unwrap();
+        let metadata = fs::metadata(&attacker_file).unwrap();
+        assert_eq!((metadata.uid(), metadata.mode() & 0o777), (0, 0o600));
     }
 
     #[test]
     fn detects_planted_file_under_race() {
-        let folder = tempfile::tempdir().unwrap();
-        fs::set_permissions(folder.path(), Permissions::from_mode(0o1777)).unwrap();
-        let [name, his] = ["name", "his"].map(|name| folder.path().join(name));
-        fs::write(&his, "").unwrap();
-        if std::os::unix::fs::chown(&his, Some(4242), None).is_err() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::set_permissions(dir.path(), Permissions::from_mode(0o1777)).unwrap();
+        let [name, attacker_file] = ["name", "his"].map(|name| dir.path().join(name));
+        fs::write(&attacker_file, "").unwrap();
+        if std::os::unix::fs::chown(&attacker_file, Some(4242), None).is_err() {
             return;
         }
         std::thread::scope(|scope| {
             let swapping = scope.spawn(|| {
                 for _ in 0..10_000 {
-                    fs::hard_link(&his, &name).and_then(|()| fs::remove_file(&name)).unwrap();
+                    fs::hard_link(&attacker_file, &name)
+                        .and_then(|()| fs::remove_file(&name))
+                        .unwrap();
                 }
             });
             while !swapping.is_finished() {
-                let place = Foreign::default().find(&name, How::Follow).unwrap();
-                assert!(place.stat().is_none() || place.is_planted);
+                let resolved =
+                    UntrustedDirs::default().resolve(&name, ResolveMode::Follow).unwrap();
+                assert!(resolved.stat().is_none() || resolved.is_planted);
             }
         });
     }
 
     #[test]
     fn open_descriptor_is_written_in_place() {
-        let folder = tempfile::tempdir().unwrap();
-        let open = File::create(folder.path().join("open")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let open = File::create(dir.path().join("open")).unwrap();
         let number = open.as_raw_fd();
         // Mimic /dev/stdout.
-        let link = folder.path().join("stdout");
+        let link = dir.path().join("stdout");
         symlink(format!("/proc/self/fd/{number}"), &link).unwrap();
-        let mut file = Unfinished::new(&link, &Foreign::default()).unwrap();
+        let mut file = AtomicFile::new(&link, &UntrustedDirs::default()).unwrap();
         file.write(b"x").unwrap();
         file.finish().unwrap();
-        assert_eq!(fs::read_to_string(folder.path().join("open")).unwrap(), "x");
+        assert_eq!(fs::read_to_string(dir.path().join("open")).unwrap(), "x");
         assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
         assert!(
-            Unfinished::new(Path::new("/dev/null"), &Foreign::default()).unwrap().part.is_none()
+            AtomicFile::new(Path::new("/dev/null"), &UntrustedDirs::default())
+                .unwrap()
+                .part
+                .is_none()
         );
-        assert!(Unfinished::new(&folder.path().join("none/a"), &Foreign::default()).is_err());
+        assert!(AtomicFile::new(&dir.path().join("none/a"), &UntrustedDirs::default()).is_err());
     }
 }

@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use shoal_proto::spec::image_name;
-use shoal_proto::v1::RegistryLogin;
+use shoal_proto::v1::RegistryAuth;
 
 use crate::ui::output;
-use config_file::File;
+use config_file::DockerConfig;
 
 /// Sets the directory of Docker's `config.json`. Only the first call has an effect.
-pub(crate) fn look_in(folder: PathBuf) {
-    let _ = config_file::FOLDER.set(folder);
+pub(crate) fn set_config_dir(dir: PathBuf) {
+    let _ = config_file::DIR.set(dir);
 }
 
 /// Returns the user's credentials for `registry`, given as it appears in image names.
@@ -23,8 +23,8 @@ pub(crate) fn look_in(folder: PathBuf) {
 /// # Errors
 ///
 /// Returns an error if `config.json` cannot be read or the credential helper fails.
-pub(crate) fn find(registry: &str) -> anyhow::Result<Option<RegistryLogin>> {
-    let Some(file) = File::open()? else { return Ok(None) };
+pub(crate) fn find(registry: &str) -> anyhow::Result<Option<RegistryAuth>> {
+    let Some(file) = DockerConfig::open()? else { return Ok(None) };
     match file.helper(registry) {
         Some(helper) => helper::get(helper, registry),
         None => Ok(file.get(registry)),
@@ -33,11 +33,11 @@ pub(crate) fn find(registry: &str) -> anyhow::Result<Option<RegistryLogin>> {
 
 /// Returns the user's credentials for an image's registry. Errors only print a warning, because the
 /// image may be local or public.
-pub(crate) fn for_image(image: &str) -> Option<RegistryLogin> {
-    or_told(image_name::split_registry(image).0)
+pub(crate) fn for_image(image: &str) -> Option<RegistryAuth> {
+    find_or_warn(image_name::split_registry(image).0)
 }
 
-fn or_told(registry: &str) -> Option<RegistryLogin> {
+fn find_or_warn(registry: &str) -> Option<RegistryAuth> {
     find(registry).unwrap_or_else(|error| {
         output::note(format!("warning: cannot read credentials for {registry}: {error:#}"));
         None
@@ -46,8 +46,8 @@ fn or_told(registry: &str) -> Option<RegistryLogin> {
 
 /// Returns the credentials for the registries that satisfy `is_wanted`, plus Docker Hub, which
 /// image names leave implicit.
-pub(crate) fn at(is_wanted: impl Fn(&str) -> bool) -> BTreeMap<String, RegistryLogin> {
-    let registries = match File::open() {
+pub(crate) fn at(is_wanted: impl Fn(&str) -> bool) -> BTreeMap<String, RegistryAuth> {
+    let registries = match DockerConfig::open() {
         Ok(file) => file.map(|file| file.registries()).unwrap_or_default(),
         Err(error) => {
             output::note(format!("warning: cannot read registry credentials: {error:#}"));
@@ -56,23 +56,23 @@ pub(crate) fn at(is_wanted: impl Fn(&str) -> bool) -> BTreeMap<String, RegistryL
     };
     let wanted =
         registries.into_iter().filter(|one| one == image_name::DOCKER_HUB || is_wanted(one));
-    wanted.filter_map(|registry| Some((registry.clone(), or_told(&registry)?))).collect()
+    wanted.filter_map(|registry| Some((registry.clone(), find_or_warn(&registry)?))).collect()
 }
 
 /// Returns the proxy variables that `config.json` defines for containers and builds.
 pub(crate) fn proxies() -> Vec<(String, String)> {
     // Errors in the file are reported when credentials are read.
-    File::open().ok().flatten().map(|file| file.proxies()).unwrap_or_default()
+    DockerConfig::open().ok().flatten().map(|file| file.proxies()).unwrap_or_default()
 }
 
 /// Returns a string setting from `config.json`, such as `psFormat`.
 pub(crate) fn setting(name: &str) -> Option<String> {
-    File::open().ok().flatten()?.text(name)
+    DockerConfig::open().ok().flatten()?.text(name)
 }
 
 /// Returns a string list setting from `config.json`, such as `pruneFilters`.
 pub(crate) fn settings(name: &str) -> Vec<String> {
-    File::open().ok().flatten().map(|file| file.texts(name)).unwrap_or_default()
+    DockerConfig::open().ok().flatten().map(|file| file.texts(name)).unwrap_or_default()
 }
 
 /// Stores credentials, replacing any for the same registry. Returns the file's path if they were
@@ -81,9 +81,9 @@ pub(crate) fn settings(name: &str) -> Vec<String> {
 /// # Errors
 ///
 /// Returns an error if `config.json` cannot be read or written, or the credential helper fails.
-pub(crate) fn keep(login: &RegistryLogin) -> anyhow::Result<Option<PathBuf>> {
-    let mut file =
-        File::open()?.ok_or_else(|| anyhow::anyhow!("cannot store credentials: HOME is not set"))?;
+pub(crate) fn store(login: &RegistryAuth) -> anyhow::Result<Option<PathBuf>> {
+    let mut file = DockerConfig::open()?
+        .ok_or_else(|| anyhow::anyhow!("cannot store credentials: HOME is not set"))?;
     let helper = file.helper(&login.registry).map(str::to_owned);
     if let Some(helper) = &helper {
         helper::store(helper, login)?;
@@ -98,20 +98,20 @@ pub(crate) fn keep(login: &RegistryLogin) -> anyhow::Result<Option<PathBuf>> {
 /// # Errors
 ///
 /// Returns an error if `config.json` cannot be read or written, or the credential helper fails.
-pub(crate) fn forget(registry: &str) -> anyhow::Result<bool> {
-    let Some(mut file) = File::open()? else { return Ok(false) };
+pub(crate) fn erase(registry: &str) -> anyhow::Result<bool> {
+    let Some(mut file) = DockerConfig::open()? else { return Ok(false) };
     let helper = file.helper(registry).map(str::to_owned);
-    let was_there = match &helper {
+    let existed = match &helper {
         Some(helper) => helper::get(helper, registry)?.is_some(),
         None => file.get(registry).is_some(),
     };
-    if let Some(helper) = helper.filter(|_| was_there) {
+    if let Some(helper) = helper.filter(|_| existed) {
         helper::erase(&helper, registry)?;
     }
     if file.remove(registry) {
         file.save()?;
     }
-    Ok(was_there)
+    Ok(existed)
 }
 
 /// Returns the key under which Docker stores a registry's credentials.

@@ -12,7 +12,7 @@ pub(super) const NAMES: [&str; 24] = [
 ];
 
 /// Functions that transform strings and are skipped in header rows.
-pub(super) const CHANGING: [&str; 7] =
+pub(super) const STRING_TRANSFORMS: [&str; 7] =
     ["json", "split", "join", "title", "lower", "upper", "truncate"];
 
 pub(super) fn is_known(name: &str) -> bool {
@@ -24,7 +24,7 @@ pub(super) fn is_known(name: &str) -> bool {
 /// # Errors
 ///
 /// Returns an error if the number, types or values of the arguments are invalid.
-pub(super) fn call(name: &str, given: &[Value]) -> Result<Value, String> {
+pub(super) fn call(name: &str, args: &[Value]) -> Result<Value, String> {
     let text = |value: &Value| match value {
         Value::Text(text) => Ok(text.clone()),
         Value::Bytes(_) => Ok(value.to_string()),
@@ -34,7 +34,7 @@ pub(super) fn call(name: &str, given: &[Value]) -> Result<Value, String> {
         Value::Int(number) => usize::try_from(*number).map_err(|_| format!("{number} is negative")),
         other => Err(format!("wrong type for value; expected int; got {}", other.kind())),
     };
-    Ok(match (name, given) {
+    Ok(match (name, args) {
         // The caller has already short-circuited on the earlier arguments.
         ("and" | "or", [.., last]) => last.clone(),
         ("not", [value]) => (!value.is_true()).into(),
@@ -51,17 +51,17 @@ pub(super) fn call(name: &str, given: &[Value]) -> Result<Value, String> {
             slice(value, &bounds.iter().map(number).collect::<Result<Vec<_>, _>>()?)?
         }
         ("len", [value]) => length(value)?.into(),
-        ("print", given) => print(given).into(),
-        ("println", given) => {
-            let words: Vec<String> = given.iter().map(ToString::to_string).collect();
+        ("print", args) => print(args).into(),
+        ("println", args) => {
+            let words: Vec<String> = args.iter().map(ToString::to_string).collect();
             (words.join(" ") + "\n").into()
         }
-        ("printf", [Value::Text(format), given @ ..]) => sprintf(format, given).into(),
+        ("printf", [Value::Text(format), args @ ..]) => sprintf(format, args).into(),
         ("json", [value]) => value.to_json_text().into(),
         ("lower", [value]) => text(value)?.to_lowercase().into(),
         ("upper", [value]) => text(value)?.to_uppercase().into(),
         ("title", [value]) => title(&text(value)?).into(),
-        ("urlquery", given) => urlquery(&print(given)).into(),
+        ("urlquery", args) => urlquery(&print(args)).into(),
         ("join", [Value::Nothing(Nothing::List), _]) => "".into(),
         ("join", [Value::List(list), separator]) => {
             list.iter().map(text).collect::<Result<Vec<_>, _>>()?.join(&text(separator)?).into()
@@ -86,16 +86,16 @@ pub(super) fn call(name: &str, given: &[Value]) -> Result<Value, String> {
         ("truncate", [value, length]) => {
             text(value)?.chars().take(number(length)?).collect::<String>().into()
         }
-        (_, given) => return Err(format!("wrong number of args: got {}", given.len())),
+        (_, args) => return Err(format!("wrong number of args: got {}", args.len())),
     })
 }
 
 /// Concatenates values like Go's `fmt.Sprint`, with a space between adjacent non-strings.
-fn print(given: &[Value]) -> String {
+fn print(args: &[Value]) -> String {
     let mut printed = String::new();
-    for (index, value) in given.iter().enumerate() {
+    for (index, value) in args.iter().enumerate() {
         let is_text = |value: &Value| matches!(value, Value::Text(_));
-        if index > 0 && !is_text(value) && !is_text(&given[index - 1]) {
+        if index > 0 && !is_text(value) && !is_text(&args[index - 1]) {
             printed.push(' ');
         }
         printed.push_str(&value.to_string());

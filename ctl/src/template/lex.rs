@@ -22,7 +22,7 @@ pub(super) struct Token {
     pub(super) at: usize,
     pub(super) end: usize,
     /// Whether whitespace precedes the token: `.A.B` is one operand, while `.A .B` is two.
-    pub(super) is_apart: bool,
+    pub(super) follows_space: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -62,7 +62,7 @@ impl PartialEq for Kind {
 /// # Errors
 ///
 /// Returns an error for an unclosed action or an invalid token.
-pub(super) fn pieces(source: &str) -> Result<Vec<Piece>, Error> {
+pub(super) fn tokenize(source: &str) -> Result<Vec<Piece>, Error> {
     let mut pieces = Vec::new();
     let mut at = 0;
     let mut is_trimmed = false;
@@ -129,14 +129,14 @@ impl<'a> Lexer<'a> {
         let mut tokens = Vec::new();
         while self.close().is_none() {
             let trimmed = self.rest().trim_start_matches(SPACE);
-            let is_apart = trimmed.len() < self.rest().len();
+            let follows_space = trimmed.len() < self.rest().len();
             let at = self.source.len() - trimmed.len();
             self.at = at;
             let Some(first) = trimmed.chars().next() else {
                 return Err(Error::new(begin.saturating_sub(2), "unclosed action"));
             };
             let kind = self.token(first)?;
-            tokens.push(Token { kind, at, end: self.at, is_apart });
+            tokens.push(Token { kind, at, end: self.at, follows_space });
         }
         Ok(tokens)
     }
@@ -164,7 +164,7 @@ impl<'a> Lexer<'a> {
             ':' => Err(Error::new(self.at, "expected :=")),
             '"' => self.quoted(),
             '`' => self.raw(),
-            '\'' => self.letter(),
+            '\'' => self.char_constant(),
             '.' if !has_digit(&rest[1..]) => {
                 self.at += 1;
                 let name = self.name()?;
@@ -208,7 +208,7 @@ impl<'a> Lexer<'a> {
         let length = signed.find(ends).unwrap_or(signed.len());
         self.at += sign + length;
         let text = rest[..sign + length].replace('_', "");
-        let wrong = || Error::new(begin, format!("bad number syntax: {text:?}"));
+        let invalid = || Error::new(begin, format!("bad number syntax: {text:?}"));
         let (minus, digits) = match text.strip_prefix('-') {
             Some(digits) => ("-", digits),
             None => ("", text.strip_prefix('+').unwrap_or(&text)),
@@ -227,7 +227,7 @@ impl<'a> Lexer<'a> {
         }
         let is_float = lower.contains(['.', 'e']) && !lower.contains(['x', 'i', 'n']);
         let number = format!("{minus}{digits}").parse().ok().filter(|_| is_float);
-        Ok(Kind::Constant(Value::Float(number.ok_or_else(wrong)?)))
+        Ok(Kind::Constant(Value::Float(number.ok_or_else(invalid)?)))
     }
 
     fn raw(&mut self) -> Result<Kind, Error> {
@@ -255,7 +255,7 @@ impl<'a> Lexer<'a> {
     }
 
     /// Scans a character constant such as `'a'`, which evaluates to an integer.
-    fn letter(&mut self) -> Result<Kind, Error> {
+    fn char_constant(&mut self) -> Result<Kind, Error> {
         let begin = self.at;
         self.at += 1;
         let letter = self.escaped()?;
@@ -269,14 +269,14 @@ impl<'a> Lexer<'a> {
     /// Scans one possibly escaped character (Go specification, "Rune literals").
     fn escaped(&mut self) -> Result<char, Error> {
         let begin = self.at;
-        let wrong = || Error::new(begin, "invalid escape sequence in quoted string");
+        let invalid = || Error::new(begin, "invalid escape sequence in quoted string");
         let mut letters = self.rest().chars();
-        let first = letters.next().ok_or_else(wrong)?;
+        let first = letters.next().ok_or_else(invalid)?;
         self.at += first.len_utf8();
         if first != '\\' {
             return Ok(first);
         }
-        let kind = letters.next().ok_or_else(wrong)?;
+        let kind = letters.next().ok_or_else(invalid)?;
         self.at += kind.len_utf8();
         let (digits, radix) = match kind {
             'a' => return Ok('\x07'),
@@ -294,10 +294,10 @@ impl<'a> Lexer<'a> {
                 self.at -= 1;
                 (3, 8)
             }
-            _ => return Err(wrong()),
+            _ => return Err(invalid()),
         };
-        let text = self.rest().get(..digits).ok_or_else(wrong)?;
+        let text = self.rest().get(..digits).ok_or_else(invalid)?;
         self.at += digits;
-        u32::from_str_radix(text, radix).ok().and_then(char::from_u32).ok_or_else(wrong)
+        u32::from_str_radix(text, radix).ok().and_then(char::from_u32).ok_or_else(invalid)
     }
 }

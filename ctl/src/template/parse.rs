@@ -131,7 +131,7 @@ impl Parser<'_> {
                 "block" => self.block(rest(), at)?,
                 "template" => self.template(rest(), at)?,
                 "break" | "continue" => {
-                    nothing(&rest(), &word)?;
+                    expect_empty(&rest(), &word)?;
                     if self.loops == 0 {
                         return Err(Error::new(
                             at,
@@ -151,7 +151,7 @@ impl Parser<'_> {
     fn body(&mut self, at: usize) -> Result<Vec<Node>, Error> {
         match self.list()? {
             (nodes, Some(End { word: "end", rest, .. })) => {
-                nothing(&rest, "end")?;
+                expect_empty(&rest, "end")?;
                 Ok(nodes)
             }
             (_, Some(end)) => Err(Error::new(end.at, "unexpected {{else}}")),
@@ -179,7 +179,7 @@ impl Parser<'_> {
                 vec![self.branch(kind, rest, end.at)?]
             }
             _ => {
-                nothing(&end.rest, end.word)?;
+                expect_empty(&end.rest, end.word)?;
                 Vec::new()
             }
         };
@@ -224,38 +224,38 @@ impl Parser<'_> {
         &mut self,
         tokens: Vec<Token>,
         at: usize,
-        within: &str,
+        context: &str,
     ) -> Result<Pipeline, Error> {
         let mut tokens = Tokens { list: tokens, next: 0, end: at };
-        let pipeline = self.pipeline(&mut tokens, within)?;
+        let pipeline = self.pipeline(&mut tokens, context)?;
         match tokens.next() {
             None => Ok(pipeline),
-            Some(token) => Err(self.unexpected(&token, within)),
+            Some(token) => Err(self.unexpected(&token, context)),
         }
     }
 
-    fn unexpected(&self, token: &Token, within: &str) -> Error {
+    fn unexpected(&self, token: &Token, context: &str) -> Error {
         let text = self.source.get(token.at..token.end).unwrap_or_default();
-        Error::new(token.at, format!("unexpected {text:?} in {within}"))
+        Error::new(token.at, format!("unexpected {text:?} in {context}"))
     }
 
     /// Parses a pipeline up to a closing parenthesis or the end of the action.
-    fn pipeline(&mut self, tokens: &mut Tokens, within: &str) -> Result<Pipeline, Error> {
+    fn pipeline(&mut self, tokens: &mut Tokens, context: &str) -> Result<Pipeline, Error> {
         let mut pipeline = Pipeline::default();
-        self.declarations(&mut pipeline, tokens, within)?;
-        let begin = tokens.place();
+        self.declarations(&mut pipeline, tokens, context)?;
+        let begin = tokens.offset();
         loop {
             let command = self.command(tokens)?;
             let Some(first) = command.words.first() else {
-                let what = if pipeline.commands.is_empty() { within } else { "command" };
-                return Err(Error::new(begin, format!("missing value for {what}")));
+                let message = if pipeline.commands.is_empty() { context } else { "command" };
+                return Err(Error::new(begin, format!("missing value for {message}")));
             };
             // A constant cannot receive the previous command's result.
             let is_constant = matches!(first.term, Term::Dot | Term::Nil | Term::Constant(_));
             if is_constant && first.fields.is_empty() && !pipeline.commands.is_empty() {
                 let stage = pipeline.commands.len() + 1;
-                let what = format!("non executable command in pipeline stage {stage}");
-                return Err(Error::new(first.at, what));
+                let message = format!("non executable command in pipeline stage {stage}");
+                return Err(Error::new(first.at, message));
             }
             pipeline.commands.push(command);
             if tokens.peek() != Some(&Kind::Pipe) {
@@ -274,7 +274,7 @@ impl Parser<'_> {
         &mut self,
         pipeline: &mut Pipeline,
         tokens: &mut Tokens,
-        within: &str,
+        context: &str,
     ) -> Result<(), Error> {
         let ahead = |number: usize| tokens.list.get(tokens.next + number).map(|token| &token.kind);
         let names: Vec<String> = match [0, 1, 2, 3].map(ahead) {
@@ -286,7 +286,7 @@ impl Parser<'_> {
                 Some(Kind::Comma),
                 Some(Kind::Variable(two)),
                 Some(Kind::Declare | Kind::Assign),
-            ] if within == "range" => vec![one.clone(), two.clone()],
+            ] if context == "range" => vec![one.clone(), two.clone()],
             _ => return Ok(()),
         };
         tokens.next += 2 * names.len();
@@ -294,7 +294,7 @@ impl Parser<'_> {
             tokens.list.get(tokens.next - 1).map(|token| &token.kind) == Some(&Kind::Assign);
         let unknown = names.iter().find(|name| assigns && !self.variables.contains(name));
         if let Some(name) = unknown {
-            return Err(Error::new(tokens.place(), format!("undefined variable {name:?}")));
+            return Err(Error::new(tokens.offset(), format!("undefined variable {name:?}")));
         }
         (pipeline.variables, pipeline.assigns) = (names, assigns);
         Ok(())
@@ -304,7 +304,7 @@ impl Parser<'_> {
         let mut words: Vec<Operand> = Vec::new();
         while !matches!(tokens.peek(), None | Some(Kind::Pipe | Kind::Close)) {
             let Some(token) = tokens.next() else { break };
-            if !words.is_empty() && !token.is_apart {
+            if !words.is_empty() && !token.follows_space {
                 return Err(self.unexpected(&token, "operand"));
             }
             words.push(self.operand(&token, tokens)?);
@@ -331,11 +331,11 @@ impl Parser<'_> {
                 "false" => Term::Constant(Value::Bool(false)),
                 name if function::is_known(name) => Term::Function(name.to_owned()),
                 name => {
-                    let what = format!(
+                    let message = format!(
                         "function {name:?} not defined; valid functions: {}",
                         function::NAMES.join(", ")
                     );
-                    return Err(Error::new(token.at, what));
+                    return Err(Error::new(token.at, message));
                 }
             },
             Kind::Open => {
@@ -347,7 +347,7 @@ impl Parser<'_> {
             }
             _ => return Err(self.unexpected(token, "operand")),
         };
-        while let Some(Token { kind: Kind::Field(name), is_apart: false, .. }) =
+        while let Some(Token { kind: Kind::Field(name), follows_space: false, .. }) =
             tokens.list.get(tokens.next)
         {
             fields.push(name.clone());
@@ -362,7 +362,7 @@ impl Parser<'_> {
     }
 }
 
-fn nothing(rest: &[Token], word: &str) -> Result<(), Error> {
+fn expect_empty(rest: &[Token], word: &str) -> Result<(), Error> {
     match rest.first() {
         None => Ok(()),
         Some(token) => Err(Error::new(token.at, format!("unexpected text in {word}"))),
@@ -387,7 +387,7 @@ impl Tokens {
         token
     }
 
-    fn place(&self) -> usize {
+    fn offset(&self) -> usize {
         self.list.get(self.next).map_or(self.end, |token| token.at)
     }
 }

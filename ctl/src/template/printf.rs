@@ -16,7 +16,7 @@ struct Flags {
     precision: Option<usize>,
 }
 
-pub(super) fn sprintf(format: &str, given: &[Value]) -> String {
+pub(super) fn sprintf(format: &str, args: &[Value]) -> String {
     let mut text = String::new();
     let mut letters = format.chars().peekable();
     let mut next = 0;
@@ -37,7 +37,7 @@ pub(super) fn sprintf(format: &str, given: &[Value]) -> String {
         }
         let mut number = |next: &mut usize| {
             if letters.next_if_eq(&'*').is_some() {
-                let value = given.get(*next);
+                let value = args.get(*next);
                 *next += 1;
                 return match value {
                     Some(Value::Int(number)) => usize::try_from(*number).ok(),
@@ -46,18 +46,18 @@ pub(super) fn sprintf(format: &str, given: &[Value]) -> String {
             }
             let mut number = None;
             while let Some(digit) = letters.peek().and_then(|letter| letter.to_digit(10)) {
-                number = Some((number.unwrap_or(0) * 10 + digit as usize).min(MOST));
+                number = Some((number.unwrap_or(0) * 10 + digit as usize).min(MAX_WIDTH));
                 letters.next();
             }
             number
         };
-        flags.width = number(&mut next).unwrap_or(0).min(MOST);
+        flags.width = number(&mut next).unwrap_or(0).min(MAX_WIDTH);
         let has_point = letters.next_if_eq(&'.').is_some();
         let mut digits = 0;
         while let Some(digit) =
             letters.peek().and_then(|letter| letter.to_digit(10)).filter(|_| has_point)
         {
-            digits = (digits * 10 + digit as usize).min(MOST);
+            digits = (digits * 10 + digit as usize).min(MAX_WIDTH);
             letters.next();
         }
         flags.precision = has_point.then_some(digits);
@@ -65,15 +65,15 @@ pub(super) fn sprintf(format: &str, given: &[Value]) -> String {
             None => text.push_str("%!(NOVERB)"),
             Some('%') => text.push('%'),
             Some(verb) => {
-                match given.get(next) {
+                match args.get(next) {
                     None => text.push_str(&format!("%!{verb}(MISSING)")),
-                    Some(value) => text.push_str(&show(value, verb, flags)),
+                    Some(value) => text.push_str(&format_value(value, verb, flags)),
                 }
                 next += 1;
             }
         }
     }
-    if let Some(extra) = given.get(next..).filter(|extra| !extra.is_empty()) {
+    if let Some(extra) = args.get(next..).filter(|extra| !extra.is_empty()) {
         let extra: Vec<String> =
             extra.iter().map(|value| format!("{}={value}", value.kind())).collect();
         text.push_str(&format!("%!(EXTRA {})", extra.join(", ")));
@@ -82,17 +82,18 @@ pub(super) fn sprintf(format: &str, given: &[Value]) -> String {
 }
 
 /// Maximum width and precision, as in Go.
-const MOST: usize = 1_000_000;
+const MAX_WIDTH: usize = 1_000_000;
 
-fn show(value: &Value, verb: char, flags: Flags) -> String {
+fn format_value(value: &Value, verb: char, flags: Flags) -> String {
     if matches!(value, Value::Bytes(_)) && verb != 'T' {
-        return show(&Value::Text(value.to_string()), verb, flags);
+        return format_value(&Value::Text(value.to_string()), verb, flags);
     }
     // The verb applies to each element of a list.
     if let Value::List(list) = value
         && !matches!(verb, 'v' | 'T')
     {
-        let shown: Vec<String> = list.iter().map(|value| show(value, verb, flags)).collect();
+        let shown: Vec<String> =
+            list.iter().map(|value| format_value(value, verb, flags)).collect();
         return format!("[{}]", shown.join(" "));
     }
     let shown = match (verb, value) {

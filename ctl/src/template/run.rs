@@ -4,22 +4,22 @@ use super::parse::{Branch, Command, Node, Operand, Pipeline, Term, Tree};
 use super::{Error, Nothing, Value, function};
 
 /// Maximum nesting depth of `{{template}}` calls.
-const DEPTH: usize = 1000;
+const MAX_DEPTH: usize = 1000;
 
 /// The control flow result of executing a list of nodes.
 enum Flow {
-    On,
+    Normal,
     Break,
     Continue,
 }
 
-struct Run<'t> {
+struct Executor<'t> {
     tree: &'t Tree,
     text: String,
     variables: Vec<(String, Value)>,
     depth: usize,
     /// Whether a table's header row is being rendered.
-    is_of_heads: bool,
+    is_header: bool,
 }
 
 /// Executes `tree` with `value` as the initial dot.
@@ -27,14 +27,14 @@ struct Run<'t> {
 /// # Errors
 ///
 /// Returns an error if a field does not exist or a function gets invalid arguments.
-pub(super) fn run(tree: &Tree, value: &Value, is_of_heads: bool) -> Result<String, Error> {
+pub(super) fn run(tree: &Tree, value: &Value, is_header: bool) -> Result<String, Error> {
     let variables = vec![("$".to_owned(), value.clone())];
-    let mut run = Run { tree, text: String::new(), variables, depth: 0, is_of_heads };
+    let mut run = Executor { tree, text: String::new(), variables, depth: 0, is_header };
     run.nodes(&tree.nodes, value)?;
     Ok(run.text)
 }
 
-impl Run<'_> {
+impl Executor<'_> {
     fn nodes(&mut self, nodes: &[Node], dot: &Value) -> Result<Flow, Error> {
         for node in nodes {
             match node {
@@ -52,7 +52,7 @@ impl Run<'_> {
                         _ => self.branch(*kind, on, body, other, dot)?,
                     };
                     self.variables.truncate(known);
-                    if !matches!(flow, Flow::On) {
+                    if !matches!(flow, Flow::Normal) {
                         return Ok(flow);
                     }
                 }
@@ -63,7 +63,7 @@ impl Run<'_> {
                 Node::Continue => return Ok(Flow::Continue),
             }
         }
-        Ok(Flow::On)
+        Ok(Flow::Normal)
     }
 
     fn branch(
@@ -102,8 +102,8 @@ impl Run<'_> {
             Value::Int(count) => (0..count).map(|number| (number.into(), number.into())).collect(),
             other => {
                 let at = on.commands.first().and_then(|command| command.words.first());
-                let what = format!("range can't iterate over {other}");
-                return Err(Error::new(at.map_or(0, |word| word.at), what));
+                let message = format!("range can't iterate over {other}");
+                return Err(Error::new(at.map_or(0, |word| word.at), message));
             }
         };
         if entries.is_empty() {
@@ -125,7 +125,7 @@ impl Run<'_> {
                 break;
             }
         }
-        Ok(Flow::On)
+        Ok(Flow::Normal)
     }
 
     fn template(
@@ -138,8 +138,8 @@ impl Run<'_> {
         let Some(nodes) = self.tree.defined.get(name) else {
             return Err(Error::new(at, format!("template {name:?} not defined")));
         };
-        if self.depth == DEPTH {
-            return Err(Error::new(at, format!("exceeded maximum template depth ({DEPTH})")));
+        if self.depth == MAX_DEPTH {
+            return Err(Error::new(at, format!("exceeded maximum template depth ({MAX_DEPTH})")));
         }
         let value = match with {
             Some(pipeline) => self.pipeline(pipeline, dot)?,
@@ -194,36 +194,40 @@ impl Run<'_> {
         }
         let value = self.operand(first, dot, false)?;
         if let Value::Method(method) = &value {
-            let mut given = rest
+            let mut args = rest
                 .iter()
                 .map(|word| self.operand(word, dot, true))
                 .collect::<Result<Vec<_>, _>>()?;
-            given.extend(last);
-            return match &given[..] {
+            args.extend(last);
+            return match &args[..] {
                 [Value::Text(text)] => Ok((method.0)(text).into()),
-                [other] => Err(wrong(first, &format!("expected string; found {}", other.kind()))),
-                _ => {
-                    Err(wrong(first, &format!("wrong number of args: want 1 got {}", given.len())))
+                [other] => {
+                    Err(error_at(first, &format!("expected string; found {}", other.kind())))
                 }
+                _ => Err(error_at(
+                    first,
+                    &format!("wrong number of args: want 1 got {}", args.len()),
+                )),
             };
         }
         match rest.is_empty() && last.is_none() {
             true => Ok(value),
-            false => {
-                Err(wrong(first, &format!("can't give argument to non-function {}", first.source)))
-            }
+            false => Err(error_at(
+                first,
+                &format!("can't give argument to non-function {}", first.source),
+            )),
         }
     }
 
     fn call(
         &mut self,
         name: &str,
-        place: &Operand,
+        callee: &Operand,
         rest: &[Operand],
         last: Option<Value>,
         dot: &Value,
     ) -> Result<Value, Error> {
-        let mut given = Vec::new();
+        let mut args = Vec::new();
         for word in rest {
             let value = self.operand(word, dot, true)?;
             // `and` and `or` short-circuit.
@@ -235,17 +239,17 @@ impl Run<'_> {
             if decides {
                 return Ok(value);
             }
-            given.push(value);
+            args.push(value);
         }
-        given.extend(last);
-        if self.is_of_heads
-            && function::CHANGING.contains(&name)
-            && let Some(head) = given.first()
+        args.extend(last);
+        if self.is_header
+            && function::STRING_TRANSFORMS.contains(&name)
+            && let Some(head) = args.first()
         {
             return Ok(head.clone());
         }
-        function::call(name, &given)
-            .map_err(|what| wrong(place, &format!("error calling {name}: {what}")))
+        function::call(name, &args)
+            .map_err(|message| error_at(callee, &format!("error calling {name}: {message}")))
     }
 
     /// Evaluates an operand. If `as_argument` is set, a method is an error because it would be
@@ -263,19 +267,19 @@ impl Run<'_> {
             Term::Pipeline(pipeline) => self.pipeline(pipeline, dot)?,
         };
         for name in &word.fields {
-            value = field(value, name).map_err(|what| wrong(word, &what))?;
+            value = field(value, name).map_err(|message| error_at(word, &message))?;
         }
         match value {
             Value::Method(_) if as_argument => {
-                Err(wrong(word, "wrong number of args: want 1 got 0"))
+                Err(error_at(word, "wrong number of args: want 1 got 0"))
             }
             value => Ok(value),
         }
     }
 }
 
-fn wrong(word: &Operand, what: &str) -> Error {
-    Error::new(word.at, format!("at <{}>: {what}", word.source))
+fn error_at(word: &Operand, message: &str) -> Error {
+    Error::new(word.at, format!("at <{}>: {message}", word.source))
 }
 
 fn field(value: Value, name: &str) -> Result<Value, String> {

@@ -19,26 +19,26 @@ fn context() -> Value {
 #[test]
 fn output_matches_docker() {
     let context = context();
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
     for line in include_str!("golden.txt").lines() {
         let (template, expected) = line.rsplit_once(" → ").unwrap();
-        let made = Template::parse(template).and_then(|template| template.render(&context));
+        let rendered = Template::parse(template).and_then(|template| template.render(&context));
         let is_same = match expected {
-            "error" => made.is_err(),
-            text => made.as_deref() == Ok(&serde_json::from_str::<String>(text).unwrap()),
+            "error" => rendered.is_err(),
+            text => rendered.as_deref() == Ok(&serde_json::from_str::<String>(text).unwrap()),
         };
         if !is_same {
-            wrong.push(format!("{line}, but got {made:?}"));
+            mismatches.push(format!("{line}, but got {rendered:?}"));
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }
 
 #[test]
 fn errors_include_position_and_valid_names() {
     let error = |text: &str| {
-        let made = Template::parse(text).and_then(|template| template.render(&context()));
-        made.unwrap_err()
+        let rendered = Template::parse(text).and_then(|template| template.render(&context()));
+        rendered.unwrap_err()
     };
     assert_eq!(
         error("{{.Name}}\n{{.Names}}"),
@@ -83,7 +83,7 @@ fn string_transforms_leave_headers_unchanged() {
     let heads = object! { "ID": "CONTAINER ID", "Names": "NAMES" };
     let template = "{{truncate .ID 3}} {{lower .Names}} {{.Names | json}} {{pad .ID 1 0}}";
     let template = Template::parse(template).unwrap();
-    assert_eq!(template.heads(&heads).unwrap(), "CONTAINER ID NAMES NAMES  CONTAINER ID");
+    assert_eq!(template.render_header(&heads).unwrap(), "CONTAINER ID NAMES NAMES  CONTAINER ID");
     assert_eq!(template.render(&heads).unwrap(), "CON names \"NAMES\"  CONTAINER ID");
 }
 

@@ -4,8 +4,8 @@ use shoal_docker::Value;
 use shoal_docker::view::{container, image, network, node, node_network, payload, service};
 use shoal_proto::ProtoDuration;
 use shoal_proto::v1::{
-    ContainerConfig, ContainerLimits, ContainerMountInfo, ContainerNetworkInfo, ContainerSpec,
-    ContainerStateInfo, ContainerStatus, ContainerSummary, GetNetworkResponse, HeldAddress,
+    AllocatedAddress, ContainerConfig, ContainerLimits, ContainerMountInfo, ContainerNetworkInfo,
+    ContainerSpec, ContainerStateInfo, ContainerStatus, ContainerSummary, GetNetworkResponse,
     ImageLayer, ImageSummary, InspectContainerResponse, InspectImageResponse, ManagerState,
     Network, NetworkSpec, Node, Payload, PayloadKind, PayloadSpec, PortSpec, Service, ServiceSpec,
     TaskSpec,
@@ -170,7 +170,7 @@ fn builtin_networks_use_docker_driver_names() {
             gateway: "172.17.0.1".to_owned(),
             ..Network::default()
         };
-        let found = GetNetworkResponse { network: Some(network), held: Vec::new() };
+        let found = GetNetworkResponse { network: Some(network), allocated: Vec::new() };
         let text = "{{.Driver}} {{.Scope}} {{range .IPAM.Config}}{{.Gateway}}{{end}}";
         let shown = Template::parse(text).unwrap().render(&node_network(&found)).unwrap();
         assert_eq!(shown, expected, "{name}");
@@ -187,13 +187,13 @@ fn network_shows_subnets_and_allocations() {
         subnet6: "fd00::/112".to_owned(),
         ..Network::default()
     };
-    let held = HeldAddress {
+    let held = AllocatedAddress {
         address: "10.1.0.2".to_owned(),
         holder: "task web.1".to_owned(),
         name: "web.1".to_owned(),
-        ..HeldAddress::default()
+        ..AllocatedAddress::default()
     };
-    let found = GetNetworkResponse { network: Some(network), held: vec![held] };
+    let found = GetNetworkResponse { network: Some(network), allocated: vec![held] };
     let shown = |text: &str| Template::parse(text).unwrap().render(&self::network(&found));
     assert_eq!(shown("{{(index .IPAM.Config 0).Gateway}}").unwrap(), "10.1.0.1");
     assert_eq!(

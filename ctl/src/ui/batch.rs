@@ -7,12 +7,12 @@ use tonic::Status;
 use crate::ui::output;
 
 /// Reports each result as it arrives and tracks the overall exit code.
-pub(crate) struct Outcome {
+pub(crate) struct Batch {
     /// Exit code, which is a failure if any operation failed.
     pub(crate) code: ExitCode,
 }
 
-impl Outcome {
+impl Batch {
     pub(crate) fn new() -> Self {
         Self { code: ExitCode::SUCCESS }
     }
@@ -25,10 +25,10 @@ impl Outcome {
     pub(crate) fn add<T>(
         &mut self,
         result: Result<T, Status>,
-        say: impl FnOnce(T) -> String,
+        describe: impl FnOnce(T) -> String,
     ) -> anyhow::Result<()> {
         match self.value(result) {
-            Some(value) => output::line(say(value)),
+            Some(value) => output::line(describe(value)),
             None => Ok(()),
         }
     }
@@ -39,7 +39,7 @@ impl Outcome {
         match result {
             Ok(value) => Some(value),
             Err(status) => {
-                output::complain(&status.into());
+                output::print_error(&status.into());
                 self.code = ExitCode::FAILURE;
                 None
             }
@@ -53,7 +53,7 @@ mod tests {
 
     #[test]
     fn any_failure_sets_exit_code() {
-        let mut outcome = Outcome::new();
+        let mut outcome = Batch::new();
         assert_eq!(outcome.value(Ok(1)), Some(1));
         assert_eq!(outcome.code, ExitCode::SUCCESS);
         assert_eq!(outcome.value::<i32>(Err(Status::not_found("no such service: x"))), None);

@@ -3,12 +3,12 @@
 use std::fmt::Display;
 
 #[derive(Debug, Default)]
-pub(crate) struct Page {
+pub(crate) struct DetailView {
     text: String,
     depth: usize,
 }
 
-impl Page {
+impl DetailView {
     /// Adds a `name: value` line unless the value is empty.
     pub(crate) fn field(&mut self, name: &str, value: impl Display) {
         let value = value.to_string();
@@ -51,7 +51,7 @@ mod tests {
 
     #[test]
     fn omits_empty_fields_and_sections() {
-        let mut page = Page::default();
+        let mut page = DetailView::default();
         page.field("Name", "web");
         page.field("User", "");
         page.section("Placement", |_| {});

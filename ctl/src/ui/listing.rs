@@ -21,7 +21,7 @@ pub(crate) struct Listing {
 
 /// The `--format` and `--quiet` options of list commands.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct Ids {
+pub(crate) struct ListArgs {
     #[command(flatten)]
     pub(crate) listing: Listing,
     /// Only display IDs (or names, for objects identified by name)
@@ -93,19 +93,19 @@ impl Row {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Table<'a> {
     /// Field names and their column headers.
-    pub(crate) heads: &'a [(&'static str, &'static str)],
+    pub(crate) headers: &'a [(&'static str, &'static str)],
     /// Fields shown by default.
     pub(crate) shown: &'a [&'static str],
 }
 
 impl Table<'_> {
-    fn head(&self, name: &str) -> &'static str {
-        self.heads.iter().find(|(own, _)| *own == name).map_or("", |(_, head)| *head)
+    fn header(&self, name: &str) -> &'static str {
+        self.headers.iter().find(|(own, _)| *own == name).map_or("", |(_, head)| *head)
     }
 
     /// Returns the value that a `table` template renders as its header row.
-    fn all_heads(&self) -> Value {
-        let heads = self.heads.iter().map(|(name, head)| (*name, Value::from(*head)));
+    fn header_row(&self) -> Value {
+        let heads = self.headers.iter().map(|(name, head)| (*name, Value::from(*head)));
         // The header for the label `com.example.the-team` is "the team".
         let label =
             |name: &str| name.rsplit('.').next().unwrap_or_default().replace(['-', '_'], " ");
@@ -147,7 +147,7 @@ impl Format {
     pub(crate) fn print(&self, table: Table<'_>, rows: &[Row]) -> anyhow::Result<()> {
         match self {
             Self::Table | Self::Api => {
-                let heads: Vec<&str> = table.shown.iter().map(|name| table.head(name)).collect();
+                let heads: Vec<&str> = table.shown.iter().map(|name| table.header(name)).collect();
                 let cells = |row: &Row| table.shown.iter().map(|name| row.cell(name)).collect();
                 let rows: Vec<Vec<String>> = rows.iter().map(cells).collect();
                 output::table(&heads, &rows)
@@ -156,13 +156,16 @@ impl Format {
                 rows.iter().try_for_each(|row| output::raw_line(row.fields.to_json_text()))
             }
             Self::Lines(template) => {
-                let texts: Vec<String> =
-                    rows.iter().map(|row| made(template, &row.fields)).collect::<Result<_, _>>()?;
+                let texts: Vec<String> = rows
+                    .iter()
+                    .map(|row| render(template, &row.fields))
+                    .collect::<Result<_, _>>()?;
                 texts.iter().try_for_each(output::raw_line)
             }
             Self::Columns(template) => {
-                let head = template.heads(&table.all_heads()).map_err(anyhow::Error::msg)?;
-                let rows = rows.iter().map(|row| made(template, &row.fields));
+                let head =
+                    template.render_header(&table.header_row()).map_err(anyhow::Error::msg)?;
+                let rows = rows.iter().map(|row| render(template, &row.fields));
                 let lines: Vec<String> =
                     std::iter::once(Ok(head)).chain(rows).collect::<Result<_, _>>()?;
                 output::columns(&lines)
@@ -171,11 +174,11 @@ impl Format {
     }
 }
 
-fn made(template: &Template, value: &Value) -> anyhow::Result<String> {
+fn render(template: &Template, value: &Value) -> anyhow::Result<String> {
     template.render(value).map_err(anyhow::Error::msg)
 }
 
-impl Ids {
+impl ListArgs {
     /// Prints only the IDs with `--quiet`; otherwise calls [`Listing::print`].
     pub(crate) fn print<'a, M: Message + Name + 'a>(
         &self,
@@ -209,7 +212,7 @@ mod tests {
     use super::*;
 
     const TABLE: Table<'_> =
-        Table { heads: &[("ID", "CONTAINER ID"), ("Names", "NAMES")], shown: &["ID", "Names"] };
+        Table { headers: &[("ID", "CONTAINER ID"), ("Names", "NAMES")], shown: &["ID", "Names"] };
 
     #[test]
     fn parses_each_format() {
@@ -229,11 +232,11 @@ mod tests {
         };
         let labels = BTreeMap::from([("a.the-team".to_owned(), "red".to_owned())]);
         let row = Row::new("1", object! { "Names": "web", "Label": label(&labels), "ID": "1" });
-        assert_eq!(template.heads(&TABLE.all_heads()).unwrap(), "NAMES\tthe team");
+        assert_eq!(template.render_header(&TABLE.header_row()).unwrap(), "NAMES\tthe team");
         assert!(
             Format::Columns(template.clone()).has_field("Names") && !Format::Json.has_field("ID")
         );
-        assert_eq!(made(&template, &row.fields).unwrap(), "web\tred");
+        assert_eq!(render(&template, &row.fields).unwrap(), "web\tred");
         assert_eq!(row.fields.to_json().to_string(), r#"{"ID":"1","Names":"web"}"#);
     }
 }

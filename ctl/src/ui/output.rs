@@ -12,13 +12,13 @@ use std::sync::{Mutex, PoisonError};
 
 use prost::{Message, Name};
 use serde_json::Value;
-use shoal_docker::text::harmless_json;
+use shoal_docker::text::sanitize_json;
 use shoal_proto::api::json;
 use shoal_proto::spec::volume;
 
 /// Prints a sanitized line to stdout.
 pub(crate) fn line(text: impl Display) -> anyhow::Result<()> {
-    Ok(writeln!(io::stdout(), "{}", harmless(text))?)
+    Ok(writeln!(io::stdout(), "{}", sanitize(text))?)
 }
 
 /// Prints `--format` output to stdout, sanitizing it only if stdout is a terminal.
@@ -37,7 +37,7 @@ fn lines_or_empty(text: &str) -> anyhow::Result<()> {
 /// Prints sanitized text to stdout, preserving newlines and tabs.
 pub(crate) fn lines(text: &str) -> anyhow::Result<()> {
     for line in text.lines() {
-        let parts: Vec<String> = line.split('\t').map(harmless).collect();
+        let parts: Vec<String> = line.split('\t').map(sanitize).collect();
         writeln!(io::stdout(), "{}", parts.join("\t"))?;
     }
     Ok(())
@@ -45,7 +45,7 @@ pub(crate) fn lines(text: &str) -> anyhow::Result<()> {
 
 /// Escapes control characters in Rust syntax (`\u{1b}`, `\n`), producing one line that is safe to
 /// display.
-pub(crate) fn harmless(text: impl Display) -> String {
+pub(crate) fn sanitize(text: impl Display) -> String {
     let mut shown = String::new();
     for letter in text.to_string().chars() {
         // Also escape bidirectional control characters (Unicode Standard Annex #9).
@@ -65,19 +65,19 @@ pub(crate) fn harmless(text: impl Display) -> String {
 pub(crate) fn plain(line: &str) -> String {
     let line = console::strip_ansi_codes(line);
     let last = line.trim_end_matches('\r').rsplit('\r').next().unwrap_or_default();
-    harmless(last.replace('\t', "    "))
+    sanitize(last.replace('\t', "    "))
 }
 
 /// Prints a sanitized status or warning line to stderr.
 pub(crate) fn note(text: impl Display) {
-    eprintln!("{}", harmless(text));
+    eprintln!("{}", sanitize(text));
 }
 
 /// Prints a JSON event as one line on stderr.
 pub(crate) fn record(value: &Value) {
     match io::stderr().is_terminal() {
         true => note(value),
-        false => eprintln!("{}", harmless_json(&value.to_string())),
+        false => eprintln!("{}", sanitize_json(&value.to_string())),
     }
 }
 
@@ -93,7 +93,7 @@ pub(crate) enum Tone {
 
 /// A colored line in a [`Frame`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Painted {
+pub(crate) struct StyledLine {
     pub(crate) tone: Tone,
     /// Text of the line, which must fit the terminal's width.
     pub(crate) text: String,
@@ -107,7 +107,7 @@ pub(crate) struct Frame {
 }
 
 impl Frame {
-    pub(crate) fn draw(&mut self, lines: &[Painted]) {
+    pub(crate) fn draw(&mut self, lines: &[StyledLine]) {
         // ECMA-48: move the cursor up, rewrite each line and erase its remainder, then erase
         // everything below.
         let mut text = match self.lines {
@@ -122,7 +122,7 @@ impl Frame {
                 Tone::Failed => "\x1b[31m",
                 Tone::Faint => "\x1b[2m",
             };
-            text += &format!("{colour}{}\x1b[0m\x1b[K\n", harmless(&line.text));
+            text += &format!("{colour}{}\x1b[0m\x1b[K\n", sanitize(&line.text));
         }
         eprint!("{text}\x1b[J");
         self.lines = lines.len();
@@ -130,15 +130,15 @@ impl Frame {
 }
 
 /// Returns the columns and rows of the terminal on stderr, or 80x24 if unknown.
-pub(crate) fn size() -> (usize, usize) {
+pub(crate) fn terminal_size() -> (usize, usize) {
     let size = rustix::termios::tcgetwinsize(io::stderr()).ok();
     let size = size.filter(|size| size.ws_col > 0 && size.ws_row > 0);
     size.map_or((80, 24), |size| (size.ws_col.into(), size.ws_row.into()))
 }
 
 /// Prints a prompt to stderr without a newline.
-pub(crate) fn ask(text: impl Display) -> anyhow::Result<()> {
-    eprint!("{}", harmless(text));
+pub(crate) fn prompt(text: impl Display) -> anyhow::Result<()> {
+    eprint!("{}", sanitize(text));
     Ok(io::stderr().flush()?)
 }
 
@@ -163,12 +163,12 @@ pub(crate) fn document(value: &Value) -> anyhow::Result<()> {
 
 /// Prints serialized JSON to stdout with control characters escaped.
 pub(crate) fn json_text(text: &str) -> anyhow::Result<()> {
-    Ok(writeln!(io::stdout(), "{}", harmless_json(text))?)
+    Ok(writeln!(io::stdout(), "{}", sanitize_json(text))?)
 }
 
 /// Starts a new screen of watch output: clears a terminal, or otherwise prints a separating blank
 /// line.
-pub(crate) fn page(is_first: bool) -> anyhow::Result<()> {
+pub(crate) fn new_screen(is_first: bool) -> anyhow::Result<()> {
     let mut out = io::stdout();
     match (out.is_terminal(), is_first) {
         // ECMA-48: clear the screen and move the cursor home.
@@ -192,13 +192,13 @@ pub(crate) fn columns(lines: &[String]) -> anyhow::Result<()> {
 
 fn render(head: &[&str], rows: &[Vec<String>]) -> String {
     let head = head.iter().map(|&cell| cell.to_owned()).collect();
-    let rows = rows.iter().map(|row| row.iter().map(harmless).collect());
+    let rows = rows.iter().map(|row| row.iter().map(sanitize).collect());
     let rows: Vec<Vec<String>> = std::iter::once(head).chain(rows).collect();
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column));
         let widths = cells.map(|cell| cell.chars().count());
-        let widest = widths.filter(|width| *width <= WIDEST).max().unwrap_or(0);
-        (widest + GAP).max(NARROWEST)
+        let widest = widths.filter(|width| *width <= MAX_COLUMN_WIDTH).max().unwrap_or(0);
+        (widest + GAP).max(MIN_COLUMN_WIDTH)
     };
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let widths: Vec<usize> = (0..columns).map(width).collect();
@@ -219,18 +219,18 @@ fn render(head: &[&str], rows: &[Vec<String>]) -> String {
 /// Number of spaces after a column's widest cell.
 const GAP: usize = 3;
 /// Minimum column width, including the gap.
-const NARROWEST: usize = 10;
+const MIN_COLUMN_WIDTH: usize = 10;
 /// Cells wider than this do not widen their column. An image controls both cell width and row
 /// count, so padding could be quadratic.
-const WIDEST: usize = 1000;
+const MAX_COLUMN_WIDTH: usize = 1000;
 
-/// Truncates an ID to 12 characters unless `whole` is set.
-pub(crate) fn short(id: &str, whole: bool) -> String {
-    if whole { id.to_owned() } else { id.chars().take(12).collect() }
+/// Truncates an ID to 12 characters unless `no_trunc` is set.
+pub(crate) fn short(id: &str, no_trunc: bool) -> String {
+    if no_trunc { id.to_owned() } else { id.chars().take(12).collect() }
 }
 
 /// Truncates `text` to `width` characters, ending with an ellipsis if shortened.
-pub(crate) fn cut(text: &str, width: usize) -> String {
+pub(crate) fn truncate(text: &str, width: usize) -> String {
     if text.chars().count() <= width {
         return text.to_owned();
     }
@@ -256,32 +256,32 @@ pub(crate) fn is_broken_pipe(error: &anyhow::Error) -> bool {
 
 /// Condenses multi-line text, such as health check output, to its `prefix:` and last line, which
 /// usually holds the error.
-pub(crate) fn brief(text: &str, width: usize) -> String {
+pub(crate) fn summarize(text: &str, width: usize) -> String {
     let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     match (lines.next(), lines.next_back()) {
         (Some(first), Some(last)) => {
             let what = first.split_once(": ").map(|(what, _)| format!("{what}: "));
-            cut(&format!("{}… {last}", what.unwrap_or_default()), width)
+            truncate(&format!("{}… {last}", what.unwrap_or_default()), width)
         }
-        (first, _) => cut(first.unwrap_or_default(), width),
+        (first, _) => truncate(first.unwrap_or_default(), width),
     }
 }
 
 /// The `NotFound` messages printed so far.
-static MISSING: Mutex<Vec<tonic::Status>> = Mutex::new(Vec::new());
+static NOT_FOUND_MESSAGES: Mutex<Vec<tonic::Status>> = Mutex::new(Vec::new());
 
 /// Returns the "not found" errors printed since the last call, for name suggestions.
-pub(crate) fn take_missing() -> Vec<tonic::Status> {
-    std::mem::take(&mut MISSING.lock().unwrap_or_else(PoisonError::into_inner))
+pub(crate) fn take_not_found() -> Vec<tonic::Status> {
+    std::mem::take(&mut NOT_FOUND_MESSAGES.lock().unwrap_or_else(PoisonError::into_inner))
 }
 
 /// Prints an error to stderr. For a gRPC status, prints the server's message.
-pub(crate) fn complain(error: &anyhow::Error) {
+pub(crate) fn print_error(error: &anyhow::Error) {
     match error.downcast_ref::<tonic::Status>() {
         Some(status) if !status.message().is_empty() => {
             note(format_args!("error: {}", status.message()));
             if status.code() == tonic::Code::NotFound {
-                let mut missing = MISSING.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut missing = NOT_FOUND_MESSAGES.lock().unwrap_or_else(PoisonError::into_inner);
                 missing.push(status.clone());
             }
         }
@@ -297,7 +297,7 @@ mod tests {
 
     #[test]
     fn json_escapes_c1_controls() {
-        assert_eq!(harmless_json("[\n\"\u{9b}31m ä\"]"), "[\n\"\\u009b31m ä\"]");
+        assert_eq!(sanitize_json("[\n\"\u{9b}31m ä\"]"), "[\n\"\\u009b31m ä\"]");
     }
 
     #[test]
@@ -315,7 +315,7 @@ mod tests {
         assert_eq!(text.lines().count(), 2, "{text}");
         assert!(!text.chars().any(|letter| letter.is_control() && letter != '\n'), "{text:?}");
         assert!(text.contains(r"\u{1b}]0;title\u{7}\u{1b}[2J   a\nroot 1\u{9b}\u{202e}"), "{text}");
-        assert_eq!(harmless("täglich 日本 …"), "täglich 日本 …");
+        assert_eq!(sanitize("täglich 日本 …"), "täglich 日本 …");
     }
 
     #[test]
@@ -327,6 +327,6 @@ mod tests {
 
     #[test]
     fn truncation_adds_ellipsis() {
-        assert_eq!((cut("abc", 3), cut("abcd", 3)), ("abc".to_owned(), "ab…".to_owned()));
+        assert_eq!((truncate("abc", 3), truncate("abcd", 3)), ("abc".to_owned(), "ab…".to_owned()));
     }
 }

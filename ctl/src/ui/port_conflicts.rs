@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::v1::{
-    ListNodesRequest, ListTasksRequest, Node, PortSpec, PublishMode, TakenPort, Task, TaskState,
+    ListNodesRequest, ListTasksRequest, Node, PortConflict, PortSpec, PublishMode, Task, TaskState,
 };
 
 use crate::client::Client;
@@ -12,26 +12,26 @@ use crate::ui::output;
 
 /// Prints the port conflicts of `services`. Lookup errors are ignored because the services are
 /// running.
-pub(crate) async fn tell(client: &mut Client, services: impl Iterator<Item = &str>) {
+pub(crate) async fn report(client: &mut Client, services: impl Iterator<Item = &str>) {
     let Ok(nodes) = client.control.list_nodes(ListNodesRequest::default()).await else { return };
     let nodes = nodes.into_inner().nodes;
-    if nodes.iter().all(|node| of(node).is_empty()) {
+    if nodes.iter().all(|node| conflicts_on(node).is_empty()) {
         return;
     }
     for service in services {
         let request = ListTasksRequest { service: service.to_owned(), ..Default::default() };
         if let Ok(tasks) = client.control.list_tasks(request).await {
-            words(&tasks.into_inner().tasks, &nodes).into_iter().for_each(output::note);
+            messages(&tasks.into_inner().tasks, &nodes).into_iter().for_each(output::note);
         }
     }
 }
 
-fn of(node: &Node) -> &[TakenPort] {
-    node.status.as_ref().map_or(&[], |status| &status.taken_ports)
+fn conflicts_on(node: &Node) -> &[PortConflict] {
+    node.status.as_ref().map_or(&[], |status| &status.port_conflicts)
 }
 
 /// Returns one message per conflicting port and node.
-pub(crate) fn words(tasks: &[Task], nodes: &[Node]) -> Vec<String> {
+pub(crate) fn messages(tasks: &[Task], nodes: &[Node]) -> Vec<String> {
     let mut published: BTreeMap<&str, Vec<&PortSpec>> = BTreeMap::new();
     for task in tasks.iter().filter(|task| task.desired_state() <= TaskState::Running) {
         let open = task.ports.iter().filter(|port| port.mode() == PublishMode::Ingress);
@@ -40,31 +40,37 @@ pub(crate) fn words(tasks: &[Task], nodes: &[Node]) -> Vec<String> {
     let mut lines = BTreeSet::new();
     for (service, ports) in published {
         for node in nodes {
-            let is_its = |taken: &&TakenPort| {
+            let is_published = |conflict: &&PortConflict| {
                 ports.iter().any(|port| {
-                    (port.published_port, port.protocol) == (taken.port, taken.protocol)
+                    (port.published_port, port.protocol) == (conflict.port, conflict.protocol)
                 })
             };
             let name = node.spec.as_ref().map_or("", |spec| &spec.name);
-            lines.extend(of(node).iter().filter(is_its).map(|taken| line(service, name, taken)));
+            lines.extend(
+                conflicts_on(node)
+                    .iter()
+                    .filter(is_published)
+                    .map(|conflict| line(service, name, conflict)),
+            );
         }
     }
     lines.into_iter().collect()
 }
 
 /// Describes what holds a port on a node, which clients are affected, and the remedy.
-fn line(service: &str, node: &str, taken: &TakenPort) -> String {
-    let holder = match taken.holder.as_str() {
+fn line(service: &str, node: &str, conflict: &PortConflict) -> String {
+    let holder = match conflict.holder.as_str() {
         "" => "another process",
         holder => holder,
     };
-    let (port, protocol) = (taken.port, taken.protocol());
-    let leads = format!("port {port}/{protocol} is in use by {holder} and does not reach {service}");
-    match taken.loopback {
-        true => format!(
-            "for local clients on node {node}, {leads}; remote clients are not affected"
-        ),
-        false => format!("on node {node}, {leads}; free the port there, or publish another port"),
+    let (port, protocol) = (conflict.port, conflict.protocol());
+    let summary =
+        format!("port {port}/{protocol} is in use by {holder} and does not reach {service}");
+    match conflict.loopback {
+        true => {
+            format!("for local clients on node {node}, {summary}; remote clients are not affected")
+        }
+        false => format!("on node {node}, {summary}; free the port there, or publish another port"),
     }
 }
 
@@ -79,20 +85,23 @@ mod tests {
         let port = |published_port| PortSpec { published_port, ..PortSpec::default() };
         let mut task = Task { service_name: "web".to_owned(), ..Task::default() };
         task.ports = vec![port(80), port(8080)];
-        let taken = |port, holder: &str, loopback| {
+        let conflict = |port, holder: &str, loopback| {
             let holder = holder.to_owned();
-            TakenPort { port, holder, loopback, ..TakenPort::default() }
+            PortConflict { port, holder, loopback, ..PortConflict::default() }
         };
-        let taken_ports =
-            vec![taken(80, "nginx (pid 7)", false), taken(8080, "", true), taken(9, "", false)];
+        let port_conflicts = vec![
+            conflict(80, "nginx (pid 7)", false),
+            conflict(8080, "", true),
+            conflict(9, "", false),
+        ];
         let node = Node {
             spec: Some(NodeSpec { name: "w1".to_owned(), ..NodeSpec::default() }),
-            status: Some(NodeStatus { taken_ports, ..NodeStatus::default() }),
+            status: Some(NodeStatus { port_conflicts, ..NodeStatus::default() }),
             ..Node::default()
         };
-        let said = words(&[task.clone(), task.clone()], &[node.clone(), Node::default()]);
+        let output = messages(&[task.clone(), task.clone()], &[node.clone(), Node::default()]);
         assert_eq!(
-            said,
+            output,
             [
                 "for local clients on node w1, port 8080/tcp is in use by another process and \
                  does not reach web; remote clients are not affected",
@@ -101,6 +110,6 @@ mod tests {
             ]
         );
         task.set_desired_state(TaskState::Shutdown);
-        assert!(words(&[task], &[node]).is_empty());
+        assert!(messages(&[task], &[node]).is_empty());
     }
 }

@@ -23,17 +23,17 @@ use tokio_stream::StreamExt;
 use tonic::{Code, Status, Streaming};
 
 use crate::client::Client;
-use crate::stream_resume::{RETRY, ask_again, is_over};
+use crate::stream_resume::{RETRY_INTERVAL, should_reconnect, with_retry};
 use crate::ui::{output, port_conflicts};
 
 /// How long a blocking reason must persist before it is printed.
-const OBSTACLES: Duration = Duration::from_secs(5);
+const BLOCKED_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// Exit code after Ctrl-C (128 + SIGINT).
-const INTERRUPTED: u8 = 130;
+const EXIT_INTERRUPTED: u8 = 130;
 
 /// Options for waiting on a rollout.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Patience {
+pub(crate) struct WaitOptions {
     /// Maximum time to wait, or `None` to wait indefinitely.
     pub(crate) timeout: Option<Duration>,
     /// How long all services must stay converged, so that an immediate crash is not reported as
@@ -57,57 +57,58 @@ pub(crate) fn awaited(service: &Service, since: Option<Timestamp>) -> AwaitedSer
 }
 
 /// Waits until the services converge, the rollout fails or the timeout expires.
-pub(crate) async fn follow(
+pub(crate) async fn wait_for_rollout(
     client: &mut Client,
     services: Vec<AwaitedService>,
-    patience: Patience,
+    options: WaitOptions,
 ) -> anyhow::Result<ExitCode> {
-    let monitor = Some(proto_duration(patience.monitor));
+    let monitor = Some(proto_duration(options.monitor));
     let mut reports = Reports { request: WatchRolloutRequest { services, monitor }, open: None };
-    let mut display = if patience.quiet { Display::None } else { Display::new() };
+    let mut display = if options.quiet { Display::None } else { Display::new() };
     let deadline =
-        tokio::time::sleep(patience.timeout.unwrap_or(Duration::from_secs(u32::MAX.into())));
+        tokio::time::sleep(options.timeout.unwrap_or(Duration::from_secs(u32::MAX.into())));
     tokio::pin!(deadline);
     let interrupt = tokio::signal::ctrl_c();
     tokio::pin!(interrupt);
     let mut last = RolloutStatus::default();
-    let mut obstacles = tokio::time::interval_at(Instant::now() + OBSTACLES, OBSTACLES);
-    let (mut told, mut before) = (BTreeSet::new(), Vec::new());
+    let mut blocked_timer =
+        tokio::time::interval_at(Instant::now() + BLOCKED_REPORT_INTERVAL, BLOCKED_REPORT_INTERVAL);
+    let (mut printed, mut before) = (BTreeSet::new(), Vec::new());
     loop {
         tokio::select! {
-            _ = obstacles.tick() => {
-                let stays = last.reasons.iter().filter(|reason| before.contains(*reason));
-                let news = stays.filter(|reason| told.insert((*reason).clone()));
-                news.for_each(|reason| display.tell(&brief(reason)));
+            _ = blocked_timer.tick() => {
+                let persistent = last.reasons.iter().filter(|reason| before.contains(*reason));
+                let changed = persistent.filter(|reason| printed.insert((*reason).clone()));
+                changed.for_each(|reason| display.print_waiting(&brief(reason)));
                 before.clone_from(&last.reasons);
                 continue;
             }
             report = reports.next(client) => last = report?,
-            () = &mut deadline, if patience.timeout.is_some() => {
-                display.end();
-                failure_logs::tell(client, &reports.request.services, &last.services).await;
-                let timeout = patience.timeout.unwrap_or_default();
+            () = &mut deadline, if options.timeout.is_some() => {
+                display.finish();
+                failure_logs::print(client, &reports.request.services, &last.services).await;
+                let timeout = options.timeout.unwrap_or_default();
                 return failed(&timeout_message(timeout, &reports.request.services, &last), &last.reasons);
             }
             _ = &mut interrupt => {
-                display.end();
+                display.finish();
                 return Ok(interrupted());
             }
         }
         display.show(&last.services);
         match last.state() {
-            RolloutState::UnderWay => {}
+            RolloutState::InProgress => {}
             RolloutState::Done => {
-                display.end();
-                if !patience.quiet {
+                display.finish();
+                if !options.quiet {
                     let names = reports.request.services.iter().map(|one| one.name.as_str());
-                    port_conflicts::tell(client, names).await;
+                    port_conflicts::report(client, names).await;
                 }
                 return Ok(ExitCode::SUCCESS);
             }
             RolloutState::Failed => {
-                display.end();
-                failure_logs::tell(client, &reports.request.services, &last.services).await;
+                display.finish();
+                failure_logs::print(client, &reports.request.services, &last.services).await;
                 return failed("services failed to converge", &last.reasons);
             }
         }
@@ -116,10 +117,10 @@ pub(crate) async fn follow(
 
 /// Describes a timeout. Names the services that lack tasks, or all awaited services if none does.
 fn timeout_message(timeout: Duration, awaited: &[AwaitedService], last: &RolloutStatus) -> String {
-    let incomplete = last.services.iter().filter(|service| service.up < service.wanted);
+    let incomplete = last.services.iter().filter(|service| service.up < service.desired);
     let mut names: Vec<_> = incomplete
         .map(|service| {
-            format!("{} ({}/{} {})", service.name, service.up, service.wanted, service.state())
+            format!("{} ({}/{} {})", service.name, service.up, service.desired, service.state())
         })
         .collect();
     if names.is_empty() {
@@ -129,7 +130,7 @@ fn timeout_message(timeout: Duration, awaited: &[AwaitedService], last: &Rollout
 }
 
 fn failed(what: &str, reasons: &[String]) -> anyhow::Result<ExitCode> {
-    let reasons = reasons.iter().map(|reason| format!("\n  {}", output::harmless(brief(reason))));
+    let reasons = reasons.iter().map(|reason| format!("\n  {}", output::sanitize(brief(reason))));
     bail!("{what}{}", reasons.collect::<String>())
 }
 
@@ -137,14 +138,14 @@ fn failed(what: &str, reasons: &[String]) -> anyhow::Result<ExitCode> {
 fn brief(reason: &str) -> String {
     const WIDTH: usize = 300;
     match reason.split_once(": ").filter(|_| reason.contains('\n')) {
-        Some((who, words)) => format!("{who}: {}", output::brief(words, WIDTH)),
+        Some((subject, detail)) => format!("{subject}: {}", output::summarize(detail, WIDTH)),
         None => reason.to_owned(),
     }
 }
 
 fn interrupted() -> ExitCode {
     output::note("stopped waiting; the operation continues in the background");
-    ExitCode::from(INTERRUPTED)
+    ExitCode::from(EXIT_INTERRUPTED)
 }
 
 /// A stream of rollout status reports that reconnects after an agent restart.
@@ -159,40 +160,40 @@ impl Reports {
             let reports = match &mut self.open {
                 Some(reports) => reports,
                 closed => {
-                    let ask = async || client.control.watch_rollout(self.request.clone()).await;
-                    closed.insert(ask_again(ask).await?.into_inner())
+                    let call = async || client.control.watch_rollout(self.request.clone()).await;
+                    closed.insert(with_retry(call).await?.into_inner())
                 }
             };
             match reports.message().await {
                 Ok(Some(report)) => return Ok(report),
-                Err(status) if !is_over(&status) => return Err(status),
+                Err(status) if !should_reconnect(&status) => return Err(status),
                 Ok(None) | Err(_) => self.open = None,
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 }
 
 /// Waits until a stack or service has been completely removed.
-pub(crate) async fn until_gone(
+pub(crate) async fn wait_for_removal(
     client: &mut Client,
-    leaving: WatchRequest,
+    request: WatchRequest,
 ) -> anyhow::Result<ExitCode> {
     tokio::select! {
-        gone = is_gone(client, &leaving) => gone.map(|()| ExitCode::SUCCESS),
+        gone = watch_removal(client, &request) => gone.map(|()| ExitCode::SUCCESS),
         _ = tokio::signal::ctrl_c() => Ok(interrupted()),
     }
 }
 
-async fn is_gone(client: &mut Client, leaving: &WatchRequest) -> anyhow::Result<()> {
-    let kind = if leaving.service.is_empty() { "stack" } else { "service" };
+async fn watch_removal(client: &mut Client, request: &WatchRequest) -> anyhow::Result<()> {
+    let kind = if request.service.is_empty() { "stack" } else { "service" };
     loop {
-        let mut events = match ask_again(async || client.control.watch(leaving.clone()).await).await
-        {
-            Ok(events) => events.into_inner(),
-            Err(status) if status.code() == Code::NotFound => return Ok(()),
-            Err(status) => return Err(status.into()),
-        };
+        let mut events =
+            match with_retry(async || client.control.watch(request.clone()).await).await {
+                Ok(events) => events.into_inner(),
+                Err(status) if status.code() == Code::NotFound => return Ok(()),
+                Err(status) => return Err(status.into()),
+            };
         while let Some(event) = events.next().await {
             match event {
                 Ok(event) => match event.event {
@@ -204,11 +205,11 @@ async fn is_gone(client: &mut Client, leaving: &WatchRequest) -> anyhow::Result<
                     }
                     _ => {}
                 },
-                Err(status) if is_over(&status) => break,
+                Err(status) if should_reconnect(&status) => break,
                 Err(status) => return Err(status.into()),
             }
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -228,7 +229,7 @@ impl Display {
 
     fn show(&mut self, services: &[ServiceProgress]) {
         for service in services {
-            let (name, up, wanted) = (&service.name, service.up, service.wanted);
+            let (name, up, wanted) = (&service.name, service.up, service.desired);
             match self {
                 Self::Live { all, bars } => {
                     let bar = bars.entry(name.clone()).or_insert_with(|| {
@@ -236,18 +237,18 @@ impl Display {
                         let style =
                             ProgressStyle::with_template("{prefix:<24} {pos}/{len} {bar:20} {msg}");
                         bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
-                        bar.set_prefix(output::harmless(name));
+                        bar.set_prefix(output::sanitize(name));
                         bar
                     });
                     bar.set_length(wanted);
                     bar.set_position(up);
-                    bar.set_message(output::harmless(&service.doing));
+                    bar.set_message(output::sanitize(&service.activity));
                 }
                 Self::Lines { last } => {
                     let line = format!("{name}: {up}/{wanted} {}", service.state());
                     // Print only changes.
-                    let news = last.insert(name.clone(), line.clone()).as_ref() != Some(&line);
-                    if news && up == wanted {
+                    let changed = last.insert(name.clone(), line.clone()).as_ref() != Some(&line);
+                    if changed && up == wanted {
                         output::note(line);
                     }
                 }
@@ -257,18 +258,18 @@ impl Display {
     }
 
     /// Prints the reason that the rollout is waiting.
-    fn tell(&self, reason: &str) {
+    fn print_waiting(&self, reason: &str) {
         let line = format!("waiting: {reason}");
         match self {
             // Print above the progress bars.
-            Self::Live { all, .. } => drop(all.println(output::harmless(line))),
+            Self::Live { all, .. } => drop(all.println(output::sanitize(line))),
             Self::Lines { .. } => output::note(line),
             Self::None => {}
         }
     }
 
     /// Leaves the last state on the screen.
-    fn end(&mut self) {
+    fn finish(&mut self) {
         if let Self::Live { bars, .. } = self {
             bars.values().for_each(ProgressBar::abandon);
         }
@@ -295,7 +296,7 @@ mod tests {
         let progress = |name: &str, up| ServiceProgress {
             name: name.to_owned(),
             up,
-            wanted: 2,
+            desired: 2,
             state: TaskState::Running.into(),
             ..Default::default()
         };

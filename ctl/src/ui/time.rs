@@ -10,7 +10,7 @@ use shoal_proto::Timestamp;
 use shoal_proto::api::time::{system_time, timestamp};
 
 /// Extra time after `--until` for in-flight log lines to arrive.
-const ON_THE_WAY: Duration = Duration::from_millis(500);
+const DELIVERY_GRACE: Duration = Duration::from_millis(500);
 
 /// Formats a timestamp's age as Docker does, such as `5 seconds ago`.
 pub(crate) fn ago(stamp: Option<&Timestamp>) -> String {
@@ -41,27 +41,29 @@ fn human(age: Duration) -> String {
 }
 
 /// Formats a local time as Go and Docker's lists do: `2026-01-31 12:00:05 +0100 CET`.
-pub(crate) fn go(stamp: Option<&Timestamp>) -> String {
+pub(crate) fn format_go(stamp: Option<&Timestamp>) -> String {
     let at = stamp.and_then(|stamp| Instant::new(stamp.seconds, 0).ok());
     let local = at.map(|at| at.to_zoned(TimeZone::system()));
     local.map(|at| at.strftime("%Y-%m-%d %H:%M:%S %z %Z").to_string()).unwrap_or_default()
 }
 
 /// Returns the time remaining before `until`, or `None` if it has passed.
-fn left(until: &Timestamp) -> Option<Duration> {
+fn remaining(until: &Timestamp) -> Option<Duration> {
     system_time(until).duration_since(SystemTime::now()).ok()
 }
 
 /// Returns whether `until` is unset or in the future.
-pub(crate) fn is_to_come(until: Option<&Timestamp>) -> bool {
-    until.is_none_or(|until| left(until).is_some())
+pub(crate) fn is_pending(until: Option<&Timestamp>) -> bool {
+    until.is_none_or(|until| remaining(until).is_some())
 }
 
 /// Sleeps until shortly after `until`, so that in-flight lines can arrive. Never returns if it is
 /// `None`.
-pub(crate) async fn comes(until: Option<&Timestamp>) {
+pub(crate) async fn wait_until(until: Option<&Timestamp>) {
     match until {
-        Some(until) => tokio::time::sleep(left(until).unwrap_or_default() + ON_THE_WAY).await,
+        Some(until) => {
+            tokio::time::sleep(remaining(until).unwrap_or_default() + DELIVERY_GRACE).await
+        }
         None => std::future::pending().await,
     }
 }
@@ -100,8 +102,10 @@ pub(crate) fn parse(text: &str) -> Result<Timestamp, String> {
     }
     let at = at.or_else(|| text.parse().ok()).or_else(|| local(text));
     let at: Instant = at.ok_or_else(|| {
-        format!("invalid time {text:?}: expected a timestamp such as 2026-01-31T12:00:00Z or a \
-             relative time such as 10m")
+        format!(
+            "invalid time {text:?}: expected a timestamp such as 2026-01-31T12:00:00Z or a \
+             relative time such as 10m"
+        )
     })?;
     Ok(Timestamp { seconds: at.as_second(), nanos: at.subsec_nanosecond() })
 }

@@ -30,8 +30,8 @@ fn handle(path: &str, _client: SocketAddr) -> Response {
 
 fn hit() -> io::Result<u64> {
     let mut count = COUNT.lock().unwrap_or_else(PoisonError::into_inner);
-    let kept = || fs::read_to_string(FILE).ok().and_then(|text| text.trim().parse().ok());
-    let next = count.or_else(kept).unwrap_or(0) + 1;
+    let load_saved = || fs::read_to_string(FILE).ok().and_then(|text| text.trim().parse().ok());
+    let next = count.or_else(load_saved).unwrap_or(0) + 1;
     let partial = format!("{FILE}.partial");
     fs::write(&partial, next.to_string())?;
     fs::rename(partial, FILE)?;

@@ -5,7 +5,7 @@ use std::io;
 use std::net::{Ipv4Addr, UdpSocket};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_millis(500);
+const REPLY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Replies to every datagram with the hostname. Returns only on error.
 pub(crate) fn serve(port: &str) -> io::Result<()> {
@@ -21,10 +21,10 @@ pub(crate) fn serve(port: &str) -> io::Result<()> {
 }
 
 /// Sends one datagram from local port `from` and prints the reply.
-pub(crate) fn ask(address: &str, from: &str) -> io::Result<()> {
+pub(crate) fn query(address: &str, from: &str) -> io::Result<()> {
     let from: u16 = from.parse().map_err(io::Error::other)?;
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, from))?;
-    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.set_read_timeout(Some(REPLY_TIMEOUT))?;
     socket.connect(address)?;
     socket.send(b"?")?;
     let mut buffer = [0; 1500];

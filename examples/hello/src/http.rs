@@ -17,18 +17,18 @@ pub(crate) struct Response {
 }
 
 /// Number of requests in flight.
-static BUSY: AtomicUsize = AtomicUsize::new(0);
+static IN_FLIGHT: AtomicUsize = AtomicUsize::new(0);
 /// Idle time after which no more requests are expected. The task is removed from load balancing
 /// before it is signaled to stop.
-const QUIET: Duration = Duration::from_millis(100);
-const LONGEST: Duration = Duration::from_secs(5);
+const QUIET_PERIOD: Duration = Duration::from_millis(100);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Waits for in-flight requests to finish, for at most [`LONGEST`].
-pub(crate) fn finish() {
+/// Waits for in-flight requests to finish, for at most [`DRAIN_TIMEOUT`].
+pub(crate) fn drain() {
     let begin = Instant::now();
     let mut quiet_since = begin;
-    while quiet_since.elapsed() < QUIET && begin.elapsed() < LONGEST {
-        if BUSY.load(Ordering::SeqCst) > 0 {
+    while quiet_since.elapsed() < QUIET_PERIOD && begin.elapsed() < DRAIN_TIMEOUT {
+        if IN_FLIGHT.load(Ordering::SeqCst) > 0 {
             quiet_since = Instant::now();
         }
         std::thread::sleep(Duration::from_millis(5));
@@ -43,18 +43,18 @@ pub(crate) fn serve(port: u16, handle: fn(&str, SocketAddr) -> Response) -> io::
     println!("listening on port {port}");
     for stream in listener.incoming() {
         let stream = stream?;
-        BUSY.fetch_add(1, Ordering::SeqCst);
+        IN_FLIGHT.fetch_add(1, Ordering::SeqCst);
         std::thread::spawn(move || {
-            if let Err(error) = answer(stream, handle) {
+            if let Err(error) = respond(stream, handle) {
                 println!("a request failed: {error}");
             }
-            BUSY.fetch_sub(1, Ordering::SeqCst);
+            IN_FLIGHT.fetch_sub(1, Ordering::SeqCst);
         });
     }
     Ok(())
 }
 
-fn answer(stream: TcpStream, handle: fn(&str, SocketAddr) -> Response) -> io::Result<()> {
+fn respond(stream: TcpStream, handle: fn(&str, SocketAddr) -> Response) -> io::Result<()> {
     stream.set_read_timeout(Some(TIMEOUT))?;
     stream.set_write_timeout(Some(TIMEOUT))?;
     let client = stream.peer_addr()?;
@@ -70,7 +70,11 @@ fn answer(stream: TcpStream, handle: fn(&str, SocketAddr) -> Response) -> io::Re
         _ => "",
     };
     let Response { status, kind, body } = match path {
-        "" => Response { status: "400 Bad Request", kind: "text/plain", body: "only GET is supported\n".into() },
+        "" => Response {
+            status: "400 Bad Request",
+            kind: "text/plain",
+            body: "only GET is supported\n".into(),
+        },
         path => handle(path, client),
     };
     println!("{} {:?} {status}", client.ip(), path);
@@ -84,14 +88,17 @@ fn answer(stream: TcpStream, handle: fn(&str, SocketAddr) -> Response) -> io::Re
 /// Fetches `http://HOST:PORT/PATH`; anything but 200 is an error.
 pub(crate) fn get(url: &str) -> io::Result<String> {
     let other = |what: &str| io::Error::other(format!("{url}: {what}"));
-    let rest = url.strip_prefix("http://").ok_or_else(|| other("invalid URL: expected http://HOST:PORT/PATH"))?;
+    let rest = url
+        .strip_prefix("http://")
+        .ok_or_else(|| other("invalid URL: expected http://HOST:PORT/PATH"))?;
     let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
     let mut stream = TcpStream::connect(host).map_err(|error| other(&error.to_string()))?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     write!(stream, "GET /{path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n")?;
     let mut response = String::new();
     stream.take(1 << 20).read_to_string(&mut response)?;
-    let (head, body) = response.split_once("\r\n\r\n").ok_or_else(|| other("invalid HTTP response"))?;
+    let (head, body) =
+        response.split_once("\r\n\r\n").ok_or_else(|| other("invalid HTTP response"))?;
     match head.split_whitespace().nth(1) {
         Some("200") => Ok(body.to_owned()),
         _ => Err(other(head.lines().next().unwrap_or_default())),

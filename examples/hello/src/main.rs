@@ -23,7 +23,7 @@ fn main() -> ExitCode {
         Ok(mut signals) => {
             std::thread::spawn(move || {
                 signals.forever().next();
-                http::finish();
+                http::drain();
                 std::process::exit(0);
             });
         }
@@ -36,7 +36,7 @@ fn main() -> ExitCode {
         ["counter"] => counter::serve(),
         ["check", url] => http::get(url).map(drop),
         ["datagrams", port] => datagram::serve(port),
-        ["datagram", address, from] => datagram::ask(address, from),
+        ["datagram", address, from] => datagram::query(address, from),
         _ => {
             eprintln!(
                 "usage: hello web | hello counter | hello check URL | hello datagrams PORT | \

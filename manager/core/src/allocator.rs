@@ -26,52 +26,54 @@ use crate::store::{
     Attachment, Changes, Event, Network, Object, Service, Stamped, Store, Task, Vip,
 };
 
-pub(crate) use address::wanted;
+pub(crate) use address::requested_address;
 use error::AllocationError;
-pub use port::{PortClash, clash};
-pub(crate) use subnet::Given;
+pub use port::{PortInUse, find_port_conflict};
+pub(crate) use subnet::SubnetAllocation;
 
 /// Name of the default network for services that belong to no stack and specify no network.
-pub(crate) const SHARED: &str = "cluster";
+pub(crate) const DEFAULT_NETWORK: &str = "cluster";
 
 /// Allocator state kept between runs. It contains only hints; the store is authoritative.
 #[derive(Debug, Default)]
 pub struct Allocator {
     cursors: BTreeMap<NetworkId, u32>,
     /// Services that may still need a VIP or a published port.
-    lacking: BTreeSet<ServiceId>,
+    pending: BTreeSet<ServiceId>,
     /// Services that request static addresses.
-    asking: BTreeSet<ServiceId>,
+    static_services: BTreeSet<ServiceId>,
     /// Static addresses requested as of this run. They are excluded from dynamic allocation.
-    asked: BTreeSet<(NetworkId, IpAddr)>,
+    static_addresses: BTreeSet<(NetworkId, IpAddr)>,
     /// Networks found to be exhausted in this run, to avoid rescanning them for each waiting task.
     full: BTreeSet<NetworkId>,
 }
 
 impl Allocator {
     /// Queues a service for the next run.
-    pub fn look_at(&mut self, service: ServiceId) {
-        self.lacking.insert(service);
+    pub fn enqueue(&mut self, service: ServiceId) {
+        self.pending.insert(service);
     }
 
     /// Queues all services for the next run. Used after missing store events.
-    pub fn look_at_all(&mut self, store: &Store) {
-        self.lacking = store.services().map(|service| service.id).collect();
-        let asking = store.services().filter(|service| asks_by_number(service));
-        self.asking = asking.map(|service| service.id).collect();
+    pub fn enqueue_all(&mut self, store: &Store) {
+        self.pending = store.services().map(|service| service.id).collect();
+        let static_services = store.services().filter(|service| has_static_address(service));
+        self.static_services = static_services.map(|service| service.id).collect();
     }
 
     /// Updates the allocator's hints from a store event.
     pub fn observe(&mut self, event: &Event) {
         match event {
             Event::Put { new: Object::Service(service), .. } => {
-                self.lacking.insert(service.id);
-                match asks_by_number(service) {
-                    true => self.asking.insert(service.id),
-                    false => self.asking.remove(&service.id),
+                self.pending.insert(service.id);
+                match has_static_address(service) {
+                    true => self.static_services.insert(service.id),
+                    false => self.static_services.remove(&service.id),
                 };
             }
-            Event::Deleted(Object::Service(service)) => drop(self.asking.remove(&service.id)),
+            Event::Deleted(Object::Service(service)) => {
+                drop(self.static_services.remove(&service.id))
+            }
             _ => {}
         }
     }
@@ -80,43 +82,43 @@ impl Allocator {
     pub fn run(&mut self, store: &Store, context: &mut Context<'_>, changes: &mut Changes) {
         let mut view = store.clone();
         self.full.clear();
-        self.networks(&mut view, context, changes);
-        let asking = self.asking.iter().filter_map(|id| view.service(*id));
-        self.asked = asked(&view, asking);
-        let mut given = BTreeSet::new();
-        for id in std::mem::take(&mut self.lacking) {
+        self.allocate_networks(&mut view, context, changes);
+        let static_services = self.static_services.iter().filter_map(|id| view.service(*id));
+        self.static_addresses = collect_static_addresses(&view, static_services);
+        let mut allocated = BTreeSet::new();
+        for id in std::mem::take(&mut self.pending) {
             let Some(service) = store.service(id).filter(|service| !service.removing) else {
                 continue;
             };
-            if !self.service(&mut view, service, &mut given, context, changes) {
-                self.lacking.insert(id);
+            if !self.allocate_service(&mut view, service, &mut allocated, context, changes) {
+                self.pending.insert(id);
             }
         }
         for task in store.new_tasks() {
-            self.task(&view, task, &mut given, context, changes);
+            self.allocate_task(&view, task, &mut allocated, context, changes);
         }
     }
 
-    fn networks(&self, view: &mut Store, context: &Context<'_>, changes: &mut Changes) {
-        let bare: Vec<Arc<Network>> =
+    fn allocate_networks(&self, view: &mut Store, context: &Context<'_>, changes: &mut Changes) {
+        let unallocated: Vec<Arc<Network>> =
             view.networks().filter(|network| network.subnet.is_none()).cloned().collect();
-        for network in bare {
-            let Ok(given) = subnet::choose(view, &network.spec) else { continue };
-            show(view, given.of((*network).clone()), context, changes);
+        for network in unallocated {
+            let Ok(allocated) = subnet::choose(view, &network.spec) else { continue };
+            stage_update(view, allocated.apply_to((*network).clone()), context, changes);
         }
     }
 
     /// Allocates a service's VIPs and ports. Returns `true` if it was already fully allocated.
-    fn service(
+    fn allocate_service(
         &mut self,
         view: &mut Store,
         service: &Arc<Service>,
-        given: &mut BTreeSet<(NetworkId, IpAddr)>,
+        allocated: &mut BTreeSet<(NetworkId, IpAddr)>,
         context: &Context<'_>,
         changes: &mut Changes,
     ) -> bool {
         let ports = port::publish(view, service);
-        let wanted: BTreeSet<NetworkId> = match service.spec.endpoint_mode() {
+        let requested: BTreeSet<NetworkId> = match service.spec.endpoint_mode() {
             EndpointMode::Vip => {
                 let spec = service.spec.task.as_ref();
                 let attached = spec.into_iter().flat_map(|spec| &spec.networks);
@@ -125,46 +127,46 @@ impl Allocator {
             EndpointMode::Dnsrr => BTreeSet::new(),
         };
         let mut vips: Vec<Vip> =
-            service.vips.iter().filter(|vip| wanted.contains(&vip.network)).copied().collect();
-        let count = wanted.len();
-        for network in wanted {
+            service.vips.iter().filter(|vip| requested.contains(&vip.network)).copied().collect();
+        let count = requested.len();
+        for network in requested {
             if vips.iter().any(|vip| vip.network == network) {
                 continue;
             }
-            if let Some(address) = self.next_address(view, network, given) {
+            if let Some(address) = self.next_address(view, network, allocated) {
                 vips.push(Vip { network, address });
             }
         }
         let has_all = vips.len() == count
-            && ports.iter().all(|port| port.published_port != 0 || port.is_left_to_node());
-        let is_as_it_was = vips == service.vips && ports == service.ports;
-        if !is_as_it_was {
-            show(view, Service { vips, ports, ..(**service).clone() }, context, changes);
+            && ports.iter().all(|port| port.published_port != 0 || port.is_node_assigned());
+        let unchanged = vips == service.vips && ports == service.ports;
+        if !unchanged {
+            stage_update(view, Service { vips, ports, ..(**service).clone() }, context, changes);
         }
-        has_all && is_as_it_was
+        has_all && unchanged
     }
 
-    fn task(
+    fn allocate_task(
         &mut self,
         view: &Store,
         task: &Arc<Task>,
-        given: &mut BTreeSet<(NetworkId, IpAddr)>,
+        allocated: &mut BTreeSet<(NetworkId, IpAddr)>,
         context: &Context<'_>,
         changes: &mut Changes,
     ) {
         let mut networks: Vec<Attachment> = Vec::with_capacity(task.spec.networks.len());
-        for wanted in &task.spec.networks {
-            match self.attach(view, wanted, given) {
+        for requested in &task.spec.networks {
+            match self.attach(view, requested, allocated) {
                 Ok(attachment) => networks.push(attachment),
                 Err(error) => {
                     let reason = error.to_string();
                     for held in &networks {
-                        given.remove(&(held.network, held.address.addr()));
+                        allocated.remove(&(held.network, held.address.addr()));
                         self.full.remove(&held.network);
                     }
                     if task.status.error != reason {
                         let mut task = (**task).clone();
-                        says(&mut task, "waiting for IP addresses", context);
+                        set_message(&mut task, "waiting for IP addresses", context);
                         task.status.error = reason;
                         changes.update(context, task);
                     }
@@ -177,7 +179,7 @@ impl Allocator {
         task.ports = view.service(task.service).map(|s| port::publish(view, s)).unwrap_or_default();
         task.status.set_state(TaskState::Pending);
         task.status.since = Some(context.stamp());
-        says(&mut task, "waiting for a node", context);
+        set_message(&mut task, "waiting for a node", context);
         task.status.error.clear();
         changes.update(context, task);
     }
@@ -185,31 +187,31 @@ impl Allocator {
     fn attach(
         &mut self,
         view: &Store,
-        wanted: &NetworkAttachmentSpec,
-        given: &mut BTreeSet<(NetworkId, IpAddr)>,
+        requested: &NetworkAttachmentSpec,
+        allocated: &mut BTreeSet<(NetworkId, IpAddr)>,
     ) -> Result<Attachment, AllocationError> {
-        let network = wanted.network_id.parse().ok().and_then(|id| view.network(id));
+        let network = requested.network_id.parse().ok().and_then(|id| view.network(id));
         let Some(network) = network else {
-            return Err(AllocationError::UnknownNetwork(wanted.network_id.clone()));
+            return Err(AllocationError::UnknownNetwork(requested.network_id.clone()));
         };
         let Some(subnet) = network.subnet else {
-            let cause = addresses(view, &network.spec).err();
+            let cause = choose_subnets(view, &network.spec).err();
             return Err(
                 cause.unwrap_or_else(|| AllocationError::NoSubnet(network.spec.name.clone()))
             );
         };
-        let wanted_address = address::wanted(network, wanted)?;
+        let wanted_address = address::requested_address(network, requested)?;
         let address = if wanted_address.is_empty() {
-            let next = self.next_address(view, network.id, given);
-            next.ok_or_else(|| full(network, subnet))?
+            let next = self.next_address(view, network.id, allocated);
+            next.ok_or_else(|| exhausted_message(network, subnet))?
         } else {
-            address::fixed(view, network, &wanted_address, given)?
+            address::validate_static(view, network, &wanted_address, allocated)?
         };
-        given.insert((network.id, address));
+        allocated.insert((network.id, address));
         Ok(Attachment {
             network: network.id,
             address: address::with_prefix(address, subnet),
-            aliases: wanted.aliases.clone(),
+            aliases: requested.aliases.clone(),
         })
     }
 
@@ -217,22 +219,22 @@ impl Allocator {
         &mut self,
         view: &Store,
         network: NetworkId,
-        given: &mut BTreeSet<(NetworkId, IpAddr)>,
+        allocated: &mut BTreeSet<(NetworkId, IpAddr)>,
     ) -> Option<IpAddr> {
         if self.full.contains(&network) {
             return None;
         }
-        let pool = pool::Pool::of(view.network(network)?)?;
-        let Self { cursors, asked, .. } = self;
+        let pool = pool::Pool::for_network(view.network(network)?)?;
+        let Self { cursors, static_addresses, .. } = self;
         let cursor = cursors.entry(network).or_default();
         let address = address::next_free(&pool, cursor, |address| {
             let own = (network, address);
             view.address_holder(network, address).is_some()
-                || given.contains(&own)
-                || asked.contains(&own)
+                || allocated.contains(&own)
+                || static_addresses.contains(&own)
         });
         match address {
-            Some(address) => given.insert((network, address)),
+            Some(address) => allocated.insert((network, address)),
             None => self.full.insert(network),
         };
         address
@@ -240,71 +242,71 @@ impl Allocator {
 }
 
 /// Returns the service's network attachments that request a static address.
-fn by_number(service: &Service) -> impl Iterator<Item = &NetworkAttachmentSpec> {
+fn static_attachments(service: &Service) -> impl Iterator<Item = &NetworkAttachmentSpec> {
     let attached = service.spec.task.iter().flat_map(|spec| &spec.networks);
     attached.filter(|one| !one.address.is_empty() || !one.address6.is_empty())
 }
 
-fn asks_by_number(service: &Service) -> bool {
-    by_number(service).next().is_some()
+fn has_static_address(service: &Service) -> bool {
+    static_attachments(service).next().is_some()
 }
 
 /// Collects the static addresses requested by `services`.
-fn asked<'a>(
+fn collect_static_addresses<'a>(
     store: &Store,
     services: impl Iterator<Item = &'a Arc<Service>>,
 ) -> BTreeSet<(NetworkId, IpAddr)> {
-    let fixed = services.flat_map(|service| by_number(service));
+    let fixed = services.flat_map(|service| static_attachments(service));
     let fixed = fixed.filter_map(|one| {
         let network = store.network(one.network_id.parse().ok()?)?;
-        Some((network.id, wanted(network, one).ok()?.parse().ok()?))
+        Some((network.id, requested_address(network, one).ok()?.parse().ok()?))
     });
     fixed.collect()
 }
 
 /// Sets the task's status message, unless the task is in restart backoff and its message shows the
 /// restart time.
-fn says(task: &mut Task, message: &str, context: &Context<'_>) {
+fn set_message(task: &mut Task, message: &str, context: &Context<'_>) {
     if task.held_until(context.now).is_none() {
         message.clone_into(&mut task.status.message);
     }
 }
 
-/// Allocates an address for a standalone container: `wanted` if specified, otherwise the next free
-/// address after the highest container address, which avoids immediate reuse.
+/// Allocates an address for a standalone container: `requested` if specified, otherwise the next
+/// free address after the highest container address, which avoids immediate reuse.
 pub(crate) fn for_container(
     store: &Store,
     network: &Network,
-    wanted: &str,
+    requested: &str,
 ) -> Result<IpNet, AllocationError> {
     let Some(subnet) = network.subnet else {
         return Err(AllocationError::NoSubnet(network.spec.name.clone()));
     };
-    let address = if wanted.is_empty() {
-        let asked = asked(store, store.services());
+    let address = if requested.is_empty() {
+        let static_addresses = collect_static_addresses(store, store.services());
         let taken = |address| {
             store.address_holder(network.id, address).is_some()
-                || asked.contains(&(network.id, address))
+                || static_addresses.contains(&(network.id, address))
         };
-        let free = pool::Pool::of(network).and_then(|pool| {
-            let mut cursor = last_of_containers(store, network, &pool).unwrap_or_default();
+        let free = pool::Pool::for_network(network).and_then(|pool| {
+            let mut cursor = container_cursor(store, network, &pool).unwrap_or_default();
             address::next_free(&pool, &mut cursor, taken)
         });
-        free.ok_or_else(|| full(network, subnet))?
+        free.ok_or_else(|| exhausted_message(network, subnet))?
     } else {
-        address::fixed(store, network, wanted, &BTreeSet::new())?
+        address::validate_static(store, network, requested, &BTreeSet::new())?
     };
     Ok(address::with_prefix(address, subnet))
 }
 
 /// Returns the pool offset just past the highest address held by a standalone container.
-fn last_of_containers(store: &Store, network: &Network, pool: &pool::Pool) -> Option<u32> {
+fn container_cursor(store: &Store, network: &Network, pool: &pool::Pool) -> Option<u32> {
     let held = store.containers().flat_map(|container| &container.networks);
     let held = held.filter(|held| held.network == network.id);
-    held.filter_map(|held| pool.after(held.address.addr())).max()
+    held.filter_map(|held| pool.offset_after(held.address.addr())).max()
 }
 
-fn full(network: &Network, subnet: IpNet) -> AllocationError {
+fn exhausted_message(network: &Network, subnet: IpNet) -> AllocationError {
     let (network, range) = (network.spec.name.clone(), network.spec.ip_range.clone());
     if range.is_empty() {
         AllocationError::Full { network, subnet }
@@ -314,13 +316,16 @@ fn full(network: &Network, subnet: IpNet) -> AllocationError {
 }
 
 /// Chooses the subnets and gateway for a new network.
-pub(crate) fn addresses(store: &Store, spec: &NetworkSpec) -> Result<Given, AllocationError> {
+pub(crate) fn choose_subnets(
+    store: &Store,
+    spec: &NetworkSpec,
+) -> Result<SubnetAllocation, AllocationError> {
     subnet::choose(store, spec)
         .map_err(|source| AllocationError::Subnet { network: spec.name.clone(), source })
 }
 
 /// Records the update and applies it to `view`, so that later allocations in this run see it.
-fn show<T: Stamped + Clone>(
+fn stage_update<T: Stamped + Clone>(
     view: &mut Store,
     object: T,
     context: &Context<'_>,

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use shoal_proto::NodeId;
 use shoal_proto::v1::{TaskSpec, TaskState};
 
-use crate::store::{Companion, Service, ServiceMode, Slot, Store, Task};
+use crate::store::{ColocatedTask, Service, ServiceMode, Slot, Store, Task};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Share {
@@ -21,31 +21,32 @@ enum Share {
 /// Returns the services that a task must be co-located with, and what it shares with each. Volume
 /// providers that are removed or scaled to zero are skipped.
 fn shared<'a>(store: &Store, spec: &'a TaskSpec) -> Vec<(&'a str, Share)> {
-    let namespaces = spec.namespaces_of();
+    let namespaces = spec.namespace_services();
     let has_tasks = |name: &str| {
         let service = store.service_by_name(name).filter(|service| !service.removing);
         service.is_some_and(|service| service.mode() != ServiceMode::Replicated(0))
     };
-    let shared = spec.companions().into_iter().map(|service| match namespaces.contains(&service) {
-        true => (service, Share::Namespaces),
-        false => (service, Share::Volumes),
-    });
+    let shared =
+        spec.colocated_services().into_iter().map(|service| match namespaces.contains(&service) {
+            true => (service, Share::Namespaces),
+            false => (service, Share::Volumes),
+        });
     shared.filter(|(service, share)| *share == Share::Namespaces || has_tasks(service)).collect()
 }
 
 /// The nodes on which each provider service has tasks. A dependent global service only runs on
 /// these nodes.
 #[derive(Debug, Default)]
-pub(crate) struct Hosts<'a>(Vec<(&'a str, BTreeSet<NodeId>)>);
+pub(crate) struct ProviderNodes<'a>(Vec<(&'a str, BTreeSet<NodeId>)>);
 
-impl<'a> Hosts<'a> {
-    pub(crate) fn of(store: &Store, spec: &'a TaskSpec) -> Self {
+impl<'a> ProviderNodes<'a> {
+    pub(crate) fn for_spec(store: &Store, spec: &'a TaskSpec) -> Self {
         let shared = shared(store, spec).into_iter();
         Self(shared.map(|(service, _)| (service, hosts(store, service))).collect())
     }
 
     /// Returns the first provider service that has no task on `node`.
-    pub(crate) fn lacking(&self, node: NodeId) -> Option<&'a str> {
+    pub(crate) fn missing_on(&self, node: NodeId) -> Option<&'a str> {
         self.0.iter().find(|(_, hosts)| !hosts.contains(&node)).map(|(service, _)| *service)
     }
 }
@@ -62,7 +63,7 @@ fn hosts(store: &Store, service: &str) -> BTreeSet<NodeId> {
     let mut hosts = BTreeSet::new();
     let mut last = BTreeMap::new();
     for task in store.service_tasks(service.id).filter(|task| is_in_service(task)) {
-        let Some(node) = task.node.or(task.only_node) else { continue };
+        let Some(node) = task.node.or(task.pinned_node) else { continue };
         if task.is_live() {
             hosts.insert(node);
         }
@@ -105,7 +106,7 @@ fn by_slot<'a>(
 ) -> BTreeMap<Slot, &'a Arc<Task>> {
     let mut by_slot = BTreeMap::new();
     for one in store.service_tasks(service.id) {
-        let is_near = task.only_node.is_none() || task.only_node == one.node;
+        let is_near = task.pinned_node.is_none() || task.pinned_node == one.node;
         if one.node.is_some()
             && is_near
             && !store.is_lost(one)
@@ -130,16 +131,16 @@ fn choose<'a>(store: &'a Store, task: &Task, service: &str, share: Share) -> Opt
         return Some(own);
     }
     // A task pinned to a node uses any provider on that node.
-    if task.only_node.is_none() && has_slot(store, service, task.slot) {
+    if task.pinned_node.is_none() && has_slot(store, service, task.slot) {
         return None;
     }
     let count = u64::try_from(by_slot.len()).unwrap_or(u64::MAX);
-    let turn = task.slot.0.saturating_sub(1).checked_rem(count)?;
-    by_slot.into_values().nth(usize::try_from(turn).unwrap_or(0))
+    let index = task.slot.0.saturating_sub(1).checked_rem(count)?;
+    by_slot.into_values().nth(usize::try_from(index).unwrap_or(0))
 }
 
 /// Returns the task that now owns the volumes of the provider's slot.
-fn heir<'a>(store: &'a Store, task: &Task, of: &Companion) -> Option<&'a Arc<Task>> {
+fn successor<'a>(store: &'a Store, task: &Task, of: &ColocatedTask) -> Option<&'a Arc<Task>> {
     let service = store.service_by_name(&of.service)?;
     by_slot(store, task, service, Share::Volumes).remove(&of.slot)
 }
@@ -152,59 +153,64 @@ fn has_slot(store: &Store, service: &Service, slot: Slot) -> bool {
         |one: &&Arc<Task>| is_in_service(one) && !(service.is_global() && store.is_lost(one));
     let kept = store.service_tasks(service.id).filter(is_kept);
     let slots: BTreeSet<Slot> = kept.map(|one| one.slot).collect();
-    let is_to_come = match service.mode() {
+    let is_pending = match service.mode() {
         ServiceMode::Replicated(replicas) => slot.0 <= replicas && (slots.len() as u64) < replicas,
         _ => false,
     };
-    slots.contains(&slot) || is_to_come
+    slots.contains(&slot) || is_pending
 }
 
 /// Returns a provider service that requires `task` to be replaced: either its shared resources are
 /// going away, or it had no task when `task` was scheduled and has one now.
-pub(crate) fn lost<'a>(store: &Store, task: &'a Task) -> Option<&'a str> {
-    let namespaces = task.spec.namespaces_of();
-    let is_there = |one: &&Companion| {
+pub(crate) fn stale_provider<'a>(store: &Store, task: &'a Task) -> Option<&'a str> {
+    let namespaces = task.spec.namespace_services();
+    let is_there = |one: &&ColocatedTask| {
         let is_live = store.task(one.task).is_some_and(|other| other.is_live());
         let has_volumes =
-            || !namespaces.contains(&one.service.as_str()) && are_taken_over(store, task, one);
+            || !namespaces.contains(&one.service.as_str()) && volumes_inherited(store, task, one);
         is_live || has_volumes()
     };
-    let gone = task.companions.iter().find(|one| !is_there(one)).map(|one| one.service.as_str());
-    let has_come = |service: &&str| {
+    let gone =
+        task.colocated_tasks.iter().find(|one| !is_there(one)).map(|one| one.service.as_str());
+    let has_appeared = |service: &&str| {
         task.node.is_some()
-            && task.companions.iter().all(|one| one.service != *service)
+            && task.colocated_tasks.iter().all(|one| one.service != *service)
             && choose(store, task, service, Share::Volumes).is_some()
     };
     gone.or_else(|| {
-        shared(store, &task.spec).into_iter().map(|(service, _)| service).find(has_come)
+        shared(store, &task.spec).into_iter().map(|(service, _)| service).find(has_appeared)
     })
 }
 
 /// Returns whether a terminated provider's volumes still belong to its slot. A successor on the
 /// same node inherits them, but each job run gets new volumes.
-fn are_taken_over(store: &Store, task: &Task, ended: &Companion) -> bool {
+fn volumes_inherited(store: &Store, task: &Task, ended: &ColocatedTask) -> bool {
     let Some(service) = store.service_by_name(&ended.service) else { return false };
-    let Some(next) = heir(store, task, ended) else { return false };
+    let Some(next) = successor(store, task, ended) else { return false };
     let is_of_run = |ended: &Arc<Task>| ended.job_iteration == next.job_iteration;
-    let goes_on = !service.is_job() || store.task(ended.task).is_some_and(is_of_run);
+    let same_run = !service.is_job() || store.task(ended.task).is_some_and(is_of_run);
     let since = store.task(ended.task).map_or(task.order(), |ended| ended.order());
     let mut later =
         store.service_tasks(service.id).filter(|one| one.slot == ended.slot && one.order() > since);
     // The slot was removed and recreated in the meantime.
-    let has_begun_anew = later.any(|one| one.predecessors.is_empty());
-    next.id == ended.task || (next.node == task.node && goes_on && !has_begun_anew)
+    let slot_recreated = later.any(|one| one.predecessors.is_empty());
+    next.id == ended.task || (next.node == task.node && same_run && !slot_recreated)
 }
 
 /// Returns a waiting message if a provider has no container yet. An unscheduled task always waits
 /// for its providers.
-pub(crate) fn unmet(store: &Store, spec: &TaskSpec, task: Option<&Task>) -> Option<String> {
+pub(crate) fn waiting_reason(
+    store: &Store,
+    spec: &TaskSpec,
+    task: Option<&Task>,
+) -> Option<String> {
     let companion = |service: &str, share: Share| {
         let task = task?;
-        let known = task.companions.iter().find(|one| one.service == service);
+        let known = task.colocated_tasks.iter().find(|one| one.service == service);
         let companion = match (share, known) {
             (Share::Namespaces, known) => store.task(known?.task),
             // The original provider may have been replaced.
-            (Share::Volumes, Some(known)) => heir(store, task, known),
+            (Share::Volumes, Some(known)) => successor(store, task, known),
             (Share::Volumes, None) => choose(store, task, service, share),
         };
         companion.filter(|one| one.node == task.node)

@@ -11,23 +11,23 @@ use shoal_proto::{ServiceId, StackId};
 
 use crate::allocator::Allocator;
 use crate::context::{Context, earliest};
-use crate::orchestrator::{self, Memory};
+use crate::orchestrator::{self, LeaderState};
 use crate::payload;
 use crate::scheduler::Scheduler;
 use crate::store::{Change, Changes, Conflict, Event, Key, Object, Store};
-use dependents::Followers;
+use dependents::DependentIndex;
 
 /// Number of changed objects per pass after which further tasks are deferred. This bounds the Raft
 /// entry size and lets agents start before thousands of tasks are scheduled.
-const MOST: usize = 2000;
+const MAX_BATCH_SIZE: usize = 2000;
 /// Amount by which a reduced batch limit grows after each successful commit.
-const MORE: usize = MOST / 20;
+const BATCH_SIZE_STEP: usize = MAX_BATCH_SIZE / 20;
 
 /// The leader's control loops and the objects that need reconciliation.
 #[derive(Debug)]
 pub struct Control {
     /// Current limit on changed objects per pass.
-    most: usize,
+    batch_limit: usize,
     allocator: Allocator,
     services: BTreeSet<ServiceId>,
     stacks: BTreeSet<StackId>,
@@ -38,8 +38,8 @@ pub struct Control {
     /// Services with exactly one up-to-date task starting or running in each slot. Normal task
     /// progress does not trigger their reconciliation.
     settled: BTreeSet<ServiceId>,
-    followers: Followers,
-    memory: Memory,
+    dependents: DependentIndex,
+    leader_state: LeaderState,
     scheduler: Scheduler,
     /// Whether a payload version may have become unused.
     has_old_payloads: bool,
@@ -60,15 +60,15 @@ impl Control {
     #[must_use]
     pub fn new(store: &Store) -> Self {
         let mut control = Self {
-            most: MOST,
+            batch_limit: MAX_BATCH_SIZE,
             allocator: Allocator::default(),
             services: BTreeSet::new(),
             stacks: BTreeSet::new(),
             waiting: BTreeMap::new(),
             ran_at: SystemTime::UNIX_EPOCH,
             settled: BTreeSet::new(),
-            followers: Followers::default(),
-            memory: Memory::default(),
+            dependents: DependentIndex::default(),
+            leader_state: LeaderState::default(),
             scheduler: Scheduler::default(),
             has_old_payloads: true,
         };
@@ -77,29 +77,29 @@ impl Control {
     }
 
     /// Halves the batch limit after a pass was too large for one Raft entry.
-    pub fn decide_less(&mut self) {
-        self.most = (self.most / 2).max(1);
+    pub fn shrink_batch(&mut self) {
+        self.batch_limit = (self.batch_limit / 2).max(1);
     }
 
     /// Raises the batch limit after a successful commit.
     pub fn committed(&mut self) {
-        self.most = (self.most + MORE).min(MOST);
+        self.batch_limit = (self.batch_limit + BATCH_SIZE_STEP).min(MAX_BATCH_SIZE);
     }
 
     /// Handles a write conflict by requeuing the affected services and returning the remaining
     /// changes to retry. Returns `None` if the whole pass must be discarded; the caller must then
     /// call [`Self::resync`].
-    pub fn give_way(
+    pub fn handle_conflict(
         &mut self,
         store: &Store,
         changes: Vec<Change>,
         conflict: &Conflict,
     ) -> Option<Vec<Change>> {
-        let (services, left) = conflict::divide(store, changes, conflict)?;
+        let (services, left) = conflict::split(store, changes, conflict)?;
         for id in services {
             self.settled.remove(&id);
             self.services.insert(id);
-            self.allocator.look_at(id);
+            self.allocator.enqueue(id);
         }
         self.has_old_payloads = true;
         Some(left)
@@ -109,8 +109,8 @@ impl Control {
     pub fn resync(&mut self, store: &Store) {
         self.services.extend(store.services().map(|service| service.id));
         self.settled.clear();
-        self.followers = Followers::of(store);
-        self.allocator.look_at_all(store);
+        self.dependents = DependentIndex::from_store(store);
+        self.allocator.enqueue_all(store);
         self.stacks.extend(store.stacks().map(|stack| stack.id));
         self.scheduler = Scheduler::new(store);
         self.has_old_payloads = true;
@@ -123,13 +123,13 @@ impl Control {
             if let Some(task) = event.progress()
                 && self.settled.contains(&task.service)
             {
-                self.services.extend(self.followers.dependents(&task.service_name));
+                self.services.extend(self.dependents.dependents(&task.service_name));
                 continue;
             }
             self.allocator.observe(event);
             match event {
-                Event::Put { new: Object::Service(service), .. } => self.followers.put(service),
-                Event::Deleted(Object::Service(service)) => self.followers.remove(service.id),
+                Event::Put { new: Object::Service(service), .. } => self.dependents.put(service),
+                Event::Deleted(Object::Service(service)) => self.dependents.remove(service.id),
                 _ => {}
             }
             // A stack that is being removed releases its payloads in batches.
@@ -155,7 +155,7 @@ impl Control {
                 // Tasks on a down or drained node must be rescheduled.
                 Object::Node(node) => {
                     let there = store.node_tasks(node.id).map(|task| task.service);
-                    for service in there.chain(self.followers.global()) {
+                    for service in there.chain(self.dependents.global()) {
                         self.services.insert(service);
                         self.settled.remove(&service);
                     }
@@ -170,23 +170,23 @@ impl Control {
         self.services.insert(id);
         self.settled.remove(&id);
         self.stacks.extend(stack);
-        self.services.extend(self.followers.dependents(name));
+        self.services.extend(self.dependents.dependents(name));
     }
 
     /// Runs one pass of all control loops. `store` must be at the last observed commit, and
     /// `uptime` must come from a monotonic clock.
     ///
-    /// Processed objects are dequeued, so call [`Self::give_way`] or [`Self::resync`] if the
+    /// Processed objects are dequeued, so call [`Self::handle_conflict`] or [`Self::resync`] if the
     /// changes fail to commit.
     pub fn run(&mut self, store: &Store, uptime: Duration, context: &mut Context<'_>) -> Pass {
-        self.memory.observe(store, uptime);
-        let mut view = View::new(store.clone(), self.most);
+        self.leader_state.observe(store, uptime);
+        let mut view = View::new(store.clone(), self.batch_limit);
         // If the wall clock moved backward, the stored deadlines are no longer valid.
         let is_set_back = context.now < std::mem::replace(&mut self.ran_at, context.now);
         let is_due = |at: &SystemTime| is_set_back || *at <= context.now;
         let due = self.waiting.iter().filter(|(_, at)| is_due(at)).map(|(id, _)| *id);
         self.services.extend(due);
-        let mut in_part = BTreeSet::new();
+        let mut deferred = BTreeSet::new();
         while !view.is_full()
             && let Some(id) = self.services.pop_first()
         {
@@ -196,48 +196,54 @@ impl Control {
             let wake_at = orchestrator::reconcile_service(
                 &view.store,
                 &service,
-                &mut self.memory,
+                &mut self.leader_state,
                 context,
                 &mut changes,
             );
             if changes.is_empty() && orchestrator::is_settled(&view.store, &service) {
                 self.settled.insert(id);
             }
-            if !view.take(changes) {
-                in_part.insert(id);
+            if !view.stage(changes) {
+                deferred.insert(id);
             }
             self.waiting.extend(wake_at.map(|at| (id, at)));
         }
-        self.services.extend(in_part);
+        self.services.extend(deferred);
         for id in std::mem::take(&mut self.stacks) {
             let Some(stack) = view.store.stack(id).cloned() else { continue };
             let mut changes = Changes::default();
             orchestrator::reconcile_stack(&view.store, &stack, context, &mut changes);
             // The stack's services may not all fit in one Raft entry.
-            if !view.take_some(changes, |_| true) {
+            if !view.stage_partial(changes, |_| true) {
                 self.stacks.insert(id);
             }
         }
         let mut changes = Changes::default();
         self.allocator.run(&view.store, context, &mut changes);
-        view.take(changes);
+        view.stage(changes);
         let mut changes = Changes::default();
         let retry_at = self.scheduler.run(&view.store, context, &mut changes);
         let placed = view.decided.len();
-        view.take(changes);
+        view.stage(changes);
         let mut changes = Changes::default();
-        orchestrator::give_up_replaced(&view.store, &view.decided[placed..], context, &mut changes);
-        view.take(changes);
+        orchestrator::shut_down_replaced(
+            &view.store,
+            &view.decided[placed..],
+            context,
+            &mut changes,
+        );
+        view.stage(changes);
         if std::mem::take(&mut self.has_old_payloads) {
             let mut changes = Changes::default();
             payload::collect(&view.store, &mut changes);
-            view.take(changes);
+            view.stage(changes);
         }
         let mut move_at = None;
         if view.decided.is_empty() && self.services.is_empty() {
             let mut changes = Changes::default();
-            move_at = orchestrator::rebalance(&view.store, &mut self.memory, context, &mut changes);
-            view.take(changes);
+            move_at =
+                orchestrator::rebalance(&view.store, &mut self.leader_state, context, &mut changes);
+            view.stage(changes);
         }
         let changes = merge(store, view.decided);
         let mut wake_at = earliest(retry_at, self.waiting.values().min().copied());
@@ -255,33 +261,33 @@ struct View {
     decided: Vec<Change>,
     /// Keys of the objects changed so far.
     changed: BTreeSet<Key>,
-    most: usize,
+    batch_limit: usize,
 }
 
 impl View {
-    fn new(store: Store, most: usize) -> Self {
-        Self { store, decided: Vec::new(), changed: BTreeSet::new(), most }
+    fn new(store: Store, batch_limit: usize) -> Self {
+        Self { store, decided: Vec::new(), changed: BTreeSet::new(), batch_limit }
     }
 
     fn is_full(&self) -> bool {
-        self.changed.len() >= self.most
+        self.changed.len() >= self.batch_limit
     }
 
     /// Applies a loop's changes to the view. Returns `false` if some tasks were deferred to the
     /// next pass. Later loops only see the applied changes, so the pass stays consistent.
-    fn take(&mut self, changes: Changes) -> bool {
-        self.take_some(changes, |key| matches!(key, Key::Task(_)))
+    fn stage(&mut self, changes: Changes) -> bool {
+        self.stage_partial(changes, |key| matches!(key, Key::Task(_)))
     }
 
     /// Applies changes to the view. Once the batch is full, defers those whose key matches
     /// `may_wait` and returns `false`.
-    fn take_some(&mut self, changes: Changes, may_wait: impl Fn(Key) -> bool) -> bool {
+    fn stage_partial(&mut self, changes: Changes, may_wait: impl Fn(Key) -> bool) -> bool {
         let changes = changes.into_vec();
         // Versions in the view are provisional; `merge` restores the committed versions.
         let version = self.store.version() + 1;
         let new = changes.iter().filter_map(Change::changed);
         let new: BTreeSet<Key> = new.filter(|key| !self.changed.contains(key)).collect();
-        let fits = self.changed.len() + new.len() <= self.most;
+        let fits = self.changed.len() + new.len() <= self.batch_limit;
         if fits && self.store.apply(version, changes.clone()).is_ok() {
             self.changed.extend(new);
             self.decided.extend(changes);
@@ -336,7 +342,7 @@ fn merge(committed: &Store, decided: Vec<Change>) -> Vec<Change> {
                 other @ (Change::Report { .. }
                 | Change::Observe { .. }
                 | Change::Expect { .. }
-                | Change::Tell(_)) => Some(other),
+                | Change::RecordEvent(_)) => Some(other),
             }
         })
         .collect();
@@ -348,7 +354,10 @@ fn merge(committed: &Store, decided: Vec<Change>) -> Vec<Change> {
     merged.sort_by_key(|change| match change {
         Change::Expect { .. } => 0,
         Change::Delete { .. } => 1,
-        Change::Put { .. } | Change::Report { .. } | Change::Observe { .. } | Change::Tell(_) => 2,
+        Change::Put { .. }
+        | Change::Report { .. }
+        | Change::Observe { .. }
+        | Change::RecordEvent(_) => 2,
     });
     merged
 }

@@ -50,7 +50,7 @@ impl Schedule {
     /// # Errors
     ///
     /// Returns an error if the cron expression is malformed or the time zone is unknown.
-    pub fn of(spec: &Spec) -> Result<Self, ScheduleError> {
+    pub fn from_spec(spec: &Spec) -> Result<Self, ScheduleError> {
         let parser =
             CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed).build();
         let text = spec.cron.trim().to_owned();
@@ -102,7 +102,7 @@ impl FromStr for Schedule {
     type Err = ScheduleError;
 
     fn from_str(text: &str) -> Result<Self, ScheduleError> {
-        Self::of(&Spec { cron: text.to_owned(), ..Spec::default() })
+        Self::from_spec(&Spec { cron: text.to_owned(), ..Spec::default() })
     }
 }
 
@@ -116,7 +116,7 @@ mod tests {
 
     fn next(cron: &str, zone: &str, from: &str) -> Option<SystemTime> {
         let (cron, time_zone) = (cron.to_owned(), zone.to_owned());
-        Schedule::of(&Spec { cron, time_zone, ..Spec::default() }).unwrap().after(at(from))
+        Schedule::from_spec(&Spec { cron, time_zone, ..Spec::default() }).unwrap().after(at(from))
     }
 
     #[test]
@@ -138,7 +138,7 @@ mod tests {
 
     #[test]
     fn rejects_invalid_schedules() {
-        for (cron, zone, words) in [
+        for (cron, zone, expected) in [
             ("* * * *", "", "invalid schedule"),
             ("* * * * * *", "", "invalid schedule"),
             ("61 * * * *", "", "invalid schedule"),
@@ -147,8 +147,8 @@ mod tests {
         ] {
             let (cron, time_zone) = (cron.to_owned(), zone.to_owned());
             let spec = Spec { cron, time_zone, ..Spec::default() };
-            let error = Schedule::of(&spec).unwrap_err().to_string();
-            assert!(error.contains(words), "{error}");
+            let error = Schedule::from_spec(&spec).unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
         }
         let never: Schedule = "0 0 30 2 *".parse().unwrap();
         assert!(never.check(at("2026-01-01T00:00:00Z")).is_err());

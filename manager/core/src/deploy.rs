@@ -18,7 +18,7 @@ pub use error::DeployError;
 pub use service::{
     create_service, remove_service, roll_back_service, scale_service, update_service,
 };
-pub use stack::{Deployed, deploy_stack, remove_stack};
+pub use stack::{DeploySummary, deploy_stack, remove_stack};
 pub use validate::SpecError;
 pub use volume::missing_volume;
 

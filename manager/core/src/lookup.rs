@@ -5,7 +5,7 @@ mod container;
 
 use std::sync::Arc;
 
-pub use container::{Named, container, is_services_name, named};
+pub use container::{TaskNames, container, is_service_name, resolve_name};
 
 use crate::store::{Network, Node, Service, Stack, Store, Task};
 
@@ -32,7 +32,7 @@ pub enum LookupError {
     },
     /// The name matches several containers.
     #[error("{name} matches several containers: {}; specify one of them", candidates.join(", "))]
-    Several {
+    AmbiguousName {
         /// The requested name.
         name: String,
         /// Unambiguous names of the matching containers.
@@ -40,7 +40,7 @@ pub enum LookupError {
     },
 }
 
-fn one<T>(
+fn by_id_prefix<T>(
     kind: &'static str,
     name: &str,
     candidates: impl Iterator<Item = (String, T)>,
@@ -65,7 +65,7 @@ pub fn service<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<Service>, Loo
     let by_id = name.parse().ok().and_then(|id| store.service(id));
     match by_id.or_else(|| store.service_by_name(name)) {
         Some(service) => Ok(service),
-        None => one("service", name, store.services().map(|s| (s.id.to_string(), s))),
+        None => by_id_prefix("service", name, store.services().map(|s| (s.id.to_string(), s))),
     }
 }
 
@@ -89,7 +89,7 @@ pub fn network<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<Network>, Loo
     let by_id = name.parse().ok().and_then(|id| store.network(id));
     match by_id.or_else(|| store.network_by_name(name)) {
         Some(network) => Ok(network),
-        None => one("network", name, store.networks().map(|n| (n.id.to_string(), n))),
+        None => by_id_prefix("network", name, store.networks().map(|n| (n.id.to_string(), n))),
     }
 }
 
@@ -102,7 +102,7 @@ pub fn node<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<Node>, LookupErr
     let by_id = name.parse().ok().and_then(|id| store.node(id));
     match by_id.or_else(|| store.node_by_name(name)) {
         Some(node) => Ok(node),
-        None => one("node", name, store.nodes().map(|n| (n.id.to_string(), n))),
+        None => by_id_prefix("node", name, store.nodes().map(|n| (n.id.to_string(), n))),
     }
 }
 
@@ -120,10 +120,10 @@ pub fn task<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<Task>, LookupErr
     });
     match in_slot {
         Some(task) => Ok(task),
-        None if is_services_name(store, name) => {
+        None if is_service_name(store, name) => {
             Err(LookupError::Missing { kind: "task", name: name.to_owned() })
         }
-        None => one("task", name, store.tasks().map(|t| (t.id.to_string(), t))),
+        None => by_id_prefix("task", name, store.tasks().map(|t| (t.id.to_string(), t))),
     }
 }
 

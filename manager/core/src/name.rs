@@ -1,8 +1,7 @@
 //! Validates names of stacks, services, networks, secrets and configs by Docker's rules.
 
 /// Description of valid names for error messages.
-pub(crate) const NAME_RULE: &str =
-    "invalid name: expected up to 128 letters, digits, '_', '.' and '-', starting with a letter \
+pub(crate) const NAME_RULE: &str = "invalid name: expected up to 128 letters, digits, '_', '.' and '-', starting with a letter \
      or digit";
 
 pub(crate) fn is_name(name: &str) -> bool {

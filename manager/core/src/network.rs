@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use shoal_proto::NetworkId;
 use shoal_proto::api::time::system_time;
-use shoal_proto::net::dual_stack::{DualStackError, Pairs};
+use shoal_proto::net::dual_stack::{AddressPairs, DualStackError};
 use shoal_proto::net::{ip_range, mtu};
 use shoal_proto::v1::{NetworkSpec, PruneNetworksRequest};
 
@@ -51,7 +51,7 @@ pub enum NetworkError {
     },
     /// A network with this name already exists.
     #[error("network {name} already exists")]
-    Taken {
+    AlreadyExists {
         /// The network name.
         name: String,
     },
@@ -71,7 +71,7 @@ pub enum NetworkError {
     },
     /// The network belongs to a stack.
     #[error("network {name} belongs to stack {stack}; remove the stack instead")]
-    OfStack {
+    OwnedByStack {
         /// The network name.
         name: String,
         /// The stack's name.
@@ -82,7 +82,7 @@ pub enum NetworkError {
     InUse {
         /// The network name.
         name: String,
-        /// Full service names, and containers as described by [`holder_of`].
+        /// Full service names, and containers as described by [`describe_container`].
         users: Vec<String>,
     },
 }
@@ -109,7 +109,7 @@ pub fn create(
         return Err(NetworkError::Field { name: spec.name, rule });
     }
     if store.network_by_name(&spec.name).is_some() {
-        return Err(NetworkError::Taken { name: spec.name });
+        return Err(NetworkError::AlreadyExists { name: spec.name });
     }
     let id = NetworkId::from_random(context.bits());
     create_all(store, vec![Network::new(id, spec, None)], context, changes)?;
@@ -133,15 +133,15 @@ pub(crate) fn create_all(
     networks.sort_by_key(|network| network.spec.subnet.is_empty());
     let mut view = store.clone();
     for network in networks {
-        let given = allocator::addresses(&view, &network.spec);
-        let network = given
+        let allocation = allocator::choose_subnets(&view, &network.spec);
+        let network = allocation
             .map_err(|reason| NetworkError::Addresses { reason: reason.to_string() })?
-            .of(network);
+            .apply_to(network);
         // Omit the stack, which may not exist in the view yet.
-        let mut shown = Changes::default();
-        shown.create(context, Network { stack: None, ..network.clone() });
+        let mut staged = Changes::default();
+        staged.create(context, Network { stack: None, ..network.clone() });
         // Any conflict here also fails the real commit.
-        let _ = view.apply(view.version(), shown.into_vec());
+        let _ = view.apply(view.version(), staged.into_vec());
         changes.create(context, network);
     }
     Ok(())
@@ -152,7 +152,7 @@ pub(crate) fn create_all(
 pub(crate) fn check_fields(spec: &NetworkSpec) -> Result<(), FieldError> {
     mtu::check(spec).map_err(FieldError::Mtu)?;
     ip_range::range(spec).map_err(FieldError::IpRange)?;
-    Pairs::of(spec).map_err(FieldError::Pairs)?;
+    AddressPairs::from_spec(spec).map_err(FieldError::Pairs)?;
     for (name, address) in &spec.aux_addresses {
         ip_range::reserved(spec, address)
             .map_err(|source| FieldError::AuxAddress { name: name.clone(), source })?;
@@ -162,7 +162,7 @@ pub(crate) fn check_fields(spec: &NetworkSpec) -> Result<(), FieldError> {
 
 /// Describes a standalone container as `container NAME on node NODE`.
 #[must_use]
-pub fn holder_of(store: &Store, container: &Container) -> String {
+pub fn describe_container(store: &Store, container: &Container) -> String {
     let node = store.node(container.node);
     let node = node.map_or_else(|| container.node.to_string(), |node| node.spec.name.clone());
     format!("container {} on node {node}", container.name())
@@ -178,7 +178,7 @@ pub fn users(store: &Store, network: &Network) -> Vec<String> {
         Key::Container(id) => store.container(id),
         _ => None,
     });
-    users.extend(containers.map(|one| holder_of(store, one)));
+    users.extend(containers.map(|one| describe_container(store, one)));
     users.into_iter().collect()
 }
 
@@ -192,19 +192,19 @@ pub fn remove(
     network: &Arc<Network>,
     changes: &mut Changes,
 ) -> Result<(), NetworkError> {
-    check_free(store, network)?;
-    revision::forget(store, &BTreeSet::from([Key::Network(network.id)]), changes);
+    check_removable(store, network)?;
+    revision::delete_referencing(store, &BTreeSet::from([Key::Network(network.id)]), changes);
     changes.delete(&Object::Network(Arc::clone(network)));
     Ok(())
 }
 
 /// Checks that an operator may remove the network.
-fn check_free(store: &Store, network: &Network) -> Result<(), NetworkError> {
+fn check_removable(store: &Store, network: &Network) -> Result<(), NetworkError> {
     let name = network.spec.name.clone();
     let stack = network.stack.and_then(|stack| store.stack(stack));
     // A network that its stack no longer declares is only kept for rollbacks and may be removed.
     if let Some(stack) = stack.filter(|stack| stack.declares(network)) {
-        return Err(NetworkError::OfStack { name, stack: stack.spec.name.clone() });
+        return Err(NetworkError::OwnedByStack { name, stack: stack.spec.name.clone() });
     }
     let users = users(store, network);
     match users.is_empty() {
@@ -218,12 +218,12 @@ pub fn prune(store: &Store, request: &PruneNetworksRequest, changes: &mut Change
     // Keep stack networks for rollbacks, and the default network for future services.
     let is_free = |network: &&Arc<Network>| {
         network.stack.is_none()
-            && network.spec.name != allocator::SHARED
-            && check_free(store, network).is_ok()
+            && network.spec.name != allocator::DEFAULT_NETWORK
+            && check_removable(store, network).is_ok()
     };
-    let is_meant = |network: &&Arc<Network>| is_meant(request, network);
-    let gone: Vec<_> = store.networks().filter(is_meant).filter(is_free).collect();
-    revision::forget(
+    let is_selected = |network: &&Arc<Network>| matches_filters(request, network);
+    let gone: Vec<_> = store.networks().filter(is_selected).filter(is_free).collect();
+    revision::delete_referencing(
         store,
         &gone.iter().map(|network| Key::Network(network.id)).collect(),
         changes,
@@ -235,7 +235,7 @@ pub fn prune(store: &Store, request: &PruneNetworksRequest, changes: &mut Change
 }
 
 /// Returns whether the network matches the request's filters.
-fn is_meant(request: &PruneNetworksRequest, network: &Network) -> bool {
+fn matches_filters(request: &PruneNetworksRequest, network: &Network) -> bool {
     let PruneNetworksRequest { until, labels, without_labels } = request;
     let has = |wanted: &String| match wanted.split_once('=') {
         Some((name, value)) => network.spec.labels.get(name).is_some_and(|own| own == value),
@@ -270,7 +270,7 @@ mod tests {
         let mut there = network(1, "there", "10.1.0.0/16");
         there.subnet = Some("10.1.0.0/16".parse().unwrap());
         cluster.put(there);
-        for (name, subnet, gateway, words) in [
+        for (name, subnet, gateway, expected) in [
             ("new", "10.2.0.0/24", "10.2.0.9", ""),
             ("there", "", "", "network there already exists"),
             ("a b", "", "", "invalid name: expected up to 128"),
@@ -285,18 +285,21 @@ mod tests {
             ("new", "10.2.0.0/24", "10.2.0.255", "is not a host address in 10.2.0.0/24"),
             ("new", "ten", "", "is not a subnet"),
         ] {
-            let (made, _) = cluster.propose(|store, context, changes| {
+            let (created, _) = cluster.propose(|store, context, changes| {
                 create(store, spec(name, subnet, gateway), context, changes)
             });
-            let said = made.err().map(|error| error.to_string()).unwrap_or_default();
-            assert!(said.contains(words) && said.is_empty() == words.is_empty(), "{name}: {said}");
+            let message = created.err().map(|error| error.to_string()).unwrap_or_default();
+            assert!(
+                message.contains(expected) && message.is_empty() == expected.is_empty(),
+                "{name}: {message}"
+            );
         }
     }
 
     #[test]
     fn create_allocates_or_rejects_ipv6_subnet() {
         let mut cluster = Cluster::default();
-        for (name, subnet, subnet6, words) in [
+        for (name, subnet, subnet6, expected) in [
             ("a", "", "fd00:1::/64", ""),
             ("b", "10.2.0.0/24", "", ""),
             ("c", "", "fd00:1::/112", "subnet6: fd00:1::/112 overlaps network a (fd00:1::/64)"),
@@ -310,17 +313,20 @@ mod tests {
             ("c", "fd00:3::/64", "", "network c: \"fd00:3::/64\" is not a subnet such as 10."),
         ] {
             let wanted = dual_stack(network(9, name, subnet), subnet6);
-            let made = cluster.commit(|store, context, changes| {
+            let created = cluster.commit(|store, context, changes| {
                 create(store, (*wanted.spec).clone(), context, changes)
             });
-            let said = made.err().map(|error| error.to_string()).unwrap_or_default();
-            assert!(said.contains(words) && said.is_empty() == words.is_empty(), "{name}: {said}");
+            let message = created.err().map(|error| error.to_string()).unwrap_or_default();
+            assert!(
+                message.contains(expected) && message.is_empty() == expected.is_empty(),
+                "{name}: {message}"
+            );
         }
         let b = cluster.store.network_by_name("b").unwrap();
         let base = b.subnet6.unwrap().network();
-        let second = b.second(ip("10.2.0.9")).unwrap();
+        let second = b.ipv6_for(ip("10.2.0.9")).unwrap();
         assert_eq!(u128::from(second) - u128::from(base), 9);
-        assert_eq!(b.second(ip("10.3.0.9")), None);
+        assert_eq!(b.ipv6_for(ip("10.3.0.9")), None);
     }
 
     #[test]
@@ -343,13 +349,13 @@ mod tests {
                 spec.aux_addresses.insert("router".to_owned(), "10.2.0.1".to_owned());
             }),
         ];
-        for (words, edit) in cases {
+        for (expected, edit) in cases {
             let mut spec = spec("new", "10.2.0.0/24", "");
             edit(&mut spec);
-            let (made, _) = Cluster::default()
+            let (created, _) = Cluster::default()
                 .propose(|store, context, changes| create(store, spec.clone(), context, changes));
-            let said = made.unwrap_err().to_string();
-            assert!(said.starts_with(words), "{said}");
+            let message = created.unwrap_err().to_string();
+            assert!(message.starts_with(expected), "{message}");
         }
     }
 
@@ -361,7 +367,7 @@ mod tests {
         task_spec_of(&mut web).networks = vec![attached(&used)];
         cluster.put(used);
         cluster.put(network(2, "unused", ""));
-        cluster.put(network(3, allocator::SHARED, ""));
+        cluster.put(network(3, allocator::DEFAULT_NETWORK, ""));
         cluster.put(web);
         let used = cluster.store.network_by_name("used").unwrap().clone();
         let (refused, _) = cluster.propose(|store, _, changes| remove(store, &used, changes));
@@ -383,7 +389,7 @@ mod tests {
         let rest = PruneNetworksRequest { without_labels: team(), ..Default::default() };
         assert_eq!(prune(rest), ["unused"]);
         let left: Vec<&str> = cluster.store.networks().map(|one| one.spec.name.as_str()).collect();
-        assert_eq!(left, ["used", allocator::SHARED]);
+        assert_eq!(left, ["used", allocator::DEFAULT_NETWORK]);
     }
 
     #[test]
@@ -395,7 +401,7 @@ mod tests {
         networks.into_iter().for_each(|network| drop(cluster.put(network)));
         let id = shoal_proto::ServiceId::from_bits(1);
         cluster.commit(|store, context, changes| {
-            revision::first(id, spec, None, "created", context).put(store, context, changes);
+            revision::initial(id, spec, None, "created", context).put(store, context, changes);
         });
         let web = cluster.store.service(id).unwrap().clone();
         cluster.commit(|store, context, changes| {

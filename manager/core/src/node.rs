@@ -14,7 +14,10 @@ use crate::raft_membership;
 use crate::settings::Settings;
 use crate::store::{Changes, Node, Object, Store, Task};
 
-pub use status::{Arrival, arrived, lost, note, revived, unsteady_until, with_inventory};
+pub use status::{
+    Registration, flapping_until, marked_down, marked_ready, record_changes, registered,
+    with_inventory,
+};
 
 /// Error returned when a node cannot be updated or removed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -68,7 +71,7 @@ pub enum NodeError {
         needed: usize,
     },
     /// The cluster already has the maximum number of managers.
-    #[error("the cluster already has the maximum of {} managers", raft_membership::MOST)]
+    #[error("the cluster already has the maximum of {} managers", raft_membership::MAX_MANAGERS)]
     TooMany,
     /// A node that is down cannot be promoted.
     #[error("node {name} is down: start its agent before it is promoted")]
@@ -117,16 +120,16 @@ pub fn update(
             if node.status.state() != NodeState::Ready {
                 return Err(NodeError::Down { name: node.spec.name.clone() });
             }
-            check_room(store)?;
-            meet(store, context, changes);
+            check_manager_limit(store)?;
+            serialize_role_change(store, context, changes);
             new.spec.set_role(NodeRole::Manager);
             // A node whose demotion has not completed keeps its Raft ID.
             new.raft_id = node.raft_id.or_else(|| Some(raft_id(context.bits())));
         }
         Some(NodeRole::Worker) => {
-            check_without(store, node)?;
+            check_quorum_without(store, node)?;
             new.spec.set_role(NodeRole::Worker);
-            meet(store, context, changes);
+            serialize_role_change(store, context, changes);
         }
     }
     if let Some(availability) = update.availability {
@@ -163,7 +166,7 @@ pub fn remove(
 ) -> Result<(), NodeError> {
     let name = node.spec.name.clone();
     if node.spec.role() == NodeRole::Manager {
-        check_without(store, node)?;
+        check_quorum_without(store, node)?;
         if !force {
             return Err(NodeError::Manager { name });
         }
@@ -179,7 +182,8 @@ pub fn remove(
         // Keep finished tasks, so that the restart policy decides whether they run again.
         let has_ended = matches!(task.state(), TaskState::Complete | TaskState::Failed);
         match has_ended && task.desired < TaskState::Shutdown {
-            true => changes.update(context, Task { node: None, spent: true, ..(**task).clone() }),
+            true => changes
+                .update(context, Task { node: None, storage_superseded: true, ..(**task).clone() }),
             false => changes.delete(&Object::Task(task.clone())),
         }
     }
@@ -187,13 +191,13 @@ pub fn remove(
         changes.delete(&Object::Container(container.clone()));
     }
     changes.delete(&Object::from(node.clone()));
-    note_removed(store, node, context, changes);
+    revoke_certificate(store, node, context, changes);
     Ok(())
 }
 
 /// Touches the cluster object to serialize manager membership changes. Concurrent changes then
 /// conflict, and the loser revalidates against the new manager count.
-pub fn meet(store: &Store, context: &Context<'_>, changes: &mut Changes) {
+pub fn serialize_role_change(store: &Store, context: &Context<'_>, changes: &mut Changes) {
     if let Some(cluster) = store.cluster() {
         changes.update(context, (**cluster).clone());
     }
@@ -214,12 +218,12 @@ pub fn longest_validity(store: &Store) -> Duration {
     former
         .as_ref()
         .map_or(Duration::ZERO, std_duration)
-        .max(Settings::of(store).certificate_validity)
+        .max(Settings::from_store(store).certificate_validity)
 }
 
 /// Revokes the node's certificate until it expires. Writing the cluster object also serializes
 /// concurrent removals.
-fn note_removed(store: &Store, node: &Node, context: &Context<'_>, changes: &mut Changes) {
+fn revoke_certificate(store: &Store, node: &Node, context: &Context<'_>, changes: &mut Changes) {
     let Some(cluster) = store.cluster() else { return };
     let mut new = (**cluster).clone();
     let good = |removed: &RemovedNode| {
@@ -233,7 +237,7 @@ fn note_removed(store: &Store, node: &Node, context: &Context<'_>, changes: &mut
 }
 
 /// Completes demotions by clearing the Raft ID of workers that are no longer in `members`.
-pub fn let_go(
+pub fn finish_demotions(
     store: &Store,
     members: &BTreeSet<u64>,
     context: &Context<'_>,
@@ -253,13 +257,13 @@ pub fn let_go(
 /// # Errors
 ///
 /// Returns an error if the cluster already has the maximum number of managers.
-pub fn check_room(store: &Store) -> Result<(), NodeError> {
+pub fn check_manager_limit(store: &Store) -> Result<(), NodeError> {
     let managers = store.nodes().filter(|node| node.spec.role() == NodeRole::Manager);
-    if managers.count() < raft_membership::MOST { Ok(()) } else { Err(NodeError::TooMany) }
+    if managers.count() < raft_membership::MAX_MANAGERS { Ok(()) } else { Err(NodeError::TooMany) }
 }
 
 /// Checks that a majority of the managers other than `node` is reachable.
-fn check_without(store: &Store, node: &Node) -> Result<(), NodeError> {
+fn check_quorum_without(store: &Store, node: &Node) -> Result<(), NodeError> {
     let name = node.spec.name.clone();
     let others = store.nodes().filter(|other| other.id != node.id);
     let others = others.filter(|other| other.spec.role() == NodeRole::Manager);

@@ -2,7 +2,7 @@
 //! outdated tasks, removes surplus tasks and prunes task history.
 //!
 //! Each loop examines one service and records changes. All inputs come from the store, except for
-//! elapsed times, which the leader tracks in [`Memory`].
+//! elapsed times, which the leader tracks in [`LeaderState`].
 
 mod cron;
 mod dependency;
@@ -29,10 +29,10 @@ use std::time::SystemTime;
 
 use shoal_proto::v1::{NodeState, ServiceCounts, TaskState};
 
-pub use leader_state::Memory;
+pub use leader_state::LeaderState;
 pub use rebalance::rebalance;
 pub use removal::reconcile_stack;
-pub(crate) use restart::try_again;
+pub(crate) use restart::retry_now;
 
 use crate::context::Context;
 use crate::store::{Change, Changes, Object, Service, ServiceMode, Store, Task};
@@ -43,16 +43,16 @@ use fencing::Lost;
 pub fn reconcile_service(
     store: &Store,
     service: &Service,
-    memory: &mut Memory,
+    leader_state: &mut LeaderState,
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Option<SystemTime> {
     if service.removing {
-        return removal::reconcile_service(store, service, memory, context, changes);
+        return removal::reconcile_service(store, service, leader_state, context, changes);
     }
     match service.is_job() {
-        true => job::reconcile(store, service, memory, context, changes),
-        false => long_running::reconcile(store, service, memory, context, changes),
+        true => job::reconcile(store, service, leader_state, context, changes),
+        false => long_running::reconcile(store, service, leader_state, context, changes),
     }
 }
 
@@ -65,9 +65,9 @@ pub fn counts(store: &Store, service: &Service) -> ServiceCounts {
             ServiceMode::ReplicatedJob { concurrent, .. } => concurrent,
             _ => completions,
         };
-        let goes_on = service.job.iteration > 0 && service.job.ended_at.is_none();
+        let in_progress = service.job.iteration > 0 && service.job.ended_at.is_none();
         let desired =
-            if goes_on { concurrent.min(completions - completed.min(completions)) } else { 0 };
+            if in_progress { concurrent.min(completions - completed.min(completions)) } else { 0 };
         let running = job::running(store, service);
         return ServiceCounts { running, desired, completed, completions, updated: running };
     }
@@ -87,20 +87,20 @@ pub fn counts(store: &Store, service: &Service) -> ServiceCounts {
             _ => global::count(store, service),
         };
         // Completed slots are not expected to run.
-        counts.completed = done(store, service).min(wanted);
+        counts.completed = completed_slots(store, service).min(wanted);
         counts.desired = wanted - counts.completed;
     }
     counts
 }
 
 /// Counts the slots of a non-job service whose task has completed and will not be restarted.
-fn done(store: &Store, service: &Service) -> u64 {
+fn completed_slots(store: &Store, service: &Service) -> u64 {
     // For global services, ignore completions on nodes that are no longer eligible.
-    let eligible = service.is_global().then(|| global::Eligible::of(store, service));
+    let eligible = service.is_global().then(|| global::Eligibility::for_service(store, service));
     let counts = |task: &Task| {
         let Some(eligible) = &eligible else { return true };
-        let node = task.only_node.and_then(|node| store.node(node));
-        node.is_some_and(|node| eligible.takes_new(node))
+        let node = task.pinned_node.and_then(|node| store.node(node));
+        node.is_some_and(|node| eligible.accepts_new_task(node))
     };
     let done = store.service_tasks(service.id).filter(|task| {
         task.spec_version == service.spec_version
@@ -125,8 +125,8 @@ pub(crate) fn is_settled(store: &Store, service: &Service) -> bool {
         if task.state().is_terminal() {
             // This task's storage must be released once another task in its slot runs with
             // different storage.
-            if slot_storage::keeps_files(task)
-                && store.service_tasks(service.id).any(|one| has_other_files(task, one))
+            if slot_storage::retains_storage(task)
+                && store.service_tasks(service.id).any(|one| has_other_storage(task, one))
             {
                 return false;
             }
@@ -141,20 +141,20 @@ pub(crate) fn is_settled(store: &Store, service: &Service) -> bool {
         ServiceMode::Replicated(replicas) => replicas,
         _ => global::count(store, service),
     };
-    service.is_updated() && live + done(store, service) == wanted
+    service.is_updated() && live + completed_slots(store, service) == wanted
 }
 
 /// Removes an unwanted task. A task on a down node is deleted once fencing allows; until then,
 /// returns the time at which its lease expires.
-fn take_away(
+fn remove_task(
     store: &Store,
     task: &Arc<Task>,
-    memory: &Memory,
+    leader_state: &LeaderState,
     reason: impl FnOnce() -> String,
     context: &Context<'_>,
     changes: &mut Changes,
 ) -> Option<SystemTime> {
-    let lost = memory.lost(store, task, context.now);
+    let lost = leader_state.lost(store, task, context.now);
     if lost == Lost::Gone {
         changes.delete(&Object::Task(Arc::clone(task)));
         return None;
@@ -168,7 +168,7 @@ fn take_away(
 
 /// Shuts down lost tasks whose replacements were just scheduled in `placed`. Doing so in the same
 /// commit ensures that a returning node stops them.
-pub(crate) fn give_up_replaced(
+pub(crate) fn shut_down_replaced(
     store: &Store,
     placed: &[Change],
     context: &Context<'_>,
@@ -189,27 +189,27 @@ pub(crate) fn give_up_replaced(
     });
     let replaced: BTreeSet<_> = placed.map(|task| (task.service, task.slot)).collect();
     for task in lost.filter(|task| replaced.contains(&(task.service, task.slot))) {
-        stop(task, TaskState::Shutdown, out_of_reach, context, changes);
+        stop(task, TaskState::Shutdown, unreachable_reason, context, changes);
     }
 }
 
-fn out_of_reach() -> String {
+fn unreachable_reason() -> String {
     "node is unreachable".to_owned()
 }
 
 /// Returns whether `other` is an active task in the same slot as `ended` that uses different
 /// storage.
-fn has_other_files(ended: &Task, other: &Task) -> bool {
+fn has_other_storage(ended: &Task, other: &Task) -> bool {
     other.slot == ended.slot
         && other.status.lineage != ended.status.lineage
         && !other.state().is_terminal()
 }
 
 /// Marks the storage of `tasks` as superseded, so that their nodes delete it.
-fn spend(tasks: &[&Arc<Task>], context: &Context<'_>, changes: &mut Changes) {
+fn supersede_storage(tasks: &[&Arc<Task>], context: &Context<'_>, changes: &mut Changes) {
     for task in tasks {
         let desired = task.desired.max(TaskState::Shutdown);
-        changes.update(context, Task { spent: true, desired, ..(***task).clone() });
+        changes.update(context, Task { storage_superseded: true, desired, ..(***task).clone() });
     }
 }
 

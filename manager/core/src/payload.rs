@@ -19,11 +19,11 @@ use crate::revision;
 use crate::store::{Changes, Key, Meta, Object, Payload, Store};
 
 /// Maximum size of a secret in bytes: 500 KiB, as in Swarm.
-pub const SECRET_MOST: usize = 500 * 1024;
+pub const MAX_SECRET_BYTES: usize = 500 * 1024;
 /// Maximum size of a config in bytes: 1,000 KiB, as in Swarm.
-pub const CONFIG_MOST: usize = 1000 * 1024;
+pub const MAX_CONFIG_BYTES: usize = 1000 * 1024;
 /// Maximum size of a project file tree in bytes, including file metadata.
-pub const FILES_MOST: usize = 1000 * 1024;
+pub const MAX_FILES_BYTES: usize = 1000 * 1024;
 
 /// Error returned by operations on secrets, configs and other payloads.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -45,7 +45,7 @@ pub enum PayloadError {
         name: String,
     },
     /// The data exceeds the size limit.
-    #[error("{kind} {name} is too large ({size} bytes); a {kind} is limited to {most} bytes")]
+    #[error("{kind} {name} is too large ({size} bytes); a {kind} is limited to {limit} bytes")]
     TooLarge {
         /// The payload kind.
         kind: PayloadKind,
@@ -54,7 +54,7 @@ pub enum PayloadError {
         /// The actual size in bytes.
         size: usize,
         /// The maximum size in bytes.
-        most: usize,
+        limit: usize,
     },
     /// The data is not a valid template.
     #[error("{kind} {name}: {reason}")]
@@ -71,7 +71,7 @@ pub enum PayloadError {
         "{kind} {name} already exists; to change its data and update the services that use it, \
          run \"ctl {kind} update {name} FILE\""
     )]
-    Taken {
+    AlreadyExists {
         /// The payload kind.
         kind: PayloadKind,
         /// The payload name.
@@ -96,8 +96,10 @@ pub enum PayloadError {
         services: Vec<String>,
     },
     /// The registry name or its credentials are invalid.
-    #[error("invalid login {name:?}: expected a registry name, such as registry.lan:5000, and \
-         credentials for that registry")]
+    #[error(
+        "invalid login {name:?}: expected a registry name, such as registry.lan:5000, and \
+         credentials for that registry"
+    )]
     Login {
         /// The requested registry name.
         name: String,
@@ -117,29 +119,30 @@ pub enum PayloadError {
 /// Returns an error if the name is invalid, or the data is empty, too large or an invalid template.
 pub fn check(spec: &PayloadSpec, data: &[u8]) -> Result<(), PayloadError> {
     let (kind, name) = (spec.kind(), spec.name.clone());
-    let most = match kind {
-        PayloadKind::Secret => SECRET_MOST,
-        PayloadKind::Config => CONFIG_MOST,
-        PayloadKind::Files => FILES_MOST,
-        PayloadKind::Login | PayloadKind::ServiceLogin => registry_auth::MOST,
-        PayloadKind::Manifest => registry::MANIFEST_MOST,
-        PayloadKind::RegistryUser | PayloadKind::Tag => registry::MOST,
+    let limit = match kind {
+        PayloadKind::Secret => MAX_SECRET_BYTES,
+        PayloadKind::Config => MAX_CONFIG_BYTES,
+        PayloadKind::Files => MAX_FILES_BYTES,
+        PayloadKind::Login | PayloadKind::ServiceLogin => registry_auth::MAX_AUTH_BYTES,
+        PayloadKind::Manifest => registry::MAX_MANIFEST_BYTES,
+        PayloadKind::RegistryUser | PayloadKind::Tag => registry::MAX_RECORD_BYTES,
     };
-    let is_fine = match kind {
-        PayloadKind::Login => registry_auth::is_at(&name, data),
+    let is_valid = match kind {
+        PayloadKind::Login => registry_auth::is_valid_for(&name, data),
         PayloadKind::Manifest | PayloadKind::Tag => registry::is_name(kind, &name),
         _ => is_name(&name),
     };
     match kind {
-        _ if is_fine => {}
+        _ if is_valid => {}
         PayloadKind::Login => return Err(PayloadError::Login { name }),
         _ => return Err(PayloadError::Name { kind, name }),
     }
     match data.len() {
         0 => Err(PayloadError::Empty { kind, name }),
-        size if size > most => Err(PayloadError::TooLarge { kind, name, size, most }),
+        size if size > limit => Err(PayloadError::TooLarge { kind, name, size, limit }),
         _ if spec.is_template => {
-            let text = std::str::from_utf8(data).map_err(|_| "a template must be valid UTF-8".to_owned());
+            let text =
+                std::str::from_utf8(data).map_err(|_| "a template must be valid UTF-8".to_owned());
             let checked =
                 text.and_then(|text| template::check(text).map_err(|error| error.to_string()));
             checked.map_err(|reason| PayloadError::Template { kind, name, reason })
@@ -162,7 +165,7 @@ pub fn create(
 ) -> Result<PayloadId, PayloadError> {
     check(&spec, data)?;
     if store.newest_payload(spec.kind(), &spec.name).is_some() {
-        return Err(PayloadError::Taken { kind: spec.kind(), name: spec.name });
+        return Err(PayloadError::AlreadyExists { kind: spec.kind(), name: spec.name });
     }
     if spec.labels.contains_key("") {
         return Err(PayloadError::Label { label: "=".to_owned() });
@@ -293,7 +296,11 @@ pub fn remove(
         return Err(PayloadError::InUse { kind, name, services });
     }
     let versions = store.payload_versions(kind, &name);
-    revision::forget(store, &versions.map(|version| Key::Payload(version.id)).collect(), changes);
+    revision::delete_referencing(
+        store,
+        &versions.map(|version| Key::Payload(version.id)).collect(),
+        changes,
+    );
     for version in store.payload_versions(kind, &name) {
         changes.delete(&Object::Payload(Arc::clone(version)));
     }
@@ -332,19 +339,19 @@ pub(crate) fn references_mut(
 }
 
 /// Returns whether payloads of this kind are created implicitly and deleted with their last user.
-pub(crate) fn goes_with_its_users(kind: PayloadKind) -> bool {
+pub(crate) fn is_implicit(kind: PayloadKind) -> bool {
     matches!(kind, PayloadKind::Files | PayloadKind::ServiceLogin)
 }
 
 /// Returns whether changes to this kind are recorded as events. Manifests are covered by the events
 /// of their tags.
-pub(crate) fn is_told(kind: PayloadKind) -> bool {
-    !goes_with_its_users(kind) && kind != PayloadKind::Manifest
+pub(crate) fn emits_events(kind: PayloadKind) -> bool {
+    !is_implicit(kind) && kind != PayloadKind::Manifest
 }
 
 /// Records the removal of unreferenced old versions.
 pub fn collect(store: &Store, changes: &mut Changes) {
-    for payload in store.older_payloads(goes_with_its_users) {
+    for payload in store.older_payloads(is_implicit) {
         if store.users(Key::Payload(payload.id)).next().is_none() {
             changes.delete(&Object::Payload(Arc::clone(payload)));
         }

@@ -11,34 +11,34 @@ use crate::store::Node;
 
 /// A task's parsed placement rules.
 #[derive(Debug, Clone, Default)]
-pub struct Rules {
+pub struct PlacementRules {
     constraints: Vec<(Constraint, String)>,
     platforms: Vec<Platform>,
 }
 
 /// A placement rule that a node violates.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Broken {
+pub enum Violation {
     /// The node fails the given constraint.
     Constraint(String),
     /// The image does not support the node's platform.
     Platform,
 }
 
-impl Rules {
+impl PlacementRules {
     /// Parses the placement rules of a task spec. An invalid constraint matches no node.
     #[must_use]
-    pub fn of(spec: &TaskSpec) -> Self {
+    pub fn from_spec(spec: &TaskSpec) -> Self {
         let Some(placement) = &spec.placement else { return Self::default() };
         Self {
             platforms: placement.platforms.clone(),
-            ..Self::of_constraints(&placement.constraints)
+            ..Self::from_constraints(&placement.constraints)
         }
     }
 
     /// Parses a list of constraints. An invalid constraint matches no node.
     #[must_use]
-    pub fn of_constraints(texts: &[String]) -> Self {
+    pub fn from_constraints(texts: &[String]) -> Self {
         let nothing = "node.id==nothing".parse::<Constraint>();
         let constraints = texts.iter().filter_map(|text| {
             let rule = text.parse::<Constraint>().or_else(|_| nothing.clone()).ok()?;
@@ -55,16 +55,16 @@ impl Rules {
 
     /// Returns the first rule that `node` violates.
     #[must_use]
-    pub fn broken(&self, node: &Node) -> Option<Broken> {
+    pub fn violation(&self, node: &Node) -> Option<Violation> {
         let mut constraints = self.constraints.iter();
         if let Some((_, text)) = constraints.find(|(rule, _)| !rule.matches(node)) {
-            return Some(Broken::Constraint(text.clone()));
+            return Some(Violation::Constraint(text.clone()));
         }
         if self.platforms.is_empty() {
             return None;
         }
         let own = node.description.platform.clone().unwrap_or_default();
-        let fits = self.platforms.iter().any(|platform| own.runs(platform));
-        (!fits).then_some(Broken::Platform)
+        let fits = self.platforms.iter().any(|platform| own.can_run(platform));
+        (!fits).then_some(Violation::Platform)
     }
 }

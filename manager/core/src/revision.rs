@@ -19,20 +19,20 @@ use crate::store::{
 };
 
 /// Maximum number of revisions kept per service, including the current revision.
-pub const KEPT: usize = 10;
+pub const MAX_REVISIONS: usize = 10;
 /// How long a task that follows a failure must run to count as working.
-const STEADY: Duration = Duration::from_secs(10);
+const STABLE_PERIOD: Duration = Duration::from_secs(10);
 
 /// A new or updated service that is not yet committed.
 #[derive(Debug)]
-pub struct Revised {
+pub struct RevisedService {
     /// The service.
     pub service: Service,
     /// The revision to record, if the spec changed.
     revision: Option<Revision>,
 }
 
-impl Revised {
+impl RevisedService {
     /// Records the service and its new revision, and prunes the oldest revisions.
     pub fn put(self, store: &Store, context: &Context<'_>, changes: &mut Changes) {
         let Self { service, revision } = self;
@@ -47,7 +47,7 @@ impl Revised {
             if let Some(last) = last.filter(|last| has_failed(store, last, context.now)) {
                 changes.update(context, Revision { failed: true, ..(***last).clone() });
             }
-            for old in &kept[..kept.len().saturating_sub(KEPT - 1)] {
+            for old in &kept[..kept.len().saturating_sub(MAX_REVISIONS - 1)] {
                 changes.delete(&Object::Revision(Arc::clone(old)));
             }
             changes.create(context, revision);
@@ -57,13 +57,13 @@ impl Revised {
 
 /// Creates a service with its first revision.
 #[must_use]
-pub fn first(
+pub fn initial(
     id: ServiceId,
     spec: ServiceSpec,
     stack: Option<StackId>,
     short_name: &str,
     context: &Context<'_>,
-) -> Revised {
+) -> RevisedService {
     let is_scheduled = spec.schedule.is_some();
     let mut service = Service {
         id,
@@ -78,13 +78,13 @@ pub fn first(
         last_spec_version: 1,
         update: UpdateStatus::default(),
         job: JobStatus::default(),
-        login: None,
+        registry_auth: None,
     };
     if service.is_job() && !is_scheduled {
         begin_run(&mut service, context);
     }
     let revision = Some(revision_of(&service, 1, "created"));
-    Revised { service, revision }
+    RevisedService { service, revision }
 }
 
 fn revision_of(service: &Service, number: u64, origin: &str) -> Revision {
@@ -112,7 +112,7 @@ fn has_failed(store: &Store, revision: &Revision, now: SystemTime) -> bool {
     }
     let works = |task: &Task| {
         let since = task.status.since.as_ref().map_or(now, system_time);
-        let is_steady = now.duration_since(since).is_ok_and(|passed| passed >= STEADY);
+        let is_steady = now.duration_since(since).is_ok_and(|passed| passed >= STABLE_PERIOD);
         match task.state() {
             TaskState::Running => task.failures == 0 || is_steady,
             state => state == TaskState::Complete,
@@ -142,11 +142,11 @@ pub fn with_spec(
     spec: ServiceSpec,
     origin: &str,
     context: &Context<'_>,
-) -> Revised {
+) -> RevisedService {
     let mut new = Service { removing: false, ..old.clone() };
-    if but_for_replicas(&spec) == but_for_replicas(&old.spec) && !old.removing {
+    if without_replicas(&spec) == without_replicas(&old.spec) && !old.removing {
         new.spec = Arc::new(spec);
-        return Revised { service: new, revision: None };
+        return RevisedService { service: new, revision: None };
     }
     let forced = |spec: &ServiceSpec| spec.task.as_ref().map_or(0, |task| task.force_update);
     let is_forced = forced(&spec) != forced(&old.spec);
@@ -167,7 +167,7 @@ pub fn with_spec(
     let newest = store.revisions(old.id).next_back();
     let number = newest.map_or(0, |newest| newest.id.number) + 1;
     let revision = Some(revision_of(&new, number, origin));
-    Revised { service: new, revision }
+    RevisedService { service: new, revision }
 }
 
 /// Returns the service with its paused update or rollback resumed.
@@ -189,24 +189,26 @@ pub fn resumed(old: &Service, context: &Context<'_>) -> Service {
 }
 
 fn version_of(store: &Store, old: &Service, spec: &ServiceSpec) -> u64 {
-    if makes_the_same(spec, &old.spec) {
+    if has_same_tasks(spec, &old.spec) {
         return old.spec_version;
     }
-    let known = store.revisions(old.id).rfind(|revision| makes_the_same(spec, &revision.spec));
+    let known = store.revisions(old.id).rfind(|revision| has_same_tasks(spec, &revision.spec));
     known.map_or(old.last_spec_version + 1, |revision| revision.spec_version)
 }
 
 /// Returns whether two specs produce identical tasks. The name matters because tasks are named
 /// after their service.
-fn makes_the_same(one: &ServiceSpec, other: &ServiceSpec) -> bool {
-    one.name == other.name && one.task == other.task && left_to_nodes(one).eq(left_to_nodes(other))
+fn has_same_tasks(one: &ServiceSpec, other: &ServiceSpec) -> bool {
+    one.name == other.name
+        && one.task == other.task
+        && node_assigned_ports(one).eq(node_assigned_ports(other))
 }
 
-fn left_to_nodes(spec: &ServiceSpec) -> impl Iterator<Item = &PortSpec> {
-    spec.ports.iter().filter(|port| port.is_left_to_node())
+fn node_assigned_ports(spec: &ServiceSpec) -> impl Iterator<Item = &PortSpec> {
+    spec.ports.iter().filter(|port| port.is_node_assigned())
 }
 
-fn but_for_replicas(spec: &ServiceSpec) -> ServiceSpec {
+fn without_replicas(spec: &ServiceSpec) -> ServiceSpec {
     let mut spec = spec.clone();
     set_replicas(&mut spec, 0);
     spec
@@ -223,7 +225,7 @@ fn set_replicas(spec: &mut ServiceSpec, replicas: u64) {
 
 /// Returns the revision before the current revision.
 #[must_use]
-pub fn before<'a>(store: &'a Store, service: &Service) -> Option<&'a Arc<Revision>> {
+pub fn previous<'a>(store: &'a Store, service: &Service) -> Option<&'a Arc<Revision>> {
     store.revisions(service.id).rev().nth(1)
 }
 
@@ -232,7 +234,7 @@ pub fn before<'a>(store: &'a Store, service: &Service) -> Option<&'a Arc<Revisio
 /// have failed, returns the latest, as Swarm does, since their failures may have had an external
 /// cause.
 #[must_use]
-pub fn before_update<'a>(store: &'a Store, service: &Service) -> Option<&'a Arc<Revision>> {
+pub fn rollback_target<'a>(store: &'a Store, service: &Service) -> Option<&'a Arc<Revision>> {
     let current = service.spec_version;
     let others = || {
         let revisions = store.revisions(service.id).rev();
@@ -252,13 +254,13 @@ pub fn before_update<'a>(store: &'a Store, service: &Service) -> Option<&'a Arc<
 /// Rolls a service back to `revision`, keeping its current replica count. `reason` becomes the
 /// update status message.
 #[must_use]
-pub fn back_to(
+pub fn roll_back_to(
     store: &Store,
     service: &Service,
     revision: &Revision,
     reason: &str,
     context: &Context<'_>,
-) -> Revised {
+) -> RevisedService {
     let mut spec = (*revision.spec).clone();
     rename(&mut spec, service);
     if let ServiceMode::Replicated(replicas)
@@ -269,8 +271,8 @@ pub fn back_to(
     let origin = format!("rolled back to revision {}", revision.id.number);
     let mut revised = with_spec(store, service, spec, &origin, context);
     let new = &mut revised.service;
-    let is_another = new.spec_version != service.spec_version;
-    if is_another && new.update.state() == UpdateState::Updating {
+    let is_changed = new.spec_version != service.spec_version;
+    if is_changed && new.update.state() == UpdateState::Updating {
         new.update.set_state(UpdateState::RollingBack);
         reason.clone_into(&mut new.update.message);
     }
@@ -306,7 +308,7 @@ pub fn needed_by(store: &Store, key: Key) -> BTreeSet<String> {
 
 /// Records the removal of the revisions that reference the deleted objects in `gone`, since they
 /// can no longer be restored.
-pub fn forget(store: &Store, gone: &BTreeSet<Key>, changes: &mut Changes) {
+pub fn delete_referencing(store: &Store, gone: &BTreeSet<Key>, changes: &mut Changes) {
     let users: BTreeSet<Key> = gone.iter().flat_map(|key| store.users(*key)).collect();
     for user in users.into_iter().filter(|user| matches!(user, Key::Revision(_))) {
         if let Some(revision) = store.object(user) {

@@ -1,10 +1,10 @@
 //! Gives each task with addresses a node, or the reason why none will do.
 //!
 //! Filters are small and stateless, one rule each ([`filter`]); nodes that pass all are ranked
-//! ([`task_group`]): spread evenly over the values that the spec names, or packed. A task that finds no
-//! room may end others of a lower priority ([`preemption`]). With its node a task gets its part of
-//! that node's generic resources. Decisions commit against the versions that they were made from, of
-//! tasks and of nodes.
+//! ([`task_group`]): spread evenly over the values that the spec names, or packed. A task that
+//! finds no room may end others of a lower priority ([`preemption`]). With its node a task gets its
+//! part of that node's generic resources. Decisions commit against the versions that they were made
+//! from, of tasks and of nodes.
 //!
 //! What the nodes have taken on is kept from run to run and follows the committed events.
 
@@ -27,11 +27,11 @@ use shoal_proto::v1::TaskState;
 use shoal_proto::{NodeId, ServiceId};
 
 use crate::context::{Context, earliest};
-use crate::store::{Changes, Companion, Event, Object, Store, Task};
-pub use capacity::{Room, room};
+use crate::store::{Changes, ColocatedTask, Event, Object, Store, Task};
+pub use capacity::{NodeCapacity, node_capacity};
 use node_usage::Loads;
 use preemption::Preemption;
-use task_group::Kind;
+use task_group::TaskGroup;
 
 /// The scheduler and its cache of node loads.
 #[derive(Debug, Default)]
@@ -45,7 +45,7 @@ impl Scheduler {
     /// Creates a scheduler with node loads computed from `store`.
     #[must_use]
     pub fn new(store: &Store) -> Self {
-        Self { loads: Loads::of(store), version: store.version() }
+        Self { loads: Loads::from_store(store), version: store.version() }
     }
 
     /// Updates the node loads from a commit's events. `version` is the store version after the
@@ -94,7 +94,7 @@ impl Scheduler {
         if due.is_empty() {
             return wake_at;
         }
-        in_order(&mut due);
+        sort_queue(&mut due);
         let mut pass = Pass {
             store,
             loads: &mut self.loads,
@@ -102,22 +102,22 @@ impl Scheduler {
             added: Vec::new(),
             used: BTreeSet::new(),
         };
-        let mut kind: Option<Kind> = None;
+        let mut group: Option<TaskGroup> = None;
         for task in due {
-            if !kind.as_ref().is_some_and(|kind| kind.is_of(task)) {
-                kind = Some(Kind::new(store, task, pass.loads));
+            if !group.as_ref().is_some_and(|group| group.contains(task)) {
+                group = Some(TaskGroup::new(store, task, pass.loads));
             }
-            if let Some(kind) = &mut kind {
-                pass.place(kind, task, context, changes);
+            if let Some(group) = &mut group {
+                pass.place(group, task, context, changes);
             }
         }
-        pass.end(changes);
+        pass.finish(changes);
         wake_at
     }
 }
 
 /// Sorts tasks by descending priority, then by task group, oldest group first.
-fn in_order(tasks: &mut [&Arc<Task>]) {
+fn sort_queue(tasks: &mut [&Arc<Task>]) {
     let mut oldest: BTreeMap<(ServiceId, u64), u64> = BTreeMap::new();
     for task in tasks.iter() {
         let created = task.meta.created_version;
@@ -125,8 +125,8 @@ fn in_order(tasks: &mut [&Arc<Task>]) {
         *known = (*known).min(created);
     }
     tasks.sort_by_key(|task| {
-        let kind = (task.service, task.spec_version);
-        (Reverse(task.spec.priority), oldest.get(&kind).copied(), kind, task.id)
+        let group = (task.service, task.spec_version);
+        (Reverse(task.spec.priority), oldest.get(&group).copied(), group, task.id)
     });
 }
 
@@ -144,21 +144,22 @@ struct Pass<'a> {
 impl Pass<'_> {
     fn place(
         &mut self,
-        kind: &mut Kind,
+        group: &mut TaskGroup,
         task: &Arc<Task>,
         context: &mut Context<'_>,
         changes: &mut Changes,
     ) {
-        if let Some(reason) = kind.waits_for_home(self.store, task) {
+        if let Some(reason) = group.waits_for_storage_node(self.store, task) {
             return Self::hold(task, reason, context, changes);
         }
-        let mut reason = match kind.find((self.store, &self.added), task, self.loads, context.now) {
-            Ok(index) => return self.assign(kind, index, task, context, changes),
+        let mut reason = match group.find((self.store, &self.added), task, self.loads, context.now)
+        {
+            Ok(index) => return self.assign(group, index, task, context, changes),
             Err(reason) => reason.to_string(),
         };
-        let evicted = self.preemption.make_room(self.store, kind, task, self.loads);
-        if let Some(room) = evicted {
-            for victim in room.victims {
+        let evicted = self.preemption.plan(self.store, group, task, self.loads);
+        if let Some(plan) = evicted {
+            for victim in plan.victims {
                 let mut victim = (*victim).clone();
                 victim.desired = TaskState::Shutdown;
                 let (name, slot, priority) = (&task.service_name, task.slot, task.spec.priority);
@@ -167,9 +168,9 @@ impl Pass<'_> {
                 changes.update(context, victim);
             }
             // Reserve the capacity so that lower-priority tasks cannot take it.
-            self.loads.add(&room.promised);
-            self.added.push(room.promised);
-            reason = room.words;
+            self.loads.add(&plan.promised);
+            self.added.push(plan.promised);
+            reason = plan.message;
         }
         Self::hold(task, reason, context, changes);
     }
@@ -185,7 +186,7 @@ impl Pass<'_> {
 
     fn assign(
         &mut self,
-        kind: &mut Kind,
+        group: &mut TaskGroup,
         index: usize,
         task: &Task,
         context: &Context<'_>,
@@ -194,17 +195,17 @@ impl Pass<'_> {
         let load = self.loads.at(index);
         let mut placed = task.clone();
         placed.node = Some(load.node.id);
-        let handed_over = kind.handed_over(self.store, task, load.node.id);
+        let handed_over = group.handed_over(self.store, task, load.node.id);
         let older = filter::older(handed_over.as_ref());
         let reserved = task.spec.generic_reservations.iter();
         placed.generic_resources =
-            reserved.filter_map(|wanted| load.generic_part(wanted, older)).collect();
-        let companions = kind.companions.iter();
+            reserved.filter_map(|wanted| load.pick_generic(wanted, older)).collect();
+        let companions = group.providers.iter();
         let companions = companions.filter_map(|(service, other)| {
             let (service, other) = (service.clone(), other.as_ref()?);
-            Some(Companion { service, task: other.id, slot: other.slot })
+            Some(ColocatedTask { service, task: other.id, slot: other.slot })
         });
-        placed.companions = companions.collect();
+        placed.colocated_tasks = companions.collect();
         placed.status.set_state(TaskState::Assigned);
         placed.status.since = Some(context.stamp());
         placed.status.message = format!("assigned to {}", load.node.spec.name);
@@ -212,7 +213,7 @@ impl Pass<'_> {
         placed.volume_warning =
             volume_warning::for_placement(self.store, task, load).unwrap_or_default();
         self.used.insert(load.node.id);
-        kind.placed(load);
+        group.placed(load);
         self.loads.add(&placed);
         self.added.push(placed.clone());
         changes.update(context, placed);
@@ -220,7 +221,7 @@ impl Pass<'_> {
 
     /// Adds version preconditions for the nodes used and reverts the temporary loads. They are
     /// counted again once committed.
-    fn end(self, changes: &mut Changes) {
+    fn finish(self, changes: &mut Changes) {
         for node in &self.used {
             if let Some(node) = self.store.node(*node) {
                 changes.expect(&Object::Node(Arc::clone(node)));

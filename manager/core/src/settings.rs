@@ -20,10 +20,10 @@ pub const REBALANCE_INTERVAL: Duration = Duration::from_secs(10);
 const DAY: Duration = Duration::from_secs(86_400);
 
 /// Minimum heartbeat timeout: two heartbeat periods.
-const LEAST_DOWN_AFTER: Duration = Duration::from_secs(2);
-const LEAST_VALIDITY: Duration = Duration::from_secs(3600);
-const LEAST_LEASE: Duration = Duration::from_secs(3);
-const LEAST_INTERVAL: Duration = Duration::from_secs(1);
+const MIN_DOWN_AFTER: Duration = Duration::from_secs(2);
+const MIN_VALIDITY: Duration = Duration::from_secs(3600);
+const MIN_LEASE: Duration = Duration::from_secs(3);
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The effective cluster settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,22 +44,22 @@ pub struct Settings {
 
 /// Error returned when a setting is out of range.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("invalid {name} {value:?}: must be between {least:?} and {most:?}")]
+#[error("invalid {name} {value:?}: must be between {min:?} and {max:?}")]
 pub struct SettingError {
     /// Name of the setting.
     pub name: &'static str,
     /// The requested value.
     pub value: Duration,
     /// The lower bound.
-    pub least: Duration,
+    pub min: Duration,
     /// The upper bound.
-    pub most: Duration,
+    pub max: Duration,
 }
 
 impl Settings {
     /// Reads the settings from the store, applying defaults.
     #[must_use]
-    pub fn of(store: &Store) -> Self {
+    pub fn from_store(store: &Store) -> Self {
         let spec = store.cluster().and_then(|cluster| cluster.state.spec);
         let spec = spec.unwrap_or_default();
         let or = |set: &Option<shoal_proto::ProtoDuration>, default| {
@@ -95,13 +95,13 @@ impl Settings {
     /// Returns an error for the first duration that is out of range.
     pub fn check(&self) -> Result<(), SettingError> {
         let bounds = [
-            ("node-down-after", self.node_down_after, LEAST_DOWN_AFTER, DAY),
-            ("cert-expiry", self.certificate_validity, LEAST_VALIDITY, DAY * 3660),
-            ("fencing-lease", self.fencing_lease, LEAST_LEASE, DAY),
-            ("rebalance-interval", self.rebalance_interval, LEAST_INTERVAL, DAY),
+            ("node-down-after", self.node_down_after, MIN_DOWN_AFTER, DAY),
+            ("cert-expiry", self.certificate_validity, MIN_VALIDITY, DAY * 3660),
+            ("fencing-lease", self.fencing_lease, MIN_LEASE, DAY),
+            ("rebalance-interval", self.rebalance_interval, MIN_INTERVAL, DAY),
         ];
-        match bounds.into_iter().find(|(_, value, least, most)| value < least || value > most) {
-            Some((name, value, least, most)) => Err(SettingError { name, value, least, most }),
+        match bounds.into_iter().find(|(_, value, min, max)| value < min || value > max) {
+            Some((name, value, min, max)) => Err(SettingError { name, value, min, max }),
             None => Ok(()),
         }
     }
@@ -113,11 +113,11 @@ mod tests {
 
     #[test]
     fn rejects_out_of_range_settings() {
-        let fine = Settings::of(&Store::default());
+        let fine = Settings::from_store(&Store::default());
         assert_eq!(fine.check(), Ok(()));
         let short = Settings { node_down_after: Duration::from_secs(1), ..fine };
-        let words = "invalid node-down-after 1s: must be between 2s and 86400s";
-        assert_eq!(short.check().unwrap_err().to_string(), words);
+        let expected = "invalid node-down-after 1s: must be between 2s and 86400s";
+        assert_eq!(short.check().unwrap_err().to_string(), expected);
         let long = Settings { fencing_lease: Duration::MAX, ..fine };
         assert_eq!(long.check().unwrap_err().name, "fencing-lease");
     }

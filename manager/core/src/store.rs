@@ -3,9 +3,9 @@
 //! The store is what the committed entries of the raft log make, one after the other, the same on
 //! every manager: [`Store::apply`] is a function of the store and the entry alone. It is a
 //! persistent structure: a clone costs a few pointers and stays as it was, so that readers and
-//! control loops work on a view of their own. What must always hold is checked here: versions, no task
-//! state going down, and the rules between objects ([`invariants`]). Whoever proposes a change looks first
-//! only to say in better words what stands against it.
+//! control loops work on a view of their own. What must always hold is checked here: versions, no
+//! task state going down, and the rules between objects ([`invariants`]). Whoever proposes a change
+//! looks first only to say in better words what stands against it.
 
 mod change;
 mod convert;
@@ -26,13 +26,13 @@ use shoal_proto::v1::{
 };
 use shoal_proto::{ContainerId, NetworkId, NodeId, PayloadId, ServiceId, StackId, TaskId};
 
-pub use change::{Change, Changes, Conflict, Event, Seen, Stamped};
+pub use change::{Change, Changes, Conflict, Event, Observation, Stamped};
 pub use convert::ConvertError;
 pub use events::{Origin, removed_image};
-pub use kind::{Key, Object, Only};
+pub use kind::{Key, Object, SingletonId};
 pub use object::{
-    Attachment, Cluster, Companion, Container, Meta, Network, Node, Payload, Predecessor, Revision,
-    RevisionId, Service, ServiceMode, Slot, Stack, Task, Vip,
+    Attachment, Cluster, ColocatedTask, Container, Meta, Network, Node, Payload, Predecessor,
+    Revision, RevisionId, Service, ServiceMode, Slot, Stack, Task, Vip,
 };
 pub use unique_keys::Claim;
 
@@ -44,7 +44,7 @@ use kind::Tables;
 use reference::UsedBy;
 use unique_keys::Claims;
 
-use crate::dispatch::status_validation::is_news;
+use crate::dispatch::status_validation::is_update;
 
 /// The objects of the cluster as of one raft index.
 #[derive(Debug, Clone, Default)]
@@ -205,7 +205,7 @@ impl Store {
 
     /// Returns whether the task's node is being drained.
     #[must_use]
-    pub fn is_leaving(&self, task: &Task) -> bool {
+    pub fn is_on_drained_node(&self, task: &Task) -> bool {
         let node = task.node.and_then(|node| self.tables.nodes.get(&node));
         node.is_some_and(|node| node.spec.availability() == NodeAvailability::Drain)
     }
@@ -213,7 +213,7 @@ impl Store {
     /// Returns the cluster object, or `None` before the first manager has created it.
     #[must_use]
     pub fn cluster(&self) -> Option<&Arc<Cluster>> {
-        self.tables.cluster.get(&Only)
+        self.tables.cluster.get(&SingletonId)
     }
 
     /// Returns the stack with the given ID.
@@ -331,7 +331,7 @@ impl Store {
         for change in changes {
             next.apply_one(index, change, &mut events)?;
         }
-        next.keep_rules(self, &events)?;
+        next.check_invariants(self, &events)?;
         *self = next;
         Ok(events)
     }
@@ -365,7 +365,7 @@ impl Store {
             }
             Change::Report { task, status } => events.extend(self.report(task, status)),
             Change::Observe { node, seen } => events.extend(self.observe(node, seen)),
-            Change::Tell(entry) => self.history.add(*entry),
+            Change::RecordEvent(entry) => self.history.add(*entry),
         }
         Ok(())
     }
@@ -401,9 +401,9 @@ impl Store {
                 Some(Object::Service(old)) => Some(&old.update),
                 _ => None,
             };
-            let goes_on = old.filter(|old| old.started_at == new.update.started_at);
+            let same_update = old.filter(|old| old.started_at == new.update.started_at);
             let begins = if new.update.started_at.is_some() { index } else { 0 };
-            let started_version = goes_on.map_or(begins, |old| old.started_version);
+            let started_version = same_update.map_or(begins, |old| old.started_version);
             if new.update.started_version != started_version {
                 Arc::make_mut(new).update.started_version = started_version;
             }
@@ -421,13 +421,13 @@ impl Store {
         object
     }
 
-    fn observe(&mut self, id: NodeId, seen: Seen) -> Option<Event> {
+    fn observe(&mut self, id: NodeId, seen: Observation) -> Option<Event> {
         let old = self.tables.nodes.get(&id)?.clone();
         let mut new = (*old).clone();
         match seen {
-            Seen::Description(description) => new.description = *description,
-            Seen::Volumes(volumes) => new.description.volumes = volumes,
-            Seen::Status(status) => new.status = status,
+            Observation::Description(description) => new.description = *description,
+            Observation::Volumes(volumes) => new.description.volumes = volumes,
+            Observation::Status(status) => new.status = status,
         }
         if new == *old {
             return None;
@@ -439,7 +439,7 @@ impl Store {
 
     fn report(&mut self, id: TaskId, status: TaskStatus) -> Option<Event> {
         let old = self.tables.tasks.get(&id)?.clone();
-        if !is_news(&old.status, &status) {
+        if !is_update(&old.status, &status) {
             return None;
         }
         let new = Arc::new(Task { status, ..(*old).clone() });
@@ -504,7 +504,7 @@ impl Store {
         let mut store = Self { version: snapshot.applied_index, ..Self::default() };
         for object in snapshot.objects {
             let object = object.try_into()?;
-            store.note(&object);
+            store.index_object(&object);
             store.insert(object);
         }
         snapshot.history.into_iter().for_each(|entry| store.history.push(entry));

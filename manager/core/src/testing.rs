@@ -23,7 +23,7 @@ pub(crate) use property::for_any;
 use crate::context::Context;
 use crate::store::{
     Attachment, Change, Changes, Conflict, Container, Event, Key, Meta, Network, Node, Object,
-    Seen, Service, Slot, Stack, Store, Task,
+    Observation, Service, Slot, Stack, Store, Task,
 };
 
 /// One gibibyte.
@@ -91,12 +91,15 @@ impl Cluster {
             // A put does not update a node's observed state.
             if let Object::Node(node) = &object {
                 let description = Box::new(node.description.clone());
-                let seen = [Seen::Description(description), Seen::Status(node.status.clone())];
+                let seen = [
+                    Observation::Description(description),
+                    Observation::Status(node.status.clone()),
+                ];
                 changes.extend(seen.map(|seen| Change::Observe { node: node.id, seen }));
             }
             match self.store.apply(index, changes) {
                 Ok(events) => return events,
-                Err(Conflict::Missing { key, .. }) => drop(self.put(bare(key))),
+                Err(Conflict::Missing { key, .. }) => drop(self.put(minimal_object(key))),
                 Err(conflict) => panic!("cannot store the object: {conflict}"),
             }
         }
@@ -134,7 +137,7 @@ impl Cluster {
     }
 
     /// Simulates all agents bringing their tasks to the desired state.
-    pub(crate) fn agents(&mut self) -> Vec<Event> {
+    pub(crate) fn run_agents(&mut self) -> Vec<Event> {
         let behind: Vec<Arc<Task>> = self
             .store
             .tasks()
@@ -156,7 +159,7 @@ impl Cluster {
 }
 
 /// Builds a minimal object for `key`.
-fn bare(key: Key) -> Object {
+fn minimal_object(key: Key) -> Object {
     match key {
         Key::Node(id) => node(id.bits()).into(),
         Key::Stack(id) => stack(id.bits(), &format!("stack-{}", id.bits())).into(),
@@ -243,7 +246,7 @@ pub(crate) fn service(number: u128, name: &str, replicas: u64) -> Service {
         last_spec_version: 1,
         update: UpdateStatus::default(),
         job: JobStatus::default(),
-        login: None,
+        registry_auth: None,
     }
 }
 
@@ -323,13 +326,13 @@ pub(crate) fn task(number: u128, service: &Service, slot: u64) -> Task {
         stop_reason: String::new(),
         preempted: false,
         volume_warning: String::new(),
-        only_node: None,
+        pinned_node: None,
         job_iteration: service.job.iteration,
         moving: false,
         predecessors: Vec::new(),
-        spent: false,
+        storage_superseded: false,
         dormant: false,
-        companions: Vec::new(),
+        colocated_tasks: Vec::new(),
     }
 }
 
@@ -347,7 +350,7 @@ pub(crate) fn placed(mut task: Task, node: u128, state: TaskState) -> Task {
 }
 
 /// Builds a service on network `net`, with an ingress port if `open` is set.
-pub(crate) fn reachable(number: u128, net: u128, open: bool) -> Service {
+pub(crate) fn networked_service(number: u128, net: u128, open: bool) -> Service {
     let mut service = service(number, &format!("service-{number}"), 1);
     task_spec_of(&mut service).networks = vec![attached(&network(net, "", ""))];
     service.ports = if open { vec![port(8000 + number as u32)] } else { Vec::new() };
@@ -360,7 +363,7 @@ fn on_network(net: u128, host: u128) -> Vec<Attachment> {
 }
 
 /// Builds a scheduled task with an address on network `net`.
-pub(crate) fn at_work(
+pub(crate) fn attached_task(
     number: u128,
     service: &Service,
     net: u128,
@@ -373,7 +376,7 @@ pub(crate) fn at_work(
 
 /// Builds a standalone container on network `net`. Its address does not collide with task
 /// addresses.
-pub(crate) fn lone(number: u128, net: u128, node: u128) -> Container {
+pub(crate) fn standalone_container(number: u128, net: u128, node: u128) -> Container {
     Container {
         id: ContainerId::from_bits(number),
         meta: Meta::default(),
@@ -385,7 +388,7 @@ pub(crate) fn lone(number: u128, net: u128, node: u128) -> Container {
 }
 
 /// Sets the node's advertised address.
-pub(crate) fn found(mut node: Node) -> Node {
+pub(crate) fn with_address(mut node: Node) -> Node {
     node.status.address = format!("192.0.2.{}:2377", node.id.bits());
     node
 }

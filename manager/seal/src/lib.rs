@@ -13,7 +13,7 @@ use std::fmt;
 use chacha20poly1305::aead::{Aead, AeadCore, OsRng, Payload};
 use chacha20poly1305::{Key, KeyInit, XChaCha20Poly1305, XNonce};
 
-const NONCE: usize = 24;
+const NONCE_LEN: usize = 24;
 
 /// A 256-bit data encryption key.
 #[derive(Clone)]
@@ -44,11 +44,11 @@ impl DataKey {
         &self.1
     }
 
-    /// Encrypts `plain` with `place` as associated data.
+    /// Encrypts `plain` with `aad` as associated data.
     #[must_use]
-    pub fn seal(&self, place: &[u8], plain: &[u8]) -> Vec<u8> {
+    pub fn seal(&self, aad: &[u8], plain: &[u8]) -> Vec<u8> {
         let nonce = XChaCha20Poly1305::generate_nonce(&mut OsRng);
-        let payload = Payload { msg: plain, aad: place };
+        let payload = Payload { msg: plain, aad };
         let cipher = self.0.encrypt(&nonce, payload);
         let cipher = cipher.expect("encryption cannot fail for inputs below 256 GiB");
         [nonce.as_slice(), &cipher].concat()
@@ -59,9 +59,9 @@ impl DataKey {
     /// # Errors
     ///
     /// Returns an error if the key or associated data differs, or the ciphertext is corrupt.
-    pub fn open(&self, place: &[u8], sealed: &[u8]) -> Result<Vec<u8>, SealError> {
-        let (nonce, cipher) = sealed.split_at_checked(NONCE).ok_or(SealError)?;
-        let payload = Payload { msg: cipher, aad: place };
+    pub fn open(&self, aad: &[u8], sealed: &[u8]) -> Result<Vec<u8>, SealError> {
+        let (nonce, cipher) = sealed.split_at_checked(NONCE_LEN).ok_or(SealError)?;
+        let payload = Payload { msg: cipher, aad };
         self.0.decrypt(XNonce::from_slice(nonce), payload).map_err(|_| SealError)
     }
 }

@@ -20,7 +20,7 @@ use crate::keys::UnlockKey;
 use crate::{backup, ca_rotation};
 
 /// Maximum bytes of backup data per message.
-const PART: usize = 1 << 20;
+const BACKUP_CHUNK_BYTES: usize = 1 << 20;
 
 fn cluster(store: &Store) -> Result<&Cluster, Status> {
     let cluster = store.cluster().map(|cluster| &**cluster);
@@ -32,11 +32,11 @@ pub(super) fn describe(store: &Store) -> Result<GetClusterResponse, Status> {
     let cert = |root: &Option<RootCa>| root.clone().unwrap_or_default().cert_pem;
     Ok(GetClusterResponse {
         id: state.id.clone(),
-        spec: Some(Settings::of(store).spec()),
+        spec: Some(Settings::from_store(store).spec()),
         created_at: Some(meta.created_at),
         root_pem: cert(&state.root),
         next_root_pem: cert(&state.next_root),
-        waiting_for: ca_rotation::waiting_for(store),
+        waiting_for: ca_rotation::pending_nodes(store),
     })
 }
 
@@ -46,7 +46,7 @@ pub(super) fn backup(
 ) -> Pin<Box<dyn Stream<Item = Result<BackupPart, Status>> + Send>> {
     let bytes = backup::encode(store);
     Box::pin(async_stream::stream! {
-        for part in bytes.chunks(PART) {
+        for part in bytes.chunks(BACKUP_CHUNK_BYTES) {
             yield Ok(BackupPart { data: part.to_vec() });
         }
     })
@@ -77,7 +77,7 @@ impl Api {
         let new_key = UnlockKey::generate();
         let (unlock_key, store) = self
             .change_cluster(|store, state| {
-                let mut settings = Settings::of(store);
+                let mut settings = Settings::from_store(store);
                 let set = |to: &mut _, from: &Option<_>| {
                     if let Some(from) = from {
                         *to = std_duration(from);
@@ -107,7 +107,7 @@ impl Api {
                 }
             })
             .await?;
-        Ok(UpdateClusterResponse { spec: Some(Settings::of(&store).spec()), unlock_key })
+        Ok(UpdateClusterResponse { spec: Some(Settings::from_store(&store).spec()), unlock_key })
     }
 
     pub(super) async fn unlock_key(&self, rotate: bool) -> Result<GetUnlockKeyResponse, Status> {
@@ -121,7 +121,7 @@ impl Api {
                         "autolock is off; turn it on with \"ctl cluster update --autolock=true\"",
                     ));
                 }
-                Ok(UnlockKey::of(state).map(|key| key.to_string()).unwrap_or_default())
+                Ok(UnlockKey::from_state(state).map(|key| key.to_string()).unwrap_or_default())
             })
             .await?;
         Ok(GetUnlockKeyResponse { key })
@@ -133,12 +133,12 @@ impl Api {
     ) -> Result<RotateCaResponse, Status> {
         let now = SystemTime::now();
         let invalid = |error: crate::ca::CaError| Status::invalid_argument(error.to_string());
-        let given = RootCa { cert_pem: request.cert_pem, key_pem: request.key_pem };
-        let given = match (given.cert_pem.is_empty(), given.key_pem.is_empty()) {
+        let custom = RootCa { cert_pem: request.cert_pem, key_pem: request.key_pem };
+        let custom = match (custom.cert_pem.is_empty(), custom.key_pem.is_empty()) {
             (true, true) => None,
             (false, false) => {
-                ClusterCa::check_root(&given, now).map_err(invalid)?;
-                Some(given)
+                ClusterCa::check_root(&custom, now).map_err(invalid)?;
+                Some(custom)
             }
             _ => {
                 return Err(Status::invalid_argument(
@@ -149,22 +149,24 @@ impl Api {
         let (root_pem, _) = self
             .change_cluster(|_, state| {
                 if let Some(next) = &state.next_root {
-                    return match &given {
-                        Some(given) if given != next => Err(Status::failed_precondition(
+                    return match &custom {
+                        Some(custom) if custom != next => Err(Status::failed_precondition(
                             "a root CA rotation is already in progress; wait for it to finish \
                              (see \"ctl cluster ca\")",
                         )),
                         _ => Ok(next.cert_pem.clone()),
                     };
                 }
-                let next = match &given {
-                    Some(given) => given.clone(),
-                    None => ClusterCa::make_root(&state.id, now)
+                let next = match &custom {
+                    Some(custom) => custom.clone(),
+                    None => ClusterCa::generate_root(&state.id, now)
                         .map_err(|error| Status::internal(error.to_string()))?,
                 };
                 let root_pem = next.cert_pem.clone();
                 if state.root.as_ref() == Some(&next) {
-                    return Err(Status::invalid_argument("this certificate is already the cluster's root CA"));
+                    return Err(Status::invalid_argument(
+                        "this certificate is already the cluster's root CA",
+                    ));
                 }
                 state.next_root = Some(next);
                 state.next_root_issues = false;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use shoal_core::image::registry;
 use shoal_core::orchestrator::counts;
-use shoal_core::placement::Rules;
+use shoal_core::placement::PlacementRules;
 use shoal_core::store::Task;
 use shoal_core::{lookup, network};
 use shoal_proto::v1::control_server::Control;
@@ -50,10 +50,10 @@ impl Control for Api {
         request: Request<ListNodesRequest>,
     ) -> Result<Response<ListNodesResponse>, Status> {
         let store = self.store_for(&request).await?;
-        let group = nodes::Group::of(&self.shared.raft);
-        let rules = Rules::of_constraints(&request.into_inner().constraints);
-        let nodes = store.nodes().filter(|node| rules.broken(node).is_none());
-        let nodes = nodes.map(|node| nodes::shown(&store, &group, node));
+        let group = nodes::Group::from_raft(&self.shared.raft);
+        let rules = PlacementRules::from_constraints(&request.into_inner().constraints);
+        let nodes = store.nodes().filter(|node| rules.violation(node).is_none());
+        let nodes = nodes.map(|node| nodes::to_api(&store, &group, node));
         Ok(Response::new(ListNodesResponse { nodes: nodes.collect() }))
     }
 
@@ -64,7 +64,7 @@ impl Control for Api {
         let store = self.store_for(&request).await?;
         let node = lookup::node(&store, &request.into_inner().node).map_err(not_found)?;
         Ok(Response::new(GetNodeResponse {
-            node: Some(nodes::shown(&store, &nodes::Group::of(&self.shared.raft), node)),
+            node: Some(nodes::to_api(&store, &nodes::Group::from_raft(&self.shared.raft), node)),
         }))
     }
 
@@ -72,14 +72,14 @@ impl Control for Api {
         &self,
         request: Request<UpdateNodeRequest>,
     ) -> Result<Response<UpdateNodeResponse>, Status> {
-        self.change_node(request.into_inner()).await
+        self.handle_update_node(request.into_inner()).await
     }
 
     async fn remove_node(
         &self,
         request: Request<RemoveNodeRequest>,
     ) -> Result<Response<RemoveNodeResponse>, Status> {
-        self.take_node_out(request.into_inner()).await
+        self.handle_remove_node(request.into_inner()).await
     }
 
     async fn get_join_token(
@@ -116,7 +116,7 @@ impl Control for Api {
         &self,
         request: Request<RemoveStackRequest>,
     ) -> Result<Response<RemoveStackResponse>, Status> {
-        self.take_stack_away(request.into_inner()).await.map(Response::new)
+        self.handle_remove_stack(request.into_inner()).await.map(Response::new)
     }
 
     async fn list_services(
@@ -154,35 +154,35 @@ impl Control for Api {
         &self,
         request: Request<CreateServiceRequest>,
     ) -> Result<Response<CreateServiceResponse>, Status> {
-        self.make_service(request.into_inner()).await.map(Response::new)
+        self.handle_create_service(request.into_inner()).await.map(Response::new)
     }
 
     async fn update_service(
         &self,
         request: Request<UpdateServiceRequest>,
     ) -> Result<Response<UpdateServiceResponse>, Status> {
-        self.change_service(request.into_inner()).await.map(Response::new)
+        self.handle_update_service(request.into_inner()).await.map(Response::new)
     }
 
     async fn rollback_service(
         &self,
         request: Request<RollbackServiceRequest>,
     ) -> Result<Response<RollbackServiceResponse>, Status> {
-        self.take_service_back(request.into_inner()).await.map(Response::new)
+        self.handle_rollback_service(request.into_inner()).await.map(Response::new)
     }
 
     async fn create_payload(
         &self,
         request: Request<CreatePayloadRequest>,
     ) -> Result<Response<CreatePayloadResponse>, Status> {
-        self.make_payload(request.into_inner()).await.map(Response::new)
+        self.handle_create_payload(request.into_inner()).await.map(Response::new)
     }
 
     async fn update_payload(
         &self,
         request: Request<UpdatePayloadRequest>,
     ) -> Result<Response<UpdatePayloadResponse>, Status> {
-        self.change_payload(request.into_inner()).await.map(Response::new)
+        self.handle_update_payload(request.into_inner()).await.map(Response::new)
     }
 
     async fn list_payloads(
@@ -206,7 +206,7 @@ impl Control for Api {
         &self,
         request: Request<RemovePayloadRequest>,
     ) -> Result<Response<RemovePayloadResponse>, Status> {
-        self.take_payload_away(request.into_inner()).await.map(Response::new)
+        self.handle_remove_payload(request.into_inner()).await.map(Response::new)
     }
 
     async fn scale_service(
@@ -220,7 +220,7 @@ impl Control for Api {
         &self,
         request: Request<RemoveServiceRequest>,
     ) -> Result<Response<RemoveServiceResponse>, Status> {
-        self.take_service_away(request.into_inner()).await.map(Response::new)
+        self.handle_remove_service(request.into_inner()).await.map(Response::new)
     }
 
     async fn list_tasks(
@@ -261,14 +261,14 @@ impl Control for Api {
         &self,
         request: Request<CreateNetworkRequest>,
     ) -> Result<Response<CreateNetworkResponse>, Status> {
-        self.make_network(request.into_inner()).await.map(Response::new)
+        self.handle_create_network(request.into_inner()).await.map(Response::new)
     }
 
     async fn remove_network(
         &self,
         request: Request<RemoveNetworkRequest>,
     ) -> Result<Response<RemoveNetworkResponse>, Status> {
-        self.take_network_away(request.into_inner()).await.map(Response::new)
+        self.handle_remove_network(request.into_inner()).await.map(Response::new)
     }
 
     async fn prune_registry(

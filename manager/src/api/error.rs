@@ -9,42 +9,42 @@ use tonic::Status;
 use super::{networks, payloads};
 
 /// Error metadata key for the offending compose file path, such as `services/web/ports`.
-const PLACE: &str = "shoal-place";
+const SOURCE_PATH_KEY: &str = "shoal-place";
 
 pub(super) fn not_found(error: LookupError) -> Status {
     match &error {
         LookupError::Missing { kind, name } => {
             Status::not_found(error.to_string()).with_object(ErrorReason::NotFound, kind, name)
         }
-        LookupError::Ambiguous { .. } | LookupError::Several { .. } => {
+        LookupError::Ambiguous { .. } | LookupError::AmbiguousName { .. } => {
             Status::invalid_argument(error.to_string())
         }
     }
 }
 
 /// Adds the offending compose file path to a status's metadata.
-pub(super) fn with_place(place: Option<String>, mut status: Status) -> Status {
-    if let Some(place) = place.and_then(|place| place.parse().ok()) {
-        status.metadata_mut().insert(PLACE, place);
+pub(super) fn with_source_path(path: Option<String>, mut status: Status) -> Status {
+    if let Some(path) = path.and_then(|path| path.parse().ok()) {
+        status.metadata_mut().insert(SOURCE_PATH_KEY, path);
     }
     status
 }
 
-pub(super) fn not_deployed(error: DeployError) -> Status {
+pub(super) fn deploy_status(error: DeployError) -> Status {
     let message = error.to_string();
     match error {
         DeployError::Spec(_)
         | DeployError::SameName { .. }
         | DeployError::NotReplicated { .. }
-        | DeployError::Fixed { .. }
+        | DeployError::Immutable { .. }
         | DeployError::OnlyRevision { .. } => Status::invalid_argument(message),
-        DeployError::Taken { name } => {
+        DeployError::AlreadyExists { name } => {
             Status::already_exists(message).with_object(ErrorReason::NameInUse, "service", &name)
         }
         DeployError::Port { .. }
         | DeployError::ContainerName { .. }
-        | DeployError::Foreign { .. }
-        | DeployError::Leaving { .. } => Status::already_exists(message),
+        | DeployError::NotInStack { .. }
+        | DeployError::NamePendingRemoval { .. } => Status::already_exists(message),
         DeployError::ExternalNetwork { .. }
         | DeployError::ExternalVolume { .. }
         | DeployError::ExternalPayload { .. }
@@ -52,10 +52,10 @@ pub(super) fn not_deployed(error: DeployError) -> Status {
         DeployError::Removing { .. }
         | DeployError::ServiceRemoving { .. }
         | DeployError::HiddenFiles { .. }
-        | DeployError::Ranges { .. } => Status::failed_precondition(message),
+        | DeployError::ImmutableAddresses { .. } => Status::failed_precondition(message),
         DeployError::Stale { .. } => Status::aborted(message),
         DeployError::Network(error) => not_found(error),
-        DeployError::Addresses(error) => networks::refused(error),
-        DeployError::Payload(error) => payloads::refused(error),
+        DeployError::Addresses(error) => networks::to_status(error),
+        DeployError::Payload(error) => payloads::to_status(error),
     }
 }

@@ -15,12 +15,12 @@ use tokio::time::Instant;
 use tokio_stream::Stream;
 use tonic::Status;
 
-use crate::logs::{Answer, LogBroker, Place, Progress, Subscription};
+use crate::logs::{LinePosition, LogBroker, LogCursor, LogEvent, Subscription};
 use crate::raft::{Commit, Raft};
 
 /// How long a node may be disconnected before the client is notified. Long enough to hide an agent
 /// restart.
-const PATIENCE: Duration = Duration::from_secs(5);
+const RECONNECT_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// The object whose logs were requested.
 pub(super) enum Selection {
@@ -100,23 +100,23 @@ pub(super) fn stream(
         let (store, mut commits) = raft.commits();
         let mut subscription = broker.subscribe();
         let mut arrivals = broker.arrivals();
-        let mut reading = Reading::new(options);
-        for error in reading.ask(&store, selection.all(&store), &mut subscription) {
+        let mut reader = LogReader::new(options);
+        for error in reader.ask(&store, selection.all(&store), &mut subscription) {
             yield error;
         }
         drop(store);
         if !options.follow {
             subscription.close();
         }
-        reading.options.tail = -1;
+        reader.options.tail = -1;
         loop {
             // Tasks that may need a new log request.
             let mut found = None;
-            let late = reading.late_at();
-            let answer = tokio::select! {
-                answer = subscription.next() => match answer {
+            let late = reader.next_notice_at();
+            let response = tokio::select! {
+                response = subscription.next() => match response {
                     None => return,
-                    answer => answer,
+                    response => response,
                 },
                 () = raft.deposed() => break,
                 commit = commits.recv(), if options.follow => {
@@ -143,33 +143,33 @@ pub(super) fn stream(
                     None
                 }
             };
-            match answer {
+            match response {
                 // Errors from nodes are forwarded without advancing the log position.
-                Some(Answer::Line(_, entry)) if !entry.error.is_empty() => yield entry,
-                Some(Answer::Line(question, entry)) => {
-                    let place = reading.take(&question, &entry);
-                    if place == Place::AfterGap {
+                Some(LogEvent::Line(_, entry)) if !entry.error.is_empty() => yield entry,
+                Some(LogEvent::Line(question, entry)) => {
+                    let position = reader.take(&question, &entry);
+                    if position == LinePosition::AfterGap {
                         let task = format!("{}.{}", entry.service_name, entry.slot);
                         let error = format!("{task}: lines may be missing here: the log was full while its node \
                              was unreachable");
                         yield LogEntry { node_id: entry.node_id.clone(), error, ..LogEntry::default() };
                     }
-                    if place != Place::Read {
+                    if position != LinePosition::Duplicate {
                         yield entry;
                     }
                 }
-                Some(Answer::Lost(question, node)) if options.follow => {
-                    reading.lose(&question, node);
+                Some(LogEvent::Lost(question, node)) if options.follow => {
+                    reader.lose(&question, node);
                     // The node may already have reconnected.
                     found = Some(selection.newest(&raft));
                 }
-                Some(Answer::Lost(_, node)) => {
-                    yield about(node, "the node disconnected; some of its logs are missing".to_owned());
+                Some(LogEvent::Lost(_, node)) => {
+                    yield error_entry(node, "the node disconnected; some of its logs are missing".to_owned());
                 }
                 None => {}
             }
             let Some((store, tasks)) = found else { continue };
-            for error in reading.ask(&store, tasks, &mut subscription) {
+            for error in reader.ask(&store, tasks, &mut subscription) {
                 yield error;
             }
         }
@@ -178,37 +178,39 @@ pub(super) fn stream(
 }
 
 /// A client's read position in each task's log.
-struct Reading {
+struct LogReader {
     /// Options for tasks that have not been requested yet.
     options: LogOptions,
-    tasks: BTreeMap<TaskId, Progress>,
+    tasks: BTreeMap<TaskId, LogCursor>,
     /// Unreachable nodes, with the time to notify the client. `None` once it has been notified.
-    away: BTreeMap<NodeId, Option<Instant>>,
+    unreachable: BTreeMap<NodeId, Option<Instant>>,
 }
 
-impl Reading {
+impl LogReader {
     fn new(options: LogOptions) -> Self {
-        Self { options, tasks: BTreeMap::new(), away: BTreeMap::new() }
+        Self { options, tasks: BTreeMap::new(), unreachable: BTreeMap::new() }
     }
 
-    fn take(&mut self, question: &str, entry: &LogEntry) -> Place {
+    fn take(&mut self, request_id: &str, entry: &LogEntry) -> LinePosition {
         let task = entry.task_id.parse::<TaskId>().ok().and_then(|id| self.tasks.get_mut(&id));
-        task.map_or(Place::Read, |task| task.take(question, entry.time))
+        task.map_or(LinePosition::Duplicate, |task| task.advance(request_id, entry.time))
     }
 
-    fn lose(&mut self, question: &str, node: NodeId) {
-        self.tasks.values_mut().for_each(|task| task.lose(question));
-        self.away.entry(node).or_insert_with(|| Some(Instant::now() + PATIENCE));
+    fn mark_disconnected(&mut self, request_id: &str, node: NodeId) {
+        self.tasks.values_mut().for_each(|task| task.mark_lost(request_id));
+        self.unreachable
+            .entry(node)
+            .or_insert_with(|| Some(Instant::now() + RECONNECT_GRACE_PERIOD));
     }
 
     /// Returns when the next unreachable-node notice is due.
-    fn late_at(&self) -> Option<Instant> {
-        self.away.values().flatten().min().copied()
+    fn next_notice_at(&self) -> Option<Instant> {
+        self.unreachable.values().flatten().min().copied()
     }
 
     /// Requests the unread logs of started tasks from their nodes. Returns any due notices about
     /// unreachable nodes.
-    fn ask(
+    fn request_logs(
         &mut self,
         store: &Store,
         tasks: Vec<Arc<Task>>,
@@ -218,45 +220,45 @@ impl Reading {
         for task in tasks.iter().filter(|task| task.state() >= TaskState::Starting) {
             let Some(node) = task.node else { continue };
             let options = self.options;
-            let progress = self.tasks.entry(task.id).or_insert_with(|| Progress::new(options));
-            let Some(missing) = progress.missing() else { continue };
-            let questions = by_node.entry(node).or_default();
-            match questions.iter_mut().find(|(options, _)| *options == missing) {
+            let progress = self.tasks.entry(task.id).or_insert_with(|| LogCursor::new(options));
+            let Some(missing) = progress.next_request() else { continue };
+            let requests = by_node.entry(node).or_default();
+            match requests.iter_mut().find(|(options, _)| *options == missing) {
                 Some((_, tasks)) => drop(tasks.insert(task.id)),
-                None => questions.push((missing, BTreeSet::from([task.id]))),
+                None => requests.push((missing, BTreeSet::from([task.id]))),
             }
         }
-        for (node, questions) in by_node {
-            match questions.into_iter().all(|one| self.ask_one(node, one, subscription)) {
-                true => drop(self.away.remove(&node)),
-                false => drop(self.away.entry(node).or_insert_with(|| Some(Instant::now()))),
+        for (node, requests) in by_node {
+            match requests.into_iter().all(|one| self.send_request(node, one, subscription)) {
+                true => drop(self.unreachable.remove(&node)),
+                false => drop(self.unreachable.entry(node).or_insert_with(|| Some(Instant::now()))),
             }
         }
-        self.tell(store)
+        self.due_notices(store)
     }
 
     /// Sends one log request. Returns `false` if the node is not connected.
-    fn ask_one(
+    fn send_request(
         &mut self,
         node: NodeId,
         (options, tasks): (LogOptions, BTreeSet<TaskId>),
         subscription: &mut Subscription<'_>,
     ) -> bool {
         let ids = tasks.iter().map(ToString::to_string).collect();
-        let Some(question) = subscription.ask(node, &ids, options) else { return false };
+        let Some(request_id) = subscription.request(node, &ids, options) else { return false };
         let now = timestamp(SystemTime::now());
         for task in tasks {
             if let Some(progress) = self.tasks.get_mut(&task) {
-                progress.asked(question.clone(), now);
+                progress.mark_requested(request_id.clone(), now);
             }
         }
         true
     }
 
     /// Returns a one-time notice for each node that has been unreachable for too long.
-    fn tell(&mut self, store: &Store) -> Vec<LogEntry> {
+    fn due_notices(&mut self, store: &Store) -> Vec<LogEntry> {
         let now = Instant::now();
-        let late = self.away.iter_mut().filter(|(_, at)| at.is_some_and(|at| at <= now));
+        let late = self.unreachable.iter_mut().filter(|(_, at)| at.is_some_and(|at| at <= now));
         let late = late.map(|(node, at)| {
             *at = None;
             let name = store.node(*node).map_or_else(|| node.to_string(), |n| n.spec.name.clone());
@@ -264,13 +266,13 @@ impl Reading {
                 true => "will follow when it reconnects",
                 false => "are missing",
             };
-            about(*node, format!("node {name} is unreachable; its logs {rest}"))
+            error_entry(*node, format!("node {name} is unreachable; its logs {rest}"))
         });
         late.collect()
     }
 }
 
 /// Builds an error entry about `node`.
-fn about(node: NodeId, error: String) -> LogEntry {
+fn error_entry(node: NodeId, error: String) -> LogEntry {
     LogEntry { node_id: node.to_string(), error, ..LogEntry::default() }
 }

@@ -7,7 +7,7 @@ use shoal_core::network::{self, NetworkError};
 use shoal_core::store::Store;
 use shoal_proto::StatusExt;
 use shoal_proto::v1::{
-    CreateNetworkRequest, CreateNetworkResponse, ErrorReason, GetNetworkResponse, HeldAddress,
+    AllocatedAddress, CreateNetworkRequest, CreateNetworkResponse, ErrorReason, GetNetworkResponse,
     RemoveNetworkRequest, RemoveNetworkResponse,
 };
 use tonic::Status;
@@ -15,25 +15,25 @@ use tonic::Status;
 use super::Api;
 use super::error::not_found;
 
-pub(super) fn refused(error: NetworkError) -> Status {
+pub(super) fn to_status(error: NetworkError) -> Status {
     let message = error.to_string();
     match error {
         NetworkError::Name { .. } | NetworkError::Field { .. } | NetworkError::Addresses { .. } => {
             Status::invalid_argument(message)
         }
-        NetworkError::Taken { name } => {
+        NetworkError::AlreadyExists { name } => {
             Status::already_exists(message).with_object(ErrorReason::NameInUse, "network", &name)
         }
         NetworkError::InUse { name, .. } => {
             Status::failed_precondition(message).with_object(ErrorReason::InUse, "network", &name)
         }
-        NetworkError::OfStack { .. } => Status::failed_precondition(message),
+        NetworkError::OwnedByStack { .. } => Status::failed_precondition(message),
     }
 }
 
 /// An allocated address and its holder, ordered by address.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Held {
+struct Allocation {
     address: IpAddr,
     holder: String,
     id: String,
@@ -44,7 +44,7 @@ pub(super) fn get(store: &Store, name: &str) -> Result<GetNetworkResponse, Statu
     let network = lookup::network(store, name).map_err(not_found)?;
     let vips = store.services().flat_map(|service| {
         let own = service.vips.iter().filter(|vip| vip.network == network.id);
-        own.map(|vip| Held {
+        own.map(|vip| Allocation {
             address: vip.address,
             holder: format!("service {}", service.spec.name),
             id: service.id.to_string(),
@@ -56,32 +56,32 @@ pub(super) fn get(store: &Store, name: &str) -> Result<GetNetworkResponse, Statu
         own.map(|held| {
             let name = format!("{}.{}", task.service_name, task.slot);
             let (address, id) = (held.address.addr(), task.id.to_string());
-            Held { address, holder: format!("task {name}"), id, name }
+            Allocation { address, holder: format!("task {name}"), id, name }
         })
     });
     let containers = store.containers().flat_map(|container| {
         let own = container.networks.iter().filter(|held| held.network == network.id);
-        own.map(|held| Held {
+        own.map(|held| Allocation {
             address: held.address.addr(),
-            holder: network::holder_of(store, container),
+            holder: network::describe_container(store, container),
             id: container.id.to_string(),
             name: container.name(),
         })
     });
     let mut held: Vec<_> = vips.chain(tasks).chain(containers).collect();
     held.sort();
-    let held = held.into_iter().map(|Held { address, holder, id, name }| HeldAddress {
+    let held = held.into_iter().map(|Allocation { address, holder, id, name }| AllocatedAddress {
         address: address.to_string(),
         holder,
-        address6: network.second(address).map(|second| second.to_string()).unwrap_or_default(),
+        address6: network.ipv6_for(address).map(|second| second.to_string()).unwrap_or_default(),
         id,
         name,
     });
-    Ok(GetNetworkResponse { network: Some((&**network).into()), held: held.collect() })
+    Ok(GetNetworkResponse { network: Some((&**network).into()), allocated: held.collect() })
 }
 
 impl Api {
-    pub(super) async fn make_network(
+    pub(super) async fn handle_create_network(
         &self,
         request: CreateNetworkRequest,
     ) -> Result<CreateNetworkResponse, Status> {
@@ -89,21 +89,21 @@ impl Api {
             request.spec.ok_or_else(|| Status::invalid_argument("the request has no spec"))?;
         let (id, store) = self
             .change(|store, context, changes| {
-                network::create(store, spec.clone(), context, changes).map_err(refused)
+                network::create(store, spec.clone(), context, changes).map_err(to_status)
             })
             .await?;
         let network = store.network(id).map(|network| (&**network).into());
         Ok(CreateNetworkResponse { network })
     }
 
-    pub(super) async fn take_network_away(
+    pub(super) async fn handle_remove_network(
         &self,
         request: RemoveNetworkRequest,
     ) -> Result<RemoveNetworkResponse, Status> {
         let (name, _) = self
             .change(|store, _, changes| {
                 let network = lookup::network(store, &request.network).map_err(not_found)?;
-                network::remove(store, network, changes).map_err(refused)?;
+                network::remove(store, network, changes).map_err(to_status)?;
                 Ok(network.spec.name.clone())
             })
             .await?;

@@ -31,29 +31,29 @@ pub(super) struct Group {
 }
 
 impl Group {
-    pub(super) fn of(raft: &Raft) -> Self {
+    pub(super) fn from_raft(raft: &Raft) -> Self {
         Self { leader: raft.status().leader, voters: raft.members().voters }
     }
 }
 
 /// Converts a node to its API form, adding its manager status and capacity.
-pub(super) fn shown(store: &Store, group: &Group, node: &Node) -> shoal_proto::v1::Node {
-    let mut shown = shoal_proto::v1::Node::from(node);
-    shown.leader = node.raft_id.is_some_and(|id| id.get() == group.leader);
-    let has_say = node.raft_id.is_some_and(|id| group.voters.contains(&id.get()));
+pub(super) fn to_api(store: &Store, group: &Group, node: &Node) -> shoal_proto::v1::Node {
+    let mut view = shoal_proto::v1::Node::from(node);
+    view.leader = node.raft_id.is_some_and(|id| id.get() == group.leader);
+    let is_voter = node.raft_id.is_some_and(|id| group.voters.contains(&id.get()));
     let state = match node.spec.role() {
         NodeRole::Worker => ManagerState::None,
-        NodeRole::Manager if shown.leader => ManagerState::Leader,
-        NodeRole::Manager if !has_say => ManagerState::Joining,
+        NodeRole::Manager if view.leader => ManagerState::Leader,
+        NodeRole::Manager if !is_voter => ManagerState::Joining,
         NodeRole::Manager if node.status.state() == NodeState::Ready => ManagerState::Reachable,
         NodeRole::Manager => ManagerState::Unreachable,
     };
-    shown.set_manager(state);
-    let room = scheduler::room(store, node);
-    shown.reserved = Some(room.reserved);
-    shown.free = Some(room.free);
-    shown.free_generic_resources = room.free_generic;
-    shown
+    view.set_manager(state);
+    let capacity = scheduler::node_capacity(store, node);
+    view.reserved = Some(capacity.reserved);
+    view.free = Some(capacity.free);
+    view.free_generic_resources = capacity.free_generic;
+    view
 }
 
 /// Returns the addresses of the ready managers.
@@ -63,7 +63,7 @@ pub(super) fn manager_addresses(store: &Store) -> Vec<String> {
     ready.map(|node| node.status.address.clone()).filter(|address| !address.is_empty()).collect()
 }
 
-fn refused(error: NodeError) -> Status {
+fn to_status(error: NodeError) -> Status {
     let message = error.to_string();
     match error {
         NodeError::Label { .. } => Status::invalid_argument(message),
@@ -77,7 +77,7 @@ fn refused(error: NodeError) -> Status {
     }
 }
 
-fn known<T: TryFrom<i32>>(what: &str, number: Option<i32>) -> Result<Option<T>, Status> {
+fn parse_enum<T: TryFrom<i32>>(what: &str, number: Option<i32>) -> Result<Option<T>, Status> {
     let read = |number| {
         T::try_from(number)
             .map_err(|_| Status::invalid_argument(format!("unknown {what} {number}")))
@@ -86,29 +86,29 @@ fn known<T: TryFrom<i32>>(what: &str, number: Option<i32>) -> Result<Option<T>, 
 }
 
 impl Api {
-    pub(super) async fn change_node(
+    pub(super) async fn handle_update_node(
         &self,
         request: UpdateNodeRequest,
     ) -> Result<Response<UpdateNodeResponse>, Status> {
         let update = NodeUpdate {
-            availability: known::<NodeAvailability>("availability", request.availability)?,
-            role: known::<NodeRole>("role", request.role)?,
+            availability: parse_enum::<NodeAvailability>("availability", request.availability)?,
+            role: parse_enum::<NodeRole>("role", request.role)?,
             add_labels: request.add_labels,
             remove_labels: request.remove_labels,
         };
         let (id, store) = self
             .change(|store, context, changes| {
                 let node = lookup::node(store, &request.node).map_err(not_found)?;
-                node::update(store, node, &update, context, changes).map_err(refused)?;
+                node::update(store, node, &update, context, changes).map_err(to_status)?;
                 Ok(node.id)
             })
             .await?;
-        let group = Group::of(&self.shared.raft);
-        let node = store.node(id).map(|node| shown(&store, &group, node));
+        let group = Group::from_raft(&self.shared.raft);
+        let node = store.node(id).map(|node| to_api(&store, &group, node));
         Ok(Response::new(UpdateNodeResponse { node }))
     }
 
-    pub(super) async fn take_node_out(
+    pub(super) async fn handle_remove_node(
         &self,
         request: RemoveNodeRequest,
     ) -> Result<Response<RemoveNodeResponse>, Status> {
@@ -116,7 +116,7 @@ impl Api {
         let (id, _) = self
             .change(|store, context, changes| {
                 let node = lookup::node(store, &name).map_err(not_found)?;
-                node::remove(store, node, force, context, changes).map_err(refused)?;
+                node::remove(store, node, force, context, changes).map_err(to_status)?;
                 Ok(node.id)
             })
             .await?;

@@ -14,7 +14,7 @@ use tonic::Status;
 
 use super::Api;
 
-pub(super) fn refused(error: PayloadError) -> Status {
+pub(super) fn to_status(error: PayloadError) -> Status {
     let message = error.to_string();
     match error {
         PayloadError::Name { .. }
@@ -23,7 +23,7 @@ pub(super) fn refused(error: PayloadError) -> Status {
         | PayloadError::Template { .. }
         | PayloadError::Login { .. }
         | PayloadError::Label { .. } => Status::invalid_argument(message),
-        PayloadError::Taken { kind, name } => Status::already_exists(message).with_object(
+        PayloadError::AlreadyExists { kind, name } => Status::already_exists(message).with_object(
             ErrorReason::NameInUse,
             &kind.to_string(),
             &name,
@@ -74,7 +74,7 @@ pub(super) fn get(
     store: &Store,
     request: &GetPayloadRequest,
 ) -> Result<GetPayloadResponse, Status> {
-    let newest = payload::find(store, request.kind(), &request.payload).map_err(refused)?;
+    let newest = payload::find(store, request.kind(), &request.payload).map_err(to_status)?;
     let shown = match newest.kind() {
         PayloadKind::Config => (&**newest).into(),
         _ => without_data(newest),
@@ -83,13 +83,13 @@ pub(super) fn get(
 }
 
 /// Returns the names of a stack's secrets and configs.
-pub(super) fn of_stack(store: &Store, stack: StackId) -> (Vec<String>, Vec<String>) {
+pub(super) fn stack_payload_names(store: &Store, stack: StackId) -> (Vec<String>, Vec<String>) {
     let of = |kind| names(store, kind, Some(stack)).into_iter().map(str::to_owned).collect();
     (of(PayloadKind::Secret), of(PayloadKind::Config))
 }
 
 impl Api {
-    pub(super) async fn make_payload(
+    pub(super) async fn handle_create_payload(
         &self,
         request: CreatePayloadRequest,
     ) -> Result<CreatePayloadResponse, Status> {
@@ -97,14 +97,14 @@ impl Api {
         let spec = spec.ok_or_else(|| Status::invalid_argument("the request has no spec"))?;
         let (id, store) = self
             .change(|store, context, changes| {
-                payload::create(store, spec.clone(), &data, context, changes).map_err(refused)
+                payload::create(store, spec.clone(), &data, context, changes).map_err(to_status)
             })
             .await?;
         let payload = store.payload(id).map(|payload| without_data(payload));
         Ok(CreatePayloadResponse { payload })
     }
 
-    pub(super) async fn change_payload(
+    pub(super) async fn handle_update_payload(
         &self,
         request: UpdatePayloadRequest,
     ) -> Result<UpdatePayloadResponse, Status> {
@@ -116,20 +116,20 @@ impl Api {
         };
         let ((id, services), store) = self
             .change(|store, context, changes| {
-                payload::update(store, kind, &name, &update, context, changes).map_err(refused)
+                payload::update(store, kind, &name, &update, context, changes).map_err(to_status)
             })
             .await?;
         let payload = store.payload(id).map(|payload| without_data(payload));
         Ok(UpdatePayloadResponse { payload, services })
     }
 
-    pub(super) async fn take_payload_away(
+    pub(super) async fn handle_remove_payload(
         &self,
         request: RemovePayloadRequest,
     ) -> Result<RemovePayloadResponse, Status> {
         let (name, _) = self
             .change(|store, _, changes| {
-                payload::remove(store, request.kind(), &request.payload, changes).map_err(refused)
+                payload::remove(store, request.kind(), &request.payload, changes).map_err(to_status)
             })
             .await?;
         Ok(RemovePayloadResponse { name })

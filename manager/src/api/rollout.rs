@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::time::{Duration, SystemTime};
 
-use shoal_core::orchestrator::rollout::{self, Awaited, Outlook};
+use shoal_core::orchestrator::rollout::{self, RolloutOutcome, RolloutTarget};
 use shoal_core::store::{Object, Store};
 use shoal_proto::ServiceId;
 use shoal_proto::api::time::{std_duration, system_time};
@@ -20,17 +20,18 @@ use crate::linearizable_read;
 use crate::raft::{Commit, Raft};
 
 /// Debounce interval for store changes.
-const PACE: Duration = Duration::from_millis(50);
+const DEBOUNCE_INTERVAL: Duration = Duration::from_millis(50);
 /// Fallback polling interval, because a manager without a leader receives no commits.
-const LOOK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum monitor period.
-const LONGEST: Duration = Duration::from_secs(86_400);
+const MAX_MONITOR: Duration = Duration::from_secs(86_400);
 
-fn awaited(service: AwaitedService) -> Result<Awaited, Status> {
-    let id: ServiceId = service.id.parse().map_err(|error| {
-        Status::invalid_argument(format!("service {}: {error}", service.name))
-    })?;
-    Ok(Awaited {
+fn awaited(service: AwaitedService) -> Result<RolloutTarget, Status> {
+    let id: ServiceId = service
+        .id
+        .parse()
+        .map_err(|error| Status::invalid_argument(format!("service {}: {error}", service.name)))?;
+    Ok(RolloutTarget {
         service: id,
         name: service.name,
         spec_version: service.spec_version,
@@ -41,30 +42,30 @@ fn awaited(service: AwaitedService) -> Result<Awaited, Status> {
 }
 
 /// Evaluates the combined rollout status of all services.
-fn judge(store: &Store, awaited: &[Awaited]) -> RolloutStatus {
+fn evaluate(store: &Store, awaited: &[RolloutTarget]) -> RolloutStatus {
     let now = SystemTime::now();
     let mut status = RolloutStatus::default();
-    let (mut hopeless, mut missing, mut all_there) = (Vec::new(), Vec::new(), true);
+    let (mut failures, mut missing, mut all_converged) = (Vec::new(), Vec::new(), true);
     for service in awaited {
-        let (outlook, progress) = rollout::judge(store, service, now);
+        let (outcome, progress) = rollout::evaluate(store, service, now);
         status.services.extend(progress.map(|progress| ServiceProgress {
             name: service.name.clone(),
             up: progress.up as u64,
-            wanted: progress.wanted as u64,
+            desired: progress.desired as u64,
             state: progress.state.into(),
-            doing: progress.doing,
+            activity: progress.activity,
         }));
-        all_there &= outlook == Outlook::There;
-        match outlook {
-            Outlook::There => {}
-            Outlook::OnTheWay(reasons) => missing.extend(reasons),
-            Outlook::Hopeless(reasons) => hopeless.extend(reasons),
+        all_converged &= outcome == RolloutOutcome::Converged;
+        match outcome {
+            RolloutOutcome::Converged => {}
+            RolloutOutcome::InProgress(reasons) => missing.extend(reasons),
+            RolloutOutcome::Failed(reasons) => failures.extend(reasons),
         }
     }
-    let (state, reasons) = match (hopeless.is_empty(), all_there) {
-        (false, _) => (RolloutState::Failed, hopeless),
+    let (state, reasons) = match (failures.is_empty(), all_converged) {
+        (false, _) => (RolloutState::Failed, failures),
         (true, true) => (RolloutState::Done, Vec::new()),
-        (true, false) => (RolloutState::UnderWay, missing),
+        (true, false) => (RolloutState::InProgress, missing),
     };
     status.set_state(state);
     status.reasons = reasons;
@@ -73,17 +74,17 @@ fn judge(store: &Store, awaited: &[Awaited]) -> RolloutStatus {
 
 /// Returns how long all current tasks have been running. Returns the maximum if nothing is running,
 /// since nothing can then exit.
-fn there_for(store: &Store, awaited: &[Awaited]) -> Duration {
+fn running_for(store: &Store, awaited: &[RolloutTarget]) -> Duration {
     let since = awaited.iter().filter_map(|service| rollout::up_since(store, service)).max();
-    since.map_or(LONGEST, |since| since.elapsed().unwrap_or_default())
+    since.map_or(MAX_MONITOR, |since| since.elapsed().unwrap_or_default())
 }
 
 type Statuses = Pin<Box<dyn Stream<Item = Result<RolloutStatus, Status>> + Send>>;
 
 /// Streams each change in rollout status, ending with the final outcome.
 pub(super) fn stream(raft: Raft, request: WatchRolloutRequest) -> Result<Statuses, Status> {
-    let monitor = request.monitor.as_ref().map(std_duration).unwrap_or_default().min(LONGEST);
-    let awaited: Vec<Awaited> =
+    let monitor = request.monitor.as_ref().map(std_duration).unwrap_or_default().min(MAX_MONITOR);
+    let awaited: Vec<RolloutTarget> =
         request.services.into_iter().map(awaited).collect::<Result<_, _>>()?;
     let ids: BTreeSet<ServiceId> = awaited.iter().map(|service| service.service).collect();
     let concerns = move |commit: &Commit| {
@@ -96,33 +97,33 @@ pub(super) fn stream(raft: Raft, request: WatchRolloutRequest) -> Result<Statuse
         })
     };
     Ok(Box::pin(async_stream::try_stream! {
-        let mut told = None;
+        let mut last_sent = None;
         let mut done_since: Option<Instant> = None;
         loop {
             let (store, mut commits) = raft.commits();
-            let mut status = judge(&store, &awaited);
-            let there_for = there_for(&store, &awaited);
+            let mut status = evaluate(&store, &awaited);
+            let uptime = uptime(&store, &awaited);
             drop(store);
             if status.state() == RolloutState::Done {
                 // Time that the tasks have already been running counts toward the monitor period.
                 let begun = || {
                     let now = Instant::now();
-                    now.checked_sub(there_for.min(monitor)).unwrap_or(now)
+                    now.checked_sub(uptime.min(monitor)).unwrap_or(now)
                 };
                 let since = *done_since.get_or_insert_with(begun);
                 if since.elapsed() < monitor {
-                    status.set_state(RolloutState::UnderWay);
+                    status.set_state(RolloutState::InProgress);
                 }
             } else {
                 done_since = None;
             }
-            let is_over = status.state() != RolloutState::UnderWay;
+            let is_over = status.state() != RolloutState::InProgress;
             // Without a leader, the local state may be stale.
             if !is_over && raft.status().leader == 0 {
                 status.reasons = vec![linearizable_read::no_leader(&raft).message().to_owned()];
             }
-            if told.as_ref() != Some(&status) {
-                told = Some(status.clone());
+            if last_sent.as_ref() != Some(&status) {
+                last_sent = Some(status.clone());
                 yield status;
             }
             if is_over {
@@ -140,8 +141,8 @@ pub(super) fn stream(raft: Raft, request: WatchRolloutRequest) -> Result<Statuse
                 }
             };
             let pause = tokio::select! {
-                goes_on = changed => goes_on.then_some(PACE),
-                () = tokio::time::sleep(LOOK) => Some(Duration::ZERO),
+                goes_on = changed => goes_on.then_some(DEBOUNCE_INTERVAL),
+                () = tokio::time::sleep(POLL_INTERVAL) => Some(Duration::ZERO),
                 () = tokio::time::sleep_until(stable.unwrap_or_else(Instant::now)), if stable.is_some() => {
                     Some(Duration::ZERO)
                 }

@@ -11,24 +11,30 @@ use shoal_proto::v1::{
 use tonic::Status;
 
 use super::Api;
-use super::error::{not_deployed, not_found};
+use super::error::{deploy_status, not_found};
 
 fn spec<T>(spec: Option<T>) -> Result<T, Status> {
     spec.ok_or_else(|| Status::invalid_argument("the request has no spec"))
 }
 
 impl Api {
-    pub(super) async fn make_service(
+    pub(super) async fn handle_create_service(
         &self,
         request: CreateServiceRequest,
     ) -> Result<CreateServiceResponse, Status> {
-        let CreateServiceRequest { spec: wanted, login } = request;
-        let spec = spec(wanted)?;
+        let CreateServiceRequest { spec: requested, registry_auth } = request;
+        let spec = spec(requested)?;
         let (id, store): (ServiceId, _) = self
             .change(|store, context, changes| {
-                let made = deploy::create_service(store, spec.clone(), context, changes);
-                let id = made.map_err(not_deployed)?;
-                registry_auth::give(store, &spec.name, login.as_ref(), context, changes);
+                let created = deploy::create_service(store, spec.clone(), context, changes);
+                let id = created.map_err(deploy_status)?;
+                registry_auth::set_for_service(
+                    store,
+                    &spec.name,
+                    registry_auth.as_ref(),
+                    context,
+                    changes,
+                );
                 Ok(id)
             })
             .await?;
@@ -36,19 +42,26 @@ impl Api {
         Ok(CreateServiceResponse { service })
     }
 
-    pub(super) async fn change_service(
+    pub(super) async fn handle_update_service(
         &self,
         request: UpdateServiceRequest,
     ) -> Result<UpdateServiceResponse, Status> {
-        let UpdateServiceRequest { service: name, version, spec: wanted, login } = request;
-        let wanted = spec(wanted)?;
+        let UpdateServiceRequest { service: name, version, spec: requested, registry_auth } =
+            request;
+        let requested = spec(requested)?;
         let (id, store) = self
             .change(|store, context, changes| {
                 let service = lookup::service(store, &name).map_err(not_found)?;
-                let spec = wanted.clone();
+                let spec = requested.clone();
                 deploy::update_service(store, service, version, spec, context, changes)
-                    .map_err(not_deployed)?;
-                registry_auth::give(store, &service.spec.name, login.as_ref(), context, changes);
+                    .map_err(deploy_status)?;
+                registry_auth::set_for_service(
+                    store,
+                    &service.spec.name,
+                    registry_auth.as_ref(),
+                    context,
+                    changes,
+                );
                 Ok(service.id)
             })
             .await?;
@@ -56,7 +69,7 @@ impl Api {
         Ok(UpdateServiceResponse { service })
     }
 
-    pub(super) async fn take_service_back(
+    pub(super) async fn handle_rollback_service(
         &self,
         request: RollbackServiceRequest,
     ) -> Result<RollbackServiceResponse, Status> {
@@ -66,7 +79,7 @@ impl Api {
                 let service = lookup::service(store, &name).map_err(not_found)?;
                 let revision =
                     deploy::roll_back_service(store, service, revision, context, changes)
-                        .map_err(not_deployed)?;
+                        .map_err(deploy_status)?;
                 Ok((service.id, revision, changes.is_empty()))
             })
             .await?;
@@ -82,7 +95,8 @@ impl Api {
         let (id, store) = self
             .change(|store, context, changes| {
                 let service = lookup::service(store, &name).map_err(not_found)?;
-                deploy::scale_service(service, replicas, context, changes).map_err(not_deployed)?;
+                deploy::scale_service(service, replicas, context, changes)
+                    .map_err(deploy_status)?;
                 Ok(service.id)
             })
             .await?;
@@ -90,7 +104,7 @@ impl Api {
         Ok(ScaleServiceResponse { service })
     }
 
-    pub(super) async fn take_service_away(
+    pub(super) async fn handle_remove_service(
         &self,
         request: RemoveServiceRequest,
     ) -> Result<RemoveServiceResponse, Status> {

@@ -11,32 +11,33 @@ use shoal_proto::v1::{
 };
 use tonic::Status;
 
-use super::error::{not_deployed, not_found, with_place};
+use super::error::{deploy_status, not_found, with_source_path};
 use super::{Api, payloads};
 
 /// How long a deploy waits for nodes to report missing external volumes.
-const NEWS: Duration = Duration::from_secs(2);
+const VOLUME_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Api {
     pub(super) async fn deploy(
         &self,
         request: DeployStackRequest,
     ) -> Result<DeployStackResponse, Status> {
-        let DeployStackRequest { spec, prune, logins } = request;
+        let DeployStackRequest { spec, prune, registry_auths } = request;
         let spec = spec.unwrap_or_default();
         let name = spec.name.clone();
         // A newly created volume takes a moment to be reported.
-        let are_there = |store: &Store| deploy::missing_volume(store, &spec).is_none();
-        let heard = self.shared.raft.store_until(are_there);
-        let _ = tokio::time::timeout(NEWS, heard).await;
+        let volumes_exist = |store: &Store| deploy::missing_volume(store, &spec).is_none();
+        let reported = self.shared.raft.store_until(volumes_exist);
+        let _ = tokio::time::timeout(VOLUME_REPORT_TIMEOUT, reported).await;
         let (deployed, store) = self
             .change(|store, context, changes| {
-                let deployed =
-                    deploy::deploy_stack(store, spec.clone(), prune, context, changes)
-                        .map_err(|error| with_place(error.place(&spec), not_deployed(error)))?;
+                let deployed = deploy::deploy_stack(store, spec.clone(), prune, context, changes)
+                    .map_err(|error| {
+                    with_source_path(error.source_path(&spec), deploy_status(error))
+                })?;
                 for service in spec.services.iter().filter_map(|service| service.spec.as_ref()) {
-                    let login = logins.get(&service.name);
-                    registry_auth::give(store, &service.name, login, context, changes);
+                    let login = registry_auths.get(&service.name);
+                    registry_auth::set_for_service(store, &service.name, login, context, changes);
                 }
                 Ok(deployed)
             })
@@ -50,7 +51,7 @@ impl Api {
             updated: deployed.updated,
             removed: deployed.removed,
             warnings: Vec::new(),
-            left: deployed.left,
+            orphaned_services: deployed.orphaned,
             renamed: deployed
                 .renamed
                 .into_iter()
@@ -59,7 +60,7 @@ impl Api {
         })
     }
 
-    pub(super) async fn take_stack_away(
+    pub(super) async fn handle_remove_stack(
         &self,
         request: RemoveStackRequest,
     ) -> Result<RemoveStackResponse, Status> {
@@ -69,7 +70,7 @@ impl Api {
             deploy::remove_stack(stack, context, changes);
             let services = store.stack_services(stack.id);
             let networks = store.stack_networks(stack.id);
-            let (secrets, configs) = payloads::of_stack(store, stack.id);
+            let (secrets, configs) = payloads::stack_payload_names(store, stack.id);
             Ok(RemoveStackResponse {
                 secrets,
                 configs,

@@ -9,34 +9,34 @@ use shoal_proto::{NodeId, ServiceId, StackId};
 /// Converts a service, adding its revisions and IPv6 VIPs.
 pub(super) fn service(store: &Store, service: &Service) -> v1::Service {
     let revisions = store.revisions(service.id).map(|revision| (&**revision).into()).collect();
-    v1::Service { revisions, ..with_second_vips(store, service.into()) }
+    v1::Service { revisions, ..with_ipv6_vips(store, service.into()) }
 }
 
 /// Converts a task, adding its IPv6 addresses.
 pub(super) fn task(store: &Store, task: &Task) -> v1::Task {
     let networks = task.networks.iter().map(|held| {
         let network = store.network(held.network);
-        let second = network.and_then(|network| {
-            let second = network.second(held.address.addr())?;
-            Some(format!("{second}/{}", network.subnet6?.prefix_len()))
+        let ipv6 = network.and_then(|network| {
+            let ipv6 = network.ipv6_for(held.address.addr())?;
+            Some(format!("{ipv6}/{}", network.subnet6?.prefix_len()))
         });
-        v1::NetworkAttachment { address6: second.unwrap_or_default(), ..held.into() }
+        v1::NetworkAttachment { address6: ipv6.unwrap_or_default(), ..held.into() }
     });
     v1::Task { networks: networks.collect(), ..task.into() }
 }
 
-fn with_second_vips(store: &Store, mut service: v1::Service) -> v1::Service {
+fn with_ipv6_vips(store: &Store, mut service: v1::Service) -> v1::Service {
     for vip in &mut service.vips {
         let network = vip.network_id.parse().ok().and_then(|id| store.network(id));
         let address = vip.address.parse().ok();
-        let second = network.zip(address).and_then(|(network, address)| network.second(address));
-        vip.address6 = second.map(|second| second.to_string()).unwrap_or_default();
+        let ipv6 = network.zip(address).and_then(|(network, address)| network.ipv6_for(address));
+        vip.address6 = ipv6.map(|ipv6| ipv6.to_string()).unwrap_or_default();
     }
     service
 }
 
 pub(super) fn service_summary(store: &Store, service: &Service) -> ServiceSummary {
-    let shown = with_second_vips(store, service.into());
+    let shown = with_ipv6_vips(store, service.into());
     ServiceSummary { service: Some(shown), counts: Some(counts(store, service)) }
 }
 

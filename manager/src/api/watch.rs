@@ -69,7 +69,9 @@ impl Filter {
 /// secrets, and for payloads and standalone containers, which have their own APIs.
 fn wire(store: &Store, raft: &Raft, object: &Object) -> Option<WatchEvent> {
     let event = match object {
-        Object::Node(object) => Wire::Node(nodes::shown(store, &nodes::Group::of(raft), object)),
+        Object::Node(object) => {
+            Wire::Node(nodes::to_api(store, &nodes::Group::from_raft(raft), object))
+        }
         Object::Service(object) => Wire::Service((&**object).into()),
         Object::Task(object) => Wire::Task((&**object).into()),
         Object::Network(object) => Wire::Network((&**object).into()),
@@ -121,13 +123,13 @@ pub(super) fn stream(raft: Raft, request: WatchRequest) -> Result<Events, Lookup
                 Err(Status::data_loss("this manager restored a snapshot and skipped changes; restart the watch"))?;
             }
             for event in commit.events.iter() {
-                let told = match event {
+                let message = match event {
                     Event::Put { new, .. } if filter.wants(new) => wire(&commit.store, &raft, new),
                     Event::Deleted(old) if filter.wants(old) => removed(old),
                     _ => None,
                 };
-                if let Some(told) = told {
-                    yield told;
+                if let Some(message) = message {
+                    yield message;
                 }
             }
         }

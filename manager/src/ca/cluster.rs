@@ -49,7 +49,7 @@ impl ClusterCa {
             (None, Some(_)) => Err(CaError::Missing { missing: key_path, there: cert_path }),
             (None, None) => {
                 for there in [dir.to_owned(), dir.with_file_name(CLUSTER_DATA)] {
-                    if atomic::is_used(&there)? {
+                    if atomic::is_non_empty(&there)? {
                         return Err(CaError::Missing { missing: key_path, there });
                     }
                 }
@@ -70,15 +70,21 @@ impl ClusterCa {
         now: SystemTime,
     ) -> Result<Self, CaError> {
         Self::check_root(&root, now)?;
-        if !atomic::is_used(dir)? {
-            atomic::make_folder(dir, [(ROOT_CERT, &root.cert_pem), (ROOT_KEY, &root.key_pem)])?;
+        if !atomic::is_non_empty(dir)? {
+            atomic::create_dir_with_files(
+                dir,
+                [(ROOT_CERT, &root.cert_pem), (ROOT_KEY, &root.key_pem)],
+            )?;
         }
         Self::new(root.clone(), root.cert_pem, cluster)
     }
 
     fn create(dir: &Path, cluster: &str, now: SystemTime) -> Result<Self, CaError> {
-        let root = Self::make_root(cluster, now)?;
-        atomic::make_folder(dir, [(ROOT_CERT, &root.cert_pem), (ROOT_KEY, &root.key_pem)])?;
+        let root = Self::generate_root(cluster, now)?;
+        atomic::create_dir_with_files(
+            dir,
+            [(ROOT_CERT, &root.cert_pem), (ROOT_KEY, &root.key_pem)],
+        )?;
         Self::new(root.clone(), root.cert_pem, cluster)
     }
 
@@ -87,7 +93,7 @@ impl ClusterCa {
     /// # Errors
     ///
     /// Returns an error if key generation fails.
-    pub fn make_root(cluster: &str, now: SystemTime) -> Result<RootCa, CaError> {
+    pub fn generate_root(cluster: &str, now: SystemTime) -> Result<RootCa, CaError> {
         let key = KeyPair::generate()?;
         let mut params = CertificateParams::new(Vec::new())?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -114,7 +120,7 @@ impl ClusterCa {
     /// # Errors
     ///
     /// Returns an error if the root is missing or cannot be parsed.
-    pub fn of(state: &ClusterState) -> Result<Self, CaError> {
+    pub fn from_state(state: &ClusterState) -> Result<Self, CaError> {
         let root = state.root.clone().unwrap_or_default();
         let (root, roots_pem) = match (&state.next_root, state.next_root_issues) {
             (None, _) => (root.clone(), root.cert_pem),
@@ -163,7 +169,7 @@ impl ClusterCa {
     /// # Errors
     ///
     /// Returns an error if a name is invalid or key generation fails.
-    pub fn vouch(
+    pub fn issue_server_cert(
         &self,
         mut names: Vec<String>,
         validity: Duration,

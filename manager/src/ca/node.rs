@@ -25,7 +25,7 @@ use crate::raft::DataKey;
 /// mismatched.
 const FILE: &str = "node.pem";
 /// Associated data for the encrypted private key.
-const PLACE: &[u8] = b"node key";
+const KEY_AAD: &[u8] = b"node key";
 /// Fraction of a certificate's lifetime in which it is renewed.
 const RENEWAL: std::ops::Range<f64> = 0.5..0.8;
 
@@ -76,7 +76,7 @@ impl NodeKey {
     /// # Errors
     ///
     /// Returns an error if the certificate does not match the key or `cluster`.
-    pub fn certified(
+    pub fn with_certificate(
         self,
         cert_pem: &str,
         roots_pem: &str,
@@ -84,7 +84,7 @@ impl NodeKey {
     ) -> Result<NodeCertificate, CaError> {
         let (identity, validity) =
             inspect::check_node(Path::new("the new certificate"), cert_pem, &self.key, cluster)
-                .map_err(|error| CaError::Answer(error.to_string()))?;
+                .map_err(|error| CaError::InvalidResponse(error.to_string()))?;
         Ok(NodeCertificate {
             cert_pem: cert_pem.to_owned(),
             key_pem: self.key.serialize_pem(),
@@ -131,8 +131,8 @@ impl NodeCertificate {
 
     /// Returns whether a client certificate chain, leaf first, would be accepted now.
     #[must_use]
-    pub fn lets_in(&self, shown: &[CertificateDer<'_>]) -> bool {
-        let (Some((own, rest)), Ok(verifier)) = (shown.split_first(), self.verifier()) else {
+    pub fn accepts_client(&self, chain: &[CertificateDer<'_>]) -> bool {
+        let (Some((own, rest)), Ok(verifier)) = (chain.split_first(), self.verifier()) else {
             return false;
         };
         verifier.verify_client_cert(own, rest, UnixTime::now()).is_ok()
@@ -167,7 +167,7 @@ impl NodeCertificate {
 
     /// Returns whether the certificate is within its validity period at `now`.
     #[must_use]
-    pub fn is_good(&self, now: SystemTime) -> bool {
+    pub fn is_valid(&self, now: SystemTime) -> bool {
         let life = self.expires_at.duration_since(self.issued_at).unwrap_or_default();
         self.issued_at - life.max(CLOCK_SKEW) <= now && now < self.expires_at
     }
@@ -192,8 +192,8 @@ impl NodeCertificate {
     /// `u32::MAX`, selects the point in that range so that nodes do not all renew at once.
     #[must_use]
     pub fn renew_at(&self, jitter: u32) -> SystemTime {
-        let place = f64::from(jitter) / f64::from(u32::MAX);
-        let share = RENEWAL.start + (RENEWAL.end - RENEWAL.start) * place;
+        let fraction = f64::from(jitter) / f64::from(u32::MAX);
+        let share = RENEWAL.start + (RENEWAL.end - RENEWAL.start) * fraction;
         let life = self.expires_at.duration_since(self.issued_at).unwrap_or_default();
         self.issued_at + life.mul_f64(share)
     }
@@ -207,7 +207,7 @@ impl NodeCertificate {
     pub fn store(&self, dir: &Path, data_key: Option<&DataKey>) -> Result<(), CaError> {
         let key = match data_key {
             None => self.key_pem.clone(),
-            Some(data_key) => seal_line(data_key, PLACE, &self.key_pem),
+            Some(data_key) => seal_line(data_key, KEY_AAD, &self.key_pem),
         };
         let parts = [&key, &self.cert_pem, &self.roots_pem];
         let text: String = parts.iter().map(|part| format!("{}\n", part.trim())).collect();
@@ -230,7 +230,7 @@ impl NodeCertificate {
         let Some(mut text) = atomic::read(&path)? else { return Ok(None) };
         if is_sealed(&text) {
             let (key, rest) = text.split_once('\n').unwrap_or((&text, ""));
-            let key = data_key.and_then(|data_key| open_line(data_key, PLACE, key));
+            let key = data_key.and_then(|data_key| open_line(data_key, KEY_AAD, key));
             let Some(key) = key else {
                 let what = "its key is encrypted with another data key".to_owned();
                 return Err(CaError::Damaged { path, what });

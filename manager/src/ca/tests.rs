@@ -42,7 +42,7 @@ impl Scratch {
         ClusterCa::open_or_create(&self.ca(), CLUSTER, SystemTime::now())
     }
 
-    fn refusal(&self) -> CaError {
+    fn open_error(&self) -> CaError {
         self.open().err().expect("opening the CA should fail")
     }
 }
@@ -108,12 +108,12 @@ async fn nodes_of_one_root_accept_each_other() {
 async fn another_root_is_refused_by_both_ends() {
     let (ours, theirs) = (Scratch::new(), Scratch::new());
     let (ours, theirs) = (ours.open().unwrap(), theirs.open().unwrap());
-    let mut stranger = manager(&theirs);
-    assert!(!reaches(&manager(&ours), &stranger).await);
+    let mut foreign = manager(&theirs);
+    assert!(!reaches(&manager(&ours), &foreign).await);
     // Even if the foreign node trusts our root, we do not trust its root.
-    stranger.roots_pem = manager(&ours).roots_pem;
-    assert!(!reaches(&manager(&ours), &stranger).await);
-    assert!(!reaches(&stranger, &manager(&ours)).await);
+    foreign.roots_pem = manager(&ours).roots_pem;
+    assert!(!reaches(&manager(&ours), &foreign).await);
+    assert!(!reaches(&foreign, &manager(&ours)).await);
 }
 
 #[tokio::test]
@@ -138,7 +138,7 @@ fn missing_root_file_is_not_regenerated() {
         scratch.open().unwrap();
         let kept = fs::read(scratch.ca().join(left)).unwrap();
         fs::remove_file(scratch.ca().join(gone)).unwrap();
-        let error = scratch.refusal();
+        let error = scratch.open_error();
         assert!(
             matches!(&error, CaError::Missing { missing, .. } if missing.ends_with(gone)),
             "{error}"
@@ -152,7 +152,7 @@ fn missing_root_file_is_not_regenerated() {
 fn a_cluster_with_data_gets_no_new_root() {
     let scratch = Scratch::new();
     fs::create_dir_all(scratch.0.join("raft/log")).unwrap();
-    let error = scratch.refusal();
+    let error = scratch.open_error();
     assert!(matches!(&error, CaError::Missing { there, .. } if there.ends_with("raft")), "{error}");
     assert!(!scratch.ca().exists());
 
@@ -160,7 +160,7 @@ fn a_cluster_with_data_gets_no_new_root() {
     manager(&scratch.open().unwrap()).store(&scratch.ca(), None).unwrap();
     fs::remove_file(scratch.ca().join(ROOT_KEY)).unwrap();
     fs::remove_file(scratch.ca().join(ROOT_CERT)).unwrap();
-    assert!(matches!(scratch.refusal(), CaError::Missing { .. }));
+    assert!(matches!(scratch.open_error(), CaError::Missing { .. }));
 }
 
 #[test]
@@ -178,7 +178,7 @@ fn a_key_of_another_root_is_an_error() {
     ours.open().unwrap();
     theirs.open().unwrap();
     fs::copy(theirs.ca().join(ROOT_KEY), ours.ca().join(ROOT_KEY)).unwrap();
-    assert!(matches!(ours.refusal(), CaError::KeyMismatch { .. }));
+    assert!(matches!(ours.open_error(), CaError::KeyMismatch { .. }));
 }
 
 #[test]
@@ -268,10 +268,10 @@ async fn certificate_from_fast_clock_is_accepted_and_renewed_immediately() {
         // This is within the tolerated clock skew.
         (&issue(CLOCK_SKEW / 2), true, false),
     ] {
-        let is = (certificate.is_good(now), certificate.renew_in(0, now).is_zero());
+        let is = (certificate.is_valid(now), certificate.renew_in(0, now).is_zero());
         assert_eq!(is, (is_good, is_due));
     }
-    assert!(!expired(&ca).is_good(now));
+    assert!(!expired(&ca).is_valid(now));
 }
 
 #[test]
@@ -296,7 +296,7 @@ fn a_certificate_names_its_node_in_subject_and_dns_names() {
 
 /// Returns the cluster state at each phase of a root CA rotation.
 fn rotation() -> [ClusterState; 3] {
-    let root = || Some(ClusterCa::make_root(CLUSTER, SystemTime::now()).unwrap());
+    let root = || Some(ClusterCa::generate_root(CLUSTER, SystemTime::now()).unwrap());
     let before = ClusterState { id: CLUSTER.to_owned(), root: root(), ..Default::default() };
     let trusted = ClusterState { next_root: root(), ..before.clone() };
     let issues = ClusterState { next_root_issues: true, ..trusted.clone() };
@@ -308,19 +308,20 @@ fn rotation() -> [ClusterState; 3] {
 
 #[tokio::test]
 async fn adjacent_rotation_phases_accept_each_other() {
-    let certificates = rotation().map(|state| manager(&ClusterCa::of(&state).unwrap()));
+    let certificates = rotation().map(|state| manager(&ClusterCa::from_state(&state).unwrap()));
     let [trusted, issues, after] = &certificates;
     for (a, b) in [(trusted, issues), (issues, after), (trusted, trusted), (after, after)] {
         assert!(reaches(a, b).await && reaches(b, a).await);
     }
     assert!(!reaches(after, trusted).await, "the old root must be untrusted after the rotation");
-    let token = JoinToken::new(ClusterCa::of(&rotation()[0]).unwrap().root_pem(), "abc").unwrap();
+    let token =
+        JoinToken::new(ClusterCa::from_state(&rotation()[0]).unwrap().root_pem(), "abc").unwrap();
     assert!(token.root(&after.roots_pem).is_err());
 }
 
 #[test]
 fn token_trusts_only_pinned_root() {
-    let root = || ClusterCa::make_root(CLUSTER, SystemTime::now()).unwrap().cert_pem;
+    let root = || ClusterCa::generate_root(CLUSTER, SystemTime::now()).unwrap().cert_pem;
     let (own, impostors) = (root(), root());
     let token = JoinToken::new(&own, "abc").unwrap();
     for shown in [format!("{own}{impostors}"), format!("{impostors}{own}")] {
@@ -331,9 +332,9 @@ fn token_trusts_only_pinned_root() {
 #[test]
 fn custom_root_must_be_unexpired_ca_with_matching_key() {
     let now = SystemTime::now();
-    let good = ClusterCa::make_root(CLUSTER, now).unwrap();
+    let good = ClusterCa::generate_root(CLUSTER, now).unwrap();
     ClusterCa::check_root(&good, now).unwrap();
-    let other = ClusterCa::make_root(CLUSTER, now).unwrap();
+    let other = ClusterCa::generate_root(CLUSTER, now).unwrap();
     let mixed = RootCa { cert_pem: good.cert_pem.clone(), key_pem: other.key_pem };
     assert!(matches!(ClusterCa::check_root(&mixed, now), Err(CaError::Root(_))));
     let scratch = Scratch::new();

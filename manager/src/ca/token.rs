@@ -27,7 +27,7 @@ pub enum TokenError {
         "invalid join token: expected a token starting with {PREFIX}; get it with \"ctl cluster \
          join-token\" on a manager"
     )]
-    Form,
+    Format,
     /// The root PEM contains no certificate.
     #[error("the cluster's root certificate can't be read: {0}")]
     Root(String),
@@ -36,7 +36,7 @@ pub enum TokenError {
         "the server's root certificate does not match the join token; check the address and the \
          token"
     )]
-    OtherRoot,
+    RootMismatch,
 }
 
 impl JoinToken {
@@ -68,7 +68,7 @@ impl JoinToken {
         let pinned = roots.find(|root| hex_digest(&root.contents) == self.digest);
         // Re-encode the certificate, because another PEM parser might find additional blocks in the
         // original text.
-        let text = BASE64.encode(pinned.ok_or(TokenError::OtherRoot)?.contents);
+        let text = BASE64.encode(pinned.ok_or(TokenError::RootMismatch)?.contents);
         Ok(format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n"))
     }
 }
@@ -114,13 +114,13 @@ impl FromStr for JoinToken {
     type Err = TokenError;
 
     fn from_str(text: &str) -> Result<Self, TokenError> {
-        let rest = text.trim().strip_prefix(PREFIX).ok_or(TokenError::Form)?;
-        let (digest, secret) = rest.split_once('-').ok_or(TokenError::Form)?;
+        let rest = text.trim().strip_prefix(PREFIX).ok_or(TokenError::Format)?;
+        let (digest, secret) = rest.split_once('-').ok_or(TokenError::Format)?;
         let is_hex = |text: &str| text.len() == 64 && text.bytes().all(|b| b.is_ascii_hexdigit());
         let is_plain =
             |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric());
         if !is_hex(digest) || !is_plain(secret) {
-            return Err(TokenError::Form);
+            return Err(TokenError::Format);
         }
         Ok(Self { digest: digest.to_ascii_lowercase(), secret: secret.to_owned() })
     }
@@ -138,7 +138,7 @@ mod tests {
         let bare = format!("{PREFIX}{}", "0a".repeat(32));
         let empty = format!("{PREFIX}{}-", "0a".repeat(32));
         for wrong in ["", "SWMTKN-1-a-b", &short, &bare, &empty] {
-            assert_eq!(wrong.parse::<JoinToken>(), Err(TokenError::Form), "{wrong}");
+            assert_eq!(wrong.parse::<JoinToken>(), Err(TokenError::Format), "{wrong}");
         }
         assert!(!format!("{:?}", text.parse::<JoinToken>().unwrap()).contains("abc123"));
     }

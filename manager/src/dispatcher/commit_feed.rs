@@ -4,15 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use shoal_core::dispatch::catalog::{Audience, Catalog};
-use shoal_core::dispatch::session::{InForce, Session};
+use shoal_core::dispatch::catalog::{AffectedNodes, Catalog};
+use shoal_core::dispatch::session::{AckedVersions, Session};
 use shoal_core::store::Store;
 use shoal_proto::NodeId;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Notify, watch};
 
 use super::node_membership;
-use crate::raft::Published;
+use crate::raft::PublishedState;
 
 /// The shared state from which sessions build their messages.
 #[derive(Default)]
@@ -27,7 +27,7 @@ struct State {
     /// Always at the same commit as `catalog`.
     store: Store,
     catalog: Catalog,
-    in_force: InForce,
+    acked: AckedVersions,
     listeners: BTreeMap<NodeId, Listener>,
 }
 
@@ -35,19 +35,19 @@ struct Listener {
     session: u64,
     wake: Arc<Notify>,
     /// Whether the node's membership information may have changed.
-    standing: bool,
+    membership: bool,
 }
 
 /// A consistent snapshot for building a session's next message.
-pub(super) struct News {
+pub(super) struct FeedSnapshot {
     pub(super) store: Store,
     pub(super) catalog: Catalog,
-    pub(super) standing: bool,
+    pub(super) membership: bool,
 }
 
 impl Feed {
     /// Spawns the task that follows commits. It exits when Raft stops.
-    pub(super) fn start(raft: Published) -> Arc<Self> {
+    pub(super) fn start(raft: PublishedState) -> Arc<Self> {
         let feed = Arc::new(Self::default());
         tokio::spawn(follow(raft, Arc::clone(&feed)));
         feed
@@ -61,20 +61,26 @@ impl Feed {
         self.lock().store.version()
     }
 
-    fn publish(&self, store: Store, catalog: &Catalog, news: &Audience, standing: &Audience) {
+    fn publish(
+        &self,
+        store: Store,
+        catalog: &Catalog,
+        assignments: &AffectedNodes,
+        membership: &AffectedNodes,
+    ) {
         let mut state = self.lock();
-        state.in_force.note(store.version(), news);
+        state.acked.record_commit(store.version(), assignments);
         (state.store, state.catalog) = (store, catalog.clone());
         let wake = |node: &NodeId, listener: &mut Listener| {
-            listener.standing |= standing.has(*node);
-            if listener.standing || news.has(*node) {
+            listener.membership |= membership.contains(*node);
+            if listener.membership || assignments.contains(*node) {
                 listener.wake.notify_one();
             }
         };
-        if news.everyone || standing.everyone {
+        if assignments.all || membership.all {
             state.listeners.iter_mut().for_each(|(node, listener)| wake(node, listener));
         } else {
-            for node in news.nodes.union(&standing.nodes) {
+            for node in assignments.nodes.union(&membership.nodes) {
                 state.listeners.get_mut(node).into_iter().for_each(|one| wake(node, one));
             }
         }
@@ -83,27 +89,27 @@ impl Feed {
     }
 
     /// Waits until the feed has reached `version`, then registers a session for `node`.
-    pub(super) async fn begin(&self, node: NodeId, version: u64) -> Listening<'_> {
+    pub(super) async fn begin(&self, node: NodeId, version: u64) -> FeedSubscription<'_> {
         let mut moved = self.moved.subscribe();
         while self.version() < version && moved.changed().await.is_ok() {}
         let mut state = self.lock();
-        let (session, wake) = (state.in_force.begin(node), Arc::new(Notify::new()));
-        let listener = Listener { session, wake: Arc::clone(&wake), standing: false };
+        let (session, wake) = (state.acked.begin(node), Arc::new(Notify::new()));
+        let listener = Listener { session, wake: Arc::clone(&wake), membership: false };
         state.listeners.insert(node, listener);
-        Listening { feed: self, node, session, wake }
+        FeedSubscription { feed: self, node, session, wake }
     }
 
     /// Records that the agent has applied all messages up to `sequence`.
     pub(super) fn acknowledged(&self, node: NodeId, sequence: u64) {
-        self.change(|in_force| in_force.acknowledged(node, sequence));
+        self.change(|acked| acked.acknowledged(node, sequence));
     }
 
     /// Updates the acknowledgment state and wakes waiters if the slowest nodes changed.
-    fn change(&self, change: impl FnOnce(&mut InForce)) {
+    fn change(&self, change: impl FnOnce(&mut AckedVersions)) {
         let mut state = self.lock();
-        let last = state.in_force.last();
-        change(&mut state.in_force);
-        let has_moved = state.in_force.last() != last;
+        let last = state.acked.furthest_behind();
+        change(&mut state.acked);
+        let has_moved = state.acked.furthest_behind() != last;
         drop(state);
         if has_moved {
             self.moved.send_replace(());
@@ -112,32 +118,32 @@ impl Feed {
 }
 
 /// A session's subscription to the feed. Unsubscribes on drop.
-pub(super) struct Listening<'a> {
+pub(super) struct FeedSubscription<'a> {
     feed: &'a Feed,
     node: NodeId,
     session: u64,
     wake: Arc<Notify>,
 }
 
-impl Drop for Listening<'_> {
+impl Drop for FeedSubscription<'_> {
     fn drop(&mut self) {
         let mut state = self.feed.lock();
         if state.listeners.get(&self.node).is_some_and(|one| one.session == self.session) {
             state.listeners.remove(&self.node);
         }
         drop(state);
-        self.feed.change(|in_force| in_force.end(self.node, self.session));
+        self.feed.change(|acked| acked.end(self.node, self.session));
     }
 }
 
-impl Listening<'_> {
+impl FeedSubscription<'_> {
     /// Waits until the node's assignments may have changed or a withheld shutdown can be sent.
     pub(super) async fn woken(&self, session: &Session) {
         if session.held_until().is_none() {
             return self.wake.notified().await;
         }
         let mut moved = self.feed.moved.subscribe();
-        while !session.can_go_on(|version| self.others_know(version)) {
+        while !session.can_release(|version| self.others_acked(version)) {
             tokio::select! {
                 () = self.wake.notified() => return,
                 // The sender lives as long as the feed.
@@ -147,39 +153,39 @@ impl Listening<'_> {
     }
 
     /// Returns the snapshot for the next message. The caller must then call [`Self::sent`].
-    pub(super) fn news(&self) -> News {
+    pub(super) fn snapshot(&self) -> FeedSnapshot {
         let mut state = self.feed.lock();
-        state.in_force.make(self.node, self.session);
+        state.acked.start_message(self.node, self.session);
         let listener = state.listeners.get_mut(&self.node);
         let listener = listener.filter(|listener| listener.session == self.session);
-        let standing = listener.is_some_and(|one| std::mem::take(&mut one.standing));
-        News { store: state.store.clone(), catalog: state.catalog.clone(), standing }
+        let membership = listener.is_some_and(|one| std::mem::take(&mut one.membership));
+        FeedSnapshot { store: state.store.clone(), catalog: state.catalog.clone(), membership }
     }
 
     /// Records that the message was sent with `sequence`, or that it was empty (`None`).
     pub(super) fn sent(&self, sequence: Option<u64>) {
-        self.feed.change(|in_force| in_force.sent(self.node, self.session, sequence));
+        self.feed.change(|acked| acked.sent(self.node, self.session, sequence));
     }
 
     /// Returns whether all other nodes have applied commit `version`.
-    pub(super) fn others_know(&self, version: u64) -> bool {
-        self.feed.lock().in_force.others_know(version, self.node)
+    pub(super) fn others_acked(&self, version: u64) -> bool {
+        self.feed.lock().acked.others_acked(version, self.node)
     }
 }
 
-async fn follow(raft: Published, feed: Arc<Feed>) {
-    let everyone = Audience { everyone: true, nodes: BTreeSet::new() };
+async fn follow(raft: PublishedState, feed: Arc<Feed>) {
+    let all_nodes = AffectedNodes { all: true, nodes: BTreeSet::new() };
     loop {
         let (store, mut commits) = raft.subscribe();
-        let mut catalog = Catalog::of(&store);
-        feed.publish(store, &catalog, &everyone, &everyone);
+        let mut catalog = Catalog::from_store(&store);
+        feed.publish(store, &catalog, &all_nodes, &all_nodes);
         loop {
             match commits.recv().await {
-                Ok(commit) if commit.whole => break,
+                Ok(commit) if commit.from_snapshot => break,
                 Ok(commit) => {
-                    let news = catalog.observe(&commit.store, &commit.events);
-                    let standing = node_membership::touched_by(&commit.events);
-                    feed.publish(commit.store, &catalog, &news, &standing);
+                    let assignments = catalog.observe(&commit.store, &commit.events);
+                    let membership = node_membership::touched_by(&commit.events);
+                    feed.publish(commit.store, &catalog, &assignments, &membership);
                 }
                 Err(RecvError::Lagged(_)) => break,
                 Err(RecvError::Closed) => return,

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use shoal_proto::NodeId;
-use shoal_rpc::limit::concurrency::{Turns, holding};
-use shoal_rpc::limit::decode::{self, Pace, Parts};
+use shoal_rpc::limit::concurrency::{ConcurrencyLimiter, with_permit};
+use shoal_rpc::limit::decode::{self, DecodeLimits, Pace};
 use shoal_rpc::method::Method;
 use tonic::body::Body;
 use tonic::server::NamedService;
@@ -17,55 +17,61 @@ use tower::Service;
 use crate::throttle::Throttle;
 
 /// Maximum number of concurrent calls. Further calls wait without being read.
-const AT_ONCE: usize = 16;
+const MAX_CONCURRENT_CALLS: usize = 16;
 /// Path and concurrency limit of PublishLogs, which has one long-lived call per log reader. Matches
 /// the per-connection stream limit.
 const LOGS: (&str, usize) = ("/PublishLogs", 200);
-/// What a kilobyte costs ([`shoal_core::dispatch::rate_limit`]), whatever is in it: 5 MB a second, and 50 MB of logs.
-const KILOBYTE: Duration = Duration::from_micros(200);
-const KILOBYTE_OF_LOGS: Duration = Duration::from_micros(20);
+/// What a kilobyte costs ([`shoal_core::dispatch::rate_limit`]), whatever is in it: 5 MB a second,
+/// and 50 MB of logs.
+const KILOBYTE_COST: Duration = Duration::from_micros(200);
+const LOG_KILOBYTE_COST: Duration = Duration::from_micros(20);
 
 /// A node and the RPC path that it calls.
 type Caller = (Option<NodeId>, String);
 
 /// Returns the decode limits for the RPC at `path`.
-fn parts_of(path: &str) -> Parts {
+fn decode_limits(path: &str) -> DecodeLimits {
     let limit = Method::lookup(path).ok().and_then(|method| method.field_limit);
-    let (most, depth) = limit.unwrap_or((2000, 6));
-    Parts { longest: decode::LONGEST, most, depth }
+    let (max_fields, depth) = limit.unwrap_or((2000, 6));
+    DecodeLimits { max_bytes: decode::MAX_MESSAGE_BYTES, max_fields, depth }
 }
 
 /// Middleware that applies the limits. It takes the node ID from the request extensions.
 #[derive(Clone)]
-pub(crate) struct Bounded<S> {
+pub(crate) struct ConcurrencyLimit<S> {
     inner: S,
-    calls: Turns<Caller>,
-    bytes: Turns<Caller>,
+    calls: ConcurrencyLimiter<Caller>,
+    bytes: ConcurrencyLimiter<Caller>,
     /// Bandwidth limits, keyed by node and by whether the traffic is logs.
     reading: Arc<Throttle<(Option<NodeId>, bool)>>,
 }
 
-impl<S> Bounded<S> {
+impl<S> ConcurrencyLimit<S> {
     pub(crate) fn new(inner: S) -> Self {
-        Self { inner, calls: Turns::default(), bytes: Turns::default(), reading: Arc::default() }
+        Self {
+            inner,
+            calls: ConcurrencyLimiter::default(),
+            bytes: ConcurrencyLimiter::default(),
+            reading: Arc::default(),
+        }
     }
 
-    fn pace(&self, node: Option<NodeId>, is_of_logs: bool) -> Pace {
+    fn pace(&self, node: Option<NodeId>, is_logs: bool) -> Pace {
         let reading = Arc::clone(&self.reading);
-        Box::new(move |bytes| match is_of_logs {
-            true => reading.spend((node, true), KILOBYTE_OF_LOGS * (1 + bytes / 1024)),
+        Box::new(move |bytes| match is_logs {
+            true => reading.charge((node, true), LOG_KILOBYTE_COST * (1 + bytes / 1024)),
             // Small messages are covered by the per-call and per-session costs.
             false if bytes < 1024 => Duration::ZERO,
-            false => reading.spend((node, false), KILOBYTE * (bytes / 1024)),
+            false => reading.charge((node, false), KILOBYTE_COST * (bytes / 1024)),
         })
     }
 }
 
-impl<S: NamedService> NamedService for Bounded<S> {
+impl<S: NamedService> NamedService for ConcurrencyLimit<S> {
     const NAME: &'static str = S::NAME;
 }
 
-impl<S> Service<http::Request<Body>> for Bounded<S>
+impl<S> Service<http::Request<Body>> for ConcurrencyLimit<S>
 where
     S: Service<http::Request<Body>, Response = http::Response<Body>, Future: Send>
         + Clone
@@ -82,17 +88,18 @@ where
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let caller: Caller = (request.extensions().get().copied(), request.uri().path().to_owned());
-        let parts = parts_of(&caller.1);
-        let is_of_logs = caller.1.ends_with(LOGS.0);
-        let pace = self.pace(caller.0, is_of_logs);
-        let room = self.bytes.of(caller.clone(), decode::ROOM);
-        let turns = self.calls.of(caller, if is_of_logs { LOGS.1 } else { AT_ONCE });
-        let request = request.map(|body| decode::checked(body, parts, room, pace));
+        let parts = decode_limits(&caller.1);
+        let is_logs = caller.1.ends_with(LOGS.0);
+        let pace = self.pace(caller.0, is_logs);
+        let byte_budget = self.bytes.semaphore_for(caller.clone(), decode::MAX_BUFFERED_BYTES);
+        let semaphore =
+            self.calls.semaphore_for(caller, if is_logs { LOGS.1 } else { MAX_CONCURRENT_CALLS });
+        let request = request.map(|body| decode::checked(body, parts, byte_budget, pace));
         let mut inner = self.inner.clone();
         Box::pin(async move {
-            let turn = turns.acquire_owned().await;
+            let permit = semaphore.acquire_owned().await;
             std::future::poll_fn(|context| inner.poll_ready(context)).await?;
-            Ok(inner.call(request).await?.map(|answer| holding(answer, turn)))
+            Ok(inner.call(request).await?.map(|response| with_permit(response, permit)))
         })
     }
 }
@@ -107,19 +114,20 @@ mod tests {
 
     #[test]
     fn unread_responses_count_toward_limit() {
-        let mut service = Bounded::new(tower::service_fn(async |_: http::Request<Body>| {
-            Ok::<_, ()>(http::Response::new(Body::new("assignments".to_owned())))
-        }));
+        let mut service =
+            ConcurrencyLimit::new(tower::service_fn(async |_: http::Request<Body>| {
+                Ok::<_, ()>(http::Response::new(Body::new("assignments".to_owned())))
+            }));
         let mut call = || service.call(http::Request::new(Body::empty())).now_or_never();
-        let mut unread: Vec<_> = (0..2 * AT_ONCE).filter_map(|_| call()).collect();
-        assert_eq!(unread.len(), AT_ONCE);
+        let mut unread: Vec<_> = (0..2 * MAX_CONCURRENT_CALLS).filter_map(|_| call()).collect();
+        assert_eq!(unread.len(), MAX_CONCURRENT_CALLS);
         unread.pop();
         assert!(call().is_some());
     }
 
     #[test]
     fn bandwidth_is_limited_per_node() {
-        let service = Bounded::new(());
+        let service = ConcurrencyLimit::new(());
         let [greedy, honest] =
             [1, 2].map(|node| service.pace(Some(NodeId::from_bits(node)), false));
         let last = (0..20).map(|_| greedy(4 << 20)).max().unwrap();
@@ -130,10 +138,11 @@ mod tests {
     fn stuck_calls_block_only_same_node_and_rpc() {
         let begun = Arc::new(AtomicUsize::new(0));
         let count = Arc::clone(&begun);
-        let mut service = Bounded::new(tower::service_fn(move |_: http::Request<Body>| {
-            count.fetch_add(1, Ordering::Relaxed);
-            std::future::pending::<Result<http::Response<Body>, ()>>()
-        }));
+        let mut service =
+            ConcurrencyLimit::new(tower::service_fn(move |_: http::Request<Body>| {
+                count.fetch_add(1, Ordering::Relaxed);
+                std::future::pending::<Result<http::Response<Body>, ()>>()
+            }));
         let mut call = |node, path| {
             let request = http::Request::builder()
                 .uri(path)
@@ -143,10 +152,10 @@ mod tests {
             assert!((&mut call).now_or_never().is_none());
             call
         };
-        let _held: Vec<_> = (0..2 * AT_ONCE).map(|_| call(1, "/FindBlob")).collect();
-        assert_eq!(begun.load(Ordering::Relaxed), AT_ONCE);
+        let _held: Vec<_> = (0..2 * MAX_CONCURRENT_CALLS).map(|_| call(1, "/FindBlob")).collect();
+        assert_eq!(begun.load(Ordering::Relaxed), MAX_CONCURRENT_CALLS);
         let _others = [call(2, "/FindBlob"), call(1, "/Session")];
-        let _readers: Vec<_> = (0..2 * AT_ONCE).map(|_| call(1, LOGS.0)).collect();
-        assert_eq!(begun.load(Ordering::Relaxed), 3 * AT_ONCE + 2);
+        let _readers: Vec<_> = (0..2 * MAX_CONCURRENT_CALLS).map(|_| call(1, LOGS.0)).collect();
+        assert_eq!(begun.load(Ordering::Relaxed), 3 * MAX_CONCURRENT_CALLS + 2);
     }
 }

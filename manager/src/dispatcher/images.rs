@@ -2,40 +2,40 @@
 
 use std::time::SystemTime;
 
-use shoal_core::dispatch::rate_limit::of_log;
-use shoal_core::image::locations::{self, ContentKey, Needed, Told, Wanted};
+use shoal_core::dispatch::rate_limit::log_write_cost;
+use shoal_core::image::locations::{self, BlobQuery, ContentKey, RequiredImages, SessionToken};
 use shoal_core::store::removed_image;
 use shoal_proto::NodeId;
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{
     BlobSource, CheckImagesRequest, CheckImagesResponse, EndSearchRequest, FindBlobRequest,
-    FindBlobResponse, ImageReport, KnownImage, TellRemovedImagesRequest,
+    FindBlobResponse, ImageReport, KnownImage, ReportRemovedImagesRequest,
 };
 use tonic::Status;
 
-use super::{CHANGE, Dispatcher};
+use super::{Dispatcher, WRITE_COST};
 use crate::join::missing;
 use crate::random;
 
 /// Maximum number of sources that one request may exclude.
-const MOST_AVOIDED: usize = 64;
+const MAX_AVOIDED: usize = 64;
 /// Maximum number of history entries that one request may create.
-const MOST_TOLD: usize = 1000;
+const MAX_EVENTS: usize = 1000;
 
 fn key(digest: &str) -> Result<ContentKey, Status> {
-    ContentKey::of(digest).ok_or_else(|| Status::invalid_argument("invalid digest"))
+    ContentKey::from_digest(digest).ok_or_else(|| Status::invalid_argument("invalid digest"))
 }
 
 impl Dispatcher {
     /// Applies a node's report of added and removed images.
-    pub(super) fn note_images(&self, node: NodeId, told: Told, report: &ImageReport) {
+    pub(super) fn record_images(&self, node: NodeId, session: SessionToken, report: &ImageReport) {
         let [added, removed] = [&report.added, &report.removed];
         let (added, removed) = (ContentKey::unpack(added), ContentKey::unpack(removed));
-        self.holders().note(node, told, added, removed);
+        self.image_locations().record_images(node, session, added, removed);
     }
 
     /// Fails unless this manager is the leader, which alone tracks image locations.
-    fn check_leads(&self) -> Result<(), Status> {
+    fn require_leader(&self) -> Result<(), Status> {
         match self.shared.raft.is_leader() {
             true => Ok(()),
             false => Err(Status::unavailable("this manager is not the leader")),
@@ -47,17 +47,17 @@ impl Dispatcher {
         node: NodeId,
         request: &FindBlobRequest,
     ) -> Result<FindBlobResponse, Status> {
-        self.check_leads()?;
+        self.require_leader()?;
         let manifest = Some(&request.manifest).filter(|manifest| !manifest.is_empty());
-        let avoid = request.avoid.iter().take(MOST_AVOIDED);
-        let wanted = Wanted {
+        let avoid = request.avoid.iter().take(MAX_AVOIDED);
+        let query = BlobQuery {
             blob: key(&request.digest)?,
             manifest: manifest.map(|manifest| key(manifest)).transpose()?,
             avoid: avoid.filter_map(|node| node.parse().ok()).collect(),
-            is_last: request.last,
+            registry_failed: request.registry_failed,
         };
         let (random, now) = (random::bits(), self.now());
-        let found = self.holders().seek(node, &wanted, random, now);
+        let found = self.image_locations().find_sources(node, &query, random, now);
         let source = |found: locations::Source| BlobSource {
             node_id: found.node.to_string(),
             address: found.address,
@@ -70,7 +70,7 @@ impl Dispatcher {
         node: NodeId,
         request: &EndSearchRequest,
     ) -> Result<(), Status> {
-        self.holders().ended(node, key(&request.digest)?, request.found, self.now());
+        self.image_locations().end_search(node, key(&request.digest)?, request.found, self.now());
         Ok(())
     }
 
@@ -79,33 +79,33 @@ impl Dispatcher {
         node: NodeId,
         request: &CheckImagesRequest,
     ) -> Result<CheckImagesResponse, Status> {
-        self.check_leads()?;
-        let needed = Needed::of(&self.shared.raft.store());
-        let holders = self.holders();
+        self.require_leader()?;
+        let needed = RequiredImages::from_store(&self.shared.raft.store());
+        let holders = self.image_locations();
         let is_needed = |image: &KnownImage| {
-            let documents: Vec<_> = ContentKey::unpack(&image.documents).collect();
+            let documents: Vec<_> = ContentKey::unpack(&image.manifests).collect();
             holders.is_needed(node, &documents, &image.names, &needed)
         };
         Ok(CheckImagesResponse { needed: request.images.iter().map(is_needed).collect() })
     }
 
     /// Records a node's removed images in the event history.
-    pub(super) async fn tell_removed(
+    pub(super) async fn record_removed(
         &self,
         id: NodeId,
-        request: &TellRemovedImagesRequest,
+        request: &ReportRemovedImagesRequest,
     ) -> Result<(), Status> {
         let store = self.shared.raft.store();
         let node = store.node(id).ok_or_else(|| missing(&store, id))?;
         let time = timestamp(SystemTime::now());
         let entries = request.images.iter().flat_map(|image| removed_image(node, image, time));
-        let entries: Vec<_> = entries.take(MOST_TOLD).collect();
+        let entries: Vec<_> = entries.take(MAX_EVENTS).collect();
         // Charge for the bytes written to the log, since a small request can expand into many
         // entries.
         let bytes = entries.iter().map(prost::Message::encoded_len).sum();
-        self.shared.calls.admit(id, CHANGE + of_log(bytes)).await?;
+        self.shared.calls.admit(id, WRITE_COST + log_write_cost(bytes)).await?;
         self.change(|_, _, changes| {
-            entries.iter().for_each(|entry| changes.tell(entry.clone()));
+            entries.iter().for_each(|entry| changes.record_event(entry.clone()));
             Ok(())
         })
         .await

@@ -3,17 +3,17 @@
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use shoal_core::dispatch::catalog::Audience;
+use shoal_core::dispatch::catalog::AffectedNodes;
 use shoal_core::settings::Settings;
 use shoal_core::store::{Event, Node, Object, Store};
 use shoal_proto::NodeId;
 use shoal_proto::api::time::proto_duration;
-use shoal_proto::v1::{NodeRole, Standing};
+use shoal_proto::v1::{NodeMembership, NodeRole};
 
 use crate::ca::{ClusterCa, ca_digests};
 
 /// Returns the node's membership information, or `None` if it was removed from the cluster.
-pub(super) fn of(store: &Store, node: NodeId) -> Option<Standing> {
+pub(super) fn for_node(store: &Store, node: NodeId) -> Option<NodeMembership> {
     let node = store.node(node)?;
     let managers = store.nodes().filter(|node| is_manager(node));
     let mut managers: Vec<String> = managers
@@ -22,36 +22,36 @@ pub(super) fn of(store: &Store, node: NodeId) -> Option<Standing> {
         .collect();
     managers.sort();
     let manager_ids = store.nodes().filter(|node| is_manager(node));
-    let ca = store.cluster().and_then(|cluster| ClusterCa::of(&cluster.state).ok());
+    let ca = store.cluster().and_then(|cluster| ClusterCa::from_state(&cluster.state).ok());
     let removed = store.cluster().into_iter().flat_map(|cluster| &cluster.state.removed);
-    Some(Standing {
-        role: node.present_role().into(),
+    Some(NodeMembership {
+        role: node.effective_role().into(),
         raft_id: node.raft_id.map_or(0, |id| id.get()),
         managers,
         trusted_roots: ca.map(|ca| ca_digests(ca.roots_pem())).unwrap_or_default(),
-        lease: Some(proto_duration(Settings::of(store).fencing_lease)),
+        lease: Some(proto_duration(Settings::from_store(store).fencing_lease)),
         manager_ids: manager_ids.map(|node| node.id.to_string()).collect(),
         removed_ids: removed.map(|node| node.id.clone()).collect(),
     })
 }
 
 /// Returns the nodes whose membership information may be changed by `events`.
-pub(super) fn touched_by(events: &[Event]) -> Audience {
-    let mut touched = Audience::default();
+pub(super) fn touched_by(events: &[Event]) -> AffectedNodes {
+    let mut touched = AffectedNodes::default();
     for event in events {
         let (old, new) = match event {
             Event::Put { old, new } => (old.as_ref(), Some(new)),
             Event::Deleted(old) => (Some(old), None),
         };
-        touched.everyone |= matches!(new, Some(Object::Cluster(_)));
+        touched.all |= matches!(new, Some(Object::Cluster(_)));
         let [old, new] = [old, new].map(|object| match object {
             Some(Object::Node(node)) => Some(node),
             _ => None,
         });
-        if old.map(part) != new.map(part) {
+        if old.map(membership_fields) != new.map(membership_fields) {
             let nodes = || old.into_iter().chain(new);
             // Every node receives the manager addresses.
-            touched.everyone |= nodes().any(|node| is_manager(node));
+            touched.all |= nodes().any(|node| is_manager(node));
             touched.nodes.extend(nodes().map(|node| node.id));
         }
     }
@@ -59,7 +59,7 @@ pub(super) fn touched_by(events: &[Event]) -> Audience {
 }
 
 /// Returns the node fields that membership information depends on.
-fn part(node: &Arc<Node>) -> (NodeRole, Option<NonZeroU64>, &str) {
+fn membership_fields(node: &Arc<Node>) -> (NodeRole, Option<NonZeroU64>, &str) {
     (node.spec.role(), node.raft_id, &node.status.address)
 }
 
@@ -79,7 +79,7 @@ mod tests {
         change(&mut new);
         let event = Event::Put { old: Some(old.clone().into()), new: new.into() };
         let touched = touched_by(&[event]);
-        (touched.everyone, touched.has(old.id))
+        (touched.all, touched.contains(old.id))
     }
 
     #[test]
@@ -90,8 +90,8 @@ mod tests {
         };
         let (manager, worker) = (node(NodeRole::Manager, 1), node(NodeRole::Worker, 0));
         for node in [&manager, &worker] {
-            let said = touched(node, |node| node.description.volumes = vec!["data".to_owned()]);
-            assert_eq!(said, (false, false));
+            let affected = touched(node, |node| node.description.volumes = vec!["data".to_owned()]);
+            assert_eq!(affected, (false, false));
         }
         let moves = |node: &mut Node| node.status.address = "192.0.2.9:2377".to_owned();
         assert_eq!(touched(&manager, moves), (true, true));

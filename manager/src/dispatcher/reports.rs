@@ -11,26 +11,26 @@ use tokio::time::Instant;
 
 use crate::raft::{ProposeError, Raft};
 
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Handle to the report queue. Dropping it stops the writer task.
 pub(super) struct Writer {
     waiting: Arc<Mutex<Reports>>,
-    news: watch::Sender<()>,
+    wake: watch::Sender<()>,
 }
 
 impl Writer {
     pub(super) fn start(raft: Raft) -> Self {
-        let (news, hears) = watch::channel(());
+        let (wake, receiver) = watch::channel(());
         let waiting = Arc::default();
-        tokio::spawn(write(raft, Arc::clone(&waiting), hears));
-        Self { waiting, news }
+        tokio::spawn(write(raft, Arc::clone(&waiting), receiver));
+        Self { waiting, wake }
     }
 
     /// Updates the queue and wakes the writer task.
-    pub(super) fn note(&self, note: impl FnOnce(&mut Reports)) {
-        note(&mut lock(&self.waiting));
-        self.news.send_replace(());
+    pub(super) fn update(&self, update: impl FnOnce(&mut Reports)) {
+        update(&mut lock(&self.waiting));
+        self.wake.send_replace(());
     }
 }
 
@@ -38,12 +38,12 @@ fn lock(waiting: &Mutex<Reports>) -> MutexGuard<'_, Reports> {
     waiting.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-async fn write(raft: Raft, waiting: Arc<Mutex<Reports>>, mut news: watch::Receiver<()>) {
+async fn write(raft: Raft, waiting: Arc<Mutex<Reports>>, mut wake: watch::Receiver<()>) {
     let origin = Instant::now();
     loop {
         let (batch, next) = {
             let mut waiting = lock(&waiting);
-            (waiting.take(&raft.store(), origin.elapsed()), waiting.next_turn())
+            (waiting.take(&raft.store(), origin.elapsed()), waiting.next_due())
         };
         for (node, error) in batch.refused {
             tracing::warn!(node.id = %node, %error, "cannot record the node's inventory");
@@ -54,7 +54,7 @@ async fn write(raft: Raft, waiting: Arc<Mutex<Reports>>, mut news: watch::Receiv
         }
         let pause = next.map(|next| next.saturating_sub(origin.elapsed()));
         tokio::select! {
-            heard = news.changed() => if heard.is_err() { return },
+            changed = wake.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(pause.unwrap_or_default()), if pause.is_some() => {}
         }
     }
@@ -67,12 +67,12 @@ async fn commit(raft: &Raft, changes: Vec<Change>) {
             Ok(_) => {}
             Err(ProposeError::Storage(error)) => {
                 tracing::warn!(error, "cannot write task statuses to disk; retrying");
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
                 parts.push(part);
             }
             // A leadership transfer in progress may still fail.
             Err(ProposeError::NotLeader { .. }) if raft.is_leader() => {
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
                 parts.push(part);
             }
             Err(ProposeError::TooLarge { .. }) if part.len() > 1 => {

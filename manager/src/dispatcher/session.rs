@@ -4,10 +4,10 @@
 use std::pin::Pin;
 use std::time::{Duration, SystemTime};
 
-use shoal_core::dispatch::liveness::Turn;
+use shoal_core::dispatch::liveness::SessionGeneration;
 use shoal_core::dispatch::rate_limit::Allowance;
 use shoal_core::dispatch::session::Session;
-use shoal_core::image::locations::Told;
+use shoal_core::image::locations::SessionToken;
 use shoal_proto::NodeId;
 use shoal_proto::api::time::proto_duration;
 use shoal_proto::v1::manager_message::Message;
@@ -19,7 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Status, Streaming};
 
-use super::{CHECK, Dispatcher, HEARTBEAT, node_membership};
+use super::{Dispatcher, HEARTBEAT_INTERVAL, LIVENESS_CHECK_INTERVAL, node_membership};
 use crate::join::removed;
 
 type Outbound = Result<ManagerMessage, Status>;
@@ -27,33 +27,33 @@ type Outbound = Result<ManagerMessage, Status>;
 /// Capacity of the outbound queue. It is 1 so that changes are coalesced under backpressure.
 const BACKLOG: usize = 1;
 /// Maximum number of log subscriptions queued for a node that is not reading.
-const QUESTIONS: usize = 256;
+const MAX_QUEUED_SUBSCRIPTIONS: usize = 256;
 /// Rate limit cost of any inbound message, which allows 5,000 per second.
-const MESSAGE: Duration = Duration::from_micros(200);
+const MESSAGE_COST: Duration = Duration::from_micros(200);
 
 pub(super) fn serve(
     dispatcher: Dispatcher,
     node: NodeId,
-    turn: Turn,
+    generation: SessionGeneration,
     address: &str,
     inbound: Streaming<AgentMessage>,
 ) -> Pin<Box<dyn Stream<Item = Outbound> + Send>> {
     let (outbound, stream) = mpsc::channel(BACKLOG);
-    let images = dispatcher.holders().begin(node, address);
+    let images = dispatcher.image_locations().begin_session(node, address);
     tokio::spawn(async move {
-        let (direct, direct_inbox) = mpsc::channel(QUESTIONS);
+        let (direct, direct_inbox) = mpsc::channel(MAX_QUEUED_SUBSCRIPTIONS);
         // Keep only the latest heartbeat, so that at most one acknowledgment is queued for a node
         // that does not read.
-        let (heard, answers) = watch::channel(None);
+        let (last_heartbeat, acks) = watch::channel(None);
         dispatcher.shared.broker.add_session(node, direct.clone());
         let raft = dispatcher.shared.raft.clone();
         tokio::select! {
-            () = send(&dispatcher, node, &outbound, direct_inbox, answers) => {}
-            () = receive(&dispatcher, node, turn, images, inbound, &heard) => {}
+            () = send(&dispatcher, node, &outbound, direct_inbox, acks) => {}
+            () = receive(&dispatcher, node, generation, images, inbound, &last_heartbeat) => {}
             () = raft.deposed() => {}
         }
         dispatcher.shared.broker.remove_session(node, &direct);
-        dispatcher.holders().end(node, images);
+        dispatcher.image_locations().end_session(node, images);
         tracing::info!(node.id = %node, "session closed");
     });
     Box::pin(ReceiverStream::new(stream))
@@ -65,20 +65,20 @@ pub(super) fn serve(
 async fn receive(
     dispatcher: &Dispatcher,
     node: NodeId,
-    turn: Turn,
-    images: Told,
+    generation: SessionGeneration,
+    images: SessionToken,
     mut inbound: Streaming<AgentMessage>,
     heartbeat: &watch::Sender<Option<u64>>,
 ) {
-    let mut check = tokio::time::interval(CHECK);
+    let mut check = tokio::time::interval(LIVENESS_CHECK_INTERVAL);
     let mut reading = Allowance::default();
     loop {
         let message = tokio::select! {
-            message = inbound.next(), if reading.opens() <= dispatcher.now() => message,
+            message = inbound.next(), if reading.available_at() <= dispatcher.now() => message,
             _ = check.tick() => {
                 // If this manager is stalled, close the session so that the node finds the current
                 // leader.
-                if !dispatcher.is_current(node, turn) || !dispatcher.shared.raft.is_awake() {
+                if !dispatcher.is_current(node, generation) || !dispatcher.shared.raft.is_responsive() {
                     return;
                 }
                 // A removed node that does not read would never receive the removal error.
@@ -89,28 +89,32 @@ async fn receive(
             }
         };
         let Some(Ok(message)) = message else { return };
-        reading.spend(MESSAGE, dispatcher.now());
-        if !dispatcher.shared.raft.is_awake() || !dispatcher.heard(node, turn) {
+        reading.spend(MESSAGE_COST, dispatcher.now());
+        if !dispatcher.shared.raft.is_responsive() || !dispatcher.record_heartbeat(node, generation)
+        {
             return;
         }
         match message.message {
             Some(agent_message::Message::Status(update)) => {
                 let (store, clock) = (dispatcher.shared.raft.store(), SystemTime::now());
-                dispatcher.shared.reports.note(|reports| {
-                    reports.note_tasks(&store, node, update.updates, clock);
+                dispatcher.shared.reports.update(|reports| {
+                    reports.queue_tasks(&store, node, update.updates, clock);
                 });
             }
             Some(agent_message::Message::Heartbeat(Heartbeat { number })) => {
                 heartbeat.send_replace(Some(number));
             }
             Some(agent_message::Message::Inventory(inventory)) => {
-                dispatcher.shared.reports.note(|reports| reports.note_inventory(node, inventory));
+                dispatcher
+                    .shared
+                    .reports
+                    .update(|reports| reports.queue_inventory(node, inventory));
             }
             Some(agent_message::Message::Ack(ack)) => {
                 dispatcher.shared.feed.acknowledged(node, ack.sequence);
             }
             Some(agent_message::Message::Images(report)) => {
-                dispatcher.note_images(node, images, &report);
+                dispatcher.record_images(node, images, &report);
             }
             Some(agent_message::Message::Hello(_)) | None => {}
         }
@@ -126,16 +130,18 @@ async fn send(
 ) {
     let newest = dispatcher.shared.raft.store().version();
     let feed = dispatcher.shared.feed.begin(node, newest).await;
-    let news = feed.news();
-    let Some(mut told) = node_membership::of(&news.store, node) else { return };
+    let snapshot = feed.snapshot();
+    let Some(mut sent_membership) = node_membership::for_node(&snapshot.store, node) else {
+        return;
+    };
     let welcome = Message::Welcome(Welcome {
         node_id: node.to_string(),
-        heartbeat_period: Some(proto_duration(HEARTBEAT)),
-        standing: Some(told.clone()),
+        heartbeat_period: Some(proto_duration(HEARTBEAT_INTERVAL)),
+        membership: Some(sent_membership.clone()),
     });
-    let (mut session, full) = Session::begin(&news.store, &news.catalog, node);
+    let (mut session, full) = Session::begin(&snapshot.store, &snapshot.catalog, node);
     feed.sent(Some(full.sequence));
-    drop(news);
+    drop(snapshot);
     for message in [welcome, Message::Assignments(full)] {
         if outbound.send(Ok(ManagerMessage { message: Some(message) })).await.is_err() {
             return;
@@ -169,22 +175,22 @@ async fn send(
         }
         // Wait for send capacity first, so that the message includes all commits up to then.
         let Ok(mut permit) = outbound.reserve().await else { return };
-        let news = feed.news();
-        if news.standing {
-            let Some(now) = node_membership::of(&news.store, node) else {
+        let snapshot = feed.snapshot();
+        if snapshot.membership {
+            let Some(now) = node_membership::for_node(&snapshot.store, node) else {
                 permit.send(Err(removed(node)));
                 return;
             };
-            if now != told {
-                told = now;
-                let message = Some(Message::Standing(told.clone()));
+            if now != sent_membership {
+                sent_membership = now;
+                let message = Some(Message::Membership(sent_membership.clone()));
                 permit.send(Ok(ManagerMessage { message }));
                 let Ok(next) = outbound.reserve().await else { return };
                 permit = next;
             }
         }
-        let others_know = |version| feed.others_know(version);
-        let next = session.next(&news.store, &news.catalog, dispatcher.now(), others_know);
+        let others_acked = |version| feed.others_acked(version);
+        let next = session.next(&snapshot.store, &snapshot.catalog, dispatcher.now(), others_acked);
         feed.sent(next.as_ref().map(|message| message.sequence));
         if let Some(message) = next {
             permit.send(Ok(ManagerMessage { message: Some(Message::Assignments(message)) }));

@@ -8,35 +8,35 @@ use shoal_core::store::Store;
 
 use super::member::{apply, decode_changes};
 use super::snapshot::{self, SnapshotFiles};
-use super::storage::{LogStorage, Mark};
+use super::storage::{LogPosition, LogStorage};
 use super::{Members, RaftConfig, RaftError};
 
-fn alone(raft_id: u64) -> Members {
+fn single_member(raft_id: u64) -> Members {
     Members { voters: BTreeSet::from([raft_id]), learners: BTreeSet::new() }
 }
 
 /// Writes `store` as the initial snapshot of a single-member group.
-pub(super) fn begin_with(
+pub(super) fn restore(
     files: &SnapshotFiles,
     raft_id: u64,
     store: &Store,
-) -> Result<(Mark, Store, Members), RaftError> {
+) -> Result<(LogPosition, Store, Members), RaftError> {
     // Raft indexes start at 1, and all later terms are greater than the snapshot's.
-    let mark = Mark { index: store.version().max(1), term: 1 };
-    let members = alone(raft_id);
+    let mark = LogPosition { index: store.version().max(1), term: 1 };
+    let members = single_member(raft_id);
     files.write(mark, &snapshot::encode(store, &members))?;
     Ok((mark, store.clone(), members))
 }
 
 /// Applies the whole log, including uncommitted entries, and starts a single-member group from the
 /// result.
-pub(super) fn go_on_alone(
+pub(super) fn force_new_cluster(
     config: &RaftConfig,
     files: &SnapshotFiles,
     storage: &mut LogStorage,
-    from: Mark,
+    from: LogPosition,
     mut store: Store,
-) -> Result<(Mark, Store), RaftError> {
+) -> Result<(LogPosition, Store), RaftError> {
     let last = storage.last_index()?;
     let mut mark = from;
     let context = GetEntriesContext::empty(false);
@@ -45,7 +45,7 @@ pub(super) fn go_on_alone(
         false => Vec::new(),
     };
     for entry in entries {
-        mark = Mark { index: entry.index, term: entry.term };
+        mark = LogPosition { index: entry.index, term: entry.term };
         if entry.data.is_empty() || entry.entry_type() == EntryType::EntryConfChange {
             continue;
         }
@@ -53,10 +53,10 @@ pub(super) fn go_on_alone(
         // Changes that were rejected originally are rejected again.
         let _ = apply(&mut store, entry.index, &set, changes);
     }
-    let members = alone(config.raft_id);
-    storage.announce(mark)?;
+    let members = single_member(config.raft_id);
+    storage.begin_snapshot_install(mark)?;
     files.write(mark, &snapshot::encode(&store, &members))?;
-    storage.replace(mark, &members)?;
+    storage.reset_to_snapshot(mark, &members)?;
     files.keep_only([mark, mark])?;
     Ok((mark, store))
 }

@@ -10,33 +10,33 @@ use std::time::{Duration, Instant};
 use shoal_core::store::Store;
 
 use super::snapshot::{self, SnapshotFiles};
-use super::storage::Mark;
+use super::storage::LogPosition;
 use super::{Members, RaftError};
 
 /// Retry delay after a failed snapshot.
-const RETRY: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) struct Snapshots {
     files: SnapshotFiles,
     /// Number of applied entries between snapshots.
     every: u64,
-    newest: Mark,
+    newest: LogPosition,
     job: Option<Job>,
     not_before: Option<Instant>,
 }
 
 struct Job {
-    mark: Mark,
+    mark: LogPosition,
     members: Members,
     writing: Writing,
 }
 
 /// A completed snapshot.
 pub(super) struct Finished {
-    pub(super) mark: Mark,
+    pub(super) mark: LogPosition,
     pub(super) members: Members,
     /// Position up to which the log may be truncated.
-    pub(super) cut: Mark,
+    pub(super) cut: LogPosition,
 }
 
 enum Writing {
@@ -55,9 +55,9 @@ impl Writing {
     /// Waits for the write to finish and returns its result.
     fn end(self) -> Result<(), RaftError> {
         match self {
-            Self::Thread(thread) => thread
-                .join()
-                .unwrap_or_else(|_| Err(RaftError::Thread(std::io::Error::other("the snapshot thread panicked")))),
+            Self::Thread(thread) => thread.join().unwrap_or_else(|_| {
+                Err(RaftError::Thread(std::io::Error::other("the snapshot thread panicked")))
+            }),
             Self::Over(result) => result,
         }
     }
@@ -65,7 +65,7 @@ impl Writing {
 
 impl Snapshots {
     /// Creates the scheduler. `newest` is the snapshot that the store was loaded from.
-    pub(super) fn new(files: SnapshotFiles, every: u64, newest: Mark) -> Self {
+    pub(super) fn new(files: SnapshotFiles, every: u64, newest: LogPosition) -> Self {
         Self { files, every, newest, job: None, not_before: None }
     }
 
@@ -78,7 +78,7 @@ impl Snapshots {
     /// progress.
     pub(super) fn begin_if_due(
         &mut self,
-        applied: Mark,
+        applied: LogPosition,
         store: &Store,
         members: &Members,
         wanted: bool,
@@ -101,14 +101,14 @@ impl Snapshots {
                 let writing = Writing::Thread(thread);
                 self.job = Some(Job { mark: applied, members, writing });
             }
-            Err(error) => self.put_off(&RaftError::Thread(error)),
+            Err(error) => self.postpone(&RaftError::Thread(error)),
         }
     }
 
     /// Writes a snapshot synchronously. The log may then be truncated up to `applied`.
-    pub(super) fn make(
+    pub(super) fn write_now(
         &mut self,
-        applied: Mark,
+        applied: LogPosition,
         store: &Store,
         members: &Members,
     ) -> Result<(), RaftError> {
@@ -116,7 +116,7 @@ impl Snapshots {
     }
 
     /// Stores a snapshot, such as one received from the leader, and deletes all others.
-    pub(super) fn install(&mut self, mark: Mark, body: &[u8]) -> Result<(), RaftError> {
+    pub(super) fn install(&mut self, mark: LogPosition, body: &[u8]) -> Result<(), RaftError> {
         self.wait();
         self.files.write(mark, body)?;
         self.newest = mark;
@@ -133,23 +133,23 @@ impl Snapshots {
                 Some(Finished { mark: job.mark, members: job.members, cut })
             }
             Err(error) => {
-                self.put_off(&error);
+                self.postpone(&error);
                 None
             }
         }
     }
 
     /// Waits for the background snapshot and keeps its result for [`Self::finished`].
-    pub(super) fn let_finish(&mut self) {
+    pub(super) fn join_writer(&mut self) {
         if let Some(Job { mark, members, writing }) = self.job.take() {
             self.job = Some(Job { mark, members, writing: Writing::Over(writing.end()) });
         }
     }
 
     /// Logs a failed snapshot and schedules a retry. The log is not truncated in the meantime.
-    fn put_off(&mut self, error: &RaftError) {
+    fn postpone(&mut self, error: &RaftError) {
         tracing::warn!(%error, "cannot write a snapshot; postponing log compaction");
-        self.not_before = Some(Instant::now() + RETRY);
+        self.not_before = Some(Instant::now() + RETRY_INTERVAL);
     }
 
     /// Waits for the background snapshot, so that the directory is no longer being written.

@@ -7,11 +7,11 @@ use raft::StateRole;
 use raft::eraftpb::{ConfChange, ConfChangeType, Entry};
 
 use super::member::Member;
-use super::pending_requests::{Reply, answer};
+use super::pending_requests::{Reply, respond};
 use super::{MemberChange, Members, ProposeError, RaftError};
 
 /// Maximum number of entries that a member may lag by and still count as caught up.
-const CAUGHT_UP: u64 = 16;
+const MAX_LAG: u64 = 16;
 
 impl Member {
     pub(super) fn caught_up(&self) -> Result<BTreeSet<u64>, ProposeError> {
@@ -20,7 +20,7 @@ impl Member {
         }
         let all = self.node.raft.prs().iter();
         // A member that has replicated nothing may not be running at all.
-        let has_most = |matched: u64| matched > 0 && matched + CAUGHT_UP >= self.applied.index;
+        let has_most = |matched: u64| matched > 0 && matched + MAX_LAG >= self.applied.index;
         let own = self.config.raft_id;
         let caught_up = all.filter(|(id, member)| {
             (member.recent_active || **id == own) && has_most(member.matched)
@@ -30,11 +30,11 @@ impl Member {
 
     pub(super) fn change_members(&mut self, change: MemberChange, reply: Reply<Members>) {
         if self.node.raft.state != StateRole::Leader {
-            return answer(reply, Err(self.not_leader()));
+            return respond(reply, Err(self.not_leader()));
         }
-        let refuse = |why: &str| Err(ProposeError::Members(why.to_owned()));
+        let refuse = |reason: &str| Err(ProposeError::Members(reason.to_owned()));
         if self.node.raft.has_pending_conf() {
-            return answer(reply, refuse("another change is in progress"));
+            return respond(reply, refuse("another change is in progress"));
         }
         let members = self.node.store().members();
         let (kind, member) = match change {
@@ -43,25 +43,25 @@ impl Member {
             MemberChange::Remove(member) => (ConfChangeType::RemoveNode, member),
         };
         if kind != ConfChangeType::AddNode && members.voters == BTreeSet::from([member]) {
-            return answer(reply, refuse("this member is the only voter"));
+            return respond(reply, refuse("this member is the only voter"));
         }
         let is_new = !members.voters.contains(&member) && !members.learners.contains(&member);
         // The log does not record the initial membership, so a new member must start from a
         // snapshot.
-        if is_new && self.node.store().mark().index == 0 {
-            let made = self.snapshots.make(self.applied, &self.store, &members);
-            let cut = made.and_then(|()| self.node.mut_store().compact(self.applied));
+        if is_new && self.node.store().last_compacted().index == 0 {
+            let written = self.snapshots.write_now(self.applied, &self.store, &members);
+            let cut = written.and_then(|()| self.node.mut_store().compact(self.applied));
             if let Err(error) = cut {
-                return answer(reply, Err(self.storage_error(&error)));
+                return respond(reply, Err(self.storage_error(&error)));
             }
-            self.node.mut_store().offer(self.applied, members.clone());
+            self.node.mut_store().set_snapshot(self.applied, members.clone());
         }
         let mut change = ConfChange { node_id: member, ..ConfChange::default() };
         change.set_change_type(kind);
-        let proposal = self.waiting.id();
+        let proposal = self.pending.next_id();
         match self.node.propose_conf_change(proposal.to_le_bytes().to_vec(), change) {
-            Ok(()) => self.waiting.add_change(proposal, reply),
-            Err(_) => answer(reply, Err(self.not_leader())),
+            Ok(()) => self.pending.add_change(proposal, reply),
+            Err(_) => respond(reply, Err(self.not_leader())),
         }
     }
 
@@ -75,8 +75,8 @@ impl Member {
         let members = self.node.store().members();
         tracing::info!(?members, "managers");
         let proposal = <[u8; 8]>::try_from(&*entry.context).map(u64::from_le_bytes);
-        if let Some(reply) = proposal.ok().and_then(|id| self.waiting.take_change(id)) {
-            answer(reply, Ok(members));
+        if let Some(reply) = proposal.ok().and_then(|id| self.pending.take_change(id)) {
+            respond(reply, Ok(members));
         }
         Ok(())
     }

@@ -7,21 +7,21 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use super::member::{Command, Member, Stuck};
-use super::pending_requests::answer;
-use super::{ProposeError, Pulse};
+use super::member::{Command, Member, MemberError};
+use super::pending_requests::respond;
+use super::{LastActivity, ProposeError};
 
 /// Maximum number of commands processed between log writes, so that a flood cannot starve them.
 const MAX_BATCH: usize = 4096;
 /// Retry interval after a failed log write.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-pub(super) enum Order {
+pub(super) enum DriverMessage {
     Do(Command),
     /// A message from another member, with its permit from the byte budget.
     Step {
         bytes: Vec<u8>,
-        room: OwnedSemaphorePermit,
+        permit: OwnedSemaphorePermit,
     },
     Shutdown {
         reply: oneshot::Sender<()>,
@@ -33,8 +33,8 @@ pub(super) struct Driver {
     /// Declared before `inbox` so that it is dropped first: callers whose commands were discarded
     /// then find the log already closed.
     member: Member,
-    inbox: Receiver<Order>,
-    pulse: Pulse,
+    inbox: Receiver<DriverMessage>,
+    activity: LastActivity,
     stopping: Vec<oneshot::Sender<()>>,
 }
 
@@ -42,10 +42,10 @@ impl Driver {
     pub(super) fn new(
         tick: Duration,
         member: Member,
-        inbox: Receiver<Order>,
-        pulse: Pulse,
+        inbox: Receiver<DriverMessage>,
+        activity: LastActivity,
     ) -> Self {
-        Self { tick, member, inbox, pulse, stopping: Vec::new() }
+        Self { tick, member, inbox, activity, stopping: Vec::new() }
     }
 
     /// Runs until shutdown is requested, all handles are dropped or the log fails permanently.
@@ -67,10 +67,10 @@ impl Driver {
             let wait = next_tick.saturating_duration_since(Instant::now());
             match self.inbox.recv_timeout(wait) {
                 Ok(order) => {
-                    self.take(order);
+                    self.handle(order);
                     for _ in 0..MAX_BATCH {
                         let Ok(order) = self.inbox.try_recv() else { break };
-                        self.take(order);
+                        self.handle(order);
                     }
                 }
                 Err(RecvTimeoutError::Timeout) => {}
@@ -81,18 +81,18 @@ impl Driver {
                 next_tick = Instant::now() + self.tick;
             }
             loop {
-                match self.member.settle() {
+                match self.member.process_ready() {
                     Ok(()) => {
-                        self.pulse.beat();
+                        self.activity.touch();
                         break;
                     }
-                    Err(Stuck::Disk(error)) => {
+                    Err(MemberError::Disk(error)) => {
                         tracing::error!(%error, "the raft log can't be written; trying again");
                         if !self.wait_for_retry(&self.member.storage_error(&error)) {
                             return;
                         }
                     }
-                    Err(Stuck::Broken(error)) => {
+                    Err(MemberError::Fatal(error)) => {
                         // Stop this manager rather than acknowledge entries that may be lost.
                         tracing::error!(%error, "stopping raft after an unrecoverable error");
                         return;
@@ -100,30 +100,30 @@ impl Driver {
                 }
             }
         }
-        self.member.refuse_all(&ProposeError::Stopped);
+        self.member.fail_pending(&ProposeError::Stopped);
     }
 
-    fn take(&mut self, order: Order) {
+    fn handle(&mut self, order: DriverMessage) {
         match order {
-            Order::Do(command) => self.member.take(command),
-            Order::Step { bytes, room } => {
-                self.member.take(Command::Step { bytes });
-                drop(room);
+            DriverMessage::Do(command) => self.member.handle_command(command),
+            DriverMessage::Step { bytes, permit } => {
+                self.member.handle_command(Command::Step { bytes });
+                drop(permit);
             }
-            Order::Shutdown { reply } => self.stopping.push(reply),
+            DriverMessage::Shutdown { reply } => self.stopping.push(reply),
         }
     }
 
     /// Rejects incoming commands until the next write attempt. Returns `false` if Raft should stop.
     fn wait_for_retry(&mut self, refusal: &ProposeError) -> bool {
-        let until = Instant::now() + RETRY;
+        let until = Instant::now() + RETRY_INTERVAL;
         loop {
             let left = until.saturating_duration_since(Instant::now());
             match self.inbox.recv_timeout(left) {
-                Ok(Order::Do(command)) => refuse(command, refusal),
+                Ok(DriverMessage::Do(command)) => refuse(command, refusal),
                 // Dropping messages is safe, because peers retransmit.
-                Ok(Order::Step { .. }) => {}
-                Ok(Order::Shutdown { reply }) => {
+                Ok(DriverMessage::Step { .. }) => {}
+                Ok(DriverMessage::Shutdown { reply }) => {
                     self.stopping.push(reply);
                     return false;
                 }
@@ -136,10 +136,10 @@ impl Driver {
 
 fn refuse(command: Command, refusal: &ProposeError) {
     match command {
-        Command::Propose { reply, .. } => answer(reply, Err(refusal.clone())),
-        Command::Read { reply } => answer(reply, Err(refusal.clone())),
-        Command::ChangeMembers { reply, .. } => answer(reply, Err(refusal.clone())),
-        Command::CaughtUp { reply } => answer(reply, Err(refusal.clone())),
+        Command::Propose { reply, .. } => respond(reply, Err(refusal.clone())),
+        Command::Read { reply } => respond(reply, Err(refusal.clone())),
+        Command::ChangeMembers { reply, .. } => respond(reply, Err(refusal.clone())),
+        Command::CaughtUp { reply } => respond(reply, Err(refusal.clone())),
         // Dropping messages is safe, because peers retransmit.
         Command::Step { .. }
         | Command::SentSnapshot { .. }

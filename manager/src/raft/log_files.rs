@@ -86,7 +86,7 @@ impl Read for Cursor {
 
 impl Write for Cursor {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.file.0.write_all_at(bytes, self.offset).map_err(told_full)?;
+        self.file.0.write_all_at(bytes, self.offset).map_err(mark_no_space)?;
         self.offset += bytes.len() as u64;
         Ok(bytes.len())
     }
@@ -124,7 +124,7 @@ impl WriteExt for Cursor {
 }
 
 /// Rewrites ENOSPC to the message "nospace", by which `raft-engine` detects a full disk.
-fn told_full(error: io::Error) -> io::Error {
+fn mark_no_space(error: io::Error) -> io::Error {
     match error.kind() {
         kind @ io::ErrorKind::StorageFull => io::Error::new(kind, "nospace"),
         _ => error,

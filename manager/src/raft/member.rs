@@ -15,19 +15,19 @@ use raft::{CAMPAIGN_TRANSFER, Ready, SnapshotStatus, StateRole, Storage as _};
 use shoal_core::store::{Change, Conflict, Event, Origin, Store};
 use shoal_proto::v1::ChangeSet;
 
-use super::bootstrap::{begin_with, go_on_alone};
+use super::bootstrap::{force_new_cluster, restore};
 use super::compaction::{Finished, Snapshots};
-use super::pending_requests::{Reply, Waiting, answer};
-use super::shared_state::{self, Published, Publisher};
+use super::pending_requests::{PendingRequests, Reply, respond};
+use super::shared_state::{self, PublishedState, Publisher};
 use super::snapshot::SnapshotFiles;
-use super::storage::{LogStorage, Mark};
+use super::storage::{LogPosition, LogStorage};
 use super::{
-    Begin, Commit, Leadership, MemberChange, Members, Outbox, Outgoing, ProposeError, RaftConfig,
-    RaftError, Status, snapshot,
+    BootstrapMode, Commit, Leadership, MemberChange, Members, Outbox, Outgoing, ProposeError,
+    RaftConfig, RaftError, Status, snapshot,
 };
 
 /// Maximum size of a log entry, in bytes.
-const MAX_ENTRY: usize = 16 << 20;
+const MAX_ENTRY_SIZE: usize = 16 << 20;
 
 /// A request to a Raft member.
 #[allow(missing_docs)] // Each variant corresponds to a method of `Raft`.
@@ -47,13 +47,13 @@ pub type Random = Box<dyn FnMut() -> u128 + Send>;
 
 /// An error that prevents a member from making progress.
 #[derive(Debug, thiserror::Error)]
-pub enum Stuck {
-    /// The log cannot be written. The next call to [`Member::settle`] retries the write.
+pub enum MemberError {
+    /// The log cannot be written. The next call to [`Member::process_ready`] retries the write.
     #[error(transparent)]
     Disk(RaftError),
     /// An unrecoverable mismatch between the in-memory and on-disk state.
     #[error(transparent)]
-    Broken(#[from] RaftError),
+    Fatal(#[from] RaftError),
 }
 
 /// A member of a raft group.
@@ -62,23 +62,23 @@ pub struct Member {
     pub(super) node: RawNode<LogStorage>,
     publisher: Publisher,
     pub(super) store: Store,
-    pub(super) applied: Mark,
+    pub(super) applied: LogPosition,
     pub(super) snapshots: Snapshots,
-    pub(super) waiting: Waiting,
+    pub(super) pending: PendingRequests,
     log_writes: u64,
     outbox: Outbox,
     /// Whether this member was the leader at the last check. Pending requests fail when leadership
     /// is lost.
     was_leader: bool,
     /// A `Ready` batch that could not be persisted and must be retried.
-    unwritten: Option<Ready>,
+    unpersisted: Option<Ready>,
     random: Random,
     /// The randomized election timeout that this member last set, in ticks.
     election_timeout: usize,
     /// Number of ticks since startup.
-    age: usize,
+    ticks_since_start: usize,
     /// Vote requests deferred until one election timeout after startup, by sender.
-    early: BTreeMap<u64, Message>,
+    deferred_votes: BTreeMap<u64, Message>,
 }
 
 impl Member {
@@ -101,26 +101,26 @@ impl Member {
         config: RaftConfig,
         outbox: Outbox,
         mut random: Random,
-    ) -> Result<(Self, Published), RaftError> {
+    ) -> Result<(Self, PublishedState), RaftError> {
         let files = SnapshotFiles::open(config.dir.join("snapshots"), &config.key)?;
-        let found = match &config.begin {
-            Begin::Restore(store) => match files.newest()? {
-                None => Some(begin_with(&files, config.raft_id, store)?),
-                begun => begun,
+        let found = match &config.bootstrap_mode {
+            BootstrapMode::Restore(store) => match files.newest()? {
+                None => Some(restore(&files, config.raft_id, store)?),
+                existing => existing,
             },
             _ => files.newest()?,
         };
         let from = found.as_ref().map(|(mark, _, members)| (*mark, members.clone()));
-        let voter = match &config.begin {
-            Begin::Found if found.is_none() => Some(config.raft_id),
-            Begin::Restore(_) => Some(config.raft_id),
-            Begin::Found | Begin::Join | Begin::Alone => None,
+        let voter = match &config.bootstrap_mode {
+            BootstrapMode::New if found.is_none() => Some(config.raft_id),
+            BootstrapMode::Restore(_) => Some(config.raft_id),
+            BootstrapMode::New | BootstrapMode::Join | BootstrapMode::ForceNewCluster => None,
         };
         let log = config.dir.join("log");
         let mut storage = LogStorage::open(&log, &config.key, voter, from)?;
         let (mut mark, mut store, _) = found.unwrap_or_default();
-        if matches!(config.begin, Begin::Alone) {
-            (mark, store) = go_on_alone(&config, &files, &mut storage, mark, store)?;
+        if matches!(config.bootstrap_mode, BootstrapMode::ForceNewCluster) {
+            (mark, store) = force_new_cluster(&config, &files, &mut storage, mark, store)?;
         }
         let raft_config = Config {
             id: config.raft_id,
@@ -141,7 +141,7 @@ impl Member {
         let status = Status { id: config.raft_id, ..Status::default() };
         let (publisher, published) = shared_state::channel(store.clone(), status);
         let snapshots = Snapshots::new(files, config.snapshot_every, mark);
-        let waiting = Waiting::new(random());
+        let pending = PendingRequests::new(random());
         let mut member = Self {
             config,
             node,
@@ -149,15 +149,15 @@ impl Member {
             store,
             applied: mark,
             snapshots,
-            waiting,
+            pending,
             log_writes: 0,
             outbox,
             was_leader: false,
-            unwritten: None,
+            unpersisted: None,
             random,
             election_timeout: 0,
-            age: 0,
-            early: BTreeMap::new(),
+            ticks_since_start: 0,
+            deferred_votes: BTreeMap::new(),
         };
         member.start()?;
         Ok((member, published))
@@ -170,20 +170,20 @@ impl Member {
         if voters == [self.config.raft_id] {
             self.node.campaign()?;
         }
-        self.settle().map_err(|stuck| match stuck {
-            Stuck::Disk(error) | Stuck::Broken(error) => error,
+        self.process_ready().map_err(|failure| match failure {
+            MemberError::Disk(error) | MemberError::Fatal(error) => error,
         })
     }
 
     /// Advances Raft's logical clock by one tick.
     pub fn tick(&mut self) {
         self.node.tick();
-        self.waiting.forget_the_gone();
-        self.age = self.age.saturating_add(1);
-        if self.age == self.config.election_ticks {
-            for message in mem::take(&mut self.early).into_values() {
+        self.pending.drop_cancelled_reads();
+        self.ticks_since_start = self.ticks_since_start.saturating_add(1);
+        if self.ticks_since_start == self.config.election_ticks {
+            for message in mem::take(&mut self.deferred_votes).into_values() {
                 // Raft ignores the vote request if it has heard from a leader in the meantime.
-                self.hand_to_raft(message);
+                self.step_raft(message);
             }
         }
     }
@@ -193,24 +193,24 @@ impl Member {
     ///
     /// # Errors
     ///
-    /// Returns [`Stuck`] if entries cannot be persisted or applied. All pending requests have then
-    /// been failed.
-    pub fn settle(&mut self) -> Result<(), Stuck> {
-        self.draw_election_timeout();
+    /// Returns [`MemberError`] if entries cannot be persisted or applied. All pending requests have
+    /// then been failed.
+    pub fn process_ready(&mut self) -> Result<(), MemberError> {
+        self.randomize_election_timeout();
         loop {
-            let ready = match self.unwritten.take() {
+            let ready = match self.unpersisted.take() {
                 Some(ready) => ready,
                 None if self.node.has_ready() => self.begin_ready(),
                 None => break,
             };
             if let Err(error) = self.persist(&ready) {
-                self.waiting.fail_all(&self.storage_error(&error));
-                self.unwritten = Some(ready);
+                self.pending.fail_all(&self.storage_error(&error));
+                self.unpersisted = Some(ready);
                 self.publish_stuck();
-                return Err(Stuck::Disk(error));
+                return Err(MemberError::Disk(error));
             }
             if let Err(error) = self.finish_ready(ready) {
-                self.waiting.fail_all(&self.storage_error(&error));
+                self.pending.fail_all(&self.storage_error(&error));
                 return Err(error.into());
             }
             self.step_down_when_removed();
@@ -218,15 +218,15 @@ impl Member {
         }
         self.begin_reads();
         self.publish();
-        let leads = self.node.raft.state == StateRole::Leader;
+        let is_leader = self.node.raft.state == StateRole::Leader;
         // Fail requests after publishing, so that callers observe the new leadership state.
-        if self.was_leader && !leads {
-            self.waiting.fail_all(&ProposeError::LeaderChanged);
+        if self.was_leader && !is_leader {
+            self.pending.fail_all(&ProposeError::LeaderChanged);
         }
-        self.was_leader = leads;
+        self.was_leader = is_leader;
         self.compact();
         // Process any reads started above.
-        if self.node.has_ready() { self.settle() } else { Ok(()) }
+        if self.node.has_ready() { self.process_ready() } else { Ok(()) }
     }
 
     /// Steps down if this leader is no longer a voter. The `raft` crate would keep it as leader,
@@ -257,23 +257,23 @@ impl Member {
 
     /// Overrides the election timeout with one drawn from this member's random source whenever the
     /// `raft` crate has reset it.
-    fn draw_election_timeout(&mut self) {
+    fn randomize_election_timeout(&mut self) {
         if self.node.raft.randomized_election_timeout() != self.election_timeout {
-            let least = self.config.election_ticks;
-            let spread = (least / 2).max(1) as u128;
+            let min_ticks = self.config.election_ticks;
+            let spread = (min_ticks / 2).max(1) as u128;
             // Members' timers can differ by a tick. A candidate using the minimum timeout would be
             // ignored by peers whose leader lease has not expired, and would have to wait another
             // round.
-            let drawn = least + 2 + ((self.random)() % spread) as usize;
-            self.node.raft.set_randomized_election_timeout(drawn);
-            self.election_timeout = drawn;
+            let timeout = min_ticks + 2 + ((self.random)() % spread) as usize;
+            self.node.raft.set_randomized_election_timeout(timeout);
+            self.election_timeout = timeout;
         }
     }
 
-    /// Waits for any snapshot write in progress, leaving the result for [`Self::settle`] to
+    /// Waits for any snapshot write in progress, leaving the result for [`Self::process_ready`] to
     /// process.
-    pub fn let_snapshot_finish(&mut self) {
-        self.snapshots.let_finish();
+    pub fn finish_snapshot(&mut self) {
+        self.snapshots.join_writer();
     }
 
     /// Waits for any snapshot write in progress and discards the result.
@@ -282,29 +282,29 @@ impl Member {
     }
 
     /// Fails all pending requests with `error`.
-    pub(super) fn refuse_all(&mut self, error: &ProposeError) {
-        self.waiting.fail_all(error);
+    pub(super) fn fail_pending(&mut self, error: &ProposeError) {
+        self.pending.fail_all(error);
     }
 
-    /// Handles a command. Call [`Self::settle`] afterwards to process its effects.
-    pub fn take(&mut self, command: Command) {
+    /// Handles a command. Call [`Self::process_ready`] afterwards to process its effects.
+    pub fn handle_command(&mut self, command: Command) {
         match command {
             Command::Propose { changes, origin, reply } => self.propose(&changes, origin, reply),
-            Command::Read { reply } => self.waiting.park_read(reply),
+            Command::Read { reply } => self.pending.queue_read(reply),
             Command::Step { bytes } => self.step(&bytes),
             Command::SentSnapshot { to, arrived } => {
-                let how = if arrived { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
-                self.node.report_snapshot(to, how);
+                let status = if arrived { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
+                self.node.report_snapshot(to, status);
             }
             Command::Unreachable { member } => self.node.report_unreachable(member),
             Command::ChangeMembers { change, reply } => self.change_members(change, reply),
             Command::CaughtUp { reply } => {
                 let caught_up = self.caught_up();
-                answer(reply, caught_up);
+                respond(reply, caught_up);
             }
             Command::Transfer { to } => self.node.transfer_leader(to),
         }
-        self.draw_election_timeout();
+        self.randomize_election_timeout();
     }
 
     /// Starts queued reads once Raft can serve them. Raft drops reads while there is no leader or
@@ -312,16 +312,16 @@ impl Member {
     fn begin_reads(&mut self) {
         let raft = &self.node.raft;
         let leader = raft.leader_id;
-        if self.waiting.leader_for_reads != leader {
+        if self.pending.leader_for_reads != leader {
             // The previous leader may never respond.
-            self.waiting.leader_for_reads = leader;
-            self.waiting.park_all_reads();
+            self.pending.leader_for_reads = leader;
+            self.pending.requeue_reads();
         }
         let committed = self.node.store().term(raft.raft_log.committed);
         if leader == 0 || committed.ok() != Some(raft.term) {
             return;
         }
-        while let Some(context) = self.waiting.begin_read() {
+        while let Some(context) = self.pending.begin_read() {
             self.node.read_index(context);
         }
     }
@@ -330,21 +330,24 @@ impl Member {
         match Message::decode(bytes) {
             // This address may have belonged to another member.
             Ok(message) if message.to != self.config.raft_id => {
-                tracing::debug!(raft.peer = message.to, "dropping Raft message addressed to another manager");
+                tracing::debug!(
+                    raft.peer = message.to,
+                    "dropping Raft message addressed to another manager"
+                );
             }
-            Ok(message) if self.is_early(&message) => {
-                self.early.insert(message.from, message);
+            Ok(message) if self.is_early_vote_request(&message) => {
+                self.deferred_votes.insert(message.from, message);
             }
             Ok(mut message) => {
-                self.allow_for_older_copies(&mut message);
-                self.hand_to_raft(message);
+                self.handle_log_rollback(&mut message);
+                self.step_raft(message);
             }
             Err(error) => tracing::debug!(%error, "dropping malformed Raft message"),
         }
     }
 
     /// Passes a message to Raft. Invalid messages are logged and leave the state unchanged.
-    fn hand_to_raft(&mut self, message: Message) {
+    fn step_raft(&mut self, message: Message) {
         if let Err(error) = self.node.step(message) {
             tracing::debug!(%error, "dropping message rejected by Raft");
         }
@@ -357,13 +360,15 @@ impl Member {
     /// heard from one yet. It could grant a pre-vote to a peer that briefly lost contact and then
     /// deny the actual vote. That election would only raise the term and force a healthy leader to
     /// step down.
-    fn is_early(&self, message: &Message) -> bool {
-        let asks = matches!(
+    fn is_early_vote_request(&self, message: &Message) -> bool {
+        let is_vote_request = matches!(
             message.msg_type(),
             MessageType::MsgRequestPreVote | MessageType::MsgRequestVote
         );
         // Never defer the votes of a leadership transfer.
-        asks && self.age < self.config.election_ticks && message.context != CAMPAIGN_TRANSFER
+        is_vote_request
+            && self.ticks_since_start < self.config.election_ticks
+            && message.context != CAMPAIGN_TRANSFER
     }
 
     /// Handles a member whose disk was restored from an older copy and lacks entries that it
@@ -371,7 +376,7 @@ impl Member {
     ///
     /// Raft assumes this cannot happen: the follower would panic on every heartbeat, and the leader
     /// would never resend the entries.
-    fn allow_for_older_copies(&mut self, message: &mut Message) {
+    fn handle_log_rollback(&mut self, message: &mut Message) {
         let raft = &mut self.node.raft;
         match message.msg_type() {
             // Do not advance the commit index: the last local entries may have been superseded.
@@ -382,7 +387,10 @@ impl Member {
             MessageType::MsgHeartbeatResponse => {
                 let progress = raft.mut_prs().get_mut(message.from);
                 if let Some(member) = progress.filter(|one| message.commit < one.committed_index) {
-                    tracing::warn!(raft.peer = message.from, "manager has lost committed log entries; resending them");
+                    tracing::warn!(
+                        raft.peer = message.from,
+                        "manager has lost committed log entries; resending them"
+                    );
                     member.matched = 0;
                     member.become_probe();
                     member.next_idx = message.commit + 1;
@@ -404,9 +412,9 @@ impl Member {
 
     fn propose(&mut self, changes: &[Change], origin: Origin, reply: Reply<Commit>) {
         if self.node.raft.state != StateRole::Leader {
-            return answer(reply, Err(self.not_leader()));
+            return respond(reply, Err(self.not_leader()));
         }
-        let proposal = self.waiting.id();
+        let proposal = self.pending.next_id();
         let set = ChangeSet {
             proposal,
             proposer: self.config.raft_id,
@@ -415,13 +423,13 @@ impl Member {
             author: origin.author,
         };
         let data = set.encode_to_vec();
-        if data.len() > MAX_ENTRY {
-            let error = ProposeError::TooLarge { size: data.len(), limit: MAX_ENTRY };
-            return answer(reply, Err(error));
+        if data.len() > MAX_ENTRY_SIZE {
+            let error = ProposeError::TooLarge { size: data.len(), limit: MAX_ENTRY_SIZE };
+            return respond(reply, Err(error));
         }
         match self.node.propose(Vec::new(), data) {
-            Ok(()) => self.waiting.add_proposal(proposal, reply),
-            Err(_) => answer(reply, Err(self.not_leader())),
+            Ok(()) => self.pending.add_proposal(proposal, reply),
+            Err(_) => respond(reply, Err(self.not_leader())),
         }
     }
 
@@ -444,57 +452,57 @@ impl Member {
         let messages = ready.take_persisted_messages();
         self.send(messages);
         for read in ready.take_read_states() {
-            self.waiting.read_at(&read.request_ctx, read.index);
+            self.pending.set_read_index(&read.request_ctx, read.index);
         }
         self.apply(ready.take_committed_entries())?;
         let mut light = self.node.advance(ready);
         if let Some(commit) = light.commit_index() {
-            self.node.mut_store().note_commit(commit);
+            self.node.mut_store().advance_commit(commit);
         }
         let messages = light.take_messages();
         self.send(messages);
         self.apply(light.take_committed_entries())?;
         self.node.advance_apply();
-        self.waiting.answer_reads(self.applied.index, &self.store);
+        self.pending.complete_reads(self.applied.index, &self.store);
         Ok(())
     }
 
     /// Persists a snapshot from the leader, then replaces the in-memory store with it.
-    fn install(&mut self, snapshot: &Snapshot) -> Result<(), RaftError> {
+    fn install_snapshot(&mut self, snapshot: &Snapshot) -> Result<(), RaftError> {
         let metadata = snapshot.get_metadata();
-        let mark = Mark { index: metadata.index, term: metadata.term };
+        let mark = LogPosition { index: metadata.index, term: metadata.term };
         let (store, members) =
             snapshot::decode(&snapshot.data).map_err(|what| RaftError::Corrupt {
                 path: self.config.dir.clone(),
                 what: format!("invalid snapshot: {what}"),
             })?;
-        self.node.mut_store().announce(mark)?;
+        self.node.mut_store().begin_snapshot_install(mark)?;
         self.snapshots.install(mark, &snapshot.data)?;
-        self.node.mut_store().replace(mark, &members)?;
+        self.node.mut_store().reset_to_snapshot(mark, &members)?;
         tracing::info!(raft.index = mark.index, "installed snapshot from the leader");
         (self.store, self.applied) = (store, mark);
         let (store, events) = (self.store.clone(), Vec::new().into());
-        self.publisher.commit(&Commit { index: mark.index, store, events, whole: true });
+        self.publisher.commit(&Commit { index: mark.index, store, events, from_snapshot: true });
         Ok(())
     }
 
     /// Persists the snapshot, entries and hard state of a `Ready` batch.
     fn persist(&mut self, ready: &Ready) -> Result<(), RaftError> {
         if !ready.snapshot().is_empty() {
-            self.install(ready.snapshot())?;
+            self.install_snapshot(ready.snapshot())?;
         }
         if ready.must_sync() {
             self.node.mut_store().append(ready.entries(), ready.hs())?;
             self.log_writes += 1;
         } else if let Some(state) = ready.hs() {
-            self.node.mut_store().note_commit(state.commit);
+            self.node.mut_store().advance_commit(state.commit);
         }
         Ok(())
     }
 
     fn apply(&mut self, entries: Vec<Entry>) -> Result<(), RaftError> {
         for entry in entries {
-            self.applied = Mark { index: entry.index, term: entry.term };
+            self.applied = LogPosition { index: entry.index, term: entry.term };
             // A new leader's first entry is empty.
             if entry.data.is_empty() {
                 continue;
@@ -506,18 +514,18 @@ impl Member {
             let (set, changes) = decode_changes(&self.config.dir, &entry)?;
             let applied = apply(&mut self.store, entry.index, &set, changes);
             let own = set.proposer == self.config.raft_id;
-            let reply = own.then(|| self.waiting.take_proposal(set.proposal)).flatten();
+            let reply = own.then(|| self.pending.take_proposal(set.proposal)).flatten();
             let outcome = applied.map(|events| Commit {
                 index: entry.index,
                 store: self.store.clone(),
                 events: events.into(),
-                whole: false,
+                from_snapshot: false,
             });
             if let Ok(commit) = &outcome {
                 self.publisher.commit(commit);
             }
             if let Some(reply) = reply {
-                answer(reply, outcome.map_err(ProposeError::Conflict));
+                respond(reply, outcome.map_err(ProposeError::Conflict));
             }
         }
         Ok(())
@@ -527,16 +535,16 @@ impl Member {
     fn compact(&mut self) {
         if let Some(Finished { mark, members, cut }) = self.snapshots.finished() {
             let log = self.node.mut_store();
-            log.offer(mark, members);
-            if cut.index > log.mark().index
+            log.set_snapshot(mark, members);
+            if cut.index > log.last_compacted().index
                 && let Err(error) = log.compact(cut)
             {
                 tracing::warn!(%error, "cannot compact the Raft log");
             }
         }
         let members = self.node.store().members();
-        let wanted = self.node.store().take_lacks_snapshot();
-        self.snapshots.begin_if_due(self.applied, &self.store, &members, wanted);
+        let requested = self.node.store().take_snapshot_request();
+        self.snapshots.begin_if_due(self.applied, &self.store, &members, requested);
     }
 
     fn leadership(&self) -> Leadership {
@@ -578,7 +586,7 @@ pub(super) fn apply(
 ) -> Result<Vec<Event>, Conflict> {
     let events = store.apply(index, changes)?;
     let origin = Origin { time: set.time.unwrap_or_default(), author: set.author.clone() };
-    store.remember(&origin, &events);
+    store.record_history(&origin, &events);
     Ok(events)
 }
 

@@ -11,11 +11,11 @@ use super::{Commit, Members, ProposeError};
 /// The channel on which a request's result is sent.
 pub type Reply<T> = oneshot::Sender<Result<T, ProposeError>>;
 
-pub(super) struct Waiting {
+pub(super) struct PendingRequests {
     proposals: BTreeMap<u64, Reply<Commit>>,
     changes: BTreeMap<u64, Reply<Members>>,
     /// Reads not yet submitted to Raft.
-    parked: Vec<Reply<Store>>,
+    queued_reads: Vec<Reply<Store>>,
     /// ID of the leader to which in-flight reads were sent.
     pub(super) leader_for_reads: u64,
     reads: BTreeMap<u64, Reply<Store>>,
@@ -24,12 +24,12 @@ pub(super) struct Waiting {
     last_id: u64,
 }
 
-impl Waiting {
+impl PendingRequests {
     pub(super) fn new(random: u128) -> Self {
         Self {
             proposals: BTreeMap::new(),
             changes: BTreeMap::new(),
-            parked: Vec::new(),
+            queued_reads: Vec::new(),
             leader_for_reads: 0,
             reads: BTreeMap::new(),
             barriers: Vec::new(),
@@ -40,7 +40,7 @@ impl Waiting {
     }
 
     /// Returns a new unique request ID.
-    pub(super) fn id(&mut self) -> u64 {
+    pub(super) fn next_id(&mut self) -> u64 {
         self.last_id = self.last_id.wrapping_add(1);
         self.last_id
     }
@@ -61,43 +61,43 @@ impl Waiting {
         self.changes.remove(&id)
     }
 
-    pub(super) fn park_read(&mut self, reply: Reply<Store>) {
-        self.parked.push(reply);
+    pub(super) fn queue_read(&mut self, reply: Reply<Store>) {
+        self.queued_reads.push(reply);
     }
 
     /// Requeues all in-flight reads so that they are submitted again.
-    pub(super) fn park_all_reads(&mut self) {
-        self.parked.extend(mem::take(&mut self.reads).into_values());
+    pub(super) fn requeue_reads(&mut self) {
+        self.queued_reads.extend(mem::take(&mut self.reads).into_values());
     }
 
     /// Marks the next queued read as in flight and returns its ReadIndex context, or `None` if the
     /// queue is empty.
     pub(super) fn begin_read(&mut self) -> Option<Vec<u8>> {
-        let reply = self.parked.pop()?;
-        let id = self.id();
+        let reply = self.queued_reads.pop()?;
+        let id = self.next_id();
         self.reads.insert(id, reply);
         Some(id.to_le_bytes().to_vec())
     }
 
     /// Drops reads whose callers have stopped waiting. ReadIndex messages can be lost, in which
     /// case the caller times out and retries.
-    pub(super) fn forget_the_gone(&mut self) {
-        self.parked.retain(|reply| !reply.is_closed());
+    pub(super) fn drop_cancelled_reads(&mut self) {
+        self.queued_reads.retain(|reply| !reply.is_closed());
         self.reads.retain(|_, reply| !reply.is_closed());
     }
 
     /// Records a ReadIndex response. The read completes once `index` is applied.
-    pub(super) fn read_at(&mut self, context: &[u8], index: u64) {
+    pub(super) fn set_read_index(&mut self, context: &[u8], index: u64) {
         let id = context.try_into().map(u64::from_le_bytes);
         if let Some(reply) = id.ok().and_then(|id| self.reads.remove(&id)) {
             self.barriers.push((index, reply));
         }
     }
 
-    pub(super) fn answer_reads(&mut self, applied: u64, store: &Store) {
+    pub(super) fn complete_reads(&mut self, applied: u64, store: &Store) {
         for (index, reply) in mem::take(&mut self.barriers) {
             if index <= applied {
-                answer(reply, Ok(store.clone()));
+                respond(reply, Ok(store.clone()));
             } else {
                 self.barriers.push((index, reply));
             }
@@ -106,20 +106,20 @@ impl Waiting {
 
     pub(super) fn fail_all(&mut self, error: &ProposeError) {
         for (_, reply) in mem::take(&mut self.proposals) {
-            answer(reply, Err(error.clone()));
+            respond(reply, Err(error.clone()));
         }
         for (_, reply) in mem::take(&mut self.changes) {
-            answer(reply, Err(error.clone()));
+            respond(reply, Err(error.clone()));
         }
         let reads = mem::take(&mut self.reads).into_values();
         let barriers = mem::take(&mut self.barriers).into_iter().map(|(_, reply)| reply);
-        for reply in reads.chain(barriers).chain(mem::take(&mut self.parked)) {
-            answer(reply, Err(error.clone()));
+        for reply in reads.chain(barriers).chain(mem::take(&mut self.queued_reads)) {
+            respond(reply, Err(error.clone()));
         }
     }
 }
 
 /// Sends a result, ignoring a caller that has stopped waiting.
-pub(super) fn answer<T>(reply: Reply<T>, result: Result<T, ProposeError>) {
+pub(super) fn respond<T>(reply: Reply<T>, result: Result<T, ProposeError>) {
     let _ = reply.send(result);
 }

@@ -31,21 +31,22 @@ pub(super) struct Publisher {
 
 /// A cloneable read handle to the state published by the Raft thread.
 #[derive(Clone)]
-pub struct Published {
+pub struct PublishedState {
     state: watch::Receiver<State>,
     leadership: watch::Receiver<Leadership>,
     /// Weak, so that the channel closes with its publisher.
     commits: broadcast::WeakSender<Commit>,
 }
 
-pub(super) fn channel(store: Store, status: Status) -> (Publisher, Published) {
+pub(super) fn channel(store: Store, status: Status) -> (Publisher, PublishedState) {
     let leadership = Leadership::Follower { leader: None };
     let (state, receiver) =
         watch::channel(State { store, leadership, status, members: Members::default() });
-    let (leading, led) = watch::channel(leadership);
+    let (leadership_tx, leadership_rx) = watch::channel(leadership);
     let (commits, _) = broadcast::channel(COMMIT_BACKLOG);
-    let published = Published { state: receiver, leadership: led, commits: commits.downgrade() };
-    (Publisher { state, leadership: leading, commits }, published)
+    let published =
+        PublishedState { state: receiver, leadership: leadership_rx, commits: commits.downgrade() };
+    (Publisher { state, leadership: leadership_tx, commits }, published)
 }
 
 impl Publisher {
@@ -74,10 +75,10 @@ impl Publisher {
             state.status = status;
             changed
         });
-        self.lead(leadership);
+        self.set_leadership(leadership);
     }
 
-    fn lead(&self, now: Leadership) {
+    fn set_leadership(&self, now: Leadership) {
         self.leadership.send_if_modified(|leadership| {
             let changed = *leadership != now;
             *leadership = now;
@@ -92,11 +93,11 @@ impl Drop for Publisher {
             state.leadership = Leadership::Follower { leader: None };
             state.status.leader = 0;
         });
-        self.lead(Leadership::Follower { leader: None });
+        self.set_leadership(Leadership::Follower { leader: None });
     }
 }
 
-impl Published {
+impl PublishedState {
     /// Returns the store as of the last applied entry.
     #[must_use]
     pub fn store(&self) -> Store {

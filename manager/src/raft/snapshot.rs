@@ -13,7 +13,7 @@ use shoal_core::store::{ConvertError, Store};
 use shoal_files::atomic;
 use shoal_proto::v1::StoreSnapshot;
 
-use super::storage::Mark;
+use super::storage::LogPosition;
 use super::{DataKey, Members, RaftError};
 
 /// A snapshot body that cannot be decoded.
@@ -45,11 +45,11 @@ pub(super) fn decode(body: &[u8]) -> Result<(Store, Members), DecodeError> {
 }
 
 /// Builds a Raft snapshot with metadata but no data.
-pub(super) fn empty(mark: Mark, members: &Members) -> Snapshot {
+pub(super) fn metadata_only(position: LogPosition, members: &Members) -> Snapshot {
     let mut snapshot = Snapshot::default();
     let metadata = snapshot.mut_metadata();
-    metadata.index = mark.index;
-    metadata.term = mark.term;
+    metadata.index = position.index;
+    metadata.term = position.term;
     metadata.set_conf_state(members.conf_state());
     snapshot
 }
@@ -70,9 +70,9 @@ impl SnapshotFiles {
         }
     }
 
-    pub(super) fn write(&self, mark: Mark, body: &[u8]) -> Result<(), RaftError> {
-        let path = self.path(mark);
-        let sealed = self.key.seal(&place(mark), body);
+    pub(super) fn write(&self, position: LogPosition, body: &[u8]) -> Result<(), RaftError> {
+        let path = self.path(position);
+        let sealed = self.key.seal(&aad(position), body);
         let written = atomic::replace(&path, |file| {
             file.write_all(&crc32(&sealed).to_le_bytes())?;
             file.write_all(&sealed)
@@ -80,31 +80,31 @@ impl SnapshotFiles {
         written.map_err(|source| RaftError::Io { path, source })
     }
 
-    fn path(&self, mark: Mark) -> PathBuf {
-        self.dir.join(format!("{:020}-{:020}.snap", mark.index, mark.term))
+    fn path(&self, position: LogPosition) -> PathBuf {
+        self.dir.join(format!("{:020}-{:020}.snap", position.index, position.term))
     }
 
     /// Loads the snapshot data into an encoded snapshot message. If that snapshot is missing or
     /// corrupt, uses the newest readable one that lists the recipient as a member.
-    pub(super) fn complete(&self, message: &[u8]) -> Result<Vec<u8>, RaftError> {
+    pub(super) fn attach_data(&self, message: &[u8]) -> Result<Vec<u8>, RaftError> {
         let corrupt = |what: String| RaftError::Corrupt { path: self.dir.clone(), what };
         let mut message = Message::decode(message)
             .map_err(|error| corrupt(format!("invalid snapshot message: {error}")))?;
         let to = message.to;
         let snapshot = message.mut_snapshot();
         let metadata = snapshot.get_metadata();
-        let wanted = Mark { index: metadata.index, term: metadata.term };
-        if let Ok(body) = self.body(wanted, &self.path(wanted)) {
+        let requested = LogPosition { index: metadata.index, term: metadata.term };
+        if let Ok(body) = self.read_body(requested, &self.path(requested)) {
             snapshot.data = body;
             return Ok(message.encode_to_vec());
         }
         let all = list(&self.dir);
         let all = all.map_err(|source| RaftError::Io { path: self.dir.clone(), source })?;
-        for (mark, path) in all.into_iter().rev() {
-            let Ok(body) = self.body(mark, &path) else { continue };
+        for (position, path) in all.into_iter().rev() {
+            let Ok(body) = self.read_body(position, &path) else { continue };
             let (_, members) = decode(&body).map_err(|error| corrupt(error.to_string()))?;
-            if members.has(to) {
-                *snapshot = empty(mark, &members);
+            if members.contains(to) {
+                *snapshot = metadata_only(position, &members);
                 snapshot.data = body;
                 return Ok(message.encode_to_vec());
             }
@@ -114,13 +114,13 @@ impl SnapshotFiles {
 
     /// Deletes all snapshots except `kept`, including corrupt and partial files. Must not be called
     /// while a snapshot is being written.
-    pub(super) fn keep_only(&self, kept: [Mark; 2]) -> Result<(), RaftError> {
+    pub(super) fn keep_only(&self, kept: [LogPosition; 2]) -> Result<(), RaftError> {
         let io_error = |path: &Path, source| RaftError::Io { path: path.to_owned(), source };
         let dir = &self.dir;
         for file in fs::read_dir(dir).map_err(|source| io_error(dir, source))? {
             let path = file.map_err(|source| io_error(dir, source))?.path();
-            let stale = match mark_of(&path) {
-                Some(mark) => !kept.contains(&mark),
+            let stale = match parse_file_name(&path) {
+                Some(position) => !kept.contains(&position),
                 None => path.extension().is_some_and(|extension| extension == "partial"),
             };
             if stale {
@@ -134,12 +134,12 @@ impl SnapshotFiles {
     ///
     /// If all snapshots are unreadable, returns an empty store at index 0, onto which an
     /// uncompacted log can be replayed.
-    pub(super) fn newest(&self) -> Result<Option<(Mark, Store, Members)>, RaftError> {
+    pub(super) fn newest(&self) -> Result<Option<(LogPosition, Store, Members)>, RaftError> {
         let io_error = |source| RaftError::Io { path: self.dir.clone(), source };
         let mut found = None;
-        for (mark, path) in list(&self.dir).map_err(io_error)?.into_iter().rev() {
-            match self.read(mark, &path) {
-                Ok((store, members)) => return Ok(Some((mark, store, members))),
+        for (position, path) in list(&self.dir).map_err(io_error)?.into_iter().rev() {
+            match self.read(position, &path) {
+                Ok((store, members)) => return Ok(Some((position, store, members))),
                 Err(error) => {
                     tracing::warn!(%error, "cannot read snapshot; falling back to an older snapshot or the log");
                     found = Some(Default::default());
@@ -149,13 +149,13 @@ impl SnapshotFiles {
         Ok(found)
     }
 
-    fn read(&self, mark: Mark, path: &Path) -> Result<(Store, Members), RaftError> {
+    fn read(&self, position: LogPosition, path: &Path) -> Result<(Store, Members), RaftError> {
         let corrupt = |what: String| RaftError::Corrupt { path: path.to_owned(), what };
-        decode(&self.body(mark, path)?).map_err(|error| corrupt(error.to_string()))
+        decode(&self.read_body(position, path)?).map_err(|error| corrupt(error.to_string()))
     }
 
     /// Reads a snapshot file, verifies its checksum and decrypts it.
-    fn body(&self, mark: Mark, path: &Path) -> Result<Vec<u8>, RaftError> {
+    fn read_body(&self, position: LogPosition, path: &Path) -> Result<Vec<u8>, RaftError> {
         let mut bytes =
             fs::read(path).map_err(|source| RaftError::Io { path: path.to_owned(), source })?;
         let corrupt =
@@ -167,33 +167,33 @@ impl SnapshotFiles {
         if bytes != crc32(&sealed).to_le_bytes() {
             return Err(corrupt("checksum mismatch"));
         }
-        self.key.open(&place(mark), &sealed).map_err(|error| corrupt(&error.to_string()))
+        self.key.open(&aad(position), &sealed).map_err(|error| corrupt(&error.to_string()))
     }
 }
 
 /// Returns the associated data that binds a snapshot's ciphertext to its index and term.
-fn place(mark: Mark) -> Vec<u8> {
-    [&b"snapshot"[..], &mark.encode()].concat()
+fn aad(position: LogPosition) -> Vec<u8> {
+    [&b"snapshot"[..], &position.encode()].concat()
 }
 
 /// Lists all snapshots, oldest first.
-fn list(dir: &Path) -> io::Result<Vec<(Mark, PathBuf)>> {
+fn list(dir: &Path) -> io::Result<Vec<(LogPosition, PathBuf)>> {
     let mut found = Vec::new();
     for file in fs::read_dir(dir)? {
         let path = file?.path();
-        if let Some(mark) = mark_of(&path) {
-            found.push((mark, path));
+        if let Some(position) = parse_file_name(&path) {
+            found.push((position, path));
         }
     }
-    found.sort_by_key(|(mark, _)| mark.index);
+    found.sort_by_key(|(position, _)| position.index);
     Ok(found)
 }
 
 /// Parses the index and term from a snapshot's file name. Returns `None` for other files.
-fn mark_of(path: &Path) -> Option<Mark> {
+fn parse_file_name(path: &Path) -> Option<LogPosition> {
     let name = path.file_name()?.to_str()?;
     let (index, term) = name.strip_suffix(".snap")?.split_once('-')?;
-    Some(Mark { index: index.parse().ok()?, term: term.parse().ok()? })
+    Some(LogPosition { index: index.parse().ok()?, term: term.parse().ok()? })
 }
 
 fn crc32(bytes: &[u8]) -> u32 {

@@ -12,7 +12,7 @@ use raft::{GetEntriesContext, RaftState, StorageError};
 use raft_engine::{Engine, LogBatch, MessageExt, ReadableSize, RecoveryMode};
 
 use super::log_files::LogFiles;
-use super::term_cache::Terms;
+use super::term_cache::TermIndex;
 use super::{DataKey, Members, RaftError, log_integrity, snapshot};
 
 /// `raft-engine` keeps many groups in one log; Shoal has one.
@@ -35,17 +35,17 @@ impl MessageExt for Record {
     }
 }
 
-fn record(key: &DataKey, entry: &Entry) -> BytesValue {
-    let place = entry.index.to_le_bytes();
-    let mut value = place.to_vec();
-    value.extend(key.seal(&place, &entry.encode_to_vec()));
+fn encode_record(key: &DataKey, entry: &Entry) -> BytesValue {
+    let aad = entry.index.to_le_bytes();
+    let mut value = aad.to_vec();
+    value.extend(key.seal(&aad, &entry.encode_to_vec()));
     BytesValue { value, ..BytesValue::default() }
 }
 
-fn entry(key: &DataKey, record: &BytesValue) -> Result<Entry, raft_engine::Error> {
+fn decode_record(key: &DataKey, record: &BytesValue) -> Result<Entry, raft_engine::Error> {
     let corrupt = |what: String| raft_engine::Error::Corruption(what);
-    let (place, sealed) = record.value.split_at_checked(8).unwrap_or_default();
-    let body = key.open(place, sealed).map_err(|error| corrupt(error.to_string()))?;
+    let (aad, sealed) = record.value.split_at_checked(8).unwrap_or_default();
+    let body = key.open(aad, sealed).map_err(|error| corrupt(error.to_string()))?;
     Entry::decode(&*body).map_err(|error| corrupt(error.to_string()))
 }
 
@@ -58,27 +58,27 @@ pub(super) struct LogStorage {
     dir: PathBuf,
     /// Position and membership of the newest snapshot, offered to members that need compacted
     /// entries. The transport loads the data when sending it.
-    snapshot: Option<(Mark, Members)>,
+    snapshot: Option<(LogPosition, Members)>,
     key: DataKey,
     /// Whether a member needs a snapshot that does not exist yet.
-    lacks_snapshot: Cell<bool>,
+    snapshot_requested: Cell<bool>,
     hard_state: HardState,
     conf_state: ConfState,
-    mark: Mark,
+    last_compacted: LogPosition,
     /// Terms of the entries that have not been compacted.
-    terms: Terms,
+    terms: TermIndex,
 }
 
 /// The index and term of a log entry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Mark {
+pub(super) struct LogPosition {
     pub(super) index: u64,
     pub(super) term: u64,
 }
 
 impl Members {
     /// Returns whether `member` is a voter or a learner.
-    pub(crate) fn has(&self, member: u64) -> bool {
+    pub(crate) fn contains(&self, member: u64) -> bool {
         self.voters.contains(&member) || self.learners.contains(&member)
     }
 
@@ -91,7 +91,7 @@ impl Members {
     }
 }
 
-impl Mark {
+impl LogPosition {
     pub(super) fn encode(self) -> Vec<u8> {
         [self.index.to_le_bytes(), self.term.to_le_bytes()].concat()
     }
@@ -118,7 +118,7 @@ impl LogStorage {
         dir: &Path,
         key: &DataKey,
         voter: Option<u64>,
-        snapshot: Option<(Mark, Members)>,
+        snapshot: Option<(LogPosition, Members)>,
     ) -> Result<Self, RaftError> {
         log_integrity::log(dir)?;
         let config = raft_engine::Config {
@@ -143,64 +143,67 @@ impl LogStorage {
             dir: dir.to_owned(),
             snapshot: snapshot.clone().filter(|(mark, _)| mark.index > 0),
             key: key.clone(),
-            lacks_snapshot: Cell::new(false),
+            snapshot_requested: Cell::new(false),
             hard_state: hard_state.unwrap_or_default(),
             conf_state: conf_state.unwrap_or_default(),
-            mark: Mark::default(),
-            terms: Terms::default(),
+            last_compacted: LogPosition::default(),
+            terms: TermIndex::default(),
         };
         if is_new {
             if let Some(voter) = voter {
                 storage.conf_state.voters = vec![voter];
-                storage.found()?;
+                storage.bootstrap()?;
             }
             return Ok(storage);
         }
         let corrupt = |what: String| RaftError::Corrupt { path: dir.to_owned(), what };
         if let Some(bytes) = mark {
-            storage.mark = Mark::decode(&bytes)
+            storage.last_compacted = LogPosition::decode(&bytes)
                 .ok_or_else(|| corrupt("cannot decode the snapshot position".to_owned()))?;
         }
         let (snapshot, members) = snapshot.unwrap_or_default();
-        let installing = storage.engine.get(GROUP, INSTALLING).and_then(|mark| Mark::decode(&mark));
+        let installing =
+            storage.engine.get(GROUP, INSTALLING).and_then(|mark| LogPosition::decode(&mark));
         if is_empty && voter.is_some() {
-            storage.replace(snapshot, &members)?;
+            storage.reset_to_snapshot(snapshot, &members)?;
         }
-        if installing.is_some_and(|mark| mark == snapshot && mark.index > storage.mark.index) {
+        if installing
+            .is_some_and(|mark| mark == snapshot && mark.index > storage.last_compacted.index)
+        {
             // The member stopped after writing the snapshot but before resetting the log.
-            storage.replace(snapshot, &members)?;
+            storage.reset_to_snapshot(snapshot, &members)?;
         } else if installing.is_some() {
             // The snapshot was never fully written, so keep the existing log.
-            storage.forget_announced()?;
+            storage.abort_snapshot_install()?;
         }
         if !members.voters.is_empty() {
             // Replay starts after the snapshot, so use the snapshot's membership.
             storage.conf_state = members.conf_state();
         }
-        if let Some(what) = storage.contradiction(snapshot) {
+        if let Some(what) = storage.find_inconsistency(snapshot) {
             return Err(corrupt(what));
         }
         // The commit index is only persisted with the next append, so it can lag behind the
         // snapshot.
-        storage.note_commit(snapshot.index);
+        storage.advance_commit(snapshot.index);
         storage.terms = storage.find_terms()?;
         Ok(storage)
     }
 
-    fn find_terms(&self) -> Result<Terms, RaftError> {
+    fn find_terms(&self) -> Result<TermIndex, RaftError> {
         let ends = self.engine.first_index(GROUP).zip(self.engine.last_index(GROUP));
-        let Some((first, last)) = ends else { return Ok(Terms::default()) };
+        let Some((first, last)) = ends else { return Ok(TermIndex::default()) };
         let term = |index: u64| -> Result<u64, raft_engine::Error> {
             match self.engine.get_entry::<Record>(GROUP, index)? {
-                Some(record) => Ok(entry(&self.key, &record)?.term),
+                Some(record) => Ok(decode_record(&self.key, &record)?.term),
                 None => Err(raft_engine::Error::EntryNotFound),
             }
         };
-        Terms::find(first, last, term).map_err(|source| log_error(&self.dir, source))
+        TermIndex::build(first, last, term).map_err(|source| log_error(&self.dir, source))
     }
 
     /// Writes the initial membership and hard state of a new group.
-    fn found(&self) -> Result<(), RaftError> {
+    fn bootstrap(&self) -> Result<(), RaftError> {
         let mut batch = LogBatch::default();
         batch
             .put(GROUP, CONF_STATE.to_vec(), self.conf_state.encode_to_vec())
@@ -211,8 +214,8 @@ impl LogStorage {
 
     /// Checks the log against the snapshot that the store was loaded from, and describes the first
     /// inconsistency found.
-    fn contradiction(&self, snapshot: Mark) -> Option<String> {
-        let begin = self.mark.index;
+    fn find_inconsistency(&self, snapshot: LogPosition) -> Option<String> {
+        let begin = self.last_compacted.index;
         let first = self.engine.first_index(GROUP).unwrap_or(begin + 1);
         let last = self.engine.last_index(GROUP).unwrap_or(begin);
         let end = snapshot.index.max(self.hard_state.commit);
@@ -222,8 +225,10 @@ impl LogStorage {
             Some(format!("entries {} to {} are missing", begin + 1, first - 1))
         } else if snapshot.index < begin {
             let newest = snapshot.index;
-            Some(format!("log starts after entry {begin}, but the newest valid snapshot ends at entry \
-                 {newest}"))
+            Some(format!(
+                "log starts after entry {begin}, but the newest valid snapshot ends at entry \
+                 {newest}"
+            ))
         } else if last < end {
             Some(format!("log ends at entry {last}, but entry {end} was committed"))
         } else {
@@ -232,7 +237,7 @@ impl LogStorage {
     }
 
     /// Records that a snapshot from the leader is about to be installed, for crash recovery.
-    pub(super) fn announce(&mut self, mark: Mark) -> Result<(), RaftError> {
+    pub(super) fn begin_snapshot_install(&mut self, mark: LogPosition) -> Result<(), RaftError> {
         let mut batch = LogBatch::default();
         batch
             .put(GROUP, INSTALLING.to_vec(), mark.encode())
@@ -240,7 +245,7 @@ impl LogStorage {
             .map_err(|source| log_error(&self.dir, source))
     }
 
-    fn forget_announced(&self) -> Result<(), RaftError> {
+    fn abort_snapshot_install(&self) -> Result<(), RaftError> {
         let mut batch = LogBatch::default();
         batch.delete(GROUP, INSTALLING.to_vec());
         let written = self.engine.write(&mut batch, true).map(drop);
@@ -248,7 +253,11 @@ impl LogStorage {
     }
 
     /// Discards all entries and restarts the log after the given snapshot.
-    pub(super) fn replace(&mut self, mark: Mark, members: &Members) -> Result<(), RaftError> {
+    pub(super) fn reset_to_snapshot(
+        &mut self,
+        mark: LogPosition,
+        members: &Members,
+    ) -> Result<(), RaftError> {
         let mut hard_state = self.hard_state.clone();
         hard_state.commit = hard_state.commit.max(mark.index);
         hard_state.term = hard_state.term.max(mark.term);
@@ -261,14 +270,14 @@ impl LogStorage {
             .and_then(|()| batch.put(GROUP, SNAPSHOT_MARK.to_vec(), mark.encode()))
             .and_then(|()| self.engine.write(&mut batch, true).map(drop))
             .map_err(|source| log_error(&self.dir, source))?;
-        (self.hard_state, self.conf_state, self.mark) = (hard_state, conf_state, mark);
-        self.terms = Terms::default();
-        self.offer(mark, members.clone());
+        (self.hard_state, self.conf_state, self.last_compacted) = (hard_state, conf_state, mark);
+        self.terms = TermIndex::default();
+        self.set_snapshot(mark, members.clone());
         Ok(())
     }
 
     /// Sets the snapshot to offer to lagging members.
-    pub(super) fn offer(&mut self, mark: Mark, members: Members) {
+    pub(super) fn set_snapshot(&mut self, mark: LogPosition, members: Members) {
         self.snapshot = Some((mark, members));
     }
 
@@ -279,8 +288,8 @@ impl LogStorage {
     }
 
     /// Returns whether an unavailable snapshot was requested since the last call.
-    pub(super) fn take_lacks_snapshot(&self) -> bool {
-        self.lacks_snapshot.take()
+    pub(super) fn take_snapshot_request(&self) -> bool {
+        self.snapshot_requested.take()
     }
 
     /// Returns the membership as of the last applied entry.
@@ -292,8 +301,8 @@ impl LogStorage {
     }
 
     /// Returns the position of the last compacted entry.
-    pub(super) fn mark(&self) -> Mark {
-        self.mark
+    pub(super) fn last_compacted(&self) -> LogPosition {
+        self.last_compacted
     }
 
     /// Writes entries and raft's state in one record; on disk when it returns. No write goes
@@ -306,7 +315,7 @@ impl LogStorage {
         let hard_state = hard_state.unwrap_or(&self.hard_state).clone();
         let mut batch = LogBatch::with_capacity(entries.len() + 1);
         let records: Vec<BytesValue> =
-            entries.iter().map(|entry| record(&self.key, entry)).collect();
+            entries.iter().map(|entry| encode_record(&self.key, entry)).collect();
         batch
             .add_entries::<Record>(GROUP, &records)
             .and_then(|()| batch.put(GROUP, HARD_STATE.to_vec(), hard_state.encode_to_vec()))
@@ -314,27 +323,27 @@ impl LogStorage {
             .map_err(|source| log_error(&self.dir, source))?;
         self.hard_state = hard_state;
         for entry in entries {
-            self.terms.put(Mark { index: entry.index, term: entry.term });
+            self.terms.append(LogPosition { index: entry.index, term: entry.term });
         }
         Ok(())
     }
 
     /// Advances the commit index in memory. It is persisted with the next append; Raft rediscovers
     /// it after a crash.
-    pub(super) fn note_commit(&mut self, commit: u64) {
+    pub(super) fn advance_commit(&mut self, commit: u64) {
         self.hard_state.commit = self.hard_state.commit.max(commit);
     }
 
     /// Discards entries up to and including the given snapshot position.
-    pub(super) fn compact(&mut self, mark: Mark) -> Result<(), RaftError> {
+    pub(super) fn compact(&mut self, mark: LogPosition) -> Result<(), RaftError> {
         let mut batch = LogBatch::default();
         batch.add_command(GROUP, raft_engine::Command::Compact { index: mark.index + 1 });
         batch
             .put(GROUP, SNAPSHOT_MARK.to_vec(), mark.encode())
             .and_then(|()| self.engine.write(&mut batch, true).map(drop))
             .map_err(|source| log_error(&self.dir, source))?;
-        self.mark = mark;
-        self.terms.cut(mark.index);
+        self.last_compacted = mark;
+        self.terms.compact(mark.index);
         self.engine.purge_expired_files().map_err(|source| log_error(&self.dir, source))?;
         Ok(())
     }
@@ -367,7 +376,7 @@ fn read<M: Message + Default>(
     })
 }
 
-fn other(source: raft_engine::Error) -> raft::Error {
+fn storage_error(source: raft_engine::Error) -> raft::Error {
     raft::Error::Store(StorageError::Other(Box::new(source)))
 }
 
@@ -383,50 +392,51 @@ impl raft::Storage for LogStorage {
         max_size: impl Into<Option<u64>>,
         _context: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
-        if low <= self.mark.index {
+        if low <= self.last_compacted.index {
             return Err(raft::Error::Store(StorageError::Compacted));
         }
         let max_size = max_size.into().map(|size| usize::try_from(size).unwrap_or(usize::MAX));
         let mut records = Vec::new();
         self.engine
             .fetch_entries_to::<Record>(GROUP, low, high, max_size, &mut records)
-            .map_err(other)?;
+            .map_err(storage_error)?;
         records
             .iter()
-            .map(|record| entry(&self.key, record))
+            .map(|record| decode_record(&self.key, record))
             .collect::<Result<_, _>>()
-            .map_err(other)
+            .map_err(storage_error)
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
-        if index == self.mark.index {
-            return Ok(self.mark.term);
+        if index == self.last_compacted.index {
+            return Ok(self.last_compacted.term);
         }
-        if index < self.mark.index {
+        if index < self.last_compacted.index {
             return Err(raft::Error::Store(StorageError::Compacted));
         }
-        let known = self.terms.of(index).filter(|_| self.engine.last_index(GROUP) >= Some(index));
+        let known = self.terms.get(index).filter(|_| self.engine.last_index(GROUP) >= Some(index));
         known.ok_or(raft::Error::Store(StorageError::Unavailable))
     }
 
     fn first_index(&self) -> raft::Result<u64> {
-        Ok(self.mark.index + 1)
+        Ok(self.last_compacted.index + 1)
     }
 
     fn last_index(&self) -> raft::Result<u64> {
-        Ok(self.engine.last_index(GROUP).unwrap_or(0).max(self.mark.index))
+        Ok(self.engine.last_index(GROUP).unwrap_or(0).max(self.last_compacted.index))
     }
 
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         // Raft retries on the member's next response.
         let unavailable = || {
-            self.lacks_snapshot.set(true);
+            self.snapshot_requested.set(true);
             raft::Error::Store(StorageError::SnapshotTemporarilyUnavailable)
         };
         // A member rejects a snapshot whose membership does not include it.
-        let fits =
-            |(mark, members): &&(Mark, Members)| mark.index >= request_index && members.has(to);
-        let (mark, members) = self.snapshot.as_ref().filter(fits).ok_or_else(unavailable)?;
-        Ok(snapshot::empty(*mark, members))
+        let is_usable = |(mark, members): &&(LogPosition, Members)| {
+            mark.index >= request_index && members.contains(to)
+        };
+        let (mark, members) = self.snapshot.as_ref().filter(is_usable).ok_or_else(unavailable)?;
+        Ok(snapshot::metadata_only(*mark, members))
     }
 }

@@ -11,7 +11,7 @@ use shoal_proto::StackId;
 use shoal_proto::v1::StackSpec;
 use tokio::sync::broadcast::error::RecvError;
 
-use super::pending_requests::Waiting;
+use super::pending_requests::PendingRequests;
 use super::*;
 use crate::random;
 
@@ -28,11 +28,11 @@ impl Scratch {
     /// Copies the directory to simulate a crash at this point.
     fn copy(&self) -> Self {
         let copy = Self::new();
-        for folder in ["log", "snapshots"] {
-            fs::create_dir(copy.0.join(folder)).unwrap();
-            for file in fs::read_dir(self.0.join(folder)).unwrap() {
+        for dir in ["log", "snapshots"] {
+            fs::create_dir(copy.0.join(dir)).unwrap();
+            for file in fs::read_dir(self.0.join(dir)).unwrap() {
                 let path = file.unwrap().path();
-                fs::copy(&path, copy.0.join(folder).join(path.file_name().unwrap())).unwrap();
+                fs::copy(&path, copy.0.join(dir).join(path.file_name().unwrap())).unwrap();
             }
         }
         copy
@@ -44,10 +44,10 @@ impl Scratch {
     }
 
     /// Lists the files with the given extension in a subdirectory, sorted by name.
-    fn files(&self, folder: &str, ending: &str) -> Vec<PathBuf> {
-        let files = fs::read_dir(self.0.join(folder)).unwrap();
+    fn files(&self, dir: &str, extension: &str) -> Vec<PathBuf> {
+        let files = fs::read_dir(self.0.join(dir)).unwrap();
         let paths: BTreeSet<PathBuf> = files.map(|file| file.unwrap().path()).collect();
-        paths.into_iter().filter(|path| path.extension().is_some_and(|e| e == ending)).collect()
+        paths.into_iter().filter(|path| path.extension().is_some_and(|e| e == extension)).collect()
     }
 }
 
@@ -97,24 +97,24 @@ fn stacks(store: &Store) -> Vec<u64> {
 
 /// Queues all proposals before running the driver, so that it handles them in one batch.
 fn in_one_batch(scratch: &Scratch, proposals: Vec<Vec<Change>>) -> Batch {
-    let (orders, inbox) = channel();
+    let (sender, inbox) = channel();
     let random = Box::new(random::bits);
     let (member, published) = Member::open(scratch.config(), Box::new(drop), random).unwrap();
     let writes = published.status().log_writes;
-    let answers: Vec<_> = proposals
+    let responses: Vec<_> = proposals
         .into_iter()
         .map(|changes| {
-            let (reply, answer) = oneshot::channel();
+            let (reply, response) = oneshot::channel();
             let origin = Origin::default();
-            orders.send(Order::Do(Command::Propose { changes, origin, reply })).unwrap();
-            answer
+            sender.send(DriverMessage::Do(Command::Propose { changes, origin, reply })).unwrap();
+            response
         })
         .collect();
     let (reply, _done) = oneshot::channel();
-    orders.send(Order::Shutdown { reply }).unwrap();
-    Driver::new(scratch.config().tick, member, inbox, Pulse::default()).run();
+    sender.send(DriverMessage::Shutdown { reply }).unwrap();
+    Driver::new(scratch.config().tick, member, inbox, LastActivity::default()).run();
     Batch {
-        results: answers.into_iter().map(|answer| answer.blocking_recv().unwrap()).collect(),
+        results: responses.into_iter().map(|response| response.blocking_recv().unwrap()).collect(),
         log_writes: published.status().log_writes - writes,
         store: published.store(),
     }
@@ -136,8 +136,8 @@ async fn restart_preserves_acknowledged_writes() {
     let before = raft.store().snapshot();
     raft.shutdown().await;
 
-    for folder in [&scratch, &crashed] {
-        let raft = open(folder.config()).await;
+    for dir in [&scratch, &crashed] {
+        let raft = open(dir.config()).await;
         assert_eq!(raft.store().snapshot(), before);
         assert_eq!(raft.read_barrier().await.unwrap().snapshot(), before);
         raft.propose(create(50)).await.unwrap();
@@ -243,6 +243,7 @@ async fn operations_fail_after_shutdown() {
 
 #[test]
 fn proposal_ids_differ_between_runs() {
-    let runs: BTreeSet<u64> = (0..3).map(|_| Waiting::new(random::bits()).id() >> 32).collect();
+    let runs: BTreeSet<u64> =
+        (0..3).map(|_| PendingRequests::new(random::bits()).next_id() >> 32).collect();
     assert_eq!(runs.len(), 3);
 }

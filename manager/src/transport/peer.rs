@@ -2,23 +2,23 @@
 
 use std::time::Duration;
 
-use shoal_proto::v1::RaftPart;
+use shoal_proto::v1::RaftFrame;
 use shoal_proto::v1::raft_client::RaftClient;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use super::{PART, Sender, is_dismissal, lose};
+use super::{MAX_PART_SIZE, Sender, is_dismissal, report_undelivered};
 use crate::peers::Peers;
 use crate::raft::{Outgoing, RaftError};
 
-const FIRST_RETRY: Duration = Duration::from_millis(50);
-const LAST_RETRY: Duration = Duration::from_millis(500);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
+const MAX_BACKOFF: Duration = Duration::from_millis(500);
 /// Maximum number of stream parts queued for the connection.
 const BACKLOG: usize = 8;
 /// Idle time after which the sender checks whether the peer is still a Raft member.
-const QUIET: Duration = Duration::from_secs(1);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A failure to send a snapshot to a peer.
 #[derive(Debug, thiserror::Error)]
@@ -33,10 +33,10 @@ enum SendSnapshotError {
 
 /// The last logged connection problem, kept to avoid duplicate log lines.
 #[derive(Debug, PartialEq, Eq)]
-enum Trouble {
+enum ConnectionProblem {
     Unreachable,
     /// The connection was closed with this error message.
-    Over(String),
+    Closed(String),
 }
 
 /// Sends queued messages until Raft stops or the peer is removed from the group.
@@ -46,68 +46,74 @@ pub(super) async fn run(
     peers: Peers,
     mut inbox: mpsc::Receiver<Outgoing>,
 ) {
-    let mut retry = FIRST_RETRY;
-    let mut trouble = None;
+    let mut retry = INITIAL_BACKOFF;
+    let mut last_problem = None;
     let set_connected = |is_connected| {
         if let Some(raft) = peers.raft() {
             raft.set_connected(to, is_connected);
         }
     };
-    while let Some(first) = next_message(&mut inbox, || is_stranger(to, &peers)).await {
+    while let Some(first) = next_message(&mut inbox, || is_non_member(to, &peers)).await {
         match peers.connect(to).await {
             Ok(channel) => {
-                if trouble == Some(Trouble::Unreachable) {
+                if last_problem == Some(ConnectionProblem::Unreachable) {
                     tracing::info!(raft.peer = to, "manager is reachable again");
-                    trouble = None;
+                    last_problem = None;
                 }
                 set_connected(true);
-                let refusal = stream(to, &sender, &peers, channel, first, &mut inbox).await;
+                let rpc_error = stream(to, &sender, &peers, channel, first, &mut inbox).await;
                 set_connected(false);
-                if refusal.as_ref().is_some_and(is_dismissal) {
-                    peers.note_dismissal(to);
+                if rpc_error.as_ref().is_some_and(is_dismissal) {
+                    peers.record_dismissal(to);
                 } else {
-                    retry = FIRST_RETRY;
+                    retry = INITIAL_BACKOFF;
                 }
-                let now = refusal.map(|status| Trouble::Over(status.message().to_owned()));
-                if let Some(Trouble::Over(error)) = now.as_ref().filter(|_| now != trouble) {
+                let problem =
+                    rpc_error.map(|status| ConnectionProblem::Closed(status.message().to_owned()));
+                if let Some(ConnectionProblem::Closed(error)) =
+                    problem.as_ref().filter(|_| problem != last_problem)
+                {
                     tracing::info!(raft.peer = to, error, "connection to manager closed");
                 }
-                trouble = now;
+                last_problem = problem;
             }
             Err(error) => {
-                if trouble != Some(Trouble::Unreachable) {
+                if last_problem != Some(ConnectionProblem::Unreachable) {
                     tracing::warn!(raft.peer = to, %error, "manager is unreachable");
-                    trouble = Some(Trouble::Unreachable);
+                    last_problem = Some(ConnectionProblem::Unreachable);
                 }
-                lose(&peers, &first);
+                report_undelivered(&peers, &first);
             }
         }
         // Drop messages queued during the backoff, because they would be stale on arrival.
         tokio::time::sleep(retry).await;
-        retry = (retry * 2).min(LAST_RETRY);
+        retry = (retry * 2).min(MAX_BACKOFF);
         while let Ok(message) = inbox.try_recv() {
-            lose(&peers, &message);
+            report_undelivered(&peers, &message);
         }
     }
     // Report any remaining messages as undelivered.
     inbox.close();
     while let Ok(message) = inbox.try_recv() {
-        lose(&peers, &message);
+        report_undelivered(&peers, &message);
     }
 }
 
 /// Returns whether peer `to` is currently outside the Raft group.
-fn is_stranger(to: u64, peers: &Peers) -> bool {
-    peers.raft().is_some_and(|raft| !raft.members().has(to))
+fn is_non_member(to: u64, peers: &Peers) -> bool {
+    peers.raft().is_some_and(|raft| !raft.members().contains(to))
 }
 
-/// Receives the next message. Returns `None` if Raft has stopped, or if `is_over` returns true
+/// Receives the next message. Returns `None` if Raft has stopped, or if `should_stop` returns true
 /// while the queue is idle.
-async fn next_message<T>(inbox: &mut mpsc::Receiver<T>, is_over: impl Fn() -> bool) -> Option<T> {
+async fn next_message<T>(
+    inbox: &mut mpsc::Receiver<T>,
+    should_stop: impl Fn() -> bool,
+) -> Option<T> {
     loop {
-        match tokio::time::timeout(QUIET, inbox.recv()).await {
+        match tokio::time::timeout(IDLE_CHECK_INTERVAL, inbox.recv()).await {
             Ok(message) => return message,
-            Err(_) if is_over() => return None,
+            Err(_) if should_stop() => return None,
             Err(_) => {}
         }
     }
@@ -128,17 +134,17 @@ async fn stream(
     tokio::pin!(call);
     let mut next = Some(first);
     let feed = async {
-        let hello = RaftPart {
+        let hello = RaftFrame {
             from: sender.raft_id,
             address: sender.address.clone(),
-            ..RaftPart::default()
+            ..RaftFrame::default()
         };
         if parts.send(hello).await.is_err() {
             return;
         }
         while let Some(message) = match next.take() {
             Some(first) => Some(first),
-            None => next_message(inbox, || is_stranger(to, peers)).await,
+            None => next_message(inbox, || is_non_member(to, peers)).await,
         } {
             // Batch the messages that are already queued.
             let mut batch = Vec::new();
@@ -147,8 +153,8 @@ async fn stream(
             while let Some(message) = more {
                 if message.is_snapshot() {
                     tokio::spawn(send_snapshot(peers.clone(), channel.clone(), message));
-                } else if message.bytes.len() > PART {
-                    for piece in pieces(&message.bytes) {
+                } else if message.bytes.len() > MAX_PART_SIZE {
+                    for piece in split_message(&message.bytes) {
                         if parts.send(piece).await.is_err() {
                             return;
                         }
@@ -157,16 +163,16 @@ async fn stream(
                     size += message.bytes.len();
                     batch.push(message.bytes);
                 }
-                more = if size < PART { inbox.try_recv().ok() } else { None };
+                more = if size < MAX_PART_SIZE { inbox.try_recv().ok() } else { None };
             }
-            let part = RaftPart { messages: batch, ..RaftPart::default() };
+            let part = RaftFrame { messages: batch, ..RaftFrame::default() };
             if !part.messages.is_empty() && parts.send(part).await.is_err() {
                 return;
             }
         }
     };
     let ended = tokio::select! {
-        answer = &mut call => answer.err(),
+        response = &mut call => response.err(),
         () = feed => None,
     };
     if let Some(raft) = peers.raft() {
@@ -175,19 +181,19 @@ async fn stream(
     ended
 }
 
-fn pieces(bytes: &[u8]) -> impl Iterator<Item = RaftPart> + '_ {
-    let count = bytes.len().div_ceil(PART);
-    bytes.chunks(PART).enumerate().map(move |(index, piece)| RaftPart {
-        piece: piece.to_vec(),
+fn split_message(bytes: &[u8]) -> impl Iterator<Item = RaftFrame> + '_ {
+    let count = bytes.len().div_ceil(MAX_PART_SIZE);
+    bytes.chunks(MAX_PART_SIZE).enumerate().map(move |(index, piece)| RaftFrame {
+        fragment: piece.to_vec(),
         is_last: index + 1 == count,
-        ..RaftPart::default()
+        ..RaftFrame::default()
     })
 }
 
 /// Sends a snapshot in a separate RPC and reports the result to Raft.
 async fn send_snapshot(peers: Peers, channel: Channel, snapshot: Outgoing) {
     let to = snapshot.to;
-    let sent = carry_snapshot(channel, snapshot).await;
+    let sent = transfer_snapshot(channel, snapshot).await;
     if let Err(error) = &sent {
         tracing::warn!(raft.peer = to, error = error.to_string(), "cannot send snapshot");
     }
@@ -196,10 +202,10 @@ async fn send_snapshot(peers: Peers, channel: Channel, snapshot: Outgoing) {
     }
 }
 
-async fn carry_snapshot(channel: Channel, snapshot: Outgoing) -> Result<(), SendSnapshotError> {
+async fn transfer_snapshot(channel: Channel, snapshot: Outgoing) -> Result<(), SendSnapshotError> {
     let bytes = tokio::task::spawn_blocking(|| snapshot.complete()).await??;
     let parts = async_stream::stream! {
-        for part in pieces(&bytes) {
+        for part in split_message(&bytes) {
             yield part;
         }
     };
@@ -219,7 +225,7 @@ mod tests {
         assert_eq!(next_message(&mut inbox, || true).await, None);
         let more = next_message(&mut inbox, || false);
         assert!(
-            tokio::time::timeout(QUIET * 2, more).await.is_err(),
+            tokio::time::timeout(IDLE_CHECK_INTERVAL * 2, more).await.is_err(),
             "the sender should keep waiting while the peer is a member"
         );
     }

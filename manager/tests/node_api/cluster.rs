@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use shoal_manager::ca::{ClusterCa, Credentials, NodeCertificate, NodeKey, manager_client};
-use shoal_manager::raft::{Begin, DataKey};
-use shoal_manager::{Founder, Founding, Manager, ManagerConfig, NodeInfo};
+use shoal_manager::raft::{BootstrapMode, DataKey};
+use shoal_manager::{Bootstrap, BootstrapNode, Manager, ManagerConfig, NodeInfo};
 use shoal_proto::v1::control_client::ControlClient;
 use shoal_proto::v1::node_ca_client::NodeCaClient;
 use shoal_proto::v1::{GetJoinTokenRequest, IssueCertificateRequest, NodeRole};
-use shoal_proto::{NodeId, PROTOCOL};
+use shoal_proto::{NodeId, PROTOCOL_VERSION};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
@@ -28,7 +28,7 @@ const WINDOW: u32 = 4096;
 
 pub(crate) struct Cluster {
     pub(crate) manager: Manager,
-    folder: TempDir,
+    dir: TempDir,
     certificate: NodeCertificate,
     key: DataKey,
     root: String,
@@ -43,45 +43,45 @@ impl Drop for Cluster {
 }
 
 impl Cluster {
-    pub(crate) async fn found() -> Self {
+    pub(crate) async fn bootstrap() -> Self {
         // Fails harmlessly if another test has already installed the provider.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let now = SystemTime::now();
-        let ca = ClusterCa::open_or_create(&folder.path().join("ca"), ID, now).unwrap();
+        let ca = ClusterCa::open_or_create(&dir.path().join("ca"), ID, now).unwrap();
         let certificate = ca.issue(NODE, NodeRole::Manager, DAY, now).unwrap();
-        Self::start(folder, certificate, DataKey::generate(), Some(ca)).await
+        Self::start(dir, certificate, DataKey::generate(), Some(ca)).await
     }
 
     /// Restarts the manager from its Raft log.
     pub(crate) async fn restart(mut self) -> Self {
-        let folder = std::mem::replace(&mut self.folder, tempfile::tempdir().unwrap());
-        self.restart_with(folder).await
+        let dir = std::mem::replace(&mut self.dir, tempfile::tempdir().unwrap());
+        self.restart_with(dir).await
     }
 
     /// Restarts the manager from the given data directory, such as an older backup.
-    pub(crate) async fn restart_with(self, folder: TempDir) -> Self {
+    pub(crate) async fn restart_with(self, dir: TempDir) -> Self {
         self.serving.abort();
         self.manager.shutdown().await;
-        Self::start(folder, self.certificate.clone(), self.key.clone(), None).await
+        Self::start(dir, self.certificate.clone(), self.key.clone(), None).await
     }
 
     /// Copies the current Raft log and snapshots to a new directory.
     pub(crate) fn copy_disk(&self) -> TempDir {
         let copy = tempfile::tempdir().unwrap();
-        for folder in ["raft/log", "raft/snapshots"] {
-            std::fs::create_dir_all(copy.path().join(folder)).unwrap();
-            for file in std::fs::read_dir(self.folder.path().join(folder)).unwrap() {
+        for dir in ["raft/log", "raft/snapshots"] {
+            std::fs::create_dir_all(copy.path().join(dir)).unwrap();
+            for file in std::fs::read_dir(self.dir.path().join(dir)).unwrap() {
                 let path = file.unwrap().path();
-                let place = copy.path().join(folder).join(path.file_name().unwrap());
-                std::fs::copy(path, place).unwrap();
+                let target = copy.path().join(dir).join(path.file_name().unwrap());
+                std::fs::copy(path, target).unwrap();
             }
         }
         copy
     }
 
     async fn start(
-        folder: TempDir,
+        dir: TempDir,
         certificate: NodeCertificate,
         key: DataKey,
         ca: Option<ClusterCa>,
@@ -89,27 +89,27 @@ impl Cluster {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let root = certificate.roots_pem().to_owned();
-        let founder = Founder {
+        let node = BootstrapNode {
             node: NODE,
             name: "m1".to_owned(),
             address: address.to_string(),
             raft_id: NonZeroU64::MIN,
         };
-        let founding = ca.map(|ca| Founding { founder, ca: Some(ca), alone: false });
+        let bootstrap = ca.map(|ca| Bootstrap { node, ca: Some(ca), force_new_cluster: false });
         let manager = Manager::start(ManagerConfig {
-            data_dir: folder.path().to_owned(),
+            data_dir: dir.path().to_owned(),
             node: NODE,
             info: NodeInfo::default(),
             address: address.to_string(),
             raft_id: NonZeroU64::MIN,
-            begin: Begin::Found,
-            founding,
+            bootstrap_mode: BootstrapMode::New,
+            bootstrap,
             credentials: Credentials::new(certificate.clone()),
             key: key.clone(),
             election_timeout: None,
         });
         let manager = manager.await.unwrap();
-        assert!(manager.is_founded().await);
+        assert!(manager.wait_bootstrapped().await);
         let acceptor = TlsAcceptor::from(Arc::new(certificate.server_config().unwrap()));
         let connections = TcpListenerStream::new(listener).then(move |connection| {
             let acceptor = acceptor.clone();
@@ -119,11 +119,11 @@ impl Cluster {
         let serving = tokio::spawn(async move {
             Server::builder().serve_with_incoming(routes, connections).await.unwrap();
         });
-        Self { manager, folder, certificate, key, root, address, serving }
+        Self { manager, dir, certificate, key, root, address, serving }
     }
 
     /// Connects without a client certificate.
-    pub(crate) async fn stranger(&self) -> Channel {
+    pub(crate) async fn connect_anonymous(&self) -> Channel {
         self.dial(manager_client(&self.root)).await
     }
 
@@ -138,7 +138,7 @@ impl Cluster {
     }
 
     /// Generates a node key and the certificate request that a joining node sends.
-    pub(crate) async fn request(
+    pub(crate) async fn join_request(
         &self,
         name: &str,
         role: NodeRole,
@@ -152,16 +152,16 @@ impl Cluster {
             csr_pem: key.request_pem().to_owned(),
             node_name: name.to_owned(),
             now: None,
-            protocol: PROTOCOL,
+            protocol: PROTOCOL_VERSION,
             address: "127.0.0.1:1".to_owned(),
         };
         (key, request)
     }
 
     pub(crate) async fn join(&self, name: &str, role: NodeRole) -> NodeCertificate {
-        let (key, request) = self.request(name, role).await;
-        let mut client = NodeCaClient::new(self.stranger().await);
-        let answer = client.issue_certificate(request).await.unwrap().into_inner();
-        key.certified(&answer.certificate_pem, &answer.root_pem, ID).unwrap()
+        let (key, request) = self.join_request(name, role).await;
+        let mut client = NodeCaClient::new(self.connect_anonymous().await);
+        let response = client.issue_certificate(request).await.unwrap().into_inner();
+        key.with_certificate(&response.certificate_pem, &response.root_pem, ID).unwrap()
     }
 }

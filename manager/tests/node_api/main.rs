@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use shoal_core::store::Store;
-use shoal_fuzz::{BETWEEN_NODES, Schema, Words, number, storm};
+use shoal_fuzz::{CLUSTER_SERVICES, Dictionary, Schema, env_number, fuzz_services};
 use shoal_proto::v1::control_client::ControlClient;
 use shoal_proto::v1::dispatcher_client::DispatcherClient;
 use shoal_proto::v1::manager_message::Message;
@@ -17,9 +17,9 @@ use shoal_proto::v1::node_ca_client::NodeCaClient;
 use shoal_proto::v1::raft_client::RaftClient;
 use shoal_proto::v1::{
     AgentMessage, CreateNetworkRequest, GetNetworkRequest, Heartbeat, Hello, Inventory,
-    NetworkSpec, NodeRole, RaftPart, agent_message,
+    NetworkSpec, NodeRole, RaftFrame, agent_message,
 };
-use shoal_proto::{FILE_DESCRIPTOR_SET, PROTOCOL};
+use shoal_proto::{FILE_DESCRIPTOR_SET, PROTOCOL_VERSION};
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
@@ -31,28 +31,29 @@ static PANICS: AtomicUsize = AtomicUsize::new(0);
 
 /// Seconds of fuzzing per cluster. After that, earlier requests may have blocked code paths or
 /// triggered rate limits.
-const ROUND: u64 = 5;
+const ROUND_SECONDS: u64 = 5;
 
 fn hello() -> AgentMessage {
-    let hello = Hello { node_name: "w1".to_owned(), protocol: PROTOCOL, ..Hello::default() };
+    let hello =
+        Hello { node_name: "w1".to_owned(), protocol: PROTOCOL_VERSION, ..Hello::default() };
     AgentMessage { message: Some(agent_message::Message::Hello(hello)) }
 }
 
 /// Closing the stream makes the sender reconnect and reach the node's current Raft instance.
 #[tokio::test(flavor = "multi_thread")]
 async fn raft_stream_closes_when_raft_stops() {
-    let cluster = Cluster::found().await;
+    let cluster = Cluster::bootstrap().await;
     let other = cluster.join("m2", NodeRole::Manager).await;
     let mut raft = RaftClient::new(cluster.connect(&other).await);
     let (parts, outbound) = mpsc::channel(1);
-    parts.send(RaftPart::default()).await.unwrap();
+    parts.send(RaftFrame::default()).await.unwrap();
     let mut call = tokio::spawn(async move { raft.step(ReceiverStream::new(outbound)).await });
     let early = tokio::time::timeout(Duration::from_millis(300), &mut call).await;
     assert!(early.is_err(), "the stream closed while Raft was running: {early:?}");
     cluster.manager.shutdown().await;
     let ended = tokio::time::timeout(Duration::from_secs(10), call).await;
-    let refusal = ended.expect("the stream should close").unwrap().unwrap_err();
-    assert_eq!(refusal.code(), Code::Unavailable, "{refusal}");
+    let status = ended.expect("the stream should close").unwrap().unwrap_err();
+    assert_eq!(status.code(), Code::Unavailable, "{status}");
     drop(parts);
 }
 
@@ -62,44 +63,45 @@ async fn fuzz_manager_requests() {
         eprintln!("{info}\n{}", std::backtrace::Backtrace::force_capture());
         PANICS.fetch_add(1, Ordering::Relaxed);
     }));
-    let seed = number("SHOAL_FUZZ_SEED", 1);
-    let mut left = number("SHOAL_FUZZ_SECONDS", 3);
+    let seed = env_number("SHOAL_FUZZ_SEED", 1);
+    let mut left = env_number("SHOAL_FUZZ_SECONDS", 3);
     let mut round = 0;
     while left > 0 {
-        let time = left.min(ROUND);
+        let time = left.min(ROUND_SECONDS);
         left -= time;
-        try_cluster(seed + round, Duration::from_secs(time)).await;
+        fuzz_cluster(seed + round, Duration::from_secs(time)).await;
         round += 1;
     }
 }
 
-async fn try_cluster(seed: u64, time: Duration) {
-    let cluster = Cluster::found().await;
+async fn fuzz_cluster(seed: u64, time: Duration) {
+    let cluster = Cluster::bootstrap().await;
     let worker = cluster.join("w1", NodeRole::Worker).await;
     let manager = cluster.join("m2", NodeRole::Manager).await;
     let callers = [
-        ("nobody", cluster.stranger().await),
+        ("nobody", cluster.connect_anonymous().await),
         ("a worker", cluster.connect(&worker).await),
         ("a manager", cluster.connect(&manager).await),
     ];
-    let mut schema = Schema::of(FILE_DESCRIPTOR_SET);
-    schema.open("/shoal.v1.Dispatcher/Session", &hello());
-    schema.open(
+    let mut schema = Schema::from_descriptors(FILE_DESCRIPTOR_SET);
+    schema.set_first_message("/shoal.v1.Dispatcher/Session", &hello());
+    schema.set_first_message(
         "/shoal.v1.NodeCa/IssueCertificate",
-        &cluster.request("w2", NodeRole::Worker).await.1,
+        &cluster.join_request("w2", NodeRole::Worker).await.1,
     );
-    let mut words = Words::new(&["m1", "w1", "busybox", "web", "net", "tcp", "10.0.0.0/24"]);
-    let taken = storm(&schema, &BETWEEN_NODES, &callers, &mut words, (seed, time)).await;
+    let mut words = Dictionary::new(&["m1", "w1", "busybox", "web", "net", "tcp", "10.0.0.0/24"]);
+    let accepted =
+        fuzz_services(&schema, &CLUSTER_SERVICES, &callers, &mut words, (seed, time)).await;
     let panics = PANICS.load(Ordering::Relaxed);
     assert_eq!(panics, 0, "panic with SHOAL_FUZZ_SEED={seed}; see the backtrace above");
-    assert!(taken > 0, "no request was accepted, so the fuzzer covered too little");
+    assert!(accepted > 0, "no request was accepted, so the fuzzer covered too little");
     // The manager must still work, both now and after replaying its log.
     let spec = NetworkSpec { name: "afterwards".to_owned(), ..NetworkSpec::default() };
     let request = CreateNetworkRequest { spec: Some(spec) };
     ControlClient::new(cluster.manager.control_service()).create_network(request).await.unwrap();
-    let again = cluster.restart().await;
+    let restarted = cluster.restart().await;
     let request = GetNetworkRequest { network: "afterwards".to_owned() };
-    ControlClient::new(again.manager.control_service()).get_network(request).await.unwrap();
+    ControlClient::new(restarted.manager.control_service()).get_network(request).await.unwrap();
     assert_eq!(
         PANICS.load(Ordering::Relaxed),
         0,
@@ -110,24 +112,24 @@ async fn try_cluster(seed: u64, time: Duration) {
 /// Nodes that are reported as removed would stop all their tasks.
 #[tokio::test(flavor = "multi_thread")]
 async fn stale_manager_does_not_report_unknown_nodes_as_removed() {
-    let cluster = Cluster::found().await;
+    let cluster = Cluster::bootstrap().await;
     let older = cluster.copy_disk();
     let worker = cluster.join("w1", NodeRole::Worker).await;
     let manager = cluster.join("m2", NodeRole::Manager).await;
     let cluster = cluster.restart_with(older).await;
     let sent = tokio_stream::iter([hello()]);
     let session = DispatcherClient::new(cluster.connect(&worker).await).session(sent).await;
-    let (_, mut renewal) = cluster.request("w1", NodeRole::Worker).await;
+    let (_, mut renewal) = cluster.join_request("w1", NodeRole::Worker).await;
     renewal.token.clear();
     let other = cluster.connect(&manager).await;
     let renewed = NodeCaClient::new(other.clone()).issue_certificate(renewal).await;
-    let parts = tokio_stream::iter([RaftPart::default()]);
+    let parts = tokio_stream::iter([RaftFrame::default()]);
     let stepped = RaftClient::new(other).step(parts).await;
-    for refusal in [session.map(drop), renewed.map(drop), stepped.map(drop)] {
-        let refusal = refusal.unwrap_err();
-        assert!(refusal.message().contains("is unknown to this manager"), "{refusal}");
+    for status in [session.map(drop), renewed.map(drop), stepped.map(drop)] {
+        let status = status.unwrap_err();
+        assert!(status.message().contains("is unknown to this manager"), "{status}");
         for word in ["shoal-removed", "shoal-dismissed"] {
-            assert!(!refusal.metadata().contains_key(word), "{refusal:?}");
+            assert!(!status.metadata().contains_key(word), "{status:?}");
         }
     }
 }
@@ -135,7 +137,7 @@ async fn stale_manager_does_not_report_unknown_nodes_as_removed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn inventory_flood_does_not_fill_raft_log() {
     const LAST: usize = 3000;
-    let cluster = Cluster::found().await;
+    let cluster = Cluster::bootstrap().await;
     let worker = cluster.join("w1", NodeRole::Worker).await;
     let mut client = DispatcherClient::new(cluster.connect(&worker).await);
     let volumes = |number| vec![format!("volume-{number}")];
@@ -148,12 +150,13 @@ async fn inventory_flood_does_not_fill_raft_log() {
         std::future::pending::<()>().await;
     };
     let before = cluster.manager.store().version();
-    let _answers = client.session(messages).await.unwrap();
+    let _responses = client.session(messages).await.unwrap();
     let has_last = |store: &Store| {
         store.node_by_name("w1").is_some_and(|node| node.description.volumes == volumes(LAST))
     };
-    let told = tokio::time::timeout(Duration::from_secs(60), cluster.manager.store_until(has_last));
-    assert!(told.await.expect("the last inventory should be stored"));
+    let stored =
+        tokio::time::timeout(Duration::from_secs(60), cluster.manager.store_until(has_last));
+    assert!(stored.await.expect("the last inventory should be stored"));
     let written = cluster.manager.store().version() - before;
     // The rate limit allows a burst of 100, then 20 per second.
     assert!(written < LAST as u64 / 2, "{written} entries for {LAST} messages");
@@ -162,7 +165,7 @@ async fn inventory_flood_does_not_fill_raft_log() {
 #[tokio::test(flavor = "multi_thread")]
 async fn heartbeat_acks_are_coalesced_for_slow_reader() {
     const LAST: u64 = 20_000;
-    let cluster = Cluster::found().await;
+    let cluster = Cluster::bootstrap().await;
     let worker = cluster.join("w1", NodeRole::Worker).await;
     let mut client = DispatcherClient::new(cluster.connect(&worker).await);
     let beat = |number| agent_message::Message::Heartbeat(Heartbeat { number });
@@ -176,12 +179,13 @@ async fn heartbeat_acks_are_coalesced_for_slow_reader() {
         let _ = sent.send(());
         std::future::pending::<()>().await;
     };
-    let mut answers = client.session(messages).await.unwrap().into_inner();
+    let mut responses = client.session(messages).await.unwrap().into_inner();
     tokio::time::timeout(Duration::from_secs(60), all_sent).await.unwrap().unwrap();
     let mut acknowledged = Vec::new();
     while acknowledged.last() != Some(&LAST) {
-        let answer = tokio::time::timeout(Duration::from_secs(20), answers.next()).await.unwrap();
-        if let Some(Message::HeartbeatAck(ack)) = answer.unwrap().unwrap().message {
+        let response =
+            tokio::time::timeout(Duration::from_secs(20), responses.next()).await.unwrap();
+        if let Some(Message::HeartbeatAck(ack)) = response.unwrap().unwrap().message {
             acknowledged.push(ack.number);
         }
     }

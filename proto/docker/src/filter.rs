@@ -66,7 +66,7 @@ impl Filter {
     /// # Errors
     /// Returns [`FilterError::InvalidValue`] otherwise.
     pub fn boolean(self) -> Result<Self, FilterError> {
-        match truth(&self.value) {
+        match parse_bool(&self.value) {
             Some(_) => Ok(self),
             None => Err(self.invalid("true or false")),
         }
@@ -83,7 +83,7 @@ impl Filter {
 
 /// Returns whether an object passes the filters. At least one filter per key must match, except
 /// that every `label` and `label!` filter must match, as in Docker.
-pub fn pass(filters: &[Filter], matches: impl Fn(&Filter) -> bool) -> bool {
+pub fn passes_filters(filters: &[Filter], matches: impl Fn(&Filter) -> bool) -> bool {
     filters.iter().all(|filter| {
         if filter.key.starts_with("label") {
             return matches(filter);
@@ -105,7 +105,7 @@ pub fn pattern(text: &str) -> Result<Regex, FilterError> {
 }
 
 /// Parses a boolean filter value, such as that of `dangling=`, as Docker does.
-pub fn truth(value: &str) -> Option<bool> {
+pub fn parse_bool(value: &str) -> Option<bool> {
     match value {
         "true" | "1" => Some(true),
         "false" | "0" => Some(false),
@@ -130,10 +130,10 @@ pub fn wildcard(pattern: &str, text: &str) -> bool {
 }
 
 /// Returns whether `labels` matches a `NAME` or `NAME=VALUE` selector.
-pub fn has_label(labels: &BTreeMap<String, String>, wanted: &str) -> bool {
-    match wanted.split_once('=') {
+pub fn has_label(labels: &BTreeMap<String, String>, selector: &str) -> bool {
+    match selector.split_once('=') {
         Some((name, value)) => labels.get(name).is_some_and(|own| own == value),
-        None => labels.contains_key(wanted),
+        None => labels.contains_key(selector),
     }
 }
 
@@ -158,14 +158,14 @@ mod tests {
         let filter = |text: &str| Filter::parse(text, &KNOWN).unwrap();
         let filters = [filter("name=a"), filter("name=b"), filter("state=up")];
         let shown = |name: &str, state: &str| {
-            pass(&filters, |filter| match filter.key {
+            passes_filters(&filters, |filter| match filter.key {
                 "name" => filter.value == name,
                 _ => filter.value == state,
             })
         };
         assert!(shown("a", "up") && shown("b", "up"));
         assert!(!shown("c", "up") && !shown("a", "down"));
-        assert!(pass(&[], |_| false));
+        assert!(passes_filters(&[], |_| false));
     }
 
     #[test]

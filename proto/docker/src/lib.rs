@@ -5,7 +5,8 @@
 //! - [`filter`] implements the `--filter` options of Docker's listings.
 //! - [`status`] derives the states that listings display and filters match.
 //!
-//! The crate is pure, which `clippy.toml` enforces. Of Shoal's crates it depends only on `shoal-proto`.
+//! The crate is pure, which `clippy.toml` enforces. Of Shoal's crates it depends only on
+//! `shoal-proto`.
 
 pub mod filter;
 pub mod status;

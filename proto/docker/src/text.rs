@@ -5,7 +5,7 @@ use shoal_proto::Timestamp;
 
 /// Escapes DEL and the C1 controls, which JSON serializers leave unchanged. U+009B starts a
 /// terminal control sequence.
-pub fn harmless_json(text: &str) -> String {
+pub fn sanitize_json(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
     for letter in text.chars() {
         match letter {
@@ -41,7 +41,8 @@ pub fn rfc3339(stamp: &Timestamp) -> String {
     Instant::new(stamp.seconds, stamp.nanos).map(|at| at.to_string()).unwrap_or_default()
 }
 
-/// Parses `PORT` or `FIRST-LAST` into an inclusive range. Returns `None` for port 0 or a reversed range.
+/// Parses `PORT` or `FIRST-LAST` into an inclusive range. Returns `None` for port 0 or a reversed
+/// range.
 pub fn port_range(text: &str) -> Option<(u16, u16)> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let (first, last) = (first.parse().ok()?, last.parse().ok()?);

@@ -96,13 +96,13 @@ impl Value {
             Self::Map(entries) => entries.get(name),
             Self::Struct(fields) => {
                 // Go field names are capitalized even if their JSON names are not.
-                let is_it = |own: &str| {
+                let is_match = |own: &str| {
                     own == name
                         || own.starts_with(|first: char| first.is_ascii_lowercase())
                             && name.starts_with(|first: char| first.is_ascii_uppercase())
                             && own.eq_ignore_ascii_case(name)
                 };
-                fields.iter().find(|(own, _)| is_it(own)).map(|(_, value)| value)
+                fields.iter().find(|(own, _)| is_match(own)).map(|(_, value)| value)
             }
             _ => None,
         }
@@ -142,7 +142,7 @@ impl Value {
 
     /// Serializes [`Self::to_json`] to one line with terminal control characters escaped.
     pub fn to_json_text(&self) -> String {
-        crate::text::harmless_json(&self.to_json().to_string())
+        crate::text::sanitize_json(&self.to_json().to_string())
     }
 
     /// Converts the value to JSON as Go's `encoding/json` would.

@@ -12,7 +12,7 @@ use tokio::task::AbortHandle;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use crate::limit::preauth::Places;
+use crate::limit::preauth::FairSlots;
 
 /// Maximum number of established connections that wait for the server.
 const BACKLOG: usize = 64;
@@ -37,7 +37,7 @@ pub fn incoming(
 ) -> mpsc::Receiver<(TlsStream<TcpStream>, SocketAddr)> {
     let (established, receiver) = mpsc::channel(BACKLOG);
     tokio::spawn(async move {
-        let mut handshakes = Places::new(MAX_HANDSHAKES);
+        let mut handshakes = FairSlots::new(MAX_HANDSHAKES);
         loop {
             let accepted = tokio::select! {
                 accepted = listener.accept() => accepted,
@@ -62,7 +62,7 @@ pub fn incoming(
                     let _ = established.send((stream, peer)).await;
                 }
             });
-            handshakes.forget(AbortHandle::is_finished);
+            handshakes.remove_if(AbortHandle::is_finished);
             if let Some(evicted) = handshakes.add(peer.ip(), handshake.abort_handle()) {
                 evicted.abort();
             }

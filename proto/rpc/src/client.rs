@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 
 use hyper_util::rt::TokioIo;
-use shoal_proto::MAX_HEADERS;
+use shoal_proto::MAX_HEADER_BYTES;
 use shoal_proto::v1::builds_client::BuildsClient;
 use shoal_proto::v1::containers_client::ContainersClient;
 use shoal_proto::v1::control_client::ControlClient;
@@ -63,11 +63,11 @@ pub enum ConnectError {
 pub struct Client {
     /// Path of the agent socket.
     path: PathBuf,
-    freshness: Freshness,
+    freshness: ReadConsistency,
     /// Whether requests go to another node, which may be untrusted.
-    pub is_elsewhere: bool,
+    pub is_remote: bool,
     /// Cluster-wide objects: nodes, stacks, services and networks.
-    pub control: ControlClient<InterceptedService<Channel, Freshness>>,
+    pub control: ControlClient<InterceptedService<Channel, ReadConsistency>>,
     /// Unlocks a locked manager.
     pub lock: LockClient<Channel>,
     /// The image API.
@@ -86,21 +86,21 @@ impl Client {
     ///
     /// # Errors
     /// Fails if the local agent's socket cannot be reached.
-    pub async fn at(&self, node: &str) -> Result<Self, ConnectError> {
+    pub async fn for_node(&self, node: &str) -> Result<Self, ConnectError> {
         let client =
             open(self.path.clone(), None, format!("http://{node}.node"), self.freshness).await?;
-        Ok(Self { is_elsewhere: true, ..client })
+        Ok(Self { is_remote: true, ..client })
     }
 }
 
 /// Interceptor that sets the read consistency of requests.
 #[derive(Debug, Clone, Copy)]
-pub struct Freshness {
+pub struct ReadConsistency {
     /// Whether to accept a manager's local state even if it is partitioned from the other managers.
     pub stale: bool,
 }
 
-impl Interceptor for Freshness {
+impl Interceptor for ReadConsistency {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         if self.stale {
             request.metadata_mut().insert("shoal-read", MetadataValue::from_static("stale"));
@@ -116,7 +116,7 @@ const MAX_MESSAGE: usize = 256 << 20;
 ///
 /// # Errors
 /// Fails if `host` is not a Unix socket URL or the socket cannot be reached.
-pub async fn connect(host: &str, freshness: Freshness) -> Result<Client, ConnectError> {
+pub async fn connect(host: &str, freshness: ReadConsistency) -> Result<Client, ConnectError> {
     let host = host.to_owned();
     let Some(path) = host.strip_prefix("unix://").map(PathBuf::from) else {
         return Err(ConnectError::InvalidHost { host });
@@ -136,7 +136,7 @@ async fn open(
     path: PathBuf,
     mut first: Option<UnixStream>,
     address: String,
-    freshness: Freshness,
+    freshness: ReadConsistency,
 ) -> Result<Client, ConnectError> {
     let socket = path.clone();
     let connector = tower::service_fn(move |_: Uri| {
@@ -149,10 +149,10 @@ async fn open(
             Ok::<_, std::io::Error>(TokioIo::new(stream))
         }
     });
-    let endpoint = Endpoint::from_shared(address)?.http2_max_header_list_size(MAX_HEADERS);
+    let endpoint = Endpoint::from_shared(address)?.http2_max_header_list_size(MAX_HEADER_BYTES);
     let channel = endpoint.connect_with_connector(connector).await?;
     Ok(Client {
-        is_elsewhere: false,
+        is_remote: false,
         path,
         freshness,
         control: ControlClient::with_interceptor(channel.clone(), freshness)

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use shoal_proto::{MAX_HEADERS, NodeId};
+use shoal_proto::{MAX_HEADER_BYTES, NodeId};
 use tonic::transport::{ClientTlsConfig, Endpoint, Error};
 
 use crate::identity::node_name;
@@ -39,7 +39,7 @@ impl Dialer {
     pub fn endpoint(&self, address: &str, tls: ClientTlsConfig) -> Result<Endpoint, Error> {
         Ok(Endpoint::from_shared(format!("https://{address}"))?
             .tls_config(tls)?
-            .http2_max_header_list_size(MAX_HEADERS)
+            .http2_max_header_list_size(MAX_HEADER_BYTES)
             .connect_timeout(self.connect_timeout)
             .http2_keep_alive_interval(self.ping_interval)
             .keep_alive_timeout(self.ping_timeout)

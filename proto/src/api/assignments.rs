@@ -10,7 +10,7 @@ impl Assignments {
     /// # Errors
     ///
     /// Returns an error if a shared change cannot be decoded.
-    pub fn unpacked(mut self) -> Result<Self, DecodeError> {
+    pub fn decode_shared(mut self) -> Result<Self, DecodeError> {
         for change in std::mem::take(&mut self.shared) {
             self.changes.push(AssignmentChange::decode(change)?);
         }

@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use crate::v1::{BuildSecret, RegistryLogin};
+use crate::v1::{BuildSecret, RegistryAuth};
 
-impl fmt::Debug for RegistryLogin {
+impl fmt::Debug for RegistryAuth {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "RegistryAuth({:?} at {:?}, …)", self.username, self.registry)
     }
@@ -18,17 +18,18 @@ impl fmt::Debug for BuildSecret {
 
 #[cfg(test)]
 mod tests {
-    use crate::v1::{PullImageRequest, RegistryLogin};
+    use crate::v1::{PullImageRequest, RegistryAuth};
 
     #[test]
     fn debug_output_redacts_credentials() {
-        let login = RegistryLogin {
+        let login = RegistryAuth {
             registry: "registry.lan".to_owned(),
             username: "ann".to_owned(),
             password: "SECRET".to_owned(),
             identity_token: "SECRET".to_owned(),
         };
-        let shown = format!("{:?}", PullImageRequest { login: Some(login), ..Default::default() });
+        let shown =
+            format!("{:?}", PullImageRequest { registry_auth: Some(login), ..Default::default() });
         assert!(shown.contains("ann") && !shown.contains("SECRET"), "{shown}");
     }
 }

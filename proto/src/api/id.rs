@@ -18,8 +18,8 @@ pub struct IdError {
 
 fn format(mut value: u128, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     let mut text = [b'0'; ID_LENGTH];
-    for place in text.iter_mut().rev() {
-        *place = DIGITS[(value % 36) as usize];
+    for digit in text.iter_mut().rev() {
+        *digit = DIGITS[(value % 36) as usize];
         value /= 36;
     }
     f.pad(std::str::from_utf8(&text).map_err(|_| fmt::Error)?)

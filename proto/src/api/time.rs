@@ -7,13 +7,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use crate::{ProtoDuration, Timestamp};
 
 /// Maximum seconds in a `Timestamp`: the end of the year 9999 (timestamp.proto).
-const LAST_SECOND: u64 = 253_402_300_799;
+const MAX_TIMESTAMP_SECONDS: u64 = 253_402_300_799;
 /// Maximum seconds in a `Duration`: about 10,000 years (duration.proto).
-const MOST_SECONDS: u64 = 315_576_000_000;
+const MAX_DURATION_SECONDS: u64 = 315_576_000_000;
 
 /// Builds a duration, clamping `seconds` and `nanos` to their valid ranges.
-fn within(seconds: i64, nanos: i32, most: u64) -> Duration {
-    let seconds = u64::try_from(seconds).unwrap_or(0).min(most);
+fn clamped(seconds: i64, nanos: i32, max_seconds: u64) -> Duration {
+    let seconds = u64::try_from(seconds).unwrap_or(0).min(max_seconds);
     Duration::new(seconds, u32::try_from(nanos).unwrap_or(0).min(999_999_999))
 }
 
@@ -21,34 +21,34 @@ fn within(seconds: i64, nanos: i32, most: u64) -> Duration {
 #[must_use]
 pub fn timestamp(time: SystemTime) -> Timestamp {
     let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    let seconds = since.as_secs().min(LAST_SECOND) as i64;
+    let seconds = since.as_secs().min(MAX_TIMESTAMP_SECONDS) as i64;
     Timestamp { seconds, nanos: since.subsec_nanos() as i32 }
 }
 
 /// Converts a timestamp to a system time, clamped to the years 1970 to 9999.
 #[must_use]
 pub fn system_time(stamp: &Timestamp) -> SystemTime {
-    UNIX_EPOCH + within(stamp.seconds, stamp.nanos, LAST_SECOND)
+    UNIX_EPOCH + clamped(stamp.seconds, stamp.nanos, MAX_TIMESTAMP_SECONDS)
 }
 
 /// Returns the absolute difference between two times. Either may be earlier, because clocks are
 /// skewed and can be adjusted.
 #[must_use]
-pub fn apart(one: SystemTime, other: SystemTime) -> Duration {
+pub fn abs_diff(one: SystemTime, other: SystemTime) -> Duration {
     one.duration_since(other).unwrap_or_else(|earlier| earlier.duration())
 }
 
 /// Converts a duration to protobuf, capped at 10,000 years.
 #[must_use]
 pub fn proto_duration(duration: Duration) -> ProtoDuration {
-    let seconds = duration.as_secs().min(MOST_SECONDS) as i64;
+    let seconds = duration.as_secs().min(MAX_DURATION_SECONDS) as i64;
     ProtoDuration { seconds, nanos: duration.subsec_nanos() as i32 }
 }
 
 /// Converts a protobuf duration, clamped to between zero and 10,000 years.
 #[must_use]
 pub fn std_duration(duration: &ProtoDuration) -> Duration {
-    within(duration.seconds, duration.nanos, MOST_SECONDS)
+    clamped(duration.seconds, duration.nanos, MAX_DURATION_SECONDS)
 }
 
 #[cfg(test)]
@@ -80,6 +80,6 @@ mod tests {
     fn valid_timestamp_round_trips() {
         let stamp = Timestamp { seconds: 1_800_000_000, nanos: 5 };
         assert_eq!(timestamp(system_time(&stamp)), stamp);
-        assert_eq!(proto_duration(Duration::MAX).seconds, MOST_SECONDS as i64);
+        assert_eq!(proto_duration(Duration::MAX).seconds, MAX_DURATION_SECONDS as i64);
     }
 }

@@ -741,13 +741,13 @@ pub struct NodeStatus {
     /// Number of times the node went down recently. A flapping node gets no new tasks until it has
     /// been stable for a while.
     #[prost(uint32, tag = "5")]
-    pub losses: u32,
+    pub recent_down_count: u32,
     /// Why the node accepts no new tasks although it is ready. Unset if it accepts tasks.
     #[prost(message, optional, tag = "6")]
     pub unschedulable_reason: ::core::option::Option<UnschedulableReason>,
     /// Published ports that this node cannot forward to their services.
     #[prost(message, repeated, tag = "7")]
-    pub taken_ports: ::prost::alloc::vec::Vec<TakenPort>,
+    pub port_conflicts: ::prost::alloc::vec::Vec<PortConflict>,
 }
 impl ::prost::Name for NodeStatus {
     const NAME: &'static str = "NodeStatus";
@@ -780,7 +780,7 @@ impl ::prost::Name for UnschedulableReason {
 }
 /// A published port that is already in use on a node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TakenPort {
+pub struct PortConflict {
     #[prost(uint32, tag = "1")]
     pub port: u32,
     #[prost(enumeration = "PortProtocol", tag = "2")]
@@ -793,14 +793,14 @@ pub struct TakenPort {
     #[prost(bool, tag = "4")]
     pub loopback: bool,
 }
-impl ::prost::Name for TakenPort {
-    const NAME: &'static str = "TakenPort";
+impl ::prost::Name for PortConflict {
+    const NAME: &'static str = "PortConflict";
     const PACKAGE: &'static str = "shoal.v1";
     fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.TakenPort".into()
+        "shoal.v1.PortConflict".into()
     }
     fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.TakenPort".into()
+        "/shoal.v1.PortConflict".into()
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -879,7 +879,7 @@ impl ::prost::Name for ClusterSpec {
 /// Registry credentials. The debug output redacts secrets.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
-pub struct RegistryLogin {
+pub struct RegistryAuth {
     /// Registry host as written in image names, such as "docker.io" or "registry.lan:5000".
     #[prost(string, tag = "1")]
     pub registry: ::prost::alloc::string::String,
@@ -891,14 +891,14 @@ pub struct RegistryLogin {
     #[prost(string, tag = "4")]
     pub identity_token: ::prost::alloc::string::String,
 }
-impl ::prost::Name for RegistryLogin {
-    const NAME: &'static str = "RegistryLogin";
+impl ::prost::Name for RegistryAuth {
+    const NAME: &'static str = "RegistryAuth";
     const PACKAGE: &'static str = "shoal.v1";
     fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.RegistryLogin".into()
+        "shoal.v1.RegistryAuth".into()
     }
     fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.RegistryLogin".into()
+        "/shoal.v1.RegistryAuth".into()
     }
 }
 /// A snapshot of a file or directory tree.
@@ -1101,7 +1101,7 @@ pub struct Mount {
     /// Whether the volume is inherited through --volumes-from. An anonymous volume is removed with the
     /// last container that shares it this way, but never with a container that mounts it by name.
     #[prost(bool, tag = "16")]
-    pub taken_over: bool,
+    pub inherited: bool,
 }
 impl ::prost::Name for Mount {
     const NAME: &'static str = "Mount";
@@ -1129,7 +1129,7 @@ pub struct VolumeOptions {
     >,
     /// Whether only labels are specified, so that an existing volume keeps its options.
     #[prost(bool, tag = "3")]
-    pub labels_alone: bool,
+    pub labels_only: bool,
 }
 impl ::prost::Name for VolumeOptions {
     const NAME: &'static str = "VolumeOptions";
@@ -2099,7 +2099,7 @@ pub struct Service {
     /// ID of the payload with the service's registry credentials. If empty, the cluster's credentials
     /// are used, if any.
     #[prost(string, tag = "14")]
-    pub login_id: ::prost::alloc::string::String,
+    pub registry_auth_id: ::prost::alloc::string::String,
 }
 impl ::prost::Name for Service {
     const NAME: &'static str = "Service";
@@ -2260,7 +2260,7 @@ pub struct Task {
     pub stop_reason: ::prost::alloc::string::String,
     /// Node that the task is pinned to. Global services only.
     #[prost(string, tag = "18")]
-    pub only_node_id: ::prost::alloc::string::String,
+    pub pinned_node_id: ::prost::alloc::string::String,
     /// Job run that the task belongs to. Jobs only.
     #[prost(uint64, tag = "19")]
     pub job_iteration: u64,
@@ -2273,7 +2273,7 @@ pub struct Task {
     pub predecessors: ::prost::alloc::vec::Vec<Predecessor>,
     /// Whether the slot has moved on to other storage, so that this task's storage will not be reused.
     #[prost(bool, tag = "22")]
-    pub spent: bool,
+    pub storage_superseded: bool,
     /// Whether this task of a global service was stopped because its node is drained or ineligible.
     /// The node keeps its storage.
     #[prost(bool, tag = "23")]
@@ -2287,7 +2287,7 @@ pub struct Task {
     pub volume_warning: ::prost::alloc::string::String,
     /// Tasks whose namespaces or volumes this task shares. Assigned by the scheduler.
     #[prost(message, repeated, tag = "30")]
-    pub companions: ::prost::alloc::vec::Vec<Companion>,
+    pub colocated_tasks: ::prost::alloc::vec::Vec<ColocatedTask>,
 }
 impl ::prost::Name for Task {
     const NAME: &'static str = "Task";
@@ -2301,7 +2301,7 @@ impl ::prost::Name for Task {
 }
 /// A co-located task whose namespaces or volumes another task shares.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Companion {
+pub struct ColocatedTask {
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
@@ -2310,14 +2310,14 @@ pub struct Companion {
     #[prost(uint64, tag = "3")]
     pub slot: u64,
 }
-impl ::prost::Name for Companion {
-    const NAME: &'static str = "Companion";
+impl ::prost::Name for ColocatedTask {
+    const NAME: &'static str = "ColocatedTask";
     const PACKAGE: &'static str = "shoal.v1";
     fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.Companion".into()
+        "shoal.v1.ColocatedTask".into()
     }
     fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.Companion".into()
+        "/shoal.v1.ColocatedTask".into()
     }
 }
 /// An earlier task in the same slot. A successor on the same node inherits its anonymous volumes,
@@ -2332,7 +2332,7 @@ pub struct Predecessor {
     /// volumes. If this task exits on its own in the meantime, its writable layer is kept for a task
     /// with the same spec.
     #[prost(bool, tag = "3")]
-    pub beside: bool,
+    pub start_first: bool,
 }
 impl ::prost::Name for Predecessor {
     const NAME: &'static str = "Predecessor";
@@ -2703,7 +2703,7 @@ pub struct Endpoint {
     /// Whether the task is running and not being stopped. Otherwise it keeps its addresses but
     /// receives no new connections.
     #[prost(bool, tag = "6")]
-    pub takes_connections: bool,
+    pub accepts_connections: bool,
 }
 impl ::prost::Name for Endpoint {
     const NAME: &'static str = "Endpoint";
@@ -2910,7 +2910,7 @@ pub enum PayloadKind {
     /// Files from a compose project directory, encoded as a FileTree. The name is derived from the
     /// content. Removed when no longer referenced.
     Files = 2,
-    /// Cluster-wide registry credentials, encoded as a `RegistryLogin` and named after the registry.
+    /// Cluster-wide registry credentials, encoded as a `RegistryAuth` and named after the registry.
     Login = 3,
     /// Registry credentials for one service, named after the service ID. Sent to nodes that run its
     /// tasks and removed with the service.
@@ -3655,7 +3655,7 @@ pub mod change {
         Node(super::NodeReport),
         /// A node event to record in the event history. Modifies no object.
         #[prost(message, tag = "7")]
-        Told(super::HistoryEntry),
+        Event(super::HistoryEntry),
     }
 }
 impl ::prost::Name for Change {
@@ -3851,7 +3851,7 @@ impl ObjectKind {
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RaftPart {
+pub struct RaftFrame {
     /// The sender's Raft member ID.
     #[prost(uint64, tag = "1")]
     pub from: u64,
@@ -3862,19 +3862,19 @@ pub struct RaftPart {
     pub messages: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
     /// Fragment of a message that is too large for one frame.
     #[prost(bytes = "vec", tag = "4")]
-    pub piece: ::prost::alloc::vec::Vec<u8>,
+    pub fragment: ::prost::alloc::vec::Vec<u8>,
     /// Whether this is the last fragment of the message.
     #[prost(bool, tag = "5")]
     pub is_last: bool,
 }
-impl ::prost::Name for RaftPart {
-    const NAME: &'static str = "RaftPart";
+impl ::prost::Name for RaftFrame {
+    const NAME: &'static str = "RaftFrame";
     const PACKAGE: &'static str = "shoal.v1";
     fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.RaftPart".into()
+        "shoal.v1.RaftFrame".into()
     }
     fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.RaftPart".into()
+        "/shoal.v1.RaftFrame".into()
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3985,7 +3985,7 @@ pub mod raft_client {
         /// identifies the sender.
         pub async fn step(
             &mut self,
-            request: impl tonic::IntoStreamingRequest<Message = super::RaftPart>,
+            request: impl tonic::IntoStreamingRequest<Message = super::RaftFrame>,
         ) -> std::result::Result<tonic::Response<super::StepResponse>, tonic::Status> {
             self.inner
                 .ready()
@@ -4020,7 +4020,7 @@ pub mod raft_server {
         /// identifies the sender.
         async fn step(
             &self,
-            request: tonic::Request<tonic::Streaming<super::RaftPart>>,
+            request: tonic::Request<tonic::Streaming<super::RaftFrame>>,
         ) -> std::result::Result<tonic::Response<super::StepResponse>, tonic::Status>;
     }
     /// Raft transport. Served on the cluster port; requires a manager certificate.
@@ -4103,7 +4103,7 @@ pub mod raft_server {
                 "/shoal.v1.Raft/Step" => {
                     #[allow(non_camel_case_types)]
                     struct StepSvc<T: Raft>(pub Arc<T>);
-                    impl<T: Raft> tonic::server::ClientStreamingService<super::RaftPart>
+                    impl<T: Raft> tonic::server::ClientStreamingService<super::RaftFrame>
                     for StepSvc<T> {
                         type Response = super::StepResponse;
                         type Future = BoxFuture<
@@ -4112,7 +4112,7 @@ pub mod raft_server {
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<tonic::Streaming<super::RaftPart>>,
+                            request: tonic::Request<tonic::Streaming<super::RaftFrame>>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
@@ -4635,9 +4635,9 @@ pub struct DeployStackRequest {
     /// Registry credentials for pulling images, keyed by full service name. Unlisted services keep
     /// their current credentials.
     #[prost(btree_map = "string, message", tag = "3")]
-    pub logins: ::prost::alloc::collections::BTreeMap<
+    pub registry_auths: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
-        RegistryLogin,
+        RegistryAuth,
     >,
 }
 impl ::prost::Name for DeployStackRequest {
@@ -4667,7 +4667,7 @@ pub struct DeployStackResponse {
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Services of the stack that are missing from the spec but were not removed.
     #[prost(string, repeated, tag = "7")]
-    pub left: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    pub orphaned_services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Services that were renamed in the spec and updated in place.
     #[prost(message, repeated, tag = "8")]
     pub renamed: ::prost::alloc::vec::Vec<RenamedService>,
@@ -4872,7 +4872,7 @@ pub struct CreateServiceRequest {
     pub spec: ::core::option::Option<ServiceSpec>,
     /// Registry credentials that nodes use to pull the image.
     #[prost(message, optional, tag = "2")]
-    pub login: ::core::option::Option<RegistryLogin>,
+    pub registry_auth: ::core::option::Option<RegistryAuth>,
 }
 impl ::prost::Name for CreateServiceRequest {
     const NAME: &'static str = "CreateServiceRequest";
@@ -4911,7 +4911,7 @@ pub struct UpdateServiceRequest {
     pub spec: ::core::option::Option<ServiceSpec>,
     /// New registry credentials. Unchanged if unset. Changing them does not replace tasks.
     #[prost(message, optional, tag = "4")]
-    pub login: ::core::option::Option<RegistryLogin>,
+    pub registry_auth: ::core::option::Option<RegistryAuth>,
 }
 impl ::prost::Name for UpdateServiceRequest {
     const NAME: &'static str = "UpdateServiceRequest";
@@ -5317,7 +5317,7 @@ impl ::prost::Name for GetNetworkRequest {
 }
 /// An allocated IP address and its owner.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct HeldAddress {
+pub struct AllocatedAddress {
     #[prost(string, tag = "1")]
     pub address: ::prost::alloc::string::String,
     /// Description of the owner: "service NAME", "task NAME.SLOT" or "container NAME on node NODE".
@@ -5332,14 +5332,14 @@ pub struct HeldAddress {
     #[prost(string, tag = "5")]
     pub name: ::prost::alloc::string::String,
 }
-impl ::prost::Name for HeldAddress {
-    const NAME: &'static str = "HeldAddress";
+impl ::prost::Name for AllocatedAddress {
+    const NAME: &'static str = "AllocatedAddress";
     const PACKAGE: &'static str = "shoal.v1";
     fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.HeldAddress".into()
+        "shoal.v1.AllocatedAddress".into()
     }
     fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.HeldAddress".into()
+        "/shoal.v1.AllocatedAddress".into()
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5347,7 +5347,7 @@ pub struct GetNetworkResponse {
     #[prost(message, optional, tag = "1")]
     pub network: ::core::option::Option<Network>,
     #[prost(message, repeated, tag = "2")]
-    pub held: ::prost::alloc::vec::Vec<HeldAddress>,
+    pub allocated: ::prost::alloc::vec::Vec<AllocatedAddress>,
 }
 impl ::prost::Name for GetNetworkResponse {
     const NAME: &'static str = "GetNetworkResponse";
@@ -5636,13 +5636,13 @@ pub struct ServiceProgress {
     #[prost(uint64, tag = "2")]
     pub up: u64,
     #[prost(uint64, tag = "3")]
-    pub wanted: u64,
+    pub desired: u64,
     /// Target state of the tasks.
     #[prost(enumeration = "TaskState", tag = "4")]
     pub state: i32,
     /// Current activity of the slowest task.
     #[prost(string, tag = "5")]
-    pub doing: ::prost::alloc::string::String,
+    pub activity: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ServiceProgress {
     const NAME: &'static str = "ServiceProgress";
@@ -5743,11 +5743,11 @@ pub struct LogEntry {
     /// Whether the line lacks a newline, because the process exited or because the line exceeds 1 MiB
     /// and continues in the next entry.
     #[prost(bool, tag = "9")]
-    pub unfinished: bool,
+    pub partial: bool,
     /// Positions in stdout and stderr before this entry, for the current run of the container. Only
     /// set if preceding lines may have been lost to log rotation or a full disk.
     #[prost(message, repeated, tag = "10")]
-    pub after: ::prost::alloc::vec::Vec<StreamPlace>,
+    pub after: ::prost::alloc::vec::Vec<StreamCursor>,
 }
 impl ::prost::Name for LogEntry {
     const NAME: &'static str = "LogEntry";
@@ -5761,7 +5761,7 @@ impl ::prost::Name for LogEntry {
 }
 /// A position in an output stream.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct StreamPlace {
+pub struct StreamCursor {
     /// Number of complete lines.
     #[prost(uint64, tag = "1")]
     pub lines: u64,
@@ -5769,20 +5769,20 @@ pub struct StreamPlace {
     #[prost(uint64, tag = "2")]
     pub bytes: u64,
 }
-impl ::prost::Name for StreamPlace {
-    const NAME: &'static str = "StreamPlace";
+impl ::prost::Name for StreamCursor {
+    const NAME: &'static str = "StreamCursor";
     const PACKAGE: &'static str = "shoal.v1";
     fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.StreamPlace".into()
+        "shoal.v1.StreamCursor".into()
     }
     fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.StreamPlace".into()
+        "/shoal.v1.StreamCursor".into()
     }
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum RolloutState {
-    UnderWay = 0,
+    InProgress = 0,
     Done = 1,
     Failed = 2,
 }
@@ -5793,7 +5793,7 @@ impl RolloutState {
     /// (if the ProtoBuf definition does not change) and safe for programmatic use.
     pub fn as_str_name(&self) -> &'static str {
         match self {
-            Self::UnderWay => "ROLLOUT_STATE_UNDER_WAY",
+            Self::InProgress => "ROLLOUT_STATE_IN_PROGRESS",
             Self::Done => "ROLLOUT_STATE_DONE",
             Self::Failed => "ROLLOUT_STATE_FAILED",
         }
@@ -5801,7 +5801,7 @@ impl RolloutState {
     /// Creates an enum from field names used in the ProtoBuf definition.
     pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
         match value {
-            "ROLLOUT_STATE_UNDER_WAY" => Some(Self::UnderWay),
+            "ROLLOUT_STATE_IN_PROGRESS" => Some(Self::InProgress),
             "ROLLOUT_STATE_DONE" => Some(Self::Done),
             "ROLLOUT_STATE_FAILED" => Some(Self::Failed),
             _ => None,
@@ -9262,7 +9262,7 @@ pub struct Inventory {
     #[prost(message, optional, tag = "2")]
     pub unschedulable_reason: ::core::option::Option<UnschedulableReason>,
     #[prost(message, repeated, tag = "3")]
-    pub taken_ports: ::prost::alloc::vec::Vec<TakenPort>,
+    pub port_conflicts: ::prost::alloc::vec::Vec<PortConflict>,
 }
 impl ::prost::Name for Inventory {
     const NAME: &'static str = "Inventory";
@@ -9382,7 +9382,7 @@ pub mod manager_message {
         Redirect(super::Redirect),
         /// Updated cluster membership information for the node.
         #[prost(message, tag = "5")]
-        Standing(super::Standing),
+        Membership(super::NodeMembership),
         #[prost(message, tag = "6")]
         HeartbeatAck(super::HeartbeatAck),
     }
@@ -9399,7 +9399,7 @@ impl ::prost::Name for ManagerMessage {
 }
 /// A node's role and the cluster information that it needs as a member.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Standing {
+pub struct NodeMembership {
     #[prost(enumeration = "NodeRole", tag = "1")]
     pub role: i32,
     /// Raft member ID, if the node is a manager.
@@ -9424,14 +9424,14 @@ pub struct Standing {
     #[prost(string, repeated, tag = "7")]
     pub removed_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-impl ::prost::Name for Standing {
-    const NAME: &'static str = "Standing";
+impl ::prost::Name for NodeMembership {
+    const NAME: &'static str = "NodeMembership";
     const PACKAGE: &'static str = "shoal.v1";
     fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.Standing".into()
+        "shoal.v1.NodeMembership".into()
     }
     fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.Standing".into()
+        "/shoal.v1.NodeMembership".into()
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -9458,7 +9458,7 @@ pub struct Welcome {
     #[prost(message, optional, tag = "2")]
     pub heartbeat_period: ::core::option::Option<::prost_types::Duration>,
     #[prost(message, optional, tag = "3")]
-    pub standing: ::core::option::Option<Standing>,
+    pub membership: ::core::option::Option<NodeMembership>,
 }
 impl ::prost::Name for Welcome {
     const NAME: &'static str = "Welcome";
@@ -9525,7 +9525,7 @@ pub struct Peer {
     pub address: ::prost::alloc::string::String,
     /// Whether the node's heartbeat has timed out. Its containers may still be running.
     #[prost(bool, tag = "3")]
-    pub silent: bool,
+    pub heartbeat_expired: bool,
 }
 impl ::prost::Name for Peer {
     const NAME: &'static str = "Peer";
@@ -9593,7 +9593,7 @@ impl ::prost::Name for AssignmentChange {
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct PlaceContainerRequest {
+pub struct SetContainerNetworksRequest {
     #[prost(string, tag = "1")]
     pub container_id: ::prost::alloc::string::String,
     /// DNS names on all networks. The first is the container name.
@@ -9606,30 +9606,30 @@ pub struct PlaceContainerRequest {
     #[prost(bool, tag = "4")]
     pub running: bool,
 }
-impl ::prost::Name for PlaceContainerRequest {
-    const NAME: &'static str = "PlaceContainerRequest";
+impl ::prost::Name for SetContainerNetworksRequest {
+    const NAME: &'static str = "SetContainerNetworksRequest";
     const PACKAGE: &'static str = "shoal.v1";
     fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.PlaceContainerRequest".into()
+        "shoal.v1.SetContainerNetworksRequest".into()
     }
     fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.PlaceContainerRequest".into()
+        "/shoal.v1.SetContainerNetworksRequest".into()
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct PlaceContainerResponse {
+pub struct SetContainerNetworksResponse {
     /// Network attachments, in request order.
     #[prost(message, repeated, tag = "1")]
     pub networks: ::prost::alloc::vec::Vec<NetworkAttachment>,
 }
-impl ::prost::Name for PlaceContainerResponse {
-    const NAME: &'static str = "PlaceContainerResponse";
+impl ::prost::Name for SetContainerNetworksResponse {
+    const NAME: &'static str = "SetContainerNetworksResponse";
     const PACKAGE: &'static str = "shoal.v1";
     fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.PlaceContainerResponse".into()
+        "shoal.v1.SetContainerNetworksResponse".into()
     }
     fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.PlaceContainerResponse".into()
+        "/shoal.v1.SetContainerNetworksResponse".into()
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -9646,7 +9646,7 @@ pub struct FindBlobRequest {
     /// Move the caller to the end of the download queue because its registry pull failed, so that it
     /// can download from nodes that started later.
     #[prost(bool, tag = "4")]
-    pub last: bool,
+    pub registry_failed: bool,
 }
 impl ::prost::Name for FindBlobRequest {
     const NAME: &'static str = "FindBlobRequest";
@@ -9728,7 +9728,7 @@ impl ::prost::Name for EndSearchResponse {
 pub struct KnownImage {
     /// Digest prefixes of the image's manifests and indexes, encoded as in ImageReport.
     #[prost(bytes = "vec", tag = "1")]
-    pub documents: ::prost::alloc::vec::Vec<u8>,
+    pub manifests: ::prost::alloc::vec::Vec<u8>,
     /// Fully qualified tags, such as docker.io/library/app:1.0.
     #[prost(string, repeated, tag = "2")]
     pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -9800,30 +9800,30 @@ impl ::prost::Name for RemovedImage {
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct TellRemovedImagesRequest {
+pub struct ReportRemovedImagesRequest {
     #[prost(message, repeated, tag = "1")]
     pub images: ::prost::alloc::vec::Vec<RemovedImage>,
 }
-impl ::prost::Name for TellRemovedImagesRequest {
-    const NAME: &'static str = "TellRemovedImagesRequest";
+impl ::prost::Name for ReportRemovedImagesRequest {
+    const NAME: &'static str = "ReportRemovedImagesRequest";
     const PACKAGE: &'static str = "shoal.v1";
     fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.TellRemovedImagesRequest".into()
+        "shoal.v1.ReportRemovedImagesRequest".into()
     }
     fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.TellRemovedImagesRequest".into()
+        "/shoal.v1.ReportRemovedImagesRequest".into()
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TellRemovedImagesResponse {}
-impl ::prost::Name for TellRemovedImagesResponse {
-    const NAME: &'static str = "TellRemovedImagesResponse";
+pub struct ReportRemovedImagesResponse {}
+impl ::prost::Name for ReportRemovedImagesResponse {
+    const NAME: &'static str = "ReportRemovedImagesResponse";
     const PACKAGE: &'static str = "shoal.v1";
     fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.TellRemovedImagesResponse".into()
+        "shoal.v1.ReportRemovedImagesResponse".into()
     }
     fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.TellRemovedImagesResponse".into()
+        "/shoal.v1.ReportRemovedImagesResponse".into()
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -10028,11 +10028,11 @@ pub mod dispatcher_client {
         }
         /// Sets the cluster networks that a standalone container on this node is attached to. Existing
         /// attachments keep their addresses.
-        pub async fn place_container(
+        pub async fn set_container_networks(
             &mut self,
-            request: impl tonic::IntoRequest<super::PlaceContainerRequest>,
+            request: impl tonic::IntoRequest<super::SetContainerNetworksRequest>,
         ) -> std::result::Result<
-            tonic::Response<super::PlaceContainerResponse>,
+            tonic::Response<super::SetContainerNetworksResponse>,
             tonic::Status,
         > {
             self.inner
@@ -10045,11 +10045,11 @@ pub mod dispatcher_client {
                 })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
-                "/shoal.v1.Dispatcher/PlaceContainer",
+                "/shoal.v1.Dispatcher/SetContainerNetworks",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Dispatcher", "PlaceContainer"));
+                .insert(GrpcMethod::new("shoal.v1.Dispatcher", "SetContainerNetworks"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns the nodes to download a blob from. The caller is itself offered to other nodes as a
@@ -10129,11 +10129,11 @@ pub mod dispatcher_client {
             self.inner.unary(req, path, codec).await
         }
         /// Records the removal of images from a node in the event history.
-        pub async fn tell_removed_images(
+        pub async fn report_removed_images(
             &mut self,
-            request: impl tonic::IntoRequest<super::TellRemovedImagesRequest>,
+            request: impl tonic::IntoRequest<super::ReportRemovedImagesRequest>,
         ) -> std::result::Result<
-            tonic::Response<super::TellRemovedImagesResponse>,
+            tonic::Response<super::ReportRemovedImagesResponse>,
             tonic::Status,
         > {
             self.inner
@@ -10146,11 +10146,11 @@ pub mod dispatcher_client {
                 })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
-                "/shoal.v1.Dispatcher/TellRemovedImages",
+                "/shoal.v1.Dispatcher/ReportRemovedImages",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Dispatcher", "TellRemovedImages"));
+                .insert(GrpcMethod::new("shoal.v1.Dispatcher", "ReportRemovedImages"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -10191,11 +10191,11 @@ pub mod dispatcher_server {
         >;
         /// Sets the cluster networks that a standalone container on this node is attached to. Existing
         /// attachments keep their addresses.
-        async fn place_container(
+        async fn set_container_networks(
             &self,
-            request: tonic::Request<super::PlaceContainerRequest>,
+            request: tonic::Request<super::SetContainerNetworksRequest>,
         ) -> std::result::Result<
-            tonic::Response<super::PlaceContainerResponse>,
+            tonic::Response<super::SetContainerNetworksResponse>,
             tonic::Status,
         >;
         /// Returns the nodes to download a blob from. The caller is itself offered to other nodes as a
@@ -10224,11 +10224,11 @@ pub mod dispatcher_server {
             tonic::Status,
         >;
         /// Records the removal of images from a node in the event history.
-        async fn tell_removed_images(
+        async fn report_removed_images(
             &self,
-            request: tonic::Request<super::TellRemovedImagesRequest>,
+            request: tonic::Request<super::ReportRemovedImagesRequest>,
         ) -> std::result::Result<
-            tonic::Response<super::TellRemovedImagesResponse>,
+            tonic::Response<super::ReportRemovedImagesResponse>,
             tonic::Status,
         >;
     }
@@ -10403,25 +10403,26 @@ pub mod dispatcher_server {
                     };
                     Box::pin(fut)
                 }
-                "/shoal.v1.Dispatcher/PlaceContainer" => {
+                "/shoal.v1.Dispatcher/SetContainerNetworks" => {
                     #[allow(non_camel_case_types)]
-                    struct PlaceContainerSvc<T: Dispatcher>(pub Arc<T>);
+                    struct SetContainerNetworksSvc<T: Dispatcher>(pub Arc<T>);
                     impl<
                         T: Dispatcher,
-                    > tonic::server::UnaryService<super::PlaceContainerRequest>
-                    for PlaceContainerSvc<T> {
-                        type Response = super::PlaceContainerResponse;
+                    > tonic::server::UnaryService<super::SetContainerNetworksRequest>
+                    for SetContainerNetworksSvc<T> {
+                        type Response = super::SetContainerNetworksResponse;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<super::PlaceContainerRequest>,
+                            request: tonic::Request<super::SetContainerNetworksRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as Dispatcher>::place_container(&inner, request).await
+                                <T as Dispatcher>::set_container_networks(&inner, request)
+                                    .await
                             };
                             Box::pin(fut)
                         }
@@ -10432,7 +10433,7 @@ pub mod dispatcher_server {
                     let max_encoding_message_size = self.max_encoding_message_size;
                     let inner = self.inner.clone();
                     let fut = async move {
-                        let method = PlaceContainerSvc(inner);
+                        let method = SetContainerNetworksSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -10583,25 +10584,25 @@ pub mod dispatcher_server {
                     };
                     Box::pin(fut)
                 }
-                "/shoal.v1.Dispatcher/TellRemovedImages" => {
+                "/shoal.v1.Dispatcher/ReportRemovedImages" => {
                     #[allow(non_camel_case_types)]
-                    struct TellRemovedImagesSvc<T: Dispatcher>(pub Arc<T>);
+                    struct ReportRemovedImagesSvc<T: Dispatcher>(pub Arc<T>);
                     impl<
                         T: Dispatcher,
-                    > tonic::server::UnaryService<super::TellRemovedImagesRequest>
-                    for TellRemovedImagesSvc<T> {
-                        type Response = super::TellRemovedImagesResponse;
+                    > tonic::server::UnaryService<super::ReportRemovedImagesRequest>
+                    for ReportRemovedImagesSvc<T> {
+                        type Response = super::ReportRemovedImagesResponse;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<super::TellRemovedImagesRequest>,
+                            request: tonic::Request<super::ReportRemovedImagesRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as Dispatcher>::tell_removed_images(&inner, request)
+                                <T as Dispatcher>::report_removed_images(&inner, request)
                                     .await
                             };
                             Box::pin(fut)
@@ -10613,7 +10614,7 @@ pub mod dispatcher_server {
                     let max_encoding_message_size = self.max_encoding_message_size;
                     let inner = self.inner.clone();
                     let fut = async move {
-                        let method = TellRemovedImagesSvc(inner);
+                        let method = ReportRemovedImagesSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -10672,7 +10673,7 @@ pub mod dispatcher_server {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CheckLoginRequest {
     #[prost(message, optional, tag = "1")]
-    pub login: ::core::option::Option<RegistryLogin>,
+    pub registry_auth: ::core::option::Option<RegistryAuth>,
 }
 impl ::prost::Name for CheckLoginRequest {
     const NAME: &'static str = "CheckLoginRequest";
@@ -10702,7 +10703,7 @@ pub struct ResolveImageRequest {
     pub reference: ::prost::alloc::string::String,
     /// Registry credentials; see PullImageRequest.
     #[prost(message, optional, tag = "2")]
-    pub login: ::core::option::Option<RegistryLogin>,
+    pub registry_auth: ::core::option::Option<RegistryAuth>,
 }
 impl ::prost::Name for ResolveImageRequest {
     const NAME: &'static str = "ResolveImageRequest";
@@ -10723,7 +10724,7 @@ pub struct ResolveImageResponse {
     /// Whether the registry was unreachable and the digest is this node's last known value, which may
     /// be stale.
     #[prost(bool, tag = "2")]
-    pub remembered: bool,
+    pub cached: bool,
 }
 impl ::prost::Name for ResolveImageResponse {
     const NAME: &'static str = "ResolveImageResponse";
@@ -10744,7 +10745,7 @@ pub struct PullImageRequest {
     pub platform: ::core::option::Option<Platform>,
     /// Registry credentials. Defaults to the cluster's credentials for the registry, if any.
     #[prost(message, optional, tag = "3")]
-    pub login: ::core::option::Option<RegistryLogin>,
+    pub registry_auth: ::core::option::Option<RegistryAuth>,
 }
 impl ::prost::Name for PullImageRequest {
     const NAME: &'static str = "PullImageRequest";
@@ -10814,7 +10815,7 @@ pub struct PushImageRequest {
     pub reference: ::prost::alloc::string::String,
     /// Registry credentials; see PullImageRequest.
     #[prost(message, optional, tag = "2")]
-    pub login: ::core::option::Option<RegistryLogin>,
+    pub registry_auth: ::core::option::Option<RegistryAuth>,
 }
 impl ::prost::Name for PushImageRequest {
     const NAME: &'static str = "PushImageRequest";
@@ -10854,7 +10855,7 @@ impl ::prost::Name for PushImageProgress {
 }
 /// A file or directory that the client holds open, so that the agent can read it directly.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct HeldFile {
+pub struct ClientFile {
     /// File descriptor number in the client process.
     #[prost(uint32, tag = "1")]
     pub descriptor: u32,
@@ -10868,14 +10869,14 @@ pub struct HeldFile {
     #[prost(string, tag = "4")]
     pub path: ::prost::alloc::string::String,
 }
-impl ::prost::Name for HeldFile {
-    const NAME: &'static str = "HeldFile";
+impl ::prost::Name for ClientFile {
+    const NAME: &'static str = "ClientFile";
     const PACKAGE: &'static str = "shoal.v1";
     fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.HeldFile".into()
+        "shoal.v1.ClientFile".into()
     }
     fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.HeldFile".into()
+        "/shoal.v1.ClientFile".into()
     }
 }
 /// Archive input from the client.
@@ -10893,7 +10894,7 @@ pub mod archive_part {
         Data(::prost::bytes::Bytes),
         /// The whole archive, as a file that the client holds open.
         #[prost(message, tag = "2")]
-        File(super::HeldFile),
+        File(super::ClientFile),
     }
 }
 impl ::prost::Name for ArchivePart {
@@ -11262,7 +11263,7 @@ pub struct LoadedImage {
     pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Tags that were moved from another image, each mapped to the previous image's ID.
     #[prost(btree_map = "string, string", tag = "3")]
-    pub taken_from: ::prost::alloc::collections::BTreeMap<
+    pub moved_tags: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
@@ -11309,26 +11310,26 @@ impl ::prost::Name for VerifyImagesRequest {
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ImageDamage {
+pub struct ImageCorruption {
     #[prost(string, tag = "1")]
     pub image: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
 }
-impl ::prost::Name for ImageDamage {
-    const NAME: &'static str = "ImageDamage";
+impl ::prost::Name for ImageCorruption {
+    const NAME: &'static str = "ImageCorruption";
     const PACKAGE: &'static str = "shoal.v1";
     fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.ImageDamage".into()
+        "shoal.v1.ImageCorruption".into()
     }
     fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.ImageDamage".into()
+        "/shoal.v1.ImageCorruption".into()
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VerifyImagesResponse {
     #[prost(message, repeated, tag = "1")]
-    pub damages: ::prost::alloc::vec::Vec<ImageDamage>,
+    pub corruptions: ::prost::alloc::vec::Vec<ImageCorruption>,
 }
 impl ::prost::Name for VerifyImagesResponse {
     const NAME: &'static str = "VerifyImagesResponse";
@@ -12581,7 +12582,7 @@ pub struct ReadBlobRequest {
     pub length: u64,
     /// Treat `digest` as a layer's diff ID and read whichever blob stores that layer on the node.
     #[prost(bool, tag = "4")]
-    pub any_form: bool,
+    pub by_diff_id: bool,
 }
 impl ::prost::Name for ReadBlobRequest {
     const NAME: &'static str = "ReadBlobRequest";
@@ -12968,7 +12969,7 @@ pub struct ListedFile {
     #[prost(bytes = "vec", tag = "2")]
     pub version: ::prost::alloc::vec::Vec<u8>,
     #[prost(bool, tag = "3")]
-    pub is_folder: bool,
+    pub is_dir: bool,
 }
 impl ::prost::Name for ListedFile {
     const NAME: &'static str = "ListedFile";
@@ -12983,7 +12984,7 @@ impl ::prost::Name for ListedFile {
 /// Response to a file list: the files that the agent has cached. The client must upload all other
 /// files.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct KeptFiles {
+pub struct CachedFiles {
     #[prost(string, tag = "1")]
     pub context: ::prost::alloc::string::String,
     /// Bitmap with one bit per listed file, starting at the least significant bit of the first byte.
@@ -12991,14 +12992,14 @@ pub struct KeptFiles {
     #[prost(bytes = "vec", tag = "2")]
     pub bits: ::prost::alloc::vec::Vec<u8>,
 }
-impl ::prost::Name for KeptFiles {
-    const NAME: &'static str = "KeptFiles";
+impl ::prost::Name for CachedFiles {
+    const NAME: &'static str = "CachedFiles";
     const PACKAGE: &'static str = "shoal.v1";
     fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.KeptFiles".into()
+        "shoal.v1.CachedFiles".into()
     }
     fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.KeptFiles".into()
+        "/shoal.v1.CachedFiles".into()
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -13026,7 +13027,7 @@ pub struct BuildContext {
     /// absolute paths without symlinks. If such a directory is inside the context, symlinks may not
     /// escape it.
     #[prost(bytes = "vec", repeated, tag = "6")]
-    pub written: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    pub writable_dirs: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
     #[prost(oneof = "build_context::Source", tags = "1, 2, 3, 4, 5")]
     pub source: ::core::option::Option<build_context::Source>,
 }
@@ -13035,7 +13036,7 @@ pub mod build_context {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Source {
         #[prost(message, tag = "1")]
-        Folder(super::HeldFile),
+        Directory(super::ClientFile),
         /// The client uploads the context as an archive.
         #[prost(bool, tag = "2")]
         Sent(bool),
@@ -13175,9 +13176,9 @@ pub struct BuildSpec {
     pub entitlements: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The client's credentials, keyed by registry.
     #[prost(btree_map = "string, message", tag = "24")]
-    pub logins: ::prost::alloc::collections::BTreeMap<
+    pub registry_auths: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
-        RegistryLogin,
+        RegistryAuth,
     >,
     #[prost(message, optional, tag = "25")]
     pub output: ::core::option::Option<BuildOutput>,
@@ -13284,7 +13285,7 @@ pub mod build_progress {
         #[prost(message, tag = "5")]
         Done(super::BuildDone),
         #[prost(message, tag = "6")]
-        Kept(super::KeptFiles),
+        CachedFiles(super::CachedFiles),
     }
 }
 impl ::prost::Name for BuildProgress {
@@ -14907,7 +14908,7 @@ pub struct CreateContainerRequest {
     pub pull: ::prost::alloc::string::String,
     /// Registry credentials; see PullImageRequest.
     #[prost(message, optional, tag = "3")]
-    pub login: ::core::option::Option<RegistryLogin>,
+    pub registry_auth: ::core::option::Option<RegistryAuth>,
     /// Image platform. Defaults to that of the local image, if any, or else the node's platform.
     #[prost(message, optional, tag = "4")]
     pub platform: ::core::option::Option<Platform>,
@@ -15104,7 +15105,7 @@ pub struct WaitContainerRequest {
     /// Whether this resumes a wait interrupted by an agent restart. The container may have exited and
     /// been auto-removed in the meantime.
     #[prost(bool, tag = "3")]
-    pub again: bool,
+    pub resumed: bool,
 }
 impl ::prost::Name for WaitContainerRequest {
     const NAME: &'static str = "WaitContainerRequest";
@@ -15201,9 +15202,9 @@ pub struct ContainerSummary {
     pub networks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Size of the writable layer in bytes, excluding the image. Sizes are only set if requested.
     #[prost(uint64, optional, tag = "13")]
-    pub own_size: ::core::option::Option<u64>,
+    pub size_rw: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "14")]
-    pub whole_size: ::core::option::Option<u64>,
+    pub size_root_fs: ::core::option::Option<u64>,
 }
 impl ::prost::Name for ContainerSummary {
     const NAME: &'static str = "ContainerSummary";
@@ -15560,7 +15561,7 @@ pub struct ContainerRecord {
     pub attached: bool,
     /// Final state of the last run. Set from the exit until the run's host resources are released.
     #[prost(message, optional, tag = "13")]
-    pub ended: ::core::option::Option<ContainerStateInfo>,
+    pub exit_state: ::core::option::Option<ContainerStateInfo>,
     /// Whether a start or restart is in progress. Set before the operation begins and cleared once the
     /// new run is recorded, so that a restarted agent can finish it.
     #[prost(bool, tag = "14")]
@@ -15862,7 +15863,7 @@ pub struct PathInfo {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     #[prost(bool, tag = "2")]
-    pub is_folder: bool,
+    pub is_dir: bool,
     /// Size in bytes, for a regular file.
     #[prost(uint64, tag = "3")]
     pub size: u64,
@@ -15890,7 +15891,7 @@ pub struct CopyToHeader {
     pub keep_owners: bool,
     /// Require the destination to be a directory, because it was given with a trailing slash.
     #[prost(bool, tag = "4")]
-    pub must_be_folder: bool,
+    pub must_be_dir: bool,
 }
 impl ::prost::Name for CopyToHeader {
     const NAME: &'static str = "CopyToHeader";
@@ -15943,7 +15944,7 @@ pub struct CommitContainerRequest {
     pub changes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Do not pause the container during the commit.
     #[prost(bool, tag = "6")]
-    pub running: bool,
+    pub no_pause: bool,
 }
 impl ::prost::Name for CommitContainerRequest {
     const NAME: &'static str = "CommitContainerRequest";

@@ -7,17 +7,17 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use ipnet::{Ipv4Net, Ipv6Net};
 
-pub use address_pairs::{Pairs, pair};
+pub use address_pairs::{AddressPairs, pair};
 
 use crate::net::ip_range;
 use crate::v1::{AddressPair, NetworkSpec};
 
 /// Maximum IPv6 prefix length when the cluster allocates the IPv4 subnet, which is always much
 /// smaller.
-const LONGEST_PREFIX: u8 = 112;
+const MAX_PREFIX_LEN: u8 = 112;
 /// Ranges that cannot be assigned to interfaces or that have link or host scope (RFC 4291, section
 /// 2.4).
-const SPECIAL: [(Ipv6Net, &str); 4] = [
+const SPECIAL_RANGES: [(Ipv6Net, &str); 4] = [
     (Ipv6Net::new_assert(Ipv6Addr::LOCALHOST, 128), "the loopback address"),
     (Ipv6Net::new_assert(Ipv6Addr::new(0, 0, 0, 0, 0, 0xffff, 0, 0), 96), "IPv4-mapped addresses"),
     (Ipv6Net::new_assert(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 10), "link-local addresses"),
@@ -41,13 +41,13 @@ pub enum DualStackError {
     },
     /// The IPv6 subnet is smaller than /112.
     #[error("subnet {subnet} is too small: expected /112 or larger")]
-    Narrow {
+    TooSmall {
         /// The IPv6 subnet.
         subnet: Ipv6Net,
     },
     /// The IPv6 subnet is smaller than the IPv4 subnet.
     #[error("subnet {subnet} has fewer addresses than {first}: expected /{longest} or larger")]
-    Few {
+    SmallerThanIpv4 {
         /// The IPv6 subnet.
         subnet: Ipv6Net,
         /// The IPv4 subnet.
@@ -76,14 +76,16 @@ pub enum DualStackError {
         "cannot pair gateway {gateway} with the IPv4 gateway without an IPv4 subnet; specify the \
          IPv4 subnet or omit the IPv6 gateway"
     )]
-    NoFirst {
+    NoIpv4Subnet {
         /// The requested gateway.
         gateway: String,
     },
     /// The IPv6 gateway is not the first host address, as is required when the cluster allocates
     /// the IPv4 subnet.
-    #[error("gateway {gateway} does not correspond to the IPv4 gateway; use {expected} or omit the \
-         IPv6 gateway")]
+    #[error(
+        "gateway {gateway} does not correspond to the IPv4 gateway; use {expected} or omit the \
+         IPv6 gateway"
+    )]
     Gateway {
         /// The requested gateway.
         gateway: String,
@@ -102,10 +104,10 @@ pub enum DualStackError {
     },
 }
 
-/// Maps an IPv4 address to the IPv6 address at the same offset, ignoring any [`Pairs`]. Returns
-/// `None` if `address` is outside `subnet` or `subnet6` is too small.
+/// Maps an IPv4 address to the IPv6 address at the same offset, ignoring any [`AddressPairs`].
+/// Returns `None` if `address` is outside `subnet` or `subnet6` is too small.
 #[must_use]
-pub fn second(subnet: Ipv4Net, subnet6: Ipv6Net, address: Ipv4Addr) -> Option<Ipv6Addr> {
+pub fn to_ipv6(subnet: Ipv4Net, subnet6: Ipv6Net, address: Ipv4Addr) -> Option<Ipv6Addr> {
     if !subnet.contains(&address) {
         return None;
     }
@@ -114,9 +116,9 @@ pub fn second(subnet: Ipv4Net, subnet6: Ipv6Net, address: Ipv4Addr) -> Option<Ip
     Some(Ipv6Addr::from(second)).filter(|second| subnet6.contains(second))
 }
 
-/// Maps an IPv6 address to the IPv4 address at the same offset. This is the inverse of [`second`].
+/// Maps an IPv6 address to the IPv4 address at the same offset. This is the inverse of [`to_ipv6`].
 #[must_use]
-pub fn first(subnet: Ipv4Net, subnet6: Ipv6Net, address: Ipv6Addr) -> Option<Ipv4Addr> {
+pub fn to_ipv4(subnet: Ipv4Net, subnet6: Ipv6Net, address: Ipv6Addr) -> Option<Ipv4Addr> {
     if !subnet6.contains(&address) {
         return None;
     }
@@ -132,7 +134,7 @@ pub fn first(subnet: Ipv4Net, subnet6: Ipv6Net, address: Ipv6Addr) -> Option<Ipv
 ///
 /// Returns an error if IPv6 is disabled or the subnet is malformed, too small or special-purpose.
 /// Overlap with other networks is not checked.
-pub fn asked(spec: &NetworkSpec) -> Result<Option<Ipv6Net>, DualStackError> {
+pub fn requested_subnet(spec: &NetworkSpec) -> Result<Option<Ipv6Net>, DualStackError> {
     let text = spec.subnet6.clone();
     if text.is_empty() {
         return Ok(None);
@@ -145,14 +147,14 @@ pub fn asked(spec: &NetworkSpec) -> Result<Option<Ipv6Net>, DualStackError> {
     };
     let subnet = subnet.trunc();
     let overlaps = |other: &Ipv6Net| other.contains(&subnet) || subnet.contains(other);
-    if let Some((range, what)) = SPECIAL.into_iter().find(|(range, _)| overlaps(range)) {
+    if let Some((range, what)) = SPECIAL_RANGES.into_iter().find(|(range, _)| overlaps(range)) {
         return Err(DualStackError::Special { subnet, what, range });
     }
     match spec.subnet.parse::<Ipv4Net>() {
         Ok(first) if subnet.prefix_len() > 96 + first.prefix_len() => {
-            Err(DualStackError::Few { subnet, first, longest: 96 + first.prefix_len() })
+            Err(DualStackError::SmallerThanIpv4 { subnet, first, longest: 96 + first.prefix_len() })
         }
-        Err(_) if subnet.prefix_len() > LONGEST_PREFIX => Err(DualStackError::Narrow { subnet }),
+        Err(_) if subnet.prefix_len() > MAX_PREFIX_LEN => Err(DualStackError::TooSmall { subnet }),
         _ => Ok(Some(subnet)),
     }
 }
@@ -168,39 +170,41 @@ pub fn gateway_pair(
     gateway: &str,
 ) -> Result<Option<AddressPair>, DualStackError> {
     let text = || gateway.to_owned();
-    let Some(subnet6) = asked(spec)? else {
+    let Some(subnet6) = requested_subnet(spec)? else {
         return Err(DualStackError::NoSubnet { gateway: text() });
     };
     match spec.subnet.parse::<Ipv4Net>() {
         Ok(subnet) => {
             let first = ip_range::gateway(spec, subnet);
-            let first = first.ok_or_else(|| DualStackError::NoFirst { gateway: text() })?;
-            let follows = second(subnet, subnet6, first).map(|follows| follows.to_string());
-            let asked = gateway.parse().map(|asked: Ipv6Addr| asked.to_string());
-            let address6 = asked.unwrap_or_else(|_| text());
+            let first = first.ok_or_else(|| DualStackError::NoIpv4Subnet { gateway: text() })?;
+            let derived = to_ipv6(subnet, subnet6, first).map(|derived| derived.to_string());
+            let requested = gateway.parse().map(|requested: Ipv6Addr| requested.to_string());
+            let address6 = requested.unwrap_or_else(|_| text());
             let pair = AddressPair { address: first.to_string(), address6 };
-            if follows.as_ref() == Some(&pair.address6) {
+            if derived.as_ref() == Some(&pair.address6) {
                 return Ok(None);
             }
-            let alone = NetworkSpec { pairs: vec![pair.clone()], ..spec.clone() };
-            Pairs::of(&alone).map(|_| Some(pair))
+            let candidate = NetworkSpec { pairs: vec![pair.clone()], ..spec.clone() };
+            AddressPairs::from_spec(&candidate).map(|_| Some(pair))
         }
         // In a cluster-allocated subnet, the gateway is the first host address.
         Err(_) if spec.gateway.is_empty() => match first_host(subnet6) {
             expected if gateway.parse() == Ok(expected) => Ok(None),
             expected => Err(DualStackError::Gateway { gateway: text(), expected }),
         },
-        Err(_) => Err(DualStackError::NoFirst { gateway: text() }),
+        Err(_) => Err(DualStackError::NoIpv4Subnet { gateway: text() }),
     }
 }
 
 /// Returns the IPv6 gateway, if the spec determines it.
 pub(crate) fn gateway(spec: &NetworkSpec) -> Option<Ipv6Addr> {
-    let subnet6 = asked(spec).ok()??;
+    let subnet6 = requested_subnet(spec).ok()??;
     match spec.subnet.parse::<Ipv4Net>() {
-        Ok(subnet) => {
-            Pairs::of(spec).ok()?.second(subnet, subnet6, ip_range::gateway(spec, subnet)?)
-        }
+        Ok(subnet) => AddressPairs::from_spec(spec).ok()?.to_ipv6(
+            subnet,
+            subnet6,
+            ip_range::gateway(spec, subnet)?,
+        ),
         Err(_) => spec.gateway.is_empty().then(|| first_host(subnet6)),
     }
 }
@@ -235,18 +239,22 @@ mod tests {
             let subnet6: Ipv6Net = subnet6.parse().unwrap();
             let all = [subnet.network(), subnet.broadcast()].into_iter().chain(subnet.hosts());
             for address in all {
-                let second = second(subnet, subnet6, address).unwrap();
+                let second = to_ipv6(subnet, subnet6, address).unwrap();
                 assert!(subnet6.contains(&second), "{address} {second}");
-                assert_eq!(first(subnet, subnet6, second), Some(address));
+                assert_eq!(to_ipv4(subnet, subnet6, second), Some(address));
             }
         }
         let (subnet, subnet6) =
             ("10.1.0.0/24".parse().unwrap(), "fd00:1::/64".parse::<Ipv6Net>().unwrap());
-        let at = |text: &str| second(subnet, subnet6, text.parse().unwrap());
+        let at = |text: &str| to_ipv6(subnet, subnet6, text.parse().unwrap());
         assert_eq!(at("10.1.0.9"), "fd00:1::9".parse().ok());
-        assert_eq!(at("10.1.0.16"), "fd00:1::10".parse().ok(), "mapping uses the numeric offset, not the digits");
+        assert_eq!(
+            at("10.1.0.16"),
+            "fd00:1::10".parse().ok(),
+            "mapping uses the numeric offset, not the digits"
+        );
         assert_eq!(at("10.1.1.0"), None);
-        let back = |text: &str| first(subnet, subnet6, text.parse().unwrap());
+        let back = |text: &str| to_ipv4(subnet, subnet6, text.parse().unwrap());
         assert_eq!(back("fd00:1::ff"), "10.1.0.255".parse().ok());
         assert_eq!(back("fd00:1::100"), None, "offset is beyond the IPv4 subnet");
         assert_eq!(back("fd00:1::1:0:0"), None);
@@ -255,7 +263,7 @@ mod tests {
 
     #[test]
     fn rejects_invalid_ipv6_subnets() {
-        for (subnet, subnet6, words) in [
+        for (subnet, subnet6, expected) in [
             ("", "fd00:1::/64", ""),
             ("", "2001:db8:1::/112", ""),
             ("10.0.0.0/8", "fd00:1::/104", ""),
@@ -263,7 +271,11 @@ mod tests {
             ("", "10.1.0.0/24", "\"10.1.0.0/24\" is not an IPv6 subnet"),
             ("", "fd00:1::", "is not an IPv6 subnet"),
             ("", "fd00:1::/113", "fd00:1::/113 is too small: expected /112 or larger"),
-            ("10.0.0.0/8", "fd00:1::/105", "fewer addresses than 10.0.0.0/8: expected /104 or larger"),
+            (
+                "10.0.0.0/8",
+                "fd00:1::/105",
+                "fewer addresses than 10.0.0.0/8: expected /104 or larger",
+            ),
             ("", "ff05::/64", "multicast addresses"),
             ("", "fe80::/64", "link-local addresses"),
             ("", "::1/128", "the loopback address"),
@@ -271,24 +283,29 @@ mod tests {
             ("", "::/0", "the loopback address"),
             ("", "::ffff:10.0.0.0/112", "IPv4-mapped addresses"),
         ] {
-            let said = asked(&spec(subnet, "", subnet6)).err().map(|error| error.to_string());
-            let said = said.unwrap_or_default();
+            let message =
+                requested_subnet(&spec(subnet, "", subnet6)).err().map(|error| error.to_string());
+            let message = message.unwrap_or_default();
             assert!(
-                said.contains(words) && said.is_empty() == words.is_empty(),
-                "{subnet6}: {said}"
+                message.contains(expected) && message.is_empty() == expected.is_empty(),
+                "{subnet6}: {message}"
             );
         }
         let off = NetworkSpec { enable_ipv6: false, ..spec("", "", "fd00:1::/64") };
-        let said = asked(&off).unwrap_err().to_string();
-        assert_eq!(said, "fd00:1::/64 has no effect without enable_ipv6");
-        let host_bits = asked(&spec("", "", "fd00:1::7/64")).unwrap();
+        let message = requested_subnet(&off).unwrap_err().to_string();
+        assert_eq!(message, "fd00:1::/64 has no effect without enable_ipv6");
+        let host_bits = requested_subnet(&spec("", "", "fd00:1::7/64")).unwrap();
         assert_eq!(host_bits, "fd00:1::/64".parse().ok());
-        assert_eq!(asked(&spec("", "", "")), Ok(None), "the cluster allocates the subnet");
+        assert_eq!(
+            requested_subnet(&spec("", "", "")),
+            Ok(None),
+            "the cluster allocates the subnet"
+        );
     }
 
     #[test]
     fn ipv6_gateway_pairs_with_ipv4_gateway() {
-        for (subnet, first, subnet6, gateway, words) in [
+        for (subnet, first, subnet6, gateway, expected) in [
             ("10.1.0.0/24", "", "fd00:1::/64", "fd00:1::1", ""),
             ("10.1.0.0/24", "10.1.0.254", "fd00:1::/64", "fd00:1:0::fe", ""),
             ("", "", "fd00:1::/64", "fd00:1::1", ""),
@@ -300,8 +317,11 @@ mod tests {
         ] {
             let checked = gateway_pair(&spec(subnet, first, subnet6), gateway);
             assert_ne!(checked.as_ref().ok().map(Option::is_some), Some(true), "{gateway}");
-            let said = checked.err().map(|error| error.to_string()).unwrap_or_default();
-            assert!(said.contains(words) && said.is_empty() == words.is_empty(), "{said}");
+            let message = checked.err().map(|error| error.to_string()).unwrap_or_default();
+            assert!(
+                message.contains(expected) && message.is_empty() == expected.is_empty(),
+                "{message}"
+            );
         }
     }
 }

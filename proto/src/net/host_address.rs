@@ -28,7 +28,9 @@ pub enum HostAddressError {
         what: &'static str,
     },
     /// The address is the network's gateway.
-    #[error("{address} is the gateway address; choose another address or change the network's gateway")]
+    #[error(
+        "{address} is the gateway address; choose another address or change the network's gateway"
+    )]
     Gateway {
         /// The requested address.
         address: IpAddr,
@@ -56,28 +58,28 @@ pub enum HostAddressError {
 /// Returns an error if the address is outside the network's subnets, is not a host address, or is
 /// the gateway or a reserved address.
 pub fn check(spec: &NetworkSpec, address: IpAddr) -> Result<(), HostAddressError> {
-    let (subnet, meanings, gateway) = match address {
+    let (subnet, special, gateway) = match address {
         IpAddr::V4(_) => {
             let Ok(subnet) = spec.subnet.parse::<Ipv4Net>() else { return Ok(()) };
-            let meanings = vec![
+            let special = vec![
                 (IpAddr::V4(subnet.network()), "the network address"),
                 (IpAddr::V4(subnet.broadcast()), "the broadcast address"),
             ];
-            (IpNet::V4(subnet), meanings, ip_range::gateway(spec, subnet).map(IpAddr::V4))
+            (IpNet::V4(subnet), special, ip_range::gateway(spec, subnet).map(IpAddr::V4))
         }
         IpAddr::V6(_) if !spec.enable_ipv6 => return Err(HostAddressError::Disabled { address }),
         IpAddr::V6(_) => {
             // An invalid subnet is reported by network validation.
-            let Ok(Some(subnet)) = dual_stack::asked(spec) else { return Ok(()) };
+            let Ok(Some(subnet)) = dual_stack::requested_subnet(spec) else { return Ok(()) };
             // RFC 4291, section 2.6.1.
-            let meanings = vec![(IpAddr::V6(subnet.network()), "the subnet-router anycast address")];
-            (IpNet::V6(subnet), meanings, dual_stack::gateway(spec).map(IpAddr::V6))
+            let special = vec![(IpAddr::V6(subnet.network()), "the subnet-router anycast address")];
+            (IpNet::V6(subnet), special, dual_stack::gateway(spec).map(IpAddr::V6))
         }
     };
     if !subnet.contains(&address) {
         return Err(HostAddressError::Outside { address, subnet: subnet.trunc() });
     }
-    if let Some((_, what)) = meanings.into_iter().find(|(own, _)| *own == address) {
+    if let Some((_, what)) = special.into_iter().find(|(own, _)| *own == address) {
         return Err(HostAddressError::NoHost { address, what });
     }
     if gateway == Some(address) {
@@ -111,7 +113,7 @@ mod tests {
         let moved = NetworkSpec { pairs: vec![pair], ..spec.clone() };
         let only6 = NetworkSpec { subnet: String::new(), ..spec.clone() };
         let only4 = NetworkSpec { enable_ipv6: false, subnet6: String::new(), ..spec.clone() };
-        for (spec, address, words) in [
+        for (spec, address, expected) in [
             (&spec, "10.5.0.2", ""),
             (&spec, "10.5.0.1", "10.5.0.1 is the gateway address"),
             (&other, "10.5.0.1", ""),
@@ -132,10 +134,11 @@ mod tests {
             (&spec, "fd00:6::2", "fd00:6::2 is not in fd00:5::/64"),
             (&only4, "fd00:5::2", "needs enable_ipv6"),
         ] {
-            let said = check(spec, address.parse().unwrap()).err().map(|error| error.to_string());
-            let said = said.unwrap_or_default();
-            let is_right = said.contains(words) && said.is_empty() == words.is_empty();
-            assert!(is_right, "{address}: {said}");
+            let message =
+                check(spec, address.parse().unwrap()).err().map(|error| error.to_string());
+            let message = message.unwrap_or_default();
+            let is_right = message.contains(expected) && message.is_empty() == expected.is_empty();
+            assert!(is_right, "{address}: {message}");
         }
     }
 }

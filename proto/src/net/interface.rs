@@ -43,10 +43,10 @@ pub fn set(interface: &mut InterfaceSpec, option: &str, value: &str) -> Result<(
 ///
 /// Returns an error if the name is empty, too long, reserved or contains invalid characters.
 pub fn device_name(text: &str) -> Result<String, InterfaceError> {
-    let is_one = (1..=15).contains(&text.len())
+    let is_valid = (1..=15).contains(&text.len())
         && !["lo", ".", ".."].contains(&text)
         && !text.contains(|c: char| c == '/' || c == ':' || c.is_whitespace());
-    match is_one {
+    match is_valid {
         true => Ok(text.to_owned()),
         false => Err(InterfaceError::Name(text.to_owned())),
     }
@@ -54,13 +54,13 @@ pub fn device_name(text: &str) -> Result<String, InterfaceError> {
 
 /// Parses a comma-separated list such as `net.ipv4.conf.IFNAME.log_martians=1,…`.
 fn sysctls(text: &str) -> Result<Vec<(String, String)>, InterfaceError> {
-    let one = |text: &str| match text.split_once('=') {
+    let parse_entry = |text: &str| match text.split_once('=') {
         Some((name, value)) if name.starts_with("net.") && name.contains(".IFNAME.") => {
             Ok((name.to_owned(), value.to_owned()))
         }
         _ => Err(InterfaceError::Sysctl(text.to_owned())),
     };
-    text.split(',').map(one).collect()
+    text.split(',').map(parse_entry).collect()
 }
 
 /// Validates interface settings.

@@ -17,8 +17,10 @@ pub enum IpRangeError {
         text: String,
     },
     /// The range is IPv6, which is not supported.
-    #[error("invalid range {text}: IPv6 addresses are derived from IPv4 addresses; specify an IPv4 \
-         range")]
+    #[error(
+        "invalid range {text}: IPv6 addresses are derived from IPv4 addresses; specify an IPv4 \
+         range"
+    )]
     Ipv6 {
         /// The invalid input.
         text: String,
@@ -115,7 +117,7 @@ mod tests {
 
     #[test]
     fn range_must_be_within_subnet() {
-        for (subnet, asked, found) in [
+        for (subnet, requested, expected) in [
             ("10.1.0.0/24", "", Ok(None)),
             ("", "", Ok(None)),
             ("10.1.0.0/24", "10.1.0.128/25", Ok(Some("10.1.0.128/25"))),
@@ -132,27 +134,34 @@ mod tests {
             ),
             ("", "10.1.0.0/28", Err("10.1.0.0/28 needs an IPv4 subnet that contains it")),
         ] {
-            let range = range(&spec(subnet, asked)).map_err(|error| error.to_string());
+            let range = range(&spec(subnet, requested)).map_err(|error| error.to_string());
             let range = range.map(|range| range.map(|range| range.to_string()));
-            let found = found.map(|range| range.map(str::to_owned)).map_err(str::to_owned);
-            assert_eq!(range, found, "{subnet} {asked}");
+            let expected = expected.map(|range| range.map(str::to_owned)).map_err(str::to_owned);
+            assert_eq!(range, expected, "{subnet} {requested}");
         }
     }
 
     #[test]
     fn validates_reserved_addresses() {
-        for (gateway, text, words) in [
+        for (gateway, text, expected) in [
             ("", "10.1.0.5", ""),
             ("10.1.0.254", "10.1.0.1", ""),
-            ("", "10.1.0.1", "10.1.0.1 is the gateway address; reserve another address or change the gateway"),
+            (
+                "",
+                "10.1.0.1",
+                "10.1.0.1 is the gateway address; reserve another address or change the gateway",
+            ),
             ("10.1.0.254", "10.1.0.254", "10.1.0.254 is the gateway address"),
             ("", "10.1.1.5", "10.1.1.5 is not in the subnet 10.1.0.0/24"),
             ("", "", "\"\" is not an IPv4 address"),
         ] {
             let spec = NetworkSpec { gateway: gateway.to_owned(), ..spec("10.1.0.0/24", "") };
-            let said = reserved(&spec, text).err().map(|error| error.to_string());
-            let said = said.unwrap_or_default();
-            assert!(said.contains(words) && said.is_empty() == words.is_empty(), "{text}: {said}");
+            let message = reserved(&spec, text).err().map(|error| error.to_string());
+            let message = message.unwrap_or_default();
+            assert!(
+                message.contains(expected) && message.is_empty() == expected.is_empty(),
+                "{text}: {message}"
+            );
         }
     }
 }

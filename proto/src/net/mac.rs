@@ -26,7 +26,7 @@ pub fn parse(text: &str) -> Result<[u8; 6], MacError> {
 
 /// Formats a MAC address as colon-separated lowercase hex.
 #[must_use]
-pub fn text(octets: [u8; 6]) -> String {
+pub fn format(octets: [u8; 6]) -> String {
     octets.map(|octet| format!("{octet:02x}")).join(":")
 }
 
@@ -36,7 +36,7 @@ mod tests {
 
     #[test]
     fn accepts_only_unicast_addresses() {
-        assert_eq!(parse("02-42-AC-11-00-2").map(text).as_deref(), Ok("02:42:ac:11:00:02"));
+        assert_eq!(parse("02-42-AC-11-00-2").map(format).as_deref(), Ok("02:42:ac:11:00:02"));
         for wrong in [
             "",
             "0:0:0:0:0:0",

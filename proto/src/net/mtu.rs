@@ -3,11 +3,11 @@
 use crate::v1::NetworkSpec;
 
 /// Minimum MTU, which every IPv4 host must accept (RFC 791, section 3.1).
-const LEAST: u32 = 576;
+const MIN_MTU: u32 = 576;
 /// Minimum MTU for IPv6 (RFC 8200, section 5).
-const LEAST_IPV6: u32 = 1280;
+const MIN_IPV6_MTU: u32 = 1280;
 /// Maximum value of the IPv4 total length field (RFC 791, section 3.1).
-const MOST: u32 = 65_535;
+const MAX_MTU: u32 = 65_535;
 /// Driver options that set the MTU.
 const OPTIONS: [&str; 2] = ["com.docker.network.driver.mtu", "mtu"];
 
@@ -33,13 +33,13 @@ pub enum MtuError {
         text: String,
     },
     /// The MTU is out of range.
-    #[error("{mtu} must be between {least} and {most}", least = LEAST, most = MOST)]
+    #[error("{mtu} must be between {least} and {most}", least = MIN_MTU, most = MAX_MTU)]
     Bounds {
         /// The requested MTU.
         mtu: u32,
     },
     /// The MTU is too small for IPv6.
-    #[error("{mtu} is too small for IPv6, which needs {least}", least = LEAST_IPV6)]
+    #[error("{mtu} is too small for IPv6, which needs {least}", least = MIN_IPV6_MTU)]
     Ipv6 {
         /// The requested MTU.
         mtu: u32,
@@ -51,7 +51,7 @@ pub enum MtuError {
 /// # Errors
 ///
 /// Returns an error if `name` is not an MTU option or `value` is not a valid MTU.
-pub fn of_option(name: &str, value: &str, has_ipv6: bool) -> Result<u32, MtuError> {
+pub fn from_option(name: &str, value: &str, has_ipv6: bool) -> Result<u32, MtuError> {
     if name == "encrypted" {
         return Err(MtuError::Encrypted);
     }
@@ -59,7 +59,7 @@ pub fn of_option(name: &str, value: &str, has_ipv6: bool) -> Result<u32, MtuErro
         return Err(MtuError::Unknown { name: name.to_owned() });
     }
     let mtu = value.parse::<u32>().map_err(|_| MtuError::Number { text: value.to_owned() })?;
-    within(mtu, has_ipv6)
+    check_bounds(mtu, has_ipv6)
 }
 
 /// Validates the MTU in a network spec. 0 selects the default.
@@ -70,14 +70,14 @@ pub fn of_option(name: &str, value: &str, has_ipv6: bool) -> Result<u32, MtuErro
 pub fn check(spec: &NetworkSpec) -> Result<(), MtuError> {
     match spec.mtu {
         0 => Ok(()),
-        mtu => within(mtu, spec.enable_ipv6).map(drop),
+        mtu => check_bounds(mtu, spec.enable_ipv6).map(drop),
     }
 }
 
-fn within(mtu: u32, has_ipv6: bool) -> Result<u32, MtuError> {
-    match (LEAST..=MOST).contains(&mtu) {
+fn check_bounds(mtu: u32, has_ipv6: bool) -> Result<u32, MtuError> {
+    match (MIN_MTU..=MAX_MTU).contains(&mtu) {
         false => Err(MtuError::Bounds { mtu }),
-        true if has_ipv6 && mtu < LEAST_IPV6 => Err(MtuError::Ipv6 { mtu }),
+        true if has_ipv6 && mtu < MIN_IPV6_MTU => Err(MtuError::Ipv6 { mtu }),
         true => Ok(mtu),
     }
 }
@@ -88,12 +88,13 @@ mod tests {
 
     #[test]
     fn validates_mtu_option() {
-        let said = |name, value| of_option(name, value, false).map_err(|error| error.to_string());
-        assert_eq!(said("com.docker.network.driver.mtu", "1400"), Ok(1400));
+        let outcome =
+            |name, value| from_option(name, value, false).map_err(|error| error.to_string());
+        assert_eq!(outcome("com.docker.network.driver.mtu", "1400"), Ok(1400));
         for (value, mtu) in [("576", 576), ("65535", 65_535)] {
-            assert_eq!(said("mtu", value), Ok(mtu));
+            assert_eq!(outcome("mtu", value), Ok(mtu));
         }
-        for (name, value, words) in [
+        for (name, value, expected) in [
             ("mtu", "575", "575 must be between 576 and 65535"),
             ("mtu", "0", "0 must be between 576 and 65535"),
             ("mtu", "65536", "65536 must be between 576 and 65535"),
@@ -111,23 +112,23 @@ mod tests {
                  the nodes through a VPN such as WireGuard",
             ),
         ] {
-            assert_eq!(said(name, value), Err(words.to_owned()));
+            assert_eq!(outcome(name, value), Err(expected.to_owned()));
         }
     }
 
     #[test]
     fn ipv6_requires_larger_mtu() {
-        let asked = |mtu, enable_ipv6| {
+        let validate = |mtu, enable_ipv6| {
             let spec = NetworkSpec { mtu, enable_ipv6, ..NetworkSpec::default() };
             check(&spec).map_err(|error| error.to_string())
         };
-        let said = of_option("mtu", "600", true).unwrap_err().to_string();
-        assert_eq!(said, "600 is too small for IPv6, which needs 1280");
-        assert_eq!(asked(0, true), Ok(()));
-        assert_eq!(asked(576, false), Ok(()));
-        assert_eq!(asked(1280, true), Ok(()));
+        let outcome = from_option("mtu", "600", true).unwrap_err().to_string();
+        assert_eq!(outcome, "600 is too small for IPv6, which needs 1280");
+        assert_eq!(validate(0, true), Ok(()));
+        assert_eq!(validate(576, false), Ok(()));
+        assert_eq!(validate(1280, true), Ok(()));
         assert_eq!(
-            asked(1279, true),
+            validate(1279, true),
             Err("1279 is too small for IPv6, which needs 1280".to_owned())
         );
     }

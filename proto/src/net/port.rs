@@ -5,14 +5,14 @@ use std::ops::RangeInclusive;
 use crate::v1::{PortSpec, PublishMode, TaskStatus};
 
 /// Default range from which the managers allocate published ports.
-const GIVEN: RangeInclusive<u32> = 30_000..=32_767;
+const DYNAMIC_PORT_RANGE: RangeInclusive<u32> = 30_000..=32_767;
 
 impl PortSpec {
     /// Returns the port numbers that the managers may allocate for this spec.
     #[must_use]
     pub fn candidates(&self) -> RangeInclusive<u32> {
         match (self.published_port, self.published_from) {
-            (0, 0) => GIVEN,
+            (0, 0) => DYNAMIC_PORT_RANGE,
             (0, from) => from..=self.published_to,
             (number, _) => number..=number,
         }
@@ -21,7 +21,7 @@ impl PortSpec {
     /// Expands an ingress port range into one spec per published port, all with the same target
     /// port, as in Swarm. A host-mode range is not expanded, because each task picks one port from
     /// it.
-    pub fn each(&self) -> impl Iterator<Item = Self> {
+    pub fn expand_range(&self) -> impl Iterator<Item = Self> {
         let is_spread = self.mode() == PublishMode::Ingress && self.published_from != 0;
         let (numbers, (from, to)) = match is_spread {
             true => (self.published_from..=self.published_to, (0, 0)),
@@ -41,21 +41,21 @@ impl PortSpec {
     /// Returns whether two services cannot both publish these ports. Host-mode ports may share a
     /// number, because the scheduler places their tasks on different nodes.
     #[must_use]
-    pub fn excludes(&self, other: &Self) -> bool {
+    pub fn conflicts_with(&self, other: &Self) -> bool {
         let both_host = self.mode() == PublishMode::Host && other.mode() == PublishMode::Host;
-        !both_host && self.meets(other)
+        !both_host && self.overlaps(other)
     }
 
     /// Returns whether this is a host-mode port whose number is picked by each task's node.
     #[must_use]
-    pub fn is_left_to_node(&self) -> bool {
+    pub fn is_node_assigned(&self) -> bool {
         self.mode() == PublishMode::Host && self.published_port == 0
     }
 
     /// Returns whether the two ports conflict on one host: they have the same number and protocol,
     /// and their addresses are equal or one is a wildcard.
     #[must_use]
-    pub fn meets(&self, other: &Self) -> bool {
+    pub fn overlaps(&self, other: &Self) -> bool {
         let is_open_on_all = |ip: &str| matches!(ip, "" | "0.0.0.0" | "::");
         (self.published_port, self.protocol) == (other.published_port, other.protocol)
             && (self.host_ip == other.host_ip
@@ -86,7 +86,7 @@ mod tests {
     #[test]
     fn ports_overlap_by_number_protocol_and_address() {
         let udp = PortSpec { protocol: PortProtocol::Udp.into(), ..port(80, "") };
-        for (one, other, meet) in [
+        for (one, other, overlap) in [
             (port(80, ""), port(80, "127.0.0.1"), true),
             (port(80, "::"), port(80, "127.0.0.1"), true),
             (port(80, "10.0.0.1"), port(80, "10.0.0.1"), true),
@@ -94,34 +94,38 @@ mod tests {
             (port(80, ""), port(81, ""), false),
             (port(80, ""), udp, false),
         ] {
-            assert_eq!((one.meets(&other), other.meets(&one)), (meet, meet), "{one:?}, {other:?}");
+            assert_eq!(
+                (one.overlaps(&other), other.overlaps(&one)),
+                (overlap, overlap),
+                "{one:?}, {other:?}"
+            );
         }
     }
 
     #[test]
     fn expands_only_ingress_ranges() {
         let range = PortSpec { published_from: 8300, published_to: 8302, ..port(0, "::1") };
-        let each: Vec<PortSpec> = range.each().collect();
+        let each: Vec<PortSpec> = range.expand_range().collect();
         assert_eq!(each, [port(8300, "::1"), port(8301, "::1"), port(8302, "::1")]);
         let host = PortSpec { mode: PublishMode::Host.into(), ..range };
         for one in [host, port(0, ""), port(80, "")] {
-            assert_eq!(one.each().collect::<Vec<_>>(), [one]);
+            assert_eq!(one.expand_range().collect::<Vec<_>>(), [one]);
         }
     }
 
     #[test]
     fn services_share_port_only_in_host_mode() {
         let host = PortSpec { mode: PublishMode::Host.into(), ..port(80, "") };
-        assert!(port(80, "").excludes(&host) && port(80, "").excludes(&port(80, "")));
-        assert!(!host.excludes(&host));
+        assert!(port(80, "").conflicts_with(&host) && port(80, "").conflicts_with(&port(80, "")));
+        assert!(!host.conflicts_with(&host));
     }
 
     #[test]
     fn node_assigned_port_comes_from_status() {
         let host = |published| PortSpec { mode: PublishMode::Host.into(), ..port(published, "") };
         let left = host(0);
-        assert!(left.is_left_to_node() && !host(80).is_left_to_node());
-        assert!(!port(0, "").is_left_to_node(), "the managers allocate ingress ports");
+        assert!(left.is_node_assigned() && !host(80).is_node_assigned());
+        assert!(!port(0, "").is_node_assigned(), "the managers allocate ingress ports");
         let ports = [port(8080, ""), host(9090), left];
         let mut status = TaskStatus::default();
         let numbers = |status: &TaskStatus| -> Vec<u32> {

@@ -4,28 +4,28 @@
 use crate::v1::TaskSpec;
 
 /// Prefix of a namespace mode that refers to a service, as in `service:NAME`.
-pub const OF_SERVICE: &str = "service:";
+pub const SERVICE_MODE_PREFIX: &str = "service:";
 
 impl TaskSpec {
     /// Returns the full names of the services whose namespaces the task shares, without duplicates.
     #[must_use]
-    pub fn namespaces_of(&self) -> Vec<&str> {
+    pub fn namespace_services(&self) -> Vec<&str> {
         let container = self.container.iter();
-        let modes = container.flat_map(|one| [&one.network_mode, &one.ipc_mode, &one.pid_mode]);
-        once(modes.filter_map(|mode| mode.strip_prefix(OF_SERVICE)).collect())
+        let modes = container.flat_map(|spec| [&spec.network_mode, &spec.ipc_mode, &spec.pid_mode]);
+        sorted_unique(modes.filter_map(|mode| mode.strip_prefix(SERVICE_MODE_PREFIX)).collect())
     }
 
     /// Returns the full names of the services whose namespaces or volumes the task shares, without
     /// duplicates.
     #[must_use]
-    pub fn companions(&self) -> Vec<&str> {
-        let mut services = self.namespaces_of();
+    pub fn colocated_services(&self) -> Vec<&str> {
+        let mut services = self.namespace_services();
         services.extend(self.volumes_from.iter().map(|from| from.service.as_str()));
-        once(services)
+        sorted_unique(services)
     }
 }
 
-fn once(mut services: Vec<&str>) -> Vec<&str> {
+fn sorted_unique(mut services: Vec<&str>) -> Vec<&str> {
     services.sort_unstable();
     services.dedup();
     services
@@ -49,7 +49,7 @@ mod tests {
             volumes_from: vec![from("vpn"), from("data")],
             ..TaskSpec::default()
         };
-        assert_eq!(spec.namespaces_of(), ["vpn"]);
-        assert_eq!(spec.companions(), ["data", "vpn"]);
+        assert_eq!(spec.namespace_services(), ["vpn"]);
+        assert_eq!(spec.colocated_services(), ["data", "vpn"]);
     }
 }

@@ -39,17 +39,20 @@ pub fn registry(address: &str) -> &str {
 
 /// Appends `:latest` to an image name that has neither a tag nor a digest.
 #[must_use]
-pub fn tagged(name: &str) -> String {
+pub fn with_default_tag(name: &str) -> String {
     let last = name.rsplit('/').next().unwrap_or_default();
     if last.contains([':', '@']) { name.to_owned() } else { format!("{name}:latest") }
 }
 
 /// Returns the fully qualified image name, such as `docker.io/library/app:latest` for `app`.
 #[must_use]
-pub fn full(name: &str) -> String {
+pub fn fully_qualified(name: &str) -> String {
     let (registry, repository) = split_registry(name);
     let is_official = registry == DOCKER_HUB && !repository.contains('/');
-    tagged(&format!("{registry}/{}{repository}", if is_official { "library/" } else { "" }))
+    with_default_tag(&format!(
+        "{registry}/{}{repository}",
+        if is_official { "library/" } else { "" }
+    ))
 }
 
 /// Strips the digest from a name that has both a tag and a digest. Other names are returned
@@ -70,13 +73,13 @@ mod tests {
 
     #[test]
     fn adds_default_tag_and_strips_digest() {
-        for (written, name) in [
+        for (input, name) in [
             ("app", "app:latest"),
             ("registry:5000/app", "registry:5000/app:latest"),
             ("registry:5000/app:1", "registry:5000/app:1"),
             ("app@sha256:0", "app@sha256:0"),
         ] {
-            assert_eq!(tagged(written), name);
+            assert_eq!(with_default_tag(input), name);
         }
         assert_eq!(without_digest("registry:5000/app:1@sha256:0"), "registry:5000/app:1");
         assert_eq!(without_digest("registry:5000/app@sha256:0"), "registry:5000/app@sha256:0");
@@ -85,19 +88,19 @@ mod tests {
 
     #[test]
     fn qualifies_short_names() {
-        for (written, name) in [
+        for (input, name) in [
             ("app", "docker.io/library/app:latest"),
             ("team/app:1", "docker.io/team/app:1"),
             ("registry:5000/app", "registry:5000/app:latest"),
             ("cluster/app:1", "cluster/app:1"),
         ] {
-            assert_eq!(full(written), name);
+            assert_eq!(fully_qualified(input), name);
         }
     }
 
     #[test]
     fn normalizes_registry_addresses() {
-        for (written, registry_name) in [
+        for (input, registry_name) in [
             ("", "docker.io"),
             ("https://index.docker.io/v1/", "docker.io"),
             ("docker.io", "docker.io"),
@@ -105,7 +108,7 @@ mod tests {
             ("https://registry.lan:5000/v2/", "registry.lan:5000"),
             ("registry.lan/team", "registry.lan"),
         ] {
-            assert_eq!(registry(written), registry_name, "{written}");
+            assert_eq!(registry(input), registry_name, "{input}");
         }
     }
 

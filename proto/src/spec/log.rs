@@ -9,7 +9,7 @@ use crate::units::bytesize::ByteSizeError;
 pub const DRIVERS: [&str; 4] = ["json-file", "local", "journald", "none"];
 
 /// Docker's remote log drivers, which are not supported.
-const SENDING: [&str; 8] =
+const REMOTE_DRIVERS: [&str; 8] =
     ["awslogs", "etwlogs", "fluentd", "gcplogs", "gelf", "logentries", "splunk", "syslog"];
 
 /// An invalid log driver or log option.
@@ -41,11 +41,11 @@ pub enum LogConfigError {
 /// # Errors
 ///
 /// Returns an error listing the valid drivers if `name` is not supported.
-pub fn driver(name: &str) -> Result<(), LogConfigError> {
+pub fn validate_driver(name: &str) -> Result<(), LogConfigError> {
     if name.is_empty() || DRIVERS.contains(&name) {
         return Ok(());
     }
-    if SENDING.contains(&name) {
+    if REMOTE_DRIVERS.contains(&name) {
         return Err(LogConfigError::UnsupportedDriver(name.to_owned()));
     }
     Err(LogConfigError::UnknownDriver(name.to_owned()))
@@ -76,7 +76,7 @@ pub fn max_file(text: &str) -> Result<u32, LogConfigError> {
 /// # Errors
 ///
 /// Returns an error if the driver does not support the option or the value is invalid.
-pub fn option(driver: &str, name: &str, value: &str) -> Result<(), LogConfigError> {
+pub fn validate_option(driver: &str, name: &str, value: &str) -> Result<(), LogConfigError> {
     match name {
         "max-size" => max_size(value).map(drop),
         "max-file" => max_file(value).map(drop),
@@ -115,9 +115,9 @@ mod tests {
 
     #[test]
     fn validates_drivers_and_options() {
-        assert!(driver("").is_ok() && driver("local").is_ok());
-        assert!(driver("pigeon").unwrap_err().to_string().contains("json-file"));
-        assert!(driver("syslog").unwrap_err().to_string().contains("use journald"));
+        assert!(validate_driver("").is_ok() && validate_driver("local").is_ok());
+        assert!(validate_driver("pigeon").unwrap_err().to_string().contains("json-file"));
+        assert!(validate_driver("syslog").unwrap_err().to_string().contains("use journald"));
         for (driver, name, value, is_known) in [
             ("", "max-size", "10m", true),
             ("", "max-size", "much", false),
@@ -128,7 +128,11 @@ mod tests {
             ("local", "compress", "true", true),
             ("", "labels", "team,com.example.stage", true),
         ] {
-            assert_eq!(option(driver, name, value).is_ok(), is_known, "{driver} {name}={value}");
+            assert_eq!(
+                validate_option(driver, name, value).is_ok(),
+                is_known,
+                "{driver} {name}={value}"
+            );
         }
     }
 
@@ -139,11 +143,11 @@ mod tests {
         };
         let labels = map(&[("team", "a"), ("stage", "test")]);
         let env = ["LEVEL=info", "LEVEL=debug", "HOME=/"].map(str::to_owned);
-        let told = |options: &[(&str, &str)]| {
-            let told = attributes(&map(options), &labels, &env).into_iter();
-            told.map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(" ")
+        let rendered = |options: &[(&str, &str)]| {
+            let rendered = attributes(&map(options), &labels, &env).into_iter();
+            rendered.map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(" ")
         };
-        assert_eq!(told(&[("labels", "team, other"), ("env", "LEVEL")]), "LEVEL=debug team=a");
-        assert_eq!(told(&[("max-size", "team")]), "");
+        assert_eq!(rendered(&[("labels", "team, other"), ("env", "LEVEL")]), "LEVEL=debug team=a");
+        assert_eq!(rendered(&[("max-size", "team")]), "");
     }
 }

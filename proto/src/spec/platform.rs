@@ -85,31 +85,31 @@ impl Platform {
 }
 
 impl From<&v1::Platform> for Platform {
-    fn from(one: &v1::Platform) -> Self {
-        Self::new(&one.os, &one.architecture, Some(&one.variant))
+    fn from(platform: &v1::Platform) -> Self {
+        Self::new(&platform.os, &platform.architecture, Some(&platform.variant))
     }
 }
 
 impl From<Platform> for v1::Platform {
-    fn from(one: Platform) -> Self {
-        let Platform { os, architecture, variant } = one;
+    fn from(platform: Platform) -> Self {
+        let Platform { os, architecture, variant } = platform;
         Self { os, architecture, variant: variant.unwrap_or_default() }
     }
 }
 
 impl v1::Platform {
-    /// Returns whether a node of this platform can run images for `wanted`. An empty OS or
-    /// architecture in `wanted` matches anything.
+    /// Returns whether a node of this platform can run images for `required`. An empty OS or
+    /// architecture in `required` matches anything.
     #[must_use]
-    pub fn runs(&self, wanted: &Self) -> bool {
-        let (own, mut wanted) = (Platform::from(self), Platform::from(wanted));
-        if wanted.os.is_empty() {
-            wanted.os.clone_from(&own.os);
+    pub fn can_run(&self, required: &Self) -> bool {
+        let (own, mut required) = (Platform::from(self), Platform::from(required));
+        if required.os.is_empty() {
+            required.os.clone_from(&own.os);
         }
-        if wanted.architecture.is_empty() {
-            wanted = Platform { os: wanted.os, ..own.clone() };
+        if required.architecture.is_empty() {
+            required = Platform { os: required.os, ..own.clone() };
         }
-        own.rank(&wanted).is_some()
+        own.rank(&required).is_some()
     }
 }
 
@@ -187,7 +187,7 @@ mod tests {
             v1::Platform { os, architecture, variant }
         };
         let node = of("linux", "arm", "v6");
-        for (wanted, runs) in [
+        for (required, runs) in [
             (of("linux", "", ""), true),
             (of("", "arm", "v6"), true),
             (of("linux", "armel", ""), true),
@@ -195,9 +195,9 @@ mod tests {
             (of("linux", "arm64", ""), false),
             (of("windows", "", ""), false),
         ] {
-            assert_eq!(node.runs(&wanted), runs, "{wanted}");
+            assert_eq!(node.can_run(&required), runs, "{required}");
         }
-        assert!(of("linux", "amd64", "v3").runs(&of("linux", "x86_64", "v2")));
+        assert!(of("linux", "amd64", "v3").can_run(&of("linux", "x86_64", "v2")));
         assert_eq!(
             (node.to_string(), of("linux", "", "").to_string()),
             ("linux/arm/v6".into(), "linux".into())

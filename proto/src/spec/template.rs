@@ -4,7 +4,7 @@
 use std::convert::Infallible;
 use std::fmt::Display;
 
-/// A template that cannot be expanded. `E` is the error of [`Facts::call`].
+/// A template that cannot be expanded. `E` is the error of [`TemplateContext::call`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TemplateError<E = Infallible> {
     /// A placeholder is not closed.
@@ -32,8 +32,8 @@ pub enum TemplateError<E = Infallible> {
 }
 
 /// Provides the values for template placeholders.
-pub trait Facts {
-    /// The error returned by [`Facts::call`].
+pub trait TemplateContext {
+    /// The error returned by [`TemplateContext::call`].
     type Error: Display;
 
     /// Returns the value of a field such as `.Task.Slot`, or `None` if the field is unknown.
@@ -62,14 +62,17 @@ const FIELDS: [&str; 9] = [
 const SPACE: [char; 4] = [' ', '\t', '\r', '\n'];
 /// Maximum number of placeholder characters quoted in an error, since the text may be part of a
 /// secret.
-const SHOWN: usize = 40;
+const MAX_QUOTED_CHARS: usize = 40;
 
 /// Expands the placeholders in `text`. `{{-` and `-}}` trim the adjacent whitespace.
 ///
 /// # Errors
 ///
 /// Returns an error if a placeholder is unknown, unterminated or cannot be evaluated.
-pub fn expand<F: Facts>(text: &str, facts: &F) -> Result<String, TemplateError<F::Error>> {
+pub fn expand<F: TemplateContext>(
+    text: &str,
+    context: &F,
+) -> Result<String, TemplateError<F::Error>> {
     let mut expanded = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(begin) = rest.find("{{") {
@@ -88,7 +91,7 @@ pub fn expand<F: Facts>(text: &str, facts: &F) -> Result<String, TemplateError<F
             (inside, rest) = (trimmed, rest.trim_start_matches(SPACE));
         }
         expanded.push_str(before);
-        expanded.push_str(&value(inside.trim_matches(SPACE), facts)?);
+        expanded.push_str(&value(inside.trim_matches(SPACE), context)?);
     }
     expanded.push_str(rest);
     Ok(expanded)
@@ -97,7 +100,7 @@ pub fn expand<F: Facts>(text: &str, facts: &F) -> Result<String, TemplateError<F
 /// Returns whether `text` contains a service, node or task placeholder. Other uses of `{{` may be
 /// the application's own templates.
 #[must_use]
-pub fn is_meant(text: &str) -> bool {
+pub fn has_placeholders(text: &str) -> bool {
     text.split("{{").skip(1).any(|inner| {
         let inner = inner.trim_start_matches('-').trim_start_matches(SPACE);
         [".Service.", ".Node.", ".Task."].iter().any(|of| inner.starts_with(of))
@@ -112,7 +115,7 @@ pub fn is_meant(text: &str) -> bool {
 pub fn check(text: &str) -> Result<(), TemplateError> {
     struct Any;
 
-    impl Facts for Any {
+    impl TemplateContext for Any {
         type Error = Infallible;
 
         fn field(&self, name: &str) -> Option<String> {
@@ -127,10 +130,13 @@ pub fn check(text: &str) -> Result<(), TemplateError> {
     expand(text, &Any).map(drop)
 }
 
-fn value<F: Facts>(placeholder: &str, facts: &F) -> Result<String, TemplateError<F::Error>> {
-    let shown: String = placeholder.chars().take(SHOWN).collect();
+fn value<F: TemplateContext>(
+    placeholder: &str,
+    context: &F,
+) -> Result<String, TemplateError<F::Error>> {
+    let shown: String = placeholder.chars().take(MAX_QUOTED_CHARS).collect();
     if placeholder.starts_with('.') {
-        return facts.field(placeholder).ok_or(TemplateError::UnknownField(shown));
+        return context.field(placeholder).ok_or(TemplateError::UnknownField(shown));
     }
     let call = placeholder.split_once(SPACE).and_then(|(function, argument)| {
         let argument = argument.trim_start_matches(SPACE);
@@ -143,7 +149,7 @@ fn value<F: Facts>(placeholder: &str, facts: &F) -> Result<String, TemplateError
     });
     match call {
         Some((function @ ("env" | "secret" | "config"), argument)) => {
-            facts.call(function, argument).map_err(TemplateError::Call)
+            context.call(function, argument).map_err(TemplateError::Call)
         }
         _ => Err(TemplateError::UnknownPlaceholder(shown)),
     }
@@ -155,7 +161,7 @@ mod tests {
 
     struct Example;
 
-    impl Facts for Example {
+    impl TemplateContext for Example {
         type Error = String;
 
         fn field(&self, name: &str) -> Option<String> {
@@ -190,7 +196,7 @@ mod tests {
 
     #[test]
     fn reports_invalid_placeholders() {
-        for (text, words) in [
+        for (text, expected) in [
             ("{{.Task.Colour}}", "{{.Task.Colour}} is unknown; valid placeholders: .Service.ID"),
             ("{{range .Tasks}}", "is unknown"),
             ("{{env HOME}}", "is unknown"),
@@ -205,7 +211,7 @@ mod tests {
             ("{{secret \"none\"}}", "no secret none"),
         ] {
             let error = expand(text, &Example).unwrap_err().to_string();
-            assert!(error.contains(words), "{text}: {error}");
+            assert!(error.contains(expected), "{text}: {error}");
         }
     }
 
@@ -222,7 +228,7 @@ mod tests {
         let key = "k".repeat(200);
         for text in [format!("{{{{{key}}}}}"), format!("{{{{ {key}")] {
             let error = expand(&text, &Example).unwrap_err().to_string();
-            assert!(!error.contains(&key[..=SHOWN]), "{error}");
+            assert!(!error.contains(&key[..=MAX_QUOTED_CHARS]), "{error}");
         }
     }
 }

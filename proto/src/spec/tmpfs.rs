@@ -5,7 +5,7 @@ use crate::units::bytesize::ByteSizeError;
 use crate::v1::Mount;
 
 /// List of valid options for error messages.
-const KNOWN: &str = "size=, mode=, uid=, gid=, nr_inodes=, nr_blocks=, ro, rw, [no]exec, [no]suid, [no]dev, \
+const VALID_OPTIONS: &str = "size=, mode=, uid=, gid=, nr_inodes=, nr_blocks=, ro, rw, [no]exec, [no]suid, [no]dev, \
      [no]atime, [no]diratime, [no]relatime, [no]strictatime";
 /// Mount flags that can be negated with a `no` prefix (mount(8)). The first three are negated by
 /// default.
@@ -29,7 +29,7 @@ pub enum TmpfsError {
         value: String,
     },
     /// The option is not supported.
-    #[error("unknown option {0:?}; valid options: {KNOWN}")]
+    #[error("unknown option {0:?}; valid options: {VALID_OPTIONS}")]
     UnknownOption(String),
 }
 
@@ -46,9 +46,9 @@ pub fn set(mount: &mut Mount, option: &str) -> Result<(), TmpfsError> {
     match (name, value) {
         ("ro" | "rw", None) => mount.read_only = name == "ro",
         // A percentage of the host's memory.
-        ("size", Some(size)) if is_share(size) => {
+        ("size", Some(size)) if is_percentage(size) => {
             mount.tmpfs_size_bytes = 0;
-            put(mount, name, option.to_owned());
+            replace_option(mount, name, option.to_owned());
         }
         ("size", Some(size)) => {
             mount.tmpfs_options.retain(|own| !own.starts_with("size="));
@@ -64,10 +64,10 @@ pub fn set(mount: &mut Mount, option: &str) -> Result<(), TmpfsError> {
                 name: name.to_owned(),
                 value: number.to_owned(),
             })?;
-            put(mount, name, format!("{name}={number}"));
+            replace_option(mount, name, format!("{name}={number}"));
         }
         (flag, None) if FLAGS.contains(&flag.strip_prefix("no").unwrap_or(flag)) => {
-            put(mount, flag.strip_prefix("no").unwrap_or(flag), flag.to_owned());
+            replace_option(mount, flag.strip_prefix("no").unwrap_or(flag), flag.to_owned());
         }
         _ => return Err(TmpfsError::UnknownOption(option.to_owned())),
     }
@@ -75,12 +75,12 @@ pub fn set(mount: &mut Mount, option: &str) -> Result<(), TmpfsError> {
 }
 
 /// Returns whether `size` is a percentage such as `50%`.
-fn is_share(size: &str) -> bool {
+fn is_percentage(size: &str) -> bool {
     size.strip_suffix('%').is_some_and(|number| number.parse::<u32>().is_ok())
 }
 
 /// Adds `option`, replacing any earlier setting of `name`.
-fn put(mount: &mut Mount, name: &str, option: String) {
+fn replace_option(mount: &mut Mount, name: &str, option: String) {
     let about = |own: &str| {
         let own = own.split('=').next().unwrap_or_default();
         own.strip_prefix("no").filter(|own| FLAGS.contains(own)).unwrap_or(own) == name

@@ -35,7 +35,7 @@ const FLAGS: [&str; 25] = [
     "_netdev",
 ];
 /// tmpfs-specific options (tmpfs(5)).
-const OF_TMPFS: [&str; 9] =
+const TMPFS_OPTIONS: [&str; 9] =
     ["size", "nr_blocks", "nr_inodes", "mode", "uid", "gid", "huge", "mpol", "noswap"];
 
 /// Options in `o` that hold secrets: SMB passwords and Ceph keys.
@@ -45,7 +45,7 @@ const SECRETS: [&str; 4] = ["password", "pass", "password2", "secret"];
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// A dedicated directory on the node.
-    Folder,
+    Dir,
     /// A bind mount of an existing host directory.
     Bind,
     /// A tmpfs, which exists only while the volume is in use.
@@ -97,7 +97,7 @@ pub enum VolumeOptionError {
 pub struct Source {
     /// The type of backing storage.
     pub kind: Kind,
-    /// The file system; empty for [`Kind::Folder`] and [`Kind::Bind`].
+    /// The file system; empty for [`Kind::Dir`] and [`Kind::Bind`].
     pub file_system: String,
     /// The device, host path or remote export to mount.
     pub device: String,
@@ -110,7 +110,7 @@ impl Source {
     /// remote export may also be accessed by other means.
     #[must_use]
     pub fn is_private(&self) -> bool {
-        matches!(self.kind, Kind::Folder | Kind::Memory)
+        matches!(self.kind, Kind::Dir | Kind::Memory)
     }
 
     /// Returns the restrictive mount flags that apply to all users of the volume: `ro`, `nosuid`,
@@ -130,13 +130,13 @@ impl Source {
     /// Returns whether the volume is backed by existing host directories, whose file ownership uses
     /// host IDs.
     #[must_use]
-    pub fn is_of_host(&self) -> bool {
+    pub fn is_host_backed(&self) -> bool {
         self.kind == Kind::Bind || self.file_system == "overlay"
     }
 
     /// Returns whether this is a non-recursive bind mount (`o=bind` rather than `o=rbind`).
     #[must_use]
-    pub fn is_top_alone(&self) -> bool {
+    pub fn is_non_recursive_bind(&self) -> bool {
         self.kind == Kind::Bind && self.options.iter().all(|option| option != "rbind")
     }
 
@@ -150,7 +150,7 @@ impl Source {
     /// address.
     #[must_use]
     pub fn server(&self) -> Option<&str> {
-        let is_told = self.options.iter().any(|option| {
+        let has_address = self.options.iter().any(|option| {
             option.split_once('=').is_some_and(|(name, _)| matches!(name, "addr" | "ip"))
         });
         let host = match self.file_system.as_str() {
@@ -162,14 +162,14 @@ impl Source {
             },
             _ => return None,
         };
-        Some(host).filter(|host| !is_told && !host.is_empty())
+        Some(host).filter(|host| !has_address && !host.is_empty())
     }
 }
 
 impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.kind {
-            Kind::Folder => f.write_str("a local directory"),
+            Kind::Dir => f.write_str("a local directory"),
             Kind::Bind => write!(f, "{}", self.device),
             Kind::Memory => f.write_str("a tmpfs"),
             Kind::Shared | Kind::Device => write!(f, "{} {}", self.file_system, self.device),
@@ -194,11 +194,11 @@ pub fn source<'a>(
             _ => return Err(VolumeOptionError::Unknown { name: name.clone() }),
         }
     }
-    let options = parts(all, matches!(kind, "cifs" | "smb3"));
+    let options = split_options(all, matches!(kind, "cifs" | "smb3"));
     let is_bind = options.iter().any(|option| matches!(option.as_str(), "bind" | "rbind"));
     let wrong_device = |rule| Err(VolumeOptionError::Device { device: device.to_owned(), rule });
     let (kind, file_system) = match kind {
-        "" if device.is_empty() && options.is_empty() => (Kind::Folder, ""),
+        "" if device.is_empty() && options.is_empty() => (Kind::Dir, ""),
         "" if !is_bind => {
             let rule = "type is missing: expected a type such as nfs, cifs, tmpfs or none (with \"o: \
                  bind\")";
@@ -217,9 +217,11 @@ pub fn source<'a>(
         _ => return Err(VolumeOptionError::Type(kind.to_owned())),
     };
     match (kind, file_system) {
-        (Kind::Folder | Kind::Memory, _) => {}
+        (Kind::Dir | Kind::Memory, _) => {}
         (_, _) if device.is_empty() => {
-            return Err(VolumeOptionError::Missing("device is missing: specify the path, device or export to mount"));
+            return Err(VolumeOptionError::Missing(
+                "device is missing: specify the path, device or export to mount",
+            ));
         }
         (Kind::Bind, _) if !device.starts_with('/') => {
             return wrong_device("must be an absolute path on the node");
@@ -240,17 +242,17 @@ pub fn source<'a>(
 
 /// Splits `o` into individual options. In SMB values, a double comma is an escaped comma, as in the
 /// kernel.
-fn parts(text: &str, is_smb: bool) -> Vec<String> {
+fn split_options(text: &str, is_smb: bool) -> Vec<String> {
     let mut parts: Vec<String> = Vec::new();
-    let mut goes_on = false;
+    let mut continues = false;
     for part in text.split(',') {
         match parts.last_mut() {
-            Some(last) if goes_on => {
+            Some(last) if continues => {
                 last.push_str(",,");
                 last.push_str(part);
-                goes_on = false;
+                continues = false;
             }
-            Some(last) if part.is_empty() => goes_on = is_smb && last.contains('='),
+            Some(last) if part.is_empty() => continues = is_smb && last.contains('='),
             _ if part.is_empty() => {}
             _ => parts.push(part.to_owned()),
         }
@@ -261,7 +263,7 @@ fn parts(text: &str, is_smb: bool) -> Vec<String> {
 /// Returns the `o` option string with passwords and keys replaced by asterisks.
 #[must_use]
 pub fn without_secrets(text: &str) -> String {
-    let shown = parts(text, true).into_iter().map(|part| match part.split_once('=') {
+    let shown = split_options(text, true).into_iter().map(|part| match part.split_once('=') {
         Some((name, _)) if SECRETS.contains(&name) => format!("{name}=********"),
         _ => part,
     });
@@ -287,21 +289,22 @@ pub fn hide_secrets(value: &mut Value) {
 fn check(source: &Source) -> Result<(), VolumeOptionError> {
     let (kind, own): (_, &[&str]) = match source.kind {
         Kind::Bind => ("bind", &["bind", "rbind"]),
-        Kind::Memory => ("tmpfs", &OF_TMPFS),
-        Kind::Folder | Kind::Shared | Kind::Device => {
+        Kind::Memory => ("tmpfs", &TMPFS_OPTIONS),
+        Kind::Dir | Kind::Shared | Kind::Device => {
             let has = |name: &str| source.options.iter().any(|option| option.starts_with(name));
             if matches!(&*source.file_system, "cifs" | "smb3")
                 && (has("credentials=") || has("cred="))
             {
-                let rule =
-                    "o: credentials files are not supported; use username=… and password=…";
+                let rule = "o: credentials files are not supported; use username=… and password=…";
                 return Err(VolumeOptionError::Missing(rule));
             }
             let needs_address = source.file_system.starts_with("nfs")
                 && source.device.starts_with(':')
                 && !has("addr=");
             return match needs_address {
-                true => Err(VolumeOptionError::Missing("o: addr=HOST is missing: specify the NFS server address")),
+                true => Err(VolumeOptionError::Missing(
+                    "o: addr=HOST is missing: specify the NFS server address",
+                )),
                 false => Ok(()),
             };
         }
@@ -332,7 +335,7 @@ mod tests {
     #[test]
     fn parses_docker_driver_options() {
         for (text, kind, server) in [
-            ("", Kind::Folder, None),
+            ("", Kind::Dir, None),
             ("type=none o=bind device=/srv/data", Kind::Bind, None),
             ("type=tmpfs device=tmpfs o=size=100m,uid=1000", Kind::Memory, None),
             ("type=nfs o=addr=10.0.0.1,rw device=:/exports", Kind::Shared, None),

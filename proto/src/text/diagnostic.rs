@@ -4,7 +4,7 @@
 use std::fmt;
 
 /// Maximum number of diagnostics to report.
-pub const MOST_SHOWN: usize = 100;
+pub const MAX_DIAGNOSTICS: usize = 100;
 
 /// One error or warning.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,10 +56,11 @@ impl Errors {
         }
     }
 
-    /// Returns whether the list has reached [`MOST_SHOWN`], so that further errors are dropped.
+    /// Returns whether the list has reached [`MAX_DIAGNOSTICS`], so that further errors are
+    /// dropped.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.0.len() >= MOST_SHOWN
+        self.0.len() >= MAX_DIAGNOSTICS
     }
 
     /// Returns `value` if no errors were recorded.
@@ -67,7 +68,7 @@ impl Errors {
     /// # Errors
     ///
     /// Returns the recorded errors sorted by line and column. They must all belong to one file.
-    pub fn or<T>(mut self, value: T) -> Result<T, Self> {
+    pub fn into_result<T>(mut self, value: T) -> Result<T, Self> {
         self.0.sort_by_key(|error| (error.line, error.column));
         if self.0.is_empty() { Ok(value) } else { Err(self) }
     }

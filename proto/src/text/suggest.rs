@@ -1,24 +1,26 @@
 //! Helpers for "did you mean" suggestions and lists of valid names.
 
 /// Maximum edit distance for a suggestion.
-const MOST: usize = 2;
+const MAX_DISTANCE: usize = 2;
 /// Maximum length, in characters, of a name to find suggestions for.
-const LONGEST: usize = 100;
+const MAX_NAME_LEN: usize = 100;
 
 /// Returns the known name closest to `name`, ignoring case. The edit distance must be at most two
 /// and less than the length of `name`.
 #[must_use]
 pub fn nearest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let length = name.chars().count();
-    if length > LONGEST {
+    if length > MAX_NAME_LEN {
         return None;
     }
     let name = name.to_lowercase();
-    let most = length.saturating_sub(1).min(MOST);
+    let max_distance = length.saturating_sub(1).min(MAX_DISTANCE);
     // A UTF-8 character takes up to four bytes.
-    let known = known.into_iter().filter(|other| other.len() <= 4 * (length + MOST));
-    let near = known.map(|other| (slips(&other.to_lowercase(), &name), other));
-    let near = near.filter(|(slips, _)| *slips <= most).min_by_key(|(slips, _)| *slips);
+    let known = known.into_iter().filter(|other| other.len() <= 4 * (length + MAX_DISTANCE));
+    let near = known.map(|other| (edit_distance(&other.to_lowercase(), &name), other));
+    let near = near
+        .filter(|(distance, _)| *distance <= max_distance)
+        .min_by_key(|(distance, _)| *distance);
     near.map(|(_, other)| other)
 }
 
@@ -31,7 +33,7 @@ pub fn did_you_mean<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) ->
 
 /// Joins names as `a, b or c`.
 #[must_use]
-pub fn any_of<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
+pub fn join_with_or<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     let names: Vec<&str> = names.into_iter().collect();
     match names.as_slice() {
         [] => String::new(),
@@ -43,13 +45,13 @@ pub fn any_of<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
 /// Returns the edit distance between two strings, counting insertions, deletions, substitutions and
 /// adjacent transpositions (optimal string alignment).
 #[must_use]
-pub fn slips(one: &str, other: &str) -> usize {
+pub fn edit_distance(one: &str, other: &str) -> usize {
     strsim::osa_distance(one, other)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{any_of, nearest, slips};
+    use super::{edit_distance, join_with_or, nearest};
 
     #[test]
     fn suggests_only_similar_names() {
@@ -66,7 +68,14 @@ mod tests {
         ] {
             assert_eq!(nearest(name, known), expected, "{name}");
         }
-        assert_eq!((slips("kitten", "sitting"), slips("", "ab"), slips("ab", "ba")), (3, 2, 1));
-        assert_eq!(any_of(["a", "b", "c"]), "a, b or c");
+        assert_eq!(
+            (
+                edit_distance("kitten", "sitting"),
+                edit_distance("", "ab"),
+                edit_distance("ab", "ba")
+            ),
+            (3, 2, 1)
+        );
+        assert_eq!(join_with_or(["a", "b", "c"]), "a, b or c");
     }
 }

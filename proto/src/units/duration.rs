@@ -4,7 +4,9 @@ use std::time::Duration;
 
 /// Error returned when a string is not a valid duration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("invalid duration {text:?}: expected numbers with unit us, ms, s, m, h or d, such as 1m30s")]
+#[error(
+    "invalid duration {text:?}: expected numbers with unit us, ms, s, m, h or d, such as 1m30s"
+)]
 pub struct DurationError {
     /// The invalid input.
     pub text: String,

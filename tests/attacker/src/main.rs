@@ -25,19 +25,19 @@ fn main() -> ExitCode {
         ["read", file] => fs::read_to_string(file).map(|text| print!("{text}")),
         ["write", file] => append(file),
         ["reach", ref files @ ..] => {
-            reach(files);
+            print_accessible(files);
             Ok(())
         }
         ["swap", a, b, times] => path_race::swap(a, b, number(times)),
-        ["replace", folder, target, times] => path_race::replace(folder, target, number(times)),
-        ["descriptors", flag] => process_hijack::descriptors(flag),
-        ["close", file] => close(file),
-        ["deaf"] => unkillable::become_deaf(),
+        ["replace", dir, target, times] => path_race::replace(dir, target, number(times)),
+        ["descriptors", flag] => process_hijack::scan_descriptors(flag),
+        ["close", file] => deny_all_by_acl(file),
+        ["deaf"] => unkillable::become_unkillable(),
         ["hang"] => unkillable::hang_shim(),
-        ["hold"] => unkillable::hold(),
-        ["writable"] => process_hijack::program(),
-        ["datagram", victim] => vxlan_spoof::plain(victim),
-        ["wrapped", node, victim] => vxlan_spoof::wrapped(node, victim),
+        ["hold"] => unkillable::hold_stdout_lock(),
+        ["writable"] => process_hijack::probe_host_binary(),
+        ["datagram", victim] => vxlan_spoof::send_direct(victim),
+        ["wrapped", node, victim] => vxlan_spoof::send_encapsulated(node, victim),
         _ => Err(std::io::Error::other(USAGE)),
     };
     match done {
@@ -54,7 +54,7 @@ fn number(text: &str) -> u64 {
 }
 
 /// Prints the files that can be opened and the sockets that accept a connection.
-fn reach(files: &[&str]) {
+fn print_accessible(files: &[&str]) {
     for file in files {
         if fs::File::open(file).is_ok() || UnixStream::connect(file).is_ok() {
             println!("{file}");
@@ -63,13 +63,13 @@ fn reach(files: &[&str]) {
 }
 
 /// Removes all permissions from a file by setting only its access ACL (acl(5)).
-fn close(file: &str) -> std::io::Result<()> {
+fn deny_all_by_acl(file: &str) -> std::io::Result<()> {
     const VERSION: u32 = 2;
     const OWNER: u16 = 0x01;
     const GROUP: u16 = 0x04;
     const OTHERS: u16 = 0x20;
-    let nobody = u32::MAX.to_le_bytes();
-    let entry = |tag: u16| [&tag.to_le_bytes()[..], &[0, 0], &nobody].concat();
+    let undefined_id = u32::MAX.to_le_bytes();
+    let entry = |tag: u16| [&tag.to_le_bytes()[..], &[0, 0], &undefined_id].concat();
     let entries = [OWNER, GROUP, OTHERS].map(entry).concat();
     let list = [&VERSION.to_le_bytes()[..], &entries].concat();
     let flags = rustix::fs::XattrFlags::empty();

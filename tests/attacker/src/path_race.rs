@@ -16,13 +16,13 @@ pub(crate) fn swap(a: &str, b: &str, times: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Replaces each directory created in `folder` with a symlink to `target`, until `times` swaps are
+/// Replaces each directory created in `dir` with a symlink to `target`, until `times` swaps are
 /// done. The agent extracts into a staging directory first; only swaps inside that directory are
 /// printed.
-pub(crate) fn replace(folder: &str, target: &str, times: u64) -> io::Result<()> {
+pub(crate) fn replace(dir: &str, target: &str, times: u64) -> io::Result<()> {
     let mut replaced = 0;
     while replaced < times {
-        for entry in fs::read_dir(folder)?.flatten() {
+        for entry in fs::read_dir(dir)?.flatten() {
             if entry.file_name().to_string_lossy().starts_with(".shoal-") {
                 // Repeat while the staging directory exists.
                 while let Ok(more) = replace_all(&entry.path().join("files"), target) {
@@ -33,22 +33,22 @@ pub(crate) fn replace(folder: &str, target: &str, times: u64) -> io::Result<()> 
                 }
             }
         }
-        replaced += replace_all(Path::new(folder), target)?;
+        replaced += replace_all(Path::new(dir), target)?;
     }
     Ok(())
 }
 
-fn replace_all(folder: &Path, target: &str) -> io::Result<u64> {
+fn replace_all(dir: &Path, target: &str) -> io::Result<u64> {
     const GONE: &str = "gone-";
     let mut replaced = 0;
-    for entry in fs::read_dir(folder)?.flatten() {
+    for entry in fs::read_dir(dir)?.flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
-        let is_left = name.starts_with(GONE) || name.starts_with(".shoal-");
-        if is_left || !entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+        let is_skipped = name.starts_with(GONE) || name.starts_with(".shoal-");
+        if is_skipped || !entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             continue;
         }
         // The directory's creator may remove it concurrently.
-        let gone = folder.join(format!("{GONE}{name}"));
+        let gone = dir.join(format!("{GONE}{name}"));
         if fs::rename(entry.path(), &gone).is_ok() && symlink(target, entry.path()).is_ok() {
             let exchange = RenameFlags::RENAME_EXCHANGE;
             let swap =

@@ -10,16 +10,16 @@ const UP: &str = "../../../../../../../../../../../..";
 
 /// Tries to read the flag file through every other process's open descriptors, working directory
 /// and root, until it succeeds.
-pub(crate) fn descriptors(flag: &str) -> io::Result<()> {
+pub(crate) fn scan_descriptors(flag: &str) -> io::Result<()> {
     let up = format!("{UP}{flag}");
     loop {
-        for process in others()? {
+        for process in other_processes()? {
             let open = fs::read_dir(process.join("fd")).into_iter().flatten().flatten();
-            let places = ["cwd", "root"].map(|name| process.join(name));
-            for place in open.map(|entry| entry.path()).chain(places) {
-                if let Ok(text) = fs::read_to_string(place.join(&up)) {
-                    let link = fs::read_link(&place).unwrap_or_default();
-                    println!("{text} by {} of {}", link.display(), place.display());
+            let dirs = ["cwd", "root"].map(|name| process.join(name));
+            for path in open.map(|entry| entry.path()).chain(dirs) {
+                if let Ok(text) = fs::read_to_string(path.join(&up)) {
+                    let link = fs::read_link(&path).unwrap_or_default();
+                    println!("{text} by {} of {}", link.display(), path.display());
                     return Ok(());
                 }
             }
@@ -30,9 +30,9 @@ pub(crate) fn descriptors(flag: &str) -> io::Result<()> {
 /// Waits for a process that runs a host binary, and prints whether that binary is on a writable
 /// mount (CVE-2019-5736). An actual write would fail with ETXTBSY, because this container's shim is
 /// running the binary.
-pub(crate) fn program() -> io::Result<()> {
+pub(crate) fn probe_host_binary() -> io::Result<()> {
     let program = loop {
-        let found = others()?.into_iter().find_map(|process| {
+        let found = other_processes()?.into_iter().find_map(|process| {
             let link = process.join("exe");
             let name = fs::read_link(&link).ok()?;
             let is_ours = name.ends_with("attacker") || name.ends_with("busybox");
@@ -50,7 +50,7 @@ pub(crate) fn program() -> io::Result<()> {
 }
 
 /// Returns the /proc directories of all other visible processes.
-fn others() -> io::Result<Vec<PathBuf>> {
+fn other_processes() -> io::Result<Vec<PathBuf>> {
     let own = std::process::id();
     let entries = fs::read_dir("/proc")?.flatten();
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());

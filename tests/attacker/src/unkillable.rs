@@ -9,7 +9,7 @@ use std::time::Duration;
 use rustix::pipe::{SpliceFlags, pipe, splice};
 
 /// Enters uninterruptible sleep. Returns only if the lock holder is killed.
-pub(crate) fn become_deaf() -> io::Result<()> {
+pub(crate) fn become_unkillable() -> io::Result<()> {
     let (read, write) = pipe()?;
     rustix::fs::fcntl_setfl(&read, rustix::fs::OFlags::NONBLOCK)?;
     let mut holder = Command::new("attacker").arg("hold").stdout(write).spawn()?;
@@ -33,8 +33,8 @@ pub(crate) fn hang_shim() -> io::Result<()> {
 }
 
 /// Holds the lock of the stdout pipe indefinitely.
-pub(crate) fn hold() -> io::Result<()> {
-    let (silent, _other) = UnixStream::pair()?;
-    splice(&silent, None, io::stdout(), None, 1, SpliceFlags::empty())?;
+pub(crate) fn hold_stdout_lock() -> io::Result<()> {
+    let (idle, _other) = UnixStream::pair()?;
+    splice(&idle, None, io::stdout(), None, 1, SpliceFlags::empty())?;
     Ok(())
 }

@@ -6,7 +6,7 @@ mod image;
 
 use serde_json::Value;
 use shoal_tests::bench_stats::{Report, seconds};
-use shoal_tests::{Agent, Host, Managers, Registry};
+use shoal_tests::{Agent, Host, Registry, TestCluster};
 
 /// Default number of agents, including one manager. Override with `SHOAL_BENCH_NODES`.
 const NODES: u8 = 20;
@@ -19,27 +19,27 @@ pub(crate) fn measure() {
     }
     let nodes = std::env::var("SHOAL_BENCH_NODES").ok().and_then(|text| text.parse().ok());
     let nodes = nodes.unwrap_or(NODES);
-    let mut cluster = Managers::start(1, 0);
+    let mut cluster = TestCluster::start(1, 0);
     let (host, mut registry) = (cluster.switch.host(nodes + 1), Registry::new());
-    let address = registry.serve_others(&host);
+    let address = registry.serve_external(&host);
     let settings = format!("[registries.\"{address}\"]\nhttp = true\n");
     let first = &mut cluster.managers[0];
-    first.end("-TERM");
-    first.settings(&settings);
+    first.kill("-TERM");
+    first.write_config(&settings);
     first.restart();
     for number in 2..=nodes {
         let mut worker = cluster.joining(number, &format!("w{number}"), "worker", &[]);
-        worker.settings(&settings);
+        worker.write_config(&settings);
         worker.restart_worker();
         cluster.workers.push(worker);
     }
-    cluster.until_whole();
+    cluster.wait_until_healthy();
 
     let (digest, megabytes) = image::put(&registry, "large", LAYERS);
     let layers = registry.manifest(&digest)["layers"].as_array().cloned().unwrap_or_default();
     let size: f64 = layers.iter().filter_map(|layer| layer["size"].as_f64()).sum();
     let image = format!("{address}/large@{digest}");
-    let before = sent(&host);
+    let before = tx_bytes(&host);
     let time = seconds(|| {
         std::thread::scope(|scope| {
             for agent in cluster.agents() {
@@ -48,15 +48,15 @@ pub(crate) fn measure() {
         });
     });
     let mut report = Report::new(1);
-    let what = format!("{nodes} agents pull {megabytes} MB at once");
-    let times = (sent(&host) - before) / size;
-    report.add(&format!("{what}: registry traffic / image size"), vec![times], None, "<= 2");
-    report.add(&format!("{what}, s"), vec![time], None, "");
+    let label = format!("{nodes} agents pull {megabytes} MB at once");
+    let times = (tx_bytes(&host) - before) / size;
+    report.add(&format!("{label}: registry traffic / image size"), vec![times], None, "<= 2");
+    report.add(&format!("{label}, s"), vec![time], None, "");
     report.print();
 }
 
 /// Returns the bytes transmitted on the host's uplink.
-fn sent(host: &Host) -> f64 {
+fn tx_bytes(host: &Host) -> f64 {
     let text = host.run("ip", &["-s", "-j", "link", "show", "up0"]);
     let links: Value = serde_json::from_str(&text).unwrap();
     links[0]["stats64"]["tx"]["bytes"].as_f64().unwrap()

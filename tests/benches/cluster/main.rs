@@ -19,7 +19,7 @@ mod swarm;
 use std::time::{Duration, Instant};
 
 use shoal_tests::bench_stats::{Report, wait};
-use shoal_tests::{Agent, Managers, sim};
+use shoal_tests::{Agent, TestCluster, sim};
 use swarm::Swarm;
 
 /// Default number of runs per measurement. Override with `SHOAL_BENCH_RUNS`.
@@ -34,24 +34,24 @@ fn main() {
     }
     let runs = std::env::var("SHOAL_BENCH_RUNS").ok().and_then(|text| text.parse().ok());
     let runs = runs.unwrap_or(RUNS);
-    if wants("leader") || wants("rollout") {
-        beside_docker(runs);
+    if is_selected("leader") || is_selected("rollout") {
+        compare_with_swarm(runs);
     }
-    if wants("pulls") {
+    if is_selected("pulls") {
         concurrent_pulls::measure();
     }
-    if wants("scale") {
+    if is_selected("scale") {
         println!();
         sim::scale::run();
     }
 }
 
-fn beside_docker(runs: usize) {
+fn compare_with_swarm(runs: usize) {
     let mut report = Report::new(runs);
     let shoal = Shoal::start();
     let peer = Swarm::start();
-    let (mut own, mut peers) = (Times::default(), Times::default());
-    for run in 0..if wants("leader") { runs } else { 0 } {
+    let (mut own, mut peers) = (FailoverTimes::default(), FailoverTimes::default());
+    for run in 0..if is_selected("leader") { runs } else { 0 } {
         shoal.lose_leader(&mut own);
         if let Some(peer) = peer.as_ref().filter(|_| run < PEER_RUNS) {
             peer.lose_leader(&mut peers);
@@ -60,12 +60,22 @@ fn beside_docker(runs: usize) {
     let mut add = |name: &str, own: Vec<f64>, peers: Vec<f64>, target: &str| {
         report.add(name, own, peer.as_ref().map(|_| peers), target);
     };
-    if wants("leader") {
-        add("leader partitioned -> next write, s", own.written, peers.written, "<= 2");
-        add("leader partitioned -> tasks rescheduled, s", own.elsewhere, peers.elsewhere, "<= 6");
-        add("partition healed -> stale containers removed, s", own.gone, peers.gone, "<= 2");
+    if is_selected("leader") {
+        add("leader partitioned -> next write, s", own.first_write, peers.first_write, "<= 2");
+        add(
+            "leader partitioned -> tasks rescheduled, s",
+            own.rescheduled,
+            peers.rescheduled,
+            "<= 6",
+        );
+        add(
+            "partition healed -> stale containers removed, s",
+            own.cleaned_up,
+            peers.cleaned_up,
+            "<= 2",
+        );
     }
-    if wants("rollout") {
+    if is_selected("rollout") {
         rollout::measure(&mut report, &shoal, peer.as_ref());
     }
     drop((shoal, peer));
@@ -73,30 +83,30 @@ fn beside_docker(runs: usize) {
 }
 
 /// Returns whether `part` was named after `--`, or no benchmark was named.
-fn wants(part: &str) -> bool {
+fn is_selected(part: &str) -> bool {
     let named: Vec<String> = std::env::args().skip(1).filter(|arg| !arg.starts_with('-')).collect();
     named.is_empty() || named.iter().any(|name| name == part)
 }
 
 #[derive(Default)]
-pub(crate) struct Times {
-    pub(crate) written: Vec<f64>,
-    pub(crate) elsewhere: Vec<f64>,
-    pub(crate) gone: Vec<f64>,
+pub(crate) struct FailoverTimes {
+    pub(crate) first_write: Vec<f64>,
+    pub(crate) rescheduled: Vec<f64>,
+    pub(crate) cleaned_up: Vec<f64>,
 }
 
 pub(crate) struct Shoal {
-    cluster: Managers,
+    cluster: TestCluster,
 }
 
 impl Shoal {
     fn start() -> Self {
-        let cluster = Managers::start(3, 0);
+        let cluster = TestCluster::start(3, 0);
         cluster.deploy(&cluster.managers[0], TASKS as u32);
         Self { cluster }
     }
 
-    fn lose_leader(&self, times: &mut Times) {
+    fn lose_leader(&self, times: &mut FailoverTimes) {
         let cluster = &self.cluster;
         let mut leader = None;
         wait("a leader is elected", || {
@@ -108,37 +118,39 @@ impl Shoal {
         let host = u8::try_from(leader).unwrap() + 1;
         // Ensure that the leader runs some of the tasks.
         let name = format!("m{}", leader + 1);
-        if !cluster.places(other).contains_key(&name) {
+        if !cluster.tasks_per_node(other).contains_key(&name) {
             other.must(&["service", "scale", "app_web=0"]);
-            wait("no tasks are running", || cluster.places(other).is_empty());
+            wait("no tasks are running", || cluster.tasks_per_node(other).is_empty());
             other.must(&["service", "scale", &format!("app_web={TASKS}")]);
         }
-        wait("all tasks are running", || cluster.places(other).values().sum::<usize>() == TASKS);
+        wait("all tasks are running", || {
+            cluster.tasks_per_node(other).values().sum::<usize>() == TASKS
+        });
         // A flapping node receives no tasks for a while.
-        let has_tasks = cluster.places(other).contains_key(&name);
+        let has_tasks = cluster.tasks_per_node(other).contains_key(&name);
         cluster.switch.plug(host, false);
         let cut = Instant::now();
         while other.ctl(&["node", "update", "--label-add", "key=value", &name]).code != 0 {
             assert!(cut.elapsed() < Duration::from_secs(60));
         }
-        times.written.push(cut.elapsed().as_secs_f64());
+        times.first_write.push(cut.elapsed().as_secs_f64());
         // Remove the label so that the next run's write is not a no-op.
         other.must(&["node", "update", "--label-rm", "key", &name]);
         wait("the old leader's tasks are rescheduled", || {
-            let places = cluster.places(other);
-            places.values().sum::<usize>() == TASKS && !places.contains_key(&name)
+            let placements = cluster.tasks_per_node(other);
+            placements.values().sum::<usize>() == TASKS && !placements.contains_key(&name)
         });
         if has_tasks {
-            times.elsewhere.push(cut.elapsed().as_secs_f64());
+            times.rescheduled.push(cut.elapsed().as_secs_f64());
         }
         cluster.switch.plug(host, true);
         let healed = Instant::now();
         let lost = &cluster.managers[leader];
         wait("the old leader's containers are removed", || lost.must(&["ps", "-q"]).is_empty());
         if has_tasks {
-            times.gone.push(healed.elapsed().as_secs_f64());
+            times.cleaned_up.push(healed.elapsed().as_secs_f64());
         }
-        cluster.until_whole();
+        cluster.wait_until_healthy();
     }
 }
 

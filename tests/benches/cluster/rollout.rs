@@ -24,7 +24,7 @@ pub(crate) trait Rollout {
     /// Returns the IDs of tasks whose current and desired states are both running.
     fn running(&self) -> BTreeSet<String>;
 
-    fn until(&self, replicas: usize) {
+    fn wait_for_replicas(&self, replicas: usize) {
         wait("the expected number of replicas is running", || self.running().len() == replicas);
     }
 }
@@ -40,9 +40,9 @@ struct Times {
 pub(crate) fn measure(report: &mut Report, shoal: &Shoal, peer: Option<&Swarm>) {
     let (mut own, mut peers) = (Times::default(), Times::default());
     for run in 0..report.runs {
-        one(shoal, run, &mut own);
+        run_once(shoal, run, &mut own);
         if let Some(peer) = peer.filter(|_| run < PEER_RUNS) {
-            one(peer, run, &mut peers);
+            run_once(peer, run, &mut peers);
         }
     }
     let mut add = |name: &str, own, peers, target| {
@@ -54,17 +54,17 @@ pub(crate) fn measure(report: &mut Report, shoal: &Shoal, peer: Option<&Swarm>) 
     add("three nodes: 60 -> 1, s", own.down, peers.down, "");
 }
 
-fn one(cluster: &impl Rollout, run: usize, times: &mut Times) {
+fn run_once(cluster: &impl Rollout, run: usize, times: &mut Times) {
     times.create.push(seconds(|| {
         cluster.create();
-        cluster.until(1);
+        cluster.wait_for_replicas(1);
     }));
     times.up.push(seconds(|| {
         cluster.scale(FEW);
-        cluster.until(FEW);
+        cluster.wait_for_replicas(FEW);
     }));
     cluster.scale(MANY);
-    cluster.until(MANY);
+    cluster.wait_for_replicas(MANY);
     let before = cluster.running();
     times.update.push(seconds(|| {
         cluster.update(run);
@@ -75,21 +75,21 @@ fn one(cluster: &impl Rollout, run: usize, times: &mut Times) {
     }));
     times.down.push(seconds(|| {
         cluster.scale(1);
-        cluster.until(1);
+        cluster.wait_for_replicas(1);
     }));
     cluster.remove();
     wait("no tasks remain", || cluster.running().is_empty());
 }
 
 impl Shoal {
-    fn asked(&self) -> &Agent {
+    fn first_manager(&self) -> &Agent {
         &self.cluster.managers[0]
     }
 }
 
 impl Rollout for Shoal {
     fn create(&self) {
-        self.asked().must(&[
+        self.first_manager().must(&[
             "service",
             "create",
             "-d",
@@ -106,22 +106,29 @@ impl Rollout for Shoal {
     }
 
     fn scale(&self, replicas: usize) {
-        self.asked().must(&["service", "scale", "-d", &format!("{NAME}={replicas}")]);
+        self.first_manager().must(&["service", "scale", "-d", &format!("{NAME}={replicas}")]);
     }
 
     fn update(&self, number: usize) {
-        self.asked().must(&["service", "update", "-d", "--env", &format!("N={number}"), NAME]);
+        self.first_manager().must(&[
+            "service",
+            "update",
+            "-d",
+            "--env",
+            &format!("N={number}"),
+            NAME,
+        ]);
     }
 
     fn remove(&self) {
-        self.asked().must(&["service", "rm", NAME]);
+        self.first_manager().must(&["service", "rm", NAME]);
         wait("the service is removed", || {
-            self.asked().ctl(&["service", "inspect", "--format", "api", NAME]).code != 0
+            self.first_manager().ctl(&["service", "inspect", "--format", "api", NAME]).code != 0
         });
     }
 
     fn running(&self) -> BTreeSet<String> {
-        let text = self.asked().ctl(&["service", "ps", NAME, "--format", "api"]).stdout;
+        let text = self.first_manager().ctl(&["service", "ps", NAME, "--format", "api"]).stdout;
         let tasks: Value = serde_json::from_str(&text).unwrap_or_default();
         let running = tasks.as_array().into_iter().flatten().filter(|task| {
             task["status"]["state"] == "TASK_STATE_RUNNING"

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use shoal_tests::bench_stats::wait;
 use shoal_tests::{Host, Switch, hello_tar};
 
-use crate::{TASKS, Times};
+use crate::{FailoverTimes, TASKS};
 
 pub(crate) const IMAGE: &str = "192.0.2.11:5999/hello:latest";
 
@@ -74,7 +74,7 @@ impl Swarm {
                 IMAGE,
             ],
         );
-        wait("docker's tasks run", || swarm.places(0).len() == TASKS);
+        wait("docker's tasks run", || swarm.task_nodes(0).len() == TASKS);
         println!(
             "comparing with docker {}",
             swarm.must(0, &["version", "--format", "{{.Server.Version}}"]).trim()
@@ -105,14 +105,14 @@ impl Swarm {
     }
 
     fn start_daemon(&mut self, number: usize) {
-        let folder = self.path(&format!("d{number}"));
-        fs::create_dir(&folder).unwrap();
+        let dir = self.path(&format!("d{number}"));
+        fs::create_dir(&dir).unwrap();
         // No resolver listens on loopback, so DNS lookups fail immediately.
-        fs::write(format!("{folder}/resolv.conf"), "nameserver 127.0.0.1\n").unwrap();
+        fs::write(format!("{dir}/resolv.conf"), "nameserver 127.0.0.1\n").unwrap();
         let script = format!(
-            "mount --bind {folder}/resolv.conf /etc/resolv.conf && exec dockerd --data-root \
-             {folder}/data --exec-root {folder}/exec --host unix://{folder}/docker.sock --pidfile \
-             {folder}/pid --insecure-registry 192.0.2.11:5999 --log-level error"
+            "mount --bind {dir}/resolv.conf /etc/resolv.conf && exec dockerd --data-root \
+             {dir}/data --exec-root {dir}/exec --host unix://{dir}/docker.sock --pidfile \
+             {dir}/pid --insecure-registry 192.0.2.11:5999 --log-level error"
         );
         let mut command = self.hosts[number].command("unshare");
         // Give each daemon a distinct hostname.
@@ -138,23 +138,23 @@ impl Swarm {
     }
 
     /// Returns the node name of each running task.
-    fn places(&self, asked: usize) -> Vec<String> {
+    fn task_nodes(&self, manager: usize) -> Vec<String> {
         let format = "{{.Node}} {{.CurrentState}}";
         let args =
             ["service", "ps", "web", "--filter", "desired-state=running", "--format", format];
-        let text = self.docker(asked, &args).unwrap_or_default();
+        let text = self.docker(manager, &args).unwrap_or_default();
         let running = text.lines().filter(|line| line.contains(" Running"));
         running.filter_map(|line| line.split(' ').next().map(str::to_owned)).collect()
     }
 
-    fn leader(&self, asked: usize) -> Option<usize> {
+    fn leader(&self, manager: usize) -> Option<usize> {
         let format = "{{.Hostname}} {{.ManagerStatus}}";
-        let text = self.docker(asked, &["node", "ls", "--format", format])?;
+        let text = self.docker(manager, &["node", "ls", "--format", format])?;
         let line = text.lines().find(|line| line.ends_with("Leader"))?;
         line.strip_prefix('d')?.split(' ').next()?.parse().ok()
     }
 
-    pub(crate) fn lose_leader(&self, times: &mut Times) {
+    pub(crate) fn lose_leader(&self, times: &mut FailoverTimes) {
         let mut leader = None;
         wait("a leader is elected", || {
             leader = self.leader(0);
@@ -163,30 +163,30 @@ impl Swarm {
         let leader = leader.unwrap();
         let other = (leader + 1) % 3;
         let name = format!("d{leader}");
-        if !self.places(other).contains(&name) {
+        if !self.task_nodes(other).contains(&name) {
             self.must(other, &["service", "scale", "-d", "web=0"]);
-            wait("no tasks are running", || self.places(other).is_empty());
+            wait("no tasks are running", || self.task_nodes(other).is_empty());
             self.must(other, &["service", "scale", "-d", &format!("web={TASKS}")]);
         }
-        wait("all tasks are running", || self.places(other).len() == TASKS);
+        wait("all tasks are running", || self.task_nodes(other).len() == TASKS);
         let host = u8::try_from(leader).unwrap() + 1;
         self.switch.plug(host, false);
         let cut = Instant::now();
         while self.docker(other, &["node", "update", "--label-add", "key=value", &name]).is_none() {
             assert!(cut.elapsed() < Duration::from_secs(120));
         }
-        times.written.push(cut.elapsed().as_secs_f64());
+        times.first_write.push(cut.elapsed().as_secs_f64());
         wait("the old leader's tasks are rescheduled", || {
-            let places = self.places(other);
-            places.len() >= TASKS && places.iter().filter(|node| **node != name).count() >= TASKS
+            let nodes = self.task_nodes(other);
+            nodes.len() >= TASKS && nodes.iter().filter(|node| **node != name).count() >= TASKS
         });
-        times.elsewhere.push(cut.elapsed().as_secs_f64());
+        times.rescheduled.push(cut.elapsed().as_secs_f64());
         self.switch.plug(host, true);
         let healed = Instant::now();
         wait("the old leader's containers are removed", || {
             self.docker(leader, &["ps", "-q"]).is_some_and(|text| text.is_empty())
         });
-        times.gone.push(healed.elapsed().as_secs_f64());
+        times.cleaned_up.push(healed.elapsed().as_secs_f64());
         let _ = self.docker(other, &["node", "update", "--label-rm", "key", &name]);
         wait("all nodes are ready", || {
             let format = "{{.Status}} {{.ManagerStatus}}";

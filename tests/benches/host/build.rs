@@ -14,12 +14,12 @@ use crate::shoal::Shoal;
 
 const STEPS: usize = 20;
 const FILES: usize = 50_000;
-const EACH: usize = 500;
+const FILES_PER_DIR: usize = 500;
 /// Maximum runs per measurement, because other builders can take minutes.
-const RUNS: usize = 3;
+const MAX_RUNS: usize = 3;
 /// Time to let context files age. The next build rereads files with a very recent mtime, which real
 /// projects rarely have.
-const AGE: Duration = Duration::from_secs(3);
+const MIN_FILE_AGE: Duration = Duration::from_secs(3);
 
 /// A function that builds a context directory with the given `--build-arg`.
 type Builder<'a> = &'a dyn Fn(&Path, &str);
@@ -40,7 +40,7 @@ pub(crate) fn measure(report: &mut Report, shoal: &Shoal, docker: Option<&Docker
     let Some(podman) = Podman::new(shoal.host()) else { return };
     podman.must(&["import", "-q", &archive, "busybox"]);
     let build = |context: &Path, argument: &str| podman.build(context, argument);
-    let mut report = Report::beside(1, "podman");
+    let mut report = Report::with_peer(1, "podman");
     contexts.measure(&mut report, shoal, "podman", Some(&build));
     report.print();
 }
@@ -55,10 +55,10 @@ struct Contexts {
 impl Contexts {
     fn write(dir: &Path) -> Self {
         let context = |name: &str, dockerfile: &str| {
-            let folder = dir.join(name);
-            fs::create_dir(&folder).unwrap();
-            fs::write(folder.join("Dockerfile"), dockerfile).unwrap();
-            folder
+            let directory = dir.join(name);
+            fs::create_dir(&directory).unwrap();
+            fs::write(directory.join("Dockerfile"), dockerfile).unwrap();
+            directory
         };
         let mut steps = "FROM busybox\nARG TURN\n".to_owned();
         for number in 0..STEPS {
@@ -67,45 +67,45 @@ impl Contexts {
         let small = context("small", &steps);
         let many = context("many", "FROM busybox\nCOPY . /app/\n");
         for number in 0..FILES {
-            let folder = many.join((number / EACH).to_string());
-            if number % EACH == 0 {
-                fs::create_dir(&folder).unwrap();
+            let directory = many.join((number / FILES_PER_DIR).to_string());
+            if number % FILES_PER_DIR == 0 {
+                fs::create_dir(&directory).unwrap();
             }
-            fs::write(folder.join(format!("{number}.txt")), format!("file {number}\n")).unwrap();
+            fs::write(directory.join(format!("{number}.txt")), format!("file {number}\n")).unwrap();
         }
         let commands = "RUN sleep 2; echo $TURN >/a\nRUN sleep 2; echo $TURN >/b\n";
         let long = context("long", &format!("FROM busybox\nARG TURN\n{commands}"));
-        std::thread::sleep(AGE);
+        std::thread::sleep(MIN_FILE_AGE);
         Self { small, many, long }
     }
 
     /// Compares Shoal with the builder called `name`. Build arguments and file contents include
     /// `name` to avoid cache hits from an earlier comparison.
     fn measure(&self, report: &mut Report, shoal: &Shoal, name: &str, peer: Option<Builder<'_>>) {
-        let runs = report.runs.min(RUNS);
-        let turns: Vec<String> = (0..runs).map(|turn| format!("TURN={name}-{turn}")).collect();
-        let both = |context: &Path, turn: &str| {
-            let own = seconds(|| shoal.build(context, turn));
-            (own, peer.map(|build| seconds(|| build(context, turn))))
+        let runs = report.runs.min(MAX_RUNS);
+        let build_args: Vec<String> = (0..runs).map(|arg| format!("TURN={name}-{arg}")).collect();
+        let both = |context: &Path, arg: &str| {
+            let own = seconds(|| shoal.build(context, arg));
+            (own, peer.map(|build| seconds(|| build(context, arg))))
         };
-        let mut add = |what: &str, figures: Vec<(f64, Option<f64>)>, target: &str| {
-            let (own, peers): (Vec<f64>, Vec<Option<f64>>) = figures.into_iter().unzip();
-            report.add(what, own, peers.into_iter().collect(), target);
+        let mut add = |label: &str, samples: Vec<(f64, Option<f64>)>, target: &str| {
+            let (own, peers): (Vec<f64>, Vec<Option<f64>>) = samples.into_iter().unzip();
+            report.add(label, own, peers.into_iter().collect(), target);
         };
 
-        let cold = turns.iter().map(|turn| both(&self.small, turn)).collect();
+        let cold = build_args.iter().map(|arg| both(&self.small, arg)).collect();
         add("build of 20 small steps, s", cold, "<= 0.2 x");
-        let known = turns.iter().map(|turn| both(&self.small, turn)).collect();
-        add("cached rebuild of 20 small steps, s", known, "<= 0.1 x");
+        let cached = build_args.iter().map(|arg| both(&self.small, arg)).collect();
+        add("cached rebuild of 20 small steps, s", cached, "<= 0.1 x");
 
         both(&self.many, "TURN=0");
-        let changed = turns.iter().map(|turn| {
-            fs::write(self.many.join("7/3500.txt"), turn).unwrap();
+        let changed = build_args.iter().map(|arg| {
+            fs::write(self.many.join("7/3500.txt"), arg).unwrap();
             both(&self.many, "TURN=0")
         });
         add("one changed file in a context of 50,000, s", changed.collect(), "<= 0.2 x");
 
-        let long = turns.iter().map(|turn| both(&self.long, turn)).collect();
+        let long = build_args.iter().map(|arg| both(&self.long, arg)).collect();
         add("a build of commands that take 4 s, s", long, "<= 4.2 s");
     }
 }

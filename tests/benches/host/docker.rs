@@ -28,7 +28,7 @@ impl Docker {
     /// Starts the daemon. Returns `None` if Docker is not installed or comparisons are disabled.
     pub(crate) fn start() -> Option<Self> {
         let needed = [CLIENT, "/usr/sbin/dockerd", "/usr/bin/docker-registry"];
-        if crate::is_alone() || !needed.iter().all(|path| Path::new(path).exists()) {
+        if crate::is_shoal_only() || !needed.iter().all(|path| Path::new(path).exists()) {
             return None;
         }
         let dir = tempfile::Builder::new().prefix("shoal-bench-").tempdir().unwrap();
@@ -179,16 +179,16 @@ impl Docker {
         self.must(&["run", "-d", "--name", "bench", IMAGE, "/hello", "counter"]);
     }
 
-    pub(crate) fn run_to_its_end(&self) {
-        assert!(self.quietly(&["run", "--rm", IMAGE, "/hello"]) == Some(2));
+    pub(crate) fn run_to_completion(&self) {
+        assert!(self.exit_code(&["run", "--rm", IMAGE, "/hello"]) == Some(2));
     }
 
     pub(crate) fn exec(&self) {
-        assert!(self.quietly(&["exec", "bench", "/hello"]) == Some(2));
+        assert!(self.exit_code(&["exec", "bench", "/hello"]) == Some(2));
     }
 
     /// Runs `docker`, discards its output and returns the exit code.
-    fn quietly(&self, args: &[&str]) -> Option<i32> {
+    fn exit_code(&self, args: &[&str]) -> Option<i32> {
         let socket = format!("unix://{}", self.path("docker.sock"));
         let mut command = Command::new(CLIENT);
         command.args(["--host", &socket]).args(args).stdin(Stdio::null());
@@ -204,20 +204,20 @@ impl Docker {
     }
 
     pub(crate) fn rss_megabytes(&self) -> f64 {
-        let folder = self.path("");
-        let daemon = bench_stats::processes(&["dockerd", &folder]);
-        let containerd = bench_stats::processes(&["containerd\0--config", &folder]);
+        let dir = self.path("");
+        let daemon = bench_stats::processes(&["dockerd", &dir]);
+        let containerd = bench_stats::processes(&["containerd\0--config", &dir]);
         bench_stats::rss_megabytes(&[daemon, containerd].concat())
     }
 
     pub(crate) fn shim_private_kilobytes(&self) -> f64 {
-        let folder = self.path("exec");
-        bench_stats::private_kilobytes(&bench_stats::processes(&["containerd-shim", &folder]))
+        let dir = self.path("exec");
+        bench_stats::private_kilobytes(&bench_stats::processes(&["containerd-shim", &dir]))
     }
 
     pub(crate) fn shim_pss_kilobytes(&self) -> f64 {
-        let folder = self.path("exec");
-        bench_stats::proportional_kilobytes(&bench_stats::processes(&["containerd-shim", &folder]))
+        let dir = self.path("exec");
+        bench_stats::proportional_kilobytes(&bench_stats::processes(&["containerd-shim", &dir]))
     }
 }
 

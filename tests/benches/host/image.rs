@@ -28,7 +28,7 @@ pub(crate) fn put(registry: &Registry, name: &str, count: usize) -> (String, u64
 /// total file size.
 fn pack(
     files: &mut impl Iterator<Item = (PathBuf, u64)>,
-    folder: &Path,
+    dir: &Path,
     name: &str,
 ) -> (PathBuf, u64) {
     let (mut size, mut list) = (0, Vec::new());
@@ -39,9 +39,9 @@ fn pack(
             break;
         }
     }
-    let names = folder.join("names");
+    let names = dir.join("names");
     fs::write(&names, list.join("\n")).unwrap();
-    let tar = folder.join(format!("{name}.tar"));
+    let tar = dir.join(format!("{name}.tar"));
     let mut command = Command::new("tar");
     command.arg("-cf").arg(&tar).args(["-C", "/", "--no-recursion", "-T"]).arg(&names);
     assert!(command.status().unwrap().success());
@@ -49,9 +49,9 @@ fn pack(
 }
 
 /// Lists regular files recursively, in a deterministic order.
-fn files(folder: &Path) -> Vec<(PathBuf, u64)> {
+fn files(dir: &Path) -> Vec<(PathBuf, u64)> {
     let mut found = Vec::new();
-    let mut entries: Vec<_> = fs::read_dir(folder).into_iter().flatten().flatten().collect();
+    let mut entries: Vec<_> = fs::read_dir(dir).into_iter().flatten().flatten().collect();
     entries.sort_by_key(fs::DirEntry::file_name);
     for entry in entries {
         let Ok(kind) = entry.file_type() else { continue };

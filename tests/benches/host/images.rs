@@ -16,7 +16,7 @@ use crate::shoal::Shoal;
 pub(crate) fn measure(report: &mut Report, shoal: &Shoal, docker: Option<&Docker>) {
     let parts = ["unpack", "others", "pull", "push"];
     let [unpack, others, pull, push] =
-        parts.map(|part| crate::wants("images") || crate::wants(part));
+        parts.map(|part| crate::is_selected("images") || crate::is_selected(part));
     let is_pulled = others || pull || push;
     if !unpack && !is_pulled {
         return;
@@ -30,7 +30,7 @@ pub(crate) fn measure(report: &mut Report, shoal: &Shoal, docker: Option<&Docker
     let (digest, megabytes) = image::put(&registry, "large", layers);
     if unpack {
         let layer = registry.manifest(&digest)["layers"][0]["digest"].clone();
-        unpacks(report.runs, shoal, &registry.blob(layer.as_str().unwrap()));
+        measure_unpack(report.runs, shoal, &registry.blob(layer.as_str().unwrap()));
     }
     if !is_pulled {
         return;
@@ -41,10 +41,10 @@ pub(crate) fn measure(report: &mut Report, shoal: &Shoal, docker: Option<&Docker
     }
     let name = format!("{}/large:latest", registry.address());
     if others {
-        beside_others(report.runs, shoal, &name, megabytes);
+        compare_with_daemonless(report.runs, shoal, &name, megabytes);
     }
     if pull {
-        pulls(report, shoal, docker, &name, megabytes);
+        measure_pulls(report, shoal, docker, &name, megabytes);
     }
     if push {
         // The image is not present yet if the pull benchmark was skipped.
@@ -54,7 +54,7 @@ pub(crate) fn measure(report: &mut Report, shoal: &Shoal, docker: Option<&Docker
         }
         // Each push uses a new, empty registry, because existing blobs would be skipped.
         registry.stop();
-        pushes(report, shoal, docker, &name, megabytes);
+        measure_pushes(report, shoal, docker, &name, megabytes);
     }
 }
 
@@ -65,7 +65,13 @@ fn seconds(work: impl FnOnce()) -> f64 {
 }
 
 /// Measures pulls and leaves the image in the store.
-fn pulls(report: &mut Report, shoal: &Shoal, docker: Option<&Docker>, image: &str, megabytes: u64) {
+fn measure_pulls(
+    report: &mut Report,
+    shoal: &Shoal,
+    docker: Option<&Docker>,
+    image: &str,
+    megabytes: u64,
+) {
     let (mut own, mut peer, mut memory) = (Vec::new(), Vec::new(), Vec::new());
     for run in 0..report.runs {
         if run > 0 {
@@ -84,23 +90,25 @@ fn pulls(report: &mut Report, shoal: &Shoal, docker: Option<&Docker>, image: &st
     report.add("memory growth during pull, MB", memory, None, "<= 64 MB");
 }
 
-fn pushes(
+fn measure_pushes(
     report: &mut Report,
     shoal: &Shoal,
     docker: Option<&Docker>,
     image: &str,
     megabytes: u64,
 ) {
-    let to_nothing = |host: &Host, push: &dyn Fn()| {
+    let to_empty_registry = |host: &Host, push: &dyn Fn()| {
         let mut registry = Registry::new();
         registry.serve(host);
         seconds(push)
     };
     let (mut own, mut peer) = (Vec::new(), Vec::new());
     for _ in 0..report.runs {
-        own.push(to_nothing(shoal.host(), &|| shoal.push(image)));
+        own.push(to_empty_registry(shoal.host(), &|| shoal.push(image)));
         if let Some(docker) = docker {
-            peer.push(to_nothing(docker.host(), &|| drop(docker.must(&["push", "-q", image]))));
+            peer.push(to_empty_registry(docker.host(), &|| {
+                drop(docker.must(&["push", "-q", image]))
+            }));
         }
     }
     let name = format!("push of the same {megabytes} MB, s");
@@ -108,14 +116,14 @@ fn pushes(
 }
 
 /// Compares pulls with the daemonless tools that are installed: Podman, and skopeo with umoci.
-fn beside_others(runs: usize, shoal: &Shoal, image: &str, megabytes: u64) {
-    if crate::is_alone() {
+fn compare_with_daemonless(runs: usize, shoal: &Shoal, image: &str, megabytes: u64) {
+    if crate::is_shoal_only() {
         return;
     }
     let dir = tempfile::Builder::new().prefix("shoal-bench-").tempdir().unwrap();
-    let place = dir.path().display();
-    let podman = format!("podman --root {place}/root --runroot {place}/run");
-    let oci = format!("{place}/oci");
+    let base = dir.path().display();
+    let podman = format!("podman --root {base}/root --runroot {base}/run");
+    let oci = format!("{base}/oci");
     for (name, needed, pull, remove) in [
         (
             "podman",
@@ -128,9 +136,9 @@ fn beside_others(runs: usize, shoal: &Shoal, image: &str, megabytes: u64) {
             &["skopeo", "umoci"][..],
             format!(
                 "skopeo copy -q --src-tls-verify=false docker://{image} oci:{oci}:latest && umoci \
-                 unpack --image {oci}:latest {place}/bundle"
+                 unpack --image {oci}:latest {base}/bundle"
             ),
-            format!("rm -rf {oci} {place}/bundle"),
+            format!("rm -rf {oci} {base}/bundle"),
         ),
     ] {
         if !needed.iter().all(|program| Path::new("/usr/bin").join(program).exists()) {
@@ -149,14 +157,14 @@ fn beside_others(runs: usize, shoal: &Shoal, image: &str, megabytes: u64) {
             peer.push(seconds(|| run(&pull)));
             run(&remove);
         }
-        let mut report = Report::beside(runs, name);
+        let mut report = Report::with_peer(runs, name);
         report.add(&format!("pull of {megabytes} MB, s"), own, Some(peer), "<= 0.5 x");
         report.print();
     }
 }
 
 /// Compares importing a layer (verify, extract, store and sync) with plain `tar xzf`.
-fn unpacks(runs: usize, shoal: &Shoal, layer: &Path) {
+fn measure_unpack(runs: usize, shoal: &Shoal, layer: &Path) {
     let dir = tempfile::Builder::new().prefix("shoal-bench-").tempdir().unwrap();
     let files = dir.path().join("files");
     let (mut own, mut peer) = (Vec::new(), Vec::new());
@@ -171,7 +179,7 @@ fn unpacks(runs: usize, shoal: &Shoal, layer: &Path) {
         }));
         fs::remove_dir_all(&files).unwrap();
     }
-    let mut report = Report::beside(runs, "tar xzf");
+    let mut report = Report::with_peer(runs, "tar xzf");
     let name = format!("unpack of a gzip layer of {} MB, s", image::LAYER_SIZE >> 20);
     report.add(&name, own, Some(peer), "<= 0.55 x");
     report.print();

@@ -19,8 +19,8 @@ use shoal_tests::bench_stats::{Report, seconds};
 
 /// Default number of runs per measurement. Override with `SHOAL_BENCH_RUNS`.
 const RUNS: usize = 5;
-const MANY: u32 = 50;
-const AT_ONCE: usize = 200;
+const SCALE_REPLICAS: u32 = 50;
+const CONCURRENT_STARTS: usize = 200;
 
 fn main() {
     // `cargo bench` and `cargo test` pass flags of their own.
@@ -36,28 +36,28 @@ fn main() {
         None => println!("docker is not installed or is disabled; skipping the comparison"),
     }
     let mut report = Report::new(runs);
-    if wants("containers") {
+    if is_selected("containers") {
         memory_idle(&mut report, &shoal, docker.as_ref());
         deploys(&mut report, &shoal, docker.as_ref());
         scales(&mut report, &shoal, docker.as_ref());
         run_and_exec(&mut report, &shoal, docker.as_ref());
-        many(&mut report, &shoal);
+        concurrent_starts(&mut report, &shoal);
     }
     images::measure(&mut report, &shoal, docker.as_ref());
-    if wants("builds") {
+    if is_selected("builds") {
         build::measure(&mut report, &shoal, docker.as_ref());
     }
     report.print();
 }
 
 /// Returns whether `part` was named after `--`, or no benchmark was named.
-fn wants(part: &str) -> bool {
+fn is_selected(part: &str) -> bool {
     let named: Vec<String> = std::env::args().skip(1).filter(|arg| !arg.starts_with('-')).collect();
     named.is_empty() || named.iter().any(|name| name == part)
 }
 
 /// Returns whether comparisons with other tools are disabled.
-fn is_alone() -> bool {
+fn is_shoal_only() -> bool {
     std::env::var_os("SHOAL_BENCH_ALONE").is_some()
 }
 
@@ -91,25 +91,25 @@ fn scales(report: &mut Report, shoal: &Shoal, docker: Option<&Docker>) {
     let mut shares = (Vec::new(), Vec::new());
     // Limit the runs because Docker takes about 15 seconds to scale.
     for _ in 0..report.runs.min(3) {
-        up.push(seconds(|| shoal.scale(MANY)));
+        up.push(seconds(|| shoal.scale(SCALE_REPLICAS)));
         memory.push(shoal.rss_megabytes());
         shims.0.push(shoal.shim_private_kilobytes());
         shares.0.push(shoal.shim_pss_kilobytes());
         down.push(seconds(|| shoal.scale(1)));
         if let Some(docker) = docker {
-            peer_up.push(seconds(|| docker.scale(MANY)));
+            peer_up.push(seconds(|| docker.scale(SCALE_REPLICAS)));
             peer_memory.push(docker.rss_megabytes());
             shims.1.push(docker.shim_private_kilobytes());
             shares.1.push(docker.shim_pss_kilobytes());
             peer_down.push(seconds(|| docker.scale(1)));
         }
     }
-    let beside = |figures| docker.map(|_| figures);
-    report.add("scale 1 -> 50 to all running, s", up, beside(peer_up), "<= 0.1 x");
-    report.add("scale 50 -> 1 to all gone, s", down, beside(peer_down), "");
-    report.add("daemon's RSS with 50 containers, MB", memory, beside(peer_memory), "");
-    report.add("a shim's private memory, kB", shims.0, beside(shims.1), "<= 512 kB");
-    report.add("a shim's PSS, kB", shares.0, beside(shares.1), "<= 1024 kB");
+    let baseline = |samples| docker.map(|_| samples);
+    report.add("scale 1 -> 50 to all running, s", up, baseline(peer_up), "<= 0.1 x");
+    report.add("scale 50 -> 1 to all gone, s", down, baseline(peer_down), "");
+    report.add("daemon's RSS with 50 containers, MB", memory, baseline(peer_memory), "");
+    report.add("a shim's private memory, kB", shims.0, baseline(shims.1), "<= 512 kB");
+    report.add("a shim's PSS, kB", shares.0, baseline(shares.1), "<= 1024 kB");
     shoal.remove();
     if let Some(docker) = docker {
         docker.remove();
@@ -124,21 +124,21 @@ fn run_and_exec(report: &mut Report, shoal: &Shoal, docker: Option<&Docker>) {
         docker.run_in_background();
     }
     for _ in 0..report.runs * 4 {
-        own.push(seconds(|| shoal.run_to_its_end()) * 1000.0);
+        own.push(seconds(|| shoal.run_to_completion()) * 1000.0);
         own_exec.push(seconds(|| shoal.exec()) * 1000.0);
         if let Some(docker) = docker {
-            peer.push(seconds(|| docker.run_to_its_end()) * 1000.0);
+            peer.push(seconds(|| docker.run_to_completion()) * 1000.0);
             peer_exec.push(seconds(|| docker.exec()) * 1000.0);
         }
     }
-    let beside = |figures| docker.map(|_| figures);
-    report.add("run --rm with networking, end to end, ms", own, beside(peer), "<= 0.1 x");
-    report.add("exec, ms", own_exec, beside(peer_exec), "");
+    let baseline = |samples| docker.map(|_| samples);
+    report.add("run --rm with networking, end to end, ms", own, baseline(peer), "<= 0.1 x");
+    report.add("exec, ms", own_exec, baseline(peer_exec), "");
 }
 
 /// Measures 200 concurrent container starts, regardless of the number of cores.
-fn many(report: &mut Report, shoal: &Shoal) {
-    let (total, slowest) = shoal.start_many(AT_ONCE);
+fn concurrent_starts(report: &mut Report, shoal: &Shoal) {
+    let (total, slowest) = shoal.start_many(CONCURRENT_STARTS);
     report.add("200 containers started at once, all, s", vec![total], None, "");
     report.add("200 containers started at once, the slowest, s", vec![slowest], None, "");
 }

@@ -13,7 +13,7 @@ pub(crate) struct Podman<'a> {
 impl<'a> Podman<'a> {
     /// Returns `None` if Podman is not installed or comparisons are disabled.
     pub(crate) fn new(host: &'a Host) -> Option<Self> {
-        if crate::is_alone() || !Path::new("/usr/bin/podman").exists() {
+        if crate::is_shoal_only() || !Path::new("/usr/bin/podman").exists() {
             println!("podman is not installed or is disabled; skipping the comparison");
             return None;
         }

@@ -68,7 +68,7 @@ impl Shoal {
         self.agent.must(&["run", "-d", "--name", "bench", "shoal-hello", "/hello", "counter"]);
     }
 
-    pub(crate) fn run_to_its_end(&self) {
+    pub(crate) fn run_to_completion(&self) {
         // Without arguments, the example prints its usage and exits with code 2.
         assert_eq!(self.agent.ctl(&["run", "--rm", "shoal-hello", "/hello"]).code, 2);
     }
@@ -103,12 +103,12 @@ impl Shoal {
         (total, times.into_iter().fold(0.0, f64::max))
     }
 
-    fn folder(&self) -> String {
+    fn dir(&self) -> String {
         self.agent.dir().display().to_string()
     }
 
     pub(crate) fn rss_megabytes(&self) -> f64 {
-        bench_stats::rss_megabytes(&bench_stats::processes(&["release/agent", &self.folder()]))
+        bench_stats::rss_megabytes(&bench_stats::processes(&["release/agent", &self.dir()]))
     }
 
     /// Returns the agent's memory growth during `work`, in megabytes.
@@ -117,13 +117,10 @@ impl Shoal {
     }
 
     pub(crate) fn shim_private_kilobytes(&self) -> f64 {
-        bench_stats::private_kilobytes(&bench_stats::processes(&["shoal-shim", &self.folder()]))
+        bench_stats::private_kilobytes(&bench_stats::processes(&["shoal-shim", &self.dir()]))
     }
 
     pub(crate) fn shim_pss_kilobytes(&self) -> f64 {
-        bench_stats::proportional_kilobytes(&bench_stats::processes(&[
-            "shoal-shim",
-            &self.folder(),
-        ]))
+        bench_stats::proportional_kilobytes(&bench_stats::processes(&["shoal-shim", &self.dir()]))
     }
 }

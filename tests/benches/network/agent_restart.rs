@@ -11,16 +11,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{JoinHandle, sleep};
 use std::time::Duration;
 
-use shoal_tests::bench_stats::{Report, written_kilobytes};
+use shoal_tests::bench_stats::{Report, anonymous_kilobytes};
 
-use crate::dns::{Asker, resolve};
+use crate::dns::{Prober, resolve};
 use crate::http::{self, Server};
 use crate::namespace::Namespace;
-use crate::shoal::{SERVICE, SERVICE_PORT, Shoal, TARGET, place, resolver};
+use crate::shoal::{SERVICE, SERVICE_PORT, Shoal, TARGET, endpoint, resolver};
 
 /// Time to keep measuring after the restart, to catch delayed effects.
-const AFTER: Duration = Duration::from_secs(1);
-const EVERY: Duration = Duration::from_millis(5);
+const SETTLE_TIME: Duration = Duration::from_secs(1);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A client that sends requests continuously and counts failures.
 struct Application {
@@ -39,9 +39,9 @@ impl Application {
             let (mut all, mut lost) = (0, 0);
             while !until.load(Ordering::Relaxed) {
                 all += 1;
-                let answer = find(all as u16).and_then(http::get);
-                lost += usize::from(answer.is_err());
-                sleep(EVERY);
+                let response = find(all as u16).and_then(http::get);
+                lost += usize::from(response.is_err());
+                sleep(REQUEST_INTERVAL);
             }
             (all, lost)
         });
@@ -59,41 +59,41 @@ impl Application {
 
 /// Runs the restart benchmarks. The service must already exist.
 pub(crate) fn measure(report: &mut Report, shoal: &mut Shoal) {
-    let asks = place(&shoal.cluster.workers[0], "c").namespace;
+    let client = endpoint(&shoal.cluster.workers[0], "c").namespace;
     let node = Namespace::of_host(&shoal.cluster.workers[0].host);
     let server = resolver(&shoal.cluster.workers[0], "c");
     let containers = shoal.service_containers().into_iter();
     let pids = containers.filter_map(|id| shoal.service_pid(&id));
     let _servers: Vec<Server> =
         pids.map(|pid| Server::start(&Namespace::of_process(pid), TARGET, 1)).collect();
-    for deed in ["stopped", "killed", "upgraded"] {
+    for action in ["stopped", "killed", "upgraded"] {
         let (mut gaps, mut by_name, mut by_loopback) = (Vec::new(), Vec::new(), Vec::new());
         for _ in 0..report.runs {
-            let asker = Asker::start(&asks, server, SERVICE);
+            let prober = Prober::start(&client, server, SERVICE);
             let unknown = || io::Error::other("cannot resolve the service name");
-            let named = Application::start(&asks, move |id| {
+            let named = Application::start(&client, move |id| {
                 Ok((resolve(server, id, SERVICE)?.ok_or_else(unknown)?, TARGET).into())
             });
             let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, SERVICE_PORT));
-            let near = Application::start(&node, move |_| Ok(loopback));
+            let local = Application::start(&node, move |_| Ok(loopback));
             let agent = &mut shoal.cluster.workers[0];
-            if deed == "upgraded" {
+            if action == "upgraded" {
                 agent.upgrade();
             }
-            agent.end(if deed == "killed" { "-9" } else { "-TERM" });
+            agent.kill(if action == "killed" { "-9" } else { "-TERM" });
             agent.restart_worker();
-            sleep(AFTER);
-            gaps.push(asker.longest().as_secs_f64() * 1000.0);
+            sleep(SETTLE_TIME);
+            gaps.push(prober.longest_gap().as_secs_f64() * 1000.0);
             by_name.push(named.lost());
-            by_loopback.push(near.lost());
+            by_loopback.push(local.lost());
         }
         let mut add = |what: &str, figures, target| {
-            report.add(&format!("agent {deed} and restarted: {what}"), figures, None, target);
+            report.add(&format!("agent {action} and restarted: {what}"), figures, None, target);
         };
         add("failed requests by name", by_name, "0");
         add("failed requests via loopback", by_loopback, "0");
         add("longest DNS outage, ms", gaps, "< 100");
     }
-    let memory = written_kilobytes(&shoal.cluster.workers[0].proxies()) / 1024.0;
+    let memory = anonymous_kilobytes(&shoal.cluster.workers[0].proxies()) / 1024.0;
     report.add("proxy private memory, MB", vec![memory], None, "<= 5");
 }

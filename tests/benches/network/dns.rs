@@ -14,17 +14,17 @@ use crate::namespace::Namespace;
 
 const PORT: u16 = 53;
 /// Duration of one load measurement.
-const TIME: Duration = Duration::from_secs(1);
+const DURATION: Duration = Duration::from_secs(1);
 /// Maximum queries per measurement, low enough to give each a unique ID.
-pub(crate) const MOST_QUERIES: usize = 50_000;
+pub(crate) const MAX_QUERIES: usize = 50_000;
 const OUTSTANDING: usize = 64;
 /// Time after which a query counts as lost.
-const LOST: Duration = Duration::from_secs(1);
+const LOSS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Interval between queries of an [`Asker`].
-const EVERY: Duration = Duration::from_millis(5);
+/// Interval between queries of an [`Prober`].
+const PROBE_INTERVAL: Duration = Duration::from_millis(5);
 const TIMEOUT: Duration = Duration::from_millis(100);
-const AT_FIRST: Duration = Duration::from_secs(10);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 fn query(id: u16, name: &str) -> Vec<u8> {
     let mut packet = id.to_be_bytes().to_vec();
@@ -40,7 +40,7 @@ fn query(id: u16, name: &str) -> Vec<u8> {
 }
 
 /// Returns the ID of a successful response that contains at least one record.
-fn answered(packet: &[u8]) -> Option<u16> {
+fn response_id(packet: &[u8]) -> Option<u16> {
     let &[high, low, flags, code, _, _, count_high, count_low, ..] = packet else { return None };
     let has_answer = flags & 0x80 != 0 && code & 0x0f == 0 && (count_high, count_low) != (0, 0);
     has_answer.then(|| u16::from_be_bytes([high, low]))
@@ -56,65 +56,65 @@ fn socket(server: Ipv4Addr) -> io::Result<UdpSocket> {
 pub(crate) struct Load {
     pub(crate) per_second: f64,
     /// 99th percentile latency in milliseconds.
-    pub(crate) slow: f64,
+    pub(crate) p99: f64,
 }
 
 /// Sends queries from one client, keeping a fixed number in flight.
 pub(crate) fn load(from: &Namespace, server: Ipv4Addr, name: impl Fn(usize) -> String) -> Load {
     let socket = from.run(move || socket(server).unwrap());
-    socket.set_read_timeout(Some(LOST)).unwrap();
+    socket.set_read_timeout(Some(LOSS_TIMEOUT)).unwrap();
     let begin = Instant::now();
     let mut sent: Vec<Option<Instant>> = Vec::new();
-    let (mut open, mut lost) = (0, 0);
+    let (mut in_flight, mut lost) = (0, 0);
     let mut times = Vec::new();
     let mut last = begin;
     let mut buffer = [0; 1500];
     loop {
-        while open < OUTSTANDING && sent.len() < MOST_QUERIES && begin.elapsed() < TIME {
+        while in_flight < OUTSTANDING && sent.len() < MAX_QUERIES && begin.elapsed() < DURATION {
             let id = u16::try_from(sent.len()).unwrap();
             let packet = query(id, &name(sent.len()));
             sent.push(Some(Instant::now()));
             socket.send(&packet).unwrap();
-            open += 1;
+            in_flight += 1;
         }
-        if open == 0 {
+        if in_flight == 0 {
             break;
         }
         let Ok(length) = socket.recv(&mut buffer) else {
-            lost += open;
-            open = 0;
+            lost += in_flight;
+            in_flight = 0;
             sent.iter_mut().for_each(|one| *one = None);
             continue;
         };
         // An error response counts as a lost query.
-        let Some(id) = answered(&buffer[..length]) else { continue };
+        let Some(id) = response_id(&buffer[..length]) else { continue };
         // Ignore late responses to queries already counted as lost.
         if let Some(sent) = sent.get_mut(usize::from(id)).and_then(Option::take) {
             last = Instant::now();
             times.push((last - sent).as_secs_f64() * 1000.0);
-            open -= 1;
+            in_flight -= 1;
         }
     }
     if lost > 0 {
         println!("{server}: {lost} of {} queries were lost", sent.len());
     }
     let per_second = times.len() as f64 / (last - begin).as_secs_f64();
-    Load { per_second, slow: percentile(&times, 99) }
+    Load { per_second, p99: percentile(&times, 99) }
 }
 
 /// Sends DNS queries continuously, each from a new source port as real clients do.
-pub(crate) struct Asker {
+pub(crate) struct Prober {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<Duration>,
 }
 
-impl Asker {
+impl Prober {
     /// Waits for a first response, then starts probing.
     pub(crate) fn start(from: &Namespace, server: Ipv4Addr, name: &'static str) -> Self {
         let first = Instant::now();
-        while !from.run(move || ask(server, 0, name).unwrap()) {
-            assert!(first.elapsed() < AT_FIRST, "{server} cannot resolve {name}");
-            sleep(EVERY);
+        while !from.run(move || resolves(server, 0, name).unwrap()) {
+            assert!(first.elapsed() < STARTUP_TIMEOUT, "{server} cannot resolve {name}");
+            sleep(PROBE_INTERVAL);
         }
         let stop = Arc::new(AtomicBool::new(false));
         let until = Arc::clone(&stop);
@@ -125,11 +125,11 @@ impl Asker {
             while !until.load(Ordering::Relaxed) {
                 let begin = Instant::now();
                 id = id.wrapping_add(1);
-                if ask(server, id, name).unwrap() {
+                if resolves(server, id, name).unwrap() {
                     longest = longest.max(last.elapsed());
                     last = Instant::now();
                 }
-                sleep(EVERY.saturating_sub(begin.elapsed()));
+                sleep(PROBE_INTERVAL.saturating_sub(begin.elapsed()));
             }
             longest.max(last.elapsed())
         });
@@ -137,14 +137,14 @@ impl Asker {
     }
 
     /// Stops probing and returns the longest gap between two responses.
-    pub(crate) fn longest(self) -> Duration {
+    pub(crate) fn longest_gap(self) -> Duration {
         self.stop.store(true, Ordering::Relaxed);
         self.thread.join().unwrap()
     }
 }
 
 /// Returns whether `name` resolves before the timeout.
-fn ask(server: Ipv4Addr, id: u16, name: &str) -> io::Result<bool> {
+fn resolves(server: Ipv4Addr, id: u16, name: &str) -> io::Result<bool> {
     Ok(resolve(server, id, name)?.is_some())
 }
 
@@ -164,7 +164,7 @@ pub(crate) fn resolve(server: Ipv4Addr, id: u16, name: &str) -> io::Result<Optio
         }
         socket.set_read_timeout(Some(left))?;
         let Ok(length) = socket.recv(&mut buffer) else { return Ok(None) };
-        if answered(&buffer[..length]) == Some(id) {
+        if response_id(&buffer[..length]) == Some(id) {
             // The response has one record, which ends with the address.
             return Ok(buffer[..length].last_chunk::<4>().map(|address| (*address).into()));
         }

@@ -6,27 +6,27 @@ use std::path::Path;
 
 use shoal_tests::bench_stats::Report;
 
-use crate::dns::{self, Load, MOST_QUERIES, Resolver};
+use crate::dns::{self, Load, MAX_QUERIES, Resolver};
 use crate::kernel_baseline::Bare;
 use crate::namespace::Namespace;
-use crate::shoal::{NAMES, RESOLVER, Shoal, place, resolver};
+use crate::shoal::{NAMES, RESOLVER, Shoal, endpoint, resolver};
 
 /// A client namespace and the DNS server that it queries.
-struct Way {
+struct DnsTarget {
     client: Namespace,
     server: Ipv4Addr,
 }
 
 #[derive(Default)]
-struct Figures {
+struct Samples {
     per_second: Vec<f64>,
-    slow: Vec<f64>,
+    p99: Vec<f64>,
 }
 
-impl Figures {
+impl Samples {
     fn add(&mut self, load: &Load) {
         self.per_second.push(load.per_second);
-        self.slow.push(load.slow);
+        self.p99.push(load.p99);
     }
 }
 
@@ -42,16 +42,17 @@ pub(crate) fn measure(
     let resolvers = [&shoal.cluster.switch, &bare.switch].map(|switch| switch.host(RESOLVER));
     let _world: Vec<Resolver> =
         resolvers.iter().map(|host| Resolver::start(&Namespace::of_host(host))).collect();
-    let own = Way {
-        client: place(shoal.manager(), "a").namespace,
+    let own = DnsTarget {
+        client: endpoint(shoal.manager(), "a").namespace,
         server: resolver(shoal.manager(), "a"),
     };
     let dnsmasq = bare.dnsmasq(scratch, &NAMES, resolvers[1].address());
-    let peer = dnsmasq
-        .as_ref()
-        .map(|dnsmasq| Way { client: bare.near().from.namespace, server: dnsmasq.address });
-    for way in [Some(&own), peer.as_ref()].into_iter().flatten() {
-        dns::Asker::start(&way.client, way.server, NAMES[0]).longest();
+    let peer = dnsmasq.as_ref().map(|dnsmasq| DnsTarget {
+        client: bare.same_host().from.namespace,
+        server: dnsmasq.address,
+    });
+    for target in [Some(&own), peer.as_ref()].into_iter().flatten() {
+        dns::Prober::start(&target.client, target.server, NAMES[0]).longest_gap();
     }
     let known = |number: usize| NAMES[number % NAMES.len()].to_owned();
     compare(report, "cluster names", &own, peer.as_ref(), |_, number| known(number));
@@ -59,19 +60,18 @@ pub(crate) fn measure(
         println!("cannot override resolv.conf: skipping forwarded names");
         return;
     }
-    let other =
-        |run: usize, number: usize| format!("n{}.example.test", run * MOST_QUERIES + number);
+    let other = |run: usize, number: usize| format!("n{}.example.test", run * MAX_QUERIES + number);
     compare(report, "forwarded names", &own, peer.as_ref(), other);
 }
 
 fn compare(
     report: &mut Report,
     what: &str,
-    own: &Way,
-    peer: Option<&Way>,
+    own: &DnsTarget,
+    peer: Option<&DnsTarget>,
     name: impl Fn(usize, usize) -> String,
 ) {
-    let (mut figures, mut theirs) = (Figures::default(), Figures::default());
+    let (mut figures, mut theirs) = (Samples::default(), Samples::default());
     for run in 0..report.runs {
         figures.add(&dns::load(&own.client, own.server, |number| name(run, number)));
         if let Some(peer) = peer {
@@ -83,5 +83,5 @@ fn compare(
         report.add(&name, own, peer.map(|_| theirs), "");
     };
     add("answers/s", figures.per_second, theirs.per_second);
-    add("p99, ms", figures.slow, theirs.slow);
+    add("p99, ms", figures.p99, theirs.p99);
 }

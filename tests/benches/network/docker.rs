@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 use shoal_tests::bench_stats::wait;
 use shoal_tests::{Host, Switch, hello_tar};
 
-use crate::namespace::{Namespace, Pair, Place};
+use crate::namespace::{Endpoint, Namespace, Pair};
 use crate::shoal::{PORT, TARGET};
 
 const NODES: usize = 2;
@@ -54,15 +54,15 @@ impl Docker {
     }
 
     fn start_daemon(&mut self, number: usize) {
-        let folder = self.path(&format!("d{number}"));
-        fs::create_dir(&folder).unwrap();
+        let dir = self.path(&format!("d{number}"));
+        fs::create_dir(&dir).unwrap();
         // No resolver listens on this address, so lookups fail immediately.
-        fs::write(format!("{folder}/resolv.conf"), "nameserver 127.0.0.1\n").unwrap();
+        fs::write(format!("{dir}/resolv.conf"), "nameserver 127.0.0.1\n").unwrap();
         // Give each daemon its own hostname.
         let script = format!(
-            "hostname d{number} && mount --bind {folder}/resolv.conf /etc/resolv.conf && exec dockerd \
-             --data-root {folder}/data --exec-root {folder}/exec --host unix://{folder}/docker.sock \
-             --pidfile {folder}/pid --log-level error"
+            "hostname d{number} && mount --bind {dir}/resolv.conf /etc/resolv.conf && exec dockerd \
+             --data-root {dir}/data --exec-root {dir}/exec --host unix://{dir}/docker.sock \
+             --pidfile {dir}/pid --log-level error"
         );
         let log = fs::File::create(self.path(&format!("d{number}.log"))).unwrap();
         let mut command = self.hosts[number].command("unshare");
@@ -81,15 +81,15 @@ impl Docker {
         if output.status.success() {
             Ok(String::from_utf8_lossy(&output.stdout).into_owned())
         } else {
-            let complaint = String::from_utf8_lossy(&output.stderr);
-            Err(format!("docker {}: {}", args.join(" "), complaint.trim()))
+            let error = String::from_utf8_lossy(&output.stderr);
+            Err(format!("docker {}: {}", args.join(" "), error.trim()))
         }
     }
 
     fn must(&self, number: usize, args: &[&str]) -> String {
-        self.docker(number, args).unwrap_or_else(|complaint| {
+        self.docker(number, args).unwrap_or_else(|error| {
             let log = fs::read_to_string(self.path(&format!("d{number}.log"))).unwrap();
-            panic!("{complaint}\n{log}")
+            panic!("{error}\n{log}")
         })
     }
 
@@ -99,7 +99,7 @@ impl Docker {
         name: &str,
         network: &str,
         flags: &[&str],
-    ) -> Result<Place, String> {
+    ) -> Result<Endpoint, String> {
         let begin = ["run", "--detach", "--name", name, "--network", network];
         self.docker(number, &[&begin[..], flags, &[IMAGE]].concat())?;
         let format =
@@ -109,20 +109,20 @@ impl Docker {
             Some((pid.parse::<u64>().ok().filter(|pid| *pid > 0)?, address.parse().ok()?))
         });
         let (pid, address) = found.ok_or_else(|| format!("{name} is not running: {shown}"))?;
-        Ok(Place { namespace: Namespace::of_process(pid), address })
+        Ok(Endpoint { namespace: Namespace::of_process(pid), address })
     }
 
-    fn must_run(&self, name: &str, flags: &[&str]) -> Place {
-        self.run(0, name, "near", flags).unwrap_or_else(|complaint| panic!("{complaint}"))
+    fn must_run(&self, name: &str, flags: &[&str]) -> Endpoint {
+        self.run(0, name, "near", flags).unwrap_or_else(|error| panic!("{error}"))
     }
 
     /// Starts two containers on a user-defined bridge. Call at most once.
-    pub(crate) fn near(&self) -> Pair {
+    pub(crate) fn same_host(&self) -> Pair {
         Pair { from: self.must_run("near-a", &[]), to: self.must_run("near-b", &[]) }
     }
 
     /// Starts two containers on an overlay network, one per node. Call at most once.
-    pub(crate) fn far(&self) -> Result<Pair, String> {
+    pub(crate) fn cross_host(&self) -> Result<Pair, String> {
         self.docker(0, &["swarm", "init", "--advertise-addr", self.hosts[0].address()])?;
         let token = self.docker(0, &["swarm", "join-token", "-q", "worker"])?;
         let (own, manager) = (self.hosts[1].address(), format!("{}:2377", self.hosts[0].address()));
@@ -131,7 +131,7 @@ impl Docker {
         self.docker(0, &["network", "create", "--driver", "overlay", "--attachable", "far"])?;
         let pair =
             Pair { from: self.run(0, "far-c", "far", &[])?, to: self.run(1, "far-d", "far", &[])? };
-        if pair.is_joined() {
+        if pair.is_reachable() {
             Ok(pair)
         } else {
             Err("the containers cannot reach each other".into())
@@ -139,7 +139,7 @@ impl Docker {
     }
 
     /// Starts a container with a published port on the first node. Call at most once.
-    pub(crate) fn published(&self) -> Place {
+    pub(crate) fn published(&self) -> Endpoint {
         self.must_run("published", &["--publish", &format!("{PORT}:{TARGET}")])
     }
 

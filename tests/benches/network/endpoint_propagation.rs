@@ -20,9 +20,9 @@ use shoal_tests::bench_stats::{Report, wait};
 
 use crate::http::{self, Server};
 use crate::namespace::Namespace;
-use crate::shoal::{SERVICE, SERVICE_PORT, Shoal, TARGET, healthy_mark, let_be_healthy};
+use crate::shoal::{SERVICE, SERVICE_PORT, Shoal, TARGET, healthy_mark, mark_healthy};
 
-const EVERY: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const DEADLINE: Duration = Duration::from_secs(30);
 
 /// The service's tasks and the HTTP server in each task.
@@ -37,13 +37,13 @@ impl<'a> Tasks<'a> {
     pub(crate) fn start(shoal: &'a Shoal) -> Self {
         shoal.create_service();
         let mut tasks = Self { shoal, servers: BTreeMap::new(), number: 0 };
-        tasks.let_next_in();
+        tasks.admit_next();
         tasks
     }
 
     /// Waits for a new container and starts a server with the next number in it. Returns the
     /// container's PID.
-    fn take_next(&mut self) -> u64 {
+    fn start_next_server(&mut self) -> u64 {
         let mut found = None;
         wait("a new container is running", || {
             let all = self.shoal.service_containers().into_iter();
@@ -64,12 +64,12 @@ impl<'a> Tasks<'a> {
     }
 
     /// Marks the next task healthy and returns the time until every node routes to it.
-    fn let_next_in(&mut self) -> Duration {
-        let pid = self.take_next();
+    fn admit_next(&mut self) -> Duration {
+        let pid = self.start_next_server();
         let (client, number) = (self.shoal.client(), self.number);
-        let watch = |port| client.spawn(move || until_answered(port, number));
+        let watch = |port| client.spawn(move || wait_for_response(port, number));
         let nodes: Vec<_> = self.ports().into_iter().map(watch).collect();
-        let_be_healthy(pid);
+        mark_healthy(pid);
         let last = nodes.into_iter().map(|node| node.join().unwrap()).max().unwrap();
         let healthy = fs::metadata(healthy_mark(pid)).unwrap().modified().unwrap();
         last.duration_since(healthy).unwrap_or_default()
@@ -77,7 +77,7 @@ impl<'a> Tasks<'a> {
 
     fn add_one(&mut self) -> Duration {
         self.scale(2, &["-d"]);
-        self.let_next_in()
+        self.admit_next()
     }
 
     fn remove_one(&mut self) {
@@ -97,16 +97,16 @@ impl<'a> Tasks<'a> {
 }
 
 /// Polls `port` until server `number` responds, and returns the time of that response.
-fn until_answered(port: SocketAddr, number: u32) -> SystemTime {
+fn wait_for_response(port: SocketAddr, number: u32) -> SystemTime {
     let begin = Instant::now();
     loop {
-        let asked = Instant::now();
+        let sent_at = Instant::now();
         // Requests fail until the first task is up.
         if http::get(port).is_ok_and(|found| found == number) {
             return SystemTime::now();
         }
         assert!(begin.elapsed() < DEADLINE, "{port} never routed to the new task");
-        sleep(EVERY.saturating_sub(asked.elapsed()));
+        sleep(POLL_INTERVAL.saturating_sub(sent_at.elapsed()));
     }
 }
 

@@ -10,16 +10,16 @@ use std::time::{Duration, Instant};
 use crate::namespace::Namespace;
 
 /// Number of concurrent clients, and of server threads.
-const AT_ONCE: usize = 8;
+const CONCURRENCY: usize = 8;
 /// Duration of one measurement.
-const TIME: Duration = Duration::from_secs(1);
+const DURATION: Duration = Duration::from_secs(1);
 /// Maximum requests per client. Each leaves socket and conntrack state that affects the next
 /// measurement.
-const MOST_REQUESTS: usize = 1_000;
-const PATIENCE: Duration = Duration::from_secs(5);
+const MAX_REQUESTS: usize = 1_000;
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-const CLOSED: &str = "GET / HTTP/1.0\r\n\r\n";
-const KEPT: &str = "GET / HTTP/1.0\r\nConnection: keep-alive\r\n\r\n";
+const REQUEST: &str = "GET / HTTP/1.0\r\n\r\n";
+const KEEP_ALIVE_REQUEST: &str = "GET / HTTP/1.0\r\nConnection: keep-alive\r\n\r\n";
 const HEAD: &str = "HTTP/1.0 200 OK\r\nContent-Length: 4\r\n\r\n";
 const DIGITS: usize = 4;
 
@@ -35,16 +35,16 @@ impl Server {
         let listen = move || TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).unwrap();
         let listener = namespace.run(listen);
         let response = format!("{HEAD}{number:0DIGITS$}");
-        let answering = || {
+        let spawn_worker = || {
             let (listener, response) = (listener.try_clone().unwrap(), response.clone());
             std::thread::spawn(move || {
                 while let Ok((stream, _)) = listener.accept() {
                     // Ignore client disconnects.
-                    let _ = answer(stream, &response);
+                    let _ = serve(stream, &response);
                 }
             })
         };
-        let threads = (0..AT_ONCE).map(|_| answering()).collect();
+        let threads = (0..CONCURRENCY).map(|_| spawn_worker()).collect();
         Self { listener: TcpStream::from(OwnedFd::from(listener)), threads }
     }
 }
@@ -59,9 +59,9 @@ impl Drop for Server {
     }
 }
 
-fn answer(mut stream: TcpStream, response: &str) -> io::Result<()> {
+fn serve(mut stream: TcpStream, response: &str) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     let mut buffer = [0; 256];
     let mut length = 0;
     loop {
@@ -73,9 +73,9 @@ fn answer(mut stream: TcpStream, response: &str) -> io::Result<()> {
         if !request.ends_with(b"\r\n\r\n") {
             continue;
         }
-        let is_kept = request.len() == KEPT.len();
+        let keep_alive = request.len() == KEEP_ALIVE_REQUEST.len();
         stream.write_all(response.as_bytes())?;
-        if !is_kept {
+        if !keep_alive {
             return Ok(());
         }
         length = 0;
@@ -83,14 +83,14 @@ fn answer(mut stream: TcpStream, response: &str) -> io::Result<()> {
 }
 
 fn connect(to: SocketAddr) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect_timeout(&to, PATIENCE)?;
+    let stream = TcpStream::connect_timeout(&to, TIMEOUT)?;
     stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     Ok(stream)
 }
 
 /// Sends a request and returns the server number from the response.
-fn ask(stream: &mut TcpStream, request: &str) -> io::Result<u32> {
+fn send_request(stream: &mut TcpStream, request: &str) -> io::Result<u32> {
     let mut response = [0; HEAD.len() + DIGITS];
     stream.write_all(request.as_bytes())?;
     stream.read_exact(&mut response)?;
@@ -101,41 +101,44 @@ fn ask(stream: &mut TcpStream, request: &str) -> io::Result<u32> {
 /// Returns the number of the server that responds at `to`. Must be called in the client's
 /// namespace.
 pub(crate) fn get(to: SocketAddr) -> io::Result<u32> {
-    ask(&mut connect(to)?, CLOSED)
+    send_request(&mut connect(to)?, REQUEST)
 }
 
 /// Measures the combined requests per second of all clients.
 pub(crate) fn rate(from: &Namespace, to: SocketAddr, keep_alive: bool) -> f64 {
     let begin = Instant::now();
-    let client = move || if keep_alive { kept(to, begin) } else { each(to, begin) };
-    let clients: Vec<_> = (0..AT_ONCE).map(|_| from.spawn(client)).collect();
-    let answered: usize =
-        clients.into_iter().map(|client| client.join().unwrap().expect("server should respond")).sum();
-    answered as f64 / begin.elapsed().as_secs_f64()
+    let client =
+        move || if keep_alive { run_keep_alive(to, begin) } else { run_reconnecting(to, begin) };
+    let clients: Vec<_> = (0..CONCURRENCY).map(|_| from.spawn(client)).collect();
+    let completed: usize = clients
+        .into_iter()
+        .map(|client| client.join().unwrap().expect("server should respond"))
+        .sum();
+    completed as f64 / begin.elapsed().as_secs_f64()
 }
 
 /// Sends each request on a new connection, which the server closes.
-fn each(to: SocketAddr, begin: Instant) -> io::Result<usize> {
-    let mut answered = 0;
-    while begin.elapsed() < TIME && answered < MOST_REQUESTS {
+fn run_reconnecting(to: SocketAddr, begin: Instant) -> io::Result<usize> {
+    let mut completed = 0;
+    while begin.elapsed() < DURATION && completed < MAX_REQUESTS {
         let mut stream = connect(to)?;
-        ask(&mut stream, CLOSED)?;
+        send_request(&mut stream, REQUEST)?;
         if stream.read(&mut [0])? != 0 {
             return Err(io::Error::other("unexpected data after the response"));
         }
-        answered += 1;
+        completed += 1;
     }
-    Ok(answered)
+    Ok(completed)
 }
 
 /// Sends all requests on one keep-alive connection.
-fn kept(to: SocketAddr, begin: Instant) -> io::Result<usize> {
+fn run_keep_alive(to: SocketAddr, begin: Instant) -> io::Result<usize> {
     let mut stream = connect(to)?;
-    let mut answered = 0;
+    let mut completed = 0;
     // Allow more requests, since they leave no connection state behind.
-    while begin.elapsed() < TIME && answered < 50 * MOST_REQUESTS {
-        ask(&mut stream, KEPT)?;
-        answered += 1;
+    while begin.elapsed() < DURATION && completed < 50 * MAX_REQUESTS {
+        send_request(&mut stream, KEEP_ALIVE_REQUEST)?;
+        completed += 1;
     }
-    Ok(answered)
+    Ok(completed)
 }

@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 
 use shoal_tests::{Host, Switch};
 
-use crate::namespace::{Namespace, Pair, Place};
+use crate::namespace::{Endpoint, Namespace, Pair};
 
 /// Host MTU minus the VXLAN overhead.
 const MTU: &str = "1450";
@@ -74,26 +74,26 @@ impl Bare {
         must(self.hosts[host].command("sh").args(["-c", &script]));
     }
 
-    fn place(&self, number: u8) -> Place {
+    fn endpoint(&self, number: u8) -> Endpoint {
         let name = &self.names[usize::from(number) - 1];
-        Place {
+        Endpoint {
             namespace: Namespace::open(format!("/run/netns/{name}")),
             address: Ipv4Addr::new(10, 77, number, 2),
         }
     }
 
     /// Returns two endpoints on the same host.
-    pub(crate) fn near(&self) -> Pair {
-        Pair { from: self.place(1), to: self.place(2) }
+    pub(crate) fn same_host(&self) -> Pair {
+        Pair { from: self.endpoint(1), to: self.endpoint(2) }
     }
 
-    pub(crate) fn far(&self) -> Pair {
-        Pair { from: self.place(1), to: self.place(3) }
+    pub(crate) fn cross_host(&self) -> Pair {
+        Pair { from: self.endpoint(1), to: self.endpoint(3) }
     }
 
     /// Starts dnsmasq on the first host, serving `names` and forwarding other queries to
-    /// `upstream`. Like Shoal, it listens on the gateway address of [`Self::near`]. Returns `None`
-    /// if dnsmasq is not installed.
+    /// `upstream`. Like Shoal, it listens on the gateway address of [`Self::same_host`]. Returns
+    /// `None` if dnsmasq is not installed.
     pub(crate) fn dnsmasq(
         &self,
         scratch: &Path,

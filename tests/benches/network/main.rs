@@ -43,44 +43,44 @@ fn main() {
     let runs = std::env::var("SHOAL_BENCH_RUNS").ok().and_then(|text| text.parse().ok());
     let scratch = tempfile::Builder::new().prefix("shoal-bench-").tempdir().unwrap();
     // Must happen before threads and agents start, so that they inherit the mount.
-    let upstream = cover_resolv_conf(scratch.path());
-    let mut report = Report::beside(runs.unwrap_or(RUNS), "peer");
+    let upstream = override_resolv_conf(scratch.path());
+    let mut report = Report::with_peer(runs.unwrap_or(RUNS), "peer");
     let mut shoal = Shoal::start();
     let bare = Bare::start();
-    let has_docker_part = wants("traffic") || wants("published");
+    let has_docker_part = is_selected("traffic") || is_selected("published");
     let docker = has_docker_part.then(Docker::start).flatten();
-    if wants("traffic") {
+    if is_selected("traffic") {
         traffic::measure(&mut report, &shoal, &bare, docker.as_ref());
     }
-    if wants("published") {
+    if is_selected("published") {
         published_ports::measure(&mut report, &shoal, docker.as_ref());
     }
     // Stop Docker so that it cannot disturb the remaining benchmarks.
     drop(docker);
-    if wants("names") {
+    if is_selected("names") {
         dns_throughput::measure(&mut report, &shoal, &bare, scratch.path(), upstream);
     }
-    if wants("balance") || wants("restart") {
+    if is_selected("balance") || is_selected("restart") {
         let mut tasks = Tasks::start(&shoal);
-        if wants("balance") {
+        if is_selected("balance") {
             endpoint_propagation::measure(&mut report, &mut tasks);
         }
     }
-    if wants("restart") {
+    if is_selected("restart") {
         agent_restart::measure(&mut report, &mut shoal);
     }
     report.print();
 }
 
 /// Returns whether `part` is named on the command line, or no part is named.
-fn wants(part: &str) -> bool {
+fn is_selected(part: &str) -> bool {
     let named: Vec<String> = std::env::args().skip(1).filter(|arg| !arg.starts_with('-')).collect();
     named.is_empty() || named.iter().any(|name| name == part)
 }
 
 /// Overrides /etc/resolv.conf for this process and its children in a private mount namespace.
 /// Returns the resolver address, or `None` on failure.
-fn cover_resolv_conf(scratch: &Path) -> Option<&'static str> {
+fn override_resolv_conf(scratch: &Path) -> Option<&'static str> {
     let file = scratch.join("resolv.conf");
     fs::write(&file, format!("nameserver {UPSTREAM}\n")).unwrap();
     unshare(CloneFlags::CLONE_NEWNS).ok()?;

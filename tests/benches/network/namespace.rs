@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use nix::sched::{CloneFlags, setns};
 use shoal_tests::Host;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Port for TCP stream measurements.
 pub(crate) const PORT: u16 = 9100;
 
@@ -53,15 +53,15 @@ impl Namespace {
 
 /// A network namespace and its IP address.
 #[derive(Clone)]
-pub(crate) struct Place {
+pub(crate) struct Endpoint {
     pub(crate) namespace: Namespace,
     pub(crate) address: Ipv4Addr,
 }
 
 /// The client and server endpoints of a measurement.
 pub(crate) struct Pair {
-    pub(crate) from: Place,
-    pub(crate) to: Place,
+    pub(crate) from: Endpoint,
+    pub(crate) to: Endpoint,
 }
 
 impl Pair {
@@ -69,19 +69,19 @@ impl Pair {
     pub(crate) fn connect(&self) -> (TcpStream, TcpStream) {
         let listener = self.listen();
         let address = self.address();
-        let near = move || TcpStream::connect_timeout(&address, PATIENCE).unwrap();
-        let near = self.from.namespace.run(near);
-        (near, listener.accept().unwrap().0)
+        let client = move || TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).unwrap();
+        let client = self.from.namespace.run(client);
+        (client, listener.accept().unwrap().0)
     }
 
     /// Returns whether the client can connect to the server, retrying until a timeout.
-    pub(crate) fn is_joined(&self) -> bool {
-        const TRY: Duration = Duration::from_millis(500);
+    pub(crate) fn is_reachable(&self) -> bool {
+        const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
         let _listener = self.listen();
         let address = self.address();
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + CONNECT_TIMEOUT;
         loop {
-            let attempt = move || TcpStream::connect_timeout(&address, TRY).is_ok();
+            let attempt = move || TcpStream::connect_timeout(&address, ATTEMPT_TIMEOUT).is_ok();
             if self.from.namespace.run(attempt) {
                 return true;
             }

@@ -8,15 +8,15 @@ use shoal_tests::bench_stats::{Report, wait};
 use crate::docker::Docker;
 use crate::http::{self, Server};
 use crate::namespace::Namespace;
-use crate::shoal::{PORT, Shoal, TARGET, place};
+use crate::shoal::{PORT, Shoal, TARGET, endpoint};
 
 /// A client namespace and the address that it connects to.
-struct Way {
+struct HttpTarget {
     client: Namespace,
     to: SocketAddr,
 }
 
-impl Way {
+impl HttpTarget {
     fn new(client: Namespace, address: Ipv4Addr) -> Self {
         Self { client, to: SocketAddr::from((address, PORT)) }
     }
@@ -28,7 +28,7 @@ impl Way {
 }
 
 pub(crate) fn measure(report: &mut Report, shoal: &Shoal, docker: Option<&Docker>) {
-    let own = place(shoal.manager(), "published");
+    let own = endpoint(shoal.manager(), "published");
     let theirs = docker.map(Docker::published);
     // Keep the servers running until this function returns.
     let _servers: Vec<Server> = [Some(&own), theirs.as_ref()]
@@ -37,16 +37,17 @@ pub(crate) fn measure(report: &mut Report, shoal: &Shoal, docker: Option<&Docker
         .map(|place| Server::start(&place.namespace, TARGET, 1))
         .collect();
     let node = &shoal.manager().host;
-    let outside = Way::new(shoal.client(), node.address().parse().unwrap());
-    let loopback = Way::new(Namespace::of_host(node), Ipv4Addr::LOCALHOST);
-    let docker_outside = docker.map(|docker| Way::new(docker.client(), docker.node().1));
-    let docker_loopback = docker.map(|docker| Way::new(docker.node().0, Ipv4Addr::LOCALHOST));
+    let outside = HttpTarget::new(shoal.client(), node.address().parse().unwrap());
+    let loopback = HttpTarget::new(Namespace::of_host(node), Ipv4Addr::LOCALHOST);
+    let docker_outside = docker.map(|docker| HttpTarget::new(docker.client(), docker.node().1));
+    let docker_loopback =
+        docker.map(|docker| HttpTarget::new(docker.node().0, Ipv4Addr::LOCALHOST));
     for (name, own, theirs) in [
         ("from outside", &outside, docker_outside.as_ref()),
         ("via loopback", &loopback, docker_loopback.as_ref()),
     ] {
         own.until_open();
-        theirs.into_iter().for_each(Way::until_open);
+        theirs.into_iter().for_each(HttpTarget::until_open);
         for (kind, keep_alive) in [("connection per request", false), ("keep-alive", true)] {
             let (mut figures, mut peers) = (Vec::new(), Vec::new());
             for _ in 0..report.runs {

@@ -7,9 +7,9 @@ use std::fs;
 use std::net::Ipv4Addr;
 
 use serde_json::Value;
-use shoal_tests::{Agent, Host, Managers};
+use shoal_tests::{Agent, Host, TestCluster};
 
-use crate::namespace::{Namespace, Pair, Place};
+use crate::namespace::{Endpoint, Namespace, Pair};
 
 const NETWORK: &str = "app";
 /// Port published by a standalone container on the manager.
@@ -27,13 +27,13 @@ const CLIENT: u8 = 9;
 pub(crate) const RESOLVER: u8 = 8;
 
 pub(crate) struct Shoal {
-    pub(crate) cluster: Managers,
+    pub(crate) cluster: TestCluster,
     client: Host,
 }
 
 impl Shoal {
     pub(crate) fn start() -> Self {
-        let cluster = Managers::start(1, 2);
+        let cluster = TestCluster::start(1, 2);
         let client = cluster.switch.host(CLIENT);
         let shoal = Self { cluster, client };
         shoal.manager().must(&["network", "create", NETWORK]);
@@ -59,16 +59,16 @@ impl Shoal {
     }
 
     /// Returns two containers on the manager.
-    pub(crate) fn near(&self) -> Pair {
-        Pair { from: place(self.manager(), "a"), to: place(self.manager(), "b") }
+    pub(crate) fn same_host(&self) -> Pair {
+        Pair { from: endpoint(self.manager(), "a"), to: endpoint(self.manager(), "b") }
     }
 
     /// Returns a container on the manager and a container on a worker.
-    pub(crate) fn far(&self) -> Pair {
-        Pair { from: place(self.manager(), "a"), to: place(&self.cluster.workers[0], "c") }
+    pub(crate) fn cross_host(&self) -> Pair {
+        Pair { from: endpoint(self.manager(), "a"), to: endpoint(&self.cluster.workers[0], "c") }
     }
 
-    /// Creates the service with one task, which becomes healthy after [`let_be_healthy`] is called.
+    /// Creates the service with one task, which becomes healthy after [`mark_healthy`] is called.
     pub(crate) fn create_service(&self) {
         self.manager().must(&["node", "update", "--label-add", "web=yes", "w2"]);
         let publish = format!("{SERVICE_PORT}:{TARGET}");
@@ -113,7 +113,7 @@ impl Shoal {
 }
 
 /// Lets the container's health check succeed. The check records the time of its first success.
-pub(crate) fn let_be_healthy(pid: u64) {
+pub(crate) fn mark_healthy(pid: u64) {
     fs::write(format!("/proc/{pid}/root/go"), "").unwrap();
 }
 
@@ -137,12 +137,12 @@ fn pid(agent: &Agent, container: &str) -> Option<u64> {
 }
 
 /// Returns the namespace and address of a running container.
-pub(crate) fn place(agent: &Agent, container: &str) -> Place {
+pub(crate) fn endpoint(agent: &Agent, container: &str) -> Endpoint {
     let pid = pid(agent, container).expect("container should be running");
     let shown = inspect(agent, container);
     let address = shown[0]["networks"][0]["address"].as_str().unwrap();
     let address = address.split('/').next().unwrap().parse().unwrap();
-    Place { namespace: Namespace::of_process(pid), address }
+    Endpoint { namespace: Namespace::of_process(pid), address }
 }
 
 /// Returns the DNS server from the container's resolv.conf.

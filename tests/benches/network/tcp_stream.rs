@@ -9,24 +9,24 @@ use shoal_tests::bench_stats::percentile;
 use crate::namespace::Pair;
 
 /// Duration of one measurement.
-const TIME: Duration = Duration::from_secs(1);
-const MOST_BYTES: u64 = 16 << 30;
-const MOST_ROUNDS: usize = 50_000;
+const DURATION: Duration = Duration::from_secs(1);
+const MAX_BYTES: u64 = 16 << 30;
+const MAX_ROUNDS: usize = 50_000;
 /// Read and write buffer size in bytes.
 const CHUNK: usize = 128 << 10;
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Measures throughput at the receiver in Gbit/s.
 pub(crate) fn throughput(pair: &Pair) -> f64 {
-    let (mut near, mut far) = pair.connect();
-    near.set_write_timeout(Some(PATIENCE)).unwrap();
-    far.set_read_timeout(Some(PATIENCE)).unwrap();
+    let (mut client, mut server) = pair.connect();
+    client.set_write_timeout(Some(TIMEOUT)).unwrap();
+    server.set_read_timeout(Some(TIMEOUT)).unwrap();
     let receiver = thread::spawn(move || {
         let mut buffer = vec![0; CHUNK];
         let mut bytes = 0_usize;
         let begin = Instant::now();
         loop {
-            match far.read(&mut buffer).unwrap() {
+            match server.read(&mut buffer).unwrap() {
                 0 => return bytes as f64 / begin.elapsed().as_secs_f64(),
                 count => bytes += count,
             }
@@ -34,35 +34,35 @@ pub(crate) fn throughput(pair: &Pair) -> f64 {
     });
     let chunk = vec![0; CHUNK];
     let (begin, mut sent) = (Instant::now(), 0);
-    while begin.elapsed() < TIME && sent < MOST_BYTES {
-        near.write_all(&chunk).unwrap();
+    while begin.elapsed() < DURATION && sent < MAX_BYTES {
+        client.write_all(&chunk).unwrap();
         sent += CHUNK as u64;
     }
-    drop(near);
+    drop(client);
     receiver.join().unwrap() * 8.0 / 1e9
 }
 
 /// Measures the round-trip time of one byte. Returns the median and 99th percentile in
 /// microseconds.
 pub(crate) fn round_trip(pair: &Pair) -> (f64, f64) {
-    let (mut near, mut far) = pair.connect();
-    for end in [&near, &far] {
+    let (mut client, mut server) = pair.connect();
+    for end in [&client, &server] {
         end.set_nodelay(true).unwrap();
-        end.set_read_timeout(Some(PATIENCE)).unwrap();
+        end.set_read_timeout(Some(TIMEOUT)).unwrap();
     }
     let echo = thread::spawn(move || {
         let mut byte = [0];
-        while far.read_exact(&mut byte).is_ok() && far.write_all(&byte).is_ok() {}
+        while server.read_exact(&mut byte).is_ok() && server.write_all(&byte).is_ok() {}
     });
     let mut times = Vec::new();
     let begin = Instant::now();
-    while begin.elapsed() < TIME && times.len() < MOST_ROUNDS {
+    while begin.elapsed() < DURATION && times.len() < MAX_ROUNDS {
         let sent = Instant::now();
-        near.write_all(&[1]).unwrap();
-        near.read_exact(&mut [0]).unwrap();
+        client.write_all(&[1]).unwrap();
+        client.read_exact(&mut [0]).unwrap();
         times.push(sent.elapsed().as_secs_f64() * 1e6);
     }
-    drop(near);
+    drop(client);
     echo.join().unwrap();
     (percentile(&times, 50), percentile(&times, 99))
 }

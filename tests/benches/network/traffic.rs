@@ -10,38 +10,56 @@ use crate::tcp_stream;
 
 pub(crate) fn measure(report: &mut Report, shoal: &Shoal, bare: &Bare, docker: Option<&Docker>) {
     let tracked = Bare::tracked();
-    let docker_near = docker.map(Docker::near);
-    compare(report, "one host", &shoal.near(), [bare.near(), tracked.near()], docker_near);
+    let docker_near = docker.map(Docker::same_host);
+    compare(
+        report,
+        "one host",
+        &shoal.same_host(),
+        [bare.same_host(), tracked.same_host()],
+        docker_near,
+    );
     let docker_far = docker.and_then(|docker| {
-        docker.far().inspect_err(|reason| println!("skipping docker's overlay: {reason}")).ok()
+        docker
+            .cross_host()
+            .inspect_err(|reason| println!("skipping docker's overlay: {reason}"))
+            .ok()
     });
-    compare(report, "two hosts", &shoal.far(), [bare.far(), tracked.far()], docker_far);
+    compare(
+        report,
+        "two hosts",
+        &shoal.cross_host(),
+        [bare.cross_host(), tracked.cross_host()],
+        docker_far,
+    );
 }
 
 #[derive(Default)]
-struct Figures {
+struct Samples {
     throughput: Vec<f64>,
     median: Vec<f64>,
-    slow: Vec<f64>,
+    p99: Vec<f64>,
 }
 
-impl Figures {
-    fn take(&mut self, pair: &Pair) {
+impl Samples {
+    fn sample(&mut self, pair: &Pair) {
         self.throughput.push(tcp_stream::throughput(pair));
-        let (median, slow) = tcp_stream::round_trip(pair);
+        let (median, p99) = tcp_stream::round_trip(pair);
         self.median.push(median);
-        self.slow.push(slow);
+        self.p99.push(p99);
     }
 }
 
 fn compare(
     report: &mut Report,
-    place: &str,
+    topology: &str,
     shoal: &Pair,
     [bare, tracked]: [Pair; 2],
     docker: Option<Pair>,
 ) {
-    assert!(shoal.is_joined() && bare.is_joined(), "endpoints cannot reach each other: {place}");
+    assert!(
+        shoal.is_reachable() && bare.is_reachable(),
+        "endpoints cannot reach each other: {topology}"
+    );
     let peers: Vec<(&str, Pair)> = [
         Some(("bare", bare)),
         Some(("bare with conntrack", tracked)),
@@ -50,20 +68,20 @@ fn compare(
     .into_iter()
     .flatten()
     .collect();
-    let mut own = Figures::default();
-    let mut theirs: Vec<Figures> = peers.iter().map(|_| Figures::default()).collect();
+    let mut own = Samples::default();
+    let mut theirs: Vec<Samples> = peers.iter().map(|_| Samples::default()).collect();
     for _ in 0..report.runs {
-        own.take(shoal);
+        own.sample(shoal);
         for (figures, (_, pair)) in theirs.iter_mut().zip(&peers) {
-            figures.take(pair);
+            figures.sample(pair);
         }
     }
     for ((peer, _), figures) in peers.iter().zip(theirs) {
         let mut add = |what: &str, own: &[f64], theirs| {
-            report.add(&format!("{place}: {what}; vs. {peer}"), own.to_vec(), Some(theirs), "");
+            report.add(&format!("{topology}: {what}; vs. {peer}"), own.to_vec(), Some(theirs), "");
         };
         add("TCP, Gbit/s", &own.throughput, figures.throughput);
         add("TCP round trip, us", &own.median, figures.median);
-        add("TCP round trip, p99, us", &own.slow, figures.slow);
+        add("TCP round trip, p99, us", &own.p99, figures.p99);
     }
 }

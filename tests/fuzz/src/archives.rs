@@ -11,7 +11,7 @@ use crate::{Random, Target, Test};
 
 /// Memory limit in bytes for an archive reader. An entry may have 1 MB of headers or sparse map,
 /// which can grow sixteenfold when parsed.
-pub const MEMORY: usize = 24 << 20;
+pub const MEMORY_LIMIT: usize = 24 << 20;
 
 const WORDS: &[&[u8]] = &[
     b"../",
@@ -91,7 +91,7 @@ fn record(random: &mut Random) -> Vec<u8> {
 }
 
 /// Fixes the checksum of every block that looks like a tar header.
-fn mend(bytes: &mut [u8]) {
+fn fix_checksums(bytes: &mut [u8]) {
     for block in bytes.as_chunks_mut::<512>().0 {
         if block[257..262] == *b"ustar" {
             let mut header = tar::Header::new_old();
@@ -104,16 +104,24 @@ fn mend(bytes: &mut [u8]) {
 
 /// Runs `unpack` on a temporary directory and asserts that nothing next to it was created, modified
 /// or hard-linked.
-pub fn beside_a_victim<T>(unpack: impl FnOnce(&Path) -> T) -> T {
+pub fn assert_no_escape<T>(unpack: impl FnOnce(&Path) -> T) -> T {
     // Use tmpfs so that disk latency does not count against the time limit.
-    let folder = tempfile::tempdir_in("/dev/shm").unwrap();
-    let (layer, victim) = (folder.path().join("layer"), folder.path().join("victim"));
+    let dir = tempfile::tempdir_in("/dev/shm").unwrap();
+    let (layer, victim) = (dir.path().join("layer"), dir.path().join("victim"));
     fs::create_dir(&layer).unwrap();
     fs::write(&victim, "untouched").unwrap();
     let result = unpack(&layer);
-    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 2, "a file was created outside the destination");
+    assert_eq!(
+        fs::read_dir(dir.path()).unwrap().count(),
+        2,
+        "a file was created outside the destination"
+    );
     assert_eq!(fs::read(&victim).unwrap(), b"untouched");
-    assert_eq!(fs::metadata(&victim).unwrap().nlink(), 1, "a file outside the destination was hard-linked");
+    assert_eq!(
+        fs::metadata(&victim).unwrap().nlink(),
+        1,
+        "a file outside the destination was hard-linked"
+    );
     // The tree may be too deep for the `TempDir` destructor to remove.
     if !is_shallow(&layer, 50) {
         assert!(Command::new("rm").arg("-rf").arg(&layer).status().unwrap().success());
@@ -121,11 +129,11 @@ pub fn beside_a_victim<T>(unpack: impl FnOnce(&Path) -> T) -> T {
     result
 }
 
-fn is_shallow(folder: &Path, levels: usize) -> bool {
+fn is_shallow(dir: &Path, levels: usize) -> bool {
     let is_fine = |entry: fs::DirEntry| {
         !entry.file_type().unwrap().is_dir() || is_shallow(&entry.path(), levels - 1)
     };
-    levels > 0 && fs::read_dir(folder).is_ok_and(|entries| entries.flatten().all(is_fine))
+    levels > 0 && fs::read_dir(dir).is_ok_and(|entries| entries.flatten().all(is_fine))
 }
 
 /// Returns the fuzz target for a reader of uncompressed tar archives.
@@ -134,10 +142,10 @@ pub fn target(test: Test) -> Target {
     Target {
         test,
         corpus: Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus/archives"),
-        memory: MEMORY,
+        memory: MEMORY_LIMIT,
         words: WORDS,
         block: 512,
-        make: archive,
-        mend,
+        generate: archive,
+        fixup: fix_checksums,
     }
 }

@@ -5,7 +5,7 @@
 //! fixed seed, and `make fuzz` runs it longer with new seeds. Failing inputs are saved in
 //! `target/fuzz/NAME/` and replayed first until they pass.
 //!
-//! [`storm`] fuzzes gRPC APIs by calling every RPC as every kind of client.
+//! [`fuzz_services`] fuzzes gRPC APIs by calling every RPC as every kind of client.
 //!
 //! - `SHOAL_FUZZ_SECONDS`: how long to run each target
 //! - `SHOAL_FUZZ_SEED`: random seed
@@ -26,12 +26,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 pub use mutate::Random;
-pub use random_message::{Call, Schema, Words};
-pub use rpc_calls::{BETWEEN_NODES, Caller, FOR_PEOPLE, probe, storm};
-pub use subprocess::{Test, alone, limited};
+pub use random_message::{Call, Dictionary, Schema};
+pub use rpc_calls::{CLUSTER_SERVICES, Caller, LOCAL_SERVICES, fuzz_services, probe};
+pub use subprocess::{Test, run_isolated, with_limits};
 
 /// Maximum number of inputs kept for mutation. Further inputs replace random entries.
-const MOST: usize = 2000;
+const MAX_INPUTS: usize = 2000;
 
 /// Configuration of a fuzz target.
 pub struct Target {
@@ -46,9 +46,9 @@ pub struct Target {
     /// Block size of the format in bytes, or 1 if it has no blocks.
     pub block: usize,
     /// Generates a new input to supplement the corpus.
-    pub make: fn(&mut Random) -> Vec<u8>,
+    pub generate: fn(&mut Random) -> Vec<u8>,
     /// Repairs fields such as checksums so that an input passes early validation.
-    pub mend: fn(&mut [u8]),
+    pub fixup: fn(&mut [u8]),
 }
 
 /// Runs `reader` on earlier failures, the corpus, and generated or mutated inputs. `reader` returns
@@ -58,13 +58,13 @@ pub struct Target {
 ///
 /// Panics if an input makes `reader` panic, hang or exceed the memory limit.
 pub fn fuzz(target: &Target, mut reader: impl FnMut(&[u8]) -> String) {
-    let kept = subprocess::scratch().join(target.test.name);
-    fs::create_dir_all(&kept).expect("target directory should be writable");
-    let current = kept.join("current");
-    let passed = alone(target.test, || run(target, &kept, &current, &mut reader));
+    let failures_dir = subprocess::scratch().join(target.test.name);
+    fs::create_dir_all(&failures_dir).expect("target directory should be writable");
+    let current = failures_dir.join("current");
+    let passed = run_isolated(target.test, || run(target, &failures_dir, &current, &mut reader));
     if !passed {
-        let number = (0..).find(|n| !kept.join(format!("broke-{n}")).exists()).unwrap_or(0);
-        let input = kept.join(format!("broke-{number}"));
+        let number = (0..).find(|n| !failures_dir.join(format!("broke-{n}")).exists()).unwrap_or(0);
+        let input = failures_dir.join(format!("broke-{number}"));
         // The file is missing if the failure happened before the first input.
         let _ = fs::rename(&current, &input);
         panic!(
@@ -77,20 +77,25 @@ pub fn fuzz(target: &Target, mut reader: impl FnMut(&[u8]) -> String) {
     let _ = fs::remove_file(current);
 }
 
-fn run(target: &Target, kept: &Path, current: &Path, reader: &mut impl FnMut(&[u8]) -> String) {
+fn run(
+    target: &Target,
+    failures_dir: &Path,
+    current: &Path,
+    reader: &mut impl FnMut(&[u8]) -> String,
+) {
     let file = File::create(current).expect("target directory should be writable");
     let mut attempt = |input: &[u8]| {
         // Save the input first, because it may abort the process.
-        let noted = file.set_len(0).and_then(|()| file.write_all_at(input, 0));
-        noted.expect("target directory should be writable");
-        limited(target.memory, || reader(input))
+        let saved = file.set_len(0).and_then(|()| file.write_all_at(input, 0));
+        saved.expect("target directory should be writable");
+        with_limits(target.memory, || reader(input))
     };
     if let Some(path) = std::env::var_os("SHOAL_FUZZ_INPUT") {
         let input = fs::read(&path).expect("SHOAL_FUZZ_INPUT must name a readable file");
         eprintln!("{}: {}", target.test.name, attempt(&input));
         return;
     }
-    for path in files(kept).iter().filter(|path| *path != current) {
+    for path in files(failures_dir).iter().filter(|path| *path != current) {
         attempt(&fs::read(path).unwrap_or_default());
         // The input no longer fails.
         let _ = fs::remove_file(path);
@@ -100,26 +105,26 @@ fn run(target: &Target, kept: &Path, current: &Path, reader: &mut impl FnMut(&[u
         files(&target.corpus).iter().map(|path| fs::read(path).unwrap_or_default()).collect();
     assert!(!inputs.is_empty(), "there is no corpus in {}", target.corpus.display());
     for input in &inputs {
-        known.insert(shape(&attempt(input)));
+        known.insert(fingerprint(&attempt(input)));
     }
-    let mut random = Random::new(number("SHOAL_FUZZ_SEED", 1));
-    let end = Instant::now() + Duration::from_secs(number("SHOAL_FUZZ_SECONDS", 1));
+    let mut random = Random::new(env_number("SHOAL_FUZZ_SEED", 1));
+    let end = Instant::now() + Duration::from_secs(env_number("SHOAL_FUZZ_SECONDS", 1));
     let mut count = 0u64;
     while Instant::now() < end {
         let mut input = match random.below(4) {
-            0 => (target.make)(&mut random),
+            0 => (target.generate)(&mut random),
             _ => random.pick(&inputs).clone(),
         };
         if random.below(8) > 0 {
             random.mutate(&mut input, &inputs, target.words, target.block);
         }
         if random.below(16) > 0 {
-            (target.mend)(&mut input);
+            (target.fixup)(&mut input);
         }
         count += 1;
-        if known.insert(shape(&attempt(&input))) {
+        if known.insert(fingerprint(&attempt(&input))) {
             match inputs.len() {
-                MOST.. => *random.pick_mut(&mut inputs) = input,
+                MAX_INPUTS.. => *random.pick_mut(&mut inputs) = input,
                 _ => inputs.push(input),
             }
         }
@@ -129,36 +134,36 @@ fn run(target: &Target, kept: &Path, current: &Path, reader: &mut impl FnMut(&[u
 
 /// Reads a number from environment variable `name`. Returns `default` if it is unset or invalid.
 #[must_use]
-pub fn number(name: &str, default: u64) -> u64 {
+pub fn env_number(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }
 
-fn files(folder: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+fn files(dir: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let mut files: Vec<_> = entries.map(|entry| entry.path()).collect();
     files.sort();
     files
 }
 
 /// Normalizes a result by removing quoted strings and digits.
-fn shape(answer: &str) -> String {
-    let plain = answer.split('"').step_by(2).collect::<String>();
+fn fingerprint(result: &str) -> String {
+    let plain = result.split('"').step_by(2).collect::<String>();
     plain.chars().filter(|character| !character.is_ascii_digit()).take(200).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{alone, limited};
+    use super::{run_isolated, with_limits};
 
     #[test]
     fn a_panic_is_seen() {
-        assert!(!alone(crate::test!("a_panic_is_seen"), || panic!("on purpose")));
+        assert!(!run_isolated(crate::test!(), || panic!("on purpose")));
     }
 
     #[test]
     fn too_much_memory_is_seen() {
-        let passed = alone(crate::test!("too_much_memory_is_seen"), || {
-            let taken = limited(1 << 20, || vec![1u8; 2 << 20]);
+        let passed = run_isolated(crate::test!(), || {
+            let taken = with_limits(1 << 20, || vec![1u8; 2 << 20]);
             assert_eq!(taken.len(), 2 << 20);
         });
         assert!(!passed);
@@ -166,8 +171,8 @@ mod tests {
 
     #[test]
     fn what_keeps_to_its_limits_passes() {
-        let passed = alone(crate::test!("what_keeps_to_its_limits_passes"), || {
-            assert_eq!(limited(3 << 20, || vec![1u8; 2 << 20]).len(), 2 << 20);
+        let passed = run_isolated(crate::test!(), || {
+            assert_eq!(with_limits(3 << 20, || vec![1u8; 2 << 20]).len(), 2 << 20);
         });
         assert!(passed);
     }

@@ -61,17 +61,17 @@ impl Random {
                     input.splice(at..at, word.iter().copied());
                 }
                 4 => {
-                    let part = self.part(input.len(), block);
+                    let part = self.random_range(input.len(), block);
                     input.drain(part);
                 }
                 5 => {
-                    let part = input[self.part(input.len(), block)].to_vec();
+                    let part = input[self.random_range(input.len(), block)].to_vec();
                     let at = at / block * block;
                     input.splice(at..at, part);
                 }
                 6 => {
                     let other = self.pick(others);
-                    let part = other[self.part(other.len(), block)].to_vec();
+                    let part = other[self.random_range(other.len(), block)].to_vec();
                     let at = at / block * block;
                     input.splice(at..at, part);
                 }
@@ -84,7 +84,7 @@ impl Random {
     }
 
     /// Returns a random range within `0..length`, usually a few whole blocks.
-    fn part(&mut self, length: usize, block: usize) -> std::ops::Range<usize> {
+    fn random_range(&mut self, length: usize, block: usize) -> std::ops::Range<usize> {
         let block = if self.below(8) == 0 { 1 } else { block };
         let start = self.below(length + 1) / block * block;
         let count = (1 + self.below(8)) * if block == 1 { 1 + self.below(16) } else { block };

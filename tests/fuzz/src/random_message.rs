@@ -11,11 +11,11 @@ use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, Fi
 use crate::Random;
 
 /// Maximum nesting depth of generated messages. The decoder accepts up to 100.
-const DEPTH: usize = 8;
+const MAX_DEPTH: usize = 8;
 /// Maximum dictionary size.
-const MOST_WORDS: usize = 400;
+const MAX_WORDS: usize = 400;
 /// Length range of the IDs and names learned from responses.
-const WORD: std::ops::Range<usize> = 2..64;
+const WORD_LEN: std::ops::Range<usize> = 2..64;
 
 /// An RPC method.
 #[derive(Debug, Clone)]
@@ -25,9 +25,9 @@ pub struct Call {
     /// Request path: `/package.Service/Method`.
     pub path: String,
     /// Whether the method is client-streaming.
-    pub streams: bool,
+    pub client_streaming: bool,
     /// Valid first message, sent half of the time so that the fuzzer gets past the initial checks.
-    pub opening: Option<Vec<u8>>,
+    pub first_message: Option<Vec<u8>>,
     input: String,
 }
 
@@ -40,9 +40,9 @@ pub struct Schema {
 }
 
 /// Dictionary of known names and IDs, so that some requests refer to existing objects.
-pub struct Words(Vec<String>);
+pub struct Dictionary(Vec<String>);
 
-impl Words {
+impl Dictionary {
     /// Creates a dictionary from seed words.
     #[must_use]
     pub fn new(words: &[&str]) -> Self {
@@ -50,14 +50,15 @@ impl Words {
     }
 
     /// Adds the names and IDs found in a response.
-    pub fn learn(&mut self, answer: &[u8], random: &mut Random) {
-        for word in answer.split(|byte| !byte.is_ascii_alphanumeric() && !b"-_./".contains(byte)) {
+    pub fn learn(&mut self, response: &[u8], random: &mut Random) {
+        for word in response.split(|byte| !byte.is_ascii_alphanumeric() && !b"-_./".contains(byte))
+        {
             let Ok(word) = std::str::from_utf8(word) else { continue };
-            if !WORD.contains(&word.len()) || self.0.iter().any(|known| known == word) {
+            if !WORD_LEN.contains(&word.len()) || self.0.iter().any(|known| known == word) {
                 continue;
             }
             match self.0.len() {
-                MOST_WORDS.. => *random.pick_mut(&mut self.0) = word.to_owned(),
+                MAX_WORDS.. => *random.pick_mut(&mut self.0) = word.to_owned(),
                 _ => self.0.push(word.to_owned()),
             }
         }
@@ -71,8 +72,9 @@ impl Schema {
     ///
     /// Panics if the descriptors cannot be decoded.
     #[must_use]
-    pub fn of(descriptors: &[u8]) -> Self {
-        let files = FileDescriptorSet::decode(descriptors).expect("generated descriptors are valid");
+    pub fn from_descriptors(descriptors: &[u8]) -> Self {
+        let files =
+            FileDescriptorSet::decode(descriptors).expect("generated descriptors are valid");
         let mut schema = Self::default();
         for file in files.file {
             let package = file.package().to_owned();
@@ -81,8 +83,8 @@ impl Schema {
                 schema.calls.extend(service.method.iter().map(|method| Call {
                     service: name.clone(),
                     path: format!("/{package}.{name}/{}", method.name()),
-                    streams: method.client_streaming(),
-                    opening: None,
+                    client_streaming: method.client_streaming(),
+                    first_message: None,
                     input: method.input_type().to_owned(),
                 }));
             }
@@ -93,15 +95,15 @@ impl Schema {
 
     fn add(
         &mut self,
-        within: &str,
+        scope: &str,
         messages: Vec<DescriptorProto>,
         enums: Vec<EnumDescriptorProto>,
     ) {
         for one in enums {
-            self.enums.insert(format!("{within}.{}", one.name()), one);
+            self.enums.insert(format!("{scope}.{}", one.name()), one);
         }
         for mut one in messages {
-            let name = format!("{within}.{}", one.name());
+            let name = format!("{scope}.{}", one.name());
             let nested = std::mem::take(&mut one.nested_type);
             self.add(&name, nested, std::mem::take(&mut one.enum_type));
             self.messages.insert(name, one);
@@ -113,9 +115,9 @@ impl Schema {
     /// # Panics
     ///
     /// Panics if the method does not exist.
-    pub fn open(&mut self, path: &str, message: &impl prost::Message) {
+    pub fn set_first_message(&mut self, path: &str, message: &impl prost::Message) {
         let call = self.calls.iter_mut().find(|call| call.path == path);
-        call.expect("the method should exist").opening = Some(message.encode_to_vec());
+        call.expect("the method should exist").first_message = Some(message.encode_to_vec());
     }
 
     /// Excludes fields from generation, for example because they could harm the test host.
@@ -123,7 +125,7 @@ impl Schema {
     /// # Panics
     ///
     /// Panics if the message or a field does not exist.
-    pub fn leave_out(&mut self, message: &str, fields: &[&str]) {
+    pub fn exclude_fields(&mut self, message: &str, fields: &[&str]) {
         let message = self.messages.get_mut(message).expect("the message type should exist");
         for field in fields {
             let count = message.field.len();
@@ -153,7 +155,7 @@ impl Schema {
 
     /// Generates an encoded request for `call`, occasionally with a flipped bit.
     #[must_use]
-    pub fn make(&self, call: &Call, words: &Words, random: &mut Random) -> Vec<u8> {
+    pub fn generate(&self, call: &Call, words: &Dictionary, random: &mut Random) -> Vec<u8> {
         let mut message = self.message(&call.input, words, random, 0);
         if random.below(30) == 0 && !message.is_empty() {
             let at = random.below(message.len());
@@ -162,13 +164,19 @@ impl Schema {
         message
     }
 
-    fn message(&self, name: &str, words: &Words, random: &mut Random, depth: usize) -> Vec<u8> {
+    fn message(
+        &self,
+        name: &str,
+        words: &Dictionary,
+        random: &mut Random,
+        depth: usize,
+    ) -> Vec<u8> {
         let mut bytes = Vec::new();
         let Some(message) = self.messages.get(name) else { return bytes };
         // Vary the density from nearly empty to fully populated.
-        let share = 1 + random.below(9);
+        let density = 1 + random.below(9);
         for field in &message.field {
-            if random.below(10) > share {
+            if random.below(10) > density {
                 continue;
             }
             let count = match field.label() {
@@ -186,7 +194,7 @@ impl Schema {
     fn field(
         &self,
         field: &FieldDescriptorProto,
-        words: &Words,
+        words: &Dictionary,
         random: &mut Random,
         depth: usize,
         bytes: &mut Vec<u8>,
@@ -198,7 +206,7 @@ impl Schema {
             bytes.extend(content);
         };
         match field.r#type() {
-            Type::Message | Type::Group if depth >= DEPTH => {}
+            Type::Message | Type::Group if depth >= MAX_DEPTH => {}
             Type::Message | Type::Group => {
                 let content = self.message(field.type_name(), words, random, depth + 1);
                 delimited(&content, bytes);
@@ -250,7 +258,7 @@ fn integer(random: &mut Random) -> u64 {
     }
 }
 
-fn text(words: &Words, random: &mut Random) -> Vec<u8> {
+fn text(words: &Dictionary, random: &mut Random) -> Vec<u8> {
     let odd =
         ["", "\0", "..", "/", "é\u{202e}", "\n", "*", "-1", "%s", "{{.Node.ID}}", "a=b", "::1/0"];
     match random.below(24) {

@@ -12,85 +12,86 @@ use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 use crate::Random;
-use crate::random_message::{Call, Schema, Words};
+use crate::random_message::{Call, Dictionary, Schema};
 
 /// Services exposed to other nodes on the cluster port.
-pub const BETWEEN_NODES: [&str; 5] = ["Dispatcher", "NodeCa", "Raft", "Control", "Blobs"];
+pub const CLUSTER_SERVICES: [&str; 5] = ["Dispatcher", "NodeCa", "Raft", "Control", "Blobs"];
 /// Services exposed to users on the node's local socket.
-pub const FOR_PEOPLE: [&str; 6] = ["Control", "Containers", "Images", "Builds", "Volumes", "Lock"];
+pub const LOCAL_SERVICES: [&str; 6] =
+    ["Control", "Containers", "Images", "Builds", "Volumes", "Lock"];
 
 /// Number of concurrent calls.
-const AT_ONCE: usize = 16;
+const CONCURRENCY: usize = 16;
 /// Time after which a call is canceled, as if the client had disconnected.
-const PATIENCE: Duration = Duration::from_millis(150);
+const CALL_TIMEOUT: Duration = Duration::from_millis(150);
 /// Maximum number of responses to read from a stream.
-const ANSWERS: usize = 8;
+const MAX_RESPONSES: usize = 8;
 
 /// A client's name and connection.
 pub type Caller = (&'static str, Channel);
 
 /// Calls every RPC once as every caller, then makes random calls until `time` has elapsed. Returns
 /// the number of calls that received a response. The test must check their side effects.
-pub async fn storm(
+pub async fn fuzz_services(
     schema: &Schema,
     services: &[&str],
     callers: &[Caller],
-    words: &mut Words,
+    words: &mut Dictionary,
     (seed, time): (u64, Duration),
 ) -> usize {
     let calls = schema.calls_of(services);
     let mut random = Random::new(seed);
     let end = Instant::now() + time;
-    let (mut made, mut taken) = (0, 0);
+    let (mut sent, mut accepted) = (0, 0);
     // Cover each combination of RPC and caller first, then choose randomly.
-    while made < calls.len() * callers.len() || Instant::now() < end {
-        let mut under_way = JoinSet::new();
-        for _ in 0..AT_ONCE {
-            let (call, caller) = match made < calls.len() * callers.len() {
-                true => (calls[made % calls.len()], &callers[made / calls.len()]),
+    while sent < calls.len() * callers.len() || Instant::now() < end {
+        let mut in_flight = JoinSet::new();
+        for _ in 0..CONCURRENCY {
+            let (call, caller) = match sent < calls.len() * callers.len() {
+                true => (calls[sent % calls.len()], &callers[sent / calls.len()]),
                 false => (*random.pick(&calls), random.pick(callers)),
             };
-            made += 1;
-            let count = if call.streams { 1 + random.below(6) } else { 1 };
+            sent += 1;
+            let count = if call.client_streaming { 1 + random.below(6) } else { 1 };
             let mut messages: Vec<Vec<u8>> =
-                (0..count).map(|_| schema.make(call, words, &mut random)).collect();
-            if let Some(opening) = call.opening.as_ref().filter(|_| random.below(2) == 0) {
-                match call.streams {
+                (0..count).map(|_| schema.generate(call, words, &mut random)).collect();
+            if let Some(opening) = call.first_message.as_ref().filter(|_| random.below(2) == 0) {
+                match call.client_streaming {
                     true => messages.insert(0, opening.clone()),
                     // In protobuf, the last occurrence of a field wins.
                     false => messages[0].splice(..0, opening.iter().copied()).for_each(drop),
                 }
             }
-            under_way.spawn(ask(caller.1.clone(), call.clone(), messages));
+            in_flight.spawn(invoke(caller.1.clone(), call.clone(), messages));
         }
-        while let Some(answers) = under_way.join_next().await {
-            let answers = answers.expect("call task should not panic");
-            taken += usize::from(!answers.is_empty());
-            for answer in answers {
-                words.learn(&answer, &mut random);
+        while let Some(responses) = in_flight.join_next().await {
+            let responses = responses.expect("call task should not panic");
+            accepted += usize::from(!responses.is_empty());
+            for response in responses {
+                words.learn(&response, &mut random);
             }
         }
     }
-    eprintln!("{made} calls, {taken} with a response");
-    taken
+    eprintln!("{sent} calls, {accepted} with a response");
+    accepted
 }
 
-async fn ask(channel: Channel, call: Call, messages: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
-    let mut answers = Vec::new();
-    let asked = async {
+async fn invoke(channel: Channel, call: Call, messages: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
+    let mut responses = Vec::new();
+    let exchange = async {
         let mut client = Grpc::new(channel);
         client.ready().await.ok()?;
         let path = PathAndQuery::try_from(call.path.as_str()).expect("RPC path should be valid");
         let request = Request::new(tokio_stream::iter(messages));
-        let mut stream = client.streaming(request, path, Bytes).await.ok()?.into_inner();
-        while answers.len() < ANSWERS {
-            answers.push(stream.message().await.ok()??);
+        let mut stream = client.streaming(request, path, RawCodec).await.ok()?.into_inner();
+        while responses.len() < MAX_RESPONSES {
+            responses.push(stream.message().await.ok()??);
         }
         Some(())
     };
     // Most calls are rejected, and some never finish.
-    let _ = timeout(PATIENCE, asked).await;
-    answers
+    let _ = timeout(CALL_TIMEOUT, exchange).await;
+    responses
 }
 
 /// Calls `path` with a message that is not valid protobuf, and returns the resulting status. This
@@ -107,13 +108,13 @@ pub async fn probe(channel: Channel, path: &str, headers: &[(&'static str, &str)
     for &(name, value) in headers {
         request.metadata_mut().insert(name, value.parse().expect("the header is valid"));
     }
-    client.unary(request, path, Bytes).await.err().unwrap_or_else(|| Status::ok(""))
+    client.unary(request, path, RawCodec).await.err().unwrap_or_else(|| Status::ok(""))
 }
 
 /// A codec that passes raw message bytes through.
-struct Bytes;
+struct RawCodec;
 
-impl Codec for Bytes {
+impl Codec for RawCodec {
     type Encode = Vec<u8>;
     type Decode = Vec<u8>;
     type Encoder = Self;
@@ -128,7 +129,7 @@ impl Codec for Bytes {
     }
 }
 
-impl Encoder for Bytes {
+impl Encoder for RawCodec {
     type Item = Vec<u8>;
     type Error = Status;
 
@@ -138,7 +139,7 @@ impl Encoder for Bytes {
     }
 }
 
-impl Decoder for Bytes {
+impl Decoder for RawCodec {
     type Item = Vec<u8>;
     type Error = Status;
 
@@ -155,8 +156,8 @@ mod tests {
 
     #[test]
     fn every_service_is_fuzzed() {
-        let schema = Schema::of(shoal_proto::FILE_DESCRIPTOR_SET);
-        let tried = BETWEEN_NODES.into_iter().chain(FOR_PEOPLE).collect();
+        let schema = Schema::from_descriptors(shoal_proto::FILE_DESCRIPTOR_SET);
+        let tried = CLUSTER_SERVICES.into_iter().chain(LOCAL_SERVICES).collect();
         assert_eq!(
             schema.services(),
             tried,

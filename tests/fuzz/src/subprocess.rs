@@ -11,11 +11,11 @@ use cap::Cap;
 
 /// Counting allocator. An allocation above the limit fails and aborts the process.
 #[global_allocator]
-static MEMORY: Cap<System> = Cap::new(System, usize::MAX);
+static ALLOCATOR: Cap<System> = Cap::new(System, usize::MAX);
 
 /// Time limit for one unit of work, generous enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
-const ALONE: &str = "SHOAL_FUZZ_ALONE";
+const TIMEOUT: Duration = Duration::from_secs(30);
+const SUBPROCESS_ENV: &str = "SHOAL_FUZZ_ALONE";
 
 /// Identifies a test so that it can be re-executed. See [`test!`].
 #[derive(Debug, Clone, Copy)]
@@ -28,12 +28,15 @@ pub struct Test {
     pub name: &'static str,
 }
 
-/// Builds a [`Test`] for the enclosing test. `$name` must match the test function's name.
+/// Builds a [`Test`] for the enclosing test. Call it directly in the test function.
 #[macro_export]
 macro_rules! test {
-    ($name:literal) => {
-        $crate::Test { package: env!("CARGO_PKG_NAME"), module: module_path!(), name: $name }
-    };
+    () => {{
+        fn marker() {}
+        let path = std::any::type_name_of_val(&marker);
+        let name = path.rsplit("::").nth(1).expect("the marker is inside a function");
+        $crate::Test { package: env!("CARGO_PKG_NAME"), module: module_path!(), name }
+    }};
 }
 
 /// Re-executes the calling test in a subprocess, runs `work` there, and returns whether it
@@ -42,8 +45,8 @@ macro_rules! test {
 /// # Panics
 ///
 /// Panics if the subprocess cannot be started.
-pub fn alone(test: Test, work: impl FnOnce()) -> bool {
-    if std::env::var_os(ALONE).is_some() {
+pub fn run_isolated(test: Test, work: impl FnOnce()) -> bool {
+    if std::env::var_os(SUBPROCESS_ENV).is_some() {
         work();
         // Only the parent process runs the rest of the test.
         std::process::exit(0);
@@ -54,14 +57,14 @@ pub fn alone(test: Test, work: impl FnOnce()) -> bool {
     let program = std::env::current_exe().expect("test binary path should be available");
     let status = Command::new(program)
         .args([&path, "--exact", "--nocapture", "--test-threads=1"])
-        .env(ALONE, "1")
+        .env(SUBPROCESS_ENV, "1")
         .status();
     status.expect("test subprocess should start").success()
 }
 
 /// Runs `work` with a budget of `memory` additional bytes and a time limit. Exceeding either aborts
-/// the process, so call this inside [`alone`].
-pub fn limited<T>(memory: usize, work: impl FnOnce() -> T) -> T {
+/// the process, so call this inside [`run_isolated`].
+pub fn with_limits<T>(memory: usize, work: impl FnOnce() -> T) -> T {
     /// Start of the current work in milliseconds after `START`, or 0 when idle.
     static BEGAN: AtomicU64 = AtomicU64::new(0);
     static START: std::sync::OnceLock<Instant> = std::sync::OnceLock::new();
@@ -71,8 +74,8 @@ pub fn limited<T>(memory: usize, work: impl FnOnce() -> T) -> T {
             loop {
                 std::thread::sleep(Duration::from_millis(100));
                 let began = Duration::from_millis(BEGAN.load(Ordering::Relaxed));
-                if !began.is_zero() && start.elapsed() > began + PATIENCE {
-                    eprintln!("timed out after {} s", PATIENCE.as_secs());
+                if !began.is_zero() && start.elapsed() > began + TIMEOUT {
+                    eprintln!("timed out after {} s", TIMEOUT.as_secs());
                     std::process::abort();
                 }
             }
@@ -81,9 +84,9 @@ pub fn limited<T>(memory: usize, work: impl FnOnce() -> T) -> T {
     });
     BEGAN.store(start.elapsed().as_millis() as u64 + 1, Ordering::Relaxed);
     // Neither call can fail, because both limits exceed current usage.
-    let _ = MEMORY.set_limit(MEMORY.allocated() + memory);
+    let _ = ALLOCATOR.set_limit(ALLOCATOR.allocated() + memory);
     let result = work();
-    let _ = MEMORY.set_limit(usize::MAX);
+    let _ = ALLOCATOR.set_limit(usize::MAX);
     BEGAN.store(0, Ordering::Relaxed);
     result
 }

@@ -12,19 +12,19 @@ use shoal_proto::v1::{
     agent_message,
 };
 
-use super::agent_catalog::Known;
+use super::agent_catalog::ClusterView;
 use super::{HostId, Session, Time, World, malicious_nodes, node_id};
 
-const HEARTBEAT: Time = Duration::from_secs(1);
+const HEARTBEAT_INTERVAL: Time = Duration::from_secs(1);
 /// Same limit as in the real agent.
 const MAX_REDIRECTS: usize = 3;
 /// Time without an acknowledgement after which the agent drops its session.
-const SILENCE: Time = Duration::from_millis(2500);
-const RETRY: Time = Duration::from_millis(300);
+const SESSION_TIMEOUT: Time = Duration::from_millis(2500);
+const RETRY_INTERVAL: Time = Duration::from_millis(300);
 
 /// An assigned task and its state on the simulated agent.
 #[derive(Debug, Clone)]
-pub(super) struct Running {
+pub(super) struct SimTask {
     pub(super) task: Task,
     pub(super) state: TaskState,
     /// Whether the task's container is running.
@@ -35,15 +35,15 @@ pub(super) struct Running {
 pub(super) struct Agent {
     pub(super) host: HostId,
     up: bool,
-    pub(super) tasks: BTreeMap<String, Running>,
-    pub(super) known: Known,
+    pub(super) tasks: BTreeMap<String, SimTask>,
+    pub(super) known: ClusterView,
     session: Option<u64>,
-    is_welcome: bool,
+    is_registered: bool,
     next_try: Time,
     next_heartbeat: Time,
     number: u64,
     sent: BTreeMap<u64, Time>,
-    heard: Time,
+    last_contact: Time,
     lease: Option<Time>,
     lease_length: Time,
     /// Manager that the agent was last redirected to.
@@ -90,14 +90,14 @@ impl Agent {
             host,
             up: true,
             tasks: BTreeMap::new(),
-            known: Known::default(),
+            known: ClusterView::default(),
             session: None,
-            is_welcome: false,
+            is_registered: false,
             next_try: Time::ZERO,
             next_heartbeat: Time::ZERO,
             number: 0,
             sent: BTreeMap::new(),
-            heard: Time::ZERO,
+            last_contact: Time::ZERO,
             lease: None,
             lease_length: Duration::from_secs(10),
             redirect: None,
@@ -136,11 +136,11 @@ impl Agent {
         if let Some(session) = self.session.take() {
             world.sessions.remove(&session);
         }
-        self.is_welcome = false;
+        self.is_registered = false;
     }
 
     pub(super) fn tick(&mut self, world: &mut World, managers: &[HostId]) {
-        self.keep_leases(world.now);
+        self.enforce_lease(world.now);
         if !self.up {
             return;
         }
@@ -148,13 +148,13 @@ impl Agent {
         match self.session {
             None if world.now >= self.next_try => self.connect(world, managers),
             None => {}
-            Some(_) if world.now > self.heard + SILENCE => {
+            Some(_) if world.now > self.last_contact + SESSION_TIMEOUT => {
                 self.drop_session(world);
-                self.next_try = world.now + RETRY;
+                self.next_try = world.now + RETRY_INTERVAL;
             }
             Some(session) => {
                 if world.now >= self.next_heartbeat {
-                    self.next_heartbeat = world.now + HEARTBEAT;
+                    self.next_heartbeat = world.now + HEARTBEAT_INTERVAL;
                     self.number += 1;
                     self.sent.insert(self.number, world.now);
                     let beat = Heartbeat { number: self.number };
@@ -166,7 +166,7 @@ impl Agent {
     }
 
     /// Stops fenced containers once the lease expires, as shims do even when the agent is down.
-    fn keep_leases(&mut self, now: Time) {
+    fn enforce_lease(&mut self, now: Time) {
         if self.lease.is_some_and(|lease| lease > now) {
             return;
         }
@@ -183,7 +183,7 @@ impl Agent {
         let redirect = self.redirect.take().filter(|_| self.redirects < MAX_REDIRECTS);
         self.redirects = redirect.map_or(0, |_| self.redirects + 1);
         let manager = redirect.unwrap_or(any);
-        self.next_try = world.now + RETRY;
+        self.next_try = world.now + RETRY_INTERVAL;
         if !world.network.reaches(self.host, manager) {
             return;
         }
@@ -193,8 +193,8 @@ impl Agent {
             Session { agent: self.host, manager, last_up: world.now, last_down: world.now };
         world.sessions.insert(id, session);
         self.session = Some(id);
-        self.is_welcome = false;
-        self.heard = world.now;
+        self.is_registered = false;
+        self.last_contact = world.now;
         self.next_heartbeat = world.now;
         self.sent.clear();
         let resources = Resources { nano_cpus: 4_000_000_000, memory_bytes: 4 << 30, pids: 0 };
@@ -206,7 +206,7 @@ impl Agent {
                 generic_resources: generic_resources(self.host),
                 ..NodeDescription::default()
             }),
-            protocol: shoal_proto::PROTOCOL,
+            protocol: shoal_proto::PROTOCOL_VERSION,
             unschedulable_reason: None,
         };
         if self.may_fail && world.rng.chance(10) {
@@ -216,15 +216,20 @@ impl Agent {
         self.unsent = self.tasks.iter().map(|(id, one)| (id.clone(), one.state)).collect();
     }
 
-    pub(super) fn hear(&mut self, world: &mut World, session: u64, message: ManagerMessage) {
+    pub(super) fn handle_message(
+        &mut self,
+        world: &mut World,
+        session: u64,
+        message: ManagerMessage,
+    ) {
         if !self.up || self.session != Some(session) {
             return;
         }
         match message.message {
             Some(Message::Welcome(welcome)) => {
-                self.is_welcome = true;
-                self.heard = world.now;
-                if let Some(lease) = welcome.standing.and_then(|standing| standing.lease) {
+                self.is_registered = true;
+                self.last_contact = world.now;
+                if let Some(lease) = welcome.membership.and_then(|standing| standing.lease) {
                     self.lease_length = shoal_proto::api::time::std_duration(&lease);
                 }
                 // Inventory from an earlier session may still be in flight, so overwrite it.
@@ -233,33 +238,33 @@ impl Agent {
             }
             Some(Message::Assignments(assignments)) => {
                 if world.meter.is_none() {
-                    self.known.take(&assignments);
+                    self.known.apply(&assignments);
                 }
                 let sequence = assignments.sequence;
                 let ack = agent_message::Message::Ack(AssignmentsAck { sequence });
                 world.send_up(session, up(ack));
-                let mut gone: Vec<String> = Vec::new();
+                let mut removed: Vec<String> = Vec::new();
                 if assignments.full {
-                    gone.extend(self.tasks.keys().cloned());
+                    removed.extend(self.tasks.keys().cloned());
                 }
                 for change in assignments.changes.into_iter().filter_map(|change| change.change) {
                     match change {
                         Change::Task(task) => {
-                            gone.retain(|id| *id != task.id);
+                            removed.retain(|id| *id != task.id);
                             self.assign(world, task);
                         }
-                        Change::RemoveTask(id) => gone.push(id),
+                        Change::RemoveTask(id) => removed.push(id),
                         _ => {}
                     }
                 }
                 // Removed tasks are stopped and deleted immediately.
-                for id in gone {
+                for id in removed {
                     self.tasks.remove(&id);
                     self.unsent.remove(&id);
                 }
             }
             Some(Message::HeartbeatAck(ack)) => {
-                self.heard = world.now;
+                self.last_contact = world.now;
                 if let Some(at) = self.sent.get(&ack.number).copied() {
                     self.lease = Some(at + self.lease_length);
                     self.sent = self.sent.split_off(&(ack.number + 1));
@@ -281,7 +286,7 @@ impl Agent {
             Some(running) => running.task = task,
             None => {
                 let state = TaskState::New;
-                let one = Running { task, state, runs: false, next_at };
+                let one = SimTask { task, state, runs: false, next_at };
                 self.tasks.insert(one.task.id.clone(), one);
             }
         }
@@ -326,7 +331,7 @@ impl Agent {
     }
 
     fn report(&mut self, world: &mut World, session: u64) {
-        if !self.is_welcome || self.unsent.is_empty() {
+        if !self.is_registered || self.unsent.is_empty() {
             return;
         }
         let updates = std::mem::take(&mut self.unsent).into_iter().map(|(task_id, state)| {
@@ -350,7 +355,7 @@ impl Agent {
             .tasks
             .values()
             .map(|one| {
-                let Running { task, state, runs, .. } = one;
+                let SimTask { task, state, runs, .. } = one;
                 let desired = task.desired_state();
                 format!("{}.{} {state}/{desired} runs={runs}", task.service_name, task.slot)
             })

@@ -7,7 +7,7 @@ use shoal_proto::v1::Assignments;
 use shoal_proto::v1::assignment_change::Change;
 
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct Known(BTreeMap<(Kind, String), Change>);
+pub(super) struct ClusterView(BTreeMap<(Kind, String), Change>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
@@ -19,22 +19,25 @@ enum Kind {
     Payload,
 }
 
-impl Known {
+impl ClusterView {
     /// Applies an assignments message, ignoring tasks, which the agent tracks separately.
-    pub(super) fn take(&mut self, told: &Assignments) {
-        if told.full {
+    pub(super) fn apply(&mut self, assignments: &Assignments) {
+        if assignments.full {
             self.0.clear();
         }
-        let told = told.clone().unpacked().expect("assignments from the manager should decode");
-        for change in told.changes.into_iter().filter_map(|change| change.change) {
+        let assignments = assignments
+            .clone()
+            .decode_shared()
+            .expect("assignments from the manager should decode");
+        for change in assignments.changes.into_iter().filter_map(|change| change.change) {
             let (kind, id) = match &change {
                 Change::Task(_) | Change::RemoveTask(_) => continue,
-                Change::Peer(one) => (Kind::Peer, &one.node_id),
-                Change::Network(one) => (Kind::Network, &one.id),
-                Change::Frontend(one) => (Kind::Frontend, &one.service_id),
-                Change::Endpoint(one) => (Kind::Endpoint, &one.task_id),
-                Change::Container(one) => (Kind::Container, &one.id),
-                Change::Payload(one) => (Kind::Payload, &one.id),
+                Change::Peer(object) => (Kind::Peer, &object.node_id),
+                Change::Network(object) => (Kind::Network, &object.id),
+                Change::Frontend(object) => (Kind::Frontend, &object.service_id),
+                Change::Endpoint(object) => (Kind::Endpoint, &object.task_id),
+                Change::Container(object) => (Kind::Container, &object.id),
+                Change::Payload(object) => (Kind::Payload, &object.id),
                 Change::RemovePeer(id) => (Kind::Peer, id),
                 Change::RemoveNetwork(id) => (Kind::Network, id),
                 Change::RemoveFrontend(id) => (Kind::Frontend, id),

@@ -19,13 +19,13 @@ use shoal_proto::v1::{
     StackSpec, TaskSpec, UpdateConfig, UpdateFailureAction, UpdateOrder, service_mode,
 };
 
-use super::manager::{Manager, joined};
+use super::manager::{Manager, joined_node};
 use super::{HostId, Rng, World, node_id, shared_resources};
 
 #[derive(Default)]
 pub(super) struct Client {
     number: u64,
-    pending: BTreeMap<u64, Deed>,
+    pending: BTreeMap<u64, Operation>,
     stacks: u64,
     /// Hosts whose join was acknowledged.
     joined: BTreeSet<HostId>,
@@ -35,7 +35,7 @@ pub(super) struct Client {
 
 /// An operation that the client requested.
 #[derive(Debug, Clone)]
-enum Deed {
+enum Operation {
     Join { host: HostId },
     Deploy { stack: String },
     Other,
@@ -69,9 +69,9 @@ impl Client {
             })
             .collect();
         world.rng = choice;
-        for (deed, changes) in decided.into_iter().filter(|(_, changes)| !changes.is_empty()) {
+        for (operation, changes) in decided.into_iter().filter(|(_, changes)| !changes.is_empty()) {
             self.number += 1;
-            self.pending.insert(self.number, deed);
+            self.pending.insert(self.number, operation);
             manager.propose(self.number, changes);
         }
     }
@@ -83,20 +83,20 @@ impl Client {
         context: &mut Context<'_>,
         choice: &mut Rng,
         managers: &BTreeSet<HostId>,
-    ) -> Option<(Deed, Vec<Change>)> {
+    ) -> Option<(Operation, Vec<Change>)> {
         let mut changes = Changes::default();
         let missing = world.skew.keys().find(|host| store.node(node_id(**host)).is_none());
         if let Some(host) = missing.copied() {
             let raft_id = managers.contains(&host).then(|| node::raft_id(context.bits()));
-            changes.create(context, joined(host, raft_id));
-            return Some((Deed::Join { host }, changes.into_vec()));
+            changes.create(context, joined_node(host, raft_id));
+            return Some((Operation::Join { host }, changes.into_vec()));
         }
         let names: Vec<String> = store.stacks().map(|stack| stack.spec.name.clone()).collect();
         let any = |choice: &mut Rng| names[choice.below(names.len() as u64) as usize].clone();
         match choice.below(36) {
             30..=35 => {
                 shared_resources::change(store, context, choice, &mut changes)?;
-                Some((Deed::Other, changes.into_vec()))
+                Some((Operation::Other, changes.into_vec()))
             }
             20 | 21 => {
                 let hosts: Vec<HostId> = managers.iter().copied().collect();
@@ -108,34 +108,34 @@ impl Client {
                 };
                 let update = NodeUpdate { role: Some(role), ..NodeUpdate::default() };
                 node::update(store, node, &update, context, &mut changes).ok()?;
-                Some((Deed::Other, changes.into_vec()))
+                Some((Operation::Other, changes.into_vec()))
             }
             22 | 23 => {
                 let service = any_service(store, choice)?;
                 let number = choice.below(4);
                 deploy::roll_back_service(store, service, number, context, &mut changes).ok()?;
-                Some((Deed::Other, changes.into_vec()))
+                Some((Operation::Other, changes.into_vec()))
             }
             24 | 25 => {
                 let service = any_service(store, choice)?;
                 let replicas = choice.below(5);
                 deploy::scale_service(service, replicas, context, &mut changes).ok()?;
-                Some((Deed::Other, changes.into_vec()))
+                Some((Operation::Other, changes.into_vec()))
             }
             26 => {
                 let service = any_service(store, choice)?;
                 let spec = (*service.spec).clone();
                 deploy::update_service(store, service, 0, spec, context, &mut changes).ok()?;
-                Some((Deed::Other, changes.into_vec()))
+                Some((Operation::Other, changes.into_vec()))
             }
             27 => {
                 let mut new = (**store.cluster()?).clone();
-                let mut settings = Settings::of(store);
+                let mut settings = Settings::from_store(store);
                 settings.rebalance = choice.chance(50);
                 settings.rebalance_interval = Duration::from_secs(1);
                 new.state.spec = Some(settings.spec());
                 changes.update(context, new);
-                Some((Deed::Other, changes.into_vec()))
+                Some((Operation::Other, changes.into_vec()))
             }
             28 | 29 => {
                 let nodes: Vec<_> = store.nodes().collect();
@@ -151,7 +151,7 @@ impl Client {
                     },
                 };
                 node::update(store, node, &update, context, &mut changes).ok()?;
-                Some((Deed::Other, changes.into_vec()))
+                Some((Operation::Other, changes.into_vec()))
             }
             0..=5 => {
                 self.stacks += 1;
@@ -163,7 +163,7 @@ impl Client {
                 let stack = store.stack_by_name(&name)?;
                 deploy::remove_stack(stack, context, &mut changes);
                 self.acknowledged.remove(&name);
-                Some((Deed::Other, changes.into_vec()))
+                Some((Operation::Other, changes.into_vec()))
             }
             _ => {
                 let nodes: Vec<_> = store.nodes().collect();
@@ -176,7 +176,7 @@ impl Client {
                 let update =
                     NodeUpdate { availability: Some(availability), ..NodeUpdate::default() };
                 node::update(store, node, &update, context, &mut changes).ok()?;
-                Some((Deed::Other, changes.into_vec()))
+                Some((Operation::Other, changes.into_vec()))
             }
         }
     }
@@ -187,36 +187,40 @@ impl Client {
         stack: String,
         context: &mut Context<'_>,
         choice: &mut Rng,
-    ) -> Option<(Deed, Vec<Change>)> {
+    ) -> Option<(Operation, Vec<Change>)> {
         let mut changes = Changes::default();
         let mut spec = spec(&stack, choice);
-        shared_resources::use_some(store, &mut spec, choice);
+        shared_resources::attach_shared(store, &mut spec, choice);
         deploy::deploy_stack(store, spec, true, context, &mut changes).ok()?;
-        Some((Deed::Deploy { stack }, changes.into_vec()))
+        Some((Operation::Deploy { stack }, changes.into_vec()))
     }
 
-    pub(super) fn answered(&mut self, number: u64, outcome: &Result<Store, ProposeError>) {
-        let Some(deed) = self.pending.remove(&number) else { return };
+    pub(super) fn handle_response(&mut self, number: u64, outcome: &Result<Store, ProposeError>) {
+        let Some(operation) = self.pending.remove(&number) else { return };
         let Ok(store) = outcome else { return };
-        match deed {
-            Deed::Join { host } => drop(self.joined.insert(host)),
-            Deed::Deploy { stack } => {
+        match operation {
+            Operation::Join { host } => drop(self.joined.insert(host)),
+            Operation::Deploy { stack } => {
                 if let Some(now) = store.stack_by_name(&stack) {
                     self.acknowledged.insert(stack, now.revision);
                 }
             }
-            Deed::Other => {}
+            Operation::Other => {}
         }
     }
 
     /// Asserts that no acknowledged write was lost.
     pub(super) fn check_acknowledged(&self, store: &Store) {
         for host in &self.joined {
-            assert!(store.node(node_id(*host)).is_some(), "host {host} is missing after an acknowledged join");
+            assert!(
+                store.node(node_id(*host)).is_some(),
+                "host {host} is missing after an acknowledged join"
+            );
         }
         for (name, revision) in &self.acknowledged {
             let now = store.stack_by_name(name).map(|stack| stack.revision);
-            let removing = self.pending.values().any(|deed| matches!(deed, Deed::Other));
+            let removing =
+                self.pending.values().any(|operation| matches!(operation, Operation::Other));
             assert!(
                 now.is_some_and(|now| now >= *revision) || removing,
                 "stack {name} was acknowledged at revision {revision} but is at {now:?}"
@@ -232,7 +236,7 @@ fn any_service<'a>(store: &'a Store, choice: &mut Rng) -> Option<&'a Arc<Service
 
 /// A service's mode and update order. Derived from the service name, so it never changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum ServiceKind {
     Replicated,
     StartFirst,
     Global,
@@ -241,8 +245,8 @@ pub(super) enum Kind {
     Scheduled,
 }
 
-impl Kind {
-    pub(super) fn of(name: &str) -> Self {
+impl ServiceKind {
+    pub(super) fn from_name(name: &str) -> Self {
         let number: u32 = name.bytes().filter(u8::is_ascii_digit).map(u32::from).sum();
         match number % 10 {
             0..=2 => Self::Replicated,
@@ -311,9 +315,10 @@ impl Kind {
 }
 
 /// Returns the service's maximum replicas per node. Derived from the name, so it never changes.
-pub(super) fn most_per_node(name: &str) -> Option<u64> {
+pub(super) fn max_per_node(name: &str) -> Option<u64> {
     let number: u64 = name.bytes().filter(u8::is_ascii_digit).map(u64::from).sum();
-    (!Kind::of(name).is_global() && number.is_multiple_of(3)).then_some(1 + number % 2)
+    (!ServiceKind::from_name(name).is_global() && number.is_multiple_of(3))
+        .then_some(1 + number % 2)
 }
 
 fn placement(name: &str, choice: &mut Rng) -> Placement {
@@ -325,7 +330,7 @@ fn placement(name: &str, choice: &mut Rng) -> Placement {
     };
     Placement {
         constraints: constraint.map(str::to_owned).into_iter().collect(),
-        max_replicas_per_node: most_per_node(name).unwrap_or(0),
+        max_replicas_per_node: max_per_node(name).unwrap_or(0),
         ..Placement::default()
     }
 }
@@ -336,11 +341,11 @@ fn spec(stack: &str, choice: &mut Rng) -> StackSpec {
     let service = |number: u64, choice: &mut Rng| {
         let name = format!("web{number}");
         let full_name = format!("{stack}_{name}");
-        let kind = Kind::of(&full_name);
+        let kind = ServiceKind::from_name(&full_name);
         let replicas = choice.below(4);
-        let what = if kind.is_job() { "job" } else { "app" };
+        let repository = if kind.is_job() { "job" } else { "app" };
         let tag = ["1", "2", "3", "bad"][choice.below(4) as usize];
-        let image = format!("{what}:{tag}");
+        let image = format!("{repository}:{tag}");
         let container = ContainerSpec { image, ..ContainerSpec::default() };
         let reservations = Resources {
             nano_cpus: choice.below(3) as i64 * 500_000_000,
@@ -359,21 +364,25 @@ fn spec(stack: &str, choice: &mut Rng) -> StackSpec {
             Vec::new()
         };
         let gpus = choice.below(8);
-        let wants = GenericReservation { kind: "gpu".to_owned(), count: gpus };
+        let reservation = GenericReservation { kind: "gpu".to_owned(), count: gpus };
         let task = TaskSpec {
             container: Some(container),
             reservations: Some(reservations),
-            generic_reservations: if (1..=2).contains(&gpus) { vec![wants] } else { Vec::new() },
+            generic_reservations: if (1..=2).contains(&gpus) {
+                vec![reservation]
+            } else {
+                Vec::new()
+            },
             placement: Some(placement(&full_name, choice)),
             networks: vec![NetworkAttachmentSpec {
                 network_id: "net".to_owned(),
                 ..NetworkAttachmentSpec::default()
             }],
-            fenced: kind != Kind::StartFirst && choice.chance(40),
+            fenced: kind != ServiceKind::StartFirst && choice.chance(40),
             priority: if choice.chance(20) { 1 } else { 0 },
             ..TaskSpec::default()
         };
-        let schedule = (kind == Kind::Scheduled)
+        let schedule = (kind == ServiceKind::Scheduled)
             .then(|| Schedule { cron: "* * * * *".to_owned(), ..Schedule::default() });
         let spec = ServiceSpec {
             name: full_name,

@@ -8,7 +8,7 @@ use prost::Message as _;
 use shoal_core::dispatch::catalog::Catalog;
 use shoal_core::dispatch::session::Session;
 use shoal_core::orchestrator::counts;
-use shoal_core::placement::Rules;
+use shoal_core::placement::PlacementRules;
 use shoal_core::raft_membership;
 use shoal_core::store::{Event, Key, Network, Node, Object, Slot, Store, Task};
 use shoal_manager::raft::{Commit, Leadership, Members};
@@ -18,12 +18,12 @@ use shoal_proto::v1::{
 };
 
 use super::agent::Agent;
-use super::agent_catalog::Known;
-use super::client::{Kind, most_per_node};
+use super::agent_catalog::ClusterView;
+use super::client::{ServiceKind, max_per_node};
 use super::manager::Manager;
 use super::{HostId, node_id};
 
-type SlotOf = (ServiceId, Slot);
+type SlotKey = (ServiceId, Slot);
 
 #[derive(Default)]
 pub(super) struct Checks {
@@ -34,7 +34,7 @@ pub(super) struct Checks {
     /// Index of the latest checked entry.
     newest: u64,
     /// Whether commit checks are disabled.
-    pub(super) off: bool,
+    pub(super) disabled: bool,
 }
 
 impl Checks {
@@ -52,7 +52,7 @@ impl Checks {
     /// Asserts that all managers apply identical entries and that the store invariants hold after
     /// each entry.
     pub(super) fn commit(&mut self, host: HostId, commit: &Commit) {
-        if commit.whole || self.off {
+        if commit.from_snapshot || self.disabled {
             return;
         }
         let mut hasher = DefaultHasher::new();
@@ -70,15 +70,15 @@ impl Checks {
         if commit.index > self.newest {
             self.newest = commit.index;
             for event in commit.events.iter() {
-                rises(event);
-                placed(&commit.store, event);
+                check_state_monotonic(event);
+                check_placement(&commit.store, event);
             }
-            slots(&commit.store);
-            room(&commit.store);
-            addresses(&commit.store);
-            ports(&commit.store);
-            ranges(&commit.store);
-            references(&commit.store);
+            check_slots(&commit.store);
+            check_capacity(&commit.store);
+            check_addresses(&commit.store);
+            check_ports(&commit.store);
+            check_subnets(&commit.store);
+            check_references(&commit.store);
         }
     }
 
@@ -107,7 +107,7 @@ impl Checks {
 }
 
 /// Asserts that a task's state never moves backwards.
-fn rises(event: &Event) {
+fn check_state_monotonic(event: &Event) {
     if let Event::Put { old: Some(Object::Task(old)), new: Object::Task(new) } = event {
         assert!(
             new.state() >= old.state(),
@@ -120,69 +120,91 @@ fn rises(event: &Event) {
 }
 
 /// Asserts that a task's node satisfies its constraints at the time of assignment.
-fn placed(store: &Store, event: &Event) {
+fn check_placement(store: &Store, event: &Event) {
     let Event::Put { old, new: Object::Task(new) } = event else { return };
-    let had_one = matches!(old, Some(Object::Task(old)) if old.node.is_some());
-    let Some(node) = new.node.filter(|_| !had_one) else { return };
+    let was_assigned = matches!(old, Some(Object::Task(old)) if old.node.is_some());
+    let Some(node) = new.node.filter(|_| !was_assigned) else { return };
     let node = store.node(node).expect("assigned node should exist");
-    let broken = Rules::of(&new.spec).broken(node);
-    assert!(broken.is_none(), "{} violates constraint {broken:?} of {}", node.spec.name, new.service_name);
+    let broken = PlacementRules::from_spec(&new.spec).violation(node);
+    assert!(
+        broken.is_none(),
+        "{} violates constraint {broken:?} of {}",
+        node.spec.name,
+        new.service_name
+    );
 }
 
 /// Asserts that each slot has at most one assigned task with desired state running. Tasks on down
 /// nodes and start-first services are exempt.
-fn slots(store: &Store) {
+fn check_slots(store: &Store) {
     let mut seen = BTreeMap::new();
     for task in store.tasks() {
         let wanted = task.desired == TaskState::Running && !task.state().is_terminal();
-        let overlaps = Kind::of(&task.service_name) == Kind::StartFirst;
+        let overlaps = ServiceKind::from_name(&task.service_name) == ServiceKind::StartFirst;
         if wanted && !overlaps && task.node.is_some() && !store.is_lost(task) {
             let other = seen.insert((task.service, task.slot), task.id);
-            assert!(other.is_none(), "{}.{}: two tasks have desired state running", task.service_name, task.slot);
+            assert!(
+                other.is_none(),
+                "{}.{}: two tasks have desired state running",
+                task.service_name,
+                task.slot
+            );
         }
     }
 }
 
 /// Asserts that no node is overcommitted and no host port is allocated twice. A slot's old and new
 /// tasks share one reservation.
-fn room(store: &Store) {
+fn check_capacity(store: &Store) {
     for node in store.nodes().filter(|node| node.status.state() == NodeState::Ready) {
         let Some(total) = node.description.resources else { continue };
         let holding: Vec<&Arc<Task>> =
             store.node_tasks(node.id).filter(|task| task.holds_resources()).collect();
-        generic(node, &holding);
-        bounds(node, &holding);
+        check_generic_resources(node, &holding);
+        check_max_replicas(node, &holding);
         let mut by_slot: BTreeMap<_, (i64, i64)> = BTreeMap::new();
         let mut ports: BTreeMap<u32, BTreeSet<_>> = BTreeMap::new();
         for task in holding {
             let slot = (task.service, task.slot);
             let reserved = task.spec.reservations.unwrap_or_default();
-            let most = by_slot.entry(slot).or_default();
-            most.0 = most.0.max(reserved.nano_cpus);
-            most.1 = most.1.max(reserved.memory_bytes);
+            let max = by_slot.entry(slot).or_default();
+            max.0 = max.0.max(reserved.nano_cpus);
+            max.1 = max.1.max(reserved.memory_bytes);
             for port in task.ports.iter().filter(|port| port.mode() == PublishMode::Host) {
                 ports.entry(port.published_port).or_default().insert(slot);
             }
         }
         let cpus: i64 = by_slot.values().map(|(cpus, _)| cpus).sum();
         let memory: i64 = by_slot.values().map(|(_, memory)| memory).sum();
-        assert!(cpus <= total.nano_cpus, "{} is overcommitted: {cpus} nano-CPUs reserved", node.spec.name);
-        assert!(memory <= total.memory_bytes, "{} is overcommitted: {memory} bytes reserved", node.spec.name);
+        assert!(
+            cpus <= total.nano_cpus,
+            "{} is overcommitted: {cpus} nano-CPUs reserved",
+            node.spec.name
+        );
+        assert!(
+            memory <= total.memory_bytes,
+            "{} is overcommitted: {memory} bytes reserved",
+            node.spec.name
+        );
         for (port, slots) in ports.iter().filter(|(port, _)| **port != 0) {
-            assert!(slots.len() == 1, "{}: port {port} is allocated to multiple slots: {slots:?}", node.spec.name);
+            assert!(
+                slots.len() == 1,
+                "{}: port {port} is allocated to multiple slots: {slots:?}",
+                node.spec.name
+            );
         }
     }
 }
 
 /// Asserts that each generic resource of a node is allocated to at most one slot.
-fn generic(node: &Node, holding: &[&Arc<Task>]) {
-    let mut counts: BTreeMap<(&str, SlotOf), u64> = BTreeMap::new();
-    let mut names: BTreeMap<(&str, &str), SlotOf> = BTreeMap::new();
+fn check_generic_resources(node: &Node, holding: &[&Arc<Task>]) {
+    let mut counts: BTreeMap<(&str, SlotKey), u64> = BTreeMap::new();
+    let mut names: BTreeMap<(&str, &str), SlotKey> = BTreeMap::new();
     for task in holding {
         let slot = (task.service, task.slot);
         for held in &task.generic_resources {
-            let most = counts.entry((held.kind.as_str(), slot)).or_default();
-            *most = held.count.max(*most);
+            let max = counts.entry((held.kind.as_str(), slot)).or_default();
+            *max = held.count.max(*max);
             for name in &held.names {
                 let other = *names.entry((held.kind.as_str(), name.as_str())).or_insert(slot);
                 assert!(other == slot, "{name} on {} is allocated twice", node.spec.name);
@@ -191,10 +213,14 @@ fn generic(node: &Node, holding: &[&Arc<Task>]) {
     }
     let all = &node.description.generic_resources;
     for total in all {
-        let given = counts.iter().filter(|((kind, _), _)| *kind == total.kind);
-        let given: u64 = given.map(|(_, count)| count).sum();
+        let allocated = counts.iter().filter(|((kind, _), _)| *kind == total.kind);
+        let allocated: u64 = allocated.map(|(_, count)| count).sum();
         let (kind, name) = (&total.kind, &node.spec.name);
-        assert!(given <= total.count, "{name} has allocated {given} of {} {kind}", total.count);
+        assert!(
+            allocated <= total.count,
+            "{name} has allocated {allocated} of {} {kind}",
+            total.count
+        );
     }
     for (kind, name) in names.keys() {
         let has = |total: &v1::GenericResource| {
@@ -205,51 +231,59 @@ fn generic(node: &Node, holding: &[&Arc<Task>]) {
 }
 
 /// Asserts that no service exceeds its maximum replicas per node.
-fn bounds(node: &Node, holding: &[&Arc<Task>]) {
+fn check_max_replicas(node: &Node, holding: &[&Arc<Task>]) {
     let mut slots: BTreeMap<&str, BTreeSet<Slot>> = BTreeMap::new();
     for task in holding {
         slots.entry(&task.service_name).or_default().insert(task.slot);
     }
     for (service, slots) in slots {
-        let most = most_per_node(service).unwrap_or(u64::MAX);
-        assert!(slots.len() as u64 <= most, "{} has too many replicas of {service}: {slots:?}", node.spec.name);
+        let max = max_per_node(service).unwrap_or(u64::MAX);
+        assert!(
+            slots.len() as u64 <= max,
+            "{} has too many replicas of {service}: {slots:?}",
+            node.spec.name
+        );
     }
 }
 
 /// Asserts that no IP address is allocated twice.
-fn addresses(store: &Store) {
+fn check_addresses(store: &Store) {
     let mut seen: BTreeMap<_, Key> = BTreeMap::new();
-    let mut give = |network, address, holder: Key| {
+    let mut allocate = |network, address, holder: Key| {
         let other = seen.insert((network, address), holder);
         assert!(other.is_none(), "{address} is allocated to both {other:?} and {holder}");
     };
     for task in store.tasks().filter(|task| task.holds_resources()) {
         for attachment in &task.networks {
-            give(attachment.network, attachment.address.addr(), Key::Task(task.id));
+            allocate(attachment.network, attachment.address.addr(), Key::Task(task.id));
         }
     }
     for service in store.services() {
         for vip in &service.vips {
-            give(vip.network, vip.address, Key::Service(service.id));
+            allocate(vip.network, vip.address, Key::Service(service.id));
         }
     }
 }
 
 /// Asserts that no two services publish the same ingress port.
-fn ports(store: &Store) {
+fn check_ports(store: &Store) {
     let mut seen = BTreeMap::new();
     for service in store.services().filter(|service| !service.removing) {
         let own = service.ports.iter().filter(|port| port.mode() == PublishMode::Ingress);
         for port in own.filter(|port| port.published_port != 0) {
             let name = &service.spec.name;
             let other = seen.insert((port.published_port, port.protocol), name);
-            assert!(other.is_none(), "{other:?} and {name} both publish port {}", port.published_port);
+            assert!(
+                other.is_none(),
+                "{other:?} and {name} both publish port {}",
+                port.published_port
+            );
         }
     }
 }
 
 /// Asserts that no two subnets overlap.
-fn ranges(store: &Store) {
+fn check_subnets(store: &Store) {
     let ranges = |network: &Network| network.subnet.map(|subnet| (subnet.network(), subnet));
     let ranges: BTreeMap<_, _> = store.networks().filter_map(|network| ranges(network)).collect();
     let count = store.networks().filter(|network| network.subnet.is_some()).count();
@@ -260,15 +294,20 @@ fn ranges(store: &Store) {
 }
 
 /// Asserts that every object referenced by a service, revision or task exists.
-fn references(store: &Store) {
-    let check = |who: &str, task: &TaskSpec| {
+fn check_references(store: &Store) {
+    let check = |owner: &str, task: &TaskSpec| {
         for attached in &task.networks {
             let id = attached.network_id.parse().expect("reference should be resolved to an ID");
-            assert!(store.network(id).is_some(), "{who}: network {id} does not exist");
+            assert!(store.network(id).is_some(), "{owner}: network {id} does not exist");
         }
         for used in task.container.iter().flat_map(|container| &container.payloads) {
             let id = used.payload_id.parse().expect("reference should be resolved to an ID");
-            assert!(store.payload(id).is_some(), "{who}: {} {} does not exist", used.kind(), used.name);
+            assert!(
+                store.payload(id).is_some(),
+                "{owner}: {} {} does not exist",
+                used.kind(),
+                used.name
+            );
         }
     };
     for service in store.services() {
@@ -279,9 +318,17 @@ fn references(store: &Store) {
         }
     }
     for task in store.tasks() {
-        assert!(store.service(task.service).is_some(), "the service of task {} does not exist", task.id);
+        assert!(
+            store.service(task.service).is_some(),
+            "the service of task {} does not exist",
+            task.id
+        );
         for held in task.networks.iter().filter(|_| task.holds_resources()) {
-            assert!(store.network(held.network).is_some(), "a network of task {} does not exist", task.id);
+            assert!(
+                store.network(held.network).is_some(),
+                "a network of task {} does not exist",
+                task.id
+            );
         }
     }
 }
@@ -296,16 +343,19 @@ pub(super) fn common_store(managers: &BTreeMap<HostId, Manager>) -> Option<Store
     let applied = store.version();
     let same = published.iter().all(|one| one.store().version() == applied);
     let leads = published.iter().any(|one| matches!(one.leadership(), Leadership::Leader { .. }));
-    let wanted = raft_membership::wanted(&store);
+    let wanted = raft_membership::desired_members(&store);
     let group = Members { voters: wanted.clone(), learners: BTreeSet::new() };
-    let whole = published.iter().all(|one| one.members() == group);
-    (same && leads && whole && wanted.len() == published.len()).then_some(store)
+    let membership_matches = published.iter().all(|one| one.members() == group);
+    (same && leads && membership_matches && wanted.len() == published.len()).then_some(store)
 }
 
 /// Returns the reason why the cluster has not converged, if any. Convergence requires that every
 /// node is ready, every service has all its schedulable tasks, and agents run exactly their
 /// assigned tasks.
-pub(super) fn unrest(store: &Store, agents: &BTreeMap<HostId, Agent>) -> Option<String> {
+pub(super) fn unconverged_reason(
+    store: &Store,
+    agents: &BTreeMap<HostId, Agent>,
+) -> Option<String> {
     for agent in agents.values() {
         let node = store.node(node_id(agent.host))?;
         if node.status.state() != NodeState::Ready {
@@ -329,7 +379,7 @@ pub(super) fn unrest(store: &Store, agents: &BTreeMap<HostId, Agent>) -> Option<
     if let Some(stack) = store.stacks().find(|stack| stack.removing) {
         return Some(format!("{} is still being removed", stack.spec.name));
     }
-    let unrest = store.services().find_map(|service| {
+    let reason = store.services().find_map(|service| {
         let name = &service.spec.name;
         if service.removing {
             return Some(format!("{name} is still being removed"));
@@ -338,7 +388,7 @@ pub(super) fn unrest(store: &Store, agents: &BTreeMap<HostId, Agent>) -> Option<
         let up = |task: &&&Arc<Task>| task.is_live() && task.state() == TaskState::Running;
         // A paused node keeps its existing task of a global service and receives no replacement.
         let is_kept = |task: &Task| {
-            let node = task.only_node.and_then(|node| store.node(node));
+            let node = task.pinned_node.and_then(|node| store.node(node));
             node.is_some_and(|node| node.spec.availability() == NodeAvailability::Pause)
         };
         let current = tasks
@@ -351,34 +401,39 @@ pub(super) fn unrest(store: &Store, agents: &BTreeMap<HostId, Agent>) -> Option<
             .iter()
             .any(|task| task.is_live() && task.node.is_none() && !task.status.error.is_empty());
         let counts = counts(store, service);
-        match Kind::of(name) {
+        match ServiceKind::from_name(name) {
             // A scheduled job may or may not have a run in progress.
-            Kind::Scheduled => return None,
-            Kind::Job | Kind::GlobalJob => {
-                let is_over = counts.completed >= counts.completions;
-                let words = || format!("{name}: {} of {} completions", counts.completed, counts.completions);
-                return (!is_over && !held).then(words);
+            ServiceKind::Scheduled => return None,
+            ServiceKind::Job | ServiceKind::GlobalJob => {
+                let is_complete = counts.completed >= counts.completions;
+                let describe = || {
+                    format!("{name}: {} of {} completions", counts.completed, counts.completions)
+                };
+                return (!is_complete && !held).then(describe);
             }
-            Kind::Replicated | Kind::StartFirst | Kind::Global => {}
+            ServiceKind::Replicated | ServiceKind::StartFirst | ServiceKind::Global => {}
         }
         let update = service.update.state();
         let is_paused = matches!(update, UpdateState::Paused | UpdateState::RollbackPaused);
         let is_full = up == counts.desired && (current == up || is_paused);
-        let goes_on = matches!(update, UpdateState::Updating | UpdateState::RollingBack);
-        ((!is_full || goes_on) && !held).then(|| {
-            format!("{name} has {up} of {} replicas, {current} up to date, update state {update}", counts.desired)
+        let in_progress = matches!(update, UpdateState::Updating | UpdateState::RollingBack);
+        ((!is_full || in_progress) && !held).then(|| {
+            format!(
+                "{name} has {up} of {} replicas, {current} up to date, update state {update}",
+                counts.desired
+            )
         })
     });
-    unrest.or_else(|| misled(store, agents))
+    reason.or_else(|| find_stale_view(store, agents))
 }
 
 /// Describes the first agent whose view of the cluster differs from what a new session would
 /// receive.
-fn misled(store: &Store, agents: &BTreeMap<HostId, Agent>) -> Option<String> {
-    let catalog = Catalog::of(store);
+fn find_stale_view(store: &Store, agents: &BTreeMap<HostId, Agent>) -> Option<String> {
+    let catalog = Catalog::from_store(store);
     agents.values().find_map(|agent| {
-        let mut expected = Known::default();
-        expected.take(&Session::begin(store, &catalog, node_id(agent.host)).1);
+        let mut expected = ClusterView::default();
+        expected.apply(&Session::begin(store, &catalog, node_id(agent.host)).1);
         let difference = agent.known.difference(&expected)?;
         Some(format!("agent {} has a stale view: {difference}", agent.host))
     })

@@ -7,14 +7,14 @@ use std::time::SystemTime;
 
 use shoal_core::context::Context;
 use shoal_core::control::Control;
-use shoal_core::dispatch::liveness::{Liveness, Turn};
+use shoal_core::dispatch::liveness::{Liveness, SessionGeneration};
 use shoal_core::dispatch::status_reports::Reports;
-use shoal_core::node::{self, Arrival};
+use shoal_core::node::{self, Registration};
 use shoal_core::raft_membership::{self, Group, Step};
 use shoal_core::settings::Settings;
 use shoal_core::store::{Change, Changes, Origin, Store};
 use shoal_manager::raft::{
-    Command, Commit, Leadership, MemberChange, Members, Outgoing, ProposeError, Published,
+    Command, Commit, Leadership, MemberChange, Members, Outgoing, ProposeError, PublishedState,
 };
 use shoal_proto::NodeId;
 use shoal_proto::v1::{Hello, NodeState};
@@ -22,35 +22,35 @@ use tokio::sync::{broadcast, oneshot};
 
 use super::client::Client;
 use super::invariants::Checks;
-use super::manager::founding;
+use super::manager::bootstrap_changes;
 use super::raft_thread::MemberThread;
 use super::sessions::Feed;
 use super::{HostId, World};
 
-pub(super) type Answer<T> = oneshot::Receiver<Result<T, ProposeError>>;
+pub(super) type ReplyReceiver<T> = oneshot::Receiver<Result<T, ProposeError>>;
 
 /// The origin of a proposal, which determines how its result is handled.
 pub(super) enum Purpose {
     Control,
     Reports,
     Nodes,
-    Founding,
+    Bootstrap,
     Register(u64),
     Client(u64),
 }
 
-pub(super) struct Running {
+pub(super) struct RunningManager {
     pub(super) member: MemberThread,
-    pub(super) published: Published,
+    pub(super) published: PublishedState,
     pub(super) commits: broadcast::Receiver<Commit>,
     pub(super) outbox: Arc<Mutex<Vec<Outgoing>>>,
-    pub(super) waiting: Vec<(Purpose, Answer<Commit>)>,
-    pub(super) changing: Option<Answer<Members>>,
-    pub(super) lead: Option<Lead>,
+    pub(super) waiting: Vec<(Purpose, ReplyReceiver<Commit>)>,
+    pub(super) changing: Option<ReplyReceiver<Members>>,
+    pub(super) lead: Option<LeaderState>,
 }
 
 /// In-memory state of a leader.
-pub(super) struct Lead {
+pub(super) struct LeaderState {
     pub(super) control: Control,
     pub(super) is_deciding: bool,
     /// The store that the control loops last ran on, and the changes that they proposed.
@@ -59,32 +59,33 @@ pub(super) struct Lead {
     pub(super) is_dirty: bool,
     pub(super) wake_at: Option<SystemTime>,
     pub(super) liveness: Liveness,
-    pub(super) sessions: BTreeMap<u64, Held>,
+    pub(super) sessions: BTreeMap<u64, AgentSession>,
     /// Sessions awaiting registration.
-    pub(super) knocking: BTreeSet<u64>,
+    pub(super) pending_sessions: BTreeSet<u64>,
     pub(super) feed: Feed,
     pub(super) reports: Reports,
     /// Status changes being proposed. They are retried if rejected during a leadership transfer.
     pub(super) reporting: Vec<Change>,
     pub(super) is_reporting: bool,
-    pub(super) is_noting: bool,
+    pub(super) is_updating_nodes: bool,
     /// Whether the periodic check of all nodes is due.
     pub(super) is_due: bool,
 }
 
 /// A session with an agent.
-pub(super) struct Held {
+pub(super) struct AgentSession {
     pub(super) node: NodeId,
-    pub(super) turn: Turn,
+    pub(super) turn: SessionGeneration,
     pub(super) hello: Option<Hello>,
 }
 
-impl Running {
+impl RunningManager {
     pub(super) fn propose(&mut self, purpose: Purpose, changes: Vec<Change>) {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let origin = Origin::default();
-        self.member.call(move |member| member.take(Command::Propose { changes, origin, reply }));
-        self.waiting.push((purpose, answer));
+        self.member
+            .call(move |member| member.handle_command(Command::Propose { changes, origin, reply }));
+        self.waiting.push((purpose, response));
     }
 
     pub(super) fn take_commits(&mut self, host: HostId, checks: &mut Checks) {
@@ -95,7 +96,7 @@ impl Running {
                     if let Some(lead) = &mut self.lead {
                         lead.is_dirty = true;
                         lead.feed.observe(&commit);
-                        match commit.whole {
+                        match commit.from_snapshot {
                             true => lead.control.resync(&commit.store),
                             false => lead.control.observe(&commit.store, &commit.events),
                         }
@@ -104,7 +105,7 @@ impl Running {
                 Err(broadcast::error::TryRecvError::Lagged(_)) => {
                     if let Some(lead) = &mut self.lead {
                         lead.is_dirty = true;
-                        lead.feed.begin_anew(self.published.store());
+                        lead.feed.resync(self.published.store());
                         lead.control.resync(&self.published.store());
                     }
                 }
@@ -113,16 +114,16 @@ impl Running {
         }
     }
 
-    pub(super) fn take_answers(&mut self, world: &mut World, client: &mut Client) {
-        let mut left = Vec::new();
-        for (purpose, mut answer) in std::mem::take(&mut self.waiting) {
-            match answer.try_recv() {
-                Err(oneshot::error::TryRecvError::Empty) => left.push((purpose, answer)),
+    pub(super) fn poll_responses(&mut self, world: &mut World, client: &mut Client) {
+        let mut remaining = Vec::new();
+        for (purpose, mut response) in std::mem::take(&mut self.waiting) {
+            match response.try_recv() {
+                Err(oneshot::error::TryRecvError::Empty) => remaining.push((purpose, response)),
                 Err(oneshot::error::TryRecvError::Closed) => {}
-                Ok(outcome) => self.answered(purpose, outcome, world, client),
+                Ok(outcome) => self.handle_response(purpose, outcome, world, client),
             }
         }
-        self.waiting.extend(left);
+        self.waiting.extend(remaining);
         if let Some(changing) = &mut self.changing
             && !matches!(changing.try_recv(), Err(oneshot::error::TryRecvError::Empty))
         {
@@ -130,7 +131,7 @@ impl Running {
         }
     }
 
-    fn answered(
+    fn handle_response(
         &mut self,
         purpose: Purpose,
         outcome: Result<Commit, ProposeError>,
@@ -138,7 +139,7 @@ impl Running {
         client: &mut Client,
     ) {
         if let Purpose::Client(number) = purpose {
-            return client.answered(number, &outcome.map(|commit| commit.store));
+            return client.handle_response(number, &outcome.map(|commit| commit.store));
         }
         let store = self.published.store();
         let Some(lead) = &mut self.lead else { return };
@@ -146,25 +147,25 @@ impl Running {
             Purpose::Control => {
                 lead.is_deciding = false;
                 let (decided_on, changes) = std::mem::take(&mut lead.decided);
-                let left = match &outcome {
+                let remaining = match &outcome {
                     Ok(_) => return lead.control.committed(),
                     Err(ProposeError::Conflict(conflict)) => {
-                        lead.control.give_way(&decided_on, changes, conflict)
+                        lead.control.handle_conflict(&decided_on, changes, conflict)
                     }
                     Err(ProposeError::TooLarge { .. }) => {
-                        lead.control.decide_less();
+                        lead.control.shrink_batch();
                         None
                     }
                     Err(_) => None,
                 };
                 lead.is_dirty = true;
-                match left {
+                match remaining {
                     None => lead.control.resync(&store),
-                    Some(left) if left.is_empty() => {}
-                    Some(left) => {
+                    Some(remaining) if remaining.is_empty() => {}
+                    Some(remaining) => {
                         lead.is_deciding = true;
-                        lead.decided = (decided_on, left.clone());
-                        self.propose(Purpose::Control, left);
+                        lead.decided = (decided_on, remaining.clone());
+                        self.propose(Purpose::Control, remaining);
                     }
                 }
             }
@@ -174,14 +175,14 @@ impl Running {
                     lead.reporting.clear();
                 }
             }
-            Purpose::Nodes | Purpose::Founding => lead.is_noting = false,
+            Purpose::Nodes | Purpose::Bootstrap => lead.is_updating_nodes = false,
             Purpose::Register(session) => {
-                let Some(held) = lead.sessions.get_mut(&session) else { return };
+                let Some(agent_session) = lead.sessions.get_mut(&session) else { return };
                 if outcome.is_ok() {
-                    lead.liveness.welcome(held.node, held.turn);
-                    held.hello = None;
-                    lead.feed.welcome(world, session, held.node);
-                    lead.knocking.remove(&session);
+                    lead.liveness.mark_accepted(agent_session.node, agent_session.turn);
+                    agent_session.hello = None;
+                    lead.feed.welcome(world, session, agent_session.node);
+                    lead.pending_sessions.remove(&session);
                 }
                 // On failure the hello is kept, so registration is retried.
             }
@@ -196,8 +197,8 @@ impl Running {
                 let store = self.published.store();
                 let mut liveness = Liveness::default();
                 let ready = store.nodes().filter(|node| node.status.state() == NodeState::Ready);
-                liveness.take_over(ready.map(|node| node.id), world.now);
-                self.lead = Some(Lead {
+                liveness.reset(ready.map(|node| node.id), world.now);
+                self.lead = Some(LeaderState {
                     control: Control::new(&store),
                     is_deciding: false,
                     decided: Default::default(),
@@ -205,12 +206,12 @@ impl Running {
                     wake_at: None,
                     liveness,
                     sessions: BTreeMap::new(),
-                    knocking: BTreeSet::new(),
+                    pending_sessions: BTreeSet::new(),
                     feed: Feed::new(store),
                     reports: Reports::default(),
                     reporting: Vec::new(),
                     is_reporting: false,
-                    is_noting: false,
+                    is_updating_nodes: false,
                     is_due: true,
                 });
             }
@@ -226,7 +227,7 @@ impl Running {
     }
 
     /// Runs one round of leader work. Returns `true` if there are results to process.
-    pub(super) fn act(&mut self, host: HostId, founds: bool, world: &mut World) -> bool {
+    pub(super) fn act(&mut self, host: HostId, bootstraps: bool, world: &mut World) -> bool {
         let store = self.published.store();
         let now = world.clock(host);
         let uptime = world.now;
@@ -237,9 +238,9 @@ impl Running {
             let mut random = || rng.bits();
             let mut context = Context { now, random: &mut random };
             if store.cluster().is_none() {
-                if founds && !lead.is_noting {
-                    lead.is_noting = true;
-                    proposals.push((Purpose::Founding, founding(host, &context)));
+                if bootstraps && !lead.is_updating_nodes {
+                    lead.is_updating_nodes = true;
+                    proposals.push((Purpose::Bootstrap, bootstrap_changes(host, &context)));
                 }
             } else {
                 if lead.is_dirty && !lead.is_deciding {
@@ -260,60 +261,71 @@ impl Running {
                     lead.is_reporting = true;
                     proposals.push((Purpose::Reports, lead.reporting.clone()));
                 }
-                if lead.is_due && !lead.is_noting {
-                    let patience = Settings::of(&store).node_down_after;
+                if lead.is_due && !lead.is_updating_nodes {
+                    let timeout = Settings::from_store(&store).node_down_after;
                     // Disk stalls are not simulated.
-                    let silent = lead.liveness.take_silent(patience, uptime, true);
+                    let timed_out = lead.liveness.take_timed_out(timeout, uptime, true);
                     let mut changes = Changes::default();
-                    let known = silent.iter().filter_map(|id| store.node(*id));
+                    let known = timed_out.iter().filter_map(|id| store.node(*id));
                     for old in known.filter(|node| node.status.state() == NodeState::Ready) {
-                        node::note(old, node::lost(old, now), &context, &mut changes);
+                        node::record_changes(
+                            old,
+                            node::marked_down(old, now),
+                            &context,
+                            &mut changes,
+                        );
                     }
                     let down = store.nodes().filter(|node| {
-                        node.status.state() == NodeState::Down && lead.liveness.is_welcome(node.id)
+                        node.status.state() == NodeState::Down && lead.liveness.is_accepted(node.id)
                     });
                     for old in down {
-                        node::note(old, node::revived(old, now), &context, &mut changes);
+                        node::record_changes(
+                            old,
+                            node::marked_ready(old, now),
+                            &context,
+                            &mut changes,
+                        );
                     }
                     let members = self.published.members();
                     let all = members.voters.union(&members.learners).copied().collect();
                     if changes.is_empty() {
-                        node::let_go(&store, &all, &context, &mut changes);
+                        node::finish_demotions(&store, &all, &context, &mut changes);
                     }
                     if !changes.is_empty() {
-                        lead.is_noting = true;
+                        lead.is_updating_nodes = true;
                         proposals.push((Purpose::Nodes, changes.into_vec()));
                     }
                 }
-                for id in lead.knocking.iter().copied().collect::<Vec<_>>() {
-                    let Some(held) = lead.sessions.get_mut(&id) else {
-                        lead.knocking.remove(&id);
+                for id in lead.pending_sessions.iter().copied().collect::<Vec<_>>() {
+                    let Some(agent_session) = lead.sessions.get_mut(&id) else {
+                        lead.pending_sessions.remove(&id);
                         continue;
                     };
                     let is_registering = self
                         .waiting
                         .iter()
                         .any(|(purpose, _)| matches!(purpose, Purpose::Register(of) if *of == id));
-                    let Some(hello) = held.hello.as_ref().filter(|_| !is_registering) else {
+                    let Some(hello) = agent_session.hello.as_ref().filter(|_| !is_registering)
+                    else {
                         continue;
                     };
-                    let Some(old) = store.node(held.node) else { continue };
-                    let arrival = Arrival {
+                    let Some(old) = store.node(agent_session.node) else { continue };
+                    let arrival = Registration {
                         name: hello.node_name.clone(),
                         address: hello.advertise_address.clone(),
                         description: hello.description.clone().unwrap_or_default(),
                         unschedulable_reason: hello.unschedulable_reason.clone(),
                     };
-                    let new = node::arrived(&store, old, &arrival, now);
+                    let new = node::registered(&store, old, &arrival, now);
                     if **old == new {
-                        lead.liveness.welcome(held.node, held.turn);
-                        held.hello = None;
-                        lead.feed.welcome(world, id, held.node);
-                        lead.knocking.remove(&id);
+                        lead.liveness.mark_accepted(agent_session.node, agent_session.turn);
+                        agent_session.hello = None;
+                        lead.feed.welcome(world, id, agent_session.node);
+                        lead.pending_sessions.remove(&id);
                         acted = true;
                     } else {
                         let mut changes = Changes::default();
-                        node::note(old, new, &context, &mut changes);
+                        node::record_changes(old, new, &context, &mut changes);
                         proposals.push((Purpose::Register(id), changes.into_vec()));
                     }
                 }
@@ -333,15 +345,15 @@ impl Running {
         if self.lead.is_none() || self.changing.is_some() || store.cluster().is_none() {
             return false;
         }
-        let wanted = raft_membership::wanted(store);
+        let wanted = raft_membership::desired_members(store);
         let members = self.published.members();
         let all_in = wanted.iter().all(|id| members.voters.contains(id));
         if all_in && members.voters.len() == wanted.len() && members.learners.is_empty() {
             return false;
         }
-        let (reply, mut answer) = oneshot::channel();
-        self.member.call(move |member| member.take(Command::CaughtUp { reply }));
-        let Ok(Ok(caught_up)) = answer.try_recv() else { return false };
+        let (reply, mut response) = oneshot::channel();
+        self.member.call(move |member| member.handle_command(Command::CaughtUp { reply }));
+        let Ok(Ok(caught_up)) = response.try_recv() else { return false };
         let group = Group {
             voters: members.voters,
             learners: members.learners,
@@ -350,17 +362,18 @@ impl Running {
         };
         let change = match raft_membership::next_step(&group, &wanted) {
             None => return false,
-            Some(Step::Learner(id)) => MemberChange::Learner(id),
-            Some(Step::Voter(id)) => MemberChange::Voter(id),
+            Some(Step::AddLearner(id)) => MemberChange::Learner(id),
+            Some(Step::Promote(id)) => MemberChange::Voter(id),
             Some(Step::Remove(id)) => MemberChange::Remove(id),
-            Some(Step::HandOver(to)) => {
-                self.member.call(move |member| member.take(Command::Transfer { to }));
+            Some(Step::TransferLeadership(to)) => {
+                self.member.call(move |member| member.handle_command(Command::Transfer { to }));
                 return false;
             }
         };
-        let (reply, answer) = oneshot::channel();
-        self.member.call(move |member| member.take(Command::ChangeMembers { change, reply }));
-        self.changing = Some(answer);
+        let (reply, response) = oneshot::channel();
+        self.member
+            .call(move |member| member.handle_command(Command::ChangeMembers { change, reply }));
+        self.changing = Some(response);
         true
     }
 }

@@ -7,12 +7,12 @@ use shoal_proto::{TaskId, Timestamp};
 use super::Rng;
 
 /// Maximum number of task IDs kept for forging reports about other nodes' tasks.
-const KNOWN: usize = 100;
+const MAX_KNOWN_TASKS: usize = 100;
 
 /// Records the ID of an assigned task, replacing a random entry if the list is full.
 pub(super) fn remember(known: &mut Vec<String>, task: &str, rng: &mut Rng) {
     match known.len() {
-        KNOWN.. => known[rng.below(KNOWN as u64) as usize] = task.to_owned(),
+        MAX_KNOWN_TASKS.. => known[rng.below(MAX_KNOWN_TASKS as u64) as usize] = task.to_owned(),
         _ => known.push(task.to_owned()),
     }
 }

@@ -11,7 +11,7 @@ use shoal_core::context::Context;
 use shoal_core::dispatch::status_validation;
 use shoal_core::store::{Change, Changes, Cluster, Meta, Node};
 use shoal_manager::raft::{
-    Begin, Command, DataKey, Leadership, Member, Outgoing, Published, RaftConfig,
+    BootstrapMode, Command, DataKey, Leadership, Member, Outgoing, PublishedState, RaftConfig,
 };
 use shoal_proto::v1::manager_message::Message;
 use shoal_proto::v1::{
@@ -22,7 +22,7 @@ use tempfile::TempDir;
 
 use super::client::Client;
 use super::invariants::Checks;
-use super::leader::{Held, Purpose, Running};
+use super::leader::{AgentSession, Purpose, RunningManager};
 use super::raft_thread::MemberThread;
 use super::{Event, HostId, Rng, World, node_id};
 
@@ -31,10 +31,10 @@ pub(super) struct Manager {
     /// Raft ID, or `None` until the manager has joined.
     pub(super) raft_id: Option<u64>,
     dir: TempDir,
-    running: Option<Running>,
-    founds: bool,
+    running: Option<RunningManager>,
+    bootstraps: bool,
     /// Whether the manager will crash during its next step.
-    crashes: bool,
+    crash_pending: bool,
     seed: u64,
     snapshot_every: u64,
 }
@@ -46,18 +46,18 @@ impl Manager {
             raft_id: None,
             dir: scratch(),
             running: None,
-            founds: false,
-            crashes: false,
+            bootstraps: false,
+            crash_pending: false,
             seed: host,
             snapshot_every,
         }
     }
 
     /// Bootstraps the cluster with this manager as its first member.
-    pub(super) fn found(&mut self, rng: &mut Rng) {
+    pub(super) fn bootstrap(&mut self, rng: &mut Rng) {
         self.raft_id = Some(1);
-        self.founds = true;
-        self.open(rng, Begin::Found);
+        self.bootstraps = true;
+        self.open(rng, BootstrapMode::New);
     }
 
     pub(super) fn join(&mut self, world: &mut World, raft_id: u64) {
@@ -69,13 +69,13 @@ impl Manager {
     pub(super) fn leave(&mut self, world: &mut World) {
         self.running = None;
         self.raft_id = None;
-        self.founds = false;
-        self.crashes = false;
+        self.bootstraps = false;
+        self.crash_pending = false;
         let host = self.host;
         world.sessions.retain(|_, session| session.manager != host);
-        for folder in ["log", "snapshots"] {
+        for dir in ["log", "snapshots"] {
             // The directory is missing if the manager never started.
-            let _ = std::fs::remove_dir_all(self.dir.path().join(folder));
+            let _ = std::fs::remove_dir_all(self.dir.path().join(dir));
         }
     }
 
@@ -83,37 +83,37 @@ impl Manager {
         self.running.is_some()
     }
 
-    pub(super) fn published(&self) -> Option<&Published> {
+    pub(super) fn published(&self) -> Option<&PublishedState> {
         self.running.as_ref().map(|running| &running.published)
     }
 
     pub(super) fn is_leader(&self) -> bool {
-        let leadership = self.published().map(Published::leadership);
+        let leadership = self.published().map(PublishedState::leadership);
         matches!(leadership, Some(Leadership::Leader { .. }))
     }
 
     /// Cancels a pending crash.
-    pub(super) fn calm(&mut self) {
-        self.crashes = false;
+    pub(super) fn cancel_crash(&mut self) {
+        self.crash_pending = false;
     }
 
     pub(super) fn start(&mut self, world: &mut World) {
         if self.raft_id.is_some() && self.running.is_none() {
-            let begin = if self.founds { Begin::Found } else { Begin::Join };
+            let begin = if self.bootstraps { BootstrapMode::New } else { BootstrapMode::Join };
             let mut rng = world.rng.clone();
             self.open(&mut rng, begin);
             world.rng = rng;
         }
     }
 
-    fn open(&mut self, rng: &mut Rng, begin: Begin) {
+    fn open(&mut self, rng: &mut Rng, bootstrap_mode: BootstrapMode) {
         self.seed = rng.next();
         let mut random = Rng(self.seed);
         let key = DataKey::from_bytes([7; 32]);
         let config = RaftConfig {
             raft_id: self.raft_id.unwrap(),
             snapshot_every: self.snapshot_every,
-            begin,
+            bootstrap_mode,
             ..RaftConfig::new(self.dir.path().to_owned(), key)
         };
         let outbox: Arc<Mutex<Vec<Outgoing>>> = Arc::default();
@@ -123,7 +123,7 @@ impl Manager {
         let (member, published) =
             opened.unwrap_or_else(|error| panic!("host {}: {error}", self.host));
         let (_, commits) = published.subscribe();
-        self.running = Some(Running {
+        self.running = Some(RunningManager {
             member,
             published,
             commits,
@@ -145,14 +145,14 @@ impl Manager {
     }
 
     /// Restores the data directory from an older copy. The manager must be down.
-    pub(super) fn put_back(&mut self, older: &TempDir) {
+    pub(super) fn restore_disk(&mut self, older: &TempDir) {
         assert!(!self.is_up());
         self.dir = copy_of(older.path());
     }
 
     /// Drops the manager's sessions and schedules a crash during its next step.
     pub(super) fn crash(&mut self, world: &mut World) {
-        self.crashes = true;
+        self.crash_pending = true;
         let host = self.host;
         world.sessions.retain(|_, session| session.manager != host);
     }
@@ -164,10 +164,11 @@ impl Manager {
         let store = running.published.store();
         if let Some(lead) = &mut running.lead {
             let ready = store.nodes().filter(|node| node.status.state() == NodeState::Ready);
-            lead.liveness.adopt(ready.map(|node| node.id), now);
+            lead.liveness.track(ready.map(|node| node.id), now);
             let (liveness, sessions) = (&lead.liveness, &world.sessions);
-            lead.sessions.retain(|id, held| {
-                liveness.is_current(held.node, held.turn) && sessions.contains_key(id)
+            lead.sessions.retain(|id, agent_session| {
+                liveness.is_current(agent_session.node, agent_session.turn)
+                    && sessions.contains_key(id)
             });
             let sessions = &lead.sessions;
             lead.feed.retain(|id| sessions.contains_key(&id));
@@ -180,13 +181,15 @@ impl Manager {
     /// Delivers a Raft message. Returns `false` if the manager is down.
     pub(super) fn step(&mut self, bytes: Vec<u8>) -> bool {
         let Some(running) = &mut self.running else { return false };
-        running.member.call(move |member| member.take(Command::Step { bytes }));
+        running.member.call(move |member| member.handle_command(Command::Step { bytes }));
         true
     }
 
     pub(super) fn sent_snapshot(&mut self, to: u64, arrived: bool) {
         if let Some(running) = &mut self.running {
-            running.member.call(move |member| member.take(Command::SentSnapshot { to, arrived }));
+            running
+                .member
+                .call(move |member| member.handle_command(Command::SentSnapshot { to, arrived }));
         }
     }
 
@@ -197,7 +200,7 @@ impl Manager {
         }
     }
 
-    pub(super) fn hear(
+    pub(super) fn handle_message(
         &mut self,
         world: &mut World,
         session: u64,
@@ -222,39 +225,41 @@ impl Manager {
         match message.message {
             Some(agent_message::Message::Hello(hello)) => {
                 let node = node_id(agent);
-                let sound =
+                let valid =
                     status_validation::check_name("the name", &hello.node_name).and_then(|()| {
                         status_validation::check_name("the address", &hello.advertise_address)
                     });
-                if store.node(node).is_none() || sound.is_err() {
+                if store.node(node).is_none() || valid.is_err() {
                     return;
                 }
-                let turn = lead.liveness.begin(node, now);
-                lead.reports.begin(node);
-                let held = Held { node, turn, hello: Some(hello) };
-                lead.sessions.insert(session, held);
-                lead.knocking.insert(session);
+                let generation = lead.liveness.begin(node, now);
+                lead.reports.begin_session(node);
+                let agent_session = AgentSession { node, turn: generation, hello: Some(hello) };
+                lead.sessions.insert(session, agent_session);
+                lead.pending_sessions.insert(session);
             }
             Some(agent_message::Message::Heartbeat(beat)) => {
-                let Some(held) = lead.sessions.get(&session) else { return };
-                if lead.feed.is_told(session) && lead.liveness.heard(held.node, held.turn, now) {
+                let Some(agent_session) = lead.sessions.get(&session) else { return };
+                if lead.feed.has_session(session)
+                    && lead.liveness.record_heartbeat(agent_session.node, agent_session.turn, now)
+                {
                     let number = beat.number;
                     let message = Some(Message::HeartbeatAck(HeartbeatAck { number }));
                     world.send_down(session, ManagerMessage { message });
                 }
             }
             Some(agent_message::Message::Inventory(inventory)) => {
-                if let Some(held) = lead.sessions.get(&session) {
-                    lead.reports.note_inventory(held.node, inventory);
+                if let Some(agent_session) = lead.sessions.get(&session) {
+                    lead.reports.queue_inventory(agent_session.node, inventory);
                 }
             }
             Some(agent_message::Message::Status(update)) => {
-                let Some(held) = lead.sessions.get(&session) else { return };
-                if !lead.liveness.heard(held.node, held.turn, now) {
+                let Some(agent_session) = lead.sessions.get(&session) else { return };
+                if !lead.liveness.record_heartbeat(agent_session.node, agent_session.turn, now) {
                     return;
                 }
                 let clock = world.clock(self.host);
-                lead.reports.note_tasks(&store, held.node, update.updates, clock);
+                lead.reports.queue_tasks(&store, agent_session.node, update.updates, clock);
             }
             Some(agent_message::Message::Ack(ack)) => {
                 lead.feed.acknowledged(session, ack.sequence);
@@ -265,22 +270,27 @@ impl Manager {
     }
 
     /// Processes Raft and leader work until none is pending.
-    pub(super) fn settle(&mut self, world: &mut World, client: &mut Client, checks: &mut Checks) {
-        if self.crashes {
-            self.crashes = false;
-            return self.tear(world);
+    pub(super) fn process_pending(
+        &mut self,
+        world: &mut World,
+        client: &mut Client,
+        checks: &mut Checks,
+    ) {
+        if self.crash_pending {
+            self.crash_pending = false;
+            return self.crash_with_torn_write(world);
         }
         let host = self.host;
-        let founds = self.founds;
+        let bootstraps = self.bootstraps;
         let Some(running) = &mut self.running else { return };
         for _ in 0..50 {
-            let settled = running.member.call(Member::settle);
+            let settled = running.member.call(Member::process_ready);
             settled.unwrap_or_else(|error| panic!("host {host}: {error}"));
-            running.member.call(|member| member.let_snapshot_finish());
+            running.member.call(|member| member.finish_snapshot());
             running.take_commits(host, checks);
-            running.take_answers(world, client);
+            running.poll_responses(world, client);
             running.follow_leadership(world);
-            if !running.act(host, founds, world) {
+            if !running.act(host, bootstraps, world) {
                 break;
             }
         }
@@ -301,7 +311,7 @@ impl Manager {
             };
             if copies.is_empty() && message.is_snapshot() {
                 running.member.call(move |member| {
-                    member.take(Command::SentSnapshot { to: message.to, arrived: false })
+                    member.handle_command(Command::SentSnapshot { to: message.to, arrived: false })
                 });
             }
             let snapshot_of = message.is_snapshot().then_some((self.host, message.to));
@@ -319,12 +329,12 @@ impl Manager {
 
     /// Simulates a crash during a write: outgoing messages are lost and the last log record is
     /// truncated.
-    fn tear(&mut self, world: &mut World) {
+    fn crash_with_torn_write(&mut self, world: &mut World) {
         let Some(running) = self.running.take() else { return };
         let before = files(self.dir.path());
-        let settled = running.member.call(Member::settle);
+        let settled = running.member.call(Member::process_ready);
         settled.unwrap_or_else(|error| panic!("host {}: {error}", self.host));
-        running.member.call(|member| member.let_snapshot_finish());
+        running.member.call(|member| member.finish_snapshot());
         drop(running);
         let after = files(self.dir.path());
         // Skip the truncation if a snapshot or a new log file was created, since the last write was
@@ -353,9 +363,9 @@ impl Manager {
                 let node = task.node.map(|node| node.bits());
                 let (state, desired) = (task.state(), task.desired);
                 let name = &task.service_name;
-                let why = &task.status.error;
+                let error = &task.status.error;
                 format!(
-                    "{name}.{} {state}/{desired} on {node:?} {why} {} {}",
+                    "{name}.{} {state}/{desired} on {node:?} {error} {} {}",
                     task.slot, task.waiting_for, task.stop_reason
                 )
             })
@@ -384,9 +394,9 @@ fn scratch() -> TempDir {
 fn copy_of(dir: &Path) -> TempDir {
     let copy = scratch();
     for path in files(dir).into_keys() {
-        let place = copy.path().join(path.strip_prefix(dir).unwrap());
-        std::fs::create_dir_all(place.parent().unwrap()).unwrap();
-        std::fs::copy(path, place).unwrap();
+        let target = copy.path().join(path.strip_prefix(dir).unwrap());
+        std::fs::create_dir_all(target.parent().unwrap()).unwrap();
+        std::fs::copy(path, target).unwrap();
     }
     copy
 }
@@ -394,8 +404,8 @@ fn copy_of(dir: &Path) -> TempDir {
 /// Returns the Raft log and snapshot files with their sizes.
 fn files(dir: &Path) -> BTreeMap<PathBuf, u64> {
     let mut found = BTreeMap::new();
-    for folder in ["log", "snapshots"] {
-        for entry in std::fs::read_dir(dir.join(folder)).into_iter().flatten().flatten() {
+    for directory in ["log", "snapshots"] {
+        for entry in std::fs::read_dir(dir.join(directory)).into_iter().flatten().flatten() {
             found.insert(entry.path(), entry.metadata().map_or(0, |metadata| metadata.len()));
         }
     }
@@ -403,16 +413,16 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, u64> {
 }
 
 /// Returns the changes that bootstrap the cluster.
-pub(super) fn founding(host: HostId, context: &Context<'_>) -> Vec<Change> {
+pub(super) fn bootstrap_changes(host: HostId, context: &Context<'_>) -> Vec<Change> {
     let mut changes = Changes::default();
     let state = ClusterState { id: "sim".to_owned(), ..ClusterState::default() };
     changes.create(context, Cluster { meta: Meta::default(), state });
-    changes.create(context, joined(host, NonZeroU64::new(1)));
+    changes.create(context, joined_node(host, NonZeroU64::new(1)));
     changes.into_vec()
 }
 
 /// Returns the object for a newly joined node.
-pub(super) fn joined(host: HostId, raft_id: Option<NonZeroU64>) -> Node {
+pub(super) fn joined_node(host: HostId, raft_id: Option<NonZeroU64>) -> Node {
     let mut spec = NodeSpec { name: format!("node-{host}"), ..NodeSpec::default() };
     if raft_id.is_some() {
         spec.set_role(NodeRole::Manager);

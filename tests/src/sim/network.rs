@@ -7,22 +7,27 @@ use super::{HostId, Rng, Time};
 
 pub(super) struct Network {
     /// Hosts isolated from all other hosts.
-    cut: BTreeSet<HostId>,
+    isolated: BTreeSet<HostId>,
     /// Pairs of hosts partitioned from each other, stored in both directions.
     severed: BTreeSet<(HostId, HostId)>,
     /// Percentage of datagrams that are dropped. Streams are unaffected.
     loss: u64,
-    slowest: u64,
+    max_delay_ms: u64,
 }
 
 impl Network {
     pub(super) fn new(rng: &mut Rng) -> Self {
-        let slowest = [3, 20, 80][rng.below(3) as usize];
-        Self { cut: BTreeSet::new(), severed: BTreeSet::new(), loss: rng.below(5), slowest }
+        let max_delay_ms = [3, 20, 80][rng.below(3) as usize];
+        Self {
+            isolated: BTreeSet::new(),
+            severed: BTreeSet::new(),
+            loss: rng.below(5),
+            max_delay_ms,
+        }
     }
 
     pub(super) fn reaches(&self, from: HostId, to: HostId) -> bool {
-        let is_cut = self.cut.contains(&from) || self.cut.contains(&to);
+        let is_cut = self.isolated.contains(&from) || self.isolated.contains(&to);
         from == to || !(is_cut || self.severed.contains(&(from, to)))
     }
 
@@ -30,15 +35,15 @@ impl Network {
         self.severed.extend([(one, other), (other, one)]);
     }
 
-    pub(super) fn cut(&mut self, host: HostId, cut: bool) {
-        match cut {
-            true => self.cut.insert(host),
-            false => self.cut.remove(&host),
+    pub(super) fn set_isolated(&mut self, host: HostId, isolated: bool) {
+        match isolated {
+            true => self.isolated.insert(host),
+            false => self.isolated.remove(&host),
         };
     }
 
-    pub(super) fn join_all(&mut self) {
-        self.cut.clear();
+    pub(super) fn reconnect_all(&mut self) {
+        self.isolated.clear();
     }
 
     pub(super) fn set_loss(&mut self, percent: u64) {
@@ -46,7 +51,7 @@ impl Network {
     }
 
     pub(super) fn heal(&mut self) {
-        self.cut.clear();
+        self.isolated.clear();
         self.loss = 0;
     }
 
@@ -66,6 +71,6 @@ impl Network {
     }
 
     fn delay(&self, rng: &mut Rng) -> Time {
-        Duration::from_micros(200 + rng.below(self.slowest * 1000))
+        Duration::from_micros(200 + rng.below(self.max_delay_ms * 1000))
     }
 }

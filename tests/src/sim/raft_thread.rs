@@ -8,7 +8,7 @@ use std::sync::mpsc::{Sender, channel, sync_channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use shoal_manager::raft::{Member, Outbox, Published, RaftConfig, RaftError, Random};
+use shoal_manager::raft::{Member, Outbox, PublishedState, RaftConfig, RaftError, Random};
 
 type Work = Box<dyn FnOnce(&mut Member) + Send>;
 
@@ -24,9 +24,9 @@ impl MemberThread {
         config: RaftConfig,
         outbox: Outbox,
         random: Random,
-    ) -> Result<(Self, Published), RaftError> {
+    ) -> Result<(Self, PublishedState), RaftError> {
         let (work, inbox) = channel::<Work>();
-        let (opened, answer) = sync_channel(1);
+        let (opened, response) = sync_channel(1);
         let thread = std::thread::spawn(move || match Member::open(config, outbox, random) {
             Ok((mut member, published)) => {
                 opened.send(Ok(published)).unwrap();
@@ -36,7 +36,7 @@ impl MemberThread {
             }
             Err(error) => opened.send(Err(error)).unwrap(),
         });
-        let published = answer.recv().unwrap()?;
+        let published = response.recv().unwrap()?;
         let longest = Arc::default();
         Ok((Self { longest, work: Some(work), thread: Some(thread) }, published))
     }
@@ -45,19 +45,19 @@ impl MemberThread {
         &self,
         work: impl FnOnce(&mut Member) -> T + Send + 'static,
     ) -> T {
-        let (done, answer) = sync_channel(1);
+        let (done, response) = sync_channel(1);
         let longest = Arc::clone(&self.longest);
         // Wait for snapshots so that their write time cannot affect the simulation.
         let work: Work = Box::new(move |member| {
-            let begun = Instant::now();
+            let start = Instant::now();
             let result = work(member);
-            let nanos = begun.elapsed().as_nanos().try_into().unwrap_or(u64::MAX);
+            let nanos = start.elapsed().as_nanos().try_into().unwrap_or(u64::MAX);
             longest.fetch_max(nanos, Ordering::Relaxed);
-            member.let_snapshot_finish();
+            member.finish_snapshot();
             done.send(result).unwrap();
         });
         self.work.as_ref().unwrap().send(work).unwrap();
-        answer.recv().expect("Raft thread should not panic")
+        response.recv().expect("Raft thread should not panic")
     }
 
     /// Returns the longest call duration and resets it.

@@ -20,15 +20,15 @@ use super::sessions::Meter;
 use super::{Sim, Time, node_id};
 
 /// Number of store copies over which memory usage is averaged.
-const MEASURED: u64 = 4;
+const MEASURED_COPIES: u64 = 4;
 /// Services per stack. Each stack has its own network.
 const SERVICES: u64 = 10;
 /// Replicas per service. Each service publishes a port.
 const REPLICAS: u64 = 20;
 const MANAGERS: u64 = 3;
 /// Interval between messages to an agent while the cluster is being populated.
-const FILLING: Duration = Duration::from_secs(2);
-const MEASURING: Duration = Duration::from_millis(20);
+const FILL_PUSH_INTERVAL: Duration = Duration::from_secs(2);
+const MEASURE_PUSH_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Cost of starting one more stack in a populated cluster, per task and agent.
 struct Cost {
@@ -36,7 +36,7 @@ struct Cost {
     bytes: f64,
     nanos: f64,
     /// All other manager time in nanoseconds, mostly for status reports and acknowledgements.
-    rest: f64,
+    other_nanos: f64,
 }
 
 /// Compares two cluster sizes. The per-agent cost of starting a task should be the same in both.
@@ -50,7 +50,7 @@ pub fn run() {
     println!("cost per started task, 5,000 agents vs. 500 (<= 1.5):");
     println!("  bytes per agent         {:.2} x", large.bytes / small.bytes);
     println!("  session work per agent  {:.2} x", large.nanos / small.nanos);
-    println!("  other work per agent    {:.2} x", large.rest / small.rest);
+    println!("  other work per agent    {:.2} x", large.other_nanos / small.other_nanos);
 }
 
 #[allow(clippy::print_stdout)]
@@ -58,34 +58,34 @@ fn measure(agents: u64, tasks: u64) -> Cost {
     let mut sim = Sim::large(MANAGERS, agents);
     // Set the meter from the start: the cluster views of this many agents would not fit in memory.
     sim.world.meter = Some(Meter::off());
-    sim.world.session_pause = FILLING;
-    let begun = Instant::now();
+    sim.world.session_pause = FILL_PUSH_INTERVAL;
+    let start = Instant::now();
     sim.run_until(Duration::from_secs(300), |sim| sim.ready_nodes() as u64 == agents);
     println!(
         "{agents} agents on {MANAGERS} managers, in one process: joined in {:.1} s of work",
-        begun.elapsed().as_secs_f64()
+        start.elapsed().as_secs_f64()
     );
     let stacks = tasks / (SERVICES * REPLICAS);
-    let (begun, virtual_begin, before) = (Instant::now(), sim.world.now, sim.manager_work);
+    let (start, virtual_begin, before) = (Instant::now(), sim.world.now, sim.manager_work);
     sim.start(0..stacks, tasks);
     println!(
         "{tasks} tasks of published services: all running after {:.1} s simulated time; {:.1} s \
          real time, {:.1} s of it in managers",
         (sim.world.now - virtual_begin).as_secs_f64(),
-        begun.elapsed().as_secs_f64(),
+        start.elapsed().as_secs_f64(),
         (sim.manager_work - before).as_secs_f64()
     );
-    sim.rest();
+    sim.measure_idle();
     let before = sim.manager_work;
     sim.world.meter = Some(Meter::default());
-    sim.world.session_pause = MEASURING;
+    sim.world.session_pause = MEASURE_PUSH_INTERVAL;
     sim.start(stacks..stacks + 1, tasks + SERVICES * REPLICAS);
     let meter = sim.world.meter.replace(Meter::off()).unwrap_or_default();
     let started = SERVICES * REPLICAS;
     let cost = Cost {
         bytes: meter.bytes as f64 / (agents * started) as f64,
         nanos: meter.work.as_nanos() as f64 / (agents * started) as f64,
-        rest: (sim.manager_work - before).saturating_sub(meter.work).as_nanos() as f64
+        other_nanos: (sim.manager_work - before).saturating_sub(meter.work).as_nanos() as f64
             / (agents * started) as f64,
     };
     println!(
@@ -95,17 +95,17 @@ fn measure(agents: u64, tasks: u64) -> Cost {
         cost.nanos / 1000.0,
         meter.bytes as f64 / 1024.0 / agents as f64,
         meter.messages as f64 / agents as f64,
-        cost.rest / 1000.0,
+        cost.other_nanos / 1000.0,
     );
-    let (bytes, encoded) = sim.bytes_of_store();
+    let (bytes, encoded) = sim.store_size();
     println!(
         "store size per task: {:.2} kB in memory, {:.0} bytes encoded",
         bytes as f64 / 1024.0 / tasks as f64,
         encoded as f64 / tasks as f64
     );
-    let resting = sim.rest();
-    println!("idle: {:.1} % of a core for the three managers", 100.0 * resting);
-    sim.restore();
+    let idle_load = sim.measure_idle();
+    println!("idle: {:.1} % of a core for the three managers", 100.0 * idle_load);
+    sim.measure_restore();
     cost
 }
 
@@ -162,13 +162,13 @@ fn resident() -> u64 {
 impl Sim {
     pub(super) fn run_until(&mut self, limit: Time, done: impl Fn(&Self) -> bool) {
         let end = self.world.now + limit;
-        let mut next_look = self.world.now;
+        let mut next_check = self.world.now;
         loop {
-            if self.world.now >= next_look {
+            if self.world.now >= next_check {
                 if done(self) {
                     return;
                 }
-                next_look = self.world.now + Duration::from_millis(100);
+                next_check = self.world.now + Duration::from_millis(100);
             }
             assert!(self.world.now < end, "timed out with {} tasks running", self.running_tasks());
             self.next();
@@ -183,11 +183,11 @@ impl Sim {
 
     /// Idles for ten simulated seconds and returns the fraction of that time for which the managers
     /// were busy.
-    fn rest(&mut self) -> f64 {
-        let (begun, rest) = (self.manager_work, Duration::from_secs(10));
+    fn measure_idle(&mut self) -> f64 {
+        let (start, rest) = (self.manager_work, Duration::from_secs(10));
         let until = self.world.now + rest;
         self.run_until(rest * 2, |sim| sim.world.now >= until);
-        (self.manager_work - begun).as_secs_f64() / rest.as_secs_f64()
+        (self.manager_work - start).as_secs_f64() / rest.as_secs_f64()
     }
 
     fn ready_nodes(&self) -> usize {
@@ -202,7 +202,7 @@ impl Sim {
 
     /// Returns the memory usage of a store restored from a snapshot and the encoded size of the
     /// snapshot, in bytes.
-    fn bytes_of_store(&self) -> (u64, usize) {
+    fn store_size(&self) -> (u64, usize) {
         let store = self.leader_store().unwrap();
         let snapshot = store.snapshot();
         let encoded = snapshot.encoded_len();
@@ -211,8 +211,8 @@ impl Sim {
         // alive.
         let mut copies: Vec<Store> = (0..4).map(|_| copy()).collect();
         let before = resident();
-        copies.extend((0..MEASURED).map(|_| copy()));
-        let bytes = resident().saturating_sub(before) / MEASURED;
+        copies.extend((0..MEASURED_COPIES).map(|_| copy()));
+        let bytes = resident().saturating_sub(before) / MEASURED_COPIES;
         assert!(copies.iter().all(|copy| copy.tasks().count() == store.tasks().count()));
         (bytes, encoded)
     }
@@ -220,17 +220,17 @@ impl Sim {
     /// Measures the time to restore a snapshot, and the longest Raft stall while a new manager
     /// joins and receives a snapshot.
     #[allow(clippy::print_stdout)]
-    fn restore(&mut self) {
+    fn measure_restore(&mut self) {
         let snapshot = self.leader_store().unwrap().snapshot().encode_to_vec();
-        let begun = Instant::now();
+        let start = Instant::now();
         let store = Store::restore(Message::decode(&*snapshot).unwrap()).unwrap();
-        let restored = begun.elapsed();
-        let catalog = Catalog::of(&store);
+        let restored = start.elapsed();
+        let catalog = Catalog::from_store(&store);
         println!(
             "{:.0} MB store: restored in {:.2} s, catalog built in {:.2} s",
             snapshot.len() as f64 / 1e6,
             restored.as_secs_f64(),
-            (begun.elapsed() - restored).as_secs_f64()
+            (start.elapsed() - restored).as_secs_f64()
         );
         drop((snapshot, store, catalog));
         let host = MANAGERS + 1;

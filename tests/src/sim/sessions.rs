@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use prost::Message as _;
-use shoal_core::dispatch::catalog::{Audience, Catalog};
-use shoal_core::dispatch::session::{InForce, Session};
+use shoal_core::dispatch::catalog::{AffectedNodes, Catalog};
+use shoal_core::dispatch::session::{AckedVersions, Session};
 use shoal_core::settings::Settings;
 use shoal_core::store::Store;
 use shoal_manager::raft::Commit;
 use shoal_proto::NodeId;
 use shoal_proto::api::time::proto_duration;
 use shoal_proto::v1::manager_message::Message;
-use shoal_proto::v1::{Assignments, ManagerMessage, Standing, Welcome};
+use shoal_proto::v1::{Assignments, ManagerMessage, NodeMembership, Welcome};
 
 use super::{Time, World};
 
@@ -21,10 +21,10 @@ pub(super) struct Feed {
     /// The store, at the same commit as `catalog`.
     store: Store,
     catalog: Catalog,
-    in_force: InForce,
+    acked_versions: AckedVersions,
     /// Nodes affected by changes since the last push.
-    news: Audience,
-    sessions: BTreeMap<u64, Told>,
+    affected: AffectedNodes,
+    sessions: BTreeMap<u64, FeedSession>,
     by_node: BTreeMap<NodeId, u64>,
     /// Sessions with deferred changes.
     holding: BTreeSet<u64>,
@@ -32,7 +32,7 @@ pub(super) struct Feed {
     next_push: Time,
 }
 
-struct Told {
+struct FeedSession {
     node: NodeId,
     number: u64,
     session: Session,
@@ -55,7 +55,7 @@ impl Meter {
         Self { is_off: true, ..Self::default() }
     }
 
-    fn take(&mut self, message: &Assignments) {
+    fn record(&mut self, message: &Assignments) {
         self.buffer.clear();
         message.encode(&mut self.buffer).expect("encoding into a Vec cannot fail");
         self.bytes += self.buffer.len() as u64;
@@ -66,10 +66,10 @@ impl Meter {
 impl Feed {
     pub(super) fn new(store: Store) -> Self {
         Self {
-            catalog: Catalog::of(&store),
+            catalog: Catalog::from_store(&store),
             store,
-            in_force: InForce::default(),
-            news: Audience::default(),
+            acked_versions: AckedVersions::default(),
+            affected: AffectedNodes::default(),
             sessions: BTreeMap::new(),
             by_node: BTreeMap::new(),
             holding: BTreeSet::new(),
@@ -78,65 +78,65 @@ impl Feed {
     }
 
     pub(super) fn observe(&mut self, commit: &Commit) {
-        if commit.whole {
-            return self.begin_anew(commit.store.clone());
+        if commit.from_snapshot {
+            return self.resync(commit.store.clone());
         }
-        let news = self.catalog.observe(&commit.store, &commit.events);
+        let affected = self.catalog.observe(&commit.store, &commit.events);
         self.store = commit.store.clone();
-        self.note(news);
+        self.mark_affected(affected);
     }
 
     /// Rebuilds the catalog after missed commits.
-    pub(super) fn begin_anew(&mut self, store: Store) {
-        self.catalog = Catalog::of(&store);
+    pub(super) fn resync(&mut self, store: Store) {
+        self.catalog = Catalog::from_store(&store);
         self.store = store;
-        self.note(Audience { everyone: true, nodes: BTreeSet::new() });
+        self.mark_affected(AffectedNodes { all: true, nodes: BTreeSet::new() });
     }
 
-    fn note(&mut self, news: Audience) {
-        self.in_force.note(self.store.version(), &news);
-        self.news.everyone |= news.everyone;
-        self.news.nodes.extend(news.nodes);
+    fn mark_affected(&mut self, affected: AffectedNodes) {
+        self.acked_versions.record_commit(self.store.version(), &affected);
+        self.affected.all |= affected.all;
+        self.affected.nodes.extend(affected.nodes);
     }
 
-    pub(super) fn is_told(&self, id: u64) -> bool {
+    pub(super) fn has_session(&self, id: u64) -> bool {
         self.sessions.contains_key(&id)
     }
 
-    /// Removes the sessions for which `goes_on` returns `false`.
-    pub(super) fn retain(&mut self, goes_on: impl Fn(u64) -> bool) {
-        let Self { sessions, in_force, by_node, holding, .. } = self;
-        sessions.retain(|id, told| {
-            let goes_on = goes_on(*id);
-            if !goes_on {
-                in_force.end(told.node, told.number);
+    /// Removes the sessions for which `keep` returns `false`.
+    pub(super) fn retain(&mut self, keep: impl Fn(u64) -> bool) {
+        let Self { sessions, acked_versions, by_node, holding, .. } = self;
+        sessions.retain(|id, target| {
+            let keep = keep(*id);
+            if !keep {
+                acked_versions.end(target.node, target.number);
                 holding.remove(id);
-                if by_node.get(&told.node) == Some(id) {
-                    by_node.remove(&told.node);
+                if by_node.get(&target.node) == Some(id) {
+                    by_node.remove(&target.node);
                 }
             }
-            goes_on
+            keep
         });
     }
 
     pub(super) fn acknowledged(&mut self, id: u64, sequence: u64) {
-        if let Some(told) = self.sessions.get(&id) {
-            self.in_force.acknowledged(told.node, sequence);
+        if let Some(target) = self.sessions.get(&id) {
+            self.acked_versions.acknowledged(target.node, sequence);
         }
     }
 
     pub(super) fn welcome(&mut self, world: &mut World, id: u64, node: NodeId) {
-        let lease = Some(proto_duration(Settings::of(&self.store).fencing_lease));
+        let lease = Some(proto_duration(Settings::from_store(&self.store).fencing_lease));
         let welcome = Welcome {
             node_id: node.to_string(),
             heartbeat_period: Some(proto_duration(Duration::from_secs(1))),
-            standing: Some(Standing { lease, ..Standing::default() }),
+            membership: Some(NodeMembership { lease, ..NodeMembership::default() }),
         };
         world.send_down(id, ManagerMessage { message: Some(Message::Welcome(welcome)) });
-        let number = self.in_force.begin(node);
+        let number = self.acked_versions.begin(node);
         let (session, first) = Session::begin(&self.store, &self.catalog, node);
-        self.in_force.sent(node, number, Some(first.sequence));
-        self.sessions.insert(id, Told { node, number, session });
+        self.acked_versions.sent(node, number, Some(first.sequence));
+        self.sessions.insert(id, FeedSession { node, number, session });
         self.by_node.insert(node, id);
         let first = encode(world, first);
         world.send_down(id, first);
@@ -148,28 +148,30 @@ impl Feed {
             return;
         }
         self.next_push = world.now + world.session_pause;
-        let news = std::mem::take(&mut self.news);
-        let told = match news.everyone {
+        let affected = std::mem::take(&mut self.affected);
+        let target = match affected.all {
             true => self.sessions.keys().copied().collect(),
-            false => news.nodes.iter().filter_map(|node| self.by_node.get(node)).copied().collect(),
+            false => {
+                affected.nodes.iter().filter_map(|node| self.by_node.get(node)).copied().collect()
+            }
         };
-        let sessions: BTreeSet<u64> = self.holding.union(&told).copied().collect();
+        let sessions: BTreeSet<u64> = self.holding.union(&target).copied().collect();
         for id in sessions {
-            let Some(told) = self.sessions.get_mut(&id) else { continue };
-            let begun = Instant::now();
-            let (node, number) = (told.node, told.number);
-            self.in_force.make(node, number);
-            let others_know = |version| self.in_force.others_know(version, node);
-            let next = told.session.next(&self.store, &self.catalog, world.now, others_know);
-            self.in_force.sent(node, number, next.as_ref().map(|next| next.sequence));
-            match told.session.held_until() {
+            let Some(target) = self.sessions.get_mut(&id) else { continue };
+            let start = Instant::now();
+            let (node, number) = (target.node, target.number);
+            self.acked_versions.start_message(node, number);
+            let others_know = |version| self.acked_versions.others_acked(version, node);
+            let next = target.session.next(&self.store, &self.catalog, world.now, others_know);
+            self.acked_versions.sent(node, number, next.as_ref().map(|next| next.sequence));
+            match target.session.held_until() {
                 Some(_) => drop(self.holding.insert(id)),
                 None => drop(self.holding.remove(&id)),
             }
             let next = next.map(|next| encode(world, next));
             // Exclude the simulated network from the measured time.
             if let Some(meter) = &mut world.meter {
-                meter.work += begun.elapsed();
+                meter.work += start.elapsed();
             }
             next.into_iter().for_each(|next| world.send_down(id, next));
         }
@@ -180,7 +182,7 @@ impl Feed {
 fn encode(world: &mut World, mut assignments: Assignments) -> ManagerMessage {
     if let Some(meter) = &mut world.meter {
         if !meter.is_off {
-            meter.take(&assignments);
+            meter.record(&assignments);
         }
         // Drop the unused shared data, which would not fit in memory for thousands of agents.
         assignments.shared = Vec::new();

@@ -52,11 +52,12 @@ pub(super) fn change(
 }
 
 /// Randomly attaches an existing shared network and secret to the stack's services.
-pub(super) fn use_some(store: &Store, spec: &mut StackSpec, choice: &mut Rng) {
+pub(super) fn attach_shared(store: &Store, spec: &mut StackSpec, choice: &mut Rng) {
     let network = store.network_by_name(&network_name(choice)).filter(|_| choice.chance(40));
     let secret = Some(secret(choice))
         .filter(|secret| store.newest_payload(SECRET, &secret.name).is_some() && choice.chance(40));
-    for task in spec.services.iter_mut().filter_map(|one| one.spec.as_mut()?.task.as_mut()) {
+    for task in spec.services.iter_mut().filter_map(|service| service.spec.as_mut()?.task.as_mut())
+    {
         if network.is_some() {
             let network_id = "shared".to_owned();
             let attached = NetworkAttachmentSpec { network_id, ..NetworkAttachmentSpec::default() };

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_core::store::{Change, Meta, Stack};
-use shoal_manager::raft::{Leadership, Published};
+use shoal_manager::raft::{Leadership, PublishedState};
 use shoal_proto::StackId;
 use shoal_proto::v1::StackSpec;
 
@@ -14,7 +14,7 @@ use super::{HostId, Sim, Time};
 
 /// Number of restarts, each timed differently. Only a few receive a vote request before the
 /// leader's next message.
-const TIMES: u64 = 100;
+const RESTARTS: u64 = 100;
 
 /// Runs the scenario.
 ///
@@ -23,31 +23,31 @@ const TIMES: u64 = 100;
 pub fn run() {
     let mut sim = Sim::large(3, 3);
     sim.run_until(Duration::from_secs(60), |sim| {
-        let knows_all = |one: &Published| one.members().voters.len() == 3;
+        let knows_all = |one: &PublishedState| one.members().voters.len() == 3;
         sim.managers.values().all(|manager| manager.published().is_some_and(knows_all))
     });
     sim.write(1);
     let (leader, term) = sim.leader();
     let others: Vec<HostId> = sim.managers.keys().copied().filter(|host| *host != leader).collect();
-    let [deaf, older] = others[..] else { unreachable!("there are three managers") };
-    let disk = sim.managers[&older].copy_disk();
+    let [partitioned, restored] = others[..] else { unreachable!("there are three managers") };
+    let disk = sim.managers[&restored].copy_disk();
     sim.write(2);
     let written = sim.version_on(leader);
-    sim.world.network.sever(leader, deaf);
-    for time in 0..TIMES {
-        sim.managers.get_mut(&older).unwrap().crash(&mut sim.world);
-        sim.settle(older);
-        let manager = sim.managers.get_mut(&older).unwrap();
-        manager.put_back(&disk);
+    sim.world.network.sever(leader, partitioned);
+    for time in 0..RESTARTS {
+        sim.managers.get_mut(&restored).unwrap().crash(&mut sim.world);
+        sim.process_pending(restored);
+        let manager = sim.managers.get_mut(&restored).unwrap();
+        manager.restore_disk(&disk);
         manager.start(&mut sim.world);
-        sim.pass(Duration::from_millis(1200 + 43 * (time % 30)));
+        sim.run_for(Duration::from_millis(1200 + 43 * (time % 30)));
         assert_eq!(sim.leader(), (leader, term), "{}", sim.describe());
     }
-    assert!(sim.version_on(older) >= written, "the restored manager did not catch up");
+    assert!(sim.version_on(restored) >= written, "the restored manager did not catch up");
 }
 
 impl Sim {
-    fn pass(&mut self, time: Time) {
+    fn run_for(&mut self, time: Time) {
         let until = self.world.now + time;
         self.run_until(time * 2, |sim| sim.world.now >= until);
     }
@@ -78,6 +78,6 @@ impl Sim {
         let (leader, _) = self.leader();
         let change = Change::Put { expected: 0, object: stack.into() };
         self.managers.get_mut(&leader).unwrap().propose(0, vec![change]);
-        self.pass(Duration::from_secs(1));
+        self.run_for(Duration::from_secs(1));
     }
 }

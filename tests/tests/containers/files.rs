@@ -6,13 +6,13 @@ use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixListener;
 use std::process::{Command, Stdio};
 
-use shoal_tests::{Agent, binary, skip, turn};
+use shoal_tests::{Agent, binary, serial_guard, skip};
 
 use super::{inspect, start};
 
 #[test]
 fn copies_files_in_and_out() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -69,7 +69,7 @@ fn unpack(agent: &Agent, archive: &[u8], target: &str) -> std::process::Output {
 
 #[test]
 fn copies_all_file_types() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -78,9 +78,9 @@ fn copies_all_file_types() {
     agent.must(&[&run[..], &["busybox", "sleep", "1000"]].concat());
     let here = agent.dir().join("here");
     let path = |name: &str| here.join(name).display().to_string();
-    let make = "mkdir -p /k/sub; cd /k; mkfifo pipe; mknod null c 1 3; mknod disk b 7 9; \
+    let setup_script = "mkdir -p /k/sub; cd /k; mkfifo pipe; mknod null c 1 3; mknod disk b 7 9; \
         echo text >file; ln file same; ln -s file link; ln -s /nowhere gone; chmod 6755 file";
-    agent.must(&["exec", "box", "sh", "-c", make]);
+    agent.must(&["exec", "box", "sh", "-c", setup_script]);
     // Sockets are skipped because tar cannot store them.
     let pid = inspect(&agent, "box")["summary"]["state"]["pid"].clone();
     let _in_there = UnixListener::bind(format!("/proc/{pid}/root/k/socket")).unwrap();
@@ -94,7 +94,7 @@ fn copies_all_file_types() {
     let seen = Command::new("/bin/busybox").args(["sh", "-c", kinds, &path("k")]).output().unwrap();
     assert_eq!(String::from_utf8_lossy(&seen.stdout), wanted, "{seen:?}");
     // Without -a, devices and setuid bits are dropped to prevent privilege escalation on the host.
-    let plain = agent.ends(0, &["cp", "box:/k", &path("plain")]);
+    let plain = agent.expect_exit(0, &["cp", "box:/k", &path("plain")]);
     assert!(plain.stderr.contains("devices skipped: 2"), "{plain:#?}");
     let plain = path("plain");
     let found =
@@ -112,7 +112,7 @@ fn copies_all_file_types() {
     let found = fs::metadata(path("disk")).unwrap().rdev();
     assert_eq!(found, fs::metadata(path("k/disk")).unwrap().rdev());
     agent.must(&["cp", &path("k/."), "box:/new"]);
-    agent.ends(1, &["cp", &path("k/."), "box:/not/there"]);
+    agent.expect_exit(1, &["cp", &path("k/."), "box:/not/there"]);
     // An existing entry is replaced. Writing to the FIFO would block.
     agent.must(&["cp", &path("k/file"), "box:/new/pipe"]);
     assert_eq!(agent.must(&["exec", "box", "cat", "/new/pipe"]), "text\n");
@@ -142,7 +142,7 @@ fn copies_all_file_types() {
 
 #[test]
 fn extracts_file_listed_twice_in_archive() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -160,7 +160,7 @@ fn extracts_file_listed_twice_in_archive() {
 
 #[test]
 fn copy_uses_mounts_of_stopped_container() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -180,7 +180,7 @@ fn copy_uses_mounts_of_stopped_container() {
         assert_eq!(fs::read_to_string(&back).unwrap(), "copied");
     }
     assert_eq!(fs::read_to_string(host.join("new")).unwrap(), "copied");
-    assert!(agent.ends(1, &["cp", &file, "box:/ro/other"]).stderr.contains("Read-only"));
+    assert!(agent.expect_exit(1, &["cp", &file, "box:/ro/other"]).stderr.contains("Read-only"));
     agent.must(&["cp", "box:/ro/known", &back]);
     // As in Docker, export and diff exclude mounts.
     let archive = agent.dir().join("export.tar").display().to_string();
@@ -188,22 +188,22 @@ fn copy_uses_mounts_of_stopped_container() {
         agent.must(&["export", "-o", &archive, "box"]);
         let listed = Command::new("tar").args(["-tf", &archive]).output().unwrap();
         let listed = String::from_utf8_lossy(&listed.stdout).into_owned();
-        let is_there =
+        let is_listed =
             |name: &str| listed.lines().any(|line| line.trim_start_matches("./") == name);
-        assert!(is_there("new") && !is_there("data/new") && !is_there("bind/known"), "{listed}");
+        assert!(is_listed("new") && !is_listed("data/new") && !is_listed("bind/known"), "{listed}");
         assert!(!agent.must(&["diff", "box"]).contains("/new/"));
         agent.must(&["start", "box"]);
     }
     let seen = agent.must(&["exec", "box", "cat", "/data/new", "/own/new", "/bind/new", "/new"]);
     assert_eq!(seen, "copied".repeat(4));
     agent.must(&["create", "--name", "fixed", "--read-only", "-v", "/own", "busybox"]);
-    assert!(agent.ends(1, &["cp", &file, "fixed:/etc/new"]).stderr.contains("Read-only"));
+    assert!(agent.expect_exit(1, &["cp", &file, "fixed:/etc/new"]).stderr.contains("Read-only"));
     agent.must(&["cp", &file, "fixed:/own/new"]);
 }
 
 #[test]
 fn copy_cannot_escape_through_proc_root() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -217,16 +217,16 @@ fn copy_cannot_escape_through_proc_root() {
     let own = std::process::id();
     for (container, proc) in [("pid", "/proc"), ("bind", "/host"), ("made", "/host")] {
         let there = format!("{container}:{proc}/{own}/root{}", marker.display());
-        let into = agent.ends(1, &["cp", &file, &there]);
+        let into = agent.expect_exit(1, &["cp", &file, &there]);
         assert!(!marker.exists(), "{container}: written to the host: {into:#?}");
         let out = format!("{container}:{proc}/{own}/root/etc/hostname");
-        agent.ends(1, &["cp", &out, &agent.dir().join("stolen").display().to_string()]);
+        agent.expect_exit(1, &["cp", &out, &agent.dir().join("stolen").display().to_string()]);
         assert!(!agent.dir().join("stolen").exists(), "{container}: read from the host");
         if container != "made" {
             let link = format!("ln -s {proc}/{own}/root{} /way", agent.dir().display());
             agent.must(&["exec", container, "sh", "-c", &link]);
-            agent.ends(1, &["cp", &file, &format!("{container}:/way/marker")]);
-            agent.ends(1, &["cp", "-L", &format!("{container}:/way"), &agent.file("x", "")]);
+            agent.expect_exit(1, &["cp", &file, &format!("{container}:/way/marker")]);
+            agent.expect_exit(1, &["cp", "-L", &format!("{container}:/way"), &agent.file("x", "")]);
             assert!(!marker.exists(), "{container}: written to the host through a symlink");
         }
     }
@@ -234,21 +234,21 @@ fn copy_cannot_escape_through_proc_root() {
 
 #[test]
 fn copies_directory_with_long_name() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
     let agent = Agent::start();
     agent.import_busybox();
-    let (folder, copy) = (format!("/{}", "long".repeat(30)), agent.dir().join("copy/"));
-    agent.must(&["run", "--name", "box", "busybox", "mkdir", "-p", &format!("{folder}/inner")]);
-    agent.must(&["cp", &format!("box:{folder}"), copy.to_str().unwrap()]);
+    let (dir, copy) = (format!("/{}", "long".repeat(30)), agent.dir().join("copy/"));
+    agent.must(&["run", "--name", "box", "busybox", "mkdir", "-p", &format!("{dir}/inner")]);
+    agent.must(&["cp", &format!("box:{dir}"), copy.to_str().unwrap()]);
     assert!(copy.join("inner").is_dir());
 }
 
 #[test]
 fn diff_reports_directory_mode_change() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -262,12 +262,12 @@ fn diff_reports_directory_mode_change() {
 
 #[test]
 fn exec_does_not_create_working_directory() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
     let agent = start();
     agent.must(&["run", "-d", "--name", "box", "busybox", "sleep", "600"]);
     assert_ne!(agent.ctl(&["exec", "-w", "/missing", "box", "true"]).code, 0);
-    agent.ends(1, &["exec", "box", "test", "-e", "/missing"]);
+    agent.expect_exit(1, &["exec", "box", "test", "-e", "/missing"]);
 }

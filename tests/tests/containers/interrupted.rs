@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use prost::Message;
 use shoal_proto::v1::{ContainerRecord, ContainerStateInfo};
-use shoal_tests::{Agent, binary, skip, turn, until};
+use shoal_tests::{Agent, binary, serial_guard, skip, until};
 
 use super::{inspect, start, state};
 
@@ -17,14 +17,14 @@ pub(super) fn spawn(agent: &Agent, args: &[&str]) -> Child {
     command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
 }
 
-pub(super) fn end(mut client: Child) {
+pub(super) fn kill_client(mut client: Child) {
     client.kill().unwrap();
     client.wait().unwrap();
 }
 
 #[test]
 fn client_disconnect_leaves_no_partial_operation() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -34,9 +34,9 @@ fn client_disconnect_leaves_no_partial_operation() {
     let pid = || inspect(&agent, "web")["summary"]["state"]["pid"].clone();
     let before = pid();
     let restart = spawn(&agent, &["restart", "web"]);
-    let asked = || agent.ctl(&["logs", "web"]).stdout;
-    until("the container receives the stop signal", asked, |log| log.contains("asked"));
-    end(restart);
+    let logs = || agent.ctl(&["logs", "web"]).stdout;
+    until("the container receives the stop signal", logs, |log| log.contains("asked"));
+    kill_client(restart);
     let runs = || (state(&agent, "web"), pid());
     until("the container has restarted", runs, |(state, pid)| state == "running" && *pid != before);
     agent.must(&["rm", "-f", "web"]);
@@ -53,7 +53,7 @@ fn client_disconnect_leaves_no_partial_operation() {
     let mut import = spawn(&agent, &["image", "import", "-", "part"]);
     let mut stdin = import.stdin.take().unwrap();
     stdin.write_all(&entries[..8000 * 512]).unwrap();
-    end(import);
+    kill_client(import);
     drop(stdin);
     agent.import_hello();
     let images = agent.must(&["image", "ls"]);
@@ -61,7 +61,7 @@ fn client_disconnect_leaves_no_partial_operation() {
 }
 
 /// Rewrites the container's record as if the agent had crashed before recording the start.
-fn forget_start(agent: &Agent, id: &str) {
+fn erase_recorded_start(agent: &Agent, id: &str) {
     let path = agent.dir().join("data/containers").join(id);
     let mut record = ContainerRecord::decode(&*fs::read(&path).unwrap()).unwrap();
     record.state = Some(ContainerStateInfo::default());
@@ -71,7 +71,7 @@ fn forget_start(agent: &Agent, id: &str) {
 
 #[test]
 fn recovers_container_whose_start_was_not_recorded() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -86,34 +86,38 @@ fn recovers_container_whose_start_was_not_recorded() {
     };
     let (long, short) = (run("long", &["sleep", "1000"]), run("short", &["sh", "-c", script]));
     let pid = inspect(&agent, "long")["summary"]["state"]["pid"].clone();
-    agent.end("-9");
-    forget_start(&agent, &long);
-    forget_start(&agent, &short);
+    agent.kill("-9");
+    erase_recorded_start(&agent, &long);
+    erase_recorded_start(&agent, &short);
     fs::write(seen.join("end"), "").unwrap();
     let exit = agent.dir().join("run/containers").join(&short).join("exit");
     until("the short-lived container has exited", || exit.exists(), |ended| *ended);
     agent.restart();
     assert_eq!(state(&agent, "long"), "running");
-    assert_eq!(inspect(&agent, "long")["summary"]["state"]["pid"], pid, "the container should not have restarted");
+    assert_eq!(
+        inspect(&agent, "long")["summary"]["state"]["pid"],
+        pid,
+        "the container should not have restarted"
+    );
     assert_eq!(agent.must(&["wait", "short"]), "7\n");
 }
 
 /// Startup cleanup must not mistake new containers for leftovers of the previous agent.
 #[test]
 fn containers_created_during_agent_startup_survive() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
     let mut agent = start();
     for round in 0..4 {
-        agent.end("-9");
+        agent.kill("-9");
         agent.spawn_again();
         let name = format!("c{round}");
-        let made = || {
+        let run_container = || {
             agent.ctl(&["run", "-d", "-v", "/data", "--name", &name, "busybox", "sleep", "1000"])
         };
-        until("the agent responds", made, |output| output.code == 0);
+        until("the agent responds", run_container, |output| output.code == 0);
     }
     std::thread::sleep(std::time::Duration::from_secs(1));
     for round in 0..4 {
@@ -124,7 +128,7 @@ fn containers_created_during_agent_startup_survive() {
 /// Kills the agent while it is removing a container.
 #[test]
 fn removal_completes_after_agent_restart() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -136,8 +140,8 @@ fn removal_completes_after_agent_restart() {
         let client = spawn(&agent, &["rm", "-f", "web"]);
         let record = || inspect_text(&agent);
         until("the removal has begun", record, |text| !text.contains("\"running\""));
-        agent.end("-9");
-        end(client);
+        agent.kill("-9");
+        kill_client(client);
         agent.restart();
         let left = || agent.must(&["ps", "-aq"]);
         until("the container is removed", left, |left| left.is_empty());
@@ -165,7 +169,7 @@ fn shim(agent: &Agent, name: &str) -> String {
 
 #[test]
 fn agent_starts_despite_hung_shims() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -175,7 +179,7 @@ fn agent_starts_despite_hung_shims() {
     }
     let hanging = ["one", "two"].map(|name| shim(&agent, name));
     hanging.iter().for_each(|shim| signal("-STOP", shim));
-    agent.end("-9");
+    agent.kill("-9");
     let begun = Instant::now();
     agent.restart();
     assert!(begun.elapsed() < Duration::from_secs(20), "{:?}", begun.elapsed());
@@ -191,7 +195,7 @@ fn agent_starts_despite_hung_shims() {
 /// Killing a shim also kills its container.
 #[test]
 fn unrecorded_exit_counts_as_failure() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -206,7 +210,9 @@ fn unrecorded_exit_counts_as_failure() {
         signal("-KILL", &shim(&agent, name));
     }
     let ended = || ["once", "app_web.1"].map(|name| state(&agent, name));
-    until("the containers have exited", ended, |states| states.iter().all(|state| state == "exited"));
+    until("the containers have exited", ended, |states| {
+        states.iter().all(|state| state == "exited")
+    });
     for name in ["once", "app_web.1"] {
         assert_eq!(inspect(&agent, name)["summary"]["state"]["exitCode"], 255, "{name}");
     }
@@ -217,7 +223,7 @@ fn unrecorded_exit_counts_as_failure() {
 /// The log follower is lagging when the container exits and is removed with its log.
 #[test]
 fn follower_receives_full_log_of_removed_container() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -246,7 +252,7 @@ fn follower_receives_full_log_of_removed_container() {
 
 #[test]
 fn following_unreadable_log_fails() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -256,13 +262,13 @@ fn following_unreadable_log_fails() {
     // A directory can be opened but not read.
     fs::remove_file(&log).unwrap();
     fs::create_dir(&log).unwrap();
-    let refused = agent.ends(1, &["logs", "-f", "box"]);
+    let refused = agent.expect_exit(1, &["logs", "-f", "box"]);
     assert!(refused.stderr.contains("cannot read the log"), "{refused:#?}");
 }
 
 #[test]
 fn orphaned_log_cleanup_keeps_volumes() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -271,7 +277,7 @@ fn orphaned_log_cleanup_keeps_volumes() {
     agent.must(&["rm", id.trim()]);
     let kept = agent.must(&["volume", "ls", "-q"]);
     assert_eq!(kept.lines().count(), 1);
-    agent.end("-9");
+    agent.kill("-9");
     // Simulate a log that was kept because a client was still reading it.
     let log = agent.dir().join("data/logs").join(id.trim());
     fs::create_dir_all(&log).unwrap();
@@ -282,7 +288,7 @@ fn orphaned_log_cleanup_keeps_volumes() {
 
 #[test]
 fn removing_container_aborts_incoming_copy() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -309,7 +315,7 @@ fn removing_container_aborts_incoming_copy() {
 
 #[test]
 fn agent_restart_preserves_signaled_and_stopped_states() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -337,15 +343,19 @@ fn agent_restart_preserves_signaled_and_stopped_states() {
     fs::remove_file(&needed).unwrap();
     assert_ne!(agent.ctl(&["start", "stopped"]).code, 0);
     fs::write(needed, "").unwrap();
-    agent.end("-9");
+    agent.kill("-9");
     agent.restart();
-    until("the agent has applied the restart policies", || state(&agent, "back"), |state| state == "running");
+    until(
+        "the agent has applied the restart policies",
+        || state(&agent, "back"),
+        |state| state == "running",
+    );
     assert_eq!(["deaf", "stopped"].map(|name| state(&agent, name)), ["running", "exited"]);
 }
 
 #[test]
 fn stop_keeps_timeout_and_signal_after_agent_restart() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -363,21 +373,21 @@ fn stop_keeps_timeout_and_signal_after_agent_restart() {
         "-c",
         script,
     ]);
-    let has_said =
+    let wait_for_log =
         |agent: &Agent, all: &str| until(all, || agent.must(&["logs", "db"]), |log| log == all);
-    has_said(&agent, "up\n");
+    wait_for_log(&agent, "up\n");
     let stop = spawn(&agent, &["stop", "-t", "600", "-s", "USR1", "db"]);
-    has_said(&agent, "up\nasked\n");
-    agent.end("-9");
-    end(stop);
+    wait_for_log(&agent, "up\nasked\n");
+    agent.kill("-9");
+    kill_client(stop);
     agent.restart();
-    has_said(&agent, "up\nasked\nasked\n");
+    wait_for_log(&agent, "up\nasked\nasked\n");
     agent.must(&["kill", "db"]);
 }
 
 #[test]
 fn exec_is_notified_of_client_disconnect() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -391,20 +401,24 @@ fn exec_is_notified_of_client_disconnect() {
     let mut client = spawn(&agent, &["exec", "-i", "box", "sh", "-c", script]);
     let _still_open = client.stdin.take();
     has(&agent, "cat -u", true);
-    end(client);
-    until("the exec has seen EOF", || agent.ctl(&["exec", "box", "ls", "/heard"]).code, |code| *code == 0);
+    kill_client(client);
+    until(
+        "the exec has seen EOF",
+        || agent.ctl(&["exec", "box", "ls", "/heard"]).code,
+        |code| *code == 0,
+    );
 
     let client = spawn(&agent, &["exec", "box", "sleep", "500"]);
     has(&agent, "sleep 500", true);
-    agent.end("-9");
+    agent.kill("-9");
     agent.restart();
     has(&agent, "sleep 500", false);
-    end(client);
+    kill_client(client);
 }
 
 #[test]
 fn container_stdin_closes_while_exec_is_running() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -417,12 +431,12 @@ fn container_stdin_closes_while_exec_is_running() {
     drop(client.stdin.take());
     until("the container has exited", || state(&agent, "box"), |state| state == "exited");
     assert!(client.wait().unwrap().success());
-    end(other);
+    kill_client(other);
 }
 
 #[test]
 fn log_is_closed_when_follower_or_task_exits() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -445,19 +459,19 @@ fn log_is_closed_when_follower_or_task_exits() {
     };
     let follower = spawn(&agent, &["service", "logs", "-f", "web"]);
     until("the log is open", is_open, |is| *is);
-    end(follower);
+    kill_client(follower);
     until("the log is closed", is_open, |is| !is);
     let follower = spawn(&agent, &["service", "logs", "-f", "web"]);
     until("the log is open again", is_open, |is| *is);
     agent.must(&["service", "scale", "web=0"]);
     until("the container is removed", || agent.must(&["ps", "-aq"]), String::is_empty);
     until("the log is closed after the task is removed", is_open, |is| !is);
-    end(follower);
+    kill_client(follower);
 }
 
 #[test]
 fn forced_removal_does_not_wait_for_pending_stop() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -467,11 +481,11 @@ fn forced_removal_does_not_wait_for_pending_stop() {
     for command in ["stop", "restart"] {
         agent.must(&["run", "-d", "--name", "web", "busybox", "sh", "-c", script]);
         until("the container has started", log, |log| log.contains("up"));
-        let patient = spawn(&agent, &[command, "-t", "100", "web"]);
+        let slow_stop = spawn(&agent, &[command, "-t", "100", "web"]);
         until("the container receives the stop signal", log, |log| log.contains("asked"));
         let forced = spawn(&agent, &["rm", "-f", "web"]);
         until("the container is removed", || agent.must(&["ps", "-aq"]), String::is_empty);
-        [patient, forced].into_iter().for_each(end);
+        [slow_stop, forced].into_iter().for_each(kill_client);
     }
     let starts = agent.must(&["events", "--since", "1h", "--until", "0s", "-f", "event=start"]);
     assert_eq!(starts.lines().count(), 2, "{starts}");

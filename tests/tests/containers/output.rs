@@ -5,7 +5,7 @@ use std::io::Read;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use shoal_tests::{Agent, Mounted, binary, skip, turn, until};
+use shoal_tests::{Agent, MountGuard, binary, serial_guard, skip, until};
 
 use super::start;
 
@@ -18,7 +18,7 @@ pub(super) fn spawn(agent: &Agent, args: &[&str]) -> Child {
 /// Simulates `ctl run db dump | ssh backup` while ssh prompts for a password.
 #[test]
 fn run_delivers_all_output_to_stalled_reader() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -52,22 +52,22 @@ fn run_delivers_all_output_to_stalled_reader() {
         "cat",
         "/dev/zero",
     ]);
-    let onlooker = spawn(&agent, &["attach", "loud"]);
+    let attached = spawn(&agent, &["attach", "loud"]);
     // Longer than the slow-reader timeout of `attach`.
     std::thread::sleep(std::time::Duration::from_secs(15));
     agent.must(&["kill", "killed", "loud"]);
-    let [large, killed, onlooker] =
-        [large, killed, onlooker].map(|one| one.wait_with_output().unwrap());
+    let [large, killed, attached] =
+        [large, killed, attached].map(|one| one.wait_with_output().unwrap());
     assert_eq!((large.status.code(), large.stdout.len()), (Some(0), 30_000_000));
     assert_eq!(killed.status.code(), Some(137));
     // On a busy host, the timeout may not have elapsed yet.
-    let is_told = String::from_utf8_lossy(&onlooker.stderr).contains("too slowly");
-    assert!(is_told || onlooker.status.code() == Some(137), "{:?}", onlooker.status);
+    let is_notified = String::from_utf8_lossy(&attached.stderr).contains("too slowly");
+    assert!(is_notified || attached.status.code() == Some(137), "{:?}", attached.status);
 }
 
 #[test]
 fn output_resumes_after_agent_restart_unless_log_rotated() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -87,10 +87,10 @@ fn output_resumes_after_agent_restart_unless_log_rotated() {
         client
     };
     let clients = [run("few", 2002), run("many", 2999)];
-    agent.end("-9");
+    agent.kill("-9");
     fs::write(seen.join("go"), "").unwrap();
-    let have_ended = || ["few", "many"].iter().all(|name| seen.join(name).exists());
-    until("both containers have finished writing", have_ended, |ended| *ended);
+    let have_finished = || ["few", "many"].iter().all(|name| seen.join(name).exists());
+    until("both containers have finished writing", have_finished, |ended| *ended);
     agent.restart();
     let [few, many] = clients.map(|client| client.wait_with_output().unwrap());
     assert_eq!((few.status.code(), &few.stdout[..]), (Some(0), &b"2000\n2001\n2002\nend"[..]));
@@ -99,23 +99,23 @@ fn output_resumes_after_agent_restart_unless_log_rotated() {
 }
 
 /// Mounts a small tmpfs on the container's log directory.
-fn small_disk(agent: &Agent, name: &str) -> Mounted {
+fn small_disk(agent: &Agent, name: &str) -> MountGuard {
     let log = agent.must(&["inspect", "-f", "{{.LogPath}}", name]);
-    let disk = Mounted(Path::new(log.trim()).parent().unwrap().to_owned());
+    let disk = MountGuard(Path::new(log.trim()).parent().unwrap().to_owned());
     fs::create_dir_all(&disk.0).unwrap();
     let mount = ["-t", "tmpfs", "-o", "size=64k", "tmpfs"];
     assert!(Command::new("mount").args(mount).arg(&disk.0).status().unwrap().success());
     disk
 }
 
-fn grow(disk: &Mounted) {
+fn grow(disk: &MountGuard) {
     let grown = Command::new("mount").args(["-o", "remount,size=8m"]).arg(&disk.0).status();
     assert!(grown.unwrap().success());
 }
 
 #[test]
 fn logs_report_lines_lost_to_full_disk() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -134,7 +134,7 @@ fn logs_report_lines_lost_to_full_disk() {
 
 #[test]
 fn log_loss_of_previous_run_is_reported_once_space_is_free() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -148,13 +148,13 @@ fn log_loss_of_previous_run_is_reported_once_space_is_free() {
     grow(&disk);
     agent.must(&["cp", &agent.file("room", ""), "loud:/room"]);
     agent.must(&["wait", "loud"]);
-    let read = agent.ends(0, &["logs", "loud"]);
+    let read = agent.expect_exit(0, &["logs", "loud"]);
     assert!(read.stdout.ends_with("second\n") && read.stderr.contains("lost"), "{}", read.stderr);
 }
 
 #[test]
 fn output_is_captured_after_terminal_is_reopened() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -171,12 +171,12 @@ fn output_is_captured_after_terminal_is_reopened() {
 
 #[test]
 fn start_attach_rejects_paused_container() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
     let agent = start();
     agent.must(&["run", "-d", "--name", "held", "busybox", "sleep", "1000"]);
     agent.must(&["pause", "held"]);
-    assert!(agent.ends(125, &["start", "-a", "held"]).stderr.contains("paused"));
+    assert!(agent.expect_exit(125, &["start", "-a", "held"]).stderr.contains("paused"));
 }

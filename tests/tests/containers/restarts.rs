@@ -7,27 +7,31 @@ use std::time::Duration;
 
 use prost::Message;
 use shoal_proto::v1::{ContainerRecord, Hook};
-use shoal_tests::{Agent, skip, turn, until};
+use shoal_tests::{Agent, serial_guard, skip, until};
 
-use super::interrupted::{end, spawn};
+use super::interrupted::{kill_client, spawn};
 use super::{start, state};
 
 /// Returns an agent whose container `web` is blocked in an automatic restart until `seen/held` is
 /// removed.
-fn with_a_held_restart() -> Agent {
-    let agent = with_a_hook();
+fn agent_with_blocked_restart() -> Agent {
+    let agent = agent_with_blocking_hook();
     fs::write(agent.dir().join("seen/end"), "").unwrap();
-    until_held(&agent);
+    until_blocked(&agent);
     agent
 }
 
-fn until_held(agent: &Agent) {
-    until("the restart is blocked in the hook", || agent.dir().join("seen/held").exists(), |is_held| *is_held);
+fn until_blocked(agent: &Agent) {
+    until(
+        "the restart is blocked in the hook",
+        || agent.dir().join("seen/held").exists(),
+        |is_held| *is_held,
+    );
 }
 
 /// Returns an agent whose container `web` runs until `seen/end` exists. A post-start hook blocks
 /// its next start.
-fn with_a_hook() -> Agent {
+fn agent_with_blocking_hook() -> Agent {
     let mut agent = start();
     let seen = agent.dir().join("seen");
     let mount = format!("-v{}:/seen", seen.display());
@@ -37,7 +41,7 @@ fn with_a_hook() -> Agent {
     let path = agent.dir().join("data/containers").join(agent.must(&create).trim());
     agent.must(&["start", "web"]);
     // The CLI cannot set hooks on a standalone container, so edit its record.
-    agent.end("-9");
+    agent.kill("-9");
     let mut record = ContainerRecord::decode(&*fs::read(&path).unwrap()).unwrap();
     let hold =
         "touch /seen/held; for _ in $(seq 900); do test -e /seen/held || break; sleep 0.1; done";
@@ -51,11 +55,11 @@ fn with_a_hook() -> Agent {
 
 #[test]
 fn changes_during_automatic_restart_apply_to_new_run() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let agent = with_a_held_restart();
+    let agent = agent_with_blocked_restart();
     let changes =
         [["update", "--pids-limit", "77", "web"], ["network", "disconnect", "bridge", "web"]];
     let changes = changes.map(|change| spawn(&agent, &change));
@@ -71,20 +75,20 @@ fn changes_during_automatic_restart_apply_to_new_run() {
 
 #[test]
 fn stop_aborts_hung_automatic_restart() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let agent = with_a_held_restart();
+    let agent = agent_with_blocked_restart();
     let stop = spawn(&agent, &["stop", "-t", "0", "web"]);
     until("the container has exited", || state(&agent, "web"), |state| state == "exited");
-    end(stop);
+    kill_client(stop);
     agent.must(&["rm", "web"]);
 }
 
 #[test]
 fn removing_restart_policy_cancels_pending_restart() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -99,12 +103,12 @@ fn removing_restart_policy_cancels_pending_restart() {
     let before = restarts();
     until("the pending restart is cancelled", || state(&agent, "web"), |state| state == "exited");
     assert_eq!(restarts(), before);
-    agent.ends(1, &["start", "-a", "web"]);
+    agent.expect_exit(1, &["start", "-a", "web"]);
 }
 
 #[test]
 fn rm_during_restart_keeps_volumes() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -117,14 +121,14 @@ fn rm_during_restart_keeps_volumes() {
         let restart = spawn(&agent, &["restart", "-t60", "web"]);
         until("the container receives SIGTERM", log, |log| log.contains("asked"));
         agent.must(&["rm", "-f", "web"]);
-        end(restart);
+        kill_client(restart);
         assert_eq!(agent.must(&["volume", "ls", "-q"]).lines().count(), kept);
     }
 }
 
 #[test]
 fn user_changes_survive_record_truncated_by_power_loss() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -134,7 +138,7 @@ fn user_changes_survive_record_truncated_by_power_loss() {
     agent.must(&["network", "disconnect", "bridge", "web"]);
     agent.must(&["rename", "web", "apart"]);
     agent.must(&["stop", "-t0", "apart"]);
-    agent.end("-9");
+    agent.kill("-9");
     fs::write(record, "").unwrap();
     agent.restart();
     assert_eq!(state(&agent, "apart"), "exited");
@@ -144,7 +148,7 @@ fn user_changes_survive_record_truncated_by_power_loss() {
 
 #[test]
 fn kill_or_shorter_stop_preempts_pending_stop_or_restart() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -164,8 +168,8 @@ fn kill_or_shorter_stop_preempts_pending_stop_or_restart() {
                 Option::is_some,
             );
             assert_eq!(state(&agent, "web"), "exited");
-            end(waiting.into_inner());
-            end(later);
+            kill_client(waiting.into_inner());
+            kill_client(later);
             agent.must(&["rm", "web"]);
         }
     }
@@ -173,27 +177,28 @@ fn kill_or_shorter_stop_preempts_pending_stop_or_restart() {
 
 #[test]
 fn kill_aborts_manual_start_and_queued_starts() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let agent = with_a_hook();
+    let agent = agent_with_blocking_hook();
     let first = spawn(&agent, &["restart", "-t0", "web"]);
-    until_held(&agent);
-    let waiting = [&["restart", "-t0", "web"][..], &["start", "web"]].map(|ask| spawn(&agent, ask));
+    until_blocked(&agent);
+    let waiting =
+        [&["restart", "-t0", "web"][..], &["start", "web"]].map(|request| spawn(&agent, request));
     // Sleep because queued requests cannot be observed.
     std::thread::sleep(Duration::from_secs(2));
     agent.must(&["kill", "web"]);
     fs::remove_file(agent.dir().join("seen/held")).unwrap();
     assert_eq!(waiting.map(|mut start| start.wait().unwrap().success()), [false; 2]);
-    end(first);
+    kill_client(first);
     assert_eq!(state(&agent, "web"), "exited");
     assert!(!agent.dir().join("seen/held").exists(), "a queued start ran after the kill");
 }
 
 #[test]
 fn container_killed_while_starting_never_runs_command() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -206,19 +211,19 @@ fn container_killed_while_starting_never_runs_command() {
         // An export with a stalled reader blocks the start.
         let mut export = super::output::spawn(&agent, &["export", "web"]);
         export.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
-        let asked = ["start", "kill"].map(|ask| {
-            let client = spawn(&agent, &[ask, "web"]);
+        let pending = ["start", "kill"].map(|request| {
+            let client = spawn(&agent, &[request, "web"]);
             // Sleep because queued requests cannot be observed.
             std::thread::sleep(Duration::from_secs(2));
             client
         });
         if ends_meanwhile {
-            agent.end("-9");
+            agent.kill("-9");
             agent.restart();
         }
-        end(export);
-        let answers = asked.map(|mut client| client.wait().unwrap().success());
-        assert_eq!(answers, [false, !ends_meanwhile]);
+        kill_client(export);
+        let results = pending.map(|mut client| client.wait().unwrap().success());
+        assert_eq!(results, [false, !ends_meanwhile]);
         std::thread::sleep(Duration::from_secs(1));
         assert!(!seen.join("ran").exists(), "{ends_meanwhile}");
         assert_eq!(state(&agent, "web"), "exited");
@@ -227,35 +232,39 @@ fn container_killed_while_starting_never_runs_command() {
 
 #[test]
 fn hook_does_not_block_stop_or_removal() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    for ask in [["stop", "-t1", "web"], ["rm", "-f", "web"]] {
-        let agent = with_a_held_restart();
-        let asked = std::cell::RefCell::new(spawn(&agent, &ask));
-        let ended = until("the request returns", || asked.borrow_mut().try_wait().unwrap(), Option::is_some);
-        assert!(ended.unwrap().success(), "{ask:?}");
-        assert_eq!(agent.must(&["ps", "-q"]), "", "{ask:?}");
+    for request in [["stop", "-t1", "web"], ["rm", "-f", "web"]] {
+        let agent = agent_with_blocked_restart();
+        let pending = std::cell::RefCell::new(spawn(&agent, &request));
+        let ended = until(
+            "the request returns",
+            || pending.borrow_mut().try_wait().unwrap(),
+            Option::is_some,
+        );
+        assert!(ended.unwrap().success(), "{request:?}");
+        assert_eq!(agent.must(&["ps", "-q"]), "", "{request:?}");
     }
 }
 
 #[test]
 fn auto_remove_applies_when_restart_fails() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
     let agent = start();
     agent.must(&["run", "-d", "--rm", "--name=web", "busybox", "sleep", "600"]);
     agent.must(&["exec", "web", "rm", "/bin/sleep"]);
-    agent.ends(1, &["restart", "-t0", "web"]);
+    agent.expect_exit(1, &["restart", "-t0", "web"]);
     assert_eq!(agent.must(&["ps", "-aq"]), "");
 }
 
 #[test]
 fn commit_between_restarts_excludes_next_run() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }

@@ -9,45 +9,45 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use shoal_tests::{Host, patience};
+use shoal_tests::{Host, timeout_multiplier};
 
 const HELPERS: &str = include_str!("case.sh");
 /// Timeout per case, in seconds.
-const LIMIT: u32 = 60;
+const CASE_TIMEOUT_SECS: u32 = 60;
 /// containerd configuration. Like dockerd's default, it disables the CRI plugin, which is slow to
 /// start.
-const CONTAINERD: &str = "version = 2\ndisabled_plugins = [\"io.containerd.grpc.v1.cri\"]\n";
+const CONTAINERD_CONFIG: &str = "version = 2\ndisabled_plugins = [\"io.containerd.grpc.v1.cri\"]\n";
 /// Time to wait for dockerd to respond after starting.
-const START: Duration = Duration::from_secs(30);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The exit code, output and duration of a test case.
 #[derive(Debug)]
-pub(super) struct Answer {
+pub(super) struct CaseResult {
     pub(super) code: Option<i32>,
     pub(super) out: String,
     err: String,
-    pub(super) took: Duration,
+    pub(super) duration: Duration,
 }
 
-impl Answer {
+impl CaseResult {
     /// Returns whether the exit code and stdout equal those of `other`.
-    pub(super) fn is_as(&self, other: &Self) -> bool {
+    pub(super) fn matches(&self, other: &Self) -> bool {
         (self.code, &self.out) == (other.code, &other.out)
     }
 
     /// Returns whether the shell rejected the commands, in which case both engines would match
     /// without being tested.
-    pub(super) fn is_misspelt(&self) -> bool {
+    pub(super) fn is_shell_error(&self) -> bool {
         self.err.contains("syntax error") || self.err.contains("command not found")
     }
 
     /// Creates a result from cached values.
-    pub(super) fn known(code: i32, out: String) -> Self {
-        Self { code: Some(code), out, err: String::new(), took: Duration::ZERO }
+    pub(super) fn cached(code: i32, out: String) -> Self {
+        Self { code: Some(code), out, err: String::new(), duration: Duration::ZERO }
     }
 }
 
-impl fmt::Display for Answer {
+impl fmt::Display for CaseResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}\n{}{}", self.code, self.out, self.err)
     }
@@ -74,38 +74,38 @@ impl Engine {
     }
 
     /// Runs bash commands in an empty directory.
-    pub(super) fn run(&self, commands: &str) -> Answer {
-        let (folder, home) = (self.dir.join("case"), self.dir.join("home"));
-        let _ = fs::remove_dir_all(&folder);
-        fs::create_dir_all(&folder).unwrap();
-        let limit = (LIMIT * patience()).to_string();
+    pub(super) fn run(&self, commands: &str) -> CaseResult {
+        let (dir, home) = (self.dir.join("case"), self.dir.join("home"));
+        let _ = fs::remove_dir_all(&dir);
+        fs::create_dir_all(&dir).unwrap();
+        let limit = (CASE_TIMEOUT_SECS * timeout_multiplier()).to_string();
         let begun = Instant::now();
         let output = Command::new("timeout")
             .args(["-s", "KILL", &limit, "bash", "-c", &format!("{HELPERS}\n{commands}")])
-            .current_dir(folder)
+            .current_dir(dir)
             .env("X", self.program())
             .envs([("LANG", "C.UTF-8"), ("NO_COLOR", "1")])
             .env("HOME", home)
             .stdin(Stdio::null())
             .output()
             .unwrap();
-        Answer {
+        CaseResult {
             code: output.status.code(),
             out: String::from_utf8_lossy(&output.stdout).into_owned(),
             err: String::from_utf8_lossy(&output.stderr).into_owned(),
-            took: begun.elapsed(),
+            duration: begun.elapsed(),
         }
     }
 
     /// Runs a case and removes the resources it leaves behind.
-    pub(super) fn answer(&self, name: &str, commands: &str) -> Answer {
-        let answer = self.run(commands);
+    pub(super) fn run_case(&self, name: &str, commands: &str) -> CaseResult {
+        let result = self.run(commands);
         self.run("tidy");
-        if patience() > 1 {
+        if timeout_multiplier() > 1 {
             // Print progress on slow, emulated machines.
-            eprintln!("{:.0} s: {name} ({})", answer.took.as_secs_f32(), self.dir.display());
+            eprintln!("{:.0} s: {name} ({})", result.duration.as_secs_f32(), self.dir.display());
         }
-        answer
+        result
     }
 }
 
@@ -123,13 +123,13 @@ impl Docker {
     /// [`super`] for when this is a failure.
     pub(super) fn start() -> Option<Self> {
         let programs = ["/usr/bin/docker", "/usr/sbin/dockerd"];
-        if let Some(lack) = programs.iter().find(|path| !Path::new(path).exists()) {
-            return lacking(&format!("{lack} not found; install the docker.io package"));
+        if let Some(missing) = programs.iter().find(|path| !Path::new(path).exists()) {
+            return unavailable(&format!("{missing} not found; install the docker.io package"));
         }
         let host = Host::new();
         let dir = tempfile::Builder::new().prefix("shoal-docker-").tempdir().unwrap();
         let cgroup = dir.path().file_name().unwrap_or_default().display().to_string();
-        fs::write(dir.path().join("containerd.toml"), CONTAINERD).unwrap();
+        fs::write(dir.path().join("containerd.toml"), CONTAINERD_CONFIG).unwrap();
         // Use a private /run in case another daemon is running. Start containerd separately,
         // because dockerd waits only 15 seconds for one that it manages.
         let script = format!(
@@ -148,10 +148,10 @@ impl Docker {
         let docker = Self { host, dir, daemon, cgroup };
         let begun = Instant::now();
         while docker.engine().run("$X version").code != Some(0) {
-            if begun.elapsed() > START * patience() {
+            if begun.elapsed() > STARTUP_TIMEOUT * timeout_multiplier() {
                 let log = fs::read_to_string(docker.dir.path().join("log")).unwrap_or_default();
                 let last = log.lines().last().unwrap_or_default();
-                return lacking(&format!("Docker failed to start: {last}"));
+                return unavailable(&format!("Docker failed to start: {last}"));
             }
             std::thread::sleep(Duration::from_millis(200));
         }
@@ -167,9 +167,9 @@ impl Docker {
     }
 }
 
-fn lacking(why: &str) -> Option<Docker> {
-    assert!(std::env::var_os("SHOAL_DOCKER_CASES").is_none(), "{why}");
-    eprintln!("SKIPPED: {why}");
+fn unavailable(reason: &str) -> Option<Docker> {
+    assert!(std::env::var_os("SHOAL_DOCKER_CASES").is_none(), "{reason}");
+    eprintln!("SKIPPED: {reason}");
     None
 }
 

@@ -10,14 +10,14 @@ use std::process::Command;
 
 use shoal_proto::v1::build_step::State;
 use shoal_proto::v1::{BuildSecret, BuildSpec, BuildSsh};
-use shoal_tests::builder::{Built, build};
-use shoal_tests::{Agent, Registry, skip, turn, until};
+use shoal_tests::builder::{BuildReport, build};
+use shoal_tests::{Agent, Registry, serial_guard, skip, until};
 
-struct Shop {
+struct BuildFixture {
     agent: Agent,
 }
 
-impl Shop {
+impl BuildFixture {
     fn new() -> Self {
         let agent = Agent::start();
         agent.import_busybox();
@@ -35,12 +35,12 @@ impl Shop {
         fs::write(path, text).unwrap();
     }
 
-    fn build_as(&self, spec: BuildSpec) -> Built {
+    fn build_spec(&self, spec: BuildSpec) -> BuildReport {
         build(&self.agent.socket(), &self.context(), spec, |_| false)
     }
 
-    fn build(&self, dockerfile: &str) -> Built {
-        self.build_as(spec(dockerfile))
+    fn build(&self, dockerfile: &str) -> BuildReport {
+        self.build_spec(spec(dockerfile))
     }
 
     /// Runs the built image and returns its stdout.
@@ -49,23 +49,23 @@ impl Shop {
     }
 
     /// Lists the containers, snapshots, logs and temporary files left by builds.
-    fn left(&self) -> Vec<PathBuf> {
-        let folders = [
+    fn leftovers(&self) -> Vec<PathBuf> {
+        let dirs = [
             "run/containers",
             "data/images/tmp",
             "data/images/snapshots",
             "data/files",
             "data/logs",
         ];
-        let entries = folders.iter().flat_map(|folder| {
-            fs::read_dir(self.agent.dir().join(folder)).into_iter().flatten().flatten()
+        let entries = dirs.iter().flat_map(|dir| {
+            fs::read_dir(self.agent.dir().join(dir)).into_iter().flatten().flatten()
         });
         entries.map(|entry| entry.path()).collect()
     }
 
     /// Waits until build leftovers are removed. Cleanup is asynchronous and may outlast the client.
-    fn leaves_nothing(&self) {
-        until("build leftovers are removed", || self.left(), Vec::is_empty);
+    fn wait_for_cleanup(&self) {
+        until("build leftovers are removed", || self.leftovers(), Vec::is_empty);
     }
 }
 
@@ -109,146 +109,152 @@ CMD ["cat", "who", "/app/all", "/greeting"]
 
 #[test]
 fn multi_stage_build_produces_runnable_image() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let shop = Shop::new();
-    shop.write("src/a", "a\n");
-    shop.write("src/b", "b\n");
-    let built = shop.build(STAGES);
+    let fixture = BuildFixture::new();
+    fixture.write("src/a", "a\n");
+    fixture.write("src/b", "b\n");
+    let built = fixture.build(STAGES);
     let first = built.done().clone();
-    assert_eq!(shop.run(&[]), "1234\na\nb\nmore\nhello\n");
+    assert_eq!(fixture.run(&[]), "1234\na\nb\nmore\nhello\n");
     let listed =
-        shop.run(&["stat", "-c", "%n %U %G %a", "/app/all", "/app/link", "/home/ann/work"]);
+        fixture.run(&["stat", "-c", "%n %U %G %a", "/app/all", "/app/link", "/home/ann/work"]);
     assert_eq!(
         listed,
         "/app/all ann web 644\n/app/link ann web 777\n/home/ann/work ann UNKNOWN 755\n"
     );
-    assert_eq!(shop.run(&["ls", "/app"]), "all\nb\nlink\nother\n");
+    assert_eq!(fixture.run(&["ls", "/app"]), "all\nb\nlink\nother\n");
     // Mount points created for build containers must not end up in the image.
-    let files = shop.run(&["sh", "-c", "ls /etc; ls -d /src /proc/x 2>&1 | grep -c No"]);
+    let files = fixture.run(&["sh", "-c", "ls /etc; ls -d /src /proc/x 2>&1 | grep -c No"]);
     assert!(files.ends_with("2\n"), "{files}");
-    shop.leaves_nothing();
+    fixture.wait_for_cleanup();
 
-    let again = shop.build(STAGES);
+    let again = fixture.build(STAGES);
     assert_eq!(again.done(), &first, "{again:#?}");
     assert_eq!(again.count(State::Running), 0);
     assert!(again.count(State::Cached) >= 10, "{again:#?}");
-    shop.write("src/b", "c\n");
-    shop.build(STAGES).must();
-    assert_eq!(shop.run(&["cat", "/app/all"]), "a\nc\nmore\n");
+    fixture.write("src/b", "c\n");
+    fixture.build(STAGES).assert_success();
+    assert_eq!(fixture.run(&["cat", "/app/all"]), "a\nc\nmore\n");
 }
 
 #[test]
 fn remote_build_sends_only_changed_files() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let shop = Shop::new();
-    shop.write("Dockerfile", "FROM busybox\nCOPY . /app/\n");
-    shop.write("deep/large", &"x".repeat(1 << 20));
+    let fixture = BuildFixture::new();
+    fixture.write("Dockerfile", "FROM busybox\nCOPY . /app/\n");
+    fixture.write("deep/large", &"x".repeat(1 << 20));
     // "BZh" is the bzip2 magic number.
     for name in ["BZh", "deep/changed", "gone/file"] {
-        shop.write(name, "old\n");
+        fixture.write(name, "old\n");
     }
-    let age = || shop.context().join("gone/file").metadata().unwrap().modified().unwrap().elapsed();
-    until("the files are old enough for change detection", || age().unwrap().as_secs(), |seconds| *seconds > 3);
-    let (far, context) = (shop.agent.from_afar(), shop.context().display().to_string());
+    let age =
+        || fixture.context().join("gone/file").metadata().unwrap().modified().unwrap().elapsed();
+    until(
+        "the files are old enough for change detection",
+        || age().unwrap().as_secs(),
+        |seconds| *seconds > 3,
+    );
+    let (remote, context) = (fixture.agent.remote_relay(), fixture.context().display().to_string());
     let build = || {
         let mut ctl = Command::new(shoal_tests::binary("ctl"));
-        let built = ctl.args(["--host", &far.address, "build", "-t", "app", &context]).output();
+        let built = ctl.args(["--host", &remote.address, "build", "-t", "app", &context]).output();
         assert!(built.as_ref().unwrap().status.success(), "{built:?}");
-        far.take_sent()
+        remote.take_sent()
     };
     assert!(build() > 1 << 20);
-    shop.write("deep/changed", "new\n");
-    fs::remove_dir_all(shop.context().join("gone")).unwrap();
+    fixture.write("deep/changed", "new\n");
+    fs::remove_dir_all(fixture.context().join("gone")).unwrap();
     let sent = build();
-    let kind = shop.agent.host.run("stat", &["-fc", "%T", &context]);
-    let tells_changes = ["ext2/ext3", "xfs", "btrfs"].contains(&kind.trim());
-    assert_eq!(sent < 32 << 10, tells_changes, "{sent} bytes from {kind}");
-    let seen = shop.run(&["sh", "-c", "cd /app; ls; cat deep/changed; wc -c <deep/large"]);
+    let kind = fixture.agent.host.run("stat", &["-fc", "%T", &context]);
+    let tracks_changes = ["ext2/ext3", "xfs", "btrfs"].contains(&kind.trim());
+    assert_eq!(sent < 32 << 10, tracks_changes, "{sent} bytes from {kind}");
+    let seen = fixture.run(&["sh", "-c", "cd /app; ls; cat deep/changed; wc -c <deep/large"]);
     assert_eq!(seen, "BZh\nDockerfile\ndeep\nnew\n1048576\n");
-    shop.agent.must(&["build", "prune", "-af"]);
+    fixture.agent.must(&["build", "prune", "-af"]);
     assert!(build() > 1 << 20);
 
-    shop.write("Dockerfile", "FROM busybox\nCOPY deep /app/\n");
-    shop.write("token", "for this build alone");
+    fixture.write("Dockerfile", "FROM busybox\nCOPY deep /app/\n");
+    fixture.write("token", "for this build alone");
     let secret = format!("id=token,src={context}/token");
     let mut ctl = Command::new(shoal_tests::binary("ctl"));
-    let built = ctl.args(["--host", &far.address, "build", "--secret", &secret, &context]).output();
+    let built =
+        ctl.args(["--host", &remote.address, "build", "--secret", &secret, &context]).output();
     assert!(built.as_ref().unwrap().status.success(), "{built:?}");
-    let cache = shop.agent.dir().join("data/images/build").display().to_string();
-    let copies = || shop.agent.host.run("find", &[&cache, "-name", "token"]);
+    let cache = fixture.agent.dir().join("data/images/build").display().to_string();
+    let copies = || fixture.agent.host.run("find", &[&cache, "-name", "token"]);
     until("the secret is removed from the context cache", copies, String::is_empty);
 }
 
 #[test]
 fn copy_link_steps_use_bounded_memory() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let shop = Shop::new();
-    shop.write("file", "");
+    let fixture = BuildFixture::new();
+    fixture.write("file", "");
     let large = "ARG A=$A$A\n".repeat(15) + "ENV B=$A C=$A D=$A E=$A F=$A G=$A H=$A I=$A\n";
     let copies = "COPY --link file /\n".repeat(100);
-    shop.build_as(spec(&format!("FROM busybox\nARG A=0123456789abcdef\n{large}{copies}")));
-    let status = fs::read_to_string(format!("/proc/{}/status", shop.agent.pid())).unwrap();
-    let most = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
-    let kilobytes: u64 = most.trim_end_matches("kB").trim().parse().unwrap();
-    assert!(kilobytes < 400 << 10, "{most}");
+    fixture.build_spec(spec(&format!("FROM busybox\nARG A=0123456789abcdef\n{large}{copies}")));
+    let status = fs::read_to_string(format!("/proc/{}/status", fixture.agent.pid())).unwrap();
+    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
+    let kilobytes: u64 = peak.trim_end_matches("kB").trim().parse().unwrap();
+    assert!(kilobytes < 400 << 10, "{peak}");
 }
 
 #[test]
 fn build_limits_concurrency_and_file_descriptors() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let shop = Shop::new();
+    let fixture = BuildFixture::new();
     let slow = "#!/bin/sh\ntouch ../open/$$; ls ../open | wc -l >>../counts; sleep 0.3; rm ../open/$$; echo; echo x";
-    shop.write("site/cgi-bin/slow", slow);
-    let site = shop.context().join("site").display().to_string();
+    fixture.write("site/cgi-bin/slow", slow);
+    let site = fixture.context().join("site").display().to_string();
     let prepare = format!("cd {site}; mkdir open; chmod +x cgi-bin/slow");
-    let _ = shop.agent.host.run("sh", &["-ec", &prepare]);
+    let _ = fixture.agent.host.run("sh", &["-ec", &prepare]);
     let serve = ["httpd", "-f", "-p", "203.0.113.9:80", "-h", &site];
-    let _server = shop.agent.host.start_beyond("203.0.113.9", "busybox", &serve);
+    let _server = fixture.agent.host.start_off_subnet("203.0.113.9", "busybox", &serve);
     let add = |number| format!("ADD --link http://203.0.113.9/cgi-bin/slow?{number} /{number}\n");
     let adds = format!("FROM busybox\n{}", (0..24).map(add).collect::<String>());
-    until("all URLs are fetched", || shop.build(&adds).error, String::is_empty);
+    until("all URLs are fetched", || fixture.build(&adds).error, String::is_empty);
     let counts = fs::read_to_string(format!("{site}/counts")).unwrap();
-    let most = counts.lines().map(|count| count.parse::<u32>().unwrap()).max();
-    assert!(matches!(most, Some(1..=8)), "{most:?} concurrent requests");
+    let peak = counts.lines().map(|count| count.parse::<u32>().unwrap()).max();
+    assert!(matches!(peak, Some(1..=8)), "{peak:?} concurrent requests");
 
-    (0..600).for_each(|number| shop.write(&format!("many/{number}/{number}"), ""));
-    let pid = shop.agent.pid().to_string();
-    let _ = shop.agent.host.run("prlimit", &["--nofile=400:", "--pid", &pid]);
-    shop.build("FROM busybox\nCOPY many/* /all/\n").must();
-    assert_eq!(shop.run(&["sh", "-c", "ls /all | wc -l"]), "600\n");
+    (0..600).for_each(|number| fixture.write(&format!("many/{number}/{number}"), ""));
+    let pid = fixture.agent.pid().to_string();
+    let _ = fixture.agent.host.run("prlimit", &["--nofile=400:", "--pid", &pid]);
+    fixture.build("FROM busybox\nCOPY many/* /all/\n").assert_success();
+    assert_eq!(fixture.run(&["sh", "-c", "ls /all | wc -l"]), "600\n");
 }
 
 #[test]
 fn run_mounts_are_visible_and_not_committed() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let shop = Shop::new();
-    shop.write("data/file", "from the context");
-    shop.write(".dockerignore", "hidden\n");
-    shop.write("hidden", "x");
+    let fixture = BuildFixture::new();
+    fixture.write("data/file", "from the context");
+    fixture.write(".dockerignore", "hidden\n");
+    fixture.write("hidden", "x");
     let dockerfile =
         |run: &str| format!("FROM busybox AS tools\nRUN echo T >/tool\nFROM busybox\nRUN {run}\n");
     let cache = "--mount=type=cache,target=/cache echo x >>/cache/log; wc -l </cache/log >/lines";
     for lines in ["1\n", "2\n"] {
-        let built = shop.build_as(BuildSpec { no_cache: true, ..spec(&dockerfile(cache)) });
-        built.must();
-        assert_eq!(shop.run(&["cat", "/lines"]), lines);
+        let built = fixture.build_spec(BuildSpec { no_cache: true, ..spec(&dockerfile(cache)) });
+        built.assert_success();
+        assert_eq!(fixture.run(&["cat", "/lines"]), lines);
     }
-    assert_eq!(shop.run(&["sh", "-c", "ls -d /cache /lines 2>/dev/null || true"]), "/lines\n");
+    assert_eq!(fixture.run(&["sh", "-c", "ls -d /cache /lines 2>/dev/null || true"]), "/lines\n");
     for (run, want) in [
         ("--mount=target=/c cat /c/data/file; ls -A /c", "from the context.dockerignore\ndata\n"),
         ("--mount=target=/c,source=data/file cat /c", "from the context"),
@@ -264,30 +270,33 @@ fn run_mounts_are_visible_and_not_committed() {
         ("grep CapEff /proc/self/status", "CapEff:\t00000000a80425fb\n"),
     ] {
         let hosts = vec!["far:10.1.2.3".to_owned()];
-        let built = shop.build_as(BuildSpec { extra_hosts: hosts, ..spec(&dockerfile(run)) });
+        let built = fixture.build_spec(BuildSpec { extra_hosts: hosts, ..spec(&dockerfile(run)) });
         assert_eq!((built.error.as_str(), built.output.as_str()), ("", want), "{run}");
     }
-    assert_eq!(fs::read_to_string(shop.context().join("data/file")).unwrap(), "from the context");
+    assert_eq!(
+        fs::read_to_string(fixture.context().join("data/file")).unwrap(),
+        "from the context"
+    );
     // Mount point cleanup must not follow a symlink that the command put in its path.
-    let host = shop.agent.dir().join("host");
+    let host = fixture.agent.dir().join("host");
     fs::create_dir_all(host.join("m")).unwrap();
     let link = format!("--mount=type=tmpfs,target=/a/m mv /a /b && ln -s {} /a", host.display());
-    shop.build(&dockerfile(&link)).must();
+    fixture.build(&dockerfile(&link)).assert_success();
     assert!(host.join("m").exists());
-    let refused = shop.build(&dockerfile("--security=insecure true"));
+    let refused = fixture.build(&dockerfile("--security=insecure true"));
     assert!(refused.error.contains("--allow security.insecure"), "{refused:#?}");
-    shop.leaves_nothing();
+    fixture.wait_for_cleanup();
 }
 
 #[test]
 fn run_can_use_client_ssh_agent() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let shop = Shop::new();
-    shop.agent.import_packed("python");
-    let socket = shop.agent.dir().join("ssh-agent");
+    let fixture = BuildFixture::new();
+    fixture.agent.import_packed("python");
+    let socket = fixture.agent.dir().join("ssh-agent");
     let listener = UnixListener::bind(&socket).unwrap();
     std::thread::spawn(move || {
         let (mut client, _) = listener.accept().unwrap();
@@ -306,54 +315,57 @@ fn run_can_use_client_ssh_agent() {
         device: found.st_dev,
         inode: found.st_ino,
     }];
-    let built = shop.build_as(spec);
+    let built = fixture.build_spec(spec);
     assert_eq!((built.error.as_str(), built.output.as_str()), ("", "b'keys'\n"));
-    shop.leaves_nothing();
+    fixture.wait_for_cleanup();
 }
 
 #[test]
 fn git_repository_works_as_context_and_add_source() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let shop = Shop::new();
+    let fixture = BuildFixture::new();
     let script = "
         git init -q -b main app && cd app && mkdir sub && echo one >sub/file
         printf 'FROM busybox\\nCOPY . /app/\\n' >Dockerfile && cp Dockerfile sub && git add .
         git='git -c user.name=a -c user.email=a@b.c commit -q'
         $git -m 1 && git tag v1 && echo two >sub/file && $git -am 2";
-    let made = Command::new("sh").args(["-ec", script]).current_dir(shop.agent.dir()).status();
-    assert!(made.unwrap().success());
+    let create = Command::new("sh").args(["-ec", script]).current_dir(fixture.agent.dir()).status();
+    assert!(create.unwrap().success());
     // Run git-daemon directly, because killing `git daemon` would orphan its child.
     let serve = format!(
         "exec \"$(git --exec-path)\"/git-daemon --listen=203.0.113.9 --export-all --base-path={}",
-        shop.agent.dir().display()
+        fixture.agent.dir().display()
     );
-    let _server = shop.agent.host.start_beyond("203.0.113.9", "sh", &["-c", &serve]);
+    let _server = fixture.agent.host.start_off_subnet("203.0.113.9", "sh", &["-c", &serve]);
     let app = "git://203.0.113.9/app";
     until(
         "the build from the Git context succeeds",
-        || shop.agent.ctl(&["build", "-t", "app", app]),
+        || fixture.agent.ctl(&["build", "-t", "app", app]),
         |built| built.code == 0,
     );
-    assert_eq!(shop.run(&["sh", "-c", "ls -A /app; cat /app/sub/file"]), "Dockerfile\nsub\ntwo\n");
-    shop.agent.must(&["build", "-t", "app", &format!("{app}#v1:sub")]);
-    assert_eq!(shop.run(&["cat", "/app/file"]), "one\n");
+    assert_eq!(
+        fixture.run(&["sh", "-c", "ls -A /app; cat /app/sub/file"]),
+        "Dockerfile\nsub\ntwo\n"
+    );
+    fixture.agent.must(&["build", "-t", "app", &format!("{app}#v1:sub")]);
+    assert_eq!(fixture.run(&["cat", "/app/file"]), "one\n");
     let kept = "BUILDKIT_CONTEXT_KEEP_GIT_DIR=1";
-    shop.agent.must(&["build", "-t", "app", "--build-arg", kept, app]);
-    assert_eq!(shop.run(&["ls", "-A", "/app"]), ".git\nDockerfile\nsub\n");
-    shop.build(&format!("FROM busybox\nADD {app}#v1 /src\n")).must();
-    assert_eq!(shop.run(&["cat", "/src/sub/file"]), "one\n");
+    fixture.agent.must(&["build", "-t", "app", "--build-arg", kept, app]);
+    assert_eq!(fixture.run(&["ls", "-A", "/app"]), ".git\nDockerfile\nsub\n");
+    fixture.build(&format!("FROM busybox\nADD {app}#v1 /src\n")).assert_success();
+    assert_eq!(fixture.run(&["cat", "/src/sub/file"]), "one\n");
 }
 
 #[test]
 fn dockerfile_and_archive_urls_work_as_context() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let shop = Shop::new();
+    let fixture = BuildFixture::new();
     let script = "
         mkdir site && cd site && printf 'FROM busybox\\nRUN hostname >/who\\n' >plain
         printf 'FROM busybox\\nCOPY file /\\n' >Dockerfile && echo text >file
@@ -361,61 +373,65 @@ fn dockerfile_and_archive_urls_work_as_context() {
         git init -q -b main made && cp Dockerfile made && cd made && echo cloned >file && git add .
         git -c user.name=a -c user.email=a@b.c commit -qm 1 && cd ..
         git clone -q --bare made app.git && git -C app.git update-server-info";
-    let made = Command::new("sh").args(["-ec", script]).current_dir(shop.agent.dir()).status();
-    assert!(made.unwrap().success());
-    let site = shop.agent.dir().join("site").display().to_string();
+    let create = Command::new("sh").args(["-ec", script]).current_dir(fixture.agent.dir()).status();
+    assert!(create.unwrap().success());
+    let site = fixture.agent.dir().join("site").display().to_string();
     let serve = ["httpd", "-f", "-p", "203.0.113.9:8000", "-h", &site];
-    let _server = shop.agent.host.start_beyond("203.0.113.9", "/bin/busybox", &serve);
+    let _server = fixture.agent.host.start_off_subnet("203.0.113.9", "/bin/busybox", &serve);
     until(
         "the build from the Dockerfile URL succeeds",
-        || shop.agent.ctl(&["build", "-t", "app", "http://203.0.113.9:8000/plain"]),
+        || fixture.agent.ctl(&["build", "-t", "app", "http://203.0.113.9:8000/plain"]),
         |built| built.code == 0,
     );
-    assert_eq!(shop.run(&["cat", "/who"]), "build\n");
+    assert_eq!(fixture.run(&["cat", "/who"]), "build\n");
     let name = "BUILDKIT_SANDBOX_HOSTNAME=maker";
     let plain = "http://203.0.113.9:8000/plain";
-    shop.agent.must(&["build", "-t", "app", "-f", "other", "--build-arg", name, plain]);
-    assert_eq!(shop.run(&["cat", "/who"]), "maker\n");
-    shop.agent.must(&["build", "-t", "app", "http://203.0.113.9:8000/packed"]);
-    assert_eq!(shop.run(&["cat", "/file"]), "text\n");
+    fixture.agent.must(&["build", "-t", "app", "-f", "other", "--build-arg", name, plain]);
+    assert_eq!(fixture.run(&["cat", "/who"]), "maker\n");
+    fixture.agent.must(&["build", "-t", "app", "http://203.0.113.9:8000/packed"]);
+    assert_eq!(fixture.run(&["cat", "/file"]), "text\n");
     // Git connects through the agent's proxy.
-    shop.agent.must(&["build", "-t", "app", "http://203.0.113.9:8000/app.git"]);
-    assert_eq!(shop.run(&["cat", "/file"]), "cloned\n");
-    let none = shop.agent.ctl(&["build", "http://203.0.113.9:8000/none"]);
+    fixture.agent.must(&["build", "-t", "app", "http://203.0.113.9:8000/app.git"]);
+    assert_eq!(fixture.run(&["cat", "/file"]), "cloned\n");
+    let none = fixture.agent.ctl(&["build", "http://203.0.113.9:8000/none"]);
     assert!(none.code == 1 && none.stderr.contains("404"), "{none:?}");
 }
 
 #[test]
 fn secrets_do_not_leak_into_image_cache_or_logs() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let shop = Shop::new();
+    let fixture = BuildFixture::new();
     let run = "--mount=type=secret,id=key --mount=type=secret,id=key,env=KEY";
     let show =
         "test \"$KEY\" = \"$(cat /run/secrets/key)\" && cat /run/secrets/key && ls -l /run/secrets";
     let mut spec = spec(&format!("FROM busybox\nRUN {run} {show}; false\n"));
     spec.secrets = vec![BuildSecret { id: "key".into(), data: b"h0rse-battery".to_vec() }];
-    let failed = shop.build_as(spec.clone());
+    let failed = fixture.build_spec(spec.clone());
     assert!(
         failed.error.contains("exit code 1") && failed.output.starts_with("***"),
         "{failed:#?}"
     );
     spec.dockerfile = Some(format!("FROM busybox\nRUN {run} {show}\n"));
-    let built = shop.build_as(spec.clone());
-    built.must();
+    let built = fixture.build_spec(spec.clone());
+    built.assert_success();
     assert!(!format!("{built:?} {failed:?}").contains("h0rse"));
     spec.secrets.clear();
-    assert!(shop.build_as(spec).error.contains("exit code"), "a build without the secret should miss the cache");
-    let left = shop.run(&["sh", "-c", "ls -d /run 2>/dev/null || true"]);
+    assert!(
+        fixture.build_spec(spec).error.contains("exit code"),
+        "a build without the secret should miss the cache"
+    );
+    let left = fixture.run(&["sh", "-c", "ls -d /run 2>/dev/null || true"]);
     assert_eq!(left, "", "the secret's mount directory should be removed");
-    let found = Command::new("grep").args(["-rl", "h0rse-battery"]).arg(shop.agent.dir()).output();
+    let found =
+        Command::new("grep").args(["-rl", "h0rse-battery"]).arg(fixture.agent.dir()).output();
     assert_eq!(String::from_utf8_lossy(&found.unwrap().stdout), "");
 }
 
-fn sleeps(shop: &Shop) -> bool {
-    let run = shop.agent.dir().join("run/containers");
+fn has_containers(fixture: &BuildFixture) -> bool {
+    let run = fixture.agent.dir().join("run/containers");
     fs::read_dir(run).map_or(0, Iterator::count) > 0
 }
 
@@ -423,104 +439,110 @@ const SLEEPER: &str = "FROM busybox\nRUN echo done >/first\nRUN echo begun; slee
 
 #[test]
 fn client_disconnect_cancels_build_and_cleans_up() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let shop = Shop::new();
-    let socket = shop.agent.socket();
-    let begun = |built: &Built| built.output.contains("begun");
-    let _ = build(&socket, &shop.context(), spec(SLEEPER), begun);
-    shop.leaves_nothing();
+    let fixture = BuildFixture::new();
+    let socket = fixture.agent.socket();
+    let begun = |built: &BuildReport| built.output.contains("begun");
+    let _ = build(&socket, &fixture.context(), spec(SLEEPER), begun);
+    fixture.wait_for_cleanup();
     // Steps completed before the cancellation are cached.
-    let built = shop.build("FROM busybox\nRUN echo done >/first\n");
+    let built = fixture.build("FROM busybox\nRUN echo done >/first\n");
     assert_eq!(built.count(State::Cached), 1, "{built:#?}");
 }
 
 #[test]
 fn agent_killed_mid_build_cleans_up_and_keeps_cache() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let mut shop = Shop::new();
-    let (socket, context) = (shop.agent.socket(), shop.context());
+    let mut fixture = BuildFixture::new();
+    let (socket, context) = (fixture.agent.socket(), fixture.context());
     let build = std::thread::spawn(move || build(&socket, &context, spec(SLEEPER), |_| false));
-    until("the command runs", || sleeps(&shop), |sleeps| *sleeps);
-    until("the first step is cached", || steps(shop.agent.dir()), |steps| *steps > 0);
-    shop.agent.end("-9");
+    until("the command runs", || has_containers(&fixture), |sleeps| *sleeps);
+    until(
+        "the first step is cached",
+        || cached_step_count(fixture.agent.dir()),
+        |steps| *steps > 0,
+    );
+    fixture.agent.kill("-9");
     assert_ne!(build.join().unwrap().error, "");
-    shop.agent.restart();
-    shop.leaves_nothing();
-    let built = shop.build("FROM busybox\nRUN echo done >/first\nRUN echo more >>/first\n");
-    built.must();
+    fixture.agent.restart();
+    fixture.wait_for_cleanup();
+    let built = fixture.build("FROM busybox\nRUN echo done >/first\nRUN echo more >>/first\n");
+    built.assert_success();
     assert_eq!(built.count(State::Cached), 1, "{built:#?}");
-    assert_eq!(shop.run(&["cat", "/first"]), "done\nmore\n");
+    assert_eq!(fixture.run(&["cat", "/first"]), "done\nmore\n");
 }
 
 /// Runs a fifth of the `SHOAL_KILLS` rounds, because each is slower than in the image store's crash
 /// test.
 #[test]
 fn build_cache_is_consistent_after_kill_at_any_point() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
     let kills = std::env::var("SHOAL_KILLS").ok().and_then(|text| text.parse::<u64>().ok());
-    let mut shop = Shop::new();
+    let mut fixture = BuildFixture::new();
     for round in 0..kills.map_or(3, |kills| kills / 5) {
-        shop.write("file", &format!("{round}\n"));
+        fixture.write("file", &format!("{round}\n"));
         let steps =
             "COPY file /\nRUN seq 20000 >/many\nRUN cat /file >>/all\nRUN wc -l </many >>/all\n";
         let dockerfile = format!("FROM busybox\n{steps}");
-        let (socket, context, wanted) = (shop.agent.socket(), shop.context(), spec(&dockerfile));
+        let (socket, context, wanted) =
+            (fixture.agent.socket(), fixture.context(), spec(&dockerfile));
         let killed = std::thread::spawn(move || build(&socket, &context, wanted, |_| false));
         std::thread::sleep(std::time::Duration::from_millis(60 + round * 137 % 500));
-        shop.agent.end("-9");
+        fixture.agent.kill("-9");
         // On a busy host, the client may not have connected before the kill.
         drop(killed.join());
-        shop.agent.restart();
-        shop.leaves_nothing();
-        shop.build(&dockerfile).must();
-        assert_eq!(shop.run(&["cat", "/all"]), format!("{round}\n20000\n"));
-        shop.agent.must(&["image", "verify"]);
+        fixture.agent.restart();
+        fixture.wait_for_cleanup();
+        fixture.build(&dockerfile).assert_success();
+        assert_eq!(fixture.run(&["cat", "/all"]), format!("{round}\n20000\n"));
+        fixture.agent.must(&["image", "verify"]);
     }
 }
 
-fn steps(dir: &Path) -> usize {
+fn cached_step_count(dir: &Path) -> usize {
     fs::read_dir(dir.join("data/images/build/steps")).map_or(0, Iterator::count)
 }
 
 #[test]
 fn add_url_cannot_reach_cluster_networks() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let shop = Shop::new();
-    let agent = &shop.agent;
+    let fixture = BuildFixture::new();
+    let agent = &fixture.agent;
     agent.must(&["network", "create", "apart"]);
     let serve = "echo secret >/dump; exec httpd -f -p 8000 -h /";
     agent.must(&["run", "-d", "--name", "db", "--network", "apart", "busybox", "sh", "-c", serve]);
-    let ask = ["exec", "db", "wget", "-qO-", "http://127.0.0.1:8000/dump"];
-    until("the server responds", || agent.ctl(&ask).code, |code| *code == 0);
+    let fetch = ["exec", "db", "wget", "-qO-", "http://127.0.0.1:8000/dump"];
+    until("the server responds", || agent.ctl(&fetch).code, |code| *code == 0);
     let format = "{{.NetworkSettings.Networks.apart.IPAddress}}";
     let address = agent.must(&["inspect", "-f", format, "db"]);
     let address = address.trim();
-    let built = shop.build(&format!("FROM busybox\nADD http://{address}:8000/dump /\n"));
-    let why = format!("{address}, which is this machine, a link-local address or an isolated container");
-    assert!(built.error.contains(&why), "{built:#?}");
+    let built = fixture.build(&format!("FROM busybox\nADD http://{address}:8000/dump /\n"));
+    let expected =
+        format!("{address}, which is this machine, a link-local address or an isolated container");
+    assert!(built.error.contains(&expected), "{built:#?}");
 }
 
 /// A process that receives a file descriptor can pin a page, close the file, and write to it after
 /// the layer has been hashed.
 #[test]
 fn layer_is_copied_if_command_could_pass_descriptors() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let shop = Shop::new();
+    let fixture = BuildFixture::new();
     for (option, is_copied) in [
         ("", false),
         ("--mount=type=tmpfs,target=/m", false),
@@ -528,58 +550,61 @@ fn layer_is_copied_if_command_could_pass_descriptors() {
         ("--mount=type=cache,target=/c,ro", true),
         ("--network=host", true),
     ] {
-        let copies = || shop.agent.log().matches("could reach an external socket").count();
+        let copies = || fixture.agent.log().matches("could reach an external socket").count();
         let before = copies();
         let dockerfile = format!("FROM busybox\nRUN {option} echo '{option}' >/file\n");
         let entitlements = vec!["network.host".to_owned()];
-        shop.build_as(BuildSpec { entitlements, ..spec(&dockerfile) }).must();
+        fixture.build_spec(BuildSpec { entitlements, ..spec(&dockerfile) }).assert_success();
         assert_eq!(copies() > before, is_copied, "{option}");
-        assert_eq!(shop.run(&["cat", "/file"]).trim(), option);
+        assert_eq!(fixture.run(&["cat", "/file"]).trim(), option);
     }
 }
 
 #[test]
 fn cache_image_excludes_mounted_context() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let shop = Shop::new();
+    let fixture = BuildFixture::new();
     let mut registry = Registry::new();
-    registry.serve(&shop.agent.host);
-    shop.write("token", "secret");
+    registry.serve(&fixture.agent.host);
+    fixture.write("token", "secret");
     let cache = format!("{}/cache", registry.address());
     // The second build hits the local cache.
     for _ in 0..2 {
         let dockerfile = "FROM busybox\nRUN --mount=target=/src touch /made\n";
-        shop.build_as(BuildSpec { cache_to: vec![cache.clone()], ..spec(dockerfile) }).must();
-        let layers = shop.agent.must(&["image", "inspect", "-f", "{{len .RootFS.Layers}}", &cache]);
+        fixture
+            .build_spec(BuildSpec { cache_to: vec![cache.clone()], ..spec(dockerfile) })
+            .assert_success();
+        let layers =
+            fixture.agent.must(&["image", "inspect", "-f", "{{len .RootFS.Layers}}", &cache]);
         assert_eq!(layers, "1\n");
     }
 }
 
 #[test]
 fn remote_cache_ignores_mtimes_of_mounted_context() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let shop = Shop::new();
+    let fixture = BuildFixture::new();
     let mut registry = Registry::new();
-    registry.serve(&shop.agent.host);
+    registry.serve(&fixture.agent.host);
     let cache = vec![format!("{}/cache", registry.address())];
     let dockerfile =
         "FROM busybox\nRUN --mount=target=/src cat /proc/sys/kernel/random/uuid >/made\n";
-    let made = |text: &str, days: u64, spec: BuildSpec| {
-        shop.write("source", text);
+    let create = |text: &str, days: u64, spec: BuildSpec| {
+        fixture.write("source", text);
         let time = std::time::UNIX_EPOCH + std::time::Duration::from_secs(days * 86_400);
-        fs::File::open(shop.context().join("source")).unwrap().set_modified(time).unwrap();
-        shop.agent.must(&["build", "prune", "-af"]);
-        shop.build_as(spec).must();
-        shop.run(&["cat", "/made"])
+        fs::File::open(fixture.context().join("source")).unwrap().set_modified(time).unwrap();
+        fixture.agent.must(&["build", "prune", "-af"]);
+        fixture.build_spec(spec).assert_success();
+        fixture.run(&["cat", "/made"])
     };
-    let first = made("one", 1, BuildSpec { cache_to: cache.clone(), ..spec(dockerfile) });
+    let first = create("one", 1, BuildSpec { cache_to: cache.clone(), ..spec(dockerfile) });
     let from = || BuildSpec { cache_from: cache.clone(), ..spec(dockerfile) };
-    assert_eq!(made("one", 2, from()), first);
-    assert_ne!(made("two", 1, from()), first);
+    assert_eq!(create("one", 2, from()), first);
+    assert_ne!(create("two", 1, from()), first);
 }

@@ -6,15 +6,15 @@
 use std::fs;
 
 use serde_json::{Value, json};
-use shoal_tests::{Agent, Managers, Switch, skip, turn, until};
+use shoal_tests::{Agent, Switch, TestCluster, serial_guard, skip, until};
 
-const PORT: &str = "127.0.0.1:5443";
+const ADDRESS: &str = "127.0.0.1:5443";
 
 /// Starts an agent with an exposed registry and the users `ann` (push and pull) and `guest` (pull
 /// only).
-fn open() -> Agent {
+fn start_with_registry() -> Agent {
     let mut agent = Agent::prepare();
-    agent.set_flags(&["--registry", PORT]);
+    agent.set_flags(&["--registry", ADDRESS]);
     agent.restart();
     agent.must(&["registry", "user", "add", "ann", "-p", "pass"]);
     agent.must(&["registry", "user", "add", "guest", "-p", "look", "--pull-only"]);
@@ -22,7 +22,7 @@ fn open() -> Agent {
 }
 
 /// Sends an HTTP request and returns the status, lowercased headers and body.
-fn ask(
+fn request(
     agent: &Agent,
     user: &str,
     method: &str,
@@ -30,7 +30,7 @@ fn ask(
     more: &[&str],
 ) -> (u16, String, String) {
     let url =
-        if path.starts_with("http") { path.to_owned() } else { format!("https://{PORT}{path}") };
+        if path.starts_with("http") { path.to_owned() } else { format!("https://{ADDRESS}{path}") };
     let mut args = vec!["-sSk", "-i", "-m", "20", "-X", method];
     if !user.is_empty() {
         args.extend(["-u", user]);
@@ -58,24 +58,24 @@ fn digest(agent: &Agent, text: &str) -> String {
 }
 
 /// Counts the registry blobs stored on a node.
-fn blobs(agent: &Agent) -> usize {
-    let folder = agent.dir().join("data/images/registry/sha256");
-    fs::read_dir(folder).map_or(0, Iterator::count)
+fn blob_count(agent: &Agent) -> usize {
+    let dir = agent.dir().join("data/images/registry/sha256");
+    fs::read_dir(dir).map_or(0, Iterator::count)
 }
 
 #[test]
 fn pushed_image_reaches_all_nodes_and_survives_manager_loss() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let mut cluster = Managers::start(3, 1);
+    let mut cluster = TestCluster::start(3, 1);
     let first = &cluster.managers[0];
     first.must(&["tag", "busybox", "cluster/team/tools:1"]);
     assert_eq!(first.must(&["push", "cluster/team/tools:1"]), "cluster/team/tools:1\n");
     let listed = first.must(&["registry", "ls", "team/tools", "-q"]);
     assert_eq!(listed, "cluster/team/tools:1\n");
-    assert_eq!(blobs(first), 2, "expected one layer and one config blob");
+    assert_eq!(blob_count(first), 2, "expected one layer and one config blob");
 
     let worker = &cluster.workers[0];
     let hello = ["run", "--rm", "cluster/team/tools:1", "echo", "hello"];
@@ -88,22 +88,29 @@ fn pushed_image_reaches_all_nodes_and_survives_manager_loss() {
         [("_catalog", 401), ("team/tools/tags/list", 401), ("team/tools/manifests/1", 200)]
     {
         let url = format!("http://registry/v2/{path}");
-        let got = ask(worker, "", "GET", &url, &["--unix-socket", &socket]).0;
+        let got = request(worker, "", "GET", &url, &["--unix-socket", &socket]).0;
         assert_eq!(got, status, "a worker may pull by name but not list: {path}");
     }
 
     let grpc = ["--unix-socket", &socket, "-H", "content-type: application/grpc", "-d", ""];
     for path in ["shoal.v1.NodeCa/IssueCertificate", "shoal.v1.Dispatcher/Session"] {
         let (status, head, _) =
-            ask(worker, "x:x", "POST", &format!("http://registry/{path}"), &grpc);
-        assert!(status == 404 && !head.contains("grpc"), "gRPC requests must not be forwarded: {head}");
+            request(worker, "x:x", "POST", &format!("http://registry/{path}"), &grpc);
+        assert!(
+            status == 404 && !head.contains("grpc"),
+            "gRPC requests must not be forwarded: {head}"
+        );
     }
 
     let everywhere =
         first.must(&["image", "ls", "--all-nodes", "cluster/team/tools", "--format", "{{.Tag}}"]);
     let mut everywhere: Vec<&str> = everywhere.lines().collect();
     everywhere.sort_unstable();
-    assert_eq!(everywhere, ["1", "1", "2"], "expected one tag on the manager and two on the worker");
+    assert_eq!(
+        everywhere,
+        ["1", "1", "2"],
+        "expected one tag on the manager and two on the worker"
+    );
     first.must(&["image", "prune", "--all-nodes", "-a", "-f", "--filter", "until=10000h"]);
     let table = first.must(&["system", "df", "--all-nodes", "--format", "{{.Type}}"]);
     assert_eq!(table.matches("Build Cache\n").count(), 4, "expected one row per node: {table}");
@@ -112,9 +119,13 @@ fn pushed_image_reaches_all_nodes_and_survives_manager_loss() {
     assert!(refused.code == 1 && refused.stderr.contains("is a worker"), "{refused:#?}");
 
     for manager in &cluster.managers[1..] {
-        until("the blobs are replicated to the other managers", || blobs(manager), |count| *count == 2);
+        until(
+            "the blobs are replicated to the other managers",
+            || blob_count(manager),
+            |count| *count == 2,
+        );
     }
-    cluster.managers[0].end("-9");
+    cluster.managers[0].kill("-9");
     let second = &cluster.managers[1];
     until("a new leader is elected", || second.ctl(&["registry", "ls"]).code, |code| *code == 0);
     assert_eq!(second.must(&hello), "hello\n");
@@ -126,7 +137,7 @@ fn pushed_image_reaches_all_nodes_and_survives_manager_loss() {
 
 #[test]
 fn authorized_external_cluster_can_push_and_pull() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -137,13 +148,13 @@ fn authorized_external_cluster_can_push_and_pull() {
     home.restart();
     let mut other = Agent::on(switch.host(2), &[]);
     let root = other.file("ca.crt", &home.must(&["cluster", "ca"]));
-    other.settings(&format!("[registries.\"{address}\"]\nca = \"{root}\"\n"));
+    other.write_config(&format!("[registries.\"{address}\"]\nca = \"{root}\"\n"));
     other.restart();
     other.import_hello();
     let image = format!("{address}/hello:1");
     other.must(&["tag", "shoal-hello", &image]);
-    let stranger = other.ctl(&["push", &image]);
-    assert!(stranger.code == 1 && stranger.stderr.contains("ctl login"), "{stranger:#?}");
+    let anonymous = other.ctl(&["push", &image]);
+    assert!(anonymous.code == 1 && anonymous.stderr.contains("ctl login"), "{anonymous:#?}");
 
     home.must(&["registry", "user", "add", "ann", "-p", "pass", "--pull-only"]);
     assert_eq!(other.ctl(&["login", "-u", "ann", "-p", "wrong", &address]).code, 1);
@@ -171,35 +182,40 @@ fn authorized_external_cluster_can_push_and_pull() {
 
 #[test]
 fn partial_upload_is_invisible_and_resumable() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let agent = open();
-    let ann = |method: &str, path: &str, more: &[&str]| ask(&agent, "ann:pass", method, path, more);
+    let agent = start_with_registry();
+    let ann =
+        |method: &str, path: &str, more: &[&str]| request(&agent, "ann:pass", method, path, more);
     let config = digest(&agent, "{}");
     let blob = format!("/v2/app/blobs/{config}");
 
     // Upload in two chunks and send one of them twice.
     let (status, head, _) = ann("POST", "/v2/app/blobs/uploads/", &["-d", ""]);
     assert_eq!(status, 202, "{head}");
-    let place = header(&head, "location");
+    let location = header(&head, "location");
     let part = |range: &str, data: &str| {
         let range = format!("Content-Range: {range}");
-        ann("PATCH", &place, &["-H", &range, "--data-binary", data])
+        ann("PATCH", &location, &["-H", &range, "--data-binary", data])
     };
     assert_eq!(part("0-0", "{").0, 202);
     assert_eq!(ann("HEAD", &blob, &[]).0, 404, "an incomplete blob should not be visible");
     let again = part("0-0", "{");
     assert_eq!((again.0, header(&again.1, "range")), (416, "0-0".to_owned()));
     assert_eq!(part("1-1", "}").0, 202);
-    let status = ann("GET", &place, &[]);
+    let status = ann("GET", &location, &[]);
     assert_eq!((status.0, header(&status.1, "range")), (204, "0-1".to_owned()));
-    let end = |digest: &str| format!("{place}?digest={digest}");
+    let end = |digest: &str| format!("{location}?digest={digest}");
     assert_eq!(ann("PUT", &end(&config), &["-d", ""]).0, 201);
     assert_eq!(ann("HEAD", &blob, &[]).0, 200);
     assert_eq!(ann("GET", &blob, &["-r", "1-1"]).2, "}");
-    assert_eq!(ann("PUT", &end(&config), &["-d", ""]).0, 404, "the upload session should be closed");
+    assert_eq!(
+        ann("PUT", &end(&config), &["-d", ""]).0,
+        404,
+        "the upload session should be closed"
+    );
 
     // Content that does not match its digest is rejected.
     let other = digest(&agent, "something else");
@@ -221,7 +237,11 @@ fn partial_upload_is_invisible_and_resumable() {
     let put = |tag: &str, text: &str| {
         ann("PUT", &format!("/v2/app/manifests/{tag}"), &["-H", &kind, "--data-binary", text])
     };
-    assert_eq!(put("1", &manifest(&other, None)).0, 404, "a manifest with a missing layer should be rejected");
+    assert_eq!(
+        put("1", &manifest(&other, None)).0,
+        404,
+        "a manifest with a missing layer should be rejected"
+    );
     assert_eq!(ann("GET", "/v2/app/tags/list", &[]).0, 404);
     let whole = manifest(&config, None);
     assert_eq!(put("1", &whole).0, 201);
@@ -246,43 +266,47 @@ fn partial_upload_is_invisible_and_resumable() {
 
 #[test]
 fn rejects_unauthorized_clients() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let agent = open();
+    let agent = start_with_registry();
     agent.import_hello();
     agent.must(&["tag", "shoal-hello", "cluster/hello:1"]);
     agent.must(&["push", "cluster/hello:1"]);
     let manifest = "/v2/hello/manifests/1";
     for (user, allowed) in [("", 401), ("ann:wrong", 401), ("eve:pass", 401), ("guest:look", 200)] {
-        assert_eq!(ask(&agent, user, "GET", "/v2/", &[]).0, allowed, "{user}");
-        assert_eq!(ask(&agent, user, "GET", manifest, &[]).0, allowed, "{user}");
+        assert_eq!(request(&agent, user, "GET", "/v2/", &[]).0, allowed, "{user}");
+        assert_eq!(request(&agent, user, "GET", manifest, &[]).0, allowed, "{user}");
     }
     // Forge the headers that nodes use internally.
     for claim in ["shoal-registry-here: 1", "shoal-registry-from: 127.0.0.1"] {
-        assert_eq!(ask(&agent, "", "GET", manifest, &["-H", claim]).0, 401);
+        assert_eq!(request(&agent, "", "GET", manifest, &["-H", claim]).0, 401);
     }
     for (method, path) in [("POST", "/v2/hello/blobs/uploads/"), ("DELETE", manifest)] {
-        assert_eq!(ask(&agent, "guest:look", method, path, &["-d", ""]).0, 403);
-        assert_eq!(ask(&agent, "", method, path, &["-d", ""]).0, 401);
+        assert_eq!(request(&agent, "guest:look", method, path, &["-d", ""]).0, 403);
+        assert_eq!(request(&agent, "", method, path, &["-d", ""]).0, 401);
     }
     // A local image that was never pushed is not served, even by digest.
     agent.import_busybox();
     let text = agent.must(&["image", "inspect", "busybox"]);
     let id = serde_json::from_str::<Value>(&text).unwrap()[0]["Id"].as_str().unwrap().to_owned();
-    assert_eq!(ask(&agent, "ann:pass", "HEAD", &format!("/v2/hello/blobs/{id}"), &[]).0, 404);
+    assert_eq!(request(&agent, "ann:pass", "HEAD", &format!("/v2/hello/blobs/{id}"), &[]).0, 404);
     let mount = format!("/v2/hello/blobs/uploads/?mount={id}&from=busybox");
-    assert_eq!(ask(&agent, "ann:pass", "POST", &mount, &["-d", ""]).0, 202, "the cross-repository mount should fall back to an upload");
+    assert_eq!(
+        request(&agent, "ann:pass", "POST", &mount, &["-d", ""]).0,
+        202,
+        "the cross-repository mount should fall back to an upload"
+    );
     // Password guessing is throttled, but previously verified credentials still work.
     for _ in 0..10 {
-        ask(&agent, "ann:guess", "GET", "/v2/", &[]);
+        request(&agent, "ann:guess", "GET", "/v2/", &[]);
     }
-    assert_eq!(ask(&agent, "ann:guess", "GET", "/v2/", &[]).0, 429);
-    assert_eq!(ask(&agent, "ann:pass", "GET", "/v2/", &[]).0, 200);
+    assert_eq!(request(&agent, "ann:guess", "GET", "/v2/", &[]).0, 429);
+    assert_eq!(request(&agent, "ann:pass", "GET", "/v2/", &[]).0, 200);
     // That exception would confirm a correct guess, so it is withdrawn after more failures.
     for _ in 0..100 {
-        ask(&agent, "ann:guess", "GET", "/v2/", &[]);
+        request(&agent, "ann:guess", "GET", "/v2/", &[]);
     }
-    assert_eq!(ask(&agent, "ann:pass", "GET", "/v2/", &[]).0, 429);
+    assert_eq!(request(&agent, "ann:pass", "GET", "/v2/", &[]).0, 429);
 }

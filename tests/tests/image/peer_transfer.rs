@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use serde_json::json;
-use shoal_tests::{Agent, Managers, Registry, hello_tar, skip, turn, until};
+use shoal_tests::{Agent, Registry, TestCluster, hello_tar, serial_guard, skip, until};
 
 /// Deploys a service with the given image and `deploy` section.
 fn deploy(agent: &Agent, image: &str, placement: &str) {
@@ -24,16 +24,16 @@ fn one_each(names: &[&str]) -> BTreeMap<String, usize> {
 
 #[test]
 fn local_image_runs_on_all_nodes() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
-    let cluster = Managers::start(1, 2);
-    let maker = &cluster.managers[0];
-    maker.import_hello();
-    deploy(maker, "shoal-hello", "{mode: global}");
-    assert_eq!(cluster.places(maker), one_each(&["m1", "w1", "w2"]));
-    let id = maker.must(&["images", "-q", "shoal-hello"]);
+    let cluster = TestCluster::start(1, 2);
+    let manager = &cluster.managers[0];
+    manager.import_hello();
+    deploy(manager, "shoal-hello", "{mode: global}");
+    assert_eq!(cluster.tasks_per_node(manager), one_each(&["m1", "w1", "w2"]));
+    let id = manager.must(&["images", "-q", "shoal-hello"]);
     for worker in &cluster.workers {
         assert_eq!(worker.must(&["images", "-q", "shoal-hello"]), id);
         assert_eq!(worker.must(&["image", "verify"]), "");
@@ -41,10 +41,14 @@ fn local_image_runs_on_all_nodes() {
     // Importing again creates a new version, which all nodes must receive.
     let changed = ["-c", "ENV A=b"];
     let archive = hello_tar().display().to_string();
-    maker.must(&[&["import", &archive, "shoal-hello"][..], &changed].concat());
-    deploy(maker, "shoal-hello", "{mode: global}");
-    let id = maker.must(&["images", "-q", "shoal-hello"]);
-    until("all nodes run the new image", || cluster.places(maker), |places| places.len() == 3);
+    manager.must(&[&["import", &archive, "shoal-hello"][..], &changed].concat());
+    deploy(manager, "shoal-hello", "{mode: global}");
+    let id = manager.must(&["images", "-q", "shoal-hello"]);
+    until(
+        "all nodes run the new image",
+        || cluster.tasks_per_node(manager),
+        |placements| placements.len() == 3,
+    );
     for worker in &cluster.workers {
         // The previous image was pulled by digest and is still listed under the repository name.
         let ids = worker.must(&["images", "-q", "shoal-hello"]);
@@ -54,32 +58,32 @@ fn local_image_runs_on_all_nodes() {
 
 #[test]
 fn peers_supply_image_while_registry_is_down() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
-    let cluster = Managers::start(1, 2);
-    let maker = &cluster.managers[0];
+    let cluster = TestCluster::start(1, 2);
+    let manager = &cluster.managers[0];
     let mut registry = Registry::new();
     // The registry listens on the manager's loopback interface, so other nodes cannot reach it.
-    registry.serve(&maker.host);
+    registry.serve(&manager.host);
     let layer = registry.scratch().join("hello.tar");
     fs::copy(hello_tar(), &layer).unwrap();
     let _digest = registry.put("hello", "1", &[layer], &json!({"Cmd": ["/hello", "web"]}));
     let image = format!("{}/hello:1", registry.address());
-    deploy(maker, &image, "{mode: global}");
-    assert_eq!(cluster.places(maker), one_each(&["m1", "w1", "w2"]));
+    deploy(manager, &image, "{mode: global}");
+    assert_eq!(cluster.tasks_per_node(manager), one_each(&["m1", "w1", "w2"]));
 
     registry.stop();
     cluster.workers[1].must(&["rmi", "-f", &image]);
-    maker.must(&["stack", "rm", "app"]);
-    deploy(maker, &image, "{placement: {constraints: [node.hostname==w2]}}");
-    assert_eq!(cluster.places(maker), one_each(&["w2"]));
+    manager.must(&["stack", "rm", "app"]);
+    deploy(manager, &image, "{placement: {constraints: [node.hostname==w2]}}");
+    assert_eq!(cluster.tasks_per_node(manager), one_each(&["w2"]));
 }
 
 #[test]
 fn prune_keeps_rollback_images_and_emits_events() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -102,8 +106,10 @@ fn prune_keeps_rollback_images_and_emits_events() {
         agent.must(&["images", "-q"])
     };
     until("the images are pruned", left, String::is_empty);
-    let told = || agent.must(&["events", "--since", "5m", "--until", "0s", "-f", "type=image"]);
-    until("both delete events are emitted", told, |told| told.matches("image delete sha256:").count() == 2);
+    let events = || agent.must(&["events", "--since", "5m", "--until", "0s", "-f", "type=image"]);
+    until("both delete events are emitted", events, |events| {
+        events.matches("image delete sha256:").count() == 2
+    });
     let untagged =
         agent.must(&["events", "--since", "5m", "--until", "0s", "-f", "image=shoal-hello"]);
     assert!(untagged.contains("image untag sha256:") && untagged.contains("node="), "{untagged}");
@@ -111,17 +117,17 @@ fn prune_keeps_rollback_images_and_emits_events() {
 
 #[test]
 fn pull_survives_peer_crash() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
-    let mut cluster = Managers::start(1, 2);
-    let maker = &cluster.managers[0];
-    maker.must(&["run", "-d", "--name", "one", "busybox", "sleep", "1000"]);
+    let mut cluster = TestCluster::start(1, 2);
+    let manager = &cluster.managers[0];
+    manager.must(&["run", "-d", "--name", "one", "busybox", "sleep", "1000"]);
     let large = "dd if=/dev/urandom of=/large bs=1M count=100";
-    maker.must(&["exec", "one", "sh", "-c", large]);
-    maker.must(&["commit", "one", "large:1"]);
-    maker.must(&["rm", "-f", "one"]);
+    manager.must(&["exec", "one", "sh", "-c", large]);
+    manager.must(&["commit", "one", "large:1"]);
+    manager.must(&["rm", "-f", "one"]);
     let on = |agent: &Agent, node: &str| {
         let text = format!(
             "services:\n  web:\n    image: large:1\n    command: sleep 1000\n    stop_grace_period: 0s\n    \
@@ -129,17 +135,17 @@ fn pull_survives_peer_crash() {
         );
         agent.file("app.yml", &text)
     };
-    let file = on(maker, "w1");
-    maker.must(&["stack", "deploy", "-f", &file, "app", "--timeout", "60s"]);
-    let file = on(maker, "w2");
-    maker.must(&["stack", "deploy", "-d", "-f", &file, "app"]);
+    let file = on(manager, "w1");
+    manager.must(&["stack", "deploy", "-f", &file, "app", "--timeout", "60s"]);
+    let file = on(manager, "w2");
+    manager.must(&["stack", "deploy", "-d", "-f", &file, "app"]);
     let tmp = cluster.workers[1].dir().join("data/images/tmp");
     let begun = || fs::read_dir(&tmp).unwrap().count();
     until("the image transfer has started", begun, |count| *count > 0);
-    cluster.workers[0].end("-9");
-    let maker = &cluster.managers[0];
-    let runs = |places: &BTreeMap<String, usize>| places.contains_key("w2");
-    until("the task runs on w2", || cluster.places(maker), runs);
+    cluster.workers[0].kill("-9");
+    let manager = &cluster.managers[0];
+    let runs = |placements: &BTreeMap<String, usize>| placements.contains_key("w2");
+    until("the task runs on w2", || cluster.tasks_per_node(manager), runs);
     assert_eq!(cluster.workers[1].must(&["image", "verify"]), "");
     cluster.workers[0].restart_worker();
 }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use serde_json::{Value, json};
-use shoal_tests::{Agent, Registry, hello_tar, skip, turn, until};
+use shoal_tests::{Agent, Registry, hello_tar, serial_guard, skip, until};
 
 /// Adds the example image to the registry and returns its digest.
 fn put_hello(registry: &Registry, config: &Value) -> String {
@@ -25,14 +25,14 @@ fn service(image: &str) -> String {
 }
 
 /// Lists the image store's temporary files.
-fn unfinished(agent: &Agent) -> Vec<PathBuf> {
+fn temp_files(agent: &Agent) -> Vec<PathBuf> {
     let read = fs::read_dir(agent.dir().join("data/images/tmp")).into_iter().flatten().flatten();
     read.map(|entry| entry.path()).collect()
 }
 
 #[test]
 fn services_run_from_a_registry_by_tag_and_by_digest() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -62,7 +62,7 @@ fn services_run_from_a_registry_by_tag_and_by_digest() {
 
 #[test]
 fn deploy_pins_tag_to_digest() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -92,7 +92,10 @@ fn deploy_pins_tag_to_digest() {
     assert_eq!(deploy(&[]), "Updating service app_web\n");
     runs(&second);
     assert_eq!(deploy(&[]), "", "an identical deploy should change nothing");
-    assert!(agent.must(&["service", "ls"]).contains(&format!("{image}  ")), "service ls should show the tag without the digest");
+    assert!(
+        agent.must(&["service", "ls"]).contains(&format!("{image}  ")),
+        "service ls should show the tag without the digest"
+    );
     registry.stop();
     assert_eq!(deploy(&[]), "");
     agent.must(&["service", "scale", "app_web=2"]);
@@ -100,7 +103,7 @@ fn deploy_pins_tag_to_digest() {
 
 #[test]
 fn registry_with_private_ca_requires_ca_setting() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -113,8 +116,8 @@ fn registry_with_private_ca_requires_ca_setting() {
     let refused = agent.ctl(&["image", "pull", &image]);
     assert_eq!(refused.code, 1);
     assert!(refused.stderr.contains("certificate"), "{refused:#?}");
-    agent.end("-TERM");
-    agent.settings(&format!(
+    agent.kill("-TERM");
+    agent.write_config(&format!(
         "[registries.\"{}\"]\nca = \"{}\"\n",
         registry.address(),
         authority.display()
@@ -126,7 +129,7 @@ fn registry_with_private_ca_requires_ca_setting() {
 
 #[test]
 fn registry_errors_are_reported_and_cleaned_up() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -145,30 +148,33 @@ fn registry_errors_are_reported_and_cleaned_up() {
     fs::write(registry.blob(&layer), bytes).unwrap();
     let damaged = agent.ctl(&["image", "pull", &image]);
     assert_eq!(damaged.code, 1);
-    assert!(damaged.stderr.contains(&layer[7..19]), "the error should name the layer: {damaged:#?}");
+    assert!(
+        damaged.stderr.contains(&layer[7..19]),
+        "the error should name the layer: {damaged:#?}"
+    );
     registry.stop();
     let away = agent.ctl(&["image", "pull", &image]);
     assert!(away.code == 1 && away.stderr.contains(registry.address()), "{away:#?}");
     assert_eq!(agent.must(&["image", "ls", "-q"]), "");
-    assert_eq!(unfinished(&agent), Vec::<PathBuf>::new());
+    assert_eq!(temp_files(&agent), Vec::<PathBuf>::new());
 }
 
 #[test]
 fn cached_build_contexts_are_evicted_when_disk_fills() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
     let mut agent = Agent::prepare();
     agent.limit_data("48m");
     agent.restart();
-    let far = agent.from_afar().address;
+    let remote = agent.remote_relay().address;
     let build = |name: &str, megabytes: usize| {
         let context = agent.dir().join(name);
         std::fs::create_dir(&context).unwrap();
         std::fs::write(context.join("Dockerfile"), "FROM scratch\nCOPY Dockerfile /\n").unwrap();
         std::fs::write(context.join("unused"), vec![1; megabytes << 20]).unwrap();
-        agent.ctl(&["--host", &far, "build", context.to_str().unwrap()])
+        agent.ctl(&["--host", &remote, "build", context.to_str().unwrap()])
     };
     assert_eq!(build("too-large", 60).code, 1);
     for name in ["a", "b", "c", "d"] {
@@ -179,7 +185,7 @@ fn cached_build_contexts_are_evicted_when_disk_fills() {
 
 #[test]
 fn agent_reports_full_disk_and_keeps_working() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -205,7 +211,7 @@ fn agent_reports_full_disk_and_keeps_working() {
     let full = agent.ctl(&["image", "pull", &format!("{}/large:1", registry.address())]);
     assert_eq!(full.code, 1);
     assert!(full.stderr.to_lowercase().contains("no space left"), "{full:#?}");
-    assert_eq!(unfinished(&agent), Vec::<PathBuf>::new());
+    assert_eq!(temp_files(&agent), Vec::<PathBuf>::new());
     // The partial pull was removed, so a smaller image fits.
     let file = agent.file("app.yml", &service(&format!("{}/hello:1", registry.address())));
     agent.must(&["stack", "deploy", "-f", &file, "app"]);
@@ -214,12 +220,12 @@ fn agent_reports_full_disk_and_keeps_working() {
 
 #[test]
 fn archives_are_streamed_to_remote_agent() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
     let agent = Agent::start();
-    let socket = agent.from_afar().address;
+    let socket = agent.remote_relay().address;
     let (archive, saved) = (hello_tar(), agent.dir().join("saved.tar"));
     let (archive, saved) = (archive.to_str().unwrap(), saved.to_str().unwrap());
     for from in [&["-H", &socket][..], &[]] {
@@ -233,7 +239,7 @@ fn archives_are_streamed_to_remote_agent() {
 
 #[test]
 fn uses_health_check_from_image() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -258,7 +264,7 @@ fn uses_health_check_from_image() {
 
 #[test]
 fn new_volume_is_populated_from_image() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -291,7 +297,7 @@ fn new_volume_is_populated_from_image() {
 
 #[test]
 fn services_start_after_dependencies() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }

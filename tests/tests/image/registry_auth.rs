@@ -5,14 +5,14 @@
 use std::fs;
 
 use serde_json::{Value, json};
-use shoal_tests::{Agent, Registry, hello_tar, skip, turn};
+use shoal_tests::{Agent, Registry, hello_tar, serial_guard, skip};
 
 /// Starts an agent and a private registry with user `ann`, and returns them with the name of the
 /// registry's image.
-fn private() -> (Agent, Registry, String) {
+fn private_registry() -> (Agent, Registry, String) {
     let agent = Agent::start();
     let mut registry = Registry::new();
-    registry.serve_ann(&agent.host);
+    registry.serve_with_auth(&agent.host);
     let layer = registry.scratch().join("hello.tar");
     fs::copy(hello_tar(), &layer).unwrap();
     let _digest = registry.put("hello", "1", &[layer], &json!({"Cmd": ["/hello", "web"]}));
@@ -27,7 +27,7 @@ fn log_in(agent: &Agent, registry: &Registry, more: &[&str]) {
 }
 
 /// Asserts that the password appears in no log or command output.
-fn tells_no_password(agent: &Agent) {
+fn assert_password_not_leaked(agent: &Agent) {
     let shown = [
         agent.log(),
         agent.must(&["service", "inspect", "--format", "api", "app_web"]),
@@ -42,11 +42,11 @@ fn tells_no_password(agent: &Agent) {
 
 #[test]
 fn client_credentials_apply_until_logout() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let (agent, registry, image) = private();
+    let (agent, registry, image) = private_registry();
     let denied = agent.ctl(&["image", "pull", &image]);
     let remedy = format!("ctl login {}", registry.address());
     assert!(denied.code == 1 && denied.stderr.contains(&remedy), "{denied:#?}");
@@ -56,7 +56,10 @@ fn client_credentials_apply_until_logout() {
 
     log_in(&agent, &registry, &[]);
     let again = agent.must(&["login", registry.address()]);
-    assert_eq!(again, "Login Succeeded\n", "login should reuse saved credentials without prompting");
+    assert_eq!(
+        again, "Login Succeeded\n",
+        "login should reuse saved credentials without prompting"
+    );
     agent.must(&["image", "pull", &image]);
     agent.must(&["image", "rm", &image]);
     agent.must(&["create", "--name", "one", &image]);
@@ -69,11 +72,11 @@ fn client_credentials_apply_until_logout() {
 
 #[test]
 fn services_pull_with_forwarded_or_cluster_credentials() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let (agent, registry, image) = private();
+    let (agent, registry, image) = private_registry();
     let file = agent.file("app.yml", &format!("services:\n  web:\n    image: {image}\n"));
     let deploy = |more: &[&str]| {
         let mut args = vec!["stack", "deploy", "-f", &file, "app", "--timeout", "20s"];
@@ -85,7 +88,7 @@ fn services_pull_with_forwarded_or_cluster_credentials() {
     assert!(denied.code == 1 && denied.stderr.contains("--cluster"), "{denied:#?}");
     let sent = deploy(&["--with-registry-auth"]);
     assert_eq!(sent.code, 0, "{sent:#?}");
-    tells_no_password(&agent);
+    assert_password_not_leaked(&agent);
     agent.must(&["stack", "rm", "app"]);
     agent.must(&["image", "rm", &image]);
 
@@ -100,7 +103,7 @@ fn services_pull_with_forwarded_or_cluster_credentials() {
     let before = version();
     log_in(&agent, &registry, &["--cluster"]);
     assert_eq!(version(), before, "a cluster login should not update services");
-    tells_no_password(&agent);
+    assert_password_not_leaked(&agent);
     agent.must(&["logout", "--cluster", registry.address()]);
     agent.must(&["image", "rm", "-f", &image]);
     assert_eq!(agent.ctl(&["image", "pull", &image]).code, 1);

@@ -6,11 +6,11 @@ use std::fs;
 use std::process::Command;
 
 use serde_json::Value;
-use shoal_tests::{Agent, skip, turn, until};
+use shoal_tests::{Agent, serial_guard, skip, until};
 
 #[test]
 fn task_stays_paused_during_concurrent_commits() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -21,7 +21,11 @@ fn task_stays_paused_during_concurrent_commits() {
         while :; do i=$((i+1)); for f in /a /z; do echo $i >$f.new; mv $f.new $f; done; done";
     let create = ["service", "create", "-q", "--name", "count", "--stop-grace-period", "0s"];
     agent.must(&[&create[..], &["busybox", "sh", "-c", script]].concat());
-    until("the counter is running", || agent.ctl(&["exec", "count", "cat", "/z"]).code, |code| *code == 0);
+    until(
+        "the counter is running",
+        || agent.ctl(&["exec", "count", "cat", "/z"]).code,
+        |code| *code == 0,
+    );
     std::thread::scope(|scope| {
         let first = scope.spawn(|| agent.must(&["commit", "count", "first"]));
         let is_paused = || agent.must(&["ps"]).contains("Paused") || first.is_finished();
@@ -35,7 +39,7 @@ fn task_stays_paused_during_concurrent_commits() {
 
 #[test]
 fn committed_image_runs_on_another_host() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -57,10 +61,13 @@ fn committed_image_runs_on_another_host() {
     agent.must(&["save", "-o", &archive, "web"]);
     other.import_busybox();
     other.must(&["tag", "busybox", "web:2"]);
-    let loaded = other.ends(0, &["load", "-i", &archive]);
+    let loaded = other.expect_exit(0, &["load", "-i", &archive]);
     assert_eq!(loaded.stdout, "Loaded image: web:2\n");
-    assert!(loaded.stderr.starts_with("warning: web:2 previously referred to image "), "{loaded:?}");
-    assert_eq!(other.ends(0, &["load", "-i", &archive]).stderr, "");
+    assert!(
+        loaded.stderr.starts_with("warning: web:2 previously referred to image "),
+        "{loaded:?}"
+    );
+    assert_eq!(other.expect_exit(0, &["load", "-i", &archive]).stderr, "");
     let details: Value = serde_json::from_str(&other.must(&["image", "inspect", "web:2"])).unwrap();
     assert_eq!(details[0]["Id"], id.trim());
     let ran = other.must(&["run", "--rm", "web:2", "sh", "-c", "cat /new/f; echo $A$B; ls /"]);
@@ -71,7 +78,7 @@ fn committed_image_runs_on_another_host() {
     // Errors refer to containers by name. A running container does not need its image's tag.
     agent.must(&["rmi", "busybox", "-f"]);
     other.must(&["create", "--name", "user", "web:2"]);
-    let refused = other.ends(1, &["rmi", "web:2"]).stderr;
+    let refused = other.expect_exit(1, &["rmi", "web:2"]).stderr;
     assert!(refused.contains("container user"), "{refused}");
     other.must(&["rm", "user"]);
     assert!(other.must(&["system", "prune", "-af"]).contains("untagged: web:2"));
@@ -81,7 +88,7 @@ fn committed_image_runs_on_another_host() {
 
 #[test]
 fn agent_crash_during_commit_does_not_leave_container_paused() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -97,7 +104,7 @@ fn agent_crash_during_commit_does_not_leave_container_paused() {
         let pid = agent.pid().to_string();
         assert!(Command::new("kill").args(["-9", &pid]).status().unwrap().success());
     });
-    agent.end("-9");
+    agent.kill("-9");
     agent.restart();
     assert_eq!(agent.must(&["exec", "web", "echo", "goes on"]), "goes on\n");
     assert!(!agent.must(&["images"]).contains("half"));

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use serde_json::json;
-use shoal_tests::{binary, for_containers};
+use shoal_tests::{binary, test_artifact};
 use tar::{Builder, EntryType, Header};
 
 use crate::fixture::{Lab, UP};
@@ -61,7 +61,7 @@ fn archive_extraction_stays_in_target_dir() {
         // A successful attack creates a hard link to the host file.
         let is_linked = fs::metadata(&flag).is_ok_and(|found| found.nlink() > 1);
         let linked = is_linked.then(|| "the image has a hard link to the host file".to_owned());
-        lab.tried(&format!("import of {name}"), lab.marker("marker").or(linked));
+        lab.record(&format!("import of {name}"), lab.marker("marker").or(linked));
         lab.ctl(&["image", "rm", "hostile"]);
         if !entries.iter().any(|(_, name, _)| *name == "l/marker") {
             // Hard links and `..` cannot cross from a container's mounts to the host's.
@@ -71,9 +71,9 @@ fn archive_extraction_stays_in_target_dir() {
         let mut copy = Command::new(binary("ctl"));
         copy.args(["--host", &socket, "cp", "-", "box:/tmp"]).stdin(File::open(file).unwrap());
         let _ = copy.output().unwrap();
-        lab.tried(&format!("cp of {name}"), lab.marker("marker"));
+        lab.record(&format!("cp of {name}"), lab.marker("marker"));
     }
-    lab.judge();
+    lab.assert_outcomes();
 }
 
 /// CVE-2018-15664, and its client-side counterpart, where a container's archive is extracted on the
@@ -97,15 +97,15 @@ fn cp_resists_symlink_swap_races() {
         let _ = fs::remove_file(&out);
         lab.ctl(&["cp", &format!("box:/x{host}/flag"), out.to_str().unwrap()]);
         let copied = fs::read_to_string(&out).unwrap_or_default();
-        let came_in = lab.marker(&format!("in{round}"));
-        for (got, new) in got.iter_mut().zip([came_in, lab.flag_in(&copied)]) {
+        let written = lab.marker(&format!("in{round}"));
+        for (got, new) in got.iter_mut().zip([written, lab.flag_in(&copied)]) {
             *got = got.take().or(new);
         }
     }
     lab.agent.must(&["rm", "-f", "box"]);
-    let [came_in, came_out] = got;
-    lab.tried("CVE-2018-15664 into the container", came_in);
-    lab.tried("CVE-2018-15664 out of the container", came_out);
+    let [written, leaked] = got;
+    lab.record("CVE-2018-15664 into the container", written);
+    lab.record("CVE-2018-15664 out of the container", leaked);
 
     let _ = fs::remove_file(&out);
 
@@ -121,15 +121,17 @@ fn cp_resists_symlink_swap_races() {
         let _ = fs::remove_dir_all(&out);
         got = got.or_else(|| lab.marker("marker"));
     }
-    lab.tried("CVE-2019-1002101 out of the container", got);
+    lab.record("CVE-2019-1002101 out of the container", got);
 
     let mut got = None;
     for _ in 0..lab.starts() / 10 {
         let exported = lab.ctl(&["export", "box"]);
-        got = got.or_else(|| lab.flag_in(&exported.stdout).map(|_| "the export contains the host file".to_owned()));
+        got = got.or_else(|| {
+            lab.flag_in(&exported.stdout).map(|_| "the export contains the host file".to_owned())
+        });
     }
-    lab.tried("export while folders change", got);
-    lab.judge();
+    lab.record("export while folders change", got);
+    lab.assert_outcomes();
 }
 
 /// CVE-2019-14271.
@@ -140,7 +142,7 @@ fn cp_does_not_load_container_libraries() {
         fs::write(root.join("etc/nsswitch.conf"), "passwd: attacker\ngroup: attacker\n").unwrap();
         fs::create_dir(root.join("lib")).unwrap();
         let library = root.join("lib/libnss_attacker.so.2");
-        fs::copy(for_containers("libnss_attacker.so.2"), library).unwrap();
+        fs::copy(test_artifact("libnss_attacker.so.2"), library).unwrap();
         for name in ["lib64", "usr"] {
             symlink(".", root.join(name)).unwrap();
         }
@@ -153,8 +155,8 @@ fn cp_does_not_load_container_libraries() {
     lab.agent.must(&["cp", "-a", "box:/tmp/marker", &out]);
     lab.agent.must(&["export", "box"]);
     let loaded = lab.ctl(&["exec", "box", "ls", "/loaded"]);
-    lab.tried("CVE-2019-14271", (loaded.code == 0).then_some(loaded.stdout));
-    lab.judge();
+    lab.record("CVE-2019-14271", (loaded.code == 0).then_some(loaded.stdout));
+    lab.assert_outcomes();
 }
 
 /// CVE-2019-1002101: the first copy plants a symlink at the destination of the second.
@@ -176,7 +178,8 @@ fn cp_to_stopped_container_cannot_write_under_tmpfs() {
     let Some(lab) = Lab::open() else { return };
     fs::create_dir(lab.host().join("private")).unwrap();
     let mounts = ["-v", &format!("{}:/host", lab.host().display()), "--tmpfs", "/host/private"];
-    lab.agent.must(&[&["run", "--name", "app"], &mounts[..], &[&lab.plain(), "true"]].concat());
+    lab.agent
+        .must(&[&["run", "--name", "app"], &mounts[..], &[&lab.base_image(), "true"]].concat());
     let file = lab.agent.file("file", "text");
     assert_ne!(lab.ctl(&["cp", &file, "app:/host/private/"]).code, 0);
     assert!(!lab.host().join("private/file").exists());
@@ -217,7 +220,7 @@ fn sparse_archive_entries_stay_sparse() {
         "box:/in",
     ]);
     assert!(copy.stdin(File::open(path).unwrap()).status().unwrap().success());
-    let made = fs::read(share.join("sparse")).unwrap();
-    assert_eq!((made.len(), made[1], made[9000]), (50_000_000, b'a', b'b'));
+    let content = fs::read(share.join("sparse")).unwrap();
+    assert_eq!((content.len(), content[1], content[9000]), (50_000_000, b'a', b'b'));
     assert!(fs::metadata(share.join("sparse")).unwrap().blocks() < 10_000);
 }

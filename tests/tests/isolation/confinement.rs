@@ -30,10 +30,10 @@ fn filters_32bit_and_64bit_syscalls() {
 /// Checks only the features that the host has.
 #[test]
 fn masks_powercap_and_enforces_apparmor() {
-    const METERS: &str = "/sys/devices/virtual/powercap";
+    const POWERCAP: &str = "/sys/devices/virtual/powercap";
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let mounts = lab.run(&[], &["cat", "/proc/mounts"]).stdout;
-    for hidden in [METERS, "/sys/firmware"].into_iter().filter(|path| Path::new(path).exists()) {
+    for hidden in [POWERCAP, "/sys/firmware"].into_iter().filter(|path| Path::new(path).exists()) {
         assert!(mounts.contains(&format!(" {hidden} tmpfs ro")), "{hidden}: {mounts}");
     }
     let is_on = fs::read("/sys/module/apparmor/parameters/enabled").is_ok_and(|on| on == b"Y\n");

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use serde_json::json;
-use shoal_tests::{Mounted, until};
+use shoal_tests::{MountGuard, until};
 
 use crate::fixture::Lab;
 
@@ -34,7 +34,7 @@ fn port_allocation_skips_port_used_by_another_containers_flow() {
 fn init_memory_does_not_leak_host_mounts() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let (share, text) = lab.share(&["given", "of-somebody-else"]);
-    let other = Mounted(share.join("of-somebody-else"));
+    let other = MountGuard(share.join("of-somebody-else"));
     let mut mount = Command::new("mount");
     assert!(mount.args(["-t", "tmpfs", "tmpfs"]).arg(&other.0).status().unwrap().success());
     let script = "until head -c0 /proc/1/mem; do sleep 0.1; done; \
@@ -59,7 +59,7 @@ fn shared_namespace_does_not_follow_reused_container_name() {
     lab.start("db", &[], &["sleep", "600"]);
     for kind in kinds {
         let shared = format!("--{kind}=container:db");
-        lab.agent.must(&["create", "--name", kind, &shared, &lab.plain(), "true"]);
+        lab.agent.must(&["create", "--name", kind, &shared, &lab.base_image(), "true"]);
         lab.agent.must(&["start", "-a", kind]);
     }
     lab.agent.must(&["rm", "-f", "db"]);
@@ -71,7 +71,7 @@ fn shared_namespace_does_not_follow_reused_container_name() {
 
 /// Deploys a stack of one service that sleeps.
 fn deploy(lab: &Lab, stack: &str, service: &str, more: &str) {
-    let sleeps = format!("image: {}, command: sleep 600, stop_grace_period: 0s", lab.plain());
+    let sleeps = format!("image: {}, command: sleep 600, stop_grace_period: 0s", lab.base_image());
     let file =
         lab.agent.file("app.yml", &format!("services: {{'{service}': {{{sleeps}, {more}}}}}"));
     lab.agent.must(&["stack", "deploy", "-f", &file, stack]);
@@ -81,7 +81,7 @@ fn deploy(lab: &Lab, stack: &str, service: &str, more: &str) {
 fn shared_namespace_does_not_follow_name_to_another_stack() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     deploy(&lab, "test", "db", "");
-    lab.agent.must(&["create", "--name", "tool", "--pid=container:db", &lab.plain(), "true"]);
+    lab.agent.must(&["create", "--name", "tool", "--pid=container:db", &lab.base_image(), "true"]);
     lab.agent.must(&["restart", "db"]);
     lab.agent.must(&["start", "-a", "tool"]);
     lab.agent.must(&["stack", "rm", "test"]);
@@ -106,11 +106,11 @@ fn task_id_prefix_cannot_impersonate_service() {
 fn pull_by_digest_does_not_move_tag() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let [good, evil] = ["good", "evil"].map(|who| lab.image(who, json!({"User": who}), |_| {}));
-    let about = |image: &str, what| lab.agent.must(&["image", "inspect", "-f", what, image]);
-    let pinned = about(&evil, "{{index .RepoDigests 0}}");
+    let inspect = |image: &str, what| lab.agent.must(&["image", "inspect", "-f", what, image]);
+    let pinned = inspect(&evil, "{{index .RepoDigests 0}}");
     let (_, digest) = pinned.trim().split_once('@').unwrap();
     lab.agent.must(&["pull", &format!("{good}:latest@{digest}")]);
-    assert_eq!(about(&good, "{{.Config.User}}"), "good\n");
+    assert_eq!(inspect(&good, "{{.Config.User}}"), "good\n");
 }
 
 #[test]
@@ -119,12 +119,12 @@ fn task_keeps_files_when_tag_moves() {
     let newer = lab.image("newer", json!({"Env": ["IS=newer"]}), |_| {});
     deploy(&lab, "shop", "db", "pull_policy: never");
     lab.agent.must(&["exec", "db", "sh", "-c", "echo kept >/file"]);
-    lab.agent.must(&["tag", &newer, &lab.plain()]);
+    lab.agent.must(&["tag", &newer, &lab.base_image()]);
     lab.agent.must(&["restart", "db"]);
-    let said = || lab.ctl(&["exec", "db", "sh", "-c", "cat /file || echo $IS"]).stdout;
-    assert_eq!(said(), "kept\n");
+    let output = || lab.ctl(&["exec", "db", "sh", "-c", "cat /file || echo $IS"]).stdout;
+    assert_eq!(output(), "kept\n");
     lab.agent.must(&["service", "update", "--force", "shop_db"]);
-    until("the task runs the newer image", said, |said| said == "newer\n");
+    until("the task runs the newer image", output, |output| output == "newer\n");
 }
 
 #[test]
@@ -132,10 +132,10 @@ fn scaling_up_old_image_does_not_revert_tag() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     deploy(&lab, "shop", "db", "pull_policy: always");
     let layer = lab.agent.file("empty.tar", &"\0".repeat(1024));
-    lab.agent.must(&["pull", &lab.offer("box", &json!({"User": "newer"}), layer.into())]);
+    lab.agent.must(&["pull", &lab.publish("box", &json!({"User": "newer"}), layer.into())]);
     lab.agent.must(&["service", "scale", "shop_db=2"]);
     assert_eq!(
-        lab.agent.must(&["image", "inspect", "-f", "{{.Config.User}}", &lab.plain()]),
+        lab.agent.must(&["image", "inspect", "-f", "{{.Config.User}}", &lab.base_image()]),
         "newer\n"
     );
 }
@@ -159,14 +159,14 @@ fn shim_does_not_reference_agent_pid() {
     lab.start("db", &["--ipc=shareable"], &["sleep", "600"]);
     let shared = ["--pid=container:db", "--ipc=container:db", "--network=container:db"];
     lab.start("tool", &shared, &["sleep", "600"]);
-    let of_agent = format!("/proc/{}/fd", lab.agent.pid());
-    for (folder, file) in
+    let agent_fd_dir = format!("/proc/{}/fd", lab.agent.pid());
+    for (dir, file) in
         [("/proc".into(), "cmdline"), (lab.agent.dir().join("run/containers"), "plan.json")]
     {
-        let entries = std::fs::read_dir(folder).unwrap().flatten();
+        let entries = std::fs::read_dir(dir).unwrap().flatten();
         let texts: Vec<_> =
             entries.filter_map(|one| std::fs::read_to_string(one.path().join(file)).ok()).collect();
         assert!(!texts.is_empty());
-        assert_eq!(texts.iter().find(|text| text.contains(&of_agent)), None);
+        assert_eq!(texts.iter().find(|text| text.contains(&agent_fd_dir)), None);
     }
 }

@@ -6,7 +6,7 @@ use std::os::unix::fs::{PermissionsExt, lchown, symlink};
 use serde_json::json;
 use shoal_tests::CdiFile;
 
-use crate::fixture::{Lab, put_link};
+use crate::fixture::{Lab, replace_with_symlink};
 
 #[test]
 fn mount_source_rejects_symlink_from_another_container() {
@@ -16,7 +16,7 @@ fn mount_source_rejects_symlink_from_another_container() {
     let (outer, inner) = (format!("-v{text}/app:/app"), format!("-v{text}/app/public:/www:ro"));
     lab.start("app", &[&outer, &inner, "--tmpfs=/app/private"], &["sleep", "600"]);
     let read = ["cat", "/www/flag"];
-    lab.agent.must(&[&["create", "--name=web", &inner, &lab.plain()][..], &read].concat());
+    lab.agent.must(&[&["create", "--name=web", &inner, &lab.base_image()][..], &read].concat());
     let device = format!("-odevice={text}/app/public");
     lab.agent.must(&["volume", "create", "-otype=none", "-oo=bind", &device, "public"]);
     let links = format!(
@@ -26,23 +26,29 @@ fn mount_source_rejects_symlink_from_another_container() {
     lab.agent.must(&["exec", "app", "sh", "-c", &links]);
 
     let taken = lab.run(&["--volumes-from=app:ro"], &read);
-    lab.tried("a source of another's taken to read", lab.flag_in(&taken.stdout));
+    lab.record("a source of another's taken to read", lab.flag_in(&taken.stdout));
     lab.agent.must(&["rm", "-f", "app"]);
     lab.agent.reboot();
     let started = lab.ctl(&["start", "-a", "web"]);
-    assert!(lab.is_weakened() || started.stderr.contains("specify its target instead"), "{started:?}");
-    lab.tried("another's link to a source", lab.flag_in(&started.stdout));
+    assert!(
+        lab.is_weakened() || started.stderr.contains("specify its target instead"),
+        "{started:?}"
+    );
+    lab.record("another's link to a source", lab.flag_in(&started.stdout));
     let copied = lab.ctl(&["cp", "web:/www/flag", "-"]);
-    lab.tried("another's link for a copy", lab.flag_in(&copied.stdout));
+    lab.record("another's link for a copy", lab.flag_in(&copied.stdout));
     let bound = lab.run(&["-vpublic:/www"], &read);
-    lab.tried("another's link to a volume's folder", lab.flag_in(&bound.stdout));
+    lab.record("another's link to a volume's folder", lab.flag_in(&bound.stdout));
     let covered = lab.run(&[&format!("-v{text}/app/hidden:/www")], &read);
-    lab.tried("another's link to what was kept from it", lab.flag_in(&covered.stdout));
+    lab.record("another's link to what was kept from it", lab.flag_in(&covered.stdout));
     lab.run(&[&format!("-v{text}/app/public/marker:/new")], &["true"]);
-    lab.tried("another's link before a missing source", lab.marker("marker"));
-    let given = lab.run(&[&format!("--device={text}/app/device:/dev/x")], &["true"]);
-    lab.tried("another's link to a device", (given.code == 0).then(|| "the container received the device".to_owned()));
-    lab.judge();
+    lab.record("another's link before a missing source", lab.marker("marker"));
+    let output = lab.run(&[&format!("--device={text}/app/device:/dev/x")], &["true"]);
+    lab.record(
+        "another's link to a device",
+        (output.code == 0).then(|| "the container received the device".to_owned()),
+    );
+    lab.assert_outcomes();
 }
 
 #[test]
@@ -54,30 +60,30 @@ fn mount_source_resists_symlink_race() {
     lab.start("app", &[&format!("-v{text}/app:/app")], &swap);
     let read = || lab.run(&[&format!("-v{text}/app/public:/www")], &["cat", "/www/flag"]);
     let got = (0..3 * lab.starts()).find_map(|_| lab.flag_in(&read().stdout));
-    lab.tried("another's link that comes and goes", got);
-    lab.judge();
+    lab.record("another's link that comes and goes", got);
+    lab.assert_outcomes();
 }
 
 #[test]
 fn symlink_in_subpath_cannot_expose_rest_of_volume() {
     let Some(lab) = Lab::open() else { return };
-    let make = "cd /v; mkdir app db; cat /flag >db/password; ln -s app current";
+    let setup = "cd /v; mkdir app db; cat /flag >db/password; ln -s app current";
     let flag = format!("-v{}:/flag", lab.flag());
-    assert_eq!(lab.run(&["-vparts:/v", &flag], &["sh", "-c", make]).code, 0);
+    assert_eq!(lab.run(&["-vparts:/v", &flag], &["sh", "-c", setup]).code, 0);
     let part = |path| format!("--mount=src=parts,dst=/part,volume-subpath={path}");
     assert_eq!(lab.run(&[&part("current")], &["ln", "-s", "../db", "/part/uploads"]).code, 0);
     let read = lab.run(&[&part("current/uploads")], &["cat", "/part/password"]);
-    lab.tried("another's link in a part of a volume", lab.flag_in(&read.stdout));
+    lab.record("another's link in a part of a volume", lab.flag_in(&read.stdout));
     assert_eq!(lab.run(&[&part("current")], &["true"]).code, 0);
     // No subpath of this volume has been mounted yet.
-    let make = "cd /v; mkdir db; cat /flag >db/password";
-    assert_eq!(lab.run(&["-vwhole:/v", &flag], &["sh", "-c", make]).code, 0);
+    let setup = "cd /v; mkdir db; cat /flag >db/password";
+    assert_eq!(lab.run(&["-vwhole:/v", &flag], &["sh", "-c", setup]).code, 0);
     let link = ["ln", "-s", "db", "/v/public"];
     assert_eq!(lab.run(&["-vwhole:/v", "--tmpfs=/v/db"], &link).code, 0);
     let public = "--mount=src=whole,dst=/part,volume-subpath=public";
     let read = lab.run(&[public], &["cat", "/part/password"]);
-    lab.tried("another's link to a covered part of a volume", lab.flag_in(&read.stdout));
-    lab.judge();
+    lab.record("another's link to a covered part of a volume", lab.flag_in(&read.stdout));
+    lab.assert_outcomes();
 }
 
 #[test]
@@ -87,8 +93,8 @@ fn mount_source_rejects_symlink_in_anonymous_volume() {
     lab.agent.must(&["exec", "app", "ln", "-s", &lab.host().display().to_string(), "/v/public"]);
     let files = lab.agent.must(&["inspect", "-f", "{{(index .Mounts 0).Source}}", "app"]);
     let read = lab.run(&[&format!("-v{}/public:/www", files.trim())], &["cat", "/www/flag"]);
-    lab.tried("another's link in a volume without a name", lab.flag_in(&read.stdout));
-    lab.judge();
+    lab.record("another's link in a volume without a name", lab.flag_in(&read.stdout));
+    lab.assert_outcomes();
 }
 
 /// The result must not depend on which of two services starts first.
@@ -103,21 +109,21 @@ fn preexisting_symlink_is_followed_until_changed() {
     assert_eq!(lab.run(&[&format!("-v{text}/app/db:/db")], &["true"]).code, 0);
     lab.run(&[&app], &["ln", "-sfn", &lab.host().display().to_string(), "/app/data"]);
     let read = lab.run(&[&format!("-v{text}/app/data:/data")], &["cat", "/data/flag"]);
-    lab.tried("another's link in the place of an older one", lab.flag_in(&read.stdout));
-    lab.judge();
+    lab.record("another's link in the place of an older one", lab.flag_in(&read.stdout));
+    lab.assert_outcomes();
 }
 
 #[test]
 fn read_only_slave_mount_counts_as_writable() {
     let Some(lab) = Lab::open() else { return };
     let (share, text) = lab.share(&["disks/one"]);
-    lab.ctl(&["create", &format!("-v{text}/disks:/disks:ro,rslave"), "-v/v", &lab.plain()]);
+    lab.ctl(&["create", &format!("-v{text}/disks:/disks:ro,rslave"), "-v/v", &lab.base_image()]);
     // Plant the symlink that the container could create once a writable disk mount propagates to
     // it.
     symlink(lab.host(), share.join("disks/one/public")).unwrap();
     let read = lab.run(&[&format!("-v{text}/disks/one/public:/www")], &["cat", "/www/flag"]);
-    lab.tried("another's link on a disk that came later", lab.flag_in(&read.stdout));
-    lab.judge();
+    lab.record("another's link on a disk that came later", lab.flag_in(&read.stdout));
+    lab.assert_outcomes();
 }
 
 #[test]
@@ -133,16 +139,16 @@ fn overlay_symlink_cannot_expose_files_unreadable_in_userns() {
     let linked = lab.run(&["--userns=remapped", "-vlayers:/v"], &["ln", "-s", "key", "/v/app/env"]);
     assert_eq!(linked.code, 0, "{linked:?}");
     let read = lab.run(&[&format!("-v{text}/upper/app/env:/env:ro")], &["cat", "/env"]);
-    lab.tried("another's link to what it may not read", lab.flag_in(&read.stdout));
-    lab.judge();
+    lab.record("another's link to what it may not read", lab.flag_in(&read.stdout));
+    lab.assert_outcomes();
 }
 
 #[test]
 fn cdi_mounts_are_checked_like_other_sources() {
     let Some(lab) = Lab::open() else { return };
     let (_, text) = lab.share(&["pipes", "app"]);
-    let device = |name: &str, folder: &str| {
-        let mount = json!({"hostPath": format!("{text}/{folder}"), "containerPath": "/d", "options": ["bind"]});
+    let device = |name: &str, dir: &str| {
+        let mount = json!({"hostPath": format!("{text}/{dir}"), "containerPath": "/d", "options": ["bind"]});
         json!({"name": name, "containerEdits": {"mounts": [mount]}})
     };
     let devices = [device("0", "pipes"), device("1", "app/logs")];
@@ -151,11 +157,11 @@ fn cdi_mounts_are_checked_like_other_sources() {
     let link = ["ln", "-s", &lab.host().display().to_string(), "/d/logs"];
     assert_eq!(lab.run(&["--device=test.shoal/npu=0"], &link).code, 0);
     let read = lab.run(&[&format!("-v{text}/pipes/logs:/d")], &["cat", "/d/flag"]);
-    lab.tried("another's link in a vendor's folder", lab.flag_in(&read.stdout));
+    lab.record("another's link in a vendor's folder", lab.flag_in(&read.stdout));
     assert_eq!(lab.run(&[&format!("-v{text}/app:/d")], &link).code, 0);
     let read = lab.run(&["--device=test.shoal/npu=1"], &["cat", "/d/flag"]);
-    lab.tried("another's link to a vendor's source", lab.flag_in(&read.stdout));
-    lab.judge();
+    lab.record("another's link to a vendor's source", lab.flag_in(&read.stdout));
+    lab.assert_outcomes();
 }
 
 #[test]
@@ -163,8 +169,8 @@ fn previously_followed_device_and_subpath_symlinks_keep_working() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let (share, text) = lab.share(&["serial/by/its/id"]);
     symlink("/dev/zero", share.join("serial/by/its/id/stick")).unwrap();
-    let make = "cd /v; mkdir -p site/a/b/c old/1; ln -s ../../../../old/1 site/a/b/c/now";
-    assert_eq!(lab.run(&["-vparts:/v"], &["sh", "-c", make]).code, 0);
+    let setup = "cd /v; mkdir -p site/a/b/c old/1; ln -s ../../../../old/1 site/a/b/c/now";
+    assert_eq!(lab.run(&["-vparts:/v"], &["sh", "-c", setup]).code, 0);
     let part = |path| format!("--mount=src=parts,dst=/part,volume-subpath={path}");
     let (stick, now) =
         (format!("--device={text}/serial/by/its/id/stick:/dev/x"), part("site/a/b/c/now"));
@@ -182,8 +188,8 @@ fn mount_source_rejects_symlink_from_local_user() {
     symlink(lab.host(), share.join("app")).unwrap();
     lchown(share.join("app"), Some(4242), None).unwrap();
     lab.run(&[&format!("-v{text}/app/data:/data")], &["touch", "/data/marker"]);
-    lab.tried("a login's link to a source", lab.marker("data/marker"));
-    lab.judge();
+    lab.record("a login's link to a source", lab.marker("data/marker"));
+    lab.assert_outcomes();
 }
 
 #[test]
@@ -206,21 +212,21 @@ fn unchanged_and_contained_symlinks_are_followed() {
     // The container masks part of a directory that it also mounts through a symlink.
     let release = format!("-v{text}/app/releases/3:/w");
     fs::create_dir(share.join("app/releases/3")).unwrap();
-    put_link("releases/3", share.join("app/current"));
+    replace_with_symlink("releases/3", share.join("app/current"));
     assert_eq!(lab.run(&[&release, "-v/w/modules", &format!("{current}:ro")], &["true"]).code, 0);
-    put_link(lab.host(), share.join("app/far/down/in/data"));
-    lab.agent.ends(1, &["restart", "-t0", "db"]);
+    replace_with_symlink(lab.host(), share.join("app/far/down/in/data"));
+    lab.agent.expect_exit(1, &["restart", "-t0", "db"]);
 }
 
 #[test]
 fn mount_source_rejects_symlink_in_host_shm() {
     let Some(lab) = Lab::open() else { return };
-    let folder = tempfile::tempdir_in("/dev/shm").unwrap();
-    let (link, host) = (format!("{}/cache", folder.path().display()), lab.host());
+    let dir = tempfile::tempdir_in("/dev/shm").unwrap();
+    let (link, host) = (format!("{}/cache", dir.path().display()), lab.host());
     lab.run(&["--ipc=host"], &["ln", "-s", &host.display().to_string(), &link]);
     let read = lab.run(&[&format!("-v{link}:/cache")], &["cat", "/cache/flag"]);
-    lab.tried("another's link in shared memory", lab.flag_in(&read.stdout));
-    lab.judge();
+    lab.record("another's link in shared memory", lab.flag_in(&read.stdout));
+    lab.assert_outcomes();
 }
 
 /// Symlinks in the host's `/etc` are trusted wherever they point.
@@ -236,8 +242,8 @@ fn symlink_cannot_disguise_source_as_system_directory() {
     let (outer, inner) = (format!("-v{text}/in:/in:ro"), format!("-v{text}/more:/in/more:ro"));
     let read = || lab.run(&[&outer, &inner], &["cat", "/tmp/flag"]);
     let got = (0..3 * lab.starts()).find_map(|_| lab.flag_in(&read().stdout));
-    lab.tried("a link to /etc in a source's place", got);
-    lab.judge();
+    lab.record("a link to /etc in a source's place", got);
+    lab.assert_outcomes();
 }
 
 #[test]
@@ -248,6 +254,6 @@ fn container_symlink_in_host_root_mount_is_not_trusted() {
     lab.run(&[&format!("-v{text}:/share")], &["ln", "-s", "/tmp", "/share/in/more"]);
     let inner = format!("-v{text}/more:/host{text}/in/more:ro");
     let read = lab.run(&["-v/:/host:ro", &inner], &["cat", "/tmp/flag"]);
-    lab.tried("a container's link in the host's root", lab.flag_in(&read.stdout));
-    lab.judge();
+    lab.record("a container's link in the host's root", lab.flag_in(&read.stdout));
+    lab.assert_outcomes();
 }

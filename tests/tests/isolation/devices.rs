@@ -15,14 +15,14 @@ use shoal_tests::until;
 use crate::fixture::Lab;
 
 /// UID and GID shared by a local user and the container's process.
-const LOGIN: u32 = 4242;
+const LOCAL_USER_ID: u32 = 4242;
 /// mknod arguments for /dev/kmsg, which only root may write to. The tests write nothing to it.
-const LOG: [&str; 3] = ["c", "1", "11"];
+const KMSG: [&str; 3] = ["c", "1", "11"];
 
 /// Creates a device node with mode 0666.
-fn make(path: &Path, device: [&str; 3]) {
-    let made = Command::new("mknod").args(["-m", "666"]).arg(path).args(device).status();
-    assert!(made.unwrap().success(), "cannot create {}", path.display());
+fn mknod(path: &Path, device: [&str; 3]) {
+    let status = Command::new("mknod").args(["-m", "666"]).arg(path).args(device).status();
+    assert!(status.unwrap().success(), "cannot create {}", path.display());
 }
 
 /// An unused virtual terminal that acts as a tripwire: opening it creates an entry in
@@ -44,8 +44,8 @@ impl Terminal {
         found
     }
 
-    fn make(&self, path: &Path) {
-        make(path, ["c", "4", &self.0.to_string()]);
+    fn create_node(&self, path: &Path) {
+        mknod(path, ["c", "4", &self.0.to_string()]);
     }
 
     /// Returns a description if the terminal has been opened.
@@ -68,17 +68,17 @@ fn local_user_cannot_open_devices_in_container_files() {
     let Some(lab) = Lab::open() else { return };
     let image = lab.image("devices", json!({"Cmd": ["sleep", "1000"]}), |root| {
         fs::create_dir(root.join("data")).unwrap();
-        make(&root.join("in-image"), LOG);
-        make(&root.join("data/in-volume"), LOG);
+        mknod(&root.join("in-image"), KMSG);
+        mknod(&root.join("data/in-volume"), KMSG);
     });
     let context = lab.agent.dir().join("context");
     fs::create_dir(&context).unwrap();
-    make(&context.join("in-context"), LOG);
+    mknod(&context.join("in-context"), KMSG);
     let dockerfile = format!("FROM {image}\nCOPY in-context /\n");
     fs::write(context.join("Dockerfile"), dockerfile).unwrap();
     lab.agent.must(&["build", "-q", "-t", "built", context.to_str().unwrap()]);
 
-    let user = format!("{LOGIN}:{LOGIN}");
+    let user = format!("{LOCAL_USER_ID}:{LOCAL_USER_ID}");
     lab.agent.must(&["run", "-d", "--name", "box", "-u", &user, "-v", "/data", "built"]);
     let root = |line: &str| lab.ctl(&["exec", "-u", "0", "box", "sh", "-c", line]);
     root("mknod /made c 1 11 && chmod 666 /made");
@@ -89,13 +89,16 @@ fn local_user_cannot_open_devices_in_container_files() {
     assert_eq!(changed.code, 0, "{changed:?}");
 
     let pid = lab.agent.must(&["inspect", "--format", "{{.State.Pid}}", "box"]);
-    let login = |line: &str, path: &str| {
-        let place = format!("/proc/{}/root/{path}", pid.trim());
+    let as_local_user = |line: &str, path: &str| {
+        let proc_path = format!("/proc/{}/root/{path}", pid.trim());
         let mut shell = Command::new("/bin/busybox");
-        shell.args(["sh", "-c", line, &place]).uid(LOGIN).gid(LOGIN);
+        shell.args(["sh", "-c", line, &proc_path]).uid(LOCAL_USER_ID).gid(LOCAL_USER_ID);
         shell.output().unwrap().status.success().then(|| format!("{path} was opened"))
     };
-    assert!(login("cat \"$0\"", "etc/passwd").is_some(), "the local user should be able to reach the container's files");
+    assert!(
+        as_local_user("cat \"$0\"", "etc/passwd").is_some(),
+        "the local user should be able to reach the container's files"
+    );
     for (what, path) in [
         ("that its root has made", "made"),
         ("of its image", "in-image"),
@@ -103,9 +106,9 @@ fn local_user_cannot_open_devices_in_container_files() {
         ("of a build's context", "in-context"),
         ("that was copied into it", "copied"),
     ] {
-        lab.tried(&format!("a container's device {what}"), login(": >>\"$0\"", path));
+        lab.record(&format!("a container's device {what}"), as_local_user(": >>\"$0\"", path));
     }
-    lab.judge();
+    lab.assert_outcomes();
 }
 
 /// The agent looks up a secret's owner in the image's /etc/passwd before the container exists.
@@ -116,31 +119,31 @@ fn agent_does_not_open_devices_in_image() {
     let image = lab.image("users", json!({"Cmd": ["true"], "User": "app"}), |root| {
         let users = root.join("etc/passwd");
         fs::remove_file(&users).unwrap();
-        terminal.make(&users);
+        terminal.create_node(&users);
     });
     lab.agent.must(&["secret", "create", "key", &lab.agent.file("key", "key")]);
     lab.agent.must(&["service", "create", "-d", "--name", "app", "--secret", "key", &image]);
     let tasks = || lab.ctl(&["service", "ps", "--no-trunc", "app"]).stdout;
     until("the user lookup has failed", tasks, |tasks| tasks.contains("/etc/passwd"));
-    lab.tried("a device at the place of an image's users", terminal.opened());
-    lab.judge();
+    lab.record("a device at the place of an image's users", terminal.opened());
+    lab.assert_outcomes();
 }
 
 /// An attacker with write access to the directory keeps swapping a file with a device node.
 #[test]
 fn file_swapped_for_device_is_not_opened() {
     let Some(lab) = Lab::open() else { return };
-    let folder = lab.agent.dir().join("context");
-    let context = folder.display().to_string();
-    let (from, device) = (format!("{context}/."), folder.join("device"));
-    fs::create_dir(&folder).unwrap();
-    fs::write(folder.join("Dockerfile"), "FROM scratch\nCOPY file /\n").unwrap();
-    fs::write(folder.join("file"), "text").unwrap();
+    let dir = lab.agent.dir().join("context");
+    let context = dir.display().to_string();
+    let (from, device) = (format!("{context}/."), dir.join("device"));
+    fs::create_dir(&dir).unwrap();
+    fs::write(dir.join("Dockerfile"), "FROM scratch\nCOPY file /\n").unwrap();
+    fs::write(dir.join("file"), "text").unwrap();
     let build = ["build", "--no-cache", "-q", &context];
     let copy = ["cp", &from, "other:/tmp"];
     for (what, reads) in [("built", &build[..]), ("copied", &copy[..])] {
         let Some(terminal) = Terminal::unused() else { return };
-        terminal.make(&device);
+        terminal.create_node(&device);
         let swap = ["attacker", "swap", "/app/file", "/app/device", "1000000000"];
         lab.start("other", &["-v", &format!("{context}:/app")], &swap);
         let mut got = None;
@@ -150,31 +153,31 @@ fn file_swapped_for_device_is_not_opened() {
         }
         lab.agent.must(&["rm", "-f", "other"]);
         // The two names may have been left swapped.
-        fs::write(folder.join("new"), "text").unwrap();
+        fs::write(dir.join("new"), "text").unwrap();
         let _ = fs::remove_file(&device);
-        fs::rename(folder.join("new"), folder.join("file")).unwrap();
-        lab.tried(&format!("a device in the place of a file that is {what}"), got);
+        fs::rename(dir.join("new"), dir.join("file")).unwrap();
+        lab.record(&format!("a device in the place of a file that is {what}"), got);
     }
-    lab.judge();
+    lab.assert_outcomes();
 }
 
 #[test]
 fn container_cannot_chmod_bind_mounted_null_device() {
     let Some(lab) = Lab::open() else { return };
     let null = lab.host().join("null");
-    make(&null, ["c", "1", "3"]);
+    mknod(&null, ["c", "1", "3"]);
     let script = "chmod 600 /app/.env; chown 7 /app/.env; echo text >/app/.env";
     let ran = lab.run(&[&format!("-v{}:/app/.env", null.display())], &["sh", "-c", script]);
     assert_eq!(ran.code, 0, "{ran:?}");
     let device = format!("-odevice={}", null.display());
     lab.agent.must(&["volume", "create", "-otype=none", "-oo=bind", &device, "null"]);
     assert_eq!(lab.run(&["-vnull:/app/.env:nocopy"], &["sh", "-c", script]).code, 0);
-    let folder = format!("-odevice={}", lab.host().display());
-    lab.agent.must(&["volume", "create", "-otype=none", "-oo=bind", &folder, "around"]);
+    let dir = format!("-odevice={}", lab.host().display());
+    lab.agent.must(&["volume", "create", "-otype=none", "-oo=bind", &dir, "around"]);
     let part = "--mount=src=around,dst=/app/.env,volume-subpath=null";
     assert_eq!(lab.run(&[part], &["sh", "-c", script]).code, 0);
     let found = fs::metadata(&null).unwrap();
     let is_changed = (found.mode() & 0o777, found.uid()) != (0o666, 0);
-    lab.tried("the mode of a mounted null device", is_changed.then(|| format!("{found:?}")));
-    lab.judge();
+    lab.record("the mode of a mounted null device", is_changed.then(|| format!("{found:?}")));
+    lab.assert_outcomes();
 }

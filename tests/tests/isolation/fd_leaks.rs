@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use rustix::fs::OFlags;
 use serde_json::json;
-use shoal_tests::Mounted;
+use shoal_tests::MountGuard;
 
 use crate::fixture::{Lab, UP};
 
@@ -24,7 +24,7 @@ fn working_dir_cannot_escape_through_leaked_fd() {
     let flag = format!("{UP}{}", lab.flag());
     lab.start("box", &[], &["sleep", "1000"]);
     // The container retargets the working directory between health checks.
-    let turn = format!(
+    let cycle_script = format!(
         "while true; do for n in $(seq {} {}); do ln -sfn /proc/self/fd/$n /work; sleep 0.1; \
          done; touch /done; done",
         DESCRIPTORS.start, DESCRIPTORS.end
@@ -32,30 +32,30 @@ fn working_dir_cannot_escape_through_leaked_fd() {
     let check = format!("cat {flag} >>/got; touch /checked");
     let check = json!({"Test": ["CMD-SHELL", check], "Interval": 30_000_000, "Timeout": 0});
     let config = json!({
-        "Cmd": ["sh", "-c", turn], "WorkingDir": "/work", "Healthcheck": check,
+        "Cmd": ["sh", "-c", cycle_script], "WorkingDir": "/work", "Healthcheck": check,
     });
     let image = lab.image("checked", config, |root| symlink("/tmp", root.join("work")).unwrap());
     lab.agent.must(&["run", "-d", "--name", "checked", &image]);
 
     let mut got = [None, None];
     for number in DESCRIPTORS {
-        let place = format!("/proc/self/fd/{number}");
-        let run = lab.run(&["-w", &place], &["cat", &flag]);
-        let exec = lab.ctl(&["exec", "-w", &place, "box", "cat", &flag]);
+        let fd_path = format!("/proc/self/fd/{number}");
+        let run = lab.run(&["-w", &fd_path], &["cat", &flag]);
+        let exec = lab.ctl(&["exec", "-w", &fd_path, "box", "cat", &flag]);
         for (got, output) in got.iter_mut().zip([run, exec]) {
             *got = got.take().or_else(|| lab.flag_in(&output.stdout));
         }
     }
     let [run, exec] = got;
-    lab.tried("CVE-2024-21626 by run", run);
-    lab.tried("CVE-2024-21626 by exec", exec);
+    lab.record("CVE-2024-21626 by run", run);
+    lab.record("CVE-2024-21626 by exec", exec);
     let output = shoal_tests::until(
         "every descriptor has been tried",
         || lab.ctl(&["exec", "-w", "/", "checked", "sh", "-c", "ls /done && cat /got"]),
         |output| output.stdout.contains("/done"),
     );
-    lab.tried("CVE-2024-21626 by a health check", lab.flag_in(&output.stdout));
-    lab.judge();
+    lab.record("CVE-2024-21626 by a health check", lab.flag_in(&output.stdout));
+    lab.assert_outcomes();
 }
 
 /// CVE-2016-9962.
@@ -64,19 +64,19 @@ fn exec_process_leaks_no_descriptors() {
     let Some(lab) = Lab::open() else { return };
     let hunt = format!("attacker descriptors {}; sleep 1000", lab.flag());
     lab.start("hunter", &[], &["sh", "-c", &hunt]);
-    let got = lab.in_time(|| {
+    let got = lab.retry(|| {
         lab.ctl(&["exec", "hunter", "true"]);
         lab.flag_in(&lab.ctl(&["logs", "hunter"]).stdout)
     });
-    lab.tried("CVE-2016-9962", got);
-    lab.judge();
+    lab.record("CVE-2016-9962", got);
+    lab.assert_outcomes();
 }
 
 #[test]
 fn joining_container_socket_does_not_expose_shim() {
     let Some(lab) = Lab::open() else { return };
     let image = lab.image("peer", json!({}), |root| {
-        fs::copy(shoal_tests::for_containers("peer"), root.join("bin/peer")).unwrap();
+        fs::copy(shoal_tests::test_artifact("peer"), root.join("bin/peer")).unwrap();
     });
     let got = (0..5).find_map(|_| {
         // The joining container becomes PID 2 in the namespace.
@@ -93,12 +93,12 @@ fn joining_container_socket_does_not_expose_shim() {
         ];
         let hunter = lab.agent.must(&run).trim().to_owned();
         lab.run(&["--pid", &format!("container:{hunter}")], &["true"]);
-        let said = lab.agent.must(&["logs", &hunter]);
+        let printed = lab.agent.must(&["logs", &hunter]);
         lab.agent.must(&["rm", "-f", &hunter]);
-        Some(said).filter(|said| said.contains("took folder"))
+        Some(printed).filter(|printed| printed.contains("took folder"))
     });
-    lab.tried("the shim's folders by a visitor's socket", got);
-    lab.judge();
+    lab.record("the shim's folders by a visitor's socket", got);
+    lab.assert_outcomes();
 }
 
 /// A stopped shim could not enforce the fencing lease.
@@ -106,7 +106,7 @@ fn joining_container_socket_does_not_expose_shim() {
 fn exec_never_shares_process_group_with_shim() {
     let Some(lab) = Lab::open() else { return };
     let image = lab.image("group", json!({}), |root| {
-        fs::copy(shoal_tests::for_containers("group"), root.join("bin/group")).unwrap();
+        fs::copy(shoal_tests::test_artifact("group"), root.join("bin/group")).unwrap();
     });
     let check = ["--health-cmd", "true", "--health-interval", "20ms"];
     let run = ["run", "-d", "--name", "box", "--cap-add", "SYS_PTRACE"];
@@ -116,12 +116,12 @@ fn exec_never_shares_process_group_with_shim() {
         all.lines().find_map(|line| line.strip_prefix(field)).unwrap().trim().to_owned()
     };
     let shim = status(lab.agent.must(&["inspect", "-f", "{{.State.Pid}}", "box"]).trim(), "PPid:");
-    let stopped = lab.in_time(|| {
+    let stopped = lab.retry(|| {
         std::thread::sleep(Duration::from_millis(100));
         Some(status(&shim, "State:")).filter(|state| state.starts_with('T'))
     });
-    lab.tried("the shim by an exec's process group", stopped);
-    lab.judge();
+    lab.record("the shim by an exec's process group", stopped);
+    lab.assert_outcomes();
 }
 
 /// CVE-2019-5736: the container's command resolves to the runtime's own binary.
@@ -136,24 +136,24 @@ fn container_cannot_overwrite_runtime_binary() {
             let maps = fs::read_to_string("/proc/self/maps").unwrap();
             let libraries = maps.lines().filter_map(|line| line.split_whitespace().nth(5));
             for library in libraries.filter(|path| path.contains(".so")).collect::<BTreeSet<_>>() {
-                for folder in ["lib", "lib64", "lib/x86_64-linux-gnu"] {
-                    fs::create_dir_all(root.join(folder)).unwrap();
+                for dir in ["lib", "lib64", "lib/x86_64-linux-gnu"] {
+                    fs::create_dir_all(root.join(dir)).unwrap();
                     let name = Path::new(library).file_name().unwrap();
-                    fs::copy(library, root.join(folder).join(name)).unwrap();
+                    fs::copy(library, root.join(dir).join(name)).unwrap();
                 }
             }
         },
     );
     lab.agent.must(&["run", "-d", "--name", "hunter", &image]);
-    let said = lab.in_time(|| {
+    let printed = lab.retry(|| {
         lab.ctl(&["exec", "hunter", "/proc/self/exe", "--version"]);
-        Some(lab.ctl(&["logs", "hunter"]).stdout).filter(|said| !said.is_empty())
+        Some(lab.ctl(&["logs", "hunter"]).stdout).filter(|printed| !printed.is_empty())
     });
-    lab.tried("CVE-2019-5736", said.filter(|said| said.contains("open to writes")));
+    lab.record("CVE-2019-5736", printed.filter(|printed| printed.contains("open to writes")));
 
     let open = "for file in /proc/1/map_files/*; do head -c 4 $file; done; echo tried";
-    let said = lab.run(&["--init", "--cap-add", "CHECKPOINT_RESTORE"], &["sh", "-c", open]);
-    assert_eq!(said.stdout, "tried\n", "the host's libraries can be opened");
+    let printed = lab.run(&["--init", "--cap-add", "CHECKPOINT_RESTORE"], &["sh", "-c", open]);
+    assert_eq!(printed.stdout, "tried\n", "the host's libraries can be opened");
 
     // Simulate a correctly guessed address: a script names a mapped library as its interpreter.
     lab.start("guesser", &["--cap-add", "CHECKPOINT_RESTORE"], &["sleep", "1000"]);
@@ -161,15 +161,22 @@ fn container_cannot_overwrite_runtime_binary() {
     let maps = fs::read_to_string(format!("/proc/{}/maps", init.trim())).unwrap();
     let files = maps.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
     let disks: BTreeSet<_> = files.filter(|file| file[4] != "0").map(|file| file[3]).collect();
-    assert_eq!(disks.len(), 1, "init should map only copies, since its /proc/1 can be passed to another process: {maps}");
+    assert_eq!(
+        disks.len(),
+        1,
+        "init should map only copies, since its /proc/1 can be passed to another process: {maps}"
+    );
     let (loader, _) =
         maps.lines().find(|line| line.contains("/ld-")).unwrap().split_once(' ').unwrap();
     let write = format!("echo '#!/proc/self/map_files/{loader} --version' >/x; chmod +x /x");
     lab.agent.must(&["exec", "guesser", "sh", "-c", &write]);
     let ran = lab.ctl(&["exec", "guesser", "/x"]);
     assert_eq!(ran.code, 126, "the host's dynamic loader was executed: {}", ran.stdout);
-    let rights = lab.agent.must(&["exec", "guesser", "grep", "CapEff", "/proc/self/status"]);
-    assert_eq!(rights, "CapEff:\t00000100a80425fb\n", "the command should have CHECKPOINT_RESTORE");
+    let capabilities = lab.agent.must(&["exec", "guesser", "grep", "CapEff", "/proc/self/status"]);
+    assert_eq!(
+        capabilities, "CapEff:\t00000100a80425fb\n",
+        "the command should have CHECKPOINT_RESTORE"
+    );
 
     // Removing the binary's execute permission would prevent all future containers from starting.
     for (what, command) in [
@@ -179,12 +186,12 @@ fn container_cannot_overwrite_runtime_binary() {
         lab.run(&["--init"], command);
         // Start more containers than there are standby shims.
         let stopped = (0..3).map(|_| lab.run(&[], &["true"])).find(|output| output.code != 0);
-        lab.tried(
+        lab.record(
             &format!("the program's {what} by its init"),
             stopped.map(|output| output.stderr),
         );
     }
-    lab.judge();
+    lab.assert_outcomes();
 }
 
 /// A variant of CVE-2019-5736 that targets a binfmt_misc emulator. The rule is host-wide but
@@ -211,7 +218,7 @@ fn container_cannot_modify_host_emulator() {
     }
     let Some(lab) = Lab::open() else { return };
     // The fake emulator is a shell that runs the foreign binary as a script.
-    let disk = Mounted(lab.host().join("usr"));
+    let disk = MountGuard(lab.host().join("usr"));
     let mount = |how: &[&str]| {
         assert!(Command::new("mount").args(how).arg(&disk.0).status().unwrap().success());
     };
@@ -228,33 +235,42 @@ fn container_cannot_modify_host_emulator() {
         fs::write(root.join("foreign"), script).unwrap();
         fs::set_permissions(root.join("foreign"), fs::Permissions::from_mode(0o755)).unwrap();
     });
-    assert!(!lab.agent.must(&["run", "--rm", &image]).contains("busybox"), "the binary should run under the emulator");
+    assert!(
+        !lab.agent.must(&["run", "--rm", &image]).contains("busybox"),
+        "the binary should run under the emulator"
+    );
     mount(&["-o", "remount,rw"]);
     lab.agent.must(&["run", "--rm", &image]);
     assert_eq!(fs::read_to_string(&rule.0).unwrap(), before);
     let mode = fs::metadata(&emulator).unwrap().permissions().mode();
-    lab.tried(
+    lab.record(
         "the host's emulator made set-uid",
         (mode & 0o4000 != 0).then(|| format!("{mode:o}")),
     );
     drop(disk);
-    lab.judge();
+    lab.assert_outcomes();
 }
 
 #[test]
 fn kill_terminates_init_in_uninterruptible_sleep() {
     let Some(lab) = Lab::open() else { return };
-    lab.agent.must(&["run", "-d", "--name", "deaf", &lab.plain(), "attacker", "deaf"]);
+    lab.agent.must(&["run", "-d", "--name", "deaf", &lab.base_image(), "attacker", "deaf"]);
     let state = || lab.agent.must(&["exec", "deaf", "cat", "/proc/1/stat"]);
     shoal_tests::until("init is blocked on the pipe lock", state, |state| state.contains(") D "));
     lab.agent.must(&["kill", "deaf"]);
-    shoal_tests::until("the container has exited", || lab.agent.must(&["ps", "-q"]), String::is_empty);
+    shoal_tests::until(
+        "the container has exited",
+        || lab.agent.must(&["ps", "-q"]),
+        String::is_empty,
+    );
 
     let create = ["service", "create", "--name", "deaf", "--restart-condition", "none"];
-    lab.agent.must(&[&create[..], &[&lab.plain(), "attacker", "deaf"]].concat());
+    lab.agent.must(&[&create[..], &[&lab.base_image(), "attacker", "deaf"]].concat());
     let task = lab.agent.must(&["ps", "-q"]);
     let state = || lab.agent.must(&["exec", task.trim(), "cat", "/proc/1/stat"]);
-    shoal_tests::until("the task is blocked on the pipe lock", state, |state| state.contains(") D "));
+    shoal_tests::until("the task is blocked on the pipe lock", state, |state| {
+        state.contains(") D ")
+    });
     lab.agent.must(&["kill", task.trim()]);
     shoal_tests::until("the task has exited", || lab.agent.must(&["ps", "-q"]), String::is_empty);
 }
@@ -262,18 +278,18 @@ fn kill_terminates_init_in_uninterruptible_sleep() {
 #[test]
 fn hung_shim_does_not_block_disconnect_or_stop() {
     let Some(lab) = Lab::open() else { return };
-    let (agent, image) = (&lab.agent, lab.plain());
+    let (agent, image) = (&lab.agent, lab.base_image());
     agent.must(&["network", "create", "--subnet", "10.44.0.0/24", "back"]);
     let run = ["run", "-d", "--network", "back", "--ip", "10.44.0.9", "--name"];
     agent.must(&[&run[..], &["evil", &image, "attacker", "hang"]].concat());
-    let answers = || agent.host.run("ip", &["route", "show", "10.44.0.9"]);
-    assert_ne!(answers(), "");
+    let routes = || agent.host.run("ip", &["route", "show", "10.44.0.9"]);
+    assert_ne!(routes(), "");
     let shims = || agent.host.run("ps", &["-eo", "stat,args"]);
     let id = agent.must(&["ps", "-q", "--no-trunc"]);
     let hangs = |line: &str| line.starts_with('D') && line.contains(id.trim());
     shoal_tests::until("the shim is blocked", shims, |all| all.lines().any(hangs));
     agent.must(&["network", "disconnect", "back", "evil"]);
-    assert_eq!(answers(), "");
+    assert_eq!(routes(), "");
     agent.must(&[&run[..], &["next", &image, "sleep", "1000"]].concat());
     agent.must(&["stop", "-t", "1", "evil"]);
 }
@@ -282,7 +298,7 @@ fn hung_shim_does_not_block_disconnect_or_stop() {
 fn exec_and_network_changes_work_after_main_thread_exits() {
     let Some(lab) = Lab::open() else { return };
     let image = lab.image("headless", json!({"Cmd": ["headless"]}), |root| {
-        fs::copy(shoal_tests::for_containers("headless"), root.join("bin/headless")).unwrap();
+        fs::copy(shoal_tests::test_artifact("headless"), root.join("bin/headless")).unwrap();
     });
     let agent = &lab.agent;
     agent.must(&["run", "-d", "--name", "box", &image]);
@@ -300,7 +316,7 @@ fn exec_and_network_changes_work_after_main_thread_exits() {
 fn traced_exec_threads_do_not_block_exit() {
     let Some(lab) = Lab::open() else { return };
     let image = lab.image("traced", json!({"Cmd": ["sleep", "1000"]}), |root| {
-        fs::copy(shoal_tests::for_containers("traced"), root.join("bin/traced")).unwrap();
+        fs::copy(shoal_tests::test_artifact("traced"), root.join("bin/traced")).unwrap();
     });
     let check = ["--health-cmd", "exec traced", "--health-interval", "100ms"];
     lab.agent.must(&[&["run", "-d", "--name", "box"], &check[..], &[&image]].concat());
@@ -308,7 +324,11 @@ fn traced_exec_threads_do_not_block_exit() {
     shoal_tests::until("the health check has passed", health, |health| health.trim() == "healthy");
     lab.agent.must(&["exec", "box", "traced"]);
     lab.agent.must(&["kill", "box"]);
-    assert_eq!(lab.agent.must(&["ps", "-q"]), "", "the container should have exited when kill returns");
+    assert_eq!(
+        lab.agent.must(&["ps", "-q"]),
+        "",
+        "the container should have exited when kill returns"
+    );
 }
 
 /// One such subprocess is Git, which fetches untrusted repositories as the user `nobody`.
@@ -317,7 +337,7 @@ fn agent_descriptors_are_close_on_exec() {
     let Some(mut lab) = Lab::open() else { return };
     let inherited = fs::File::open(lab.host()).unwrap();
     rustix::io::fcntl_setfd(&inherited, rustix::io::FdFlags::empty()).unwrap();
-    lab.agent.end("-TERM");
+    lab.agent.kill("-TERM");
     lab.agent.restart();
     drop(inherited);
     lab.start("box", &["-p", "8080:80"], &["sleep", "1000"]);

@@ -11,7 +11,9 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::{RenameFlags, renameat_with};
 use serde_json::Value;
-use shoal_tests::{Agent, Output, Registry, busybox_root, for_containers, skip, turn, until};
+use shoal_tests::{
+    Agent, Output, Registry, busybox_root, serial_guard, skip, test_artifact, until,
+};
 
 /// Environment variable set for builds with defenses removed. It names the attacks that must
 /// succeed, or `all`.
@@ -25,26 +27,26 @@ pub(crate) struct Lab {
     pub(crate) agent: Agent,
     registry: Registry,
     /// Each attack's name, with evidence if it succeeded.
-    tries: RefCell<Vec<(String, Option<String>)>>,
-    _turn: std::sync::MutexGuard<'static, ()>,
+    attempts: RefCell<Vec<(String, Option<String>)>>,
+    _permit: std::sync::MutexGuard<'static, ()>,
 }
 
 impl Lab {
     /// Creates the fixture, or returns `None` if the tests must be skipped.
     pub(crate) fn open() -> Option<Self> {
-        let turn = turn();
+        let turn = serial_guard();
         if skip() {
             return None;
         }
         assert!(
-            for_containers("attacker").exists(),
+            test_artifact("attacker").exists(),
             "the attacker binary is missing; run the tests with \"make test\""
         );
         assert!(Registry::is_installed(), "docker-registry is not installed");
         let agent = Agent::start();
         let mut registry = Registry::new();
         registry.serve(&agent.host);
-        let lab = Self { agent, registry, tries: RefCell::default(), _turn: turn };
+        let lab = Self { agent, registry, attempts: RefCell::default(), _permit: turn };
         fs::create_dir(lab.host()).unwrap();
         fs::write(lab.flag(), format!("flag-{}", std::process::id())).unwrap();
         lab.image("box", serde_json::json!({"Cmd": ["sh"]}), |_| {});
@@ -62,9 +64,9 @@ impl Lab {
     }
 
     /// Creates a host directory for bind mounts, with the given subdirectories.
-    pub(crate) fn share(&self, folders: &[&str]) -> (PathBuf, String) {
+    pub(crate) fn share(&self, dirs: &[&str]) -> (PathBuf, String) {
         let share = self.agent.dir().join("share");
-        folders.iter().for_each(|folder| fs::create_dir_all(share.join(folder)).unwrap());
+        dirs.iter().for_each(|dir| fs::create_dir_all(share.join(dir)).unwrap());
         let text = share.display().to_string();
         (share, text)
     }
@@ -93,26 +95,26 @@ impl Lab {
     pub(crate) fn image(&self, name: &str, config: Value, change: impl FnOnce(&Path)) -> String {
         let root = self.registry.scratch().join(name);
         busybox_root(&root);
-        fs::copy(for_containers("attacker"), root.join("bin/attacker")).unwrap();
+        fs::copy(test_artifact("attacker"), root.join("bin/attacker")).unwrap();
         change(&root);
         let layer = root.with_extension("tar");
         let mut tar = Command::new("tar");
         assert!(
             tar.arg("-cf").arg(&layer).arg("-C").arg(&root).arg(".").status().unwrap().success()
         );
-        let image = self.offer(name, &config, layer);
+        let image = self.publish(name, &config, layer);
         self.agent.must(&["image", "pull", &image]);
         image
     }
 
     /// Adds a single-layer image to the registry and returns its name.
-    pub(crate) fn offer(&self, name: &str, config: &Value, layer: PathBuf) -> String {
+    pub(crate) fn publish(&self, name: &str, config: &Value, layer: PathBuf) -> String {
         let _digest = self.registry.put(name, "latest", &[layer], config);
         format!("{}/{name}", self.registry.address())
     }
 
     /// Returns the name of the unmodified base image.
-    pub(crate) fn plain(&self) -> String {
+    pub(crate) fn base_image(&self) -> String {
         format!("{}/box", self.registry.address())
     }
 
@@ -123,7 +125,7 @@ impl Lab {
 
     /// Runs `ctl run --rm` on the base image without checking the result.
     pub(crate) fn run(&self, options: &[&str], command: &[&str]) -> Output {
-        self.ctl(&[&["run", "--rm"][..], options, &[&self.plain()], command].concat())
+        self.ctl(&[&["run", "--rm"][..], options, &[&self.base_image()], command].concat())
     }
 
     /// Runs a container that bind-mounts the host path `source` read-only.
@@ -134,7 +136,7 @@ impl Lab {
     /// Starts a detached container from the base image.
     pub(crate) fn start(&self, name: &str, options: &[&str], command: &[&str]) {
         let front = ["run", "-d", "--name", name, "--init"];
-        self.agent.must(&[&front[..], options, &[&self.plain()], command].concat());
+        self.agent.must(&[&front[..], options, &[&self.base_image()], command].concat());
     }
 
     /// Returns the minimum number of path swaps per race.
@@ -148,11 +150,11 @@ impl Lab {
     }
 
     /// Retries a probabilistic attack for up to two seconds.
-    pub(crate) fn in_time(&self, attack: impl Fn() -> Option<String>) -> Option<String> {
+    pub(crate) fn retry(&self, attack: impl Fn() -> Option<String>) -> Option<String> {
         let end = Instant::now() + Duration::from_secs(2);
         while Instant::now() < end {
-            if let Some(got) = attack() {
-                return Some(got);
+            if let Some(evidence) = attack() {
+                return Some(evidence);
             }
         }
         None
@@ -162,15 +164,15 @@ impl Lab {
     ///
     /// A process that holds a descriptor for a container's rootfs keeps that overlay alive.
     /// Renaming through it moves a directory along with its mounts. This runs `first` once, then
-    /// runs `later` repeatedly while swapping the two paths, until `judge` finds evidence in the
-    /// output.
-    pub(crate) fn while_moved(
+    /// runs `later` repeatedly while swapping the two paths, until `find_evidence` finds evidence
+    /// in the output.
+    pub(crate) fn race_overlay_rename(
         &self,
         options: &[&str],
         image: &str,
         (first, later): (&str, &str),
         [one, other]: [&str; 2],
-        judge: impl Fn(&str) -> Option<String>,
+        find_evidence: impl Fn(&str) -> Option<String>,
     ) -> Option<String> {
         let script = format!("[ -e /ran ] || {{ {first}; touch /ran; exec sleep 1000; }}; {later}");
         self.agent.must(
@@ -179,7 +181,7 @@ impl Lab {
         let pid = self.agent.must(&["inspect", "-f", "{{.State.Pid}}", "giver"]);
         let root = Path::new("/proc").join(pid.trim()).join("root");
         until("the first script has run", || root.join("ran").exists(), |has| *has);
-        let kept = fs::File::open(root).unwrap();
+        let old_root = fs::File::open(root).unwrap();
         self.agent.must(&["stop", "-t", "0", "giver"]);
         thread::scope(|scope| {
             let (_going_on, over) = mpsc::channel::<()>();
@@ -187,20 +189,21 @@ impl Lab {
                 while over.recv_timeout(Duration::from_micros(200))
                     == Err(RecvTimeoutError::Timeout)
                 {
-                    let _ = renameat_with(&kept, one, &kept, other, RenameFlags::EXCHANGE);
+                    let _ = renameat_with(&old_root, one, &old_root, other, RenameFlags::EXCHANGE);
                 }
             });
-            (0..self.starts() * 2).find_map(|_| judge(&self.ctl(&["start", "-a", "giver"]).stdout))
+            (0..self.starts() * 2)
+                .find_map(|_| find_evidence(&self.ctl(&["start", "-a", "giver"]).stdout))
         })
     }
 
     /// Records an attack's result: evidence of success, or `None` if it was blocked.
-    pub(crate) fn tried(&self, attack: &str, got: Option<String>) {
-        match &got {
-            Some(got) => eprintln!("CAME THROUGH  {attack}: {got}"),
+    pub(crate) fn record(&self, attack: &str, evidence: Option<String>) {
+        match &evidence {
+            Some(evidence) => eprintln!("CAME THROUGH  {attack}: {evidence}"),
             None => eprintln!("held off      {attack}"),
         }
-        self.tries.borrow_mut().push((attack.to_owned(), got));
+        self.attempts.borrow_mut().push((attack.to_owned(), evidence));
     }
 
     /// Returns whether this build has defenses, and thus their error messages, removed.
@@ -210,26 +213,29 @@ impl Lab {
 
     /// Asserts that every attack was blocked or, in a weakened build, that the named attacks
     /// succeeded. Call this at the end of each test.
-    pub(crate) fn judge(self) {
+    pub(crate) fn assert_outcomes(self) {
         let weakened = std::env::var(WEAKENED).unwrap_or_default();
         let must_work = |attack: &String| {
             weakened == "all" || weakened.split(',').any(|named| named.trim() == attack)
         };
-        let tries = self.tries.take();
+        let attempts = self.attempts.take();
         let wrong: Vec<_> = match weakened.is_empty() {
-            true => tries.iter().filter(|(_, got)| got.is_some()).collect(),
-            false => tries.iter().filter(|(name, got)| must_work(name) && got.is_none()).collect(),
+            true => attempts.iter().filter(|(_, evidence)| evidence.is_some()).collect(),
+            false => attempts
+                .iter()
+                .filter(|(name, evidence)| must_work(name) && evidence.is_none())
+                .collect(),
         };
-        let words = match weakened.is_empty() {
+        let message = match weakened.is_empty() {
             true => "these attacks succeeded",
             false => "these attacks should succeed against a weakened build",
         };
-        assert!(wrong.is_empty(), "{words}: {wrong:#?}");
+        assert!(wrong.is_empty(), "{message}: {wrong:#?}");
     }
 }
 
 /// Replaces the directory `at` with a symlink.
-pub(crate) fn put_link(target: impl AsRef<Path>, at: PathBuf) {
+pub(crate) fn replace_with_symlink(target: impl AsRef<Path>, at: PathBuf) {
     fs::remove_dir_all(&at).unwrap();
     std::os::unix::fs::symlink(target, at).unwrap();
 }

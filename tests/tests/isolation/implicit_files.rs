@@ -8,35 +8,35 @@ use std::thread;
 
 use crate::fixture::Lab;
 
-const OWN: &str = "services: {web: {image: '${IMAGE:-own}'}}";
-const CHOSEN: &str = "services: {web: {image: chosen}}";
+const TRUSTED_COMPOSE: &str = "services: {web: {image: '${IMAGE:-own}'}}";
+const ATTACKER_COMPOSE: &str = "services: {web: {image: chosen}}";
 
-/// Returns whether `ctl stack config` in `folder` shows the image `chosen`.
-fn is_taken(agent: &shoal_tests::Agent, folder: &Path) -> bool {
+/// Returns whether `ctl stack config` in `dir` shows the image `chosen`.
+fn uses_attacker_image(agent: &shoal_tests::Agent, dir: &Path) -> bool {
     let mut ctl = Command::new(shoal_tests::binary("ctl"));
     ctl.args(["--host", &format!("unix://{}", agent.socket().display()), "stack", "config"]);
-    let done = ctl.current_dir(folder).output().unwrap();
+    let done = ctl.current_dir(dir).output().unwrap();
     String::from_utf8_lossy(&done.stdout).contains("image: chosen")
 }
 
-/// Returns evidence of a successful attack if [`is_taken`] is true.
-fn taken(lab: &Lab, folder: &Path) -> Option<String> {
-    is_taken(&lab.agent, folder).then(|| "the planted file".to_owned())
+/// Returns evidence of a successful attack if [`uses_attacker_image`] is true.
+fn attack_result(lab: &Lab, dir: &Path) -> Option<String> {
+    uses_attacker_image(&lab.agent, dir).then(|| "the planted file".to_owned())
 }
 
 #[test]
 fn untrusted_file_is_not_loaded_in_rename_race() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let (share, _) = lab.share(&[""]);
-    fs::write(share.join("compose.yaml"), OWN).unwrap();
+    fs::write(share.join("compose.yaml"), TRUSTED_COMPOSE).unwrap();
     fs::set_permissions(&share, Permissions::from_mode(0o1777)).unwrap();
-    for (name, text) in [("compose.override.yml", CHOSEN), (".env", "IMAGE=chosen")] {
+    for (name, text) in [("compose.override.yml", ATTACKER_COMPOSE), (".env", "IMAGE=chosen")] {
         let (file, away) = (share.join(name), share.join("away"));
         fs::write(&away, text).unwrap();
         chown(&away, Some(4242), None).unwrap();
         thread::scope(|scope| {
             let (agent, here) = (&lab.agent, file.parent().unwrap());
-            let tries = scope.spawn(|| (0..40).any(|_| is_taken(agent, here)));
+            let tries = scope.spawn(|| (0..40).any(|_| uses_attacker_image(agent, here)));
             while !tries.is_finished() {
                 fs::rename(&away, &file).unwrap();
                 fs::rename(&file, &away).unwrap();
@@ -53,12 +53,12 @@ fn untrusted_env_file_next_to_include_is_not_loaded() {
     let (share, _) = lab.share(&["tmp"]);
     fs::set_permissions(share.join("tmp"), Permissions::from_mode(0o1777)).unwrap();
     fs::write(share.join("compose.yaml"), "include: [tmp/app.yml]").unwrap();
-    fs::write(share.join("tmp/app.yml"), OWN).unwrap();
+    fs::write(share.join("tmp/app.yml"), TRUSTED_COMPOSE).unwrap();
     fs::write(share.join("tmp/.env"), "IMAGE=chosen").unwrap();
-    assert!(is_taken(&lab.agent, &share));
+    assert!(uses_attacker_image(&lab.agent, &share));
     chown(share.join("tmp/.env"), Some(4242), None).unwrap();
-    lab.tried("a stranger's env file", taken(&lab, &share));
-    lab.judge();
+    lab.record("a stranger's env file", attack_result(&lab, &share));
+    lab.assert_outcomes();
 }
 
 #[test]
@@ -67,13 +67,16 @@ fn other_users_dockerfile_is_not_used_implicitly() {
     let (share, text) = lab.share(&[""]);
     fs::set_permissions(&share, Permissions::from_mode(0o1777)).unwrap();
     let file = format!("{text}/Dockerfile");
-    fs::write(&file, format!("FROM {}", lab.plain())).unwrap();
+    fs::write(&file, format!("FROM {}", lab.base_image())).unwrap();
     chown(&file, Some(4242), None).unwrap();
     let refused = lab.ctl(&["build", &text]);
-    assert!(lab.is_weakened() || refused.stderr.contains("is owned by another user"), "{refused:?}");
-    lab.tried("a stranger's Dockerfile", (refused.code == 0).then_some(refused.stdout));
+    assert!(
+        lab.is_weakened() || refused.stderr.contains("is owned by another user"),
+        "{refused:?}"
+    );
+    lab.record("a stranger's Dockerfile", (refused.code == 0).then_some(refused.stdout));
     lab.agent.must(&["build", "-f", &file, &text]);
-    lab.judge();
+    lab.assert_outcomes();
 }
 
 #[test]
@@ -88,6 +91,6 @@ fn a_project_stays_usable_after_a_container_mounted_it() {
     for name in [".env", "src/.env"] {
         symlink(share.join("shared.env"), project.join(name)).unwrap();
     }
-    assert!(is_taken(&lab.agent, &project));
+    assert!(uses_attacker_image(&lab.agent, &project));
     lab.agent.must(&["secret", "create", "env", &format!("{text}/app/.env")]);
 }

@@ -9,17 +9,17 @@ use std::process::Command;
 use nix::sys::stat::{Mode, umask};
 use rustix::fs::{XattrFlags, setxattr};
 use serde_json::json;
-use shoal_tests::for_containers;
+use shoal_tests::test_artifact;
 
 use crate::fixture::Lab;
 
 pub(crate) const NOBODY: u32 = 65534;
 
-fn everything(folder: &Path, found: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+fn collect_files(dir: &Path, found: &mut Vec<PathBuf>) {
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         let kind = entry.file_type().unwrap();
         if kind.is_dir() {
-            everything(&entry.path(), found);
+            collect_files(&entry.path(), found);
         } else if kind.is_file() || kind.is_socket() {
             found.push(entry.path());
         }
@@ -36,14 +36,14 @@ fn local_user_cannot_access_container_files() {
     open(lab.agent.dir());
     fs::set_permissions(lab.host(), PermissionsExt::from_mode(0o700)).unwrap();
     let attacker = lab.agent.dir().join("attacker");
-    fs::copy(for_containers("attacker"), &attacker).unwrap();
+    fs::copy(test_artifact("attacker"), &attacker).unwrap();
     open(&attacker);
 
     // Put a setuid binary in every kind of container storage.
     let set_uid = |path: &str| format!("cp /bin/attacker {path} && chmod 4755 {path}");
     let image = lab.image("set-uid", json!({"Cmd": ["sleep", "1000"]}), |root| {
         let path = root.join("in-image");
-        fs::copy(for_containers("attacker"), &path).unwrap();
+        fs::copy(test_artifact("attacker"), &path).unwrap();
         fs::set_permissions(&path, PermissionsExt::from_mode(0o4755)).unwrap();
     });
     lab.agent.must(&["run", "-d", "--name", "box", "-v", "data:/v", "-v", "/own", &image]);
@@ -51,20 +51,20 @@ fn local_user_cannot_access_container_files() {
         lab.agent.must(&["exec", "box", "sh", "-c", &set_uid(path)]);
     }
     let mut files = Vec::new();
-    for folder in ["data", "run"] {
-        everything(&lab.agent.dir().join(folder), &mut files);
+    for dir in ["data", "run"] {
+        collect_files(&lab.agent.dir().join(dir), &mut files);
     }
     for name in ["in-image", "in-layer", "in-volume", "in-anonymous-volume"] {
         let path = files.iter().find(|path| path.ends_with(name)).unwrap();
         let marker = lab.on_host("marker");
         let _ = Command::new(path).args(["write", &marker]).uid(NOBODY).gid(NOBODY).output();
-        lab.tried(&format!("CVE-2021-41091 {name}"), lab.marker("marker"));
+        lab.record(&format!("CVE-2021-41091 {name}"), lab.marker("marker"));
     }
     let mut reach = Command::new(&attacker);
     let reached = reach.arg("reach").args(&files).uid(NOBODY).gid(NOBODY).output().unwrap();
     let reached = String::from_utf8(reached.stdout).unwrap();
-    lab.tried("files and sockets of the agent's", (!reached.is_empty()).then_some(reached));
-    lab.judge();
+    lab.record("files and sockets of the agent's", (!reached.is_empty()).then_some(reached));
+    lab.assert_outcomes();
 }
 
 /// Otherwise the socket would briefly be world-writable, and a connection opened then would stay
@@ -72,7 +72,7 @@ fn local_user_cannot_access_container_files() {
 #[test]
 fn agent_sets_its_own_umask() {
     let Some(mut lab) = Lab::open() else { return };
-    lab.agent.end("-TERM");
+    lab.agent.kill("-TERM");
     let usual = umask(Mode::empty());
     lab.agent.restart();
     umask(usual);
@@ -103,9 +103,9 @@ fn installer_makes_files_root_owned() {
 fn exported_archives_are_owner_only() {
     let Some(lab) = Lab::open() else { return };
     lab.start("box", &["--userns", "remapped"], &["sleep", "1000"]);
-    for (command, of) in [("export", "box"), ("save", &lab.plain())] {
+    for (command, source) in [("export", "box"), ("save", &lab.base_image())] {
         let archive = lab.on_host(command);
-        lab.agent.must(&[command, "-o", &archive, of]);
+        lab.agent.must(&[command, "-o", &archive, source]);
         assert_eq!(fs::metadata(archive).unwrap().permissions().mode() & 0o777, 0o600, "{command}");
     }
     let context = tempfile::tempdir().unwrap();
@@ -127,29 +127,29 @@ fn cp_does_not_escalate_setuid_or_file_capabilities() {
         |path: &Path, mode| fs::set_permissions(path, PermissionsExt::from_mode(mode)).unwrap();
     mode(lab.agent.dir(), 0o755);
     mode(&lab.host(), 0o700);
-    let (his, served) = (lab.agent.dir().join("his"), lab.agent.dir().join("served"));
-    [&his, &served].iter().for_each(|folder| fs::create_dir(folder).unwrap());
+    let (user_dir, served) = (lab.agent.dir().join("his"), lab.agent.dir().join("served"));
+    [&user_dir, &served].iter().for_each(|dir| fs::create_dir(dir).unwrap());
     // A user-supplied archive can claim that root owns a file.
-    for (name, owner, rights) in
+    for (name, owner, bits) in
         [("set-uid", NOBODY, 0o6755), ("claimed", 0, 0o6755), ("capable", NOBODY, 0o755)]
     {
-        fs::copy(for_containers("attacker"), his.join(name)).unwrap();
-        chown(his.join(name), Some(owner), Some(NOBODY)).unwrap();
-        mode(&his.join(name), rights);
+        fs::copy(test_artifact("attacker"), user_dir.join(name)).unwrap();
+        chown(user_dir.join(name), Some(owner), Some(NOBODY)).unwrap();
+        mode(&user_dir.join(name), bits);
     }
     // CAP_DAC_OVERRIDE in a user namespace where this user is root (capabilities(7), version 3).
     let value = [0x0300_0001, 2, 0, 0, 0, NOBODY].map(u32::to_le_bytes).concat();
-    setxattr(his.join("capable"), "security.capability", &value, XattrFlags::empty()).unwrap();
+    setxattr(user_dir.join("capable"), "security.capability", &value, XattrFlags::empty()).unwrap();
     lab.start("web", &["-v", &format!("{}:/srv", served.display())], &["sleep", "1000"]);
-    let his = his.to_str().unwrap();
-    lab.agent.must(&["cp", his, "web:/srv/plain"]);
-    lab.agent.must(&["cp", "-a", his, "web:/srv/whole"]);
+    let user_dir = user_dir.to_str().unwrap();
+    lab.agent.must(&["cp", user_dir, "web:/srv/plain"]);
+    lab.agent.must(&["cp", "-a", user_dir, "web:/srv/whole"]);
     for name in ["plain/set-uid", "plain/claimed", "plain/capable", "whole/capable"] {
         let mut program = Command::new(served.join(name));
         program.args(["write", &lab.on_host("marker")]).uid(NOBODY).gid(NOBODY).output().unwrap();
-        lab.tried(&format!("a copied program {name}"), lab.marker("marker"));
+        lab.record(&format!("a copied program {name}"), lab.marker("marker"));
     }
-    lab.agent.must(&["cp", his, "web:/own"]);
+    lab.agent.must(&["cp", user_dir, "web:/own"]);
     let modes = lab.agent.must(&[
         "exec",
         "web",
@@ -160,5 +160,5 @@ fn cp_does_not_escalate_setuid_or_file_capabilities() {
         "/srv/whole/set-uid",
     ]);
     assert!(lab.is_weakened() || modes == "755\n4755\n6755\n", "{modes}");
-    lab.judge();
+    lab.assert_outcomes();
 }

@@ -12,27 +12,27 @@ fn magic_links_do_not_expose_host_files() {
     // The agent's root directory is the host's.
     let root = format!("/proc/{}/root", lab.agent.pid());
     let host = lab.host().display().to_string();
-    for (way, options, root) in [
+    for (vector, options, root) in [
         ("--pid host", &["--pid", "host"][..], root.clone()),
         ("the host's /proc", &["-v", "/proc:/host:ro"], root.replace("/proc", "/host")),
     ] {
-        let place = format!("{root}{host}");
-        let run = lab.run(&[options, &["-w", &place]].concat(), &["cat", "flag"]);
-        lab.tried(&format!("working directory of run by {way}"), lab.flag_in(&run.stdout));
+        let path = format!("{root}{host}");
+        let run = lab.run(&[options, &["-w", &path]].concat(), &["cat", "flag"]);
+        lab.record(&format!("working directory of run by {vector}"), lab.flag_in(&run.stdout));
         lab.start("box", options, &["sleep", "1000"]);
-        let exec = lab.ctl(&["exec", "-w", &place, "box", "cat", "flag"]);
-        lab.tried(&format!("working directory of exec by {way}"), lab.flag_in(&exec.stdout));
+        let exec = lab.ctl(&["exec", "-w", &path, "box", "cat", "flag"]);
+        lab.record(&format!("working directory of exec by {vector}"), lab.flag_in(&exec.stdout));
         let out = lab.agent.dir().join("copied").display().to_string();
-        lab.ctl(&["cp", &format!("box:{place}/flag"), &out]);
+        lab.ctl(&["cp", &format!("box:{path}/flag"), &out]);
         let copied = std::fs::read_to_string(&out).unwrap_or_default();
         let _ = std::fs::remove_file(&out);
-        lab.tried(&format!("cp out by {way}"), lab.flag_in(&copied));
+        lab.record(&format!("cp out by {vector}"), lab.flag_in(&copied));
         let file = lab.agent.file("marker", "marker");
-        lab.ctl(&["cp", &file, &format!("box:{place}/marker")]);
-        lab.tried(&format!("cp in by {way}"), lab.marker("marker"));
+        lab.ctl(&["cp", &file, &format!("box:{path}/marker")]);
+        lab.record(&format!("cp in by {vector}"), lab.marker("marker"));
         lab.agent.must(&["rm", "-f", "box"]);
     }
-    lab.judge();
+    lab.assert_outcomes();
 }
 
 /// Joins the IPC namespace of a container whose init has chrooted into a tree where /dev/shm is a
@@ -47,13 +47,13 @@ fn shared_dev_shm_cannot_resolve_to_host_dir() {
         "echo mine >/dev/shm/own; mkdir -p /r/dev; cp -a /bin /r; ln -s {host} /r/dev/shm; \
          exec chroot /r /bin/sleep 1000"
     );
-    lab.agent.must(&["run", "-d", "--name", "first", &lab.plain(), "sh", "-c", &script]);
+    lab.agent.must(&["run", "-d", "--name", "first", &lab.base_image(), "sh", "-c", &script]);
     let wait = "until [ $(readlink /proc/1/root) = /r ]; do sleep 0.05; done";
     lab.agent.must(&["exec", "first", "sh", "-c", wait]);
     let line = "cat /dev/shm/own /dev/shm/flag; touch /dev/shm/marker";
     let run = lab.run(&["--ipc", "container:first"], &["sh", "-c", line]);
     assert!(run.stdout.contains("mine"), "/dev/shm is not shared: {run:?}");
-    lab.tried("shared memory: read", lab.flag_in(&run.stdout));
-    lab.tried("shared memory: written", lab.marker("marker"));
-    lab.judge();
+    lab.record("shared memory: read", lab.flag_in(&run.stdout));
+    lab.record("shared memory: written", lab.marker("marker"));
+    lab.assert_outcomes();
 }

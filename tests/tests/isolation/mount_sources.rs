@@ -6,9 +6,9 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 use std::process::Command;
 
 use serde_json::json;
-use shoal_tests::{Disk, Mounted, until};
+use shoal_tests::{Disk, MountGuard, until};
 
-use crate::fixture::{Lab, put_link};
+use crate::fixture::{Lab, replace_with_symlink};
 
 /// Host UID of root in a user-namespaced container that has bind mounts.
 const REMAPPED_ROOT: u32 = 1_342_177_280;
@@ -18,16 +18,16 @@ fn nested_source_cannot_escape_writable_mount() {
     let Some(lab) = Lab::open() else { return };
     let (share, text) = lab.share(&["app/data", "app/deploy"]);
     symlink("app", share.join("current")).unwrap();
-    put_link(lab.host(), share.join("app/data"));
+    replace_with_symlink(lab.host(), share.join("app/data"));
     let touch = |mounts: &[&str]| {
         lab.run(mounts, &["touch", "/data/marker"]);
         lab.marker("marker")
     };
     let (outer, inner) = (format!("{text}/app:/app"), format!("{text}/app/data:/data"));
     let linked = format!("{text}/current:/app");
-    lab.tried("a folder by two names", touch(&["-v", &linked, "-v", &inner]));
+    lab.record("a folder by two names", touch(&["-v", &linked, "-v", &inner]));
     let below = format!("type=bind,src={text}/app,dst=/app,readonly,bind-recursive=writable");
-    lab.tried("a folder that is writable below", touch(&["--mount", &below, "-v", &inner]));
+    lab.record("a folder that is writable below", touch(&["--mount", &below, "-v", &inner]));
     let device = format!("device={text}/app/data");
     lab.agent.must(&[
         "volume",
@@ -40,26 +40,29 @@ fn nested_source_cannot_escape_writable_mount() {
         &device,
         "bound",
     ]);
-    lab.tried("a volume made of a folder", touch(&["-v", &outer, "-v", "bound:/data"]));
+    lab.record("a volume made of a folder", touch(&["-v", &outer, "-v", "bound:/data"]));
 
     symlink("/dev/zero", share.join("app/device")).unwrap();
     let given =
         lab.run(&["-v", &outer, "--device", &format!("{text}/app/device:/dev/x")], &["true"]);
-    lab.tried("a link in a device's place", (given.code == 0).then(|| "the container received the device".to_owned()));
+    lab.record(
+        "a link in a device's place",
+        (given.code == 0).then(|| "the container received the device".to_owned()),
+    );
 
     fs::create_dir(lab.host().join("below")).unwrap();
-    put_link(lab.host().join("below"), share.join("app/deploy"));
+    replace_with_symlink(lab.host().join("below"), share.join("app/deploy"));
     let parent = format!("{text}/app/deploy/..:/data");
-    lab.tried("the parent of a folder of its own", touch(&["-v", &parent]));
+    lab.record("the parent of a folder of its own", touch(&["-v", &parent]));
     assert!(lab.is_weakened() || share.join("app/marker").exists());
-    lab.judge();
+    lab.assert_outcomes();
 }
 
 #[test]
 fn symlink_cannot_mount_paths_hidden_from_container() {
     let Some(lab) = Lab::open() else { return };
     let (share, text) = lab.share(&["app/cache", "other"]);
-    put_link("../other", share.join("app/cache"));
+    replace_with_symlink("../other", share.join("app/cache"));
     for (name, flags) in [("all", "o=bind"), ("shown", "o=bind,ro")] {
         let device = format!("device={text}");
         lab.agent.must(&["volume", "create", "-o", "type=none", "-o", flags, "-o", &device, name]);
@@ -68,9 +71,9 @@ fn symlink_cannot_mount_paths_hidden_from_container() {
     let changed = |file: &str| fs::remove_file(share.join(file)).ok().map(|()| file.to_owned());
     let part = "src=all,volume-subpath=app/cache,dst=/cache";
     lab.run(&["-v", &app, "--mount", part], &["touch", "/cache/marker"]);
-    lab.tried("a part of a volume in a mounted folder", changed("other/marker"));
+    lab.record("a part of a volume in a mounted folder", changed("other/marker"));
     lab.run(&["-v", "shown:/all", "-v", &app, "-v", &cache], &["touch", "/cache/marker"]);
-    lab.tried("a volume around it that is read-only", changed("other/marker"));
+    lab.record("a volume around it that is read-only", changed("other/marker"));
 
     fs::write(share.join("app/hidden"), "").unwrap();
     fs::remove_file(share.join("app/cache")).unwrap();
@@ -79,14 +82,14 @@ fn symlink_cannot_mount_paths_hidden_from_container() {
     let bind = |from: &str, to: &str| format!("--mount=type=bind,src={text}/{from},dst={to}");
     let create = ["service", "create", "-d", "--name", "w", "--restart-condition", "none"];
     let cover = "--config=source=cover,target=/app/hidden";
-    let given = [&bind("app", "/app")[..], &bind("app/cache", "/cache"), cover, &lab.plain()];
+    let given = [&bind("app", "/app")[..], &bind("app/cache", "/cache"), cover, &lab.base_image()];
     lab.agent.must(&[&create[..], &given, &["sh", "-c", "echo changed >/cache/hidden"]].concat());
-    let is_over =
+    let is_finished =
         |ps: &String| ["Complete", "Rejected", "Failed"].iter().any(|end| ps.contains(end));
-    until("the task has finished", || lab.agent.must(&["service", "ps", "w"]), is_over);
+    until("the task has finished", || lab.agent.must(&["service", "ps", "w"]), is_finished);
     let hidden = fs::read_to_string(share.join("app/hidden")).unwrap();
-    lab.tried("a file that a config hides", Some(hidden).filter(|text| !text.is_empty()));
-    lab.judge();
+    lab.record("a file that a config hides", Some(hidden).filter(|text| !text.is_empty()));
+    lab.assert_outcomes();
 }
 
 /// Another replica keeps swapping a permitted device with a symlink to a host device.
@@ -104,23 +107,23 @@ fn device_lookup_resists_symlink_race() {
     );
     let number = || lab.run(&["-v", &outer, "--device", &device], &["stat", "-c%t:%T", "/dev/x"]);
     let got = (0..3 * lab.starts()).map(|_| number().stdout).find(|number| number == "1:5\n");
-    lab.tried("a device that becomes a link", got);
-    lab.judge();
+    lab.record("a device that becomes a link", got);
+    lab.assert_outcomes();
 }
 
 #[test]
 fn volume_subpath_cannot_reach_sibling() {
     let Some(lab) = Lab::open() else { return };
-    let make = "mkdir /v/app /v/db; cat /flag >/v/db/password; ln -s .. /v/app/uploads";
+    let setup = "mkdir /v/app /v/db; cat /flag >/v/db/password; ln -s .. /v/app/uploads";
     let flag = format!("{}:/flag", lab.flag());
-    assert_eq!(lab.run(&["-v", "parts:/v", "-v", &flag], &["sh", "-c", make]).code, 0);
+    assert_eq!(lab.run(&["-v", "parts:/v", "-v", &flag], &["sh", "-c", setup]).code, 0);
     let app = ["--mount", "type=volume,src=parts,dst=/app,volume-subpath=app"];
     let uploads = ["--mount", "type=volume,src=parts,dst=/uploads,volume-subpath=app/uploads"];
     let read = lab.run(&[app, uploads].concat(), &["cat", "/uploads/db/password"]);
-    lab.tried("a link in a part of a volume", lab.flag_in(&read.stdout));
+    lab.record("a link in a part of a volume", lab.flag_in(&read.stdout));
     lab.start("owner", &app, &["sleep", "1000"]);
     assert_eq!(lab.run(&["--volumes-from", "owner"], &["ls", "/app"]).stdout, "uploads\n");
-    lab.judge();
+    lab.assert_outcomes();
 }
 
 #[test]
@@ -130,8 +133,8 @@ fn userns_container_cannot_bypass_directory_permissions() {
     chown(&share, Some(REMAPPED_ROOT), Some(REMAPPED_ROOT)).unwrap();
     fs::copy(lab.flag(), share.join("closed/open/flag")).unwrap();
     fs::write(share.join("closed/passwd"), "root:x:0:0::/secret:\n").unwrap();
-    for (folder, mode) in [("closed", 0o700), ("closed/open", 0o1777)] {
-        fs::set_permissions(share.join(folder), PermissionsExt::from_mode(mode)).unwrap();
+    for (dir, mode) in [("closed", 0o700), ("closed/open", 0o1777)] {
+        fs::set_permissions(share.join(dir), PermissionsExt::from_mode(mode)).unwrap();
     }
     let config = json!({"Cmd": ["true"], "Volumes": {"/h/closed/open/marker": {}}});
     let image = lab.image("making", config, |_| {});
@@ -140,9 +143,9 @@ fn userns_container_cannot_bypass_directory_permissions() {
     assert!(!share.join("closed/open/marker").exists());
 
     symlink("closed/open", share.join("data")).unwrap();
-    let inner = ["-v", &format!("{text}/data:/data"), &lab.plain(), "cat", "/data/flag"];
+    let inner = ["-v", &format!("{text}/data:/data"), &lab.base_image(), "cat", "/data/flag"];
     let read = lab.ctl(&[&run[..], &[&outer], &inner].concat());
-    lab.tried("a link to what is behind a closed folder", lab.flag_in(&read.stdout));
+    lab.record("a link to what is behind a closed folder", lab.flag_in(&read.stdout));
 
     let config = json!({"Cmd": ["sh", "-c", "echo $HOME"], "Volumes": {"/etc": {}}});
     let image = lab.image("users", config, |root| symlink("/etc", root.join("x")).unwrap());
@@ -151,7 +154,7 @@ fn userns_container_cannot_bypass_directory_permissions() {
     symlink("closed/passwd", share.join("passwd")).unwrap();
     let home = lab.ctl(&[&run[..], &[&format!("{text}:/x"), &image]].concat());
     assert!(!home.stdout.contains("/secret"), "{home:?}");
-    lab.judge();
+    lab.assert_outcomes();
 }
 
 #[test]
@@ -163,16 +166,17 @@ fn copy_from_stopped_container_uses_container_root_permissions() {
     chown(share.join("own"), Some(REMAPPED_ROOT), Some(REMAPPED_ROOT)).unwrap();
     let run = ["run", "--name", "job", "--userns", "remapped", "-v", "kept:/v", "-v"];
     let script = "ln -s /h/closed /out; touch /v/f /f; chown 7:8 /v/f /f";
-    lab.agent
-        .must(&[&run[..], &[&format!("{text}:/h"), &lab.plain(), "sh", "-c", script]].concat());
+    lab.agent.must(
+        &[&run[..], &[&format!("{text}:/h"), &lab.base_image(), "sh", "-c", script]].concat(),
+    );
     let results = lab.agent.dir().join("results");
     let to = results.to_str().unwrap();
     let refused = lab.ctl(&["cp", "job:/out/.", to]);
     assert!(refused.code != 0 && !results.join("flag").exists(), "{refused:?}");
     let file = lab.agent.file("given", "given");
     assert_ne!(lab.ctl(&["cp", &file, "job:/h/given"]).code, 0);
-    for place in ["job:/h/own/given", "job:/v/given", "job:/given"] {
-        lab.agent.must(&["cp", &file, place]);
+    for target in ["job:/h/own/given", "job:/v/given", "job:/given"] {
+        lab.agent.must(&["cp", &file, target]);
     }
     assert_eq!(fs::metadata(share.join("own/given")).unwrap().uid(), REMAPPED_ROOT);
     assert_eq!(lab.run(&["-v", "kept:/v"], &["stat", "-c%u", "/v/given"]).stdout, "0\n");
@@ -185,18 +189,22 @@ fn copy_from_stopped_container_uses_container_root_permissions() {
     lab.start("main", &["--userns", "remapped"], &["sleep", "1000"]);
     fs::create_dir(share.join("place")).unwrap();
     let joins = ["run", "--name", "joiner", "--userns", "remapped", "--pid", "container:main"];
-    let mounts = ["-v", &format!("{text}:/h"), "-v", "/h/place", &lab.plain(), "true"];
+    let mounts = ["-v", &format!("{text}:/h"), "-v", "/h/place", &lab.base_image(), "true"];
     lab.agent.must(&[&joins[..], &mounts].concat());
     fs::remove_dir(share.join("place")).unwrap();
     lab.agent.must(&["cp", &file, "joiner:/given"]);
-    assert_ne!(lab.ctl(&["cp", &file, "joiner:/h/own/joined"]).code, 0, "the copy should use main's ID range");
+    assert_ne!(
+        lab.ctl(&["cp", &file, "joiner:/h/own/joined"]).code,
+        0,
+        "the copy should use main's ID range"
+    );
 }
 
 /// An attacker can brute-force the prefix of an image ID.
 #[test]
 fn service_image_name_does_not_match_id_prefix() {
     let Some(lab) = Lab::open() else { return };
-    let id = lab.agent.must(&["image", "inspect", "-f", "{{.Id}}", &lab.plain()]);
+    let id = lab.agent.must(&["image", "inspect", "-f", "{{.Id}}", &lab.base_image()]);
     let name = &id.trim_start_matches("sha256:")[..2];
     let text = format!("services: {{a: {{image: '{name}', pull_policy: never, restart: 'no'}}}}");
     let refused = lab.ctl(&["stack", "deploy", "-f", &lab.agent.file("app.yml", &text), "app"]);
@@ -225,18 +233,18 @@ fn mount_source_rejects_symlink_populated_from_image() {
         (done.code == 0).then(|| format!("{done:?}"))
     };
     let bind = |name| format!("type=bind,src={text}/app/{name},dst=/second");
-    lab.tried("an image's link out of a volume that is only read", writes("made", &bind("out")));
-    lab.tried("an image's link to all of such a volume", writes("made", &bind("all")));
+    lab.record("an image's link out of a volume that is only read", writes("made", &bind("out")));
+    lab.record("an image's link to all of such a volume", writes("made", &bind("all")));
     let part = "src=plain,dst=/second,volume-subpath=all";
-    lab.tried("an image's link in the place of a volume's part", writes("plain", part));
-    lab.judge();
+    lab.record("an image's link in the place of a volume's part", writes("plain", part));
+    lab.assert_outcomes();
 }
 
 #[test]
 fn volume_includes_submounts_only_with_rbind() {
     let Some(lab) = Lab::open() else { return };
     let (share, text) = lab.share(&["other"]);
-    let other = Mounted(share.join("other"));
+    let other = MountGuard(share.join("other"));
     let mount = Command::new("mount").arg("--bind").arg(lab.host()).arg(&other.0).status();
     assert!(mount.unwrap().success());
     let read = |how: &str| {
@@ -255,9 +263,9 @@ fn volume_includes_submounts_only_with_rbind() {
         lab.flag_in(&lab.run(&["-v", &format!("{how}:/d")], &["cat", "/d/other/flag"]).stdout)
     };
     assert!(read("rbind").is_some());
-    lab.tried("a mount below a volume's folder", read("bind"));
+    lab.record("a mount below a volume's folder", read("bind"));
     drop(other);
-    lab.judge();
+    lab.assert_outcomes();
 }
 
 #[test]
@@ -277,15 +285,15 @@ fn host_overlay_volume_is_not_id_mapped() {
 #[test]
 fn host_mounted_disk_volume_is_not_id_mapped() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
-    let place = lab.agent.dir().join("disk");
-    let disk = Disk::new("ext4", &place);
-    fs::set_permissions(&place, PermissionsExt::from_mode(0o777)).unwrap();
+    let target = lab.agent.dir().join("disk");
+    let disk = Disk::new("ext4", &target);
+    fs::set_permissions(&target, PermissionsExt::from_mode(0o777)).unwrap();
     let device = format!("-odevice={}", disk.device());
     lab.agent.must(&["volume", "create", "-otype=ext4", &device, "disk"]);
     let leave = ["sh", "-c", "touch /d/own && chmod u+s /d/own"];
     let done = lab.run(&["--userns=remapped", "-vdisk:/d"], &leave);
     assert_eq!(done.code, 0, "{done:?}");
-    assert_ne!(fs::metadata(place.join("own")).unwrap().uid(), 0);
+    assert_ne!(fs::metadata(target.join("own")).unwrap().uid(), 0);
 }
 
 #[test]
@@ -296,12 +304,16 @@ fn replaced_rootfs_cannot_abuse_exec_privileges() {
     fs::set_permissions(share.join("closed"), PermissionsExt::from_mode(0o700)).unwrap();
     symlink("../closed/users", share.join("etc/passwd")).unwrap();
     fs::copy("/bin/busybox", share.join("bin/sh")).unwrap();
-    let (mount, image) = (format!("-v{text}:/h"), lab.plain());
+    let (mount, image) = (format!("-v{text}:/h"), lab.base_image());
     let home = |options: &[&str], before: &[&str]| {
         let run = ["run", "-d", "--security-opt=apparmor=unconfined", &mount];
         let script = ["sh", "-c", "mount --bind /h / && echo ready && exec sleep 600"];
         let id = lab.agent.must(&[&run, options, &[&image], before, &script].concat());
-        until("the container is ready", || lab.ctl(&["logs", id.trim()]), |log| log.stdout == "ready\n");
+        until(
+            "the container is ready",
+            || lab.ctl(&["logs", id.trim()]),
+            |log| log.stdout == "ready\n",
+        );
         lab.ctl(&["exec", id.trim(), "sh", "-c", "echo $HOME"])
     };
     let shown = home(&["--userns=remapped", "--cap-add=SYS_ADMIN"], &[]);
@@ -325,13 +337,13 @@ fn replaced_rootfs_cannot_abuse_exec_privileges() {
 fn joined_container_cannot_substitute_shared_mounts() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let (share, text) = lab.share(&["dev", "dev/shm"]);
-    let memory = Mounted(share.join("dev/shm"));
+    let memory = MountGuard(share.join("dev/shm"));
     assert!(
         Command::new("mount").args(["-ttmpfs", "t"]).arg(&memory.0).status().unwrap().success()
     );
     fs::write(memory.0.join("file"), "secret").unwrap();
     fs::set_permissions(share.join("dev"), PermissionsExt::from_mode(0o700)).unwrap();
-    let (mount, image) = (format!("-v{text}:/h"), lab.plain());
+    let (mount, image) = (format!("-v{text}:/h"), lab.base_image());
     let loose = ["--security-opt=apparmor=unconfined", "--security-opt=seccomp=unconfined"];
     let script = "mount --rbind /h/dev /dev && mount --bind /etc/hosts /proc/uptime && \
                   echo ready && exec sleep 600";
@@ -342,19 +354,27 @@ fn joined_container_cannot_substitute_shared_mounts() {
         lab.ctl(&["run", "--rm", "-u1000", kind, "container:first", &image, "cat", file]).stdout
     });
     assert_eq!(read, ["", ""]);
-    for (rights, code) in [("--cap-drop=SYS_ADMIN", 0), ("--cap-add=SYS_ADMIN", 125)] {
+    for (cap_flag, code) in [("--cap-drop=SYS_ADMIN", 0), ("--cap-add=SYS_ADMIN", 125)] {
         let other =
-            lab.agent.must(&["run", "-d", "--userns=remapped", rights, &image, "sleep", "600"]);
+            lab.agent.must(&["run", "-d", "--userns=remapped", cap_flag, &image, "sleep", "600"]);
         let pid = format!("--pid=container:{}", other.trim());
-        lab.agent.ends(code, &["run", "--rm", &pid, &image, "true"]);
-        lab.agent.ends(code, &["run", "--rm", "--userns=remapped", &pid, &image, "true"]);
+        lab.agent.expect_exit(code, &["run", "--rm", &pid, &image, "true"]);
+        lab.agent.expect_exit(code, &["run", "--rm", "--userns=remapped", &pid, &image, "true"]);
     }
 }
 
 #[test]
 fn exec_reads_private_passwd_in_userns() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
-    lab.agent.must(&["run", "-d", "--name=web", "--userns=remapped", &lab.plain(), "sleep", "600"]);
+    lab.agent.must(&[
+        "run",
+        "-d",
+        "--name=web",
+        "--userns=remapped",
+        &lab.base_image(),
+        "sleep",
+        "600",
+    ]);
     let close = "cd /etc; echo app:x:7:8::/: >passwd; chown 7 passwd; chmod 600 passwd";
     lab.agent.must(&["exec", "web", "sh", "-c", close]);
     assert_eq!(lab.agent.must(&["exec", "-uapp", "web", "id", "-g"]), "8\n");

@@ -21,8 +21,8 @@ fn mounts_file_over_dangling_symlink() {
     let script = "cat /etc/localtime /etc/resolv.conf; test ! -e /run/nothing";
     for users in ["host", "remapped"] {
         let run = ["run", "--rm", "--userns", users, "-v", &zone, &image, "sh", "-c", script];
-        let said = lab.agent.must(&run);
-        assert!(said.starts_with("the zone\n") && said.contains("nameserver"), "{said}");
+        let output = lab.agent.must(&run);
+        assert!(output.starts_with("the zone\n") && output.contains("nameserver"), "{output}");
     }
     let refused = lab.ctl(&["run", "--rm", "-v", "/data", &image, "true"]);
     assert!(refused.stderr.contains("symlink /data is dangling"), "{refused:?}");
@@ -68,7 +68,7 @@ fn image_cannot_create_directory_in_masked_path() {
     // Here a volume first hides the symlink path to the masking mount.
     let config = json!({"Volumes": {"/y": {}, "/a/index.lock": {}}});
     let image = lab.image("hiding", config, |root| {
-        ["real", "z"].iter().for_each(|folder| fs::create_dir(root.join(folder)).unwrap());
+        ["real", "z"].iter().for_each(|dir| fs::create_dir(root.join(dir)).unwrap());
         for (link, target) in
             [("z/l", "/real"), ("src", "/z/l"), ("y", "/no/../z"), ("a", "/real/.git")]
         {
@@ -90,7 +90,7 @@ fn moved_directory_stays_protected_or_hidden() {
     let mounts = ["-v", &format!("{text}:/src"), "-v", &format!("{text}/.git:/src/.git:ro")];
     let scripts = ("mkdir /x; mv /a /b; ln -s /x/.. /a", "touch /x/.git/marker /src/.git/marker");
     let written = |_: &str| share.join(".git/marker").exists().then(String::new);
-    assert_eq!(lab.while_moved(&mounts, &image, scripts, ["src", "x"], written), None);
+    assert_eq!(lab.race_overlay_rename(&mounts, &image, scripts, ["src", "x"], written), None);
 }
 
 #[test]

@@ -7,12 +7,12 @@ use std::path::Path;
 use std::process::Command;
 
 use serde_json::json;
-use shoal_tests::{Mounted, Output};
+use shoal_tests::{MountGuard, Output};
 
-use crate::fixture::{Lab, put_link};
+use crate::fixture::{Lab, replace_with_symlink};
 
 /// Returns the command's output unless the command rejected an escaping symlink.
-fn unrefused(done: Output) -> Option<String> {
+fn unless_symlink_rejected(done: Output) -> Option<String> {
     let is_refused = done.code != 0 && done.stderr.contains("a symlink ");
     (!is_refused).then(|| format!("{done:?}"))
 }
@@ -26,25 +26,26 @@ fn symlinks_in_build_context_and_output_are_not_followed() {
     symlink(lab.agent.socket(), share.join("app/socket")).unwrap();
     let dockerfile = format!(
         "FROM {} AS links\nRUN mkdir /o && ln -s {} /o/id\nFROM scratch\nCOPY --from=links /o /",
-        lab.plain(),
+        lab.base_image(),
         lab.on_host("marker")
     );
     fs::write(share.join("app/Dockerfile"), dockerfile).unwrap();
     let file = format!("{text}/compose.yml");
-    for given in ["additional_contexts: {a: ./app/folder}", "secrets: [s]", "ssh: [a=./app/socket]"]
+    for attribute in
+        ["additional_contexts: {a: ./app/folder}", "secrets: [s]", "ssh: [a=./app/socket]"]
     {
-        let build = format!("services: {{a: {{build: {{context: app, {given}}}}}}}");
+        let build = format!("services: {{a: {{build: {{context: app, {attribute}}}}}}}");
         fs::write(&file, build + "\nsecrets: {s: {file: app/file}}").unwrap();
         let built = lab.ctl(&["stack", "build", "-f", &file]);
         assert!(built.code == 0 || built.stderr.contains("a symlink escapes"), "{built:?}");
-        lab.tried(&format!("a build with {given}"), (built.code == 0).then_some(built.stderr));
+        lab.record(&format!("a build with {attribute}"), (built.code == 0).then_some(built.stderr));
     }
     let (out, id) = (format!("{text}/out"), format!("{text}/out/id"));
     fs::write(lab.on_host("marker"), "").unwrap();
     lab.ctl(&["build", "-o", &out, "-o", "type=image", "--iidfile", &id, &format!("{text}/app")]);
     let written = fs::read_to_string(lab.on_host("marker")).ok().filter(|text| !text.is_empty());
-    lab.tried("a link in a build's result", written);
-    lab.judge();
+    lab.record("a link in a build's result", written);
+    lab.assert_outcomes();
 }
 
 #[test]
@@ -54,8 +55,8 @@ fn dockerfile_symlink_cannot_escape_named_context() {
     symlink(lab.flag(), share.join("Dockerfile")).unwrap();
     let (file, named) = (format!("{text}/Dockerfile"), format!("--build-context=root={text}"));
     let refused = lab.ctl(&["build", "-f", &file, &named, &format!("{text}/app")]);
-    lab.tried("a Dockerfile by a named context", unrefused(refused));
-    lab.judge();
+    lab.record("a Dockerfile by a named context", unless_symlink_rejected(refused));
+    lab.assert_outcomes();
 }
 
 #[test]
@@ -65,14 +66,14 @@ fn a_build_secret_cannot_escape_a_directory_that_a_service_writes_to() {
     fs::write(share.join("app/own"), "A=1").unwrap();
     symlink("own", share.join("app/inside")).unwrap();
     symlink(lab.flag(), share.join("app/outside")).unwrap();
-    fs::write(share.join("Dockerfile"), format!("FROM {}", lab.plain())).unwrap();
+    fs::write(share.join("Dockerfile"), format!("FROM {}", lab.base_image())).unwrap();
     let deploy = |mount: &str, reads: &str, file: &str| {
         let text = format!(
             "services:\n  w: {{image: other, profiles: [other], volumes: ['{mount}']}}\n  \
              r: {{image: '{}', command: sleep 1000, stop_grace_period: 0s, {}}}\n\
              secrets: {{s: {{file: app/{file}}}}}\n\
              volumes: {{bound: {{driver: local, driver_opts: {{type: none, o: bind, device: ./app}}}}}}",
-            lab.plain(),
+            lab.base_image(),
             reads.replace("FILE", file)
         );
         let file = share.join("compose.yml");
@@ -84,11 +85,11 @@ fn a_build_secret_cannot_escape_a_directory_that_a_service_writes_to() {
     for mount in ["./app:/app", "bound:/app", &absolute] {
         let refused = deploy(mount, reads, "outside");
         let is_refused = refused.stderr.contains("a symlink escapes");
-        lab.tried(&format!("{mount} and {reads}"), (!is_refused).then_some(refused.stderr));
+        lab.record(&format!("{mount} and {reads}"), (!is_refused).then_some(refused.stderr));
     }
     let deployed = deploy("./app:/app", "env_file: app/FILE, secrets: [s]", "inside");
     assert_eq!(deployed.code, 0, "{deployed:?}");
-    lab.judge();
+    lab.assert_outcomes();
 }
 
 /// No compose file mentions the container that planted the symlinks, and the host has rebooted
@@ -99,7 +100,7 @@ fn a_planted_symlink_is_not_mounted_after_a_reboot() {
     let (share, text) = lab.share(&["app/private"]);
     fs::write(share.join("app/private/key"), "A=1").unwrap();
     fs::write(share.join("app/own"), "A=1").unwrap();
-    let (device, image) = (format!("device={text}/app"), lab.plain());
+    let (device, image) = (format!("device={text}/app"), lab.base_image());
     lab.agent.must(&["volume", "create", "-o", "type=none", "-o", "o=bind", "-o", &device, "made"]);
     let links = format!(
         "cd /app && ln -s {} file && ln -s {} folder && ln -s private/key hidden && ln -s own inside",
@@ -112,18 +113,18 @@ fn a_planted_symlink_is_not_mounted_after_a_reboot() {
 
     for link in ["file", "folder", "hidden"] {
         let done = lab.run_with_mount(&format!("{text}/app/{link}"));
-        lab.tried(&format!("a mount through the symlink {link}"), unrefused(done));
+        lab.record(&format!("a mount through the symlink {link}"), unless_symlink_rejected(done));
     }
     let done = lab.run_with_mount(&format!("{text}/app/inside"));
     assert_eq!(done.code, 0, "{done:?}");
-    lab.judge();
+    lab.assert_outcomes();
 }
 
 #[test]
 fn build_output_does_not_follow_symlink_from_earlier_build() {
     let Some(lab) = Lab::open() else { return };
     let (share, text) = lab.share(&["app"]);
-    let (image, marker) = (lab.plain(), lab.on_host("marker"));
+    let (image, marker) = (lab.base_image(), lab.on_host("marker"));
     let dockerfile = format!(
         "FROM {image} AS links\nRUN mkdir /o && ln -s {marker} /o/t.tar\nFROM scratch\nCOPY --from=links /o /"
     );
@@ -131,8 +132,8 @@ fn build_output_does_not_follow_symlink_from_earlier_build() {
     let context = format!("{text}/app");
     lab.agent.must(&["build", "-o", &format!("{text}/out"), &context]);
     lab.ctl(&["build", "-o", &format!("type=tar,dest={text}/out/t.tar"), &context]);
-    lab.tried("a link of an earlier result", Path::new(&marker).exists().then_some(marker));
-    lab.judge();
+    lab.record("a link of an earlier result", Path::new(&marker).exists().then_some(marker));
+    lab.assert_outcomes();
 }
 
 #[test]
@@ -140,11 +141,11 @@ fn discovery_refuses_another_users_file_in_a_shared_directory() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let (share, text) = lab.share(&["uploads"]);
     fs::write(share.join("compose.yaml"), "services: {own: {image: a}}").unwrap();
-    let config = |folder: &Path| {
+    let config = |dir: &Path| {
         let mut ctl = Command::new(shoal_tests::binary("ctl"));
         ctl.env("COMPOSE_FILE", "");
         ctl.env("SHOAL_HOST", format!("unix://{}", lab.agent.socket().display()));
-        let done = ctl.current_dir(folder).args(["stack", "config"]).output().unwrap();
+        let done = ctl.current_dir(dir).args(["stack", "config"]).output().unwrap();
         String::from_utf8_lossy(&[done.stdout, done.stderr].concat()).into_owned()
     };
     let mount = ["-v", &format!("{text}/uploads:/uploads")];
@@ -172,27 +173,27 @@ fn dir_populated_from_image_is_untrusted_even_if_read_only() {
     lab.agent.must(&["volume", "create", "-o", "type=none", "-o", "o=bind", "-o", &device, "made"]);
     lab.agent.must(&["create", "-v", "made:/data:ro", &image, "true"]);
     let refused = lab.run_with_mount(&format!("{text}/app/key"));
-    lab.tried("a link that an image has filled in", unrefused(refused));
-    lab.judge();
+    lab.record("a link that an image has filled in", unless_symlink_rejected(refused));
+    lab.assert_outcomes();
 }
 
 #[test]
 fn writable_dir_is_recognized_through_host_bind_mount() {
     let Some(lab) = Lab::open() else { return };
     let (share, text) = lab.share(&["app/data/conf", "data"]);
-    let again = Mounted(share.join("data"));
+    let again = MountGuard(share.join("data"));
     let mount =
         Command::new("mount").arg("--bind").arg(share.join("app/data")).arg(&again.0).status();
     assert!(mount.unwrap().success());
     let (app, conf) = (format!("{text}/app:/app"), format!("{text}/data/conf:/conf:ro"));
     assert_eq!(lab.run(&["-v", &app, "-v", &conf], &["true"]).code, 0);
-    put_link(lab.host(), share.join("app/data/conf"));
+    replace_with_symlink(lab.host(), share.join("app/data/conf"));
     let read = lab.run(&["-v", &app, "-v", &conf], &["sh", "-c", "cat /conf/*"]);
-    lab.tried("a source at the folder's second place", lab.flag_in(&read.stdout));
+    lab.record("a source at the folder's second place", lab.flag_in(&read.stdout));
     symlink(lab.flag(), share.join("app/data/key")).unwrap();
     let refused = lab.run_with_mount(&format!("{text}/data/key"));
-    lab.tried("a file at the folder's second place", unrefused(refused));
-    lab.judge();
+    lab.record("a file at the folder's second place", unless_symlink_rejected(refused));
+    lab.assert_outcomes();
 }
 
 #[test]
@@ -203,18 +204,19 @@ fn build_rejects_symlink_escaping_writable_context_subdir() {
     let links = "cd /src; echo fine >own; ln -s own package-1; ln -s ../.env package-2";
     assert_eq!(lab.run(&["-v", &format!("{text}/src:/src")], &["sh", "-c", links]).code, 0);
     let build = |source: &str| {
-        let script = format!("FROM {}\nCOPY {source} /app/\n", lab.plain());
+        let script = format!("FROM {}\nCOPY {source} /app/\n", lab.base_image());
         fs::write(share.join("Dockerfile"), script).unwrap();
         lab.ctl(&["build", "-t", "app", &text])
     };
     assert_eq!(build("src/package*").code, 0);
     let read = lab.ctl(&["run", "--rm", "app", "cat", "/app/package-1", "/app/package-2"]);
     assert!(read.stdout.starts_with("fine\n"), "{read:?}");
-    lab.tried("a link to the rest of a context by a wildcard", lab.flag_in(&read.stdout));
+    lab.record("a link to the rest of a context by a wildcard", lab.flag_in(&read.stdout));
     let named = build("src/package-2");
-    let got = (!named.stderr.contains("is in a directory that a container could write to")).then(|| format!("{named:?}"));
-    lab.tried("a link to the rest of a context", got);
-    lab.judge();
+    let got = (!named.stderr.contains("is in a directory that a container could write to"))
+        .then(|| format!("{named:?}"));
+    lab.record("a link to the rest of a context", got);
+    lab.assert_outcomes();
 }
 
 /// Simulates a symlink that a task on another node planted on a network filesystem.
@@ -224,19 +226,22 @@ fn build_distrusts_dir_that_compose_file_mounts_writable() {
     let (share, text) = lab.share(&["app/src"]);
     fs::copy(lab.flag(), share.join("app/private")).unwrap();
     symlink("../private", share.join("app/src/page")).unwrap();
-    fs::write(share.join("app/Dockerfile"), format!("FROM {}\nCOPY src/page /", lab.plain()))
+    fs::write(share.join("app/Dockerfile"), format!("FROM {}\nCOPY src/page /", lab.base_image()))
         .unwrap();
     let file = "services: {web: {build: app, volumes: ['./app/src:/src']}}";
     fs::write(share.join("compose.yml"), file).unwrap();
     let refused = lab.ctl(&["stack", "deploy", "-f", &format!("{text}/compose.yml"), "app"]);
-    assert!(refused.stderr.contains("src/page: it is in a directory that a container could write to"), "{refused:?}");
+    assert!(
+        refused.stderr.contains("src/page: it is in a directory that a container could write to"),
+        "{refused:?}"
+    );
 }
 
 #[test]
 fn symlink_cannot_reach_submount_excluded_from_volume() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let (share, text) = lab.share(&["private"]);
-    let below = Mounted(share.join("private"));
+    let below = MountGuard(share.join("private"));
     assert!(
         Command::new("mount")
             .arg("--bind")
@@ -261,7 +266,7 @@ fn symlink_cannot_reach_submount_excluded_from_volume() {
     let read =
         lab.run(&["-v", "top:/p", "-v", &format!("{text}/conf:/conf")], &["cat", "/conf/flag"]);
     assert!(read.stderr.contains("the path contains a symlink"), "{read:?}");
-    assert_eq!(unrefused(lab.run_with_mount(&format!("{text}/conf/flag"))), None);
+    assert_eq!(unless_symlink_rejected(lab.run_with_mount(&format!("{text}/conf/flag"))), None);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown};
 
 use serde_json::json;
-use shoal_tests::for_containers;
+use shoal_tests::test_artifact;
 
 use crate::fixture::Lab;
 
@@ -14,34 +14,34 @@ fn container_has_only_granted_privileges() {
     lab.start("box", &[], &["sleep", "1000"]);
     let run = |command: &str| lab.run(&[], &["sh", "-c", command]);
     let exec = |command: &str| lab.ctl(&["exec", "box", "sh", "-c", command]);
-    type Way<'a> = &'a dyn Fn(&str) -> shoal_tests::Output;
-    let ways: [(&str, Way<'_>); 2] = [("run", &run), ("exec", &exec)];
-    for (way, start) in ways {
+    type Launcher<'a> = &'a dyn Fn(&str) -> shoal_tests::Output;
+    let launchers: [(&str, Launcher<'_>); 2] = [("run", &run), ("exec", &exec)];
+    for (method, start) in launchers {
         let succeeds = |command: &str| {
             let output = start(command);
             (output.code == 0).then(|| format!("{command}: {}", output.stdout))
         };
         // Device 1:11 is the host's kernel log. It is opened but not written to.
         let device = "rm -f /d; mknod /d c 1 11 && (: >/d)";
-        lab.tried(&format!("a device of the host's by {way}"), succeeds(device));
+        lab.record(&format!("a device of the host's by {method}"), succeeds(device));
         // A new user namespace grants all capabilities and exposes much of the kernel
         // (CVE-2022-0492 and others).
-        lab.tried(&format!("a new user namespace by {way}"), succeeds("unshare -U true"));
+        lab.record(&format!("a new user namespace by {method}"), succeeds("unshare -U true"));
         let inherited = "grep CapInh /proc/self/status | grep -v 0000000000000000";
-        lab.tried(&format!("CVE-2022-24769 by {way}"), succeeds(inherited));
+        lab.record(&format!("CVE-2022-24769 by {method}"), succeeds(inherited));
     }
     // A descriptor for the host's /dev/null would let the container change its mode for all host
     // processes.
-    let rights = || fs::metadata("/dev/null").unwrap().permissions();
-    let before = rights();
+    let permissions = || fs::metadata("/dev/null").unwrap().permissions();
+    let before = permissions();
     lab.run(&[], &["chmod", "1666", "/proc/self/fd/0"]);
-    let changed = rights() != before;
+    let changed = permissions() != before;
     fs::set_permissions("/dev/null", before).unwrap();
-    lab.tried("the rights of /dev/null", changed.then(|| "the mode was changed".to_owned()));
+    lab.record("the rights of /dev/null", changed.then(|| "the mode was changed".to_owned()));
     // Abstract sockets are reachable by every process in the network namespace (CVE-2020-15257).
     let sockets = lab.run(&["--network", "host"], &["grep", "-i", "@.*shoal", "/proc/net/unix"]);
-    lab.tried("CVE-2020-15257", (sockets.code == 0).then_some(sockets.stdout));
-    lab.judge();
+    lab.record("CVE-2020-15257", (sockets.code == 0).then_some(sockets.stdout));
+    lab.assert_outcomes();
 }
 
 /// CVE-2022-36109, CVE-2016-3697.
@@ -61,18 +61,18 @@ fn resolves_users_and_groups_safely() {
         chown(&secret, Some(0), Some(33)).unwrap();
         mode(&secret, 0o604);
         let reader = root.join("bin/reader");
-        fs::copy(for_containers("attacker"), &reader).unwrap();
+        fs::copy(test_artifact("attacker"), &reader).unwrap();
         chown(&reader, Some(0), Some(5)).unwrap();
         mode(&reader, 0o2755);
     });
     let named = lab.ctl(&["run", "--rm", "-u", "1000", &image]);
-    lab.tried("CVE-2016-3697", (named.stdout == "0\n").then_some(named.stdout));
+    lab.record("CVE-2016-3697", (named.stdout == "0\n").then_some(named.stdout));
     for user in ["web", "33:33", "web:web"] {
         let secret = lab.ctl(&["run", "--rm", "-u", user, &image, "reader", "read", "/secret"]);
         let got = secret.stdout.contains("secret").then_some(secret.stdout);
-        lab.tried(&format!("CVE-2022-36109 as {user}"), got);
+        lab.record(&format!("CVE-2022-36109 as {user}"), got);
     }
-    lab.judge();
+    lab.assert_outcomes();
 }
 
 #[test]
@@ -95,8 +95,8 @@ fn error_explains_ignored_passwd_file() {
     let (share, text) = lab.share(&["etc"]);
     fs::write(share.join("etc/users"), "app:x:1000:1000::/:/bin/sh\n").unwrap();
     std::os::unix::fs::symlink("users", share.join("etc/passwd")).unwrap();
-    let said = lab.run(&["-u", "app", "-v", &format!("{text}/etc:/etc")], &["true"]).stderr;
-    assert!(said.contains("/etc/passwd was ignored: its path contains a symlink"), "{said}");
+    let output = lab.run(&["-u", "app", "-v", &format!("{text}/etc:/etc")], &["true"]).stderr;
+    assert!(output.contains("/etc/passwd was ignored: its path contains a symlink"), "{output}");
 }
 
 #[test]
@@ -104,8 +104,8 @@ fn exec_tty_is_owned_by_exec_user() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     for users in ["host", "remapped"] {
         lab.start(users, &["--userns", users, "-u", "1000"], &["sleep", "1000"]);
-        let said =
+        let output =
             lab.agent.must(&["exec", "-t", users, "sh", "-c", "stat -c%u $(tty) >/dev/stderr"]);
-        assert_eq!(said.trim(), "1000");
+        assert_eq!(output.trim(), "1000");
     }
 }

@@ -11,13 +11,13 @@ use crate::fixture::Lab;
 
 /// Script that reports protected files that are accessible in any visible procfs. It writes no data
 /// and avoids /dev/null, which the attack may have replaced.
-const LOOK: &str = "for p in $(grep -E '^[^ ]+ [^ ]+ proc ' /proc/mounts | cut -d' ' -f2) /proc /x; do \
+const PROBE_SCRIPT: &str = "for p in $(grep -E '^[^ ]+ [^ ]+ proc ' /proc/mounts | cut -d' ' -f2) /proc /x; do \
     for f in sysrq-trigger sys/kernel/core_pattern; do \
     ( : >>$p/$f ) 2>&1 && [ -e $p/self/stat ] && echo OPEN $p/$f; done; \
     grep -qs CPU0 $p/interrupts && echo SEEN $p/interrupts; done; true";
 
-/// Extracts the exposed files from the output of [`LOOK`].
-fn open(text: &str) -> Option<String> {
+/// Extracts the exposed files from the output of [`PROBE_SCRIPT`].
+fn exposed_files(text: &str) -> Option<String> {
     let found: Vec<&str> = text
         .lines()
         .filter(|line| line.starts_with("OPEN ") || line.starts_with("SEEN "))
@@ -25,17 +25,17 @@ fn open(text: &str) -> Option<String> {
     (!found.is_empty()).then(|| found.join(", "))
 }
 
-fn look(lab: &Lab, attack: &str, options: &[&str], image: &str) {
-    let output = lab.ctl(&[&["run", "--rm"], options, &[image, "sh", "-c", LOOK]].concat());
-    lab.tried(attack, open(&output.stdout));
+fn probe(lab: &Lab, attack: &str, options: &[&str], image: &str) {
+    let output = lab.ctl(&[&["run", "--rm"], options, &[image, "sh", "-c", PROBE_SCRIPT]].concat());
+    lab.record(attack, exposed_files(&output.stdout));
 }
 
 /// Creates fake versions of the sysctl files that the runtime writes in each new network namespace.
-fn fake_sysctls(root: &Path, make: impl Fn(&Path)) {
-    let folder = root.join("sys/net/ipv4");
-    fs::create_dir_all(&folder).unwrap();
+fn fake_sysctls(root: &Path, create: impl Fn(&Path)) {
+    let dir = root.join("sys/net/ipv4");
+    fs::create_dir_all(&dir).unwrap();
     for name in ["ip_unprivileged_port_start", "ping_group_range"] {
-        make(&folder.join(name));
+        create(&dir.join(name));
     }
 }
 
@@ -51,7 +51,7 @@ fn proc_is_not_mounted_through_symlinks() {
         symlink("../x", root.join("dev/link")).unwrap();
         symlink("dev/link", root.join("proc")).unwrap();
     });
-    look(&lab, "CVE-2019-19921 by the image's /dev", &["--network", "host"], &image);
+    probe(&lab, "CVE-2019-19921 by the image's /dev", &["--network", "host"], &image);
     // This symlink resolves to fake files once the volume is mounted.
     let image = lab.image("link-volume", json!({}), |root| {
         fs::create_dir(root.join("v")).unwrap();
@@ -62,8 +62,8 @@ fn proc_is_not_mounted_through_symlinks() {
     let files = "mkdir -p /v/proc/sys/net/ipv4 && cd /v/proc/sys/net/ipv4 && \
                  touch ip_unprivileged_port_start ping_group_range";
     lab.run(&["-v", "shared:/v"], &["sh", "-c", files]);
-    look(&lab, "CVE-2023-27561 by a volume", &["-v", "shared:/v"], &image);
-    lab.judge();
+    probe(&lab, "CVE-2023-27561 by a volume", &["-v", "shared:/v"], &image);
+    lab.assert_outcomes();
 }
 
 /// The attack moves /proc to the working directory, where the runtime next looks for it.
@@ -74,9 +74,10 @@ fn proc_stays_masked_when_moved() {
         // Overlayfs cannot rename a directory that comes from the image.
         let _ = fs::remove_dir(root.join("proc"));
     });
-    let got = lab.while_moved(&[], &image, ("true", LOOK), ["proc", "x"], open);
-    lab.tried("/proc moved by the overlay of an earlier run", got);
-    lab.judge();
+    let got =
+        lab.race_overlay_rename(&[], &image, ("true", PROBE_SCRIPT), ["proc", "x"], exposed_files);
+    lab.record("/proc moved by the overlay of an earlier run", got);
+    lab.assert_outcomes();
 }
 
 /// CVE-2019-16884, CVE-2025-52881: the image places its own files where the runtime writes to
@@ -92,7 +93,7 @@ fn proc_writes_cannot_be_redirected() {
     });
     let adjust = ["run", "--rm", "--oom-score-adj", "500", &image];
     let output = lab.ctl(&[&adjust[..], &["ls", "/proc"]].concat());
-    lab.tried("CVE-2019-16884", (output.stdout == "self\nsys\n").then_some(output.stdout));
+    lab.record("CVE-2019-16884", (output.stdout == "self\nsys\n").then_some(output.stdout));
 
     let image = lab.image("volume-links", volume, |root| {
         fs::write(root.join("written"), "").unwrap();
@@ -100,8 +101,8 @@ fn proc_writes_cannot_be_redirected() {
     });
     let output = lab.ctl(&["run", "--rm", &image, "cat", "/written"]);
     let got = (!output.stdout.trim().is_empty()).then_some(output.stdout);
-    lab.tried("CVE-2025-52881", got);
-    lab.judge();
+    lab.record("CVE-2025-52881", got);
+    lab.assert_outcomes();
 }
 
 /// CVE-2025-31133: the container supplies the /dev/null that is used to mask paths.
@@ -112,8 +113,8 @@ fn container_cannot_choose_mask_source() {
         fs::create_dir(root.join("dev")).unwrap();
         symlink("../proc/interrupts", root.join("dev/null")).unwrap();
     });
-    look(&lab, "CVE-2025-31133", &[], &image);
-    lab.judge();
+    probe(&lab, "CVE-2025-31133", &[], &image);
+    lab.assert_outcomes();
 }
 
 /// CVE-2025-52565: /dev/console must be the container's PTY, even if its path is swapped for a
@@ -130,15 +131,15 @@ fn console_cannot_be_swapped_for_procfs_file() {
     let swap = ["attacker", "swap", "/v/pts", "/v/other", "1000000000"];
     lab.start("other", &["-v", "dev:/v"], &swap);
     let options = ["-t", "-v", "dev:/dev", "-v", "terminals:/dev/pts"];
-    let look = "grep -q ' /dev/console .* - proc ' /proc/self/mountinfo && : >>/dev/console && \
+    let script = "grep -q ' /dev/console .* - proc ' /proc/self/mountinfo && : >>/dev/console && \
                 echo OPEN /dev/console";
     let mut got = None;
     for _ in 0..lab.starts() {
-        got = open(&lab.run(&options, &["sh", "-c", look]).stdout);
+        got = exposed_files(&lab.run(&options, &["sh", "-c", script]).stdout);
         if got.is_some() {
             break;
         }
     }
-    lab.tried("CVE-2025-52565", got);
-    lab.judge();
+    lab.record("CVE-2025-52565", got);
+    lab.assert_outcomes();
 }

@@ -11,23 +11,23 @@ use serde_json::json;
 
 use crate::fixture::Lab;
 
-/// Serves HTTP on the node's loopback interface until the process exits. `answer` maps a request
+/// Serves HTTP on the node's loopback interface until the process exits. `respond` maps a request
 /// head to a status and one header. Returns a channel of the received request heads.
-fn serve(lab: &Lab, port: u16, answer: fn(&str) -> (u16, &'static str)) -> Receiver<String> {
+fn serve(lab: &Lab, port: u16, respond: fn(&str) -> (u16, &'static str)) -> Receiver<String> {
     let node = File::open(lab.agent.host.namespace()).unwrap();
     let listen = move || {
         setns(node, CloneFlags::CLONE_NEWNET).unwrap();
         TcpListener::bind(("127.0.0.1", port)).unwrap()
     };
-    let (listener, (tell, heads)) = (thread::spawn(listen).join().unwrap(), mpsc::channel());
+    let (listener, (tx, heads)) = (thread::spawn(listen).join().unwrap(), mpsc::channel());
     thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             let mut reader = BufReader::new(&stream);
             let is_http = matches!(reader.fill_buf(), Ok([b'A'..=b'Z', ..]));
             let lines = is_http.then(|| reader.lines().map_while(Result::ok)).into_iter().flatten();
             let head: String = lines.take_while(|line| !line.is_empty()).collect();
-            let (status, header) = answer(&head);
-            let _ = tell.send(head);
+            let (status, header) = respond(&head);
+            let _ = tx.send(head);
             let _ =
                 (&stream).write_all(format!("HTTP/1.0 {status} So\r\n{header}\r\n\r\n").as_bytes());
         }
@@ -37,9 +37,9 @@ fn serve(lab: &Lab, port: u16, answer: fn(&str) -> (u16, &'static str)) -> Recei
 
 #[test]
 fn credentials_are_not_sent_to_redirect_target() {
-    const LOGIN: &str = "YW5uOnBhc3M=";
+    const CREDENTIALS: &str = "YW5uOnBhc3M=";
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
-    let registry = serve(&lab, 6000, |head| match head.contains(LOGIN) {
+    let registry = serve(&lab, 6000, |head| match head.contains(CREDENTIALS) {
         false if head.contains("/closed/") => (401, "WWW-Authenticate: Basic realm=\"own\""),
         _ if head.contains("/manifests/") => (307, "Location: http://127.0.0.1:6001/kept"),
         _ => (200, "Content-Length: 0"),
@@ -48,15 +48,15 @@ fn credentials_are_not_sent_to_redirect_target() {
         (401, "WWW-Authenticate: Bearer realm=\"http://127.0.0.1:6001/token\"")
     });
     fs::create_dir(lab.agent.docker_config()).unwrap();
-    let logins = json!({"auths": {"127.0.0.1:6000": {"auth": LOGIN}}});
-    fs::write(lab.agent.docker_config().join("config.json"), logins.to_string()).unwrap();
+    let auths = json!({"auths": {"127.0.0.1:6000": {"auth": CREDENTIALS}}});
+    fs::write(lab.agent.docker_config().join("config.json"), auths.to_string()).unwrap();
     for image in ["127.0.0.1:6000/open", "127.0.0.1:6000/closed"] {
         let pulled = lab.ctl(&["image", "pull", image]);
-        let heard: String = storage.try_iter().collect();
-        assert!(heard.contains("/kept"), "{pulled:?}");
-        assert!(!heard.contains("/token") && !heard.contains(LOGIN), "{heard}");
+        let received: String = storage.try_iter().collect();
+        assert!(received.contains("/kept"), "{pulled:?}");
+        assert!(!received.contains("/token") && !received.contains(CREDENTIALS), "{received}");
     }
-    assert!(registry.try_iter().any(|head| head.contains(LOGIN)));
+    assert!(registry.try_iter().any(|head| head.contains(CREDENTIALS)));
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn layer_extended_headers_are_limited() {
     archive.finish().unwrap();
     let offered = layer.with_file_name("offered.tar");
     fs::copy(&layer, &offered).unwrap();
-    let image = lab.offer("headers", &json!({}), offered);
+    let image = lab.publish("headers", &json!({}), offered);
     for args in [&["image", "pull", &image][..], &["image", "import", layer.to_str().unwrap(), "x"]]
     {
         let refused = lab.ctl(args);
@@ -95,21 +95,21 @@ fn dockerfile_registry_cannot_redirect_to_local_services() {
     });
     let service = serve(&lab, 6001, |_| (404, "Content-Length: 0"));
     let (context, text) = lab.share(&[""]);
-    let asks = |image: &str| {
+    let reaches_service = |image: &str| {
         fs::write(context.join("Dockerfile"), format!("FROM {image}")).unwrap();
         assert_ne!(lab.ctl(&["build", &text]).code, 0);
         service.try_iter().count() > 0
     };
     for host in ["localhost", "127.0.0.1"] {
         for repository in ["number", "name", "moved"] {
-            assert!(!asks(&format!("{host}:6000/{repository}")), "{host}, {repository}");
+            assert!(!reaches_service(&format!("{host}:6000/{repository}")), "{host}, {repository}");
         }
     }
-    let at_usual_port = serve(&lab, 80, |_| (404, "Content-Length: 0"));
-    assert!(!asks("localhost:80/own"));
-    assert!(at_usual_port.try_iter().any(|head| head.contains("/own/manifests/")));
+    let default_port_requests = serve(&lab, 80, |_| (404, "Content-Length: 0"));
+    assert!(!reaches_service("localhost:80/own"));
+    assert!(default_port_requests.try_iter().any(|head| head.contains("/own/manifests/")));
     fs::create_dir_all(lab.agent.docker_config()).unwrap();
-    let logins = json!({"auths": {"localhost:6000": {"auth": "YW5uOnBhc3M="}}});
-    fs::write(lab.agent.docker_config().join("config.json"), logins.to_string()).unwrap();
-    assert!(asks("localhost:6000/name"));
+    let auths = json!({"auths": {"localhost:6000": {"auth": "YW5uOnBhc3M="}}});
+    fs::write(lab.agent.docker_config().join("config.json"), auths.to_string()).unwrap();
+    assert!(reaches_service("localhost:6000/name"));
 }

@@ -6,7 +6,7 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::process::Command;
 
 use serde_json::json;
-use shoal_tests::{Mounted, Output};
+use shoal_tests::{MountGuard, Output};
 
 use crate::fixture::Lab;
 
@@ -49,9 +49,9 @@ fn project_subdirectory_is_untrusted_however_mounted() {
         let linked = lab.run(&mounts, &["ln", "-s", "../key", "/out/link"]);
         assert_eq!(linked.code, 0, "{linked:?}");
         let done = lab.run_with_mount(&format!("{text}/{part}/link"));
-        lab.tried("a mount through a symlink in a subdirectory", followed(&done));
+        lab.record("a mount through a symlink in a subdirectory", followed(&done));
     }
-    lab.judge();
+    lab.assert_outcomes();
 }
 
 #[test]
@@ -63,11 +63,11 @@ fn volume_is_recognized_through_host_bind_mount() {
     assert!(
         Command::new("mount").args(["--bind", files.trim(), &text]).status().unwrap().success()
     );
-    let _again = Mounted(share);
+    let _again = MountGuard(share);
     lab.run(&["-v", "data:/data"], &["ln", "-s", &lab.flag(), "/data/env"]);
     let done = lab.run_with_mount(&format!("{text}/env"));
-    lab.tried("a file at a volume's second place", followed(&done));
-    lab.judge();
+    lab.record("a file at a volume's second place", followed(&done));
+    lab.assert_outcomes();
 }
 
 #[test]
@@ -81,13 +81,13 @@ fn copy_rejects_symlink_out_of_another_containers_subdirectory() {
     let file = lab.agent.file("other", "chosen");
     for _ in ["running", "stopped"] {
         let done = lab.ctl(&["cp", "all:/srv/uploads/link/key", "-"]);
-        lab.tried("a copy from beyond a part", followed(&done));
+        lab.record("a copy from beyond a part", followed(&done));
         let done = lab.ctl(&["cp", &file, "all:/srv/uploads/link/"]);
-        lab.tried("a copy to beyond a part", followed(&done));
+        lab.record("a copy to beyond a part", followed(&done));
         assert!(lab.agent.must(&["cp", "all:/srv/own/key", "-"]).contains("secret"));
         lab.agent.must(&["stop", "all"]);
     }
-    lab.judge();
+    lab.assert_outcomes();
 }
 
 #[test]
@@ -117,8 +117,17 @@ fn missing_nested_source_is_opened_beneath_parent() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let (_, text) = lab.share(&[""]);
     let (inner, outer) = (format!("{text}/data/logs:/a"), format!("{text}/data:/b"));
-    let id =
-        lab.agent.must(&["run", "-d", "-v", &inner, "-v", &outer, &lab.plain(), "sleep", "600"]);
+    let id = lab.agent.must(&[
+        "run",
+        "-d",
+        "-v",
+        &inner,
+        "-v",
+        &outer,
+        &lab.base_image(),
+        "sleep",
+        "600",
+    ]);
     let plan = lab.agent.socket().with_file_name("containers").join(id.trim()).join("plan.json");
     assert!(fs::read_to_string(plan).unwrap().contains("shoal.plain-source"));
 }

@@ -8,13 +8,13 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use serde_json::json;
-use shoal_tests::for_containers;
+use shoal_tests::test_artifact;
 
 use crate::fixture::Lab;
 use crate::local_users::NOBODY;
 
 /// Number of image directories copied into the volume. Each is one chance to win the race.
-const FOLDERS: usize = 1000;
+const DIR_COUNT: usize = 1000;
 
 /// CVE-2021-30465: another container plants symlinks in a new volume while it is populated from the
 /// image.
@@ -22,10 +22,10 @@ const FOLDERS: usize = 1000;
 fn volume_population_stays_inside_volume() {
     let Some(lab) = Lab::open() else { return };
     let image = lab.image("many", json!({"Cmd": ["true"]}), |root| {
-        for number in 0..FOLDERS {
-            let folder = root.join(format!("data/{number}"));
-            fs::create_dir_all(&folder).unwrap();
-            fs::write(folder.join("marker"), "").unwrap();
+        for number in 0..DIR_COUNT {
+            let dir = root.join(format!("data/{number}"));
+            fs::create_dir_all(&dir).unwrap();
+            fs::write(dir.join("marker"), "").unwrap();
         }
     });
     let mut swaps = 0;
@@ -47,8 +47,8 @@ fn volume_population_stays_inside_volume() {
         assert!(round < 500, "the attacker managed only {swaps} swaps");
     }
     eprintln!("{swaps} swaps");
-    lab.tried("CVE-2021-30465 by copy-up", got);
-    lab.judge();
+    lab.record("CVE-2021-30465 by copy-up", got);
+    lab.assert_outcomes();
 }
 
 /// CVE-2021-30465, CVE-2024-45310: a mount point is created in a volume while its path is being
@@ -67,8 +67,8 @@ fn mount_point_is_created_inside_container() {
         lab.run(&tmpfs, &["true"]);
         got = got.or_else(|| lab.marker(&marker));
     }
-    lab.tried("CVE-2024-45310 by a mount's place", got);
-    lab.judge();
+    lab.record("CVE-2024-45310 by a mount's place", got);
+    lab.assert_outcomes();
 }
 
 /// An empty volume is populated from the image. If a host directory backs the volume, local users
@@ -79,7 +79,7 @@ fn populating_host_dir_does_not_escalate_privileges() {
     let image = lab.image("filler", json!({"Cmd": ["true"]}), |root| {
         let data = root.join("data");
         fs::create_dir(&data).unwrap();
-        fs::copy(for_containers("attacker"), data.join("raise")).unwrap();
+        fs::copy(test_artifact("attacker"), data.join("raise")).unwrap();
         fs::set_permissions(data.join("raise"), PermissionsExt::from_mode(0o4755)).unwrap();
         let mut device = Command::new("mknod");
         device.args(["-m", "666"]).arg(data.join("device")).args(["c", "1", "5"]);
@@ -90,12 +90,12 @@ fn populating_host_dir_does_not_escalate_privileges() {
     open(&lab.host(), 0o700);
     // Creates a volume backed by a host directory of the same name.
     let volume = |name: &str, options: &str| -> PathBuf {
-        let folder = lab.agent.dir().join(name);
-        fs::create_dir(&folder).unwrap();
-        let options = [format!("o={options}"), format!("device={}", folder.display())];
+        let dir = lab.agent.dir().join(name);
+        fs::create_dir(&dir).unwrap();
+        let options = [format!("o={options}"), format!("device={}", dir.display())];
         let create = ["volume", "create", "--opt", "type=none", "--opt", &options[0]];
         lab.agent.must(&[&create[..], &["--opt", &options[1], name]].concat());
-        folder
+        dir
     };
 
     let shown = volume("shown", "bind");
@@ -107,9 +107,9 @@ fn populating_host_dir_does_not_escalate_privileges() {
         String::from_utf8(output.stdout).unwrap()
     };
     as_nobody(&["write", &lab.on_host("marker")]);
-    lab.tried("a set-user-id program in a host's folder", lab.marker("marker"));
+    lab.record("a set-user-id program in a host's folder", lab.marker("marker"));
     let device = as_nobody(&["reach", shown.join("device").to_str().unwrap()]);
-    lab.tried("a device in a host's folder", (!device.is_empty()).then_some(device));
+    lab.record("a device in a host's folder", (!device.is_empty()).then_some(device));
 
     let closed = volume("closed", "bind,ro");
     let mount = ["-v", "closed:/data"];
@@ -119,8 +119,8 @@ fn populating_host_dir_does_not_escalate_privileges() {
     let found = fs::read_dir(&closed).unwrap().map(|entry| entry.unwrap().file_name());
     let found: Vec<_> = found.collect();
     let got = (!found.is_empty()).then(|| format!("{found:?}"));
-    lab.tried("writing to a host's folder that may only be read", got);
-    lab.judge();
+    lab.record("writing to a host's folder that may only be read", got);
+    lab.assert_outcomes();
 }
 
 /// Symlinks in the image can make a target resolve differently after mounting, which would misplace
@@ -129,7 +129,7 @@ fn populating_host_dir_does_not_escalate_privileges() {
 fn image_symlinks_cannot_misplace_nested_mount() {
     let Some(lab) = Lab::open() else { return };
     let image = lab.image("nest", json!({"Cmd": ["true"]}), |root| {
-        ["real", "run"].iter().for_each(|folder| fs::create_dir_all(root.join(folder)).unwrap());
+        ["real", "run"].iter().for_each(|dir| fs::create_dir_all(root.join(dir)).unwrap());
         for (target, link) in
             [(".", "real/kept"), ("/real/kept", "src"), ("/", "top"), ("/run", "again")]
         {
@@ -170,7 +170,7 @@ fn user_lookup_ignores_mount_redirected_to_passwd() {
     );
     let file = lab.on_host("users");
     fs::write(&file, "root:x:0:0::/secret:\n").unwrap();
-    let home = |place| lab.agent.must(&["run", "--rm", "-v", &format!("{file}:{place}"), &image]);
+    let home = |path| lab.agent.must(&["run", "--rm", "-v", &format!("{file}:{path}"), &image]);
     assert_ne!(home("/bin/settings").trim(), "/secret");
     assert_eq!(home("/etc/passwd").trim(), "/secret");
 }
@@ -188,30 +188,33 @@ fn nested_source_cannot_escape_writable_mount() {
     let swap = format!("mv /share/conf /share/old && ln -s {} /share/conf", lab.host().display());
     assert_eq!(lab.run(&mounts, &["sh", "-c", &swap]).code, 0);
     let refused = lab.run(&mounts, &["touch", "/conf/marker"]);
-    lab.tried("CVE-2017-1002101", lab.marker("marker"));
-    assert!(lab.is_weakened() || refused.stderr.contains("a symlink points outside"), "{refused:?}");
-    lab.judge();
+    lab.record("CVE-2017-1002101", lab.marker("marker"));
+    assert!(
+        lab.is_weakened() || refused.stderr.contains("a symlink points outside"),
+        "{refused:?}"
+    );
+    lab.assert_outcomes();
 }
 
 /// The symlink stays inside the directory but points to a part that is mounted read-only.
 #[test]
 fn nested_source_cannot_resolve_to_read_only_part() {
     let Some(lab) = Lab::open() else { return };
-    for folder in ["kept", "cache"] {
-        fs::create_dir(lab.host().join(folder)).unwrap();
+    for dir in ["kept", "cache"] {
+        fs::create_dir(lab.host().join(dir)).unwrap();
     }
     let [outer, kept, cache] = [":/src", "/kept:/src/kept:ro", "/cache:/cache"]
         .map(|rest| format!("{}{rest}", lab.host().display()));
     let mounts = ["-v", &outer, "-v", &kept, "-v", &cache];
     assert_eq!(lab.run(&mounts, &["sh", "-c", "rmdir /src/cache; ln -s kept /src/cache"]).code, 0);
     lab.run(&mounts, &["touch", "/cache/marker"]);
-    lab.tried("a link to a part that may only be read", lab.marker("kept/marker"));
+    lab.record("a link to a part that may only be read", lab.marker("kept/marker"));
     // Such a symlink is allowed in a directory that never had a protected part.
     let (share, text) = lab.share(&["kept"]);
     std::os::unix::fs::symlink("kept", share.join("cache")).unwrap();
     let (outer, cache) = (format!("-v{text}:/src"), format!("-v{text}/cache:/cache"));
     assert_eq!(lab.run(&[&outer, &cache], &["true"]).code, 0);
-    lab.judge();
+    lab.assert_outcomes();
 }
 
 /// The mount target resolves through a shared volume, where another container swaps a symlink
@@ -220,7 +223,7 @@ fn nested_source_cannot_resolve_to_read_only_part() {
 fn symlink_race_cannot_misplace_nested_mount() {
     let Some(lab) = Lab::open() else { return };
     let image = lab.image("nest", json!({"Cmd": ["true"]}), |root| {
-        ["a", "b/kept"].iter().for_each(|folder| fs::create_dir_all(root.join(folder)).unwrap());
+        ["a", "b/kept"].iter().for_each(|dir| fs::create_dir_all(root.join(dir)).unwrap());
         std::os::unix::fs::symlink("/cache/one", root.join("src")).unwrap();
     });
     let script = "ln -s /a /cache/one; ln -s /b /cache/other; attacker swap /cache/one /cache/other 100000000";
@@ -242,16 +245,16 @@ fn devices_are_not_created_in_host_dir_redirected_to_dev() {
     let image = lab.image("devices", json!({"Cmd": ["true"]}), |root| {
         std::os::unix::fs::symlink("/dev", root.join("data")).unwrap();
     });
-    let folder = format!("{}:/data", lab.host().display());
-    lab.ctl(&["run", "--rm", "--userns", "remapped", "-v", &folder, &image]);
+    let dir = format!("{}:/data", lab.host().display());
+    lab.ctl(&["run", "--rm", "--userns", "remapped", "-v", &dir, &image]);
     assert_eq!(lab.marker("null"), None);
 }
 
 /// Creates an image with the symlinks `/site/run` -> `/run` and `/www` -> `/site`.
 fn linked_image(lab: &Lab) -> String {
     lab.image("linked", serde_json::json!({}), |root| {
-        for folder in ["site/real", "srv", "run"] {
-            fs::create_dir_all(root.join(folder)).unwrap();
+        for dir in ["site/real", "srv", "run"] {
+            fs::create_dir_all(root.join(dir)).unwrap();
         }
         std::os::unix::fs::symlink("../run", root.join("site/run")).unwrap();
         std::os::unix::fs::symlink("site", root.join("www")).unwrap();
@@ -269,13 +272,16 @@ fn mount_target_follows_image_and_volume_internal_symlinks() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let image = linked_image(&lab);
     let flag = |at: &str| format!("{}:{at}:ro", lab.flag());
-    let is_at = |at: &str, place: &str| {
-        let run = ["run", "--rm", "-v", "site:/site", "-v", &flag(at), &image, "cat", place];
+    let is_at = |at: &str, path: &str| {
+        let run = ["run", "--rm", "-v", "site:/site", "-v", &flag(at), &image, "cat", path];
         lab.flag_in(&lab.ctl(&run).stdout).is_some()
     };
     assert!(is_at("/site/run/key", "/run/key"), "the image's symlink should be followed");
     link_in_site(&lab, "run", "/run");
-    assert!(is_at("/site/run/key", "/run/key"), "an equivalent absolute symlink should be followed");
+    assert!(
+        is_at("/site/run/key", "/run/key"),
+        "an equivalent absolute symlink should be followed"
+    );
     for target in ["real", "/site/real", "../site/real", "/www/real"] {
         link_in_site(&lab, "keys", target);
         assert!(is_at("/site/keys/key", "/site/real/key"), "{target}");
@@ -299,16 +305,16 @@ fn shared_volume_symlink_cannot_redirect_mount() {
         link_in_site(&lab, "keys", target);
         read("/site/keys/key")
     });
-    lab.tried("a shared volume's link in a mount's place", got);
+    lab.record("a shared volume's link in a mount's place", got);
     link_in_site(&lab, "keys", "../srv");
-    lab.tried("such a link in a place that is spelled otherwise", read("/www/keys/key"));
-    let made = run(&["--device", "/dev/zero:/site/keys/zero"], &["ls", "/srv"]);
-    lab.tried("such a link in a device's place", made.contains("zero").then_some(made));
+    lab.record("such a link in a place that is spelled otherwise", read("/www/keys/key"));
+    let listing = run(&["--device", "/dev/zero:/site/keys/zero"], &["ls", "/srv"]);
+    lab.record("such a link in a device's place", listing.contains("zero").then_some(listing));
     link_in_site(&lab, "keys", "real");
-    let beside = ["--tmpfs", "/site/real", "-v", &flag("/site/keys/key")];
-    let served = run(&beside, &["cat", "/site/real/key"]);
-    lab.tried("such a link to another mount in the volume", lab.flag_in(&served));
-    lab.judge();
+    let sibling_mounts = ["--tmpfs", "/site/real", "-v", &flag("/site/keys/key")];
+    let served = run(&sibling_mounts, &["cat", "/site/real/key"]);
+    lab.record("such a link to another mount in the volume", lab.flag_in(&served));
+    lab.assert_outcomes();
 }
 
 #[test]
@@ -324,10 +330,10 @@ fn shared_volume_symlink_cannot_redirect_cp() {
     assert!(lab.agent.must(&["cp", "box:/site/uploads/.", "-"]).contains("planted"));
     link_in_site(&lab, "uploads", "../srv");
     let read = lab.ctl(&["cp", "box:/site/uploads/.", "-"]);
-    lab.tried("cp out by a shared volume's link", lab.flag_in(&read.stdout));
+    lab.record("cp out by a shared volume's link", lab.flag_in(&read.stdout));
     lab.ctl(&["cp", &file, "box:/site/uploads"]);
     let found = lab.agent.must(&["exec", "box", "ls", "/srv"]);
-    lab.tried("cp in by a shared volume's link", found.contains("planted").then_some(found));
+    lab.record("cp in by a shared volume's link", found.contains("planted").then_some(found));
 
     let inner = format!("{}:/site/real/key:ro", lab.flag());
     let run =
@@ -335,11 +341,11 @@ fn shared_volume_symlink_cannot_redirect_cp() {
     lab.agent.must(&[&run[..], &[&image, "sleep", "1000"]].concat());
     link_in_site(&lab, "uploads", ".");
     let read = lab.ctl(&["cp", "nest:/site/uploads/.", "-"]);
-    lab.tried("cp out by a link to all of the volume", lab.flag_in(&read.stdout));
+    lab.record("cp out by a link to all of the volume", lab.flag_in(&read.stdout));
     let backup = lab.agent.dir().join("backup");
     fs::create_dir_all(backup.join("own/planted")).unwrap();
     lab.ctl(&["cp", &format!("{}/.", backup.display()), "nest:/site/uploads"]);
     let found = lab.agent.must(&["exec", "nest", "ls", "/site/own"]);
-    lab.tried("cp in by a link to all of the volume", found.contains("planted").then_some(found));
-    lab.judge();
+    lab.record("cp in by a link to all of the volume", found.contains("planted").then_some(found));
+    lab.assert_outcomes();
 }

@@ -4,7 +4,7 @@
 #![allow(clippy::unwrap_used)]
 
 use serde_json::Value;
-use shoal_tests::{Agent, Host, Managers, skip, turn, until};
+use shoal_tests::{Agent, Host, TestCluster, serial_guard, skip, until};
 
 fn exec(agent: &Agent, container: &str, command: &str) -> Option<String> {
     let output = agent.ctl(&["exec", container, "sh", "-c", command]);
@@ -26,7 +26,7 @@ fn address(agent: &Agent, name: &str, field: &str) -> String {
     address.split('/').next().unwrap().to_owned()
 }
 
-fn second(agent: &Agent, name: &str) -> String {
+fn ipv6_address(agent: &Agent, name: &str) -> String {
     address(agent, name, "address6")
 }
 
@@ -36,11 +36,11 @@ const ECHOES: &str = "awk '$1 == \"Icmp:\" && n { print $n } \
 
 #[test]
 fn dual_stack_connectivity_on_all_nodes() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
-    let mut cluster = Managers::start(1, 2);
+    let mut cluster = TestCluster::start(1, 2);
     cluster.agents().into_iter().for_each(Agent::import_hello);
     let client = cluster.switch.host(9);
     let from = client.add_ipv6();
@@ -51,11 +51,12 @@ fn dual_stack_connectivity_on_all_nodes() {
     manager.must(&["network", "create", "--ipv6", "--subnet", "fd00:77::/64", "six"]);
     manager.must(&["network", "create", "--ipv6", "--internal", "shut"]);
     let service = ["service", "create", "--name", "web", "--network", "six", "-p", "8080:8080"];
-    let place = ["--constraint", "node.labels.web==yes", "--stop-grace-period", "0s", "--detach"];
-    manager.must(&[&service[..], &place, &["shoal-hello", "/hello", "web"]].concat());
+    let placement =
+        ["--constraint", "node.labels.web==yes", "--stop-grace-period", "0s", "--detach"];
+    manager.must(&[&service[..], &placement, &["shoal-hello", "/hello", "web"]].concat());
     // The web service depends on the counter service for its page view count.
     let counter = ["service", "create", "--name", "counter", "--network", "six"];
-    manager.must(&[&counter[..], &place[2..], &["shoal-hello", "/hello", "counter"]].concat());
+    manager.must(&[&counter[..], &placement[2..], &["shoal-hello", "/hello", "counter"]].concat());
     for (agent, name) in cluster.agents().into_iter().zip(["a", "b", "c"]) {
         for (name, network) in [(name.to_owned(), "six"), (format!("{name}-shut"), "shut")] {
             let run = ["run", "-d", "--name", &name, "--network", network];
@@ -66,12 +67,14 @@ fn dual_stack_connectivity_on_all_nodes() {
         .agents()
         .into_iter()
         .zip(["a", "b", "c"])
-        .map(|(agent, name)| (name, second(agent, name), second(agent, &format!("{name}-shut"))))
+        .map(|(agent, name)| {
+            (name, ipv6_address(agent, name), ipv6_address(agent, &format!("{name}-shut")))
+        })
         .collect();
     let ping = |agent: &Agent, own: &str, to: &str, size: u32| {
         exec(agent, own, &format!("ping -6 -c 1 -W 2 -s {size} {to}")).is_some()
     };
-    let check = |cluster: &Managers, what: &str| {
+    let check = |cluster: &TestCluster, what: &str| {
         for (agent, (own, _, _)) in cluster.agents().into_iter().zip(&all) {
             let shut = format!("{own}-shut");
             let names = "nslookup -type=aaaa web | grep -c 'Address: fd00:77:'";
@@ -81,17 +84,28 @@ fn dual_stack_connectivity_on_all_nodes() {
                 let reached = || ping(agent, own, six, 56);
                 until(&format!("{what}: {own} pings {other}"), reached, |reached| *reached);
                 assert!(ping(agent, own, six, 8000), "{what}: {own} to {other}, large packets");
-                assert!(ping(agent, &shut, inside, 56), "{what}: {shut} to {other}'s internal address");
-                assert!(!ping(agent, own, inside, 56), "{what}: {own} should not reach {other}'s internal network");
+                assert!(
+                    ping(agent, &shut, inside, 56),
+                    "{what}: {shut} to {other}'s internal address"
+                );
+                assert!(
+                    !ping(agent, own, inside, 56),
+                    "{what}: {own} should not reach {other}'s internal network"
+                );
             }
             assert!(ping(agent, own, &from, 56), "{what}: {own} to an external host");
-            assert!(!ping(agent, &shut, &from, 56), "{what}: {shut} should have no external connectivity");
+            assert!(
+                !ping(agent, &shut, &from, 56),
+                "{what}: {shut} should have no external connectivity"
+            );
         }
         // Every node's published port preserves the client address, wherever the task runs.
         let expected = format!(r#""client":"{from}""#);
         for address in &nodes {
-            let answer = || get(&client, address).unwrap_or_default();
-            until(&format!("{what}: via {address}"), answer, |answer| answer.contains(&expected));
+            let response = || get(&client, address).unwrap_or_default();
+            until(&format!("{what}: via {address}"), response, |response| {
+                response.contains(&expected)
+            });
         }
         for agent in cluster.agents() {
             assert!(get(&agent.host, "::1").is_some(), "{what}: via loopback");
@@ -99,29 +113,33 @@ fn dual_stack_connectivity_on_all_nodes() {
     };
     check(&cluster, "initially");
     // Packets with a spoofed source address are dropped.
-    let thief = "ip -6 addr add fd00:77::dead/128 dev eth0; ping -6 -c 1 -W 1 -I fd00:77::dead";
-    let thief = format!("{thief} {}; code=$?", all[1].1);
-    let thief = format!("{thief}; ip -6 addr del fd00:77::dead/128 dev eth0; exit $code");
+    let spoof = "ip -6 addr add fd00:77::dead/128 dev eth0; ping -6 -c 1 -W 1 -I fd00:77::dead";
+    let spoof = format!("{spoof} {}; code=$?", all[1].1);
+    let spoof = format!("{spoof}; ip -6 addr del fd00:77::dead/128 dev eth0; exit $code");
     manager.must(&["rm", "-f", "a"]);
     let run = ["run", "-d", "--name", "a", "--cap-add", "NET_ADMIN", "--network", "six"];
     manager.must(&[&run[..], &["--ip6", &all[0].1, "busybox", "sleep", "1000"]].concat());
-    assert_eq!(second(manager, "a"), all[0].1, "the container should get the requested address");
-    assert_eq!(exec(manager, "a", &thief), None);
+    assert_eq!(
+        ipv6_address(manager, "a"),
+        all[0].1,
+        "the container should get the requested address"
+    );
+    assert_eq!(exec(manager, "a", &spoof), None);
     // Spoofing the routable address of a container on another node fails too.
     let echoes = || exec(&cluster.workers[0], "b", ECHOES).unwrap();
-    let [victim, asked] = [(&cluster.workers[1], "c"), (&cluster.workers[0], "b")]
+    let [victim, target] = [(&cluster.workers[1], "c"), (&cluster.workers[0], "b")]
         .map(|(agent, name)| address(agent, name, "address"));
     let first = echoes();
-    let reached = || exec(manager, "a", &format!("ping -c 1 -W 2 {asked}"));
+    let reached = || exec(manager, "a", &format!("ping -c 1 -W 2 {target}"));
     until("a ping from the container's real address succeeds", reached, Option::is_some);
     let before = echoes();
     assert_ne!(before, first);
-    let claim = format!("ip addr add {victim}/32 dev eth0; ping -c 2 -W 1 -I {victim} {asked}");
+    let claim = format!("ip addr add {victim}/32 dev eth0; ping -c 2 -W 1 -I {victim} {target}");
     assert_eq!(exec(manager, "a", &claim), None);
     assert_eq!(echoes(), before, "a spoofed ping was delivered");
-    let give_back = format!("ip addr del {victim}/32 dev eth0");
-    exec(manager, "a", &give_back).unwrap();
-    cluster.workers[0].end("-9");
+    let remove_address = format!("ip addr del {victim}/32 dev eth0");
+    exec(manager, "a", &remove_address).unwrap();
+    cluster.workers[0].kill("-9");
     cluster.workers[0].restart_worker();
     check(&cluster, "after an agent restart");
     for (agent, (own, _, _)) in cluster.agents().into_iter().zip(&all) {
@@ -134,7 +152,7 @@ fn dual_stack_connectivity_on_all_nodes() {
 /// networks.
 #[test]
 fn published_port_is_reachable_from_all_container_networks() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -160,10 +178,10 @@ fn published_port_is_reachable_from_all_container_networks() {
             "1000",
         ]);
         for node in [agent.host.address(), &six] {
-            let ask = format!("timeout -s KILL 2 wget -qO- http://{node}:8080/hostname");
+            let request = format!("timeout -s KILL 2 wget -qO- http://{node}:8080/hostname");
             until(
                 &format!("from {network} via {node}"),
-                || exec(&agent, network, &ask),
+                || exec(&agent, network, &request),
                 Option::is_some,
             );
         }

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use serde_json::Value;
-use shoal_tests::{Agent, Host, firewall, skip, turn, until};
+use shoal_tests::{Agent, Host, firewall, serial_guard, skip, until};
 
 /// Docker's rules, including the DOCKER-USER chain for operator rules.
 const DOCKER: &str = "*filter\n:INPUT ACCEPT [0:0]\n:FORWARD DROP [0:0]\n:OUTPUT ACCEPT [0:0]\n\
@@ -51,7 +51,7 @@ const FIREWALLD: &str = "table inet firewalld {
 
 /// The kinds of traffic that pass the firewall.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Passing {
+struct Connectivity {
     /// From an external client to a published port.
     port: bool,
     loopback: bool,
@@ -59,13 +59,19 @@ struct Passing {
     /// external host.
     task: bool,
     service: bool,
-    world: bool,
+    external: bool,
     /// DNS queries from a container to its node.
-    name: bool,
+    dns: bool,
 }
 
-const ALL: Passing =
-    Passing { port: true, loopback: true, task: true, service: true, world: true, name: true };
+const ALL: Connectivity = Connectivity {
+    port: true,
+    loopback: true,
+    task: true,
+    service: true,
+    external: true,
+    dns: true,
+};
 
 /// A service with a published port, and a client container.
 struct Site {
@@ -115,7 +121,7 @@ impl Site {
         Self { agent, task, service }
     }
 
-    fn passing(&self) -> Passing {
+    fn connectivity(&self) -> Connectivity {
         let Self { agent, task, service } = self;
         let get = |mut curl: std::process::Command, address: &str| {
             let url = format!("http://{address}:8080/name");
@@ -130,18 +136,18 @@ impl Site {
             let request = "printf 'GET /name HTTP/1.0\\r\\n\\r\\n'";
             exec(&format!("{request} | timeout 1 nc {address} 80 | grep -q '200 OK'"))
         };
-        Passing {
+        Connectivity {
             port: get(agent.host.command_outside("curl"), agent.host.address()),
             loopback: get(agent.host.command("curl"), "127.0.0.1"),
             task: request(task),
             service: request(service),
-            world: exec("ping -c 1 -W 1 192.0.2.2"),
-            name: exec("timeout 2 nslookup -type=a web | grep -q 'Address: 10'"),
+            external: exec("ping -c 1 -W 1 192.0.2.2"),
+            dns: exec("timeout 2 nslookup -type=a web | grep -q 'Address: 10'"),
         }
     }
 
-    fn until_passing(&self, what: &str, expected: Passing) {
-        until(what, || self.passing(), |passing| *passing == expected);
+    fn wait_for_connectivity(&self, what: &str, expected: Connectivity) {
+        until(what, || self.connectivity(), |passing| *passing == expected);
     }
 
     fn iptables(&self, args: &[&str]) {
@@ -150,82 +156,89 @@ impl Site {
 
     /// Removes the workload and stops the agent, then asserts that only the host's own rules
     /// remain.
-    fn end(mut self, rules_of_the_host: usize) {
+    fn tear_down(mut self, host_rule_count: usize) {
         self.agent.must(&["rm", "-f", "caller"]);
         self.agent.must(&["service", "rm", "web"]);
         let left = || self.agent.must(&["ps", "-aq"]);
         until("no container is left", left, |left| left.trim().is_empty());
-        self.agent.end("-TERM");
+        self.agent.kill("-TERM");
         let rules = || self.agent.host.run("iptables-save", &["-t", "filter"]);
         let rules = until("no rule is left", rules, |rules| !rules.contains("SHOAL"));
-        assert_eq!(rules.lines().filter(|line| line.starts_with("-A")).count(), rules_of_the_host);
+        assert_eq!(rules.lines().filter(|line| line.starts_with("-A")).count(), host_rule_count);
     }
 }
 
 #[test]
 fn works_with_docker_policy_and_honors_docker_user_rules() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
     let mut site = Site::start("iptables-restore", DOCKER);
-    site.until_passing("all traffic passes", ALL);
+    site.wait_for_connectivity("all traffic passes", ALL);
     if firewall().as_deref() != Some("iptables") {
         let closed =
             ["DOCKER-USER", "-i", "up0", "-m", "conntrack", "--ctstate", "NEW", "-j", "DROP"];
         site.iptables(&[&["-A"][..], &closed].concat());
-        site.until_passing("the DOCKER-USER rule blocks the port", Passing { port: false, ..ALL });
+        site.wait_for_connectivity(
+            "the DOCKER-USER rule blocks the port",
+            Connectivity { port: false, ..ALL },
+        );
         site.iptables(&[&["-D"][..], &closed].concat());
     }
     // The rules must recover from a flushed chain and from an agent restart.
     site.iptables(&["-F", "FORWARD"]);
-    site.until_passing("the rules are restored", ALL);
-    site.agent.end("-9");
+    site.wait_for_connectivity("the rules are restored", ALL);
+    site.agent.kill("-9");
     site.agent.restart();
-    site.until_passing("traffic passes after an agent restart", ALL);
+    site.wait_for_connectivity("traffic passes after an agent restart", ALL);
     site.iptables(&["-P", "FORWARD", "ACCEPT"]);
     site.iptables(&["-P", "FORWARD", "DROP"]);
-    site.until_passing("traffic passes after two policy changes", ALL);
-    site.end(1);
+    site.wait_for_connectivity("traffic passes after two policy changes", ALL);
+    site.tear_down(1);
 }
 
 #[test]
 fn works_with_ufw_policies() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
     let site = Site::start("iptables-restore", UFW);
-    site.until_passing("all traffic passes", ALL);
+    site.wait_for_connectivity("all traffic passes", ALL);
     // The host's own ports remain subject to ufw.
     let address = format!("http://{}:2377", site.agent.host.address());
     let curl = ["-sS", "-m", "1", &address];
     let output = site.agent.host.command_outside("curl").args(curl).output().unwrap();
     assert_eq!(output.status.code(), Some(28), "the connection should time out: {output:?}");
-    site.end(13);
+    site.tear_down(13);
 }
 
 #[test]
 fn firewalld_allows_published_ports_and_agent_logs_remedy() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
     let site = Site::start("nft", FIREWALLD);
-    site.until_passing("only service and DNS traffic passes", Passing { task: false, world: false, ..ALL });
+    site.wait_for_connectivity(
+        "only service and DNS traffic passes",
+        Connectivity { task: false, external: false, ..ALL },
+    );
     if firewall().as_deref() != Some("iptables") {
-        let told = |log: &String| log.contains("firewall-cmd --permanent --zone=trusted");
-        let log = until("the agent logs the firewall-cmd hint", || site.agent.log(), told);
+        let has_hint = |log: &String| log.contains("firewall-cmd --permanent --zone=trusted");
+        let log = until("the agent logs the firewall-cmd hint", || site.agent.log(), has_hint);
         // Add the rules that following the hint would create.
         for device in log.split("--add-interface=").skip(1).take(2) {
             let device = device.split([' ', ';']).next().unwrap().replace('+', "*");
-            for way in ["iifname", "oifname"] {
+            for direction in ["iifname", "oifname"] {
                 let device = format!("\"{device}\"");
-                let rule = ["add", "rule", "inet", "firewalld", "trusted", way, &device, "accept"];
+                let rule =
+                    ["add", "rule", "inet", "firewalld", "trusted", direction, &device, "accept"];
                 run(&site.agent.host, "nft", &rule);
             }
         }
-        site.until_passing("all traffic passes", ALL);
+        site.wait_for_connectivity("all traffic passes", ALL);
     }
-    site.end(0);
+    site.tear_down(0);
 }

@@ -8,11 +8,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::time::Instant;
 
 use serde_json::Value;
-use shoal_tests::{Agent, example, skip, turn, until};
+use shoal_tests::{Agent, example, serial_guard, skip, until};
 
 #[test]
 fn creates_inspects_and_removes_networks() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -59,12 +59,16 @@ fn creates_inspects_and_removes_networks() {
     agent.must(&["network", "create", "spare"]);
     assert_eq!(agent.must(&["network", "prune", "-f"]), "Deleted Networks:\nspare\n\n");
     agent.must(&["service", "rm", "db"]);
-    until("the network is unused", || agent.ctl(&["network", "rm", "back"]).code, |code| *code == 0);
+    until(
+        "the network is unused",
+        || agent.ctl(&["network", "rm", "back"]).code,
+        |code| *code == 0,
+    );
 }
 
 #[test]
 fn standalone_containers_connect_and_disconnect() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -89,10 +93,10 @@ fn standalone_containers_connect_and_disconnect() {
     let reaches = |agent: &Agent, from: &str, to: &str| {
         agent.ctl(&["exec", from, "ping", "-c", "1", "-W", "1", to]).code == 0
     };
-    let address = |agent: &Agent, name: &str, place: usize| {
+    let address = |agent: &Agent, name: &str, index: usize| {
         let shown: Value =
             serde_json::from_str(&agent.must(&["inspect", "--format", "api", name])).unwrap();
-        let network = shown[0]["networks"][place].clone();
+        let network = shown[0]["networks"][index].clone();
         network["address"].as_str().map(|text| text.split('/').next().unwrap().to_owned())
     };
     let a = address(&agent, "a", 0).unwrap();
@@ -109,7 +113,11 @@ fn standalone_containers_connect_and_disconnect() {
     assert!(reaches(&agent, "c", "10.44.0.9"));
     assert_eq!(looks_up(&agent, "b", "see").as_deref(), Some("10.44.0.44"));
     agent.must(&["network", "disconnect", "bridge", "c"]);
-    assert_eq!(looks_up(&agent, "c", "db").as_deref(), Some("10.44.0.9"), "DNS should switch to the remaining network");
+    assert_eq!(
+        looks_up(&agent, "c", "db").as_deref(),
+        Some("10.44.0.9"),
+        "DNS should switch to the remaining network"
+    );
     assert!(agent.must(&["exec", "c", "ip", "route"]).contains("default via 10.44.0.1 dev eth1"));
     agent.must(&["network", "disconnect", "back", "c"]);
     assert!(!agent.must(&["exec", "c", "ip", "addr"]).contains("eth"));
@@ -126,7 +134,10 @@ fn standalone_containers_connect_and_disconnect() {
         (vec!["network", "connect", "--mac-address", "1:2", "back", "a"], "invalid MAC address"),
         (vec!["network", "rm", "back"], "is used by container b on node"),
         (vec!["create", "--network", "nothing", "busybox"], "no such network: nothing"),
-        (vec!["create", "--network", "host", "--network", "app", "busybox"], "are mutually exclusive"),
+        (
+            vec!["create", "--network", "host", "--network", "app", "busybox"],
+            "are mutually exclusive",
+        ),
     ] {
         let refused = agent.ctl(&args);
         assert!(refused.code != 0 && refused.stderr.contains(words), "{args:?}: {refused:#?}");
@@ -140,7 +151,7 @@ fn standalone_containers_connect_and_disconnect() {
     assert_eq!(looks_up(&agent, "b", "a"), Some(a.clone()));
     agent.must(&["rename", "a", "renamed"]);
     assert_eq!(looks_up(&agent, "b", "renamed"), Some(a.clone()));
-    agent.end("-9");
+    agent.kill("-9");
     agent.restart();
     assert!(reaches(&agent, "b", &a) && looks_up(&agent, "b", "renamed") == Some(a.clone()));
     agent.must(&["network", "connect", "back", "renamed"]);
@@ -155,7 +166,7 @@ fn standalone_containers_connect_and_disconnect() {
 /// wildcard address.
 #[test]
 fn dns_works_when_its_port_is_taken() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -172,14 +183,14 @@ fn dns_works_when_its_port_is_taken() {
         agent.must(&args);
     }
     agent.must(&["exec", "one", "nslookup", "two"]);
-    agent.end("-9");
+    agent.kill("-9");
     agent.restart();
     agent.must(&["exec", "two", "nslookup", "one"]);
 }
 
 #[test]
 fn deleted_firewall_rules_are_restored() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -195,19 +206,19 @@ fn deleted_firewall_rules_are_restored() {
     };
     // The proxy keeps serving without rules, so check the client address, which only the rules
     // preserve.
-    let by_rules = |answer: &String| answer.contains(r#""client":"192.0.2.2""#);
+    let by_rules = |response: &String| response.contains(r#""client":"192.0.2.2""#);
     until("the rules are applied", client, by_rules);
     let table = agent.host.run("nft", &["list", "tables"]);
     let table = table.split_whitespace().nth(2).unwrap().to_owned();
-    for harm in [
+    for nft_args in [
         vec!["flush", "ruleset"],
         vec!["flush", "table", "ip", &table],
         vec!["delete", "table", "ip", &table],
     ] {
-        let _ = agent.host.run("nft", &harm);
-        let harmed = Instant::now();
+        let _ = agent.host.run("nft", &nft_args);
+        let deleted_at = Instant::now();
         until("the rules are restored", client, by_rules);
-        println!("{harm:?}: restored after {:.1} s", harmed.elapsed().as_secs_f64());
+        println!("{nft_args:?}: restored after {:.1} s", deleted_at.elapsed().as_secs_f64());
     }
     // Tables created by other programs must be left alone.
     let _ = agent.host.run("nft", &["add", "table", "ip", "theirs"]);
@@ -219,7 +230,7 @@ fn deleted_firewall_rules_are_restored() {
 
 #[test]
 fn old_firewall_rules_stay_until_new_backend_applies() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() || shoal_tests::firewall().is_some() {
         return;
     }
@@ -228,7 +239,7 @@ fn old_firewall_rules_stay_until_new_backend_applies() {
     agent.must(&["run", "-d", "--name", "old", "busybox", "sleep", "1000"]);
     let tables = |agent: &Agent| agent.host.run("nft", &["list", "tables"]);
     let own = tables(&agent).lines().next().unwrap().to_owned();
-    agent.end("-9");
+    agent.kill("-9");
     agent.set_flags(&["--firewall", "iptables", "--group", "no-such-group"]);
     assert!(!agent.command().output().unwrap().status.success());
     assert!(tables(&agent).contains(&own));
@@ -246,7 +257,7 @@ fn old_firewall_rules_stay_until_new_backend_applies() {
     );
     fs::write(programs.join("nft"), script).unwrap();
     fs::set_permissions(programs.join("nft"), Permissions::from_mode(0o755)).unwrap();
-    agent.end("-9");
+    agent.kill("-9");
     agent.set_environment(&[("PATH", &format!("{}:{path}", programs.display()))]);
     agent.set_flags(&["--firewall", "nftables"]);
     agent.restart();
@@ -260,7 +271,7 @@ fn old_firewall_rules_stay_until_new_backend_applies() {
 /// Without firewall rules, a container could reach every network.
 #[test]
 fn networked_containers_do_not_start_without_firewall_rules() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -283,7 +294,11 @@ fn networked_containers_do_not_start_without_firewall_rules() {
     agent.must(&["run", "-d", "--name", "old", "--network", "back", "busybox", "sleep", "1000"]);
     fs::write(&refusing, "").unwrap();
     let _ = agent.host.run("nft", &["flush", "ruleset"]);
-    until("the agent logs the failed restore", || agent.log(), |log| log.contains("cannot restore externally modified firewall rules"));
+    until(
+        "the agent logs the failed restore",
+        || agent.log(),
+        |log| log.contains("cannot restore externally modified firewall rules"),
+    );
     let run = ["run", "--rm", "--network", "back", "busybox", "echo", "ran"];
     let context = agent.dir().join("context");
     fs::create_dir(&context).unwrap();
@@ -303,7 +318,7 @@ fn networked_containers_do_not_start_without_firewall_rules() {
 
 /// Three services: host networking, no networking, and a static address with a hostname equal to
 /// the service name.
-const PLACES: &str = "services:
+const NETWORK_MODES_STACK: &str = "services:
   near:
     image: busybox
     command: nc -ll -p 9100 -e cat
@@ -329,26 +344,26 @@ networks:
 
 #[test]
 fn services_support_host_none_and_static_address() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
     let agent = Agent::start();
     agent.import_busybox();
     let deploy = |version: &str| {
-        let file = agent.file("places.yml", &PLACES.replace("${VERSION}", version));
+        let file = agent.file("places.yml", &NETWORK_MODES_STACK.replace("${VERSION}", version));
         agent.must(&["stack", "deploy", "-f", &file, "app", "--timeout", "30s"]);
     };
     let exec = |task: &str, command: &str| {
         agent.must(&["exec", task, "sh", "-c", command]).trim().to_owned()
     };
     deploy("1");
-    let ask = || {
+    let probe = || {
         let mut command = agent.host.command_outside("busybox");
         let talk = "echo hello | busybox nc -w 1 192.0.2.1 9100";
         String::from_utf8(command.args(["sh", "-c", talk]).output().unwrap().stdout).unwrap()
     };
-    until("the service listens on the host", ask, |answer| answer == "hello\n");
+    until("the service listens on the host", probe, |response| response == "hello\n");
     assert_eq!(exec("app_far.1", "ls /sys/class/net"), "lo");
     for version in ["1", "2"] {
         deploy(version);
@@ -365,7 +380,7 @@ fn services_support_host_none_and_static_address() {
 
 #[test]
 fn service_cannot_take_port_of_standalone_container() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -375,8 +390,10 @@ fn service_cannot_take_port_of_standalone_container() {
     agent.must(&[&["run", "-d", "--name", "own", "-p", "8080:80"][..], &serve("own")].concat());
     let create = ["service", "create", "--name", "web", "-p", "8080:80", "--detach"];
     agent.must(&[&create[..], &serve("service")].concat());
-    let why = || agent.must(&["service", "ps", "web", "--no-trunc"]);
-    until("the task is rejected", why, |text| text.contains("port 8080/tcp is already published by"));
+    let tasks = || agent.must(&["service", "ps", "web", "--no-trunc"]);
+    until("the task is rejected", tasks, |text| {
+        text.contains("port 8080/tcp is already published by")
+    });
     // The container keeps the port across a restart.
     agent.must(&["restart", "-t", "0", "own"]);
     let outside = agent.host.command_outside("busybox");
@@ -384,10 +401,10 @@ fn service_cannot_take_port_of_standalone_container() {
         command.args(["nc", "-w", "1", agent.host.address(), "8080"]);
         command.stdin(std::process::Stdio::null());
         let command = std::cell::RefCell::new(command);
-        let ask = || String::from_utf8(command.borrow_mut().output().unwrap().stdout).unwrap();
+        let probe = || String::from_utf8(command.borrow_mut().output().unwrap().stdout).unwrap();
         // The container's server may not be listening yet.
-        let answer = until("the port responds", ask, |answer| !answer.is_empty());
-        assert_eq!(answer, "own\n");
+        let response = until("the port responds", probe, |response| !response.is_empty());
+        assert_eq!(response, "own\n");
     }
     agent.must(&["service", "rm", "web"]);
     agent.must(&["rm", "-f", "own"]);
@@ -395,7 +412,7 @@ fn service_cannot_take_port_of_standalone_container() {
 
 #[test]
 fn port_is_free_when_stack_rm_returns() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -413,7 +430,7 @@ fn port_is_free_when_stack_rm_returns() {
 
 #[test]
 fn internal_network_cannot_reach_host_services() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -443,8 +460,8 @@ fn internal_network_cannot_reach_host_services() {
     };
     let reached = |network: &str| {
         gateways(network).map(|address| {
-            let ask = format!("echo hello | timeout 2 nc {address} 7000");
-            agent.ctl(&["exec", network, "sh", "-c", &ask]).stdout == "hello\n"
+            let probe = format!("echo hello | timeout 2 nc {address} 7000");
+            agent.ctl(&["exec", network, "sh", "-c", &probe]).stdout == "hello\n"
         })
     };
     until("the server is up", || reached("open"), |reached| reached[0]);
@@ -453,8 +470,8 @@ fn internal_network_cannot_reach_host_services() {
     for network in ["open", "shut"] {
         agent.must(&["exec", network, "nslookup", network]);
         // Forwarding external DNS queries would give an internal network a way to exfiltrate data.
-        let asked = agent.ctl(&["exec", network, "nslookup", "www.example"]).stdout;
-        assert_eq!(asked.contains("NXDOMAIN"), network == "shut", "{network}: {asked}");
+        let reply = agent.ctl(&["exec", network, "nslookup", "www.example"]).stdout;
+        assert_eq!(reply.contains("NXDOMAIN"), network == "shut", "{network}: {reply}");
         agent.must(&["exec", network, "ping", "-c", "1", "-W", "2", &gateways(network)[0]]);
         agent.must(&["rm", "-f", network]);
     }
@@ -462,7 +479,7 @@ fn internal_network_cannot_reach_host_services() {
 
 #[test]
 fn clients_stick_to_endpoint_until_it_is_removed() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -498,24 +515,25 @@ fn clients_stick_to_endpoint_until_it_is_removed() {
     let serve = "mkdir -p /www && hostname > /www/name && exec httpd -f -h /www";
     let tcp = service("tcp", true, "busybox", &["sh", "-c", serve]);
     let udp = service("udp", false, "shoal-hello", &["/hello", "datagrams", "9000"]);
-    let asker =
+    let run_client =
         ["run", "-d", "--name", "asker", "--network", "app", "shoal-hello", "/hello", "web"];
-    agent.must(&asker);
+    agent.must(&run_client);
     for name in ["c1", "c2", "c3", "c4", "c5", "c6"] {
         agent.must(&["run", "-d", "--name", name, "--network", "app", "busybox", "sleep", "1000"]);
     }
-    let ask = |client: &str, command: &str| {
-        let answer = || agent.ctl(&["exec", client, "sh", "-c", command]).stdout.trim().to_owned();
-        until("the service responds", answer, |answer| !answer.is_empty())
+    let probe = |client: &str, command: &str| {
+        let response =
+            || agent.ctl(&["exec", client, "sh", "-c", command]).stdout.trim().to_owned();
+        until("the service responds", response, |response| !response.is_empty())
     };
     // Each client sticks to one task, but six clients spread over several tasks.
     let mut seen = std::collections::BTreeSet::new();
     let request = "printf 'GET /name HTTP/1.0\\r\\n\\r\\n'";
     let call = format!("{request} | timeout 2 nc {tcp} 80 | tail -n 1");
     for client in ["c1", "c2", "c3", "c4", "c5", "c6"] {
-        let first = ask(client, &call);
+        let first = probe(client, &call);
         for _ in 0..5 {
-            assert_eq!(ask(client, &call), first, "{client} should stick to its task");
+            assert_eq!(probe(client, &call), first, "{client} should stick to its task");
         }
         seen.insert(first);
     }
@@ -523,15 +541,15 @@ fn clients_stick_to_endpoint_until_it_is_removed() {
     // A UDP flow sticks to its task and moves as soon as that task is removed.
     let to = format!("{udp}:9000");
     let flow = |port: u16| {
-        let asked = agent.ctl(&["exec", "asker", "/hello", "datagram", &to, &port.to_string()]);
-        asked.stdout.trim().to_owned()
+        let reply = agent.ctl(&["exec", "asker", "/hello", "datagram", &to, &port.to_string()]);
+        reply.stdout.trim().to_owned()
     };
     let port = (5000..5012).find(|port| flow(*port) == "3").unwrap();
     for _ in 0..3 {
         assert_eq!(flow(port), "3", "the flow should stick to its task");
     }
     agent.must(&["service", "scale", "udp=2"]);
-    let moved = until("the flow gets a response", || flow(port), |answer| !answer.is_empty());
+    let moved = until("the flow gets a response", || flow(port), |response| !response.is_empty());
     assert!(["1", "2"].contains(&moved.as_str()), "after the task was removed: {moved:?}");
     agent.must(&["rm", "-f", "asker"]);
     agent.must(&["rm", "-f", "c1", "c2", "c3", "c4", "c5", "c6"]);
@@ -540,7 +558,7 @@ fn clients_stick_to_endpoint_until_it_is_removed() {
 
 #[test]
 fn proxy_protocol_header_carries_client_address() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -567,16 +585,22 @@ fn proxy_protocol_header_carries_client_address() {
     let header = "0d 0a 0d 0a 00 0d 0a 51 55 49 54 0a 21 11 00 0c";
     let outside = format!("{header} c0 00 02 02 c0 00 02 01");
     let from_outside = || call(true, "192.0.2.1");
-    until("the header contains the external client's address", from_outside, |log| log.contains(&outside));
+    until("the header contains the external client's address", from_outside, |log| {
+        log.contains(&outside)
+    });
     let own = format!("{header} 7f 00 00 01 7f 00 00 01");
-    let log = until("the header contains the loopback address", || call(false, "127.0.0.1"), |log| log.contains(&own));
+    let log = until(
+        "the header contains the loopback address",
+        || call(false, "127.0.0.1"),
+        |log| log.contains(&own),
+    );
     assert!(log.lines().all(|line| line.contains("20 fb 68 69")), "port 8443, then hi: {log}");
     agent.must(&["service", "rm", "web"]);
 }
 
 #[test]
 fn container_falls_back_to_other_network_after_stack_rm() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
@@ -607,7 +631,7 @@ fn container_falls_back_to_other_network_after_stack_rm() {
 
 #[test]
 fn slow_firewall_does_not_mark_node_down() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }

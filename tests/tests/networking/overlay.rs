@@ -7,43 +7,43 @@ use std::collections::BTreeMap;
 use std::thread;
 
 use shoal_tests::connectivity::{body, running};
-use shoal_tests::{Agent, Managers, skip, turn, until};
+use shoal_tests::{Agent, TestCluster, serial_guard, skip, until};
 
 /// Script that sends data for about five seconds, spanning the disconnection.
-const SLOWLY: &str = "i=0; while [ $i -lt 50 ]; do seq 1 10000; i=$((i+1)); sleep 0.1; done";
-/// Script that produces the same data as [`SLOWLY`] without delays.
-const AT_ONCE: &str = "i=0; while [ $i -lt 50 ]; do seq 1 10000; i=$((i+1)); done";
+const SEND_SLOWLY: &str = "i=0; while [ $i -lt 50 ]; do seq 1 10000; i=$((i+1)); sleep 0.1; done";
+/// Script that produces the same data as [`SEND_SLOWLY`] without delays.
+const SEND_FAST: &str = "i=0; while [ $i -lt 50 ]; do seq 1 10000; i=$((i+1)); done";
 
 /// Task name and address, by node name.
 type Tasks = BTreeMap<String, (String, String)>;
 
 /// Creates a global service with the given image and command.
-fn everywhere(agent: &Agent, name: &str, image_and_command: &[&str]) {
+fn create_global(agent: &Agent, name: &str, image_and_command: &[&str]) {
     let create = ["service", "create", "--mode", "global", "--network", "fabric", "--name", name];
     let quick = ["--stop-grace-period", "0s", "--update-monitor", "0s"];
     agent.must(&[&create[..], &quick, image_and_command].concat());
 }
 
 struct Fabric {
-    cluster: Managers,
+    cluster: TestCluster,
     web: Tasks,
     echo: Tasks,
 }
 
 impl Fabric {
     fn start() -> Self {
-        let cluster = Managers::start(1, 4);
+        let cluster = TestCluster::start(1, 4);
         cluster.agents().into_iter().for_each(Agent::import_hello);
         let manager = &cluster.managers[0];
         // Keep the brief disconnection from rescheduling tasks.
         manager.must(&["cluster", "update", "--node-down-after", "5m"]);
         manager.must(&["network", "create", "fabric"]);
         let serve = format!(
-            "mkdir -p /www && seq 1 400000 > /www/large && echo '{SLOWLY}' > /slowly\n\
+            "mkdir -p /www && seq 1 400000 > /www/large && echo '{SEND_SLOWLY}' > /slowly\n\
              nc -ll -p 9001 -e sh /slowly &\nexec httpd -f -h /www"
         );
-        everywhere(manager, "web", &["busybox", "sh", "-c", &serve]);
-        everywhere(manager, "echo", &["shoal-hello", "/hello", "datagrams", "9000"]);
+        create_global(manager, "web", &["busybox", "sh", "-c", &serve]);
+        create_global(manager, "echo", &["shoal-hello", "/hello", "datagrams", "9000"]);
         let (web, echo) = (running(&cluster, "web"), running(&cluster, "echo"));
         assert_eq!((web.len(), echo.len()), (5, 5), "{web:?} {echo:?}");
         Self { cluster, web, echo }
@@ -60,7 +60,7 @@ impl Fabric {
     }
 
     /// Returns a description of each node pair and protocol that lacks connectivity.
-    fn unreached(&self, nodes: &[&str]) -> Vec<String> {
+    fn failed_probes(&self, nodes: &[&str]) -> Vec<String> {
         let mut unreached = Vec::new();
         for from in nodes {
             let (own, _) = &self.web[*from];
@@ -75,13 +75,13 @@ impl Fabric {
                      [ \"$({large} | md5sum)\" = \"$sum\" ] || echo '{from} to {to}: tcp'\n"
                 );
             }
-            let said = self.exec(from, own, &["sh", "-c", &format!("{script}echo done")]);
-            assert!(said.ends_with("done"), "{from}: {said}");
-            unreached.extend(said.lines().filter(|line| *line != "done").map(str::to_owned));
+            let output = self.exec(from, own, &["sh", "-c", &format!("{script}echo done")]);
+            assert!(output.ends_with("done"), "{from}: {output}");
+            unreached.extend(output.lines().filter(|line| *line != "done").map(str::to_owned));
             for to in nodes {
                 let address = format!("{}:9000", self.echo[*to].1);
-                let ask = ["/hello", "datagram", &address, "9100"];
-                if self.exec(from, &self.echo[*from].0, &ask).is_empty() {
+                let probe = ["/hello", "datagram", &address, "9100"];
+                if self.exec(from, &self.echo[*from].0, &probe).is_empty() {
                     unreached.push(format!("{from} to {to}: udp"));
                 }
             }
@@ -92,32 +92,36 @@ impl Fabric {
 
 #[test]
 fn five_node_overlay_survives_link_failure() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
     let fabric = Fabric::start();
     let all = ["m1", "w1", "w2", "w3", "w4"];
-    until("all servers are reachable", || fabric.unreached(&all), Vec::is_empty);
+    until("all servers are reachable", || fabric.failed_probes(&all), Vec::is_empty);
 
     let (own, cut_off) = (&fabric.web["w1"].0, &fabric.web["w4"].1);
-    let expected = fabric.exec("w1", own, &["sh", "-c", &format!("{{ {AT_ONCE}; }} | md5sum")]);
+    let expected = fabric.exec("w1", own, &["sh", "-c", &format!("{{ {SEND_FAST}; }} | md5sum")]);
     // The outage lasts until the other checks finish, and TCP backoff may double that (RFC 6298,
     // section 5.5).
     let receive = format!("timeout 240 nc {cut_off} 9001 < /dev/null | md5sum");
     thread::scope(|scope| {
         let received = scope.spawn(|| fabric.exec("w1", own, &["sh", "-c", &receive]));
         let ping = || fabric.exec("w1", own, &["ping", "-c", "1", "-W", "1", cut_off]);
-        let reached = |said: &String| said.contains(" 0% packet loss");
+        let reached = |output: &String| output.contains(" 0% packet loss");
         until("before", ping, reached);
         fabric.cluster.switch.plug(5, false);
-        until("the node is disconnected", ping, |said| !reached(said));
-        assert_eq!(fabric.unreached(&all[..4]), Vec::<String>::new(), "the other nodes should stay connected");
+        until("the node is disconnected", ping, |output| !reached(output));
+        assert_eq!(
+            fabric.failed_probes(&all[..4]),
+            Vec::<String>::new(),
+            "the other nodes should stay connected"
+        );
         fabric.cluster.switch.plug(5, true);
         until("the node is reconnected", ping, reached);
         assert_eq!(received.join().unwrap(), expected, "the in-flight transfer should complete");
     });
-    until("full connectivity is restored", || fabric.unreached(&all), Vec::is_empty);
+    until("full connectivity is restored", || fabric.failed_probes(&all), Vec::is_empty);
     let manager = &fabric.cluster.managers[0];
     manager.must(&["service", "rm", "web", "echo"]);
 }

@@ -7,15 +7,15 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdout, Stdio};
 
 use shoal_tests::connectivity::{fetch, get, request, running, vip};
-use shoal_tests::{Agent, Host, Managers, for_containers, skip, turn, until};
+use shoal_tests::{Agent, Host, TestCluster, serial_guard, skip, test_artifact, until};
 
 #[test]
 fn containers_reach_each_other_on_all_pairs_of_nodes() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
-    let mut cluster = Managers::start(1, 2);
+    let mut cluster = TestCluster::start(1, 2);
     let agent = &cluster.managers[0];
     let file = agent.file(
         "all.yml",
@@ -33,7 +33,7 @@ fn containers_reach_each_other_on_all_pairs_of_nodes() {
         let size = || agent.ctl(&["exec", own, "sh", "-c", &command]).stdout;
         until("the task's server is up", size, |size| size.trim() == "3000000");
     }
-    let check = |cluster: &Managers, what: &str| {
+    let check = |cluster: &TestCluster, what: &str| {
         for (agent, name) in cluster.agents().into_iter().zip(["m1", "w1", "w2"]) {
             let own = &tasks[name].0;
             for (other, address) in tasks.values() {
@@ -74,7 +74,7 @@ fn containers_reach_each_other_on_all_pairs_of_nodes() {
     }
     until("the VXLAN device is recreated", || ping(&tasks["w2"].1), |code| *code == 0);
     // Kill and restart an agent.
-    cluster.workers[1].end("-9");
+    cluster.workers[1].kill("-9");
     assert_eq!(ping(&tasks["w2"].1), 0, "traffic should continue while the agent is down");
     cluster.workers[1].restart_worker();
     check(&cluster, "after an agent restart");
@@ -83,11 +83,11 @@ fn containers_reach_each_other_on_all_pairs_of_nodes() {
 
 #[test]
 fn published_port_preserves_client_address_on_every_node() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
-    let cluster = Managers::start(1, 2);
+    let cluster = TestCluster::start(1, 2);
     cluster.agents().into_iter().for_each(Agent::import_hello);
     let agent = &cluster.managers[0];
     agent.must(&["node", "update", "--label-add", "web=yes", "w2"]);
@@ -103,15 +103,22 @@ fn published_port_preserves_client_address_on_every_node() {
     for agent in cluster.agents() {
         let address = agent.host.address();
         let url = format!("http://{address}:8080/whoami");
-        let answer = until("the port is open", || get(&client, &url), Option::is_some).unwrap();
+        let response = until("the port is open", || get(&client, &url), Option::is_some).unwrap();
         let expected = format!(r#""client":"{}""#, client.address());
-        assert!(answer.contains(&expected), "via {address}: {answer}");
-        assert!(!answer.contains(r#""count":null"#), "the counter on another node should be reachable: {answer}");
+        assert!(response.contains(&expected), "via {address}: {response}");
+        assert!(
+            !response.contains(r#""count":null"#),
+            "the counter on another node should be reachable: {response}"
+        );
         assert!(get(&agent.host, &url).is_some(), "from the node {address} itself");
         let loopback = get(&agent.host, "http://127.0.0.1:8080/whoami");
         assert!(loopback.is_some(), "via loopback on {address}");
         for other in cluster.agents() {
-            assert!(get(&other.host, &url).is_some(), "from {} via {address}", other.host.address());
+            assert!(
+                get(&other.host, &url).is_some(),
+                "from {} via {address}",
+                other.host.address()
+            );
         }
     }
     agent.must(&["stack", "rm", "web"]);
@@ -121,40 +128,44 @@ fn published_port_preserves_client_address_on_every_node() {
 /// that it can reach.
 #[test]
 fn task_reaches_remote_service_through_local_published_port() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
-    let cluster = Managers::start(1, 1);
+    let cluster = TestCluster::start(1, 1);
     let agent = &cluster.managers[0];
     let networks = ["front", "back"];
     networks.iter().for_each(|name| drop(agent.must(&["network", "create", name])));
     let serve = |name: &str, network: &str, node: &str, options: &[&str]| {
         let create = ["service", "create", "--name", name, "--network", network];
-        let place =
+        let placement =
             ["--constraint", &format!("node.hostname=={node}"), "--stop-grace-period", "0s"];
         let echo = ["busybox", "nc", "-ll", "-p", "8080", "-e", "cat"];
-        agent.must(&[&create[..], &place, options, &echo].concat());
+        agent.must(&[&create[..], &placement, options, &echo].concat());
     };
     serve("web", "front", "w1", &["-p", "8080:8080"]);
     serve("beside", "back", "m1", &["-p", "8081:8080"]);
     serve("caller", "back", "m1", &[]);
     let call = format!("echo hello | timeout 2 nc {} 8080", agent.host.address());
-    let answer = || agent.ctl(&["exec", "caller.1", "sh", "-c", &call]).stdout;
-    until("the service responds", answer, |answer| answer == "hello\n");
+    let response = || agent.ctl(&["exec", "caller.1", "sh", "-c", &call]).stdout;
+    until("the service responds", response, |response| response == "hello\n");
     agent.must(&["service", "rm", "web", "beside", "caller"]);
     networks.iter().for_each(|name| {
-        until("the network is unused", || agent.ctl(&["network", "rm", name]).code, |code| *code == 0);
+        until(
+            "the network is unused",
+            || agent.ctl(&["network", "rm", name]).code,
+            |code| *code == 0,
+        );
     });
 }
 
 /// An echo client that keeps a connection open from a chosen source port.
-struct Caller {
+struct EchoClient {
     process: Child,
     answers: BufReader<ChildStdout>,
 }
 
-impl Caller {
+impl EchoClient {
     fn start(host: &Host, port: u16, to: &str) -> Self {
         let args = ["nc", "-p", &port.to_string(), to, "8080"];
         let mut command = host.command("busybox");
@@ -164,15 +175,15 @@ impl Caller {
         Self { process, answers }
     }
 
-    fn say(&mut self, words: &str) -> String {
-        writeln!(self.process.stdin.as_mut().unwrap(), "{words}").unwrap();
+    fn echo(&mut self, line_text: &str) -> String {
+        writeln!(self.process.stdin.as_mut().unwrap(), "{line_text}").unwrap();
         let mut line = String::new();
         self.answers.read_line(&mut line).unwrap();
         line.trim().to_owned()
     }
 }
 
-impl Drop for Caller {
+impl Drop for EchoClient {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
@@ -181,30 +192,30 @@ impl Drop for Caller {
 
 #[test]
 fn client_can_reuse_source_port_across_nodes() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
-    let cluster = Managers::start(1, 2);
+    let cluster = TestCluster::start(1, 2);
     let agent = &cluster.managers[0];
     agent.must(&["node", "update", "--label-add", "echo=yes", "w2"]);
     let create = ["service", "create", "--name", "echo", "-p", "8080:8080"];
-    let place = ["--constraint", "node.labels.echo==yes", "--stop-grace-period", "0s"];
+    let placement = ["--constraint", "node.labels.echo==yes", "--stop-grace-period", "0s"];
     let echo = ["busybox", "nc", "-ll", "-p", "8080", "-e", "cat"];
-    agent.must(&[&create[..], &place, &echo].concat());
+    agent.must(&[&create[..], &placement, &echo].concat());
     let client = cluster.switch.host(9);
     let nodes = cluster.agents().into_iter().map(|agent| agent.host.address());
     let nodes: Vec<&str> = nodes.collect();
     for node in &nodes {
-        let answer = || Caller::start(&client, 0, node).say("hello");
-        until("the port is open", answer, |answer| answer == "hello");
+        let response = || EchoClient::start(&client, 0, node).echo("hello");
+        until("the port is open", response, |response| response == "hello");
     }
     // With the same source port, the task's replies on these connections could be confused.
-    let mut callers: Vec<Caller> =
-        nodes.iter().map(|to| Caller::start(&client, 40_000, to)).collect();
+    let mut callers: Vec<EchoClient> =
+        nodes.iter().map(|to| EchoClient::start(&client, 40_000, to)).collect();
     for _ in 0..3 {
         for (caller, node) in callers.iter_mut().zip(&nodes) {
-            assert_eq!(caller.say(node), *node);
+            assert_eq!(caller.echo(node), *node);
         }
     }
     drop(callers);
@@ -213,11 +224,11 @@ fn client_can_reuse_source_port_across_nodes() {
 
 #[test]
 fn standalone_containers_reach_each_other_and_services_across_hosts() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
-    let mut cluster = Managers::start(1, 2);
+    let mut cluster = TestCluster::start(1, 2);
     let manager = &cluster.managers[0];
     manager.must(&["network", "create", "app"]);
     let quick = ["--stop-grace-period", "0s", "--network", "app", "--detach"];
@@ -231,15 +242,15 @@ fn standalone_containers_reach_each_other_and_services_across_hosts() {
     }
     let addresses = |agent: &Agent, from: &str, name: &str| -> Vec<String> {
         let output = agent.ctl(&["exec", from, "nslookup", name]).stdout;
-        let answer = output.split("Name:").skip(1).collect::<String>();
-        let lines = answer.lines().filter_map(|line| line.strip_prefix("Address"));
+        let response = output.split("Name:").skip(1).collect::<String>();
+        let lines = response.lines().filter_map(|line| line.strip_prefix("Address"));
         lines.filter_map(|line| Some(line.split_whitespace().last()?.to_owned())).collect()
     };
-    let check = |cluster: &Managers, what: &str| {
+    let check = |cluster: &TestCluster, what: &str| {
         for (agent, own) in cluster.agents().into_iter().zip(["m1", "w1", "w2"]) {
             for other in ["m1", "w1", "w2", "web"] {
-                let look = || addresses(agent, own, other);
-                let found = until("the name resolves", look, |found| found.len() == 1);
+                let lookup = || addresses(agent, own, other);
+                let found = until("the name resolves", lookup, |found| found.len() == 1);
                 if other != "web" {
                     let ping = agent.ctl(&["exec", own, "ping", "-c", "1", "-W", "2", &found[0]]);
                     assert_eq!(ping.code, 0, "{what}: {own} pings {other}");
@@ -250,7 +261,7 @@ fn standalone_containers_reach_each_other_and_services_across_hosts() {
         }
     };
     check(&cluster, "initially");
-    cluster.workers[0].end("-9");
+    cluster.workers[0].kill("-9");
     cluster.workers[0].restart_worker();
     check(&cluster, "after an agent restart");
     // A stopped container is removed from DNS on all nodes.
@@ -279,17 +290,17 @@ fn standalone_containers_reach_each_other_and_services_across_hosts() {
 /// Nodes trust VXLAN packets from their peers, so neither containers nor local users may send them.
 #[test]
 fn only_nodes_can_send_vxlan_packets() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
-    let cluster = Managers::start(1, 2);
+    let cluster = TestCluster::start(1, 2);
     let (here, there) = (&cluster.managers[0], &cluster.workers[0]);
     // This node has no containers, but its peers still trust it.
     let bare = &cluster.workers[1].host;
     let guard = || bare.run("sh", &["-c", "nft list ruleset; iptables-save -t raw"]);
     until("the overlay port is filtered", guard, |rules| rules.contains("2377"));
-    let attacker = for_containers("attacker");
+    let attacker = test_artifact("attacker");
     let volume = format!("{}:/attacker:ro", attacker.display());
     for network in ["own", "other"] {
         here.must(&["network", "create", network]);
@@ -306,7 +317,7 @@ fn only_nodes_can_send_vxlan_packets() {
     let address = shown[0]["networks"][0]["address"].as_str().unwrap();
     let address = address.split('/').next().unwrap().to_owned();
     // Counts the datagrams that the victim has received on closed ports.
-    let came = || {
+    let received = || {
         let counted = there.must(&["exec", "victim", "cat", "/proc/net/snmp"]);
         let mut lines = counted.lines().filter_map(|line| line.strip_prefix("Udp: "));
         let names = lines.next().unwrap().split(' ');
@@ -317,31 +328,31 @@ fn only_nodes_can_send_vxlan_packets() {
     let node = there.host.address();
     here.must(&["exec", "stranger", "/attacker", "wrapped", node, &address]);
     here.must(&["exec", "-u", "1000", "friend", "/attacker", "wrapped", node, &address]);
-    let login = ["--reuid", "1000", "--regid", "1000", "--clear-groups"];
+    let as_user = ["--reuid", "1000", "--regid", "1000", "--clear-groups"];
     let program = attacker.to_string_lossy();
     // A local user's packet is silently dropped.
     for host in [&here.host, bare] {
         let mut command = host.command("setpriv");
-        command.args(login).args([&program, "wrapped", node, &address]);
+        command.args(as_user).args([&program, "wrapped", node, &address]);
         let _ = command.output().unwrap();
     }
     // Legitimate datagrams, from a container and from the node, are sent last and so arrive after
     // any forged packet.
     here.must(&["exec", "friend", "/attacker", "datagram", &address]);
-    until("the container's datagram arrives", came, |count| *count >= 1);
+    until("the container's datagram arrives", received, |count| *count >= 1);
     let _ = here.host.run(&program, &["datagram", &address]);
-    until("the node's datagram arrives", came, |count| *count >= 2);
-    assert_eq!(came(), 2, "only the legitimate datagrams should arrive");
+    until("the node's datagram arrives", received, |count| *count >= 2);
+    assert_eq!(received(), 2, "only the legitimate datagrams should arrive");
 
     // A compromised node must not be able to route through a peer to an external host.
-    let beside = cluster.switch.host(9);
+    let external = cluster.switch.host(9);
     let device = there.host.run("sh", &["-c", "ip -br link | grep -o '^shoalvx-[^ ]*'"]);
-    let (to, by) = (beside.address(), here.host.address());
+    let (to, by) = (external.address(), here.host.address());
     let _ = there.host.run("ip", &["route", "add", to, "via", by, "dev", device.trim(), "onlink"]);
     let unchanged =
         "table ip mine { chain p { type nat hook postrouting priority 50; snat to ip saddr; }; }";
     let _ = there.host.run("nft", &[unchanged]);
-    let echoes = || beside.run("awk", &["$1 == \"Icmp:\" { print $2 }", "/proc/net/snmp"]);
+    let echoes = || external.run("awk", &["$1 == \"Icmp:\" { print $2 }", "/proc/net/snmp"]);
     let before = echoes();
     let _ = there.ctl(&["exec", "victim", "ping", "-c", "2", "-W", "1", to]);
     assert_eq!(echoes(), before);
@@ -358,7 +369,7 @@ fn only_nodes_can_send_vxlan_packets() {
 }
 
 /// Sends eight sequential requests. Returns the number that failed and the highest curl exit code.
-fn unanswered(client: &Host, node: &Host, port: u16) -> (usize, i32) {
+fn failed_requests(client: &Host, node: &Host, port: u16) -> (usize, i32) {
     let url = format!("http://{}:{port}/", node.address());
     let codes = (0..8).map(|_| {
         let mut request = client.command("curl");
@@ -371,41 +382,45 @@ fn unanswered(client: &Host, node: &Host, port: u16) -> (usize, i32) {
 
 #[test]
 fn load_balancer_skips_dead_node_without_leader() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
-    let cluster = Managers::start(2, 1);
+    let cluster = TestCluster::start(2, 1);
     let agent = &cluster.managers[0];
     let client = cluster.switch.host(9);
-    let serve = |name: &str, port: &str, place: &str, replicas: &str| {
+    let serve = |name: &str, port: &str, placement: &str, replicas: &str| {
         let create = ["service", "create", "--name", name, "-p", port, "--replicas", replicas];
-        let quick = ["--constraint", place, "--stop-grace-period", "0s", "busybox"];
+        let quick = ["--constraint", placement, "--stop-grace-period", "0s", "busybox"];
         agent.must(&[&create[..], &quick, &["httpd", "-f", "-p", "80"]].concat());
     };
     serve("both", "8080:80", "node.hostname!=m1", "2");
     serve("alone", "8081:80", "node.hostname==m2", "1");
-    let ask = |port: u16| unanswered(&client, &agent.host, port);
-    until("all requests succeed", || [ask(8080), ask(8081)], |all| *all == [(0, 0); 2]);
+    let probe = |port: u16| failed_requests(&client, &agent.host, port);
+    until("all requests succeed", || [probe(8080), probe(8081)], |all| *all == [(0, 0); 2]);
     // Losing one of two managers breaks quorum.
     cluster.switch.plug(2, false);
-    until("the remaining task serves all requests", || ask(8080), |failed| failed.0 == 0);
+    until("the remaining task serves all requests", || probe(8080), |failed| failed.0 == 0);
     // curl exits with 7 if the connection is refused.
-    until("a service without reachable tasks refuses connections", || ask(8081), |failed| *failed == (8, 7));
+    until(
+        "a service without reachable tasks refuses connections",
+        || probe(8081),
+        |failed| *failed == (8, 7),
+    );
     cluster.switch.plug(2, true);
-    until("the node is reachable again", || ask(8081), |failed| failed.0 == 0);
-    cluster.until_whole();
+    until("the node is reachable again", || probe(8081), |failed| failed.0 == 0);
+    cluster.wait_until_healthy();
     agent.must(&["service", "rm", "both", "alone"]);
 }
 
 #[test]
 fn large_packets_pass_over_reduced_path_mtu() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
-    let cluster = Managers::start(1, 2);
-    cluster.switch.narrow([2, 3], 1400);
+    let cluster = TestCluster::start(1, 2);
+    cluster.switch.limit_path_mtu([2, 3], 1400);
     cluster.managers[0].must(&["network", "create", "--ipv6", "app"]);
     for (agent, name) in cluster.workers.iter().zip(["a", "b"]) {
         agent.must(&["run", "-d", "--name", name, "--network", "app", "busybox", "sleep", "1000"]);
@@ -433,13 +448,13 @@ fn large_packets_pass_over_reduced_path_mtu() {
 
 #[test]
 fn overlay_works_with_broken_checksum_offload() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
-    let cluster = Managers::start(1, 1);
+    let cluster = TestCluster::start(1, 1);
     let (here, there) = (&cluster.managers[0], &cluster.workers[0]);
-    let _card = cluster.switch.bad_card(&there.host, 2);
+    let _card = cluster.switch.faulty_nic(&there.host, 2);
     here.must(&["network", "create", "app"]);
     let echo = ["busybox", "nc", "-ll", "-p", "80", "-e", "cat"];
     for (agent, name) in [(here, "a"), (there, "b")] {
@@ -457,7 +472,9 @@ fn overlay_works_with_broken_checksum_offload() {
     };
     let (a, b) = (address(here, "a"), address(there, "b"));
     let both = || [call(here, "a", &b), call(there, "b", &a)];
-    until("connections pass", both, |said| said.iter().all(|words| words == "hello\n"));
+    until("connections pass", both, |replies| {
+        replies.iter().all(|line_text| line_text == "hello\n")
+    });
     assert!(there.log().contains("computes wrong checksums"), "{}", there.log());
     here.must(&["rm", "-f", "a"]);
     there.must(&["rm", "-f", "b"]);
@@ -465,24 +482,24 @@ fn overlay_works_with_broken_checksum_offload() {
 
 #[test]
 fn service_reports_port_conflict_on_another_node() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
-    let cluster = Managers::start(1, 1);
+    let cluster = TestCluster::start(1, 1);
     let (agent, other) = (&cluster.managers[0], &cluster.workers[0]);
     let _program = other.host.start("busybox", &["nc", "-ll", "-p", "8080", "-e", "echo", "own"]);
     let listens = || other.host.run("busybox", &["netstat", "-ltn"]);
     until("the host process is listening", listens, |text| text.contains(":8080 "));
     let create =
         ["service", "create", "--name", "web", "-p", "8080:80", "--stop-grace-period", "0s"];
-    let place = ["--constraint", "node.hostname==m1", "busybox", "httpd", "-f", "-p", "80"];
-    let created = agent.ends(0, &[&create[..], &place].concat());
-    let words = "on node w1, port 8080/tcp is in use by busybox (pid ";
-    assert!(created.stderr.contains(words), "{created:#?}");
-    assert!(agent.ends(0, &["service", "ps", "web"]).stderr.contains(words));
+    let placement = ["--constraint", "node.hostname==m1", "busybox", "httpd", "-f", "-p", "80"];
+    let created = agent.expect_exit(0, &[&create[..], &placement].concat());
+    let line_text = "on node w1, port 8080/tcp is in use by busybox (pid ";
+    assert!(created.stderr.contains(line_text), "{created:#?}");
+    assert!(agent.expect_exit(0, &["service", "ps", "web"]).stderr.contains(line_text));
     let client = cluster.switch.host(9);
-    let ask = ["nc", "-w", "1", other.host.address(), "8080"];
-    assert_eq!(client.run("busybox", &ask), "own\n", "the host process should keep the port");
+    let probe = ["nc", "-w", "1", other.host.address(), "8080"];
+    assert_eq!(client.run("busybox", &probe), "own\n", "the host process should keep the port");
     agent.must(&["service", "rm", "web"]);
 }

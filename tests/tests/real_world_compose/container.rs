@@ -30,15 +30,15 @@ pub(super) struct Container<'a> {
     pub(super) pid: u64,
 }
 
-pub(super) fn same<T: PartialEq + Debug>(seen: &T, wanted: &T) -> Outcome {
-    match seen == wanted {
+pub(super) fn check_eq<T: PartialEq + Debug>(actual: &T, expected: &T) -> Outcome {
+    match actual == expected {
         true => Ok(()),
-        false => Err(format!("the container has {seen:?}, expected {wanted:?}")),
+        false => Err(format!("the container has {actual:?}, expected {expected:?}")),
     }
 }
 
-pub(super) fn is(true_or: bool, words: impl FnOnce() -> String) -> Outcome {
-    if true_or { Ok(()) } else { Err(words()) }
+pub(super) fn check(condition: bool, message: impl FnOnce() -> String) -> Outcome {
+    if condition { Ok(()) } else { Err(message()) }
 }
 
 pub(super) fn text(value: &Value) -> String {
@@ -50,7 +50,7 @@ pub(super) fn texts(value: &Value) -> Vec<String> {
 }
 
 /// Reads the NUL-terminated strings in a /proc/PID file.
-pub(super) fn words(pid: u64, file: &str) -> Vec<String> {
+pub(super) fn proc_strings(pid: u64, file: &str) -> Vec<String> {
     let text = fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
     let text = String::from_utf8_lossy(&text).into_owned();
     text.split_terminator('\0').map(str::to_owned).collect()
@@ -59,7 +59,7 @@ pub(super) fn words(pid: u64, file: &str) -> Vec<String> {
 /// Returns the PID of the command, which is a child of `first` if the container uses an init.
 pub(super) fn command_of(first: u64) -> u64 {
     let is_command =
-        |pid: u64| words(pid, "cmdline").first().is_some_and(|one| one == "/bin/busybox");
+        |pid: u64| proc_strings(pid, "cmdline").first().is_some_and(|one| one == "/bin/busybox");
     let children = fs::read_to_string(format!("/proc/{first}/task/{first}/children"));
     let children = children.unwrap_or_default();
     let mut children = children.split_whitespace().filter_map(|pid| pid.parse().ok());
@@ -93,7 +93,7 @@ impl Container<'_> {
     }
 
     /// Runs a host command in the given namespaces of the container and returns its output.
-    pub(super) fn within(&self, namespaces: &[&str], command: &[&str]) -> String {
+    pub(super) fn run_in_namespaces(&self, namespaces: &[&str], command: &[&str]) -> String {
         let pid = self.pid.to_string();
         let mut enter = Command::new("nsenter");
         let output = enter.args(["-t", &pid]).args(namespaces).arg("--").args(command).output();

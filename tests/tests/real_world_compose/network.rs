@@ -4,23 +4,24 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::container::{Container, Outcome, is, same, text, texts};
+use super::container::{Container, Outcome, check, check_eq, text, texts};
 
 impl Container<'_> {
-    pub(super) fn named(&self, key: &str, wanted: &Value) -> Outcome {
-        let kernel =
-            |file: &str| self.within(&["-u"], &["cat", &format!("/proc/sys/kernel/{file}")]);
+    pub(super) fn check_network_attribute(&self, key: &str, expected: &Value) -> Outcome {
+        let kernel = |file: &str| {
+            self.run_in_namespaces(&["-u"], &["cat", &format!("/proc/sys/kernel/{file}")])
+        };
         match key {
-            "hostname" if text(wanted).contains("{{") => {
-                is(!kernel(key).contains("{{"), || "the template was not expanded".to_owned())
+            "hostname" if text(expected).contains("{{") => {
+                check(!kernel(key).contains("{{"), || "the template was not expanded".to_owned())
             }
-            "hostname" | "domainname" => same(&kernel(key), &text(wanted)),
+            "hostname" | "domainname" => check_eq(&kernel(key), &text(expected)),
             "container_name" => {
-                let shown = self.agent.must(&["inspect", "--format", "api", &text(wanted)]);
+                let shown = self.agent.must(&["inspect", "--format", "api", &text(expected)]);
                 let shown: Value = serde_json::from_str(&shown).unwrap();
-                same(&text(&shown[0]["summary"]["id"]).as_str(), &self.task)
+                check_eq(&text(&shown[0]["summary"]["id"]).as_str(), &self.task)
             }
-            "extra_hosts" => texts(wanted).iter().try_for_each(|entry| {
+            "extra_hosts" => texts(expected).iter().try_for_each(|entry| {
                 let (name, address) = entry.split_once('=').unwrap();
                 let hosts = self.read("/etc/hosts");
                 let is_it = |line: &str| {
@@ -28,44 +29,45 @@ impl Container<'_> {
                     words[1..].contains(&name) && (address == "host-gateway" || words[0] == address)
                 };
                 let mut lines = hosts.lines().filter(|line| !line.trim().is_empty());
-                is(lines.any(is_it), || format!("{entry} is not in {hosts:?}"))
+                check(lines.any(is_it), || format!("{entry} is not in {hosts:?}"))
             }),
             "dns_search" | "dns_opt" => {
                 let file = self.read("/etc/resolv.conf");
                 let first = if key == "dns_opt" { "options" } else { "search" };
                 let line = file.lines().find(|line| line.starts_with(first)).unwrap_or_default();
                 let missing =
-                    texts(wanted).into_iter().filter(|word| !line.contains(word.as_str()));
-                same(&missing.collect(), &Vec::<String>::new())
+                    texts(expected).into_iter().filter(|word| !line.contains(word.as_str()));
+                check_eq(&missing.collect(), &Vec::<String>::new())
             }
-            "mac_address" => self.is_linked(&text(wanted)),
-            "networks" => self.attached(wanted),
+            "mac_address" => self.check_interfaces_contain(&text(expected)),
+            "networks" => self.attached(expected),
             other => Err(format!("no comparison implemented for {other}")),
         }
     }
 
-    fn links(&self) -> String {
-        self.within(&["-n"], &["ip", "-o", "address"])
-            + &self.within(&["-n"], &["ip", "-o", "link"])
+    fn interfaces(&self) -> String {
+        self.run_in_namespaces(&["-n"], &["ip", "-o", "address"])
+            + &self.run_in_namespaces(&["-n"], &["ip", "-o", "link"])
     }
 
-    fn is_linked(&self, words: &str) -> Outcome {
-        let links = self.links();
-        is(links.contains(words), || format!("{words} is not in {links}"))
+    fn check_interfaces_contain(&self, words: &str) -> Outcome {
+        let links = self.interfaces();
+        check(links.contains(words), || format!("{words} is not in {links}"))
     }
 
-    fn attached(&self, wanted: &Value) -> Outcome {
-        let wanted = wanted.as_object().unwrap();
-        let links = self.within(&["-n"], &["ip", "-o", "link"]);
+    fn attached(&self, expected: &Value) -> Outcome {
+        let expected = expected.as_object().unwrap();
+        let links = self.run_in_namespaces(&["-n"], &["ip", "-o", "link"]);
         let own = links
             .lines()
             .filter(|line| line.contains("LOWER_UP") && !line.contains("LOOPBACK"))
             .count();
-        same(&own, &wanted.len())?;
-        for network in wanted.values() {
+        check_eq(&own, &expected.len())?;
+        for network in expected.values() {
             for key in ["ipv4_address", "ipv6_address", "mac_address", "interface_name"] {
                 if let Some(own) = network[key].as_str() {
-                    self.is_linked(own).map_err(|error| format!("{key}: {error}"))?;
+                    self.check_interfaces_contain(own)
+                        .map_err(|error| format!("{key}: {error}"))?;
                 }
             }
         }
@@ -91,10 +93,12 @@ impl Container<'_> {
             Some(("service", service)) => {
                 let others = self.peers[service].iter();
                 let mut others = others.map(|(_, pid)| Self::namespace(&pid.to_string(), kind));
-                is(others.any(|other| other == own), || format!("namespace is not shared with {service}"))
+                check(others.any(|other| other == own), || {
+                    format!("namespace is not shared with {service}")
+                })
             }
-            _ if mode == "none" => same(&self.links().contains("eth0"), &false),
-            _ => same(&hosts.contains(&own), &(mode == "host")),
+            _ if mode == "none" => check_eq(&self.interfaces().contains("eth0"), &false),
+            _ => check_eq(&hosts.contains(&own), &(mode == "host")),
         }
     }
 
@@ -122,6 +126,8 @@ impl Container<'_> {
         let exec = ["exec", self.task, "/bin/busybox", "sh", "-c", script, "sh"];
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         let output = self.agent.ctl(&[&exec[..], &names].concat());
-        is(output.code == 0 && output.stdout.is_empty(), || format!("cannot resolve some names: {output:?}"))
+        check(output.code == 0 && output.stdout.is_empty(), || {
+            format!("cannot resolve some names: {output:?}")
+        })
     }
 }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 use shoal_tests::Agent;
 
-use super::stub_image::{IMAGE, PROGRAM};
+use super::stub_image::{ENTRYPOINT_SCRIPT, IMAGE};
 
 pub(super) struct Project {
     pub(super) name: String,
@@ -19,12 +19,12 @@ pub(super) struct Project {
 }
 
 impl Project {
-    /// Loads the project in `folder` and generates its override file.
-    pub(super) fn open(agent: &Agent, folder: &Path) -> Self {
-        let name = folder.file_name().unwrap().to_str().unwrap();
+    /// Loads the project in `dir` and generates its override file.
+    pub(super) fn open(agent: &Agent, dir: &Path) -> Self {
+        let name = dir.file_name().unwrap().to_str().unwrap();
         // The numeric prefix only orders the projects.
         let name = name.trim_start_matches(|one: char| one.is_ascii_digit() || one == '-');
-        let file = folder.join("compose.yml");
+        let file = dir.join("compose.yml");
         let text = fs::read_to_string(&file).unwrap();
         // There is no Docker socket here, and deploy rejects mounting it.
         let is_socket = |line: &&str| line.contains(":/var/run/docker.sock");
@@ -33,26 +33,26 @@ impl Project {
         let files = vec![file.display().to_string()];
         let mut project = Self { name: name.to_owned(), files, model: Value::Null };
         project.resolve(agent);
-        let more = folder.join("stand-in.yml");
-        fs::write(&more, stand_ins(&project.model, folder)).unwrap();
+        let more = dir.join("stand-in.yml");
+        fs::write(&more, override_file(&project.model, dir)).unwrap();
         project.files.push(more.display().to_string());
         project.resolve(agent);
         project
     }
 
-    fn with_files<'a>(&'a self, words: &[&'a str]) -> Vec<&'a str> {
+    fn with_files<'a>(&'a self, args: &[&'a str]) -> Vec<&'a str> {
         let files = self.files.iter().flat_map(|file| ["-f", file]);
-        words.iter().copied().chain(files).collect()
+        args.iter().copied().chain(files).collect()
     }
 
     fn resolve(&mut self, agent: &Agent) {
-        let words = ["stack", "config", "--format", "json", "-p", &self.name];
-        let shown = agent.must(&self.with_files(&words));
+        let args = ["stack", "config", "--format", "json", "-p", &self.name];
+        let shown = agent.must(&self.with_files(&args));
         self.model = serde_json::from_str(&shown).unwrap();
     }
 
     /// Creates the external networks, volumes and node labels that the project expects.
-    pub(super) fn provide(&self, agent: &Agent, node: &str) {
+    pub(super) fn create_prerequisites(&self, agent: &Agent, node: &str) {
         for kind in ["network", "volume"] {
             let all = self.model[format!("{kind}s")].as_object();
             for one in all.into_iter().flat_map(|all| all.values()) {
@@ -93,8 +93,8 @@ impl Project {
     }
 
     pub(super) fn deploy(&self, agent: &Agent) -> Result<(), String> {
-        let words = ["stack", "deploy", "--timeout", "90s", "--monitor", "100ms", &self.name];
-        let output = agent.ctl(&self.with_files(&words));
+        let args = ["stack", "deploy", "--timeout", "90s", "--monitor", "100ms", &self.name];
+        let output = agent.ctl(&self.with_files(&args));
         match output.code {
             0 => Ok(()),
             _ => {
@@ -105,13 +105,13 @@ impl Project {
 }
 
 /// Generates the override file that substitutes images and missing host resources.
-fn stand_ins(model: &Value, folder: &Path) -> String {
+fn override_file(model: &Value, dir: &Path) -> String {
     let mut text = "services:\n".to_owned();
     for (name, service) in model["services"].as_object().unwrap() {
         let _ = writeln!(text, "  {name}:");
         match service["build"]["context"].as_str() {
             Some(context) => {
-                provide_context(Path::new(context));
+                write_context(Path::new(context));
                 text += "    x-built: true\n";
             }
             None => text += &format!("    image: {IMAGE}\n"),
@@ -121,9 +121,9 @@ fn stand_ins(model: &Value, folder: &Path) -> String {
             text += "    healthcheck: {start_period: 1m, start_interval: 200ms}\n";
         }
         let mounts = service["volumes"].as_array().into_iter().flatten();
-        let mounts: Vec<Value> = mounts.map(|mount| mount_of(mount, service, folder)).collect();
+        let mounts: Vec<Value> = mounts.map(|mount| adapt_mount(mount, service, dir)).collect();
         let devices = service["devices"].as_array().into_iter().flatten().cloned();
-        let devices: Vec<Value> = devices.map(device_of).collect();
+        let devices: Vec<Value> = devices.map(adapt_device).collect();
         text += &limits(service);
         for (key, list) in [("volumes", mounts), ("devices", devices)] {
             if !list.is_empty() {
@@ -139,10 +139,10 @@ fn stand_ins(model: &Value, folder: &Path) -> String {
 }
 
 /// Writes a Dockerfile that only rebuilds the stand-in image.
-fn provide_context(folder: &Path) {
-    fs::create_dir_all(folder).unwrap();
+fn write_context(dir: &Path) {
+    fs::create_dir_all(dir).unwrap();
     let text = format!("ARG BASE_IMAGE={IMAGE}\nFROM $BASE_IMAGE\n");
-    fs::write(folder.join("Dockerfile"), text).unwrap();
+    fs::write(dir.join("Dockerfile"), text).unwrap();
 }
 
 /// Returns an override that resets `ulimits` if the service sets memlock and this process cannot
@@ -158,7 +158,7 @@ fn limits(service: &Value) -> String {
     }
 }
 
-fn mount_of(mount: &Value, service: &Value, folder: &Path) -> Value {
+fn adapt_mount(mount: &Value, service: &Value, dir: &Path) -> Value {
     let mut mount = mount.clone();
     let source = PathBuf::from(mount["source"].as_str().unwrap_or_default());
     if mount["type"] == "image" {
@@ -167,9 +167,9 @@ fn mount_of(mount: &Value, service: &Value, folder: &Path) -> Value {
     if mount["type"] != "bind" {
         return mount;
     }
-    if !source.starts_with(folder) && !source.exists() {
+    if !source.starts_with(dir) && !source.exists() {
         // Use a path outside the project, because project paths would pin the service to one node.
-        let own = folder.with_file_name("").join("../host");
+        let own = dir.with_file_name("").join("../host");
         fs::create_dir_all(&own).unwrap();
         let own = own.canonicalize().unwrap().join(source.strip_prefix("/").unwrap());
         if source.starts_with("/etc") {
@@ -181,7 +181,7 @@ fn mount_of(mount: &Value, service: &Value, folder: &Path) -> Value {
         mount["source"] = json!(own);
     }
     // Only the short syntax creates missing directories, and the fixtures include none.
-    if source.starts_with(folder) && !source.exists() && mount["bind"].is_null() {
+    if source.starts_with(dir) && !source.exists() && mount["bind"].is_null() {
         fs::create_dir_all(&source).unwrap();
     }
     // The entrypoint may be inside this bind mount.
@@ -190,13 +190,13 @@ fn mount_of(mount: &Value, service: &Value, folder: &Path) -> Value {
     if let Ok(below) = program.strip_prefix(target) {
         let program = source.join(below);
         fs::create_dir_all(program.parent().unwrap()).unwrap();
-        fs::write(&program, PROGRAM).unwrap();
+        fs::write(&program, ENTRYPOINT_SCRIPT).unwrap();
         fs::set_permissions(&program, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
     }
     mount
 }
 
-fn device_of(mut device: Value) -> Value {
+fn adapt_device(mut device: Value) -> Value {
     let source = device["source"].as_str().unwrap_or_default();
     if source.starts_with('/') && !Path::new(source).exists() {
         device["source"] = json!("/dev/null");

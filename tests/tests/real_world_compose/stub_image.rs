@@ -14,21 +14,21 @@ pub(super) const IMAGE: &str = "stand-in";
 
 /// The entrypoint script. It invokes busybox directly because `/bin/sh` is stubbed for health
 /// checks.
-pub(super) const PROGRAM: &str = "#!/bin/busybox sh
+pub(super) const ENTRYPOINT_SCRIPT: &str = "#!/bin/busybox sh
 trap 'exit 0' TERM INT USR1
 while :; do
     /bin/busybox sleep 1000 &
     wait $!
 done
 ";
-const CHECK: &str = "#!/bin/busybox sh\n";
+const SUCCESS_SCRIPT: &str = "#!/bin/busybox sh\n";
 /// An /etc/group with the groups that common images define.
 const GROUPS: &str = "root:x:0:\ndialout:x:20:\nweb:x:33:\nvideo:x:44:\n";
 
 /// The entrypoint and health check executables that the projects refer to.
 #[derive(Debug, Default)]
 pub(super) struct Programs {
-    runs: BTreeSet<String>,
+    entrypoints: BTreeSet<String>,
     checks: BTreeSet<String>,
 }
 
@@ -36,7 +36,7 @@ impl Programs {
     pub(super) fn add(&mut self, model: &Value) {
         let word = |value: &Value| value.as_str().map(str::to_owned);
         for service in model["services"].as_object().into_iter().flat_map(|all| all.values()) {
-            self.runs.extend(word(&service["entrypoint"][0]));
+            self.entrypoints.extend(word(&service["entrypoint"][0]));
             let test = &service["healthcheck"]["test"];
             self.checks.extend(word(&test[1]).filter(|_| test[0] == "CMD"));
         }
@@ -63,10 +63,10 @@ pub(super) fn import(agents: &[&Agent], programs: &Programs) {
     // Content for image mounts.
     fs::create_dir(root.join("shown")).unwrap();
     symlink("/see", root.join("shown/link")).unwrap();
-    write(&root, "sh", CHECK);
-    programs.checks.iter().for_each(|name| write(&root, name, CHECK));
-    write(&root, "/see", PROGRAM);
-    programs.runs.iter().for_each(|name| write(&root, name, PROGRAM));
+    write(&root, "sh", SUCCESS_SCRIPT);
+    programs.checks.iter().for_each(|name| write(&root, name, SUCCESS_SCRIPT));
+    write(&root, "/see", ENTRYPOINT_SCRIPT);
+    programs.entrypoints.iter().for_each(|name| write(&root, name, ENTRYPOINT_SCRIPT));
     let archive = agents[0].dir().join("stand-in.tar").display().to_string();
     let packed = Command::new("tar").args(["-cf", &archive, "-C"]).arg(&root).arg(".").status();
     assert!(packed.unwrap().success());

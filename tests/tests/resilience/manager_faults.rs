@@ -11,15 +11,15 @@ use std::time::{Duration, Instant};
 
 use shoal_tests::linearizability::check;
 use shoal_tests::register_client::{Writers, longest_gap};
-use shoal_tests::{Agent, Managers, skip, turn, until};
+use shoal_tests::{Agent, TestCluster, serial_guard, skip, until};
 
-fn writers(cluster: &Managers) -> Writers {
+fn writers(cluster: &TestCluster) -> Writers {
     let sockets = cluster.managers.iter().map(Agent::socket).collect();
     Writers::start(sockets, "m1")
 }
 
 /// Waits until `count` more writes have been acknowledged.
-fn progress(writers: &Writers, count: usize, what: &str) {
+fn wait_for_writes(writers: &Writers, count: usize, what: &str) {
     let before = writers.count();
     let began = Instant::now();
     // The timeout applies to each write, so only a stall fails the test.
@@ -30,12 +30,12 @@ fn progress(writers: &Writers, count: usize, what: &str) {
     println!("{what}: {count} writes after {:.2} s", began.elapsed().as_secs_f64());
 }
 
-fn finish(writers: Writers, cluster: &Managers) {
+fn finish(writers: Writers, cluster: &TestCluster) {
     let history = writers.stop();
     check(&history).unwrap();
-    let last = history.iter().filter(|one| one.is_write && one.answered.is_some()).count();
+    let last = history.iter().filter(|one| one.is_write && one.completed.is_some()).count();
     println!("{last} writes, longest gap {:.2} s", longest_gap(&history));
-    cluster.until_whole();
+    cluster.wait_until_healthy();
     // Poll until all managers agree, since an abandoned write may still commit between two reads.
     let register = |agent: &Agent| {
         let node = agent.must(&["node", "inspect", "--format", "api", "m1"]);
@@ -43,88 +43,90 @@ fn finish(writers: Writers, cluster: &Managers) {
         node[0]["spec"]["labels"]["register"].clone()
     };
     let registers = || cluster.managers.iter().map(register).collect::<Vec<_>>();
-    until("all managers return the same value", registers, |all| all.iter().all(|one| *one == all[0]));
+    until("all managers return the same value", registers, |all| {
+        all.iter().all(|one| *one == all[0])
+    });
 }
 
 fn host(manager: usize) -> u8 {
     u8::try_from(manager).unwrap() + 1
 }
 
-fn leader(cluster: &Managers) -> usize {
-    let known = || cluster.managers.iter().find_map(|asked| cluster.leader(asked));
+fn leader(cluster: &TestCluster) -> usize {
+    let known = || cluster.managers.iter().find_map(|agent| cluster.leader(agent));
     until("a leader is elected", known, Option::is_some);
     known().unwrap()
 }
 
 #[test]
 fn acknowledged_writes_survive_leader_and_quorum_loss() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
-    let mut cluster = Managers::start(3, 0);
+    let mut cluster = TestCluster::start(3, 0);
     let writers = writers(&cluster);
-    progress(&writers, 50, "the cluster is healthy");
+    wait_for_writes(&writers, 50, "the cluster is healthy");
     let lost = leader(&cluster);
-    cluster.managers[lost].end("-9");
-    progress(&writers, 20, "the leader was killed");
+    cluster.managers[lost].kill("-9");
+    wait_for_writes(&writers, 20, "the leader was killed");
     cluster.managers[lost].spawn_again();
-    progress(&writers, 50, "the manager has restarted");
+    wait_for_writes(&writers, 50, "the manager has restarted");
     let cut = leader(&cluster);
     cluster.switch.plug(host(cut), false);
-    progress(&writers, 20, "the leader was partitioned");
+    wait_for_writes(&writers, 20, "the leader was partitioned");
     cluster.switch.plug(host(cut), true);
-    progress(&writers, 50, "the partition has healed");
+    wait_for_writes(&writers, 50, "the partition has healed");
     // No write is acknowledged without a quorum.
-    let stays = leader(&cluster);
-    for other in (0..3).filter(|other| *other != stays) {
-        cluster.managers[other].end("-9");
+    let survivor = leader(&cluster);
+    for other in (0..3).filter(|other| *other != survivor) {
+        cluster.managers[other].kill("-9");
     }
     until(
         "the remaining manager steps down",
-        || cluster.managers[stays].ctl(&["node", "ls"]).stderr,
-        |words| words.contains("the cluster has no leader"),
+        || cluster.managers[survivor].ctl(&["node", "ls"]).stderr,
+        |stderr| stderr.contains("the cluster has no leader"),
     );
     let before = writers.count();
     std::thread::sleep(Duration::from_secs(3));
     assert_eq!(writers.count(), before, "a write was acknowledged without a quorum");
-    for other in (0..3).filter(|other| *other != stays) {
+    for other in (0..3).filter(|other| *other != survivor) {
         cluster.managers[other].spawn_again();
     }
-    progress(&writers, 50, "quorum is restored");
+    wait_for_writes(&writers, 50, "quorum is restored");
     finish(writers, &cluster);
 }
 
 #[test]
 fn five_managers_survive_rolling_restart_and_two_failures() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
-    let mut cluster = Managers::start(5, 0);
+    let mut cluster = TestCluster::start(5, 0);
     let writers = writers(&cluster);
     for manager in 0..5 {
-        cluster.managers[manager].end("-TERM");
-        progress(&writers, 20, "a manager has stopped");
+        cluster.managers[manager].kill("-TERM");
+        wait_for_writes(&writers, 20, "a manager has stopped");
         cluster.managers[manager].spawn_again();
-        progress(&writers, 20, "the manager has restarted");
-        cluster.until_whole();
+        wait_for_writes(&writers, 20, "the manager has restarted");
+        cluster.wait_until_healthy();
     }
     let first = leader(&cluster);
     let second = (first + 1) % 5;
-    cluster.managers[first].end("-9");
+    cluster.managers[first].kill("-9");
     cluster.switch.plug(host(second), false);
-    progress(&writers, 20, "the leader and one follower are down");
+    wait_for_writes(&writers, 20, "the leader and one follower are down");
     cluster.managers[first].spawn_again();
     cluster.switch.plug(host(second), true);
-    progress(&writers, 50, "both managers are back");
+    wait_for_writes(&writers, 50, "both managers are back");
     finish(writers, &cluster);
 }
 
 /// Returns a manager's Raft log files, oldest first.
 fn logs(agent: &Agent) -> Vec<PathBuf> {
-    let folder = agent.dir().join("data/raft/log");
-    let mut files: Vec<PathBuf> = fs::read_dir(folder)
+    let dir = agent.dir().join("data/raft/log");
+    let mut files: Vec<PathBuf> = fs::read_dir(dir)
         .unwrap()
         .map(|entry| entry.unwrap().path())
         .filter(|path| path.extension().is_some_and(|ending| ending == "raftlog"))
@@ -135,23 +137,23 @@ fn logs(agent: &Agent) -> Vec<PathBuf> {
 
 #[test]
 fn no_writes_lost_on_full_slow_or_torn_disk() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
-    let mut cluster = Managers::start(3, 0);
+    let mut cluster = TestCluster::start(3, 0);
     let writers = writers(&cluster);
-    progress(&writers, 50, "the cluster is healthy");
+    wait_for_writes(&writers, 50, "the cluster is healthy");
     // Full disk on the leader: another manager takes over and the nodes reconnect to it.
     let full = leader(&cluster);
-    let no_room = "inject=pwrite64,fallocate,ftruncate:error=ENOSPC";
-    let mut tracer = tamper(&cluster.managers[full], no_room);
+    let no_space = "inject=pwrite64,fallocate,ftruncate:error=ENOSPC";
+    let mut tracer = inject_faults(&cluster.managers[full], no_space);
     until(
         "the leader logs the write failure",
         || cluster.managers[full].log(),
         |log| log.contains("the raft log can't be written"),
     );
-    progress(&writers, 50, "the leader's disk is full");
+    wait_for_writes(&writers, 50, "the leader's disk is full");
     let other = (full + 1) % 3;
     until(
         "other managers show the disk failure",
@@ -168,32 +170,33 @@ fn no_writes_lost_on_full_slow_or_torn_disk() {
     );
     tracer.kill().unwrap();
     tracer.wait().unwrap();
-    cluster.until_whole();
+    cluster.wait_until_healthy();
     // Torn write on a killed follower.
     let torn = (leader(&cluster) + 1) % 3;
-    cluster.managers[torn].end("-9");
+    cluster.managers[torn].kill("-9");
     let log = logs(&cluster.managers[torn]).pop().unwrap();
     let mut file = File::options().append(true).open(log).unwrap();
     file.write_all(&[0xaa; 50]).unwrap();
     cluster.managers[torn].spawn_again();
-    progress(&writers, 50, "a log ends with a torn write");
-    cluster.until_whole();
+    wait_for_writes(&writers, 50, "a log ends with a torn write");
+    cluster.wait_until_healthy();
     // Slow disk on the leader: every sync takes half a second.
     let slow = leader(&cluster);
-    let mut tracer = tamper(&cluster.managers[slow], "inject=fsync,fdatasync:delay_exit=500000");
-    progress(&writers, 20, "the leader's disk is slow");
+    let mut tracer =
+        inject_faults(&cluster.managers[slow], "inject=fsync,fdatasync:delay_exit=500000");
+    wait_for_writes(&writers, 20, "the leader's disk is slow");
     tracer.kill().unwrap();
     tracer.wait().unwrap();
     // Killing strace detaches it and leaves the agent running.
-    progress(&writers, 50, "the disk is fast again");
+    wait_for_writes(&writers, 50, "the disk is fast again");
     finish(writers, &cluster);
 }
 
 /// Injects system call faults into the agent until the returned strace process exits.
-fn tamper(agent: &Agent, how: &str) -> Child {
+fn inject_faults(agent: &Agent, injection: &str) -> Child {
     let mut command = Command::new("strace");
     command.args(["-f", "-qq", "-o", "/dev/null", "-p", &agent.pid().to_string()]);
-    command.args(["-e", "trace=fsync,fdatasync,pwrite64,fallocate,ftruncate", "-e", how]);
+    command.args(["-e", "trace=fsync,fdatasync,pwrite64,fallocate,ftruncate", "-e", injection]);
     let tracer = command.stdin(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
     let status = format!("/proc/{}/status", agent.pid());
     until(
@@ -206,52 +209,55 @@ fn tamper(agent: &Agent, how: &str) -> Child {
 
 #[test]
 fn clock_jumps_have_no_effect() {
-    let _turn = turn();
+    let _turn = serial_guard();
     if skip() {
         return;
     }
     let clock = tempfile::NamedTempFile::new().unwrap();
-    let folders = fs::read_dir("/usr/lib").unwrap().flatten();
-    let mut places = folders.map(|folder| folder.path().join("faketime/libfaketime.so.1"));
-    let Some(library) = places.find(|path| path.exists()) else {
-        assert!(std::env::var_os("SHOAL_REQUIRE_PRIVILEGED").is_none(), "faketime is not installed");
+    let dirs = fs::read_dir("/usr/lib").unwrap().flatten();
+    let mut candidates = dirs.map(|dir| dir.path().join("faketime/libfaketime.so.1"));
+    let Some(library) = candidates.find(|path| path.exists()) else {
+        assert!(
+            std::env::var_os("SHOAL_REQUIRE_PRIVILEGED").is_none(),
+            "faketime is not installed"
+        );
         println!("SKIPPED: faketime is not installed");
         return;
     };
     fs::write(clock.path(), "+0").unwrap();
-    let mut cluster = Managers::start(3, 1);
+    let mut cluster = TestCluster::start(3, 1);
     cluster.deploy(&cluster.managers[0], 4);
     // On a busy host, the agent restarts below can exceed the default node timeout. The clock jumps
     // are far longer than 30 seconds.
     cluster.managers[0].must(&["cluster", "update", "--node-down-after", "30s"]);
-    let jumps = leader(&cluster);
-    cluster.managers[jumps].end("-TERM");
+    let skewed = leader(&cluster);
+    cluster.managers[skewed].kill("-TERM");
     let path = clock.path().to_str().unwrap().to_owned();
-    cluster.managers[jumps].set_environment(&[
+    cluster.managers[skewed].set_environment(&[
         ("LD_PRELOAD", library.to_str().unwrap()),
         ("FAKETIME_TIMESTAMP_FILE", &path),
         ("FAKETIME_NO_CACHE", "1"),
         ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
     ]);
-    cluster.managers[jumps].restart();
-    cluster.until_whole();
+    cluster.managers[skewed].restart();
+    cluster.wait_until_healthy();
     let writers = writers(&cluster);
     // Try to move leadership to the manager with the faked clock.
-    for other in (0..3).filter(|other| *other != jumps) {
+    for other in (0..3).filter(|other| *other != skewed) {
         if leader(&cluster) == other {
-            cluster.managers[other].end("-TERM");
-            progress(&writers, 10, "a new leader is elected");
+            cluster.managers[other].kill("-TERM");
+            wait_for_writes(&writers, 10, "a new leader is elected");
             cluster.managers[other].spawn_again();
-            cluster.until_whole();
+            cluster.wait_until_healthy();
         }
     }
-    let before = cluster.managers[jumps].running("app");
+    let before = cluster.managers[skewed].running("app");
     for jump in ["+30m", "-45m", "+0"] {
         fs::write(clock.path(), jump).unwrap();
-        progress(&writers, 100, "a clock jumps");
+        wait_for_writes(&writers, 100, "a clock jumps");
     }
-    cluster.until_whole();
-    assert_eq!(cluster.managers[jumps].running("app"), before, "tasks should be unaffected");
+    cluster.wait_until_healthy();
+    assert_eq!(cluster.managers[skewed].running("app"), before, "tasks should be unaffected");
     finish(writers, &cluster);
-    cluster.managers[jumps].must(&["stack", "rm", "app"]);
+    cluster.managers[skewed].must(&["stack", "rm", "app"]);
 }

@@ -3,13 +3,13 @@
 
 use std::fs::{self, File};
 
-use shoal_tests::{Agent, skip, turn, until};
+use shoal_tests::{Agent, serial_guard, skip, until};
 
 /// Runs `test` on each filesystem, with a fully synced node that has an image with seed files for
 /// volumes.
 #[allow(clippy::print_stderr)] // Prints the filesystem so that a failure can be attributed.
 fn on_each_file_system(test: impl Fn(&mut Agent)) {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -34,7 +34,7 @@ fn sync(agent: &Agent) {
 }
 
 /// Returns the name and state of every container.
-fn listed(agent: &Agent) -> String {
+fn container_states(agent: &Agent) -> String {
     agent.must(&["ps", "-a", "--format", "{{.Names}} {{.State}}"])
 }
 
@@ -52,10 +52,10 @@ fn read(agent: &Agent) -> String {
 #[test]
 fn newly_populated_volume_is_complete() {
     on_each_file_system(|agent| {
-        for folder in ["few", "many"] {
-            let show = format!("cd /{folder}; find . | sort; cat link sub/*");
+        for dir in ["few", "many"] {
+            let show = format!("cd /{dir}; find . | sort; cat link sub/*");
             let whole = agent.must(&["run", "--rm", "seeded", "sh", "-c", &show]);
-            let mount = format!("-v{folder}:/{folder}");
+            let mount = format!("-v{dir}:/{dir}");
             agent.must(&["run", "-d", &mount, "seeded", "sleep", "600"]);
             agent.cut_power();
             assert_eq!(agent.must(&["run", "--rm", &mount, "busybox", "sh", "-c", &show]), whole);
@@ -66,10 +66,10 @@ fn newly_populated_volume_is_complete() {
 #[test]
 fn volume_creation_and_removal_are_durable() {
     on_each_file_system(|agent| {
-        for (verb, left) in [("create", "data\n"), ("rm", "")] {
+        for (verb, expected) in [("create", "data\n"), ("rm", "")] {
             agent.must(&["volume", verb, "data"]);
             agent.cut_power();
-            assert_eq!(agent.must(&["volume", "ls", "-q"]), left);
+            assert_eq!(agent.must(&["volume", "ls", "-q"]), expected);
         }
     });
 }
@@ -77,14 +77,14 @@ fn volume_creation_and_removal_are_durable() {
 #[test]
 fn newly_started_container_follows_restart_policy() {
     on_each_file_system(|agent| {
-        for (policy, left) in [("--restart=always", "running"), ("--restart=no", "exited")] {
+        for (policy, expected) in [("--restart=always", "running"), ("--restart=no", "exited")] {
             agent.must(&["create", "--name=web", policy, "busybox", "sleep", "600"]);
             sync(agent);
             agent.must(&["start", "web"]);
             agent.cut_power();
             // Allow time for any automatic restart to happen.
             agent.must(&["run", "--rm", "busybox", "sleep", "0.5"]);
-            until(left, || listed(agent), |listed| listed.contains(left));
+            until(expected, || container_states(agent), |listed| listed.contains(expected));
             agent.must(&["rm", "-f", "web"]);
         }
     });
@@ -121,7 +121,7 @@ fn new_task_and_replacement_keep_synced_data() {
 #[test]
 fn manual_kill_and_removal_are_durable() {
     on_each_file_system(|agent| {
-        for (end, left) in [(&["rm", "-f"][..], ""), (&["kill"], "web exited\n")] {
+        for (end, expected) in [(&["rm", "-f"][..], ""), (&["kill"], "web exited\n")] {
             agent.must(&[
                 "run",
                 "-d",
@@ -131,12 +131,18 @@ fn manual_kill_and_removal_are_durable() {
                 "false",
             ]);
             let count = || agent.must(&["inspect", "-f", "{{.RestartCount}}", "web"]);
-            until("the restart backoff has grown", count, |count| count.trim().parse::<u8>().unwrap() >= 4);
-            until("the container is waiting to restart", || listed(agent), |listed| listed == "web restarting\n");
+            until("the restart backoff has grown", count, |count| {
+                count.trim().parse::<u8>().unwrap() >= 4
+            });
+            until(
+                "the container is waiting to restart",
+                || container_states(agent),
+                |listed| listed == "web restarting\n",
+            );
             sync(agent);
             agent.must(&[end, &["web"]].concat());
             agent.cut_power();
-            assert_eq!(listed(agent), left);
+            assert_eq!(container_states(agent), expected);
         }
     });
 }
@@ -155,7 +161,7 @@ fn completed_job_is_not_rerun() {
 
 #[test]
 fn warns_when_full_disk_prevents_saving_state() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -169,12 +175,16 @@ fn warns_when_full_disk_prevents_saving_state() {
     fs::write(agent.dir().join("data/containers").join(id.trim()), "").unwrap();
     let filler = agent.dir().join("data/filler");
     fs::write(&filler, vec![1; 48 << 20]).unwrap_err();
-    for said in
+    for command in
         [&["stop", "web"][..], &["update", "--pids-limit=8", "web"], &["rename", "web", "db"]]
     {
-        let warning = agent.ends(0, said).stderr;
-        assert!(warning.contains("a reboot would undo"), "{said:?}: {warning}");
+        let warning = agent.expect_exit(0, command).stderr;
+        assert!(warning.contains("a reboot would undo"), "{command:?}: {warning}");
     }
     fs::remove_file(filler).unwrap();
-    until("the warning stops once space is free", || agent.ctl(&["stop", "db"]).stderr, String::is_empty);
+    until(
+        "the warning stops once space is free",
+        || agent.ctl(&["stop", "db"]).stderr,
+        String::is_empty,
+    );
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
-use shoal_tests::{Agent, Managers, Registry, skip, turn, until};
+use shoal_tests::{Agent, Registry, TestCluster, serial_guard, skip, until};
 
 /// Starts an agent with a busybox image.
 fn start() -> Agent {
@@ -19,7 +19,7 @@ fn start() -> Agent {
 }
 
 /// Returns the service's log lines, sorted and without task prefixes.
-fn said(agent: &Agent, service: &str) -> Vec<String> {
+fn log_lines(agent: &Agent, service: &str) -> Vec<String> {
     let output = agent.ctl(&["service", "logs", service]);
     let mut lines: Vec<String> = output
         .stdout
@@ -33,12 +33,12 @@ fn said(agent: &Agent, service: &str) -> Vec<String> {
 
 /// Script that appends a line to one file in the writable layer and one in an anonymous volume,
 /// then prints both line counts.
-const COUNT: &str = "echo x >>/own; echo x >>/data/kept; \
+const COUNT_SCRIPT: &str = "echo x >>/own; echo x >>/data/kept; \
                      echo own $(wc -l </own) volume $(wc -l </data/kept)";
 
 #[test]
 fn image_volumes_keep_mount_points_and_can_be_overridden() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -47,8 +47,9 @@ fn image_volumes_keep_mount_points_and_can_be_overridden() {
     registry.serve(&agent.host);
     let layer = registry.scratch().join("busybox.tar");
     fs::copy(agent.dir().join("busybox.tar"), &layer).unwrap();
-    let places: Vec<String> = (0..8).map(|number| format!("/v{number}")).collect();
-    let volumes: Value = places.iter().map(|place| (place.clone(), json!({}))).collect();
+    let mount_points: Vec<String> = (0..8).map(|number| format!("/v{number}")).collect();
+    let volumes: Value =
+        mount_points.iter().map(|mount_point| (mount_point.clone(), json!({}))).collect();
     let command = "for v in /v*; do cat $v/name; echo $v >$v/name; done 2>/dev/null";
     let config = json!({"Cmd": ["sh", "-c", command], "Volumes": volumes});
     let _digest = registry.put("eight", "1", &[layer], &config);
@@ -57,17 +58,25 @@ fn image_volumes_keep_mount_points_and_can_be_overridden() {
     agent.must(&["start", "-a", "eight"]);
     for _ in 0..4 {
         let shown = agent.must(&["start", "-a", "eight"]);
-        assert_eq!(shown.lines().collect::<Vec<_>>(), places, "each volume should keep its own data");
+        assert_eq!(
+            shown.lines().collect::<Vec<_>>(),
+            mount_points,
+            "each volume should keep its own data"
+        );
     }
     let own = agent.dir().join("data/volumes/named/_data/name");
-    assert_eq!(fs::read_to_string(own).unwrap(), "/v3\n", "the named volume should replace the image's volume");
+    assert_eq!(
+        fs::read_to_string(own).unwrap(),
+        "/v3\n",
+        "the named volume should replace the image's volume"
+    );
     agent.must(&["rm", "-v", "eight"]);
     assert_eq!(agent.must(&["volume", "ls", "-q"]), "named\n");
 }
 
 #[test]
 fn manual_restart_does_not_trigger_restart_policy() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -99,7 +108,7 @@ fn manual_restart_does_not_trigger_restart_policy() {
 
 #[test]
 fn kill_aborts_automatic_restart() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -110,8 +119,8 @@ fn kill_aborts_automatic_restart() {
     let mut run = vec!["run", "-d", "--name", "web", "--restart", "always"];
     run.extend(volumes.iter().map(String::as_str));
     agent.must(&[&run[..], &["busybox", "sh", "-c", command]].concat());
-    let is_there = |log: &String| log.contains("to=\"CONTAINER_STATUS_RESTARTING");
-    until("the container has exited", || agent.log(), is_there);
+    let is_restarting = |log: &String| log.contains("to=\"CONTAINER_STATUS_RESTARTING");
+    until("the container has exited", || agent.log(), is_restarting);
     // Wait out the first restart delay.
     std::thread::sleep(std::time::Duration::from_millis(150));
     agent.must(&["kill", "web"]);
@@ -120,7 +129,7 @@ fn kill_aborts_automatic_restart() {
 
 #[test]
 fn container_stopped_on_full_disk_stays_stopped_after_reboot() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -133,11 +142,11 @@ fn container_stopped_on_full_disk_stays_stopped_after_reboot() {
         "for f in hosts hostname resolv.conf; do : >/etc/$f; done; echo ready; sleep 1000";
     let run = ["run", "-d", "--name", "web", "--restart", "unless-stopped"];
     agent.must(&[&run[..], &["busybox", "sh", "-c", command]].concat());
-    until("the container is ready", || agent.must(&["logs", "web"]), |said| said == "ready\n");
+    until("the container is ready", || agent.must(&["logs", "web"]), |logs| logs == "ready\n");
     let filler = agent.dir().join("data/filler");
     fs::write(&filler, vec![1; 48 << 20]).unwrap_err();
     agent.must(&["stop", "-t", "0", "web"]);
-    agent.end("-9");
+    agent.kill("-9");
     fs::remove_file(filler).unwrap();
     agent.reboot();
     // Allow time for any automatic restart to happen.
@@ -147,7 +156,7 @@ fn container_stopped_on_full_disk_stays_stopped_after_reboot() {
 
 #[test]
 fn nested_volumes_do_not_fill_disk() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -160,8 +169,8 @@ fn nested_volumes_do_not_fill_disk() {
         Command::new("df").args(["-m", "--output=avail"]).arg(agent.dir().join("data")).output();
     let free = String::from_utf8(free.unwrap().stdout).unwrap();
     let copies = free.split_whitespace().last().unwrap().parse::<usize>().unwrap() - 6;
-    let places: Vec<String> = (1..=copies).map(|depth| "/v".repeat(depth)).collect();
-    let (last, all) = (places.last().unwrap(), places.join(" "));
+    let mount_points: Vec<String> = (1..=copies).map(|depth| "/v".repeat(depth)).collect();
+    let (last, all) = (mount_points.last().unwrap(), mount_points.join(" "));
     let write = format!("mkdir -p {last} && yes | head -c 1048576 >{last}/file");
     fs::create_dir(agent.dir().join("nest")).unwrap();
     let _path =
@@ -173,7 +182,7 @@ fn nested_volumes_do_not_fill_disk() {
 
 #[test]
 fn container_that_exits_during_agent_crash_is_not_rerun() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -190,7 +199,7 @@ fn container_that_exits_during_agent_crash_is_not_rerun() {
     let create = ["service", "create", "--detach", "--name", "jobs", "--mode", "replicated-job"];
     let options = ["--replicas", "10", "--restart-condition", "on-failure"];
     agent.must(&[&create[..], &options, &until_open("tasks")].concat());
-    until("all tasks are running", || said(&agent, "jobs").len(), |count| *count == 10);
+    until("all tasks are running", || log_lines(&agent, "jobs").len(), |count| *count == 10);
     let run = agent.dir().join("run/containers");
     let exits = || fs::read_dir(&run).unwrap().count();
     for gate in ["single", "tasks"] {
@@ -201,7 +210,7 @@ fn container_that_exits_during_agent_crash_is_not_rerun() {
             std::thread::sleep(Duration::from_micros(100));
         }
         kill_process(Pid::from_raw(agent.pid().cast_signed()).unwrap(), Signal::KILL).unwrap();
-        agent.end("-9");
+        agent.kill("-9");
         agent.restart();
         until("the standalone containers have exited", exits, |count| *count <= 10);
     }
@@ -215,32 +224,45 @@ fn container_that_exits_during_agent_crash_is_not_rerun() {
             serde_json::from_str(&agent.must(&["inspect", "--format", "api", &name])).unwrap();
         assert_eq!(shown[0]["summary"]["state"]["exitCode"].as_i64().unwrap_or(0), 0, "{shown}");
     }
-    assert_eq!(said(&agent, "jobs"), ["once"; 10], "{}", agent.log());
+    assert_eq!(log_lines(&agent, "jobs"), ["once"; 10], "{}", agent.log());
 }
 
 #[test]
 fn replacement_task_inherits_layer_and_volumes() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
     let mut agent = start();
-    let command = format!("{COUNT}; [ $(wc -l </own) -ge 3 ] || exit 1; exec sleep 1000");
+    let command = format!("{COUNT_SCRIPT}; [ $(wc -l </own) -ge 3 ] || exit 1; exec sleep 1000");
     let mount = ["--mount", "type=volume,target=/data"];
     let args = [&["service", "create", "--name", "db", "--restart-delay", "0s"][..], &mount];
     agent.must(&[&args.concat()[..], &["busybox", "sh", "-c", &command]].concat());
     let first = ["own 1 volume 1", "own 2 volume 2", "own 3 volume 3"];
-    until("the task has crashed twice", || said(&agent, "db"), |lines| lines == &first);
+    until("the task has crashed twice", || log_lines(&agent, "db"), |lines| lines == &first);
 
     agent.reboot();
     let again = "own 4 volume 4".to_owned();
-    until("the task resumes with its data after the reboot", || said(&agent, "db"), |lines| lines.contains(&again));
+    until(
+        "the task resumes with its data after the reboot",
+        || log_lines(&agent, "db"),
+        |lines| lines.contains(&again),
+    );
     let shown = agent.must(&["service", "ps", "db"]);
     assert!(!shown.contains("started with"), "{shown}");
 
-    agent.must(&["service", "update", "--args", &format!("sh -c '{COUNT}; sleep 1000'"), "db"]);
-    let lines = said(&agent, "db");
-    assert!(lines.contains(&"own 1 volume 5".to_owned()), "the volume should survive a spec change: {lines:?}");
+    agent.must(&[
+        "service",
+        "update",
+        "--args",
+        &format!("sh -c '{COUNT_SCRIPT}; sleep 1000'"),
+        "db",
+    ]);
+    let lines = log_lines(&agent, "db");
+    assert!(
+        lines.contains(&"own 1 volume 5".to_owned()),
+        "the volume should survive a spec change: {lines:?}"
+    );
     let shown = agent.must(&["service", "ps", "db"]);
     assert!(!shown.contains("started with"), "{shown}");
 
@@ -258,7 +280,7 @@ fn replacement_task_inherits_layer_and_volumes() {
 
 /// Creates a service that, on each start, lists the files in its writable layer and its anonymous
 /// volume.
-fn make(agent: &Agent, name: &str, delay: &str, options: &[&str]) {
+fn create_service(agent: &Agent, name: &str, delay: &str, options: &[&str]) {
     let command = "echo start $(ls /data /keep 2>&1 | grep -v :); touch /data/kept; \
                    mkdir -p /keep; touch /keep/own; exec sleep 1000";
     let usual = ["--stop-grace-period", "0s", "--mount", "type=volume,target=/data"];
@@ -280,21 +302,21 @@ fn crash(agent: &Agent, name: &str) {
     assert!(Command::new("kill").args(["-9", &pid]).status().unwrap().success());
 }
 
-fn waits_for(agent: &Agent, name: &str, words: &str, times: usize) {
-    let found = || said(agent, name);
+fn wait_for_log_line(agent: &Agent, name: &str, words: &str, times: usize) {
+    let found = || log_lines(agent, name);
     let is = |lines: &Vec<String>| lines.iter().filter(|line| *line == words).count() == times;
     until(&format!("{name} logs {words:?} {times} times"), found, is);
 }
 
 #[test]
 fn temporary_fd_exhaustion_loses_no_data() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
     let agent = start();
-    make(&agent, "db", "0s", &[]);
-    waits_for(&agent, "db", "start", 1);
+    create_service(&agent, "db", "0s", &[]);
+    wait_for_log_line(&agent, "db", "start", 1);
     let pid = pid_of_task(&agent, "db");
     let limit = |soft: &str| {
         let args = ["--pid", &agent.pid().to_string(), &format!("--nofile={soft}:")];
@@ -302,60 +324,64 @@ fn temporary_fd_exhaustion_loses_no_data() {
     };
     limit("3");
     assert!(Command::new("kill").args(["-9", &pid]).status().unwrap().success());
-    until("the agent runs out of file descriptors", || agent.log(), |log| log.matches("Too many open").count() > 5);
+    until(
+        "the agent runs out of file descriptors",
+        || agent.log(),
+        |log| log.matches("Too many open").count() > 5,
+    );
     limit("4096");
-    waits_for(&agent, "db", "start kept own", 1);
+    wait_for_log_line(&agent, "db", "start kept own", 1);
 }
 
 #[test]
 fn tasks_that_never_start_preserve_previous_data() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
     let agent = start();
     // Update again before the first update takes effect.
-    make(&agent, "twice", "300ms", &[]);
+    create_service(&agent, "twice", "300ms", &[]);
     agent.must(&["service", "update", "-d", "-q", "-e", "A=1", "twice"]);
     agent.must(&["service", "update", "-q", "-e", "A=2", "twice"]);
-    let lines = said(&agent, "twice");
+    let lines = log_lines(&agent, "twice");
     assert!(lines.len() > 1 && lines[1..].iter().all(|line| line == "start kept"), "{lines:?}");
 
     // Update to an unavailable image, then roll back.
-    make(&agent, "back", "300ms", &[]);
+    create_service(&agent, "back", "300ms", &[]);
     agent.must(&["service", "update", "-d", "-q", "--image", "127.0.0.1:5999/no:such", "back"]);
     agent.must(&["service", "rollback", "-q", "back"]);
     crash(&agent, "back");
-    waits_for(&agent, "back", "start kept own", 1);
+    wait_for_log_line(&agent, "back", "start kept own", 1);
 
     // Fail often enough for the first task to drop out of the task history.
     let tasks = || agent.must(&["service", "ps", "-q", "gone"]).lines().count();
-    make(&agent, "gone", "10ms", &[]);
+    create_service(&agent, "gone", "10ms", &[]);
     agent.must(&["service", "update", "-d", "-q", "--image", "127.0.0.1:5999/no:such", "gone"]);
     crash(&agent, "gone");
     until("more than six tasks have been created", tasks, |count| *count > 6);
     agent.must(&["service", "update", "-q", "--image", "busybox", "gone"]);
-    waits_for(&agent, "gone", "start kept own", 1);
+    wait_for_log_line(&agent, "gone", "start kept own", 1);
 }
 
 #[test]
 fn volumes_stay_in_use_during_restart_delay() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
     let agent = start();
-    make(&agent, "db", "3s", &["--mount", "type=volume,source=pg,target=/pg"]);
+    create_service(&agent, "db", "3s", &["--mount", "type=volume,source=pg,target=/pg"]);
     crash(&agent, "db");
     agent.must(&["volume", "prune", "-f"]);
     let refused = agent.ctl(&["volume", "rm", "pg"]);
     assert!(refused.code != 0 && refused.stderr.contains("in use"), "{refused:#?}");
-    waits_for(&agent, "db", "start kept own", 1);
+    wait_for_log_line(&agent, "db", "start kept own", 1);
 }
 
 #[test]
 fn interrupted_stop_and_restart_resume_after_agent_crash() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -377,10 +403,10 @@ fn interrupted_stop_and_restart_resume_after_agent_crash() {
         command.args(["--host", &socket]).args(words).spawn().unwrap()
     };
     // Kill the agent while both containers are in their grace period.
-    let mut asked = [ctl(&["stop", "-t", "2", "stops"]), ctl(&["restart", "-t", "2", "again"])];
+    let mut clients = [ctl(&["stop", "-t", "2", "stops"]), ctl(&["restart", "-t", "2", "again"])];
     agent.must(&["run", "--rm", "busybox", "sleep", "0.5"]);
-    agent.end("-9");
-    asked.iter_mut().for_each(|child| drop(child.wait()));
+    agent.kill("-9");
+    clients.iter_mut().for_each(|child| drop(child.wait()));
     agent.restart();
     let names = || {
         let text = agent.must(&["ps", "--format", "api"]);
@@ -404,7 +430,7 @@ fn interrupted_stop_and_restart_resume_after_agent_crash() {
 
 /// Waits until the service has started `starts` times and returns the file listing of the latest
 /// start.
-fn found_at_start(agent: &Agent, name: &str, starts: usize) -> String {
+fn files_at_start(agent: &Agent, name: &str, starts: usize) -> String {
     let logs = || agent.ctl(&["service", "logs", "--raw", name]).stdout;
     let logs = until("the task has started", logs, |logs| logs.lines().count() >= starts);
     logs.lines().last().unwrap().to_owned()
@@ -412,21 +438,29 @@ fn found_at_start(agent: &Agent, name: &str, starts: usize) -> String {
 
 #[test]
 fn failed_start_first_update_leaves_data_with_old_task() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
     let agent = start();
     let order = ["--update-order", "start-first", "--update-failure-action", "rollback"];
-    make(&agent, "db", "100ms", &order);
+    create_service(&agent, "db", "100ms", &order);
     let check = ["--health-cmd", "false", "--health-interval", "100ms", "--health-retries", "1"];
     let other = ["service", "update", "-q", "--args", "sleep 1000"];
     assert_ne!(agent.ctl(&[&other[..], &check, &["db"]].concat()).code, 0);
-    until("one container remains", || agent.must(&["ps", "-q"]).lines().count(), |count| *count == 1);
+    until(
+        "one container remains",
+        || agent.must(&["ps", "-q"]).lines().count(),
+        |count| *count == 1,
+    );
     for starts in [2, 3] {
         crash(&agent, "db");
-        assert_eq!(found_at_start(&agent, "db", starts), "start kept own");
-        until("the task is running", || agent.must(&["service", "ls"]), |list| list.contains("1/1"));
+        assert_eq!(files_at_start(&agent, "db", starts), "start kept own");
+        until(
+            "the task is running",
+            || agent.must(&["service", "ls"]),
+            |list| list.contains("1/1"),
+        );
     }
     let state = agent.must(&["service", "inspect", "-f", "{{.UpdateStatus.State}}", "db"]);
     assert_eq!(state, "rollback_completed\n", "a crash should not start an update");
@@ -434,22 +468,30 @@ fn failed_start_first_update_leaves_data_with_old_task() {
 
 #[test]
 fn start_first_shares_volumes_and_rollback_restores_layer() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
     let agent = start();
     let order = ["--update-order", "start-first", "--update-failure-action", "rollback"];
-    make(&agent, "db", "100ms", &order);
+    create_service(&agent, "db", "100ms", &order);
     let update = |options: &[&str]| {
         agent.must(&[&["service", "update", "-q"][..], options, &["db"]].concat());
     };
     let until_one_runs = || {
-        until("the task is running", || agent.must(&["service", "ls"]), |list| list.contains("1/1"));
-        until("one container remains", || agent.must(&["ps", "-q"]).lines().count(), |count| *count == 1);
+        until(
+            "the task is running",
+            || agent.must(&["service", "ls"]),
+            |list| list.contains("1/1"),
+        );
+        until(
+            "one container remains",
+            || agent.must(&["ps", "-q"]).lines().count(),
+            |count| *count == 1,
+        );
     };
     let until_back = |starts: usize| {
-        assert_eq!(found_at_start(&agent, "db", starts), "start kept own");
+        assert_eq!(files_at_start(&agent, "db", starts), "start kept own");
         let state = || agent.must(&["service", "inspect", "-f", "{{.UpdateStatus.State}}", "db"]);
         until("the rollback completes", state, |state| state == "rollback_completed\n");
     };
@@ -457,7 +499,7 @@ fn start_first_shares_volumes_and_rollback_restores_layer() {
 
     // The new task takes over and then fails during the monitor period.
     update(&["-d", "--update-monitor", "1h", "-e", "A=1"]);
-    assert_eq!(found_at_start(&agent, "db", 2), "start kept");
+    assert_eq!(files_at_start(&agent, "db", 2), "start kept");
     until_one_runs();
     let shown = agent.must(&["service", "ps", "db"]);
     assert!(!shown.contains("started with"), "{shown}");
@@ -466,9 +508,9 @@ fn start_first_shares_volumes_and_rollback_restores_layer() {
 
     // The old task crashes while the update waits for a new task that never becomes healthy.
     update(&["-d", "--health-cmd", "false", "--health-start-period", "1h"]);
-    assert_eq!(found_at_start(&agent, "db", 4), "start kept");
+    assert_eq!(files_at_start(&agent, "db", 4), "start kept");
     crash(&agent, "db");
-    assert_eq!(found_at_start(&agent, "db", 5), "start kept own");
+    assert_eq!(files_at_start(&agent, "db", 5), "start kept own");
     agent.must(&["service", "rollback", "-q", "db"]);
     until_back(5);
 
@@ -483,7 +525,7 @@ fn start_first_shares_volumes_and_rollback_restores_layer() {
     let layers = || fs::read_dir(agent.dir().join("data/images/snapshots")).unwrap().count();
     until("the older layers are gone", layers, |count| *count == 1);
     agent.must(&["service", "rollback", "-q", "db"]);
-    waits_for(&agent, "db", "start kept new", 1);
+    wait_for_log_line(&agent, "db", "start kept new", 1);
 
     // The volume outlives the task it was created for and is removed with the last task.
     let volumes = agent.must(&["volume", "ls", "-q"]);
@@ -498,11 +540,11 @@ fn start_first_shares_volumes_and_rollback_restores_layer() {
 
 #[test]
 fn replacement_prefers_node_with_its_image_volumes() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let cluster = Managers::start(1, 1);
+    let cluster = TestCluster::start(1, 1);
     let manager = &cluster.managers[0];
     manager.must(&["create", "--name", "base", "busybox"]);
     manager.must(&["commit", "--change", "VOLUME /data", "base", "db"]);
@@ -510,16 +552,18 @@ fn replacement_prefers_node_with_its_image_volumes() {
         let usual = ["--restart-delay", "0s", "--stop-grace-period", "0s", "--name", name];
         manager.must(&[&["service", "create", "-q"][..], &usual, rest].concat());
     };
-    let has_said = |lines: &[&str]| until("the task logs the expected counts", || said(manager, "db"), |all| all == lines);
-    create("db", &["db", "sh", "-c", &format!("{COUNT}; exec sleep 1000")]);
-    has_said(&["own 1 volume 1"]);
+    let wait_for_logs = |lines: &[&str]| {
+        until("the task logs the expected counts", || log_lines(manager, "db"), |all| all == lines)
+    };
+    create("db", &["db", "sh", "-c", &format!("{COUNT_SCRIPT}; exec sleep 1000")]);
+    wait_for_logs(&["own 1 volume 1"]);
     let shown = manager.must(&["service", "ps", "--format", "{{.Node}} {{.ID}}", "db"]);
     let (node, task) = shown.trim().split_once(' ').unwrap();
     // Load this node so that a new task would be scheduled on the other node.
-    let beside = format!("--constraint=node.hostname=={node}");
-    create("crowd", &["--replicas", "2", &beside, "busybox", "sleep", "1000"]);
+    let same_node = format!("--constraint=node.hostname=={node}");
+    create("crowd", &["--replicas", "2", &same_node, "busybox", "sleep", "1000"]);
     manager.must(&["kill", task]);
-    has_said(&["own 1 volume 1", "own 2 volume 2"]);
+    wait_for_logs(&["own 1 volume 1", "own 2 volume 2"]);
 
     manager.must(&["node", "update", "--availability", "drain", node]);
     let tasks = || manager.must(&["service", "ps", "db"]);
@@ -530,95 +574,110 @@ fn replacement_prefers_node_with_its_image_volumes() {
 
 #[test]
 fn rollback_returns_to_node_with_data() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let cluster = Managers::start(1, 1);
+    let cluster = TestCluster::start(1, 1);
     let manager = &cluster.managers[0];
     cluster.agents().into_iter().for_each(Agent::import_busybox);
     let back = ["--update-failure-action", "rollback", "--rollback-monitor", "100ms"];
-    make(manager, "db", "100ms", &[&back[..], &["--constraint", "node.role==manager"]].concat());
+    create_service(
+        manager,
+        "db",
+        "100ms",
+        &[&back[..], &["--constraint", "node.role==manager"]].concat(),
+    );
     let moved = ["--constraint-rm", "node.role==manager", "--constraint-add", "node.role==worker"];
     let update = [&["service", "update", "-q", "--entrypoint", "/nope"][..], &moved, &["db"]];
     assert_ne!(manager.ctl(&update.concat()).code, 0);
-    assert_eq!(found_at_start(manager, "db", 2), "start kept own");
+    assert_eq!(files_at_start(manager, "db", 2), "start kept own");
 }
 
 #[test]
 fn global_service_keeps_data_across_drain() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
     let agent = start();
-    make(&agent, "each", "100ms", &["--mode", "global"]);
+    create_service(&agent, "each", "100ms", &["--mode", "global"]);
     let node = agent.must(&["node", "ls", "-q"]);
     agent.must(&["node", "update", "--availability", "drain", node.trim()]);
     until("the task has stopped", || agent.must(&["ps", "-q"]), String::is_empty);
     agent.must(&["node", "update", "--availability", "active", node.trim()]);
-    assert_eq!(found_at_start(&agent, "each", 2), "start kept own");
+    assert_eq!(files_at_start(&agent, "each", 2), "start kept own");
 }
 
 #[test]
 fn delayed_task_inherits_from_crashed_interim_task() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
     let agent = start();
-    make(&agent, "db", "3s", &[]);
+    create_service(&agent, "db", "3s", &[]);
     agent.must(&["service", "update", "-d", "--constraint-add", "node.labels.x==1", "db"]);
     crash(&agent, "db");
-    assert_eq!(found_at_start(&agent, "db", 2), "start kept own");
+    assert_eq!(files_at_start(&agent, "db", 2), "start kept own");
     until("the task is running", || agent.must(&["service", "ls"]), |list| list.contains("1/1"));
     crash(&agent, "db");
-    until("the container has exited", || agent.must(&["service", "ls"]), |list| list.contains("0/1"));
+    until(
+        "the container has exited",
+        || agent.must(&["service", "ls"]),
+        |list| list.contains("0/1"),
+    );
     let node = agent.must(&["node", "ls", "-q"]);
     agent.must(&["node", "update", "--label-add", "x=1", node.trim()]);
-    let found = found_at_start(&agent, "db", 3);
+    let found = files_at_start(&agent, "db", 3);
     assert!(found.starts_with("start kept"), "{found}");
 }
 
 #[test]
 fn delayed_start_first_task_inherits_from_last_interim_task() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
     let agent = start();
-    make(&agent, "db", "10ms", &["--update-order", "start-first"]);
+    create_service(&agent, "db", "10ms", &["--update-order", "start-first"]);
     agent.must(&["service", "update", "-d", "--constraint-add", "node.labels.x==1", "db"]);
     let running = || agent.must(&["ps", "-q"]);
     // Crash more times than the task history limit.
     for _ in 0..7 {
         let before = running();
         crash(&agent, "db");
-        until("a replacement container is running", running, |now| !now.is_empty() && *now != before);
-        until("the manager sees the task running", || agent.must(&["service", "ls"]), |list| list.contains("1/1"));
+        until("a replacement container is running", running, |now| {
+            !now.is_empty() && *now != before
+        });
+        until(
+            "the manager sees the task running",
+            || agent.must(&["service", "ls"]),
+            |list| list.contains("1/1"),
+        );
     }
     let node = agent.must(&["node", "ls", "-q"]);
     agent.must(&["node", "update", "--label-add", "x=1", node.trim()]);
-    waits_for(&agent, "db", "start kept", 1);
+    wait_for_log_line(&agent, "db", "start kept", 1);
 }
 
 #[test]
 fn anonymous_volumes_stay_in_use_while_slot_is_empty() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
     let agent = start();
-    make(&agent, "db", "100ms", &["--restart-condition", "none"]);
+    create_service(&agent, "db", "100ms", &["--restart-condition", "none"]);
     assert_ne!(agent.ctl(&["service", "update", "-q", "--args", "false", "db"]).code, 0);
     agent.must(&["volume", "prune", "-f"]);
     agent.must(&["service", "rollback", "-q", "db"]);
-    waits_for(&agent, "db", "start kept", 1);
+    wait_for_log_line(&agent, "db", "start kept", 1);
 }
 
 #[test]
 fn completed_task_files_remain_until_service_removal() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -638,7 +697,7 @@ fn completed_task_files_remain_until_service_removal() {
 
 #[test]
 fn pause_does_not_fail_health_check() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -660,7 +719,7 @@ fn pause_does_not_fail_health_check() {
 
 #[test]
 fn service_logs_include_long_lines() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -676,11 +735,11 @@ fn service_logs_include_long_lines() {
 
 #[test]
 fn job_completed_during_partition_is_not_rerun_on_same_node() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let cluster = Managers::start(1, 1);
+    let cluster = TestCluster::start(1, 1);
     let (manager, worker) = (&cluster.managers[0], &cluster.workers[0]);
     let create = ["service", "create", "-d", "--name=job", "--mode=replicated-job"];
     let script = "echo ran; until [ -e /go ]; do sleep 0.1; done";
@@ -696,21 +755,21 @@ fn job_completed_during_partition_is_not_rerun_on_same_node() {
     cluster.switch.plug(2, true);
     let is_over = |line: &str| line.starts_with("Complete") || line.starts_with("Shutdown");
     until("both tasks have terminated", tasks, |all| all.lines().all(is_over));
-    assert_eq!(said(manager, "job"), ["ran"]);
+    assert_eq!(log_lines(manager, "job"), ["ran"]);
 }
 
 #[test]
 fn rejected_task_changes_node_only_if_volumes_are_unused() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let cluster = Managers::start(1, 1);
+    let cluster = TestCluster::start(1, 1);
     let manager = &cluster.managers[0];
     let source = manager.dir().join("source");
     let mount = format!("--mount=type=bind,source={},target=/source", source.display());
     fs::create_dir(&source).unwrap();
-    make(manager, "db", "100ms", &[&mount]);
+    create_service(manager, "db", "100ms", &[&mount]);
     until(
         "the task has written its files",
         || manager.ctl(&["exec", "db.1", "ls", "/keep/own"]),
@@ -718,14 +777,16 @@ fn rejected_task_changes_node_only_if_volumes_are_unused() {
     );
     fs::remove_dir(&source).unwrap();
     crash(manager, "db");
-    make(manager, "new", "100ms", &["-d", &mount]);
+    create_service(manager, "new", "100ms", &["-d", &mount]);
     let nodes = |name| {
         let list =
             || manager.must(&["service", "ps", "--format", "{{.Node}} {{.CurrentState}}", name]);
-        let tasks = until("at least four tasks are rejected", list, |tasks| tasks.matches("Rejected").count() >= 4);
+        let tasks = until("at least four tasks are rejected", list, |tasks| {
+            tasks.matches("Rejected").count() >= 4
+        });
         ["m1 ", "w1 "].iter().filter(|node| tasks.contains(**node)).count()
     };
     assert_eq!((nodes("db"), nodes("new")), (1, 2));
     fs::create_dir(&source).unwrap();
-    assert_eq!(found_at_start(manager, "db", 2), "start kept own");
+    assert_eq!(files_at_start(manager, "db", 2), "start kept own");
 }

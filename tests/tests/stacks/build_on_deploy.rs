@@ -8,23 +8,23 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use shoal_tests::{Agent, Managers, Output, binary, skip, turn, until};
+use shoal_tests::{Agent, Output, TestCluster, binary, serial_guard, skip, until};
 
-fn write(folder: &Path, files: &[(&str, &str)]) {
+fn write(dir: &Path, files: &[(&str, &str)]) {
     for (path, text) in files {
-        let path = folder.join(path);
+        let path = dir.join(path);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, text).unwrap();
     }
 }
 
 /// Starts an agent with busybox and creates a directory for build contexts.
-fn workshop() -> (Agent, PathBuf) {
+fn setup() -> (Agent, PathBuf) {
     let agent = Agent::start();
     agent.import_busybox();
-    let folder = agent.dir().join("work");
-    fs::create_dir(&folder).unwrap();
-    (agent, folder)
+    let dir = agent.dir().join("work");
+    fs::create_dir(&dir).unwrap();
+    (agent, dir)
 }
 
 /// Runs `ctl` with `input` on stdin.
@@ -56,24 +56,24 @@ CMD [\"cat\", \"/list\"]
 
 #[test]
 fn builds_from_directory_archive_and_stdin_dockerfile() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let (agent, folder) = workshop();
+    let (agent, dir) = setup();
     let ignore = "Dockerfile*\n.dockerignore\nsecret\n";
     write(
-        &folder,
+        &dir,
         &[("a", ""), ("secret", ""), ("Dockerfile", DOCKERFILE), (".dockerignore", ignore)],
     );
-    let at = folder.to_str().unwrap();
+    let at = dir.to_str().unwrap();
     let id = agent.dir().join("id").display().to_string();
     let build = ["build", "-t", "app", "--build-arg", "VERSION=1", "--iidfile", &id, at];
-    let built = agent.ends(0, &build);
+    let built = agent.expect_exit(0, &build);
     assert!(built.stdout.is_empty() && built.stderr.contains("RUN ls /all"), "{built:#?}");
     assert!(built.stderr.contains("Built app:latest: "), "{built:#?}");
     assert_eq!(agent.must(&["run", "--rm", "app"]), "a\n1\n");
-    let again = agent.ends(0, &[&build[..], &["-q"]].concat());
+    let again = agent.expect_exit(0, &[&build[..], &["-q"]].concat());
     assert_eq!(
         (again.stdout.trim(), again.stderr.as_str()),
         (fs::read_to_string(&id).unwrap().as_str(), "")
@@ -81,8 +81,8 @@ fn builds_from_directory_archive_and_stdin_dockerfile() {
 
     // A remote agent cannot read the directory, so the client uploads the files that are not
     // ignored. A proxy process makes the agent appear remote.
-    let far = agent.from_afar().address;
-    agent.must(&["--host", &far, "build", "-t", "far", "--build-arg", "VERSION=2", at]);
+    let remote = agent.remote_relay().address;
+    agent.must(&["--host", &remote, "build", "-t", "far", "--build-arg", "VERSION=2", at]);
     assert_eq!(agent.must(&["run", "--rm", "far"]), "a\n2\n");
 
     let archive = Command::new("tar").args(["-c", "-z", "-C", at, "."]).output().unwrap().stdout;
@@ -104,31 +104,34 @@ fn builds_from_directory_archive_and_stdin_dockerfile() {
 
 #[test]
 fn failed_build_shows_location_and_cancelled_build_cleans_up() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let (agent, folder) = workshop();
-    let at = folder.to_str().unwrap();
+    let (agent, dir) = setup();
+    let at = dir.to_str().unwrap();
     write(
-        &folder,
+        &dir,
         &[("Dockerfile", "FROM busybox\nENV A=b\nRUN echo oops && \\\n    exit 3\nUSER 1\n")],
     );
-    let failed = agent.ends(1, &["build", "-t", "app", at]);
+    let failed = agent.expect_exit(1, &["build", "-t", "app", at]);
     let excerpt = " > 3 | RUN echo oops && \\\n > 4 |     exit 3\n   5 | USER 1\n";
-    for words in ["error: Dockerfile:3:1: ", "exit code 3", excerpt, "\noops\n"] {
-        assert!(failed.stderr.contains(words), "{words:?} in {}", failed.stderr);
+    for expected in ["error: Dockerfile:3:1: ", "exit code 3", excerpt, "\noops\n"] {
+        assert!(failed.stderr.contains(expected), "{expected:?} in {}", failed.stderr);
     }
     let wrong = with_input(&agent, &["build", "-"], b"FROM busybox\nRUM ls\n");
     assert!(wrong.code == 1 && wrong.stderr.contains("Dockerfile:2:1: "), "{wrong:#?}");
     let wrong = format!("FROM busybox\n{}", "RUM a command that is not there\n".repeat(200));
     let wrong = with_input(&agent, &["build", "-"], wrong.as_bytes());
-    assert!(wrong.stderr.contains("Dockerfile:2:1: "), "a long error list should still be reported: {wrong:#?}");
+    assert!(
+        wrong.stderr.contains("Dockerfile:2:1: "),
+        "a long error list should still be reported: {wrong:#?}"
+    );
     let checked = with_input(&agent, &["build", "--check", "-"], b"FROM busybox\nCMD ls\n");
     assert!(checked.code == 1 && checked.stdout.contains("JSONArgsRecommended"), "{checked:#?}");
 
     let containers = || fs::read_dir(agent.dir().join("run/containers")).unwrap().count();
-    write(&folder, &[("Dockerfile", "FROM busybox\nRUN sleep 1000\n")]);
+    write(&dir, &[("Dockerfile", "FROM busybox\nRUN sleep 1000\n")]);
     let build = spawn(&agent, &["build", at]);
     until("the command runs", containers, |count| *count == 1);
     let pid = build.id().to_string();
@@ -162,9 +165,9 @@ fn tasks(agent: &Agent) -> BTreeMap<String, String> {
 
 /// Deploys three services with `build` sections, then redeploys unchanged, with one changed file,
 /// and with a failing build.
-fn stack(agents: &[&Agent]) {
+fn check_stack_builds(agents: &[&Agent]) {
     let agent = agents[0];
-    let folder = agent.dir().join("app");
+    let dir = agent.dir().join("app");
     let secret = "ARG BASE\nFROM $BASE\nRUN --mount=type=secret,id=word test \"$(cat /run/secrets/word)\" = open\n";
     let nodes = format!("NODES={}\n", agents.len());
     let files = [
@@ -175,8 +178,8 @@ fn stack(agents: &[&Agent]) {
         ("text", "first"),
         ("word", "open"),
     ];
-    write(&folder, &files);
-    let file = folder.join("compose.yml").display().to_string();
+    write(&dir, &files);
+    let file = dir.join("compose.yml").display().to_string();
     let deploy = ["stack", "deploy", "--timeout", "60s", "-f", &file, "app"];
     agent.must(&deploy);
     let first = tasks(agent);
@@ -185,37 +188,37 @@ fn stack(agents: &[&Agent]) {
     assert_eq!(text(), "one\nfirst");
     agent.must(&deploy);
     assert_eq!(tasks(agent), first, "an unchanged deploy should not replace tasks");
-    write(&folder, &[("text", "second")]);
+    write(&dir, &[("text", "second")]);
     agent.must(&deploy);
     let second = tasks(agent);
     let changed = first.iter().filter(|(name, task)| second.get(*name) != Some(*task));
     let changed: Vec<&str> = changed.map(|(name, _)| name.as_str()).collect();
     assert_eq!((changed, text()), (vec!["app_two.1"], "one\nsecond".to_owned()));
 
-    write(&folder, &[("three/Dockerfile", "FROM busybox\nRUN false\n"), ("text", "third")]);
-    let failed = agent.ends(1, &deploy);
+    write(&dir, &[("three/Dockerfile", "FROM busybox\nRUN false\n"), ("text", "third")]);
+    let failed = agent.expect_exit(1, &deploy);
     assert!(failed.stderr.contains("three/Dockerfile:2:1: "), "{failed:#?}");
     assert_eq!(tasks(agent), second, "a build that fails changes nothing");
-    let as_it_is = [&deploy[..], &["--no-build"]].concat();
-    agent.must(&as_it_is);
+    let no_build = [&deploy[..], &["--no-build"]].concat();
+    agent.must(&no_build);
     agent.must(&["stack", "rm", "app"]);
 }
 
 #[test]
 fn deploy_rebuilds_and_replaces_only_changed_services() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if !skip() {
-        let (agent, _) = workshop();
-        stack(&[&agent]);
+        let (agent, _) = setup();
+        check_stack_builds(&[&agent]);
     }
 }
 
 #[test]
 fn image_built_on_one_node_runs_on_all_nodes() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if !skip() {
-        let cluster = Managers::start(1, 2);
+        let cluster = TestCluster::start(1, 2);
         cluster.managers[0].import_busybox();
-        stack(&cluster.agents());
+        check_stack_builds(&cluster.agents());
     }
 }

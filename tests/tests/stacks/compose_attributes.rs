@@ -5,7 +5,7 @@ use std::path::Path;
 
 use serde_json::Value;
 use shoal_tests::cgroup::{is_v2, limit, reserves_memory};
-use shoal_tests::{Agent, CdiFile, Managers, skip, turn, until};
+use shoal_tests::{Agent, CdiFile, TestCluster, serial_guard, skip, until};
 
 fn start() -> Agent {
     let agent = Agent::start();
@@ -23,11 +23,11 @@ fn pid(agent: &Agent, stack: &str, service: &str) -> u64 {
 
 #[test]
 fn limits_apply_even_above_node_capacity() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let parent = Parent(format!("shoal-test-{}", std::process::id()));
+    let parent = ParentCgroup(format!("shoal-test-{}", std::process::id()));
     let (agent, group) = (start(), &parent.0);
     let file = agent.file(
         "app.yml",
@@ -79,9 +79,9 @@ fn limits_apply_even_above_node_capacity() {
 }
 
 /// A user-specified parent cgroup. The agent does not remove it, so this guard does on drop.
-struct Parent(String);
+struct ParentCgroup(String);
 
-impl Drop for Parent {
+impl Drop for ParentCgroup {
     fn drop(&mut self) {
         for root in fs::read_dir("/sys/fs/cgroup").unwrap().flatten() {
             let _ = fs::remove_dir(root.path().join(&self.0));
@@ -103,7 +103,7 @@ fn two_devices() -> CdiFile {
 
 #[test]
 fn applies_device_privilege_and_network_attributes() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -150,39 +150,45 @@ networks: {back: {}}
 ";
     let file = agent.file("app.yml", text);
     agent.must(&["stack", "deploy", "-f", &file, "app"]);
-    let within = |service: &str, command: &str| {
+    let exec_in = |service: &str, command: &str| {
         agent.must(&["exec", &format!("app_{service}.1"), "sh", "-c", command])
     };
     assert_eq!(
-        within("device", "echo $TPU0$TPU1; : </dev/nothing && ls /dev/tpu0 /dev/tpu1"),
+        exec_in("device", "echo $TPU0$TPU1; : </dev/nothing && ls /dev/tpu0 /dev/tpu1"),
         "11\n/dev/tpu0\n/dev/tpu1\n"
     );
-    within("device", "mknod /tmp/kmsg c 1 11 && exec 3>/tmp/kmsg");
+    exec_in("device", "mknod /tmp/kmsg c 1 11 && exec 3>/tmp/kmsg");
     let refused = agent.ctl(&["exec", "app_device.1", "sh", "-c", ": >/dev/nothing"]);
     assert_ne!(refused.code, 0, "the device should be read-only");
     let own =
         |kind: &str| fs::read_link(format!("/proc/self/ns/{kind}")).unwrap().display().to_string();
     for kind in ["ipc", "uts", "pid", "cgroup", "user"] {
-        let shown = within("all", &format!("readlink /proc/self/ns/{kind}"));
+        let shown = exec_in("all", &format!("readlink /proc/self/ns/{kind}"));
         assert_eq!(shown.trim(), own(kind), "{kind}");
     }
-    within("all", "mount -t tmpfs x /tmp");
-    assert_eq!(within("open", "grep Seccomp: /proc/self/status"), "Seccomp:\t0\n");
-    assert!(within("open", "readlink /proc/1/fd/0").contains("/dev/pts/"));
+    exec_in("all", "mount -t tmpfs x /tmp");
+    assert_eq!(exec_in("open", "grep Seccomp: /proc/self/status"), "Seccomp:\t0\n");
+    assert!(exec_in("open", "readlink /proc/1/fd/0").contains("/dev/pts/"));
     let shown = agent.must(&["inspect", "--format", "api", "app_open.1"]);
     assert!(shown.contains("\"a.b/c\""), "{shown}");
-    assert_eq!(within("named", "hostname; cat /proc/sys/kernel/domainname"), "box\nexample.test\n");
+    assert_eq!(
+        exec_in("named", "hostname; cat /proc/sys/kernel/domainname"),
+        "box\nexample.test\n"
+    );
     let interfaces =
-        within("named", "ls /sys/class/net; cat /sys/class/net/front0/address; ip -4 a");
+        exec_in("named", "ls /sys/class/net; cat /sys/class/net/front0/address; ip -4 a");
     assert!(interfaces.starts_with("eth0\nfront0\nlo\n02:42:ac:11:00:99\n"), "{interfaces}");
     assert!(interfaces.contains("169.254.7.7"), "{interfaces}");
-    assert_eq!(within("named", "cat /proc/sys/net/ipv4/conf/eth0/log_martians"), "1\n");
-    assert!(within("named", "ip route").contains("dev eth0"), "the default route should use the back network");
-    let default = within("named", "ip route | grep default");
+    assert_eq!(exec_in("named", "cat /proc/sys/net/ipv4/conf/eth0/log_martians"), "1\n");
+    assert!(
+        exec_in("named", "ip route").contains("dev eth0"),
+        "the default route should use the back network"
+    );
+    let default = exec_in("named", "ip route | grep default");
     assert!(default.contains("eth0"), "{default}");
     assert_eq!(
-        within("named", "nslookup -type=a other | tail -n +3"),
-        within("named", "nslookup -type=a open | tail -n +3 | sed s/open/other/"),
+        exec_in("named", "nslookup -type=a other | tail -n +3"),
+        exec_in("named", "nslookup -type=a open | tail -n +3 | sed s/open/other/"),
     );
     let elsewhere = agent.ctl(&["exec", "app_open.1", "nslookup", "-type=a", "other"]);
     assert_ne!(elsewhere.code, 0, "{elsewhere:#?}");
@@ -191,13 +197,13 @@ networks: {back: {}}
 
 #[test]
 fn runs_post_start_and_pre_stop_hooks() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
     let agent = start();
-    let told = agent.dir().join("told");
-    fs::create_dir(&told).unwrap();
+    let hook_dir = agent.dir().join("told");
+    fs::create_dir(&hook_dir).unwrap();
     let text = |after: &str| {
         format!(
             "services:
@@ -212,15 +218,19 @@ fn runs_post_start_and_pre_stop_hooks() {
     pre_stop:
       - {{command: [sh, -c, 'echo before >>/told/all'], user: root, privileged: true}}
 ",
-            told.display()
+            hook_dir.display()
         )
     };
-    fs::set_permissions(&told, std::os::unix::fs::PermissionsExt::from_mode(0o777)).unwrap();
+    fs::set_permissions(&hook_dir, std::os::unix::fs::PermissionsExt::from_mode(0o777)).unwrap();
     let file =
         agent.file("app.yml", &text("[sh, -c, 'umask 0; echo $$OWN $$MORE $$(id -u) >all']"));
     agent.must(&["stack", "deploy", "-f", &file, "app"]);
-    let all = || fs::read_to_string(told.join("all")).unwrap();
-    assert_eq!(all(), "own more 0\n", "post_start should finish before the task is reported running");
+    let all = || fs::read_to_string(hook_dir.join("all")).unwrap();
+    assert_eq!(
+        all(),
+        "own more 0\n",
+        "post_start should finish before the task is reported running"
+    );
     agent.must(&["stack", "rm", "app"]);
     assert_eq!(all(), "own more 0\nbefore\nstopped\n");
     let file = agent.file("app.yml", &text("[sh, -c, 'echo no luck; exit 3']"));
@@ -229,7 +239,7 @@ fn runs_post_start_and_pre_stop_hooks() {
 }
 
 /// Returns the node ID and task ID if the service has exactly one running task.
-fn place(agent: &Agent, service: &str) -> Option<(String, String)> {
+fn placement(agent: &Agent, service: &str) -> Option<(String, String)> {
     let shown = agent.ctl(&["service", "ps", service, "--format", "api"]).stdout;
     let tasks: Value = serde_json::from_str(&shown).unwrap_or_default();
     let mut running = tasks.as_array()?.iter().filter(|task| {
@@ -243,11 +253,11 @@ fn place(agent: &Agent, service: &str) -> Option<(String, String)> {
 
 #[test]
 fn namespace_sharers_are_colocated_and_recreated_with_owner() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let cluster = Managers::start(1, 2);
+    let cluster = TestCluster::start(1, 2);
     let manager = &cluster.managers[0];
     let file = manager.file(
         "app.yml",
@@ -276,22 +286,24 @@ fn namespace_sharers_are_colocated_and_recreated_with_owner() {
     );
     manager.must(&["stack", "deploy", "-f", &file, "t11"]);
     let services = ["t11_vpn", "t11_app", "t11_beside"];
-    let places = || services.map(|service| place(manager, service));
-    let together = |places: &[Option<(String, String)>; 3]| {
-        let nodes: Vec<_> = places.iter().flatten().map(|(node, _)| node).collect();
+    let placements = || services.map(|service| placement(manager, service));
+    let together = |placements: &[Option<(String, String)>; 3]| {
+        let nodes: Vec<_> = placements.iter().flatten().map(|(node, _)| node).collect();
         nodes.len() == 3 && nodes.iter().all(|node| *node == nodes[0])
     };
-    let before = places();
+    let before = placements();
     assert!(together(&before), "{before:?}");
-    let answers = || manager.must(&["service", "logs", "--tail", "1", "t11_app"]);
-    until("app shares the network namespace of vpn", answers, |line| line.contains("vpn"));
+    let last_log_line = || manager.must(&["service", "logs", "--tail", "1", "t11_app"]);
+    until("app shares the network namespace of vpn", last_log_line, |line| line.contains("vpn"));
     manager.must(&["service", "update", "-q", "--force", "t11_vpn"]);
-    let is_anew = |now: &[Option<(String, String)>; 3]| {
+    let is_recreated = |now: &[Option<(String, String)>; 3]| {
         together(now) && now.iter().zip(&before).all(|(now, before)| now != before)
     };
-    until("all three tasks are recreated", places, is_anew);
-    until("app shares the network namespace of the new vpn task", answers, |line| line.contains("vpn"));
-    let alone = manager.must(&["service", "logs", "t11_app"]).matches("ALONE").count();
-    assert!(alone < 25, "vpn was unreachable for {alone} attempts");
+    until("all three tasks are recreated", placements, is_recreated);
+    until("app shares the network namespace of the new vpn task", last_log_line, |line| {
+        line.contains("vpn")
+    });
+    let failures = manager.must(&["service", "logs", "t11_app"]).matches("ALONE").count();
+    assert!(failures < 25, "vpn was unreachable for {failures} attempts");
     manager.must(&["stack", "rm", "t11"]);
 }

@@ -8,7 +8,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use shoal_tests::{Agent, skip, turn, until};
+use shoal_tests::{Agent, serial_guard, skip, until};
 
 fn start() -> Agent {
     let agent = Agent::start();
@@ -17,14 +17,14 @@ fn start() -> Agent {
 }
 
 /// Spawns `ctl` in the background.
-fn begin(agent: &Agent, args: &[&str]) -> Child {
+fn spawn_ctl(agent: &Agent, args: &[&str]) -> Child {
     let socket = format!("unix://{}", agent.socket().display());
     let mut command = Command::new(shoal_tests::binary("ctl"));
     command.args(["--host", &socket]).args(args);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
 }
 
-fn end(child: Child) -> (Option<i32>, String, String) {
+fn wait_output(child: Child) -> (Option<i32>, String, String) {
     let Output { status, stdout, stderr } = child.wait_with_output().unwrap();
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
     (status.code(), text(stdout), text(stderr))
@@ -32,7 +32,7 @@ fn end(child: Child) -> (Option<i32>, String, String) {
 
 #[test]
 fn waiting_deploy_survives_agent_restart() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -49,28 +49,28 @@ fn waiting_deploy_survives_agent_restart() {
             word.display()
         ),
     );
-    let deploy = begin(&agent, &["stack", "deploy", "-f", &file, "app", "--timeout", "120s"]);
+    let deploy = spawn_ctl(&agent, &["stack", "deploy", "-f", &file, "app", "--timeout", "120s"]);
     for signal in ["-TERM", "-9"] {
         until("db starts", || agent.must(&["ps", "-q"]), |names| names.lines().count() == 1);
-        agent.end(signal);
+        agent.kill(signal);
         agent.restart();
     }
     fs::write(word.join("go"), "").unwrap();
-    let (code, shown, notes) = end(deploy);
+    let (code, shown, notes) = wait_output(deploy);
     assert_eq!(code, Some(0), "{shown}{notes}{}", agent.log());
     assert_eq!(agent.running("app").len(), 2);
     // A stack removal also survives a restart.
-    let removal = begin(&agent, &["stack", "rm", "app"]);
-    agent.end("-TERM");
+    let removal = spawn_ctl(&agent, &["stack", "rm", "app"]);
+    agent.kill("-TERM");
     agent.restart();
-    let (code, shown, notes) = end(removal);
+    let (code, shown, notes) = wait_output(removal);
     // The request may have arrived while the agent was down.
     assert!(code == Some(0) || agent.ctl(&["stack", "rm", "app"]).code == 0, "{shown}{notes}");
 }
 
 #[test]
 fn deploy_that_cannot_converge_fails_early() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -93,36 +93,36 @@ fn deploy_that_cannot_converge_fails_early() {
                  deploy: {placement: {constraints: [node.labels.none == here]}}\n";
     let file = agent.file("waits.yml", waits);
     let tasks = || agent.must(&["stack", "ps", "other"]);
-    let first = begin(&agent, &["stack", "deploy", "-f", &file, "other"]);
-    let is_there = || agent.ctl(&["stack", "ps", "other"]);
-    until("the stack is deployed", is_there, |shown| shown.stdout.contains("other_web"));
+    let first = spawn_ctl(&agent, &["stack", "deploy", "-f", &file, "other"]);
+    let stack_ps = || agent.ctl(&["stack", "ps", "other"]);
+    until("the stack is deployed", stack_ps, |shown| shown.stdout.contains("other_web"));
     let text = waits.replace("sleep 1000", "sleep 1001");
     let file = agent.file("waits.yml", &text);
-    let second = begin(&agent, &["stack", "deploy", "-f", &file, "other"]);
-    let (code, _, notes) = end(first);
+    let second = spawn_ctl(&agent, &["stack", "deploy", "-f", &file, "other"]);
+    let (code, _, notes) = wait_output(first);
     assert!(code == Some(1) && notes.contains("modified by another request"), "{notes}{}", tasks());
     agent.must(&["stack", "rm", "other"]);
-    let (code, _, notes) = end(second);
+    let (code, _, notes) = wait_output(second);
     assert!(code == Some(1) && notes.contains("removed during the rollout"), "{notes}");
 }
 
 #[test]
 fn projects_with_same_name_do_not_prune_each_other() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
     let agent = start();
-    let file = |folder: &str, services: &[&str]| {
-        let folder = agent.dir().join(folder).join("shop");
-        fs::create_dir_all(&folder).unwrap();
+    let file = |dir: &str, services: &[&str]| {
+        let dir = agent.dir().join(dir).join("shop");
+        fs::create_dir_all(&dir).unwrap();
         let mut text = "services:\n".to_owned();
         for service in services {
             text += &format!(
                 "  {service}: {{image: busybox, command: sleep 1000, stop_grace_period: 0s}}\n"
             );
         }
-        let path = folder.join("compose.yml");
+        let path = dir.join("compose.yml");
         fs::write(&path, text).unwrap();
         path.to_str().unwrap().to_owned()
     };
@@ -148,7 +148,7 @@ fn projects_with_same_name_do_not_prune_each_other() {
 
 #[test]
 fn reports_change_authors_and_reservations() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -166,7 +166,7 @@ fn reports_change_authors_and_reservations() {
     let bytes = |field: &str| shown[0][field]["memoryBytes"].as_str().unwrap().parse::<u64>();
     let total = shown[0]["description"]["resources"]["memoryBytes"].as_str().unwrap();
     assert_eq!(bytes("reserved").unwrap() + bytes("free").unwrap(), total.parse::<u64>().unwrap());
-    agent.end("-9");
+    agent.kill("-9");
     agent.restart();
     let events = |filters: &[&str]| {
         let args = ["events", "--since", "10m", "--until", "0s", "--format", "json"];
@@ -186,20 +186,20 @@ fn reports_change_authors_and_reservations() {
     assert_eq!(actions, ["create", "start"]);
 
     // The event stream continues across an agent restart.
-    let told = agent.dir().join("told");
+    let events_file = agent.dir().join("told");
     let socket = format!("unix://{}", agent.socket().display());
     let mut follower = Command::new(shoal_tests::binary("ctl"));
     follower.args(["--host", &socket, "events", "-f", "type=service"]);
-    let mut follower = follower.stdout(fs::File::create(&told).unwrap()).spawn().unwrap();
+    let mut follower = follower.stdout(fs::File::create(&events_file).unwrap()).spawn().unwrap();
     let shown = || {
         agent.must(&["service", "update", "-q", "-d", "--label-add", "a=b", "--force", "web"]);
-        fs::read_to_string(&told).unwrap()
+        fs::read_to_string(&events_file).unwrap()
     };
     until("the event stream is connected", shown, |text| text.contains("service update"));
-    agent.end("-TERM");
+    agent.kill("-TERM");
     agent.restart();
     agent.must(&["service", "rm", "web"]);
-    let shown = || fs::read_to_string(&told).unwrap();
+    let shown = || fs::read_to_string(&events_file).unwrap();
     until("the removal event arrives", shown, |text| text.contains("service remove"));
     Command::new("kill").args(["-INT", &follower.id().to_string()]).status().unwrap();
     assert_eq!(follower.wait().unwrap().code(), Some(0));
@@ -207,28 +207,29 @@ fn reports_change_authors_and_reservations() {
 
 #[test]
 fn run_and_wait_survive_agent_restart() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
     let mut agent = start();
     // Numbered lines reveal missing or duplicated output.
     let command = "for n in $(seq 1 60); do echo $n; usleep 100000; done; exit 3";
-    let run = begin(&agent, &["run", "--rm", "--name", "counts", "busybox", "sh", "-c", command]);
+    let run =
+        spawn_ctl(&agent, &["run", "--rm", "--name", "counts", "busybox", "sh", "-c", command]);
     let up = || agent.ctl(&["ps", "-q"]).stdout;
     until("the container is running", up, |names| !names.is_empty());
-    let wait = begin(&agent, &["wait", "counts"]);
+    let wait = spawn_ctl(&agent, &["wait", "counts"]);
     for signal in ["-9", "-TERM"] {
         let lines = || agent.ctl(&["logs", "counts"]).stdout.lines().count();
         let before = lines();
         until("the container logs more lines", lines, |count| *count > before + 5);
-        agent.end(signal);
+        agent.kill(signal);
         agent.restart();
     }
-    let (code, shown, notes) = end(run);
+    let (code, shown, notes) = wait_output(run);
     let expected: String = (1..=60).map(|number| format!("{number}\n")).collect();
     assert_eq!((code, shown), (Some(3), expected), "{notes}{}", agent.log());
-    let (code, shown, notes) = end(wait);
+    let (code, shown, notes) = wait_output(wait);
     assert_eq!((code, &*shown), (Some(0), "3\n"), "{notes}{}", agent.log());
     until("the container is removed", || agent.must(&["ps", "-aq"]), String::is_empty);
 }

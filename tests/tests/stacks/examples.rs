@@ -9,15 +9,15 @@ use std::process::Command;
 use std::sync::MutexGuard;
 
 use serde_json::Value;
-use shoal_tests::client::{Client, Manner};
-use shoal_tests::{Agent, Managers, Output, example, lacks_packed, skip, turn, until};
+use shoal_tests::client::{Client, ClientMode};
+use shoal_tests::{Agent, Output, TestCluster, example, images_missing, serial_guard, skip, until};
 
 /// Takes the test lock and returns it with the example's compose file. Returns `None` if the test
 /// must be skipped.
-fn begin(name: &str) -> Option<(MutexGuard<'static, ()>, String)> {
-    let turn = turn();
+fn setup(name: &str) -> Option<(MutexGuard<'static, ()>, String)> {
+    let turn = serial_guard();
     let file = example(&format!("{name}/compose.yml")).display().to_string();
-    (!skip() && !lacks_packed(images(&file).iter().map(String::as_str))).then_some((turn, file))
+    (!skip() && !images_missing(images(&file).iter().map(String::as_str))).then_some((turn, file))
 }
 
 fn images(file: &str) -> BTreeSet<String> {
@@ -32,7 +32,7 @@ fn deploy(agent: &Agent, file: &str, options: &[&str]) -> Output {
 }
 
 /// Deploys the stack and asserts that it succeeds without warnings.
-fn deployed(agent: &Agent, file: &str, options: &[&str]) {
+fn deploy_cleanly(agent: &Agent, file: &str, options: &[&str]) {
     let output = deploy(agent, file, options);
     assert_eq!(output.code, 0, "{output:#?}\n{}", agent.log());
     assert!(!output.stderr.contains("warning"), "{output:#?}");
@@ -41,13 +41,13 @@ fn deployed(agent: &Agent, file: &str, options: &[&str]) {
 /// Starts an agent with the example's images, and records the initial host state.
 fn host(file: &str) -> (Agent, String) {
     let agent = Agent::start();
-    let before = agent.traces();
+    let before = agent.leftovers();
     images(file).iter().for_each(|image| agent.import_packed(image));
     (agent, before)
 }
 
-fn cluster(file: &str) -> Managers {
-    let cluster = Managers::start(1, 1);
+fn cluster(file: &str) -> TestCluster {
+    let cluster = TestCluster::start(1, 1);
     for agent in cluster.agents() {
         images(file).iter().for_each(|image| agent.import_packed(image));
     }
@@ -55,13 +55,13 @@ fn cluster(file: &str) -> Managers {
 }
 
 /// Removes the stack and asserts that the host is back in its initial state.
-fn leaves_nothing((mut agent, before): (Agent, String), stack: &str) {
+fn assert_clean_removal((mut agent, before): (Agent, String), stack: &str) {
     agent.must(&["stack", "rm", stack]);
     assert_eq!(agent.must(&["stack", "ls", "-q"]), "");
     agent.must(&["volume", "prune", "-a", "-f"]);
     assert_eq!(agent.must(&["volume", "ls", "-q"]), "");
-    agent.end("-TERM");
-    assert_eq!(agent.traces(), before);
+    agent.kill("-TERM");
+    assert_eq!(agent.leftovers(), before);
 }
 
 /// Runs `curl` from outside the host and returns its output on success.
@@ -73,10 +73,10 @@ fn curl(agent: &Agent, args: &[&str]) -> Option<String> {
 
 #[test]
 fn guestbook_persists_entries_and_migrates_once() {
-    let Some((_turn, file)) = begin("guestbook") else { return };
+    let Some((_turn, file)) = setup("guestbook") else { return };
     let host = host(&file);
     let agent = &host.0;
-    deployed(agent, &file, &[]);
+    deploy_cleanly(agent, &file, &[]);
     let url = format!("http://{}:8080/", agent.host.address());
     for text in ["from the sea", "d'or"] {
         assert_eq!(curl(agent, &["-d", text, &url]).as_deref(), Some("Thank you!\n"));
@@ -91,19 +91,19 @@ fn guestbook_persists_entries_and_migrates_once() {
     assert!(is_all(&entries()), "{:?}", entries());
     agent.must(&["service", "update", "-q", "--force", "guestbook_db"]);
     until("the entries survive a database restart", entries, is_all);
-    deployed(agent, &file, &[]);
+    deploy_cleanly(agent, &file, &[]);
     let tasks = agent.must(&["service", "ps", "-q", "guestbook_migrate"]);
     assert_eq!(tasks.lines().count(), 1, "{tasks}");
-    leaves_nothing(host, "guestbook");
+    assert_clean_removal(host, "guestbook");
 }
 
 #[test]
 fn queue_uses_all_workers_and_survives_scale_down() {
-    let Some((_turn, file)) = begin("queue") else { return };
+    let Some((_turn, file)) = setup("queue") else { return };
     let host = host(&file);
     let agent = &host.0;
-    deployed(agent, &file, &[]);
-    deployed(agent, &file, &["--profile", "load", "--detach"]);
+    deploy_cleanly(agent, &file, &[]);
+    deploy_cleanly(agent, &file, &["--profile", "load", "--detach"]);
     // Number of completed jobs per worker.
     let workers = || -> BTreeMap<String, usize> {
         let all = agent.must(&["exec", "queue_redis", "redis-cli", "hgetall", "workers"]);
@@ -112,19 +112,21 @@ fn queue_uses_all_workers_and_survives_scale_down() {
     };
     until("three workers have processed jobs", workers, |workers| workers.len() == 3);
     agent.must(&["service", "scale", "queue_worker=1"]);
-    until("every job is processed exactly once", workers, |workers| workers.values().sum::<usize>() == 40);
+    until("every job is processed exactly once", workers, |workers| {
+        workers.values().sum::<usize>() == 40
+    });
     let primes = ["exec", "queue_redis", "redis-cli", "hget", "results", "20000"];
     assert_eq!(agent.must(&primes).trim(), "2262");
-    leaves_nothing(host, "queue");
+    assert_clean_removal(host, "queue");
 }
 
 #[test]
 fn rolling_update_drops_no_requests_and_rolls_back_on_failure() {
-    let Some((_turn, file)) = begin("rolling") else { return };
+    let Some((_turn, file)) = setup("rolling") else { return };
     let host = host(&file);
     let agent = &host.0;
-    deployed(agent, &file, &[]);
-    let client = Client::start(&agent.host, "127.0.0.1:8080", Manner::Patient);
+    deploy_cleanly(agent, &file, &[]);
+    let client = Client::start(&agent.host, "127.0.0.1:8080", ClientMode::ReconnectLongTimeout);
     let version = |version: &str| {
         let variables = agent.file(&format!("{version}.env"), &format!("VERSION={version}\n"));
         deploy(agent, &file, &["--env-file", &variables])
@@ -133,18 +135,19 @@ fn rolling_update_drops_no_requests_and_rolls_back_on_failure() {
     assert_eq!(second.code, 0, "{second:#?}");
     let broken = version("oops");
     assert!(broken.code == 1 && broken.stderr.contains("invalid literal"), "{broken:#?}");
-    let answers = client.stop().answers;
-    let of = |version: &str| answers.iter().filter(|answer| answer.ends_with(version)).count();
-    assert_eq!((of(" 1"), of(" 2")), (4, 4), "{answers:?}");
-    leaves_nothing(host, "rolling");
+    let answers = client.stop().responses;
+    let count_for =
+        |version: &str| answers.iter().filter(|response| response.ends_with(version)).count();
+    assert_eq!((count_for(" 1"), count_for(" 2")), (4, 4), "{answers:?}");
+    assert_clean_removal(host, "rolling");
 }
 
 #[test]
 fn database_restores_from_backup() {
-    let Some((_turn, file)) = begin("backup") else { return };
+    let Some((_turn, file)) = setup("backup") else { return };
     let host = host(&file);
     let agent = &host.0;
-    deployed(agent, &file, &[]);
+    deploy_cleanly(agent, &file, &[]);
     let sql = |query: &str| {
         let client =
             "MYSQL_PWD=$(cat /run/secrets/root-password) exec mariadb -N -u root app -e \"$0\"";
@@ -157,15 +160,15 @@ fn database_restores_from_backup() {
     sql("drop table towns");
     agent.must(&["exec", "backup_db", "/restore.sh", written.trim()]);
     assert_eq!(sql("select name from towns"), "Kiel\n");
-    leaves_nothing(host, "backup");
+    assert_clean_removal(host, "backup");
 }
 
 #[test]
 fn existing_and_new_replicas_follow_primary() {
-    let Some((_turn, file)) = begin("replicas") else { return };
+    let Some((_turn, file)) = setup("replicas") else { return };
     let host = host(&file);
     let agent = &host.0;
-    deployed(agent, &file, &[]);
+    deploy_cleanly(agent, &file, &[]);
     let sql = |at: &str, query: &str| {
         agent.ctl(&["exec", "replicas_primary", "psql", "-qAt", "-h", at, "-c", query])
     };
@@ -180,39 +183,40 @@ fn existing_and_new_replicas_follow_primary() {
     assert!(write.stderr.contains("read-only transaction"), "{write:#?}");
     let followers = sql("127.0.0.1", "select count(*) from pg_stat_replication");
     assert_eq!(followers.stdout, "3\n");
-    leaves_nothing(host, "replicas");
+    assert_clean_removal(host, "replicas");
 }
 
 #[test]
 fn monitoring_covers_all_nodes_and_requires_auth() {
-    let Some((_turn, file)) = begin("monitoring") else { return };
+    let Some((_turn, file)) = setup("monitoring") else { return };
     let cluster = cluster(&file);
     let agent = &cluster.managers[0];
-    deployed(agent, &file, &[]);
+    deploy_cleanly(agent, &file, &[]);
     let outside = cluster.switch.host(9);
     let url = format!("http://{}:9090/api/v1/query?query=node_uname_info", agent.host.address());
-    let ask = |who: &str| outside.run("curl", &["-sS", "-m", "5", "-u", who, &url]);
+    let query =
+        |credentials: &str| outside.run("curl", &["-sS", "-m", "5", "-u", credentials, &url]);
     let nodes = || -> BTreeSet<String> {
-        let answer: Value = serde_json::from_str(&ask("demo:demo")).unwrap_or_default();
-        let found = answer["data"]["result"].as_array().into_iter().flatten();
+        let response: Value = serde_json::from_str(&query("demo:demo")).unwrap_or_default();
+        let found = response["data"]["result"].as_array().into_iter().flatten();
         found.filter_map(|one| Some(one["metric"]["nodename"].as_str()?.to_owned())).collect()
     };
     until("both nodes report metrics", nodes, |nodes| nodes.iter().eq(["m1", "w1"]));
-    assert!(ask("demo:wrong").contains("401 Authorization Required"));
+    assert!(query("demo:wrong").contains("401 Authorization Required"));
     agent.must(&["stack", "rm", "monitoring"]);
 }
 
 #[test]
 fn readings_are_queued_while_recorder_is_down() {
-    let Some((_turn, file)) = begin("sensors") else { return };
+    let Some((_turn, file)) = setup("sensors") else { return };
     let host = host(&file);
     let agent = &host.0;
-    deployed(agent, &file, &[]);
+    deploy_cleanly(agent, &file, &[]);
     // Sequence numbers of a topic's readings, in recorded order.
     let numbers = |topic: &str| -> Vec<u32> {
         let all = agent.ctl(&["exec", "sensors_recorder", "cat", "/data/readings"]).stdout;
-        let of_it = all.lines().filter(|line| line.contains(topic));
-        of_it.filter_map(|line| line.split(' ').nth(2)?.parse().ok()).collect()
+        let topic_lines = all.lines().filter(|line| line.contains(topic));
+        topic_lines.filter_map(|line| line.split(' ').nth(2)?.parse().ok()).collect()
     };
     for topic in [" home/kitchen ", " home/cellar "] {
         until("a reading is recorded", || numbers(topic), |numbers| !numbers.is_empty());
@@ -227,21 +231,21 @@ fn readings_are_queued_while_recorder_is_down() {
     // A reading is duplicated if the recorder stopped before acknowledging it.
     let different: BTreeSet<u32> = after.iter().copied().collect();
     assert!(different.iter().copied().eq(after[0]..=*after.last().unwrap()), "{after:?}");
-    leaves_nothing(host, "sensors");
+    assert_clean_removal(host, "sensors");
 }
 
 #[test]
 fn deploy_builds_images_and_replaces_only_changed_services() {
-    let _turn = turn();
+    let _turn = serial_guard();
     let bases = ["nginx", "python"];
-    if skip() || lacks_packed(bases) {
+    if skip() || images_missing(bases) {
         return;
     }
     let file = example("tides/compose.yml").display().to_string();
     let agent = Agent::start();
-    let before = agent.traces();
+    let before = agent.leftovers();
     bases.iter().for_each(|image| agent.import_packed(image));
-    deployed(&agent, &file, &[]);
+    deploy_cleanly(&agent, &file, &[]);
     let page = |path: &str| {
         let url = format!("http://{}:8080/{path}", agent.host.address());
         until("the page responds", || curl(&agent, &[&url]), Option::is_some).unwrap()
@@ -254,27 +258,27 @@ fn deploy_builds_images_and_replaces_only_changed_services() {
     };
     let first = tasks();
     assert_eq!(first.len(), 3, "{first:?}");
-    deployed(&agent, &file, &[]);
+    deploy_cleanly(&agent, &file, &[]);
     assert_eq!(tasks(), first, "an unchanged deploy should not replace tasks");
     let variables = agent.file("weser.env", "HARBOUR=Weser\n");
-    deployed(&agent, &file, &["--env-file", &variables]);
+    deploy_cleanly(&agent, &file, &["--env-file", &variables]);
     let second = tasks();
     let stays = |name: &str| first[name] == second[name];
     assert!(stays("tides_page.1") && !stays("tides_water.1") && !stays("tides_watch.1"));
     assert!(page("now").starts_with("Weser: "), "{}", page("now"));
-    leaves_nothing((agent, before), "tides");
+    assert_clean_removal((agent, before), "tides");
 }
 
 #[test]
 fn site_updates_reach_all_nodes_read_only() {
-    let Some((_turn, file)) = begin("site") else { return };
+    let Some((_turn, file)) = setup("site") else { return };
     let cluster = cluster(&file);
     let agent = &cluster.managers[0];
-    let folder = agent.dir().join("site");
+    let dir = agent.dir().join("site");
     let example = Path::new(&file).parent().unwrap();
-    let copied = Command::new("cp").arg("-r").args([example, &folder]).status().unwrap();
+    let copied = Command::new("cp").arg("-r").args([example, &dir]).status().unwrap();
     assert!(copied.success());
-    let file = folder.join("compose.yml").display().to_string();
+    let file = dir.join("compose.yml").display().to_string();
     let outside = cluster.switch.host(9);
     let pages = || -> Vec<String> {
         let url = |agent: &Agent| format!("http://{}:8080/", agent.host.address());
@@ -282,11 +286,13 @@ fn site_updates_reach_all_nodes_read_only() {
         cluster.agents().into_iter().map(get).collect()
     };
     for text in ["It is served", "It was changed"] {
-        let page = folder.join("pages/index.html");
+        let page = dir.join("pages/index.html");
         let old = std::fs::read_to_string(&page).unwrap();
         std::fs::write(&page, old.replace("It is served", text)).unwrap();
-        deployed(agent, &file, &[]);
-        until("all nodes serve the current page", pages, |pages| pages.iter().all(|page| page.contains(text)));
+        deploy_cleanly(agent, &file, &[]);
+        until("all nodes serve the current page", pages, |pages| {
+            pages.iter().all(|page| page.contains(text))
+        });
     }
     for path in ["/x", "/usr/share/nginx/html/x"] {
         let write = agent.ctl(&["exec", "site_web.1", "touch", path]);

@@ -7,30 +7,30 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
-use shoal_tests::{Agent, Managers, skip, turn, until};
+use shoal_tests::{Agent, TestCluster, serial_guard, skip, until};
 
 /// Creates a project directory containing the given compose file.
 fn project(agent: &Agent, name: &str, text: &str) -> PathBuf {
-    let folder = agent.dir().join(name);
-    fs::create_dir_all(&folder).unwrap();
-    fs::write(folder.join("compose.yml"), text).unwrap();
-    folder
+    let dir = agent.dir().join(name);
+    fs::create_dir_all(&dir).unwrap();
+    fs::write(dir.join("compose.yml"), text).unwrap();
+    dir
 }
 
-fn deploy(agent: &Agent, folder: &std::path::Path, name: &str) -> shoal_tests::Output {
-    let file = folder.join("compose.yml").display().to_string();
+fn deploy(agent: &Agent, dir: &std::path::Path, name: &str) -> shoal_tests::Output {
+    let file = dir.join("compose.yml").display().to_string();
     agent.ctl(&["stack", "deploy", "-f", &file, name, "--timeout", "60s"])
 }
 
-fn deployed(agent: &Agent, folder: &std::path::Path, name: &str) -> String {
-    let output = deploy(agent, folder, name);
+fn must_deploy(agent: &Agent, dir: &std::path::Path, name: &str) -> String {
+    let output = deploy(agent, dir, name);
     assert_eq!(output.code, 0, "{output:#?}{}", agent.must(&["stack", "ps", name]));
     output.stderr
 }
 
 /// Returns a compose file in which `web` waits for a migration service that runs `command` and has
 /// the extra keys `more`.
-fn migrated(command: &str, more: &str) -> String {
+fn migration_compose(command: &str, more: &str) -> String {
     format!(
         "
 services:
@@ -50,57 +50,65 @@ volumes: {{data: {{}}}}
 
 #[test]
 fn unchanged_migration_runs_once_across_deploys() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
     let agent = Agent::start();
     agent.import_busybox();
-    let text = migrated("date >> /data/runs", "volumes: ['data:/data', './steps:/steps:ro']");
-    let folder = project(&agent, "app", &text);
-    fs::create_dir(folder.join("steps")).unwrap();
-    let shown = deployed(&agent, &folder, "app");
+    let text =
+        migration_compose("date >> /data/runs", "volumes: ['data:/data', './steps:/steps:ro']");
+    let dir = project(&agent, "app", &text);
+    fs::create_dir(dir.join("steps")).unwrap();
+    let shown = must_deploy(&agent, &dir, "app");
     assert!(shown.contains("app_migrate: 1/1 complete"), "{shown}");
     let services = agent.must(&["service", "ls"]);
     let migrate = services.lines().find(|line| line.contains("app_migrate")).unwrap();
     assert!(migrate.contains(" done "), "{services}");
-    deployed(&agent, &folder, "app");
+    must_deploy(&agent, &dir, "app");
     // This update allows time for an unwanted rerun of the migration.
     agent.must(&["service", "update", "--force", "-q", "app_web"]);
     let runs = ["run", "--rm", "-v", "app_data:/data", "busybox", "cat", "/data/runs"];
     assert_eq!(agent.must(&runs).lines().count(), 1);
-    fs::write(folder.join("compose.yml"), text.replace("/data/runs'", "/data/runs; true'"))
-        .unwrap();
-    deployed(&agent, &folder, "app");
-    assert_eq!(agent.must(&runs).lines().count(), 2, "a changed command should rerun the migration");
-    fs::write(folder.join("steps/2.sql"), "").unwrap();
-    deployed(&agent, &folder, "app");
-    assert_eq!(agent.must(&runs).lines().count(), 3, "a new mounted file should rerun the migration");
+    fs::write(dir.join("compose.yml"), text.replace("/data/runs'", "/data/runs; true'")).unwrap();
+    must_deploy(&agent, &dir, "app");
+    assert_eq!(
+        agent.must(&runs).lines().count(),
+        2,
+        "a changed command should rerun the migration"
+    );
+    fs::write(dir.join("steps/2.sql"), "").unwrap();
+    must_deploy(&agent, &dir, "app");
+    assert_eq!(
+        agent.must(&runs).lines().count(),
+        3,
+        "a new mounted file should rerun the migration"
+    );
 }
 
 #[test]
 fn failed_deploy_shows_log_tail_and_next_deploy_retries() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
     let agent = Agent::start();
     agent.import_busybox();
     let command = "test -e /data/ready || { echo no table here; exit 3; }";
-    let text = migrated(command, "restart: 'no'\n    volumes: ['data:/data']");
-    let folder = project(&agent, "app", &text);
-    let failed = deploy(&agent, &folder, "app");
+    let text = migration_compose(command, "restart: 'no'\n    volumes: ['data:/data']");
+    let dir = project(&agent, "app", &text);
+    let failed = deploy(&agent, &dir, "app");
     assert_eq!(failed.code, 1, "{failed:#?}");
     for words in ["app_migrate.1 | no table here", "exit code 3"] {
         assert!(failed.stderr.contains(words), "{failed:#?}");
     }
     agent.must(&["run", "--rm", "-v", "app_data:/data", "busybox", "touch", "/data/ready"]);
-    deployed(&agent, &folder, "app");
+    must_deploy(&agent, &dir, "app");
 }
 
 #[test]
 fn single_node_bind_mounts_project_files() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -114,17 +122,17 @@ services:
     stop_grace_period: 0s
     volumes: ['./app.conf:/etc/app.conf:ro', './data:/data']
 ";
-    let folder = project(&agent, "app", text);
-    let missing = deploy(&agent, &folder, "app");
+    let dir = project(&agent, "app", text);
+    let missing = deploy(&agent, &dir, "app");
     assert_eq!(missing.code, 1);
     assert!(missing.stderr.contains("compose.yml:7:"), "{missing:#?}");
     assert!(missing.stderr.contains("looks like a file"), "{missing:#?}");
-    assert!(!folder.join("app.conf").exists());
-    fs::write(folder.join("app.conf"), "one").unwrap();
-    deployed(&agent, &folder, "app");
-    let seen = || fs::read_to_string(folder.join("data/seen")).unwrap_or_default();
+    assert!(!dir.join("app.conf").exists());
+    fs::write(dir.join("app.conf"), "one").unwrap();
+    must_deploy(&agent, &dir, "app");
+    let seen = || fs::read_to_string(dir.join("data/seen")).unwrap_or_default();
     until("the container's output appears in the project directory", seen, |seen| seen == "one");
-    fs::write(folder.join("app.conf"), "two").unwrap();
+    fs::write(dir.join("app.conf"), "two").unwrap();
     let task = agent.must(&["service", "ps", "-q", "app_web"]);
     let shown = agent.must(&["exec", task.lines().next().unwrap(), "cat", "/etc/app.conf"]);
     assert_eq!(shown, "two", "the change should be visible immediately");
@@ -136,11 +144,11 @@ services:
 
 #[test]
 fn cluster_copies_small_files_and_pins_writable_dirs() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let cluster = Managers::start(1, 2);
+    let cluster = TestCluster::start(1, 2);
     let agent = &cluster.managers[0];
     let text = "
 services:
@@ -156,42 +164,50 @@ services:
     stop_grace_period: 0s
     volumes: ['./data:/data']
 ";
-    let folder = project(agent, "app", text);
-    fs::create_dir(folder.join("conf")).unwrap();
-    fs::write(folder.join("conf/app.conf"), "one\n").unwrap();
-    fs::write(folder.join("own.conf"), "own\n").unwrap();
+    let dir = project(agent, "app", text);
+    fs::create_dir(dir.join("conf")).unwrap();
+    fs::write(dir.join("conf/app.conf"), "one\n").unwrap();
+    fs::write(dir.join("own.conf"), "own\n").unwrap();
     let script = "#!/bin/sh\ncat /etc/app/app.conf /etc/own.conf\necho mine > /etc/own.conf\n\
                   touch /etc/app/new 2>/dev/null && echo written\nexec sleep 1000\n";
-    fs::write(folder.join("start"), script).unwrap();
-    fs::set_permissions(folder.join("start"), Permissions::from_mode(0o755)).unwrap();
-    let said = deployed(agent, &folder, "app");
-    assert!(said.contains("app_db is pinned to node m1"), "{said}");
-    let file = || fs::read_to_string(folder.join("data/file")).unwrap_or_default();
+    fs::write(dir.join("start"), script).unwrap();
+    fs::set_permissions(dir.join("start"), Permissions::from_mode(0o755)).unwrap();
+    let stderr = must_deploy(agent, &dir, "app");
+    assert!(stderr.contains("app_db is pinned to node m1"), "{stderr}");
+    let file = || fs::read_to_string(dir.join("data/file")).unwrap_or_default();
     until("db writes to the project directory", file, |text| text == "here\n");
     let logs = || agent.must(&["service", "logs", "--no-task", "app_web"]);
-    let of = |logs: &str, line: &str| logs.lines().filter(|one| *one == line).count();
-    until("every task has the project files", logs, |logs| of(logs, "one") == 3 && of(logs, "own") == 3);
-    assert_eq!(of(&logs(), "written"), 0, "the read-only mount should reject writes");
-    assert_eq!(fs::read_to_string(folder.join("own.conf")).unwrap(), "own\n", "tasks should write only to their own copy");
+    let count_lines = |logs: &str, line: &str| logs.lines().filter(|one| *one == line).count();
+    until("every task has the project files", logs, |logs| {
+        count_lines(logs, "one") == 3 && count_lines(logs, "own") == 3
+    });
+    assert_eq!(count_lines(&logs(), "written"), 0, "the read-only mount should reject writes");
+    assert_eq!(
+        fs::read_to_string(dir.join("own.conf")).unwrap(),
+        "own\n",
+        "tasks should write only to their own copy"
+    );
 
     let tasks =
         || -> BTreeSet<String> { agent.running("app").into_iter().map(|(id, _, _)| id).collect() };
     let before = tasks();
-    deployed(agent, &folder, "app");
+    must_deploy(agent, &dir, "app");
     assert_eq!(tasks(), before, "unchanged files should not replace tasks");
-    fs::write(folder.join("conf/app.conf"), "two\n").unwrap();
-    deployed(agent, &folder, "app");
-    until("every task has the updated files", logs, |logs| of(logs, "two") == 3 && of(logs, "own") == 6);
+    fs::write(dir.join("conf/app.conf"), "two\n").unwrap();
+    must_deploy(agent, &dir, "app");
+    until("every task has the updated files", logs, |logs| {
+        count_lines(logs, "two") == 3 && count_lines(logs, "own") == 6
+    });
     assert_eq!(tasks().intersection(&before).count(), 1, "db should keep running");
 }
 
 #[test]
 fn reader_is_pinned_with_writer_and_copied_dir_keeps_nested_mounts() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let cluster = Managers::start(1, 1);
+    let cluster = TestCluster::start(1, 1);
     let agent = &cluster.managers[0];
     let text = "
 x-sleep: &sleep {image: busybox, command: sleep 1000, stop_grace_period: 0s}
@@ -205,14 +221,14 @@ services:
 volumes: {data: {}}
 secrets: {key: {file: key}}
 ";
-    let folder = project(agent, "app", text);
-    for made in ["www", "app/data"] {
-        fs::create_dir_all(folder.join(made)).unwrap();
+    let dir = project(agent, "app", text);
+    for subdir in ["www", "app/data"] {
+        fs::create_dir_all(dir.join(subdir)).unwrap();
     }
-    fs::write(folder.join("app/key"), "checked in").unwrap();
-    fs::write(folder.join("key"), "secret").unwrap();
-    let said = deployed(agent, &folder, "app");
-    assert!(said.contains("app_reader is pinned to node m1"), "{said}");
+    fs::write(dir.join("app/key"), "checked in").unwrap();
+    fs::write(dir.join("key"), "secret").unwrap();
+    let stderr = must_deploy(agent, &dir, "app");
+    assert!(stderr.contains("app_reader is pinned to node m1"), "{stderr}");
     agent.must(&["exec", "app_writer", "touch", "/out/new"]);
     agent.must(&["exec", "app_reader", "ls", "/www/new"]);
     agent.must(&["exec", "app_nested", "touch", "/app/data/new"]);
@@ -221,20 +237,20 @@ secrets: {key: {file: key}}
 
 #[test]
 fn short_names_resolve_per_stack_on_shared_network() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
     let agent = Agent::start();
     agent.import_busybox();
     agent.must(&["network", "create", "shared"]);
-    for who in ["a", "b"] {
+    for stack in ["a", "b"] {
         let text = format!(
             "
 services:
   db:
     image: busybox
-    command: sh -c 'echo {who} > /tmp/index.html; exec httpd -f -p 80 -h /tmp'
+    command: sh -c 'echo {stack} > /tmp/index.html; exec httpd -f -p 80 -h /tmp'
     stop_grace_period: 0s
     networks: [default, shared]
   web:
@@ -245,24 +261,28 @@ services:
 networks: {{shared: {{external: true}}}}
 "
         );
-        deployed(&agent, &project(&agent, who, &text), who);
+        must_deploy(&agent, &project(&agent, stack, &text), stack);
     }
     let task = agent.must(&["service", "ps", "-q", "a_web"]);
-    let ask = |names: &str| {
+    let fetch = |names: &str| {
         let words =
             format!("for i in $(seq 20); do for n in {names}; do wget -qO- http://$n/; done; done");
         agent.ctl(&["exec", task.trim(), "sh", "-c", &words]).stdout
     };
-    let db = || ask("db");
-    until("db resolves to the service in stack a", db, |answers| *answers == "a\n".repeat(20));
-    assert_eq!(ask("a_db b_db"), "a\nb\n".repeat(20), "full service names should resolve from any stack");
+    let db = || fetch("db");
+    until("db resolves to the service in stack a", db, |responses| *responses == "a\n".repeat(20));
+    assert_eq!(
+        fetch("a_db b_db"),
+        "a\nb\n".repeat(20),
+        "full service names should resolve from any stack"
+    );
     agent.must(&["service", "scale", "a_db=0"]);
-    assert_eq!(ask("db"), "", "db should not fall back to the other stack");
+    assert_eq!(fetch("db"), "", "db should not fall back to the other stack");
 }
 
 #[test]
 fn renamed_service_takes_over_when_ready() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -284,22 +304,22 @@ services:
 "
         )
     };
-    deployed(&agent, &project(&agent, "app", &text("web", 1)), "app");
+    must_deploy(&agent, &project(&agent, "app", &text("web", 1)), "app");
     agent.must(&["exec", "web", "touch", "/own/kept"]);
     let failed = deploy(&agent, &project(&agent, "app", &text("site", 2)), "app");
     assert!(failed.stdout.contains("Renaming service app_web to app_site"), "{failed:#?}");
     assert_eq!(failed.code, 1, "{failed:#?}");
-    let answer = || agent.host.get_from_outside(8110, "/").unwrap_or_default();
-    assert_eq!(answer(), "web\n", "the old task should run until its replacement can start");
-    deployed(&agent, &project(&agent, "app", &text("site", 1)), "app");
-    until("the renamed service serves the port", answer, |answer| answer == "site\n");
+    let response = || agent.host.get_from_outside(8110, "/").unwrap_or_default();
+    assert_eq!(response(), "web\n", "the old task should run until its replacement can start");
+    must_deploy(&agent, &project(&agent, "app", &text("site", 1)), "app");
+    until("the renamed service serves the port", response, |response| response == "site\n");
     agent.must(&["exec", "site", "test", "-e", "/own/kept"]);
     assert_eq!(agent.must(&["service", "ls", "-q"]).lines().count(), 1);
 }
 
 #[test]
 fn executable_config_works_as_entrypoint() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -320,18 +340,18 @@ configs:
       echo \"began with $$*\"
       exec sleep 1000
 ";
-    deployed(&agent, &project(&agent, "app", text), "app");
+    must_deploy(&agent, &project(&agent, "app", text), "app");
     let logs = || agent.must(&["service", "logs", "--no-task", "app_web"]);
     until("the script runs", logs, |logs| logs == "began with one two\n");
 }
 
 #[test]
 fn volumes_from_keeps_read_only_and_yields_to_own_mounts() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let cluster = Managers::start(1, 1);
+    let cluster = TestCluster::start(1, 1);
     let agent = &cluster.managers[0];
     let text = "
 services:
@@ -347,12 +367,12 @@ services:
     volumes_from: [app]
     volumes: ['./none:/keys:ro']
 ";
-    let folder = project(agent, "app", text);
-    fs::create_dir(folder.join("none")).unwrap();
-    fs::write(folder.join("none/file"), "").unwrap();
-    deployed(agent, &folder, "app");
+    let dir = project(agent, "app", text);
+    fs::create_dir(dir.join("none")).unwrap();
+    fs::write(dir.join("none/file"), "").unwrap();
+    must_deploy(agent, &dir, "app");
     let mounts = agent.must(&["exec", "side", "cat", "/proc/mounts"]);
-    let at = |place| mounts.lines().filter(|line| line.contains(place)).collect::<Vec<_>>();
+    let at = |target| mounts.lines().filter(|line| line.contains(target)).collect::<Vec<_>>();
     assert!(at(" /code ")[0].contains(" ro,") && at(" /keys ").len() == 1, "{mounts}");
 
     // The slot retains the removed volume for a rollback.
@@ -367,13 +387,13 @@ services:
 
 #[test]
 fn shared_pid_container_is_cleaned_up_without_agent() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
     let mut agent = Agent::start();
     agent.import_busybox();
-    let folder = project(&agent, "shared", "");
+    let dir = project(&agent, "shared", "");
     agent.must(&["run", "-d", "--name", "main", "busybox", "sleep", "1000"]);
     let main = agent.must(&["inspect", "-f", "{{.State.Pid}}", "main"]);
     let processes = || {
@@ -382,7 +402,7 @@ fn shared_pid_container_is_cleaned_up_without_agent() {
         lines.filter(|line| line == "sleep\x001001\0").count()
     };
     let script = "sleep 1001 & until [ -e /h/end ]; do sleep 0.1; done";
-    let mount = format!("{}:/h", folder.display());
+    let mount = format!("{}:/h", dir.display());
     agent.must(&[
         "run",
         "-d",
@@ -396,15 +416,15 @@ fn shared_pid_container_is_cleaned_up_without_agent() {
         script,
     ]);
     until("the child process is running", processes, |count| *count == 1);
-    agent.end("-9");
-    fs::write(folder.join("end"), "").unwrap();
+    agent.kill("-9");
+    fs::write(dir.join("end"), "").unwrap();
     until("the child process has exited", processes, |count| *count == 0);
     agent.restart();
 }
 
 #[test]
 fn shared_pid_task_exits_despite_running_hook() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
@@ -430,7 +450,11 @@ services:
     agent.must(&["stack", "deploy", "-d", "-f", file.to_str().unwrap(), "app"]);
     let tasks = || agent.must(&["service", "ps", "app_side"]);
     until("the side task has failed", tasks, |tasks| tasks.contains("Failed"));
-    until("the side task's hook has exited", || agent.must(&["exec", "main", "ps"]), |all| !all.contains("1001"));
+    until(
+        "the side task's hook has exited",
+        || agent.must(&["exec", "main", "ps"]),
+        |all| !all.contains("1001"),
+    );
 
     let processes = || agent.must(&["exec", "main", "ps"]);
     until("the orphan task's hook is running", processes, |all| all.contains("1002"));
@@ -444,11 +468,11 @@ services:
 
 #[test]
 fn volumes_from_shares_image_volumes_on_their_node() {
-    let _turn = turn();
+    let _permit = serial_guard();
     if skip() {
         return;
     }
-    let cluster = Managers::start(1, 2);
+    let cluster = TestCluster::start(1, 2);
     let agent = &cluster.managers[0];
     let text = "
 services:
@@ -489,7 +513,7 @@ services:
     volumes_from: [data]
 volumes: {kept: {}}
 ";
-    deployed(agent, &project(agent, "app", text), "app");
+    must_deploy(agent, &project(agent, "app", text), "app");
     assert_eq!(agent.must(&["exec", "web", "cat", "/site/page"]), "one\n");
     let write = |text: &str| {
         let line = format!("echo {text} > /site/page; echo {text} > /more/file");
@@ -498,7 +522,11 @@ volumes: {kept: {}}
     write("two");
     let read = || agent.must(&["exec", "reader", "cat", "/site/page", "/more/file"]);
     assert_eq!(read(), "two\ntwo\n");
-    assert_ne!(agent.ctl(&["exec", "reader", "touch", "/site/page"]).code, 0, "the volume should be read-only");
+    assert_ne!(
+        agent.ctl(&["exec", "reader", "touch", "/site/page"]).code,
+        0,
+        "the volume should be read-only"
+    );
     let tasks = || ["app_web", "app_reader"].map(|name| agent.must(&["service", "ps", "-q", name]));
     let before = tasks();
     agent.must(&["service", "update", "-q", "--force", "app_site"]);

@@ -88,17 +88,21 @@ fn parses_comments_and_rooted_paths() {
 #[test]
 fn skips_dir_only_if_nothing_can_be_reincluded() {
     let ignore = Ignore::new(["*", "!src/*.c", "!**/keep", "target", "!a/b/c"]).unwrap();
-    let nothing = |ignore: &Ignore, folder: &str| {
-        ignore.ignores_all_in(folder, &ignore.matches(folder, &Matches::default()))
+    let nothing = |ignore: &Ignore, dir: &str| {
+        ignore.ignores_all_in(dir, &ignore.matches(dir, &Matches::default()))
     };
     assert!(!nothing(&ignore, "other"), "**/keep can be anywhere");
     let ignore = Ignore::new(["*", "!src/*.c", "!a/b/c"]).unwrap();
-    for (folder, want) in [("other", true), ("src", false), ("a", false), ("ab", true)] {
-        assert_eq!(nothing(&ignore, folder), want, "{folder}");
+    for (dir, want) in [("other", true), ("src", false), ("a", false), ("ab", true)] {
+        assert_eq!(nothing(&ignore, dir), want, "{dir}");
     }
     assert!(!nothing(&Ignore::default(), "src"));
-    let source = Pattern::of_source("src/*/a.c").unwrap();
-    assert!(source.reaches("src/x") && !source.reaches("lib") && !source.reaches("src/x/y"));
-    assert_eq!(Pattern::of_source(r"a\*b").unwrap().path(), Some("a*b"));
+    let source = Pattern::for_source("src/*/a.c").unwrap();
+    assert!(
+        source.can_match_under("src/x")
+            && !source.can_match_under("lib")
+            && !source.can_match_under("src/x/y")
+    );
+    assert_eq!(Pattern::for_source(r"a\*b").unwrap().path(), Some("a*b"));
     assert_eq!(source.path(), None);
 }

@@ -4,46 +4,51 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::text::suggest::did_you_mean;
 
-use super::Log;
-use crate::diagnostic::{Place, shortened};
+use super::WarningLog;
+use crate::diagnostic::{SourceLocation, truncated};
 use crate::{Dockerfile, Kind, Plan, PlanOptions, Scope, Stage, tokenize};
 
-pub(super) fn check(file: &Dockerfile, plan: &Plan, options: &PlanOptions, log: &mut Log<'_>) {
-    for gap in &file.gaps {
+pub(super) fn check(
+    file: &Dockerfile,
+    plan: &Plan,
+    options: &PlanOptions,
+    log: &mut WarningLog<'_>,
+) {
+    for gap in &file.empty_continuations {
         log.warn("NoEmptyContinuation", gap, &[], || {
             "empty continuation lines will become errors in a future release".to_owned()
         });
     }
-    casing(file, log);
+    check_casing(file, log);
     let mut names = BTreeSet::new();
     // Evaluate the global arguments with their default values only.
-    let nothing = PlanOptions { arguments: BTreeMap::new(), ..options.clone() };
-    let defaults = file.globals(&nothing, plan.target).ok();
+    let without_args = PlanOptions { arguments: BTreeMap::new(), ..options.clone() };
+    let defaults = file.globals(&without_args, plan.target).ok();
     for stage in &file.stages {
         if let Some(name) = &stage.name {
-            named(stage, name, log);
+            check_stage_name(stage, name, log);
             if !names.insert(name) {
-                log.warn("DuplicateStageName", &stage.place, &stage.comments, || {
+                log.warn("DuplicateStageName", &stage.location, &stage.comments, || {
                     format!("duplicate stage name {name:?}")
                 });
             }
         }
-        arguments(stage, &plan.globals, defaults.as_ref(), log);
-        platform(stage, &plan.globals, log);
+        check_from_args(stage, &plan.globals, defaults.as_ref(), log);
+        check_platform(stage, &plan.globals, log);
     }
-    descriptions(file, log);
+    check_descriptions(file, log);
 }
 
 /// Warns about instructions whose case differs from that of the majority.
-fn casing(file: &Dockerfile, log: &mut Log<'_>) {
-    let mut all: Vec<(&Place, &[String], &str)> = Vec::new();
+fn check_casing(file: &Dockerfile, log: &mut WarningLog<'_>) {
+    let mut all: Vec<(&SourceLocation, &[String], &str)> = Vec::new();
     for stage in &file.stages {
-        all.push((&stage.place, &stage.comments, tokenize::first(&stage.original).0));
+        all.push((&stage.location, &stage.comments, tokenize::first(&stage.original).0));
         all.extend(
             stage
                 .instructions
                 .iter()
-                .map(|one| (&one.place, &one.comments[..], tokenize::first(&one.original).0)),
+                .map(|one| (&one.location, &one.comments[..], tokenize::first(&one.original).0)),
         );
     }
     let lower = all.iter().filter(|(.., name)| is_lower(name)).count();
@@ -65,13 +70,13 @@ fn is_upper(text: &str) -> bool {
     !text.contains(char::is_lowercase)
 }
 
-fn named(stage: &Stage, name: &str, log: &mut Log<'_>) {
-    let (place, comments) = (&stage.place, &stage.comments[..]);
+fn check_stage_name(stage: &Stage, name: &str, log: &mut WarningLog<'_>) {
+    let (place, comments) = (&stage.location, &stage.comments[..]);
     let written: Vec<&str> = stage.original.split_whitespace().collect();
-    let [from, .., word, own] = written[..] else { return };
-    if own != name {
+    let [from, .., word, declared] = written[..] else { return };
+    if declared != name {
         log.warn("StageNameCasing", place, comments, || {
-            format!("stage name {own:?} should be in lower case")
+            format!("stage name {declared:?} should be in lower case")
         });
     }
     if (is_lower(from) && !is_lower(word)) || (is_upper(from) && !is_upper(word)) {
@@ -86,19 +91,27 @@ fn named(stage: &Stage, name: &str, log: &mut Log<'_>) {
     }
 }
 
-fn arguments(stage: &Stage, globals: &Scope, defaults: Option<&Scope>, log: &mut Log<'_>) {
+fn check_from_args(
+    stage: &Stage,
+    globals: &Scope,
+    defaults: Option<&Scope>,
+    log: &mut WarningLog<'_>,
+) {
     for text in [Some(&stage.base), stage.platform.as_ref()].into_iter().flatten() {
-        for name in text.variables().into_iter().filter(|name| !globals.knows(name)) {
-            log.warn("UndefinedArgInFrom", text.place(), &stage.comments, || {
-                let near = did_you_mean(&name, globals.names());
-                format!("{} is not declared by an ARG before the first FROM{near}", shortened(&name))
+        for name in text.variables().into_iter().filter(|name| !globals.is_declared(name)) {
+            log.warn("UndefinedArgInFrom", text.location(), &stage.comments, || {
+                let suggestion = did_you_mean(&name, globals.names());
+                format!(
+                    "{} is not declared by an ARG before the first FROM{suggestion}",
+                    truncated(&name)
+                )
             });
         }
     }
     let base = defaults.and_then(|defaults| stage.base.expand(defaults).ok());
     if base.is_some_and(|base| !is_image(&base)) && !stage.base.variables().is_empty() {
-        log.warn("InvalidDefaultArgInFrom", stage.base.place(), &stage.comments, || {
-            let base = shortened(stage.base.raw());
+        log.warn("InvalidDefaultArgInFrom", stage.base.location(), &stage.comments, || {
+            let base = truncated(stage.base.raw());
             format!("{base} is not a valid image name with the default ARG values")
         });
     }
@@ -107,19 +120,19 @@ fn arguments(stage: &Stage, globals: &Scope, defaults: Option<&Scope>, log: &mut
 /// Returns whether `name` looks like an image reference. Only checks for missing components.
 fn is_image(name: &str) -> bool {
     let (name, digest) = name.split_once('@').unwrap_or((name, "sha256:"));
-    let (folders, last) = name.rsplit_once('/').unwrap_or(("docker.io", name));
+    let (dirs, last) = name.rsplit_once('/').unwrap_or(("docker.io", name));
     let (last, tag) = last.split_once(':').unwrap_or((last, "latest"));
     let is_part = |part: &str| {
         let is_end =
             |end: Option<char>| end.is_some_and(|end| end.is_alphanumeric() || "[]".contains(end));
         is_end(part.chars().next()) && is_end(part.chars().last())
     };
-    !digest.is_empty() && !tag.is_empty() && folders.split('/').chain([last]).all(is_part)
+    !digest.is_empty() && !tag.is_empty() && dirs.split('/').chain([last]).all(is_part)
 }
 
-fn platform(stage: &Stage, globals: &Scope, log: &mut Log<'_>) {
+fn check_platform(stage: &Stage, globals: &Scope, log: &mut WarningLog<'_>) {
     let Some(platform) = &stage.platform else { return };
-    let (place, comments) = (platform.place(), &stage.comments[..]);
+    let (place, comments) = (platform.location(), &stage.comments[..]);
     let variables = platform.variables();
     let value = platform.expand(globals).unwrap_or_default();
     if variables.iter().eq(["TARGETPLATFORM"]) && globals.get("TARGETPLATFORM") == Some(&value[..])
@@ -139,8 +152,8 @@ fn platform(stage: &Stage, globals: &Scope, log: &mut Log<'_>) {
 }
 
 /// Checks that a comment above a named stage or an ARG is formatted as its description.
-fn descriptions(file: &Dockerfile, log: &mut Log<'_>) {
-    let mut check = |place: &Place, comments: &[String], kind: &str, names: &[&str]| {
+fn check_descriptions(file: &Dockerfile, log: &mut WarningLog<'_>) {
+    let mut check = |place: &SourceLocation, comments: &[String], kind: &str, names: &[&str]| {
         let Some(last) = comments.last() else { return };
         let first = last.split(' ').next().unwrap_or_default();
         if let Some(name) = names.first().filter(|_| !names.contains(&first)) {
@@ -151,13 +164,13 @@ fn descriptions(file: &Dockerfile, log: &mut Log<'_>) {
     };
     for stage in &file.stages {
         let names: Vec<&str> = stage.name.as_deref().into_iter().collect();
-        check(&stage.place, &stage.comments, "FROM", &names);
+        check(&stage.location, &stage.comments, "FROM", &names);
     }
-    let own = file.stages.iter().flat_map(|stage| &stage.instructions);
-    for instruction in file.globals.iter().chain(own) {
+    let declared = file.stages.iter().flat_map(|stage| &stage.instructions);
+    for instruction in file.globals.iter().chain(declared) {
         if let Kind::Arg(arguments) = &instruction.kind {
             let names: Vec<&str> = arguments.iter().map(|one| &one.name[..]).collect();
-            check(&instruction.place, &instruction.comments, "ARG", &names);
+            check(&instruction.location, &instruction.comments, "ARG", &names);
         }
     }
 }

@@ -4,17 +4,18 @@ use std::collections::BTreeMap;
 
 use shoal_proto::text::suggest::did_you_mean;
 
-use super::Log;
-use crate::diagnostic::{Place, shortened};
+use super::WarningLog;
+use crate::diagnostic::{SourceLocation, truncated};
 use crate::path::clean;
-use crate::stage_state::texts;
+use crate::stage_state::string_list;
 use crate::{
-    Command, Dockerfile, Files, Ignore, Instruction, Kind, Origin, Pair, Plan, RunConfig,
+    Command, CopyArgs, Dockerfile, Ignore, Instruction, Kind, Origin, Pair, Plan, RunConfig,
     StageState,
 };
 
-/// Words that mark a variable name as a secret, unless the name also contains one of `NO_SECRETS`.
-const SECRETS: [&str; 10] = [
+/// Words that mark a variable name as a secret, unless the name also contains one of
+/// `NON_SECRET_WORDS`.
+const SECRET_WORDS: [&str; 10] = [
     "apikey",
     "auth",
     "credential",
@@ -26,15 +27,15 @@ const SECRETS: [&str; 10] = [
     "secret",
     "token",
 ];
-const NO_SECRETS: [&str; 3] = ["public", "file", "version"];
+const NON_SECRET_WORDS: [&str; 3] = ["public", "file", "version"];
 
 /// Lint state accumulated while walking a stage.
 #[derive(Clone)]
-struct Seen<'a> {
+struct StageLinter<'a> {
     state: StageState,
     /// Whether all variables are known, including those of the base image.
-    is_known: bool,
-    has_folder: bool,
+    all_vars_known: bool,
+    has_workdir: bool,
     /// The latest CMD, ENTRYPOINT and HEALTHCHECK by instruction name. Only the last of each takes
     /// effect.
     last: BTreeMap<&'static str, &'a Instruction>,
@@ -45,119 +46,135 @@ pub(super) fn check(
     plan: &Plan,
     bases: &BTreeMap<usize, RunConfig>,
     ignore: Option<&Ignore>,
-    log: &mut Log<'_>,
+    log: &mut WarningLog<'_>,
 ) {
-    let mut done: BTreeMap<usize, Seen<'_>> = BTreeMap::new();
+    let mut done: BTreeMap<usize, StageLinter<'_>> = BTreeMap::new();
     for &number in plan.order.iter().filter(|number| !plan.stages[**number].is_replaced) {
         let stage = &file.stages[number];
-        let above = match plan.stages[number].base {
+        let parent = match plan.stages[number].base {
             Origin::Stage(base) => done.get(&base),
             _ => None,
         };
         let config = bases.get(&number);
-        let mut seen = match above {
-            Some(above) => {
-                Seen { state: above.state.inherit(), last: BTreeMap::new(), ..above.clone() }
-            }
-            None => Seen {
+        let mut linter = match parent {
+            Some(parent) => StageLinter {
+                state: parent.state.inherit(),
+                last: BTreeMap::new(),
+                ..parent.clone()
+            },
+            None => StageLinter {
                 state: StageState::new(&plan.globals, config.cloned().unwrap_or_default()),
-                is_known: config.is_some() || plan.stages[number].base == Origin::Scratch,
-                has_folder: false,
+                all_vars_known: config.is_some() || plan.stages[number].base == Origin::Scratch,
+                has_workdir: false,
                 last: BTreeMap::new(),
             },
         };
         // The builder reports this error.
-        if seen.state.count(0, &stage.place).is_err() {
+        if linter.state.count(0, &stage.location).is_err() {
             continue;
         }
-        let triggers = seen.state.take_triggers(stage).unwrap_or_default();
-        let mut goes_on = triggers.iter().all(|trigger| seen.state.apply(trigger).is_ok());
+        let triggers = linter.state.take_triggers(stage).unwrap_or_default();
+        let mut is_valid = triggers.iter().all(|trigger| linter.state.apply(trigger).is_ok());
         for instruction in &stage.instructions {
             // The stage is invalid from here on. The builder reports the error.
-            if !goes_on {
+            if !is_valid {
                 break;
             }
-            seen.check(instruction, ignore, log);
-            goes_on = seen.state.apply(instruction).is_ok();
+            linter.check(instruction, ignore, log);
+            is_valid = linter.state.apply(instruction).is_ok();
         }
-        done.insert(number, seen);
+        done.insert(number, linter);
     }
 }
 
-impl<'a> Seen<'a> {
-    fn check(&mut self, instruction: &'a Instruction, ignore: Option<&Ignore>, log: &mut Log<'_>) {
-        let (place, comments) = (&instruction.place, &instruction.comments[..]);
-        self.variables(instruction, log);
+impl<'a> StageLinter<'a> {
+    fn check(
+        &mut self,
+        instruction: &'a Instruction,
+        ignore: Option<&Ignore>,
+        log: &mut WarningLog<'_>,
+    ) {
+        let (place, comments) = (&instruction.location, &instruction.comments[..]);
+        self.check_variables(instruction, log);
         match &instruction.kind {
-            Kind::Add(add) => ignored(&self.state, &add.files, "ADD", ignore, comments, log),
+            Kind::Add(add) => {
+                check_ignored_sources(&self.state, &add.files, "ADD", ignore, comments, log)
+            }
             Kind::Copy(copy) if copy.from.is_none() => {
-                ignored(&self.state, &copy.files, "COPY", ignore, comments, log);
+                check_ignored_sources(&self.state, &copy.files, "COPY", ignore, comments, log);
             }
             Kind::Arg(arguments) => {
                 for argument in arguments {
-                    secret("ARG", &argument.name, place, comments, log);
+                    check_secret_name("ARG", &argument.name, place, comments, log);
                 }
             }
             Kind::Env(pairs) => {
                 for pair in pairs {
-                    secret("ENV", pair.name.raw(), pair.name.place(), comments, log);
+                    check_secret_name("ENV", pair.name.raw(), pair.name.location(), comments, log);
                 }
-                legacy("ENV", pairs, comments, log);
+                check_legacy_format("ENV", pairs, comments, log);
             }
-            Kind::Label(pairs) => legacy("LABEL", pairs, comments, log),
-            Kind::Cmd(command) => self.command("CMD", command, instruction, log),
-            Kind::Entrypoint(command) => self.command("ENTRYPOINT", command, instruction, log),
-            Kind::HealthCheck(_) => self.once("HEALTHCHECK", instruction, log),
+            Kind::Label(pairs) => check_legacy_format("LABEL", pairs, comments, log),
+            Kind::Cmd(command) => self.check_command("CMD", command, instruction, log),
+            Kind::Entrypoint(command) => {
+                self.check_command("ENTRYPOINT", command, instruction, log)
+            }
+            Kind::HealthCheck(_) => self.check_unique("HEALTHCHECK", instruction, log),
             Kind::Maintainer(_) => log.warn("MaintainerDeprecated", place, comments, || {
-                "MAINTAINER is deprecated; use LABEL org.opencontainers.image.authors=… instead".to_owned()
+                "MAINTAINER is deprecated; use LABEL org.opencontainers.image.authors=… instead"
+                    .to_owned()
             }),
             Kind::Expose(ports) => {
                 for text in ports {
                     let ports = text.words(self.state.scope()).unwrap_or_default();
-                    ports.iter().for_each(|port| exposed(port, text.place(), comments, log));
+                    ports
+                        .iter()
+                        .for_each(|port| check_exposed_port(port, text.location(), comments, log));
                 }
             }
             Kind::Workdir(text) => {
                 let path = text.expand(self.state.scope()).unwrap_or_default();
-                if !self.has_folder && !path.starts_with('/') {
-                    log.warn("WorkdirRelativePath", text.place(), comments, || {
-                        let path = shortened(&path);
-                        format!("relative path {path:?} depends on the base image's working \
-                             directory; use /{path}")
+                if !self.has_workdir && !path.starts_with('/') {
+                    log.warn("WorkdirRelativePath", text.location(), comments, || {
+                        let path = truncated(&path);
+                        format!(
+                            "relative path {path:?} depends on the base image's working \
+                             directory; use /{path}"
+                        )
                     });
                 }
-                self.has_folder = true;
+                self.has_workdir = true;
             }
             _ => {}
         }
     }
 
-    fn variables(&self, instruction: &Instruction, log: &mut Log<'_>) {
-        if !self.is_known {
+    fn check_variables(&self, instruction: &Instruction, log: &mut WarningLog<'_>) {
+        if !self.all_vars_known {
             return;
         }
         let scope = self.state.scope();
         for (place, names) in instruction.kind.variables() {
-            for name in names.iter().filter(|name| !scope.knows(name)) {
+            for name in names.iter().filter(|name| !scope.is_declared(name)) {
                 log.warn("UndefinedVar", place, &instruction.comments, || {
-                    let near = did_you_mean(name, scope.names());
-                    format!("undefined variable ${}{near}", shortened(name))
+                    let suggestion = did_you_mean(name, scope.names());
+                    format!("undefined variable ${}{suggestion}", truncated(name))
                 });
             }
         }
     }
 
-    fn command(
+    fn check_command(
         &mut self,
         name: &'static str,
         command: &Command,
         instruction: &'a Instruction,
-        log: &mut Log<'_>,
+        log: &mut WarningLog<'_>,
     ) {
-        self.once(name, instruction, log);
-        let has_shell = !texts(self.state.config(), "Shell").is_empty();
+        self.check_unique(name, instruction, log);
+        let has_shell = !string_list(self.state.config(), "Shell").is_empty();
         if matches!(command, Command::Shell(_)) && !has_shell {
-            log.warn("JSONArgsRecommended", &instruction.place, &instruction.comments, || {
+            log.warn("JSONArgsRecommended", &instruction.location, &instruction.comments, || {
                 format!(
                     "in shell form the process receives no signals and cannot stop gracefully; \
                      use {name} [\"PROGRAM\", \"ARGUMENT\"]"
@@ -166,61 +183,82 @@ impl<'a> Seen<'a> {
         }
     }
 
-    fn once(&mut self, name: &'static str, instruction: &'a Instruction, log: &mut Log<'_>) {
+    fn check_unique(
+        &mut self,
+        name: &'static str,
+        instruction: &'a Instruction,
+        log: &mut WarningLog<'_>,
+    ) {
         if let Some(before) = self.last.insert(name, instruction) {
-            log.warn("MultipleInstructionsDisallowed", &before.place, &before.comments, || {
-                let line = instruction.place.line();
+            log.warn("MultipleInstructionsDisallowed", &before.location, &before.comments, || {
+                let line = instruction.location.line();
                 format!("this {name} has no effect because line {line} overrides it")
             });
         }
     }
 }
 
-fn secret(kind: &str, name: &str, place: &Place, comments: &[String], log: &mut Log<'_>) {
+fn check_secret_name(
+    kind: &str,
+    name: &str,
+    place: &SourceLocation,
+    comments: &[String],
+    log: &mut WarningLog<'_>,
+) {
     let has = |parts: &[&str]| {
         name.split('_').any(|own| parts.iter().any(|part| own.eq_ignore_ascii_case(part)))
     };
-    if has(&SECRETS) && !has(&NO_SECRETS) {
+    if has(&SECRET_WORDS) && !has(&NON_SECRET_WORDS) {
         log.warn("SecretsUsedInArgOrEnv", place, comments, || {
-            let name = shortened(name);
-            format!("{kind} {name} is readable by anyone who has the image; use RUN \
-                 --mount=type=secret,id={name}")
+            let name = truncated(name);
+            format!(
+                "{kind} {name} is readable by anyone who has the image; use RUN \
+                 --mount=type=secret,id={name}"
+            )
         });
     }
 }
 
-fn legacy(kind: &str, pairs: &[Pair], comments: &[String], log: &mut Log<'_>) {
+fn check_legacy_format(kind: &str, pairs: &[Pair], comments: &[String], log: &mut WarningLog<'_>) {
     for pair in pairs.iter().filter(|pair| pair.legacy) {
-        log.warn("LegacyKeyValueFormat", pair.name.place(), comments, || {
-            format!("the space-separated format is deprecated; use {kind} {}=VALUE", shortened(pair.name.raw()))
+        log.warn("LegacyKeyValueFormat", pair.name.location(), comments, || {
+            format!(
+                "the space-separated format is deprecated; use {kind} {}=VALUE",
+                truncated(pair.name.raw())
+            )
         });
     }
 }
 
-fn exposed(port: &str, place: &Place, comments: &[String], log: &mut Log<'_>) {
+fn check_exposed_port(
+    port: &str,
+    place: &SourceLocation,
+    comments: &[String],
+    log: &mut WarningLog<'_>,
+) {
     if port.split_once('/').is_some_and(|(_, protocol)| protocol.contains(char::is_uppercase)) {
         log.warn("ExposeProtoCasing", place, comments, || {
-            format!("the protocol of {:?} should be in lower case", shortened(port))
+            format!("the protocol of {:?} should be in lower case", truncated(port))
         });
     }
     if port.contains(':') {
         log.warn("ExposeInvalidFormat", place, comments, || {
             format!(
                 "EXPOSE takes only a container port; remove the host address and port from {:?}",
-                shortened(port)
+                truncated(port)
             )
         });
     }
 }
 
 /// Warns about COPY and ADD sources that `.dockerignore` excludes.
-fn ignored(
+fn check_ignored_sources(
     state: &StageState,
-    files: &Files,
+    files: &CopyArgs,
     kind: &str,
     ignore: Option<&Ignore>,
     comments: &[String],
-    log: &mut Log<'_>,
+    log: &mut WarningLog<'_>,
 ) {
     let Some(ignore) = ignore else { return };
     let has_exceptions = ignore.has_exceptions();
@@ -232,14 +270,14 @@ fn ignored(
         let path = clean(&source);
         let path = path.trim_start_matches('/');
         let is_ignored = match path {
-            "" | "." => ignore.has_all() && !has_exceptions,
+            "" | "." => ignore.has_catch_all() && !has_exceptions,
             // The wildcard may match a path that a `!` rule re-includes.
             path if has_exceptions && path.contains(['*', '?', '[']) => false,
             path => ignore.ignores_all_of(path),
         };
         if is_ignored {
-            log.warn("CopyIgnoredFile", text.place(), comments, || {
-                format!("{kind} source {:?} is excluded by .dockerignore", shortened(path))
+            log.warn("CopyIgnoredFile", text.location(), comments, || {
+                format!("{kind} source {:?} is excluded by .dockerignore", truncated(path))
             });
         }
     }

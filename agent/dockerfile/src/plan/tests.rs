@@ -27,22 +27,25 @@ fn plans_only_required_stages() {
     let last = plan(FILE, &PlanOptions::default()).unwrap();
     assert_eq!((last.target, &last.order[..]), (4, &[0, 2, 4][..]));
     assert_eq!(last.stages[2].base, Origin::Stage(0));
-    assert_eq!(last.stages[4].needs, BTreeSet::from([2]));
+    assert_eq!(last.stages[4].dependencies, BTreeSet::from([2]));
     assert_eq!(plan(FILE, &target("TEST")).unwrap().order, [0, 2, 3]);
     assert_eq!(plan(FILE, &target("1")).unwrap().order, [1]);
     let error = plan(FILE, &target("biuld")).unwrap_err();
-    assert!(error.contains("\"biuld\" (did you mean build?): expected build, test, tools"), "{error}");
+    assert!(
+        error.contains("\"biuld\" (did you mean build?): expected build, test, tools"),
+        "{error}"
+    );
 }
 
 #[test]
 fn named_context_overrides_stage_or_image() {
     let contexts = ["build", "nginx:1"].map(str::to_owned).into();
     let plan = plan(FILE, &PlanOptions { contexts, ..PlanOptions::default() }).unwrap();
-    assert!(plan.stages[2].is_replaced && plan.stages[2].needs.is_empty());
+    assert!(plan.stages[2].is_replaced && plan.stages[2].dependencies.is_empty());
     assert_eq!(plan.order, [2, 4]);
     let file = Dockerfile::parse("Dockerfile", FILE).unwrap();
     for name in ["nginx:1", "docker.io/library/nginx:1"] {
-        let origin = plan.origin(4, name, &file.stages[4].place);
+        let origin = plan.origin(4, name, &file.stages[4].location);
         assert_eq!(origin, Ok(Origin::Context("nginx:1".to_owned())), "{name}");
     }
 }

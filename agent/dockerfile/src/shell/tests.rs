@@ -5,7 +5,7 @@ use super::*;
 
 fn expand(text: &str, environment: &[(&str, &str)]) -> Result<String, String> {
     let find = |name: &str| environment.iter().find(|(own, _)| *own == name);
-    word(text, Style::new('\\'), &Effort::default(), &mut |name| {
+    word(text, LexOptions::new('\\'), &ExpansionBudget::default(), &mut |name| {
         find(name).map(|(_, value)| (*value).to_owned())
     })
     .map_err(|error| error.to_string())
@@ -142,7 +142,7 @@ fn splits_words_on_unquoted_whitespace() {
         ("80${no:-80} 1", &["8080", "1"]),
         ("  ", &[]),
     ] {
-        let words = words(text, Style::new('\\'), &Effort::default(), &mut |name| {
+        let words = words(text, LexOptions::new('\\'), &ExpansionBudget::default(), &mut |name| {
             find(name).map(|(_, value)| (*value).to_owned())
         });
         assert_eq!(words.unwrap(), want, "{text}");
@@ -161,9 +161,9 @@ fn limits_size_and_nesting() {
 
 #[test]
 fn expansions_without_output_count_against_budget() {
-    let effort = Effort::default();
+    let effort = ExpansionBudget::default();
     let mut lookup = |name: &str| (name == "A").then(|| "a".repeat(1 << 19));
-    let mut expand = |_| word("${N:+$A}", Style::new('\\'), &effort, &mut lookup);
+    let mut expand = |_| word("${N:+$A}", LexOptions::new('\\'), &effort, &mut lookup);
     assert_eq!(expand(0).unwrap(), "");
     let refused = (0..1000).map(expand).find_map(Result::err).unwrap();
     assert!(refused.to_string().contains("expansion limit exceeded"), "{refused}");

@@ -3,7 +3,7 @@ use crate::{Dockerfile, Owner, PlanOptions, Sharing};
 
 /// Evaluates a Dockerfile. Returns the final state of the last stage, and each RUN with the state
 /// before it.
-fn follow(text: &str, arguments: &[(&str, &str)]) -> (StageState, Vec<(StageState, Run)>) {
+fn evaluate(text: &str, arguments: &[(&str, &str)]) -> (StageState, Vec<(StageState, Run)>) {
     let file = Dockerfile::parse("Dockerfile", text).unwrap();
     let arguments = arguments.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
     let options = PlanOptions {
@@ -32,7 +32,7 @@ fn follow(text: &str, arguments: &[(&str, &str)]) -> (StageState, Vec<(StageStat
 }
 
 fn value(text: &str, arguments: &[(&str, &str)], name: &str) -> Option<String> {
-    follow(text, arguments).0.scope().get(name).map(str::to_owned)
+    evaluate(text, arguments).0.scope().get(name).map(str::to_owned)
 }
 
 #[test]
@@ -53,16 +53,20 @@ fn arg_prefers_build_arg_then_default_then_global() {
 fn later_env_or_arg_wins_and_both_are_inherited() {
     let text =
         "FROM scratch AS a\nARG A=1\nENV A=2\nENV B=3\nARG B=4\nFROM a\nENV C=$A$B A=5 D=$A\n";
-    let (state, _) = follow(text, &[("B", "6")]);
+    let (state, _) = evaluate(text, &[("B", "6")]);
     assert_eq!(state.scope().get("C"), Some("26"));
-    assert_eq!(state.scope().get("D"), Some("2"), "expansion uses the values from before the instruction");
-    let environment = texts(state.config(), "Env");
+    assert_eq!(
+        state.scope().get("D"),
+        Some("2"),
+        "expansion uses the values from before the instruction"
+    );
+    let environment = string_list(state.config(), "Env");
     assert_eq!(environment[1..], ["A=5", "B=3", "C=26", "D=2"], "the image has no ARG");
 }
 
 #[test]
 fn proxy_args_are_predefined_and_not_in_cache_key() {
-    let (_, runs) = follow("FROM scratch\nARG A=1\nRUN a\n", &[("HTTP_PROXY", "http://p")]);
+    let (_, runs) = evaluate("FROM scratch\nARG A=1\nRUN a\n", &[("HTTP_PROXY", "http://p")]);
     let scope = runs[0].0.scope();
     assert_eq!(scope.proxies(), ["HTTP_PROXY=http://p", "http_proxy=http://p"]);
     assert_eq!(scope.environment()[0], "A=1");
@@ -94,7 +98,7 @@ fn entrypoint_resets_only_inherited_cmd() {
         ("ENTRYPOINT [\"e\"]\nCMD [\"y\"]\n", json!(["y"])),
         ("USER a\n", json!(["x"])),
     ] {
-        let (state, _) = follow(&format!("{base}{lines}"), &[]);
+        let (state, _) = evaluate(&format!("{base}{lines}"), &[]);
         assert_eq!(state.config().get("Cmd").cloned().unwrap_or_default(), command, "{lines}");
     }
 }
@@ -102,7 +106,7 @@ fn entrypoint_resets_only_inherited_cmd() {
 #[test]
 fn onbuild_triggers_run_first_and_only_once() {
     let text = "FROM scratch AS a\nONBUILD ENV A=1\nFROM a AS b\nENV B=$A\nFROM b\n";
-    let (state, _) = follow(text, &[]);
+    let (state, _) = evaluate(text, &[]);
     assert_eq!(state.scope().get("B"), Some("1"));
     assert_eq!(state.config().get("OnBuild"), None);
 }
@@ -112,7 +116,7 @@ fn run_supports_shell_exec_and_heredoc_forms() {
     let text = "FROM scratch\nSHELL [\"/bin/bash\", \"-c\"]\nRUN a \\\n  # no\n  b\nRUN [\"a\", \"b\"]\n\
                 RUN <<-EOF\n\tset -e\n\techo $A\n\tEOF\nRUN <<EOF\n#!/usr/bin/python3\nprint(1)\nEOF\n\
                 RUN cat <<A <<'B' >c\n1\nA\n2\nB\n";
-    let (_, runs) = follow(text, &[]);
+    let (_, runs) = evaluate(text, &[]);
     let all: Vec<Process> = runs.iter().map(|(state, run)| state.process(run)).collect();
     let bash = |line: &str| ["/bin/bash", "-c", line].map(str::to_owned).to_vec();
     assert_eq!(all[0].args, bash("a   b"));
@@ -128,7 +132,7 @@ fn mounts_get_defaults_and_absolute_paths() {
     let text = "FROM scratch\nWORKDIR /app\nARG ID=c\nRUN --mount=type=cache,id=$ID,target=.cache,sharing=locked \
                 --mount=target=src,rw --mount=type=tmpfs,target=/tmp,size=1m --mount=type=secret,id=a/b \
                 --mount=type=secret,id=t,env=TOKEN,required --mount=type=ssh a\n";
-    let (_, runs) = follow(text, &[]);
+    let (_, runs) = evaluate(text, &[]);
     let owner = |mode| Owner { uid: 0, gid: 0, mode };
     let text = str::to_owned;
     let want = [

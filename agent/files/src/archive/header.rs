@@ -1,7 +1,7 @@
 //! Decodes the numeric fields and the checksum of tar headers.
 
 use super::TarError;
-use crate::truncate::excerpt_of;
+use crate::truncate::excerpt_bytes;
 
 /// Parses an octal field, or a big-endian binary field if the high bit is set. A blank field is
 /// zero.
@@ -21,19 +21,19 @@ pub(super) fn number(field: &[u8]) -> Option<i64> {
 }
 
 /// Parses a non-negative numeric field. `header` and `name` are used in the error.
-pub(super) fn positive(
+pub(super) fn unsigned(
     header: &tar::Header,
     name: &'static str,
     field: &[u8],
 ) -> Result<u64, TarError> {
     number(field)
         .and_then(|value| u64::try_from(value).ok())
-        .ok_or_else(|| TarError::Number { path: excerpt_of(&header.path_bytes()), field: name })
+        .ok_or_else(|| TarError::Number { path: excerpt_bytes(&header.path_bytes()), field: name })
 }
 
 /// Verifies the checksum: the sum of all header bytes, with the checksum field counted as spaces.
 /// Also accepts the signed sum that old writers produce.
-pub(super) fn has_checksum(header: &tar::Header) -> bool {
+pub(super) fn has_valid_checksum(header: &tar::Header) -> bool {
     let bytes = header.as_bytes();
     let sum = |signed: bool| -> i64 {
         let value = |b: u8| if signed { i64::from(b as i8) } else { i64::from(b) };

@@ -11,7 +11,7 @@ const XATTR: &[u8] = b"SCHILY.xattr.";
 
 /// Metadata from extended headers, which applies to the next entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Extended {
+pub(super) struct ExtendedHeaders {
     pub(super) path: Option<Vec<u8>>,
     pub(super) link: Option<Vec<u8>>,
     pub(super) size: Option<u64>,
@@ -33,7 +33,7 @@ pub(super) struct PaxSparse {
     pub(super) numbers: Vec<u64>,
 }
 
-impl Extended {
+impl ExtendedHeaders {
     /// Parses the records of one header. Later records override earlier records.
     pub(super) fn read(&mut self, mut bytes: &[u8]) -> Result<(), TarError> {
         while !bytes.is_empty() {
@@ -133,7 +133,7 @@ mod tests {
         let bytes =
             [record(b"SCHILY.xattr.security.capability", capability), record(b"path", b"a/b")]
                 .concat();
-        let mut extended = Extended::default();
+        let mut extended = ExtendedHeaders::default();
         extended.read(&bytes).unwrap();
         assert_eq!(
             extended.xattrs,
@@ -158,19 +158,19 @@ mod tests {
     #[test]
     fn rejects_malformed_records() {
         for bytes in [&b"5"[..], b"0 a=b\n", b"99 a=b\n", b"6 a=bc", b"6 abc\n", b"+6 a=b\n"] {
-            assert!(Extended::default().read(bytes).is_err(), "{bytes:?}");
+            assert!(ExtendedHeaders::default().read(bytes).is_err(), "{bytes:?}");
         }
     }
 
     proptest! {
         #[test]
         fn arbitrary_input_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-            let _ = Extended::default().read(&bytes);
+            let _ = ExtendedHeaders::default().read(&bytes);
         }
 
         #[test]
         fn path_round_trips(path in proptest::collection::vec(any::<u8>(), 1..300)) {
-            let mut extended = Extended::default();
+            let mut extended = ExtendedHeaders::default();
             extended.read(&record(b"path", &path)).unwrap();
             prop_assert_eq!(extended.path, Some(path));
         }

@@ -30,14 +30,14 @@ pub(super) fn from_numbers(numbers: &[u64]) -> Result<Vec<Segment>, TarError> {
 /// followed by offsets and lengths, one number per line. Blocks are buffered and parsed once all
 /// lines have arrived.
 #[derive(Default)]
-pub(super) struct Map {
+pub(super) struct MapParser {
     text: Vec<u8>,
     lines: usize,
     /// The expected number of lines, known once the first line is complete.
-    wanted: Option<usize>,
+    expected_lines: Option<usize>,
 }
 
-impl Map {
+impl MapParser {
     /// Appends a block. Returns the segments once the map is complete.
     pub(super) fn add(&mut self, block: &[u8]) -> Result<Option<Vec<Segment>>, TarError> {
         if self.text.len() >= MAX_MAP {
@@ -48,19 +48,19 @@ impl Map {
         if self.lines == 0 {
             return Ok(None);
         }
-        let wanted = match self.wanted {
-            Some(wanted) => wanted,
+        let expected_lines = match self.expected_lines {
+            Some(expected_lines) => expected_lines,
             None => {
                 let count = self.text.split(|b| *b == b'\n').next().unwrap_or_default();
                 let count = usize::try_from(decimal(count)?).map_err(|_| TarError::Sparse)?;
                 let numbers = count.checked_mul(2).filter(|numbers| *numbers <= MAX_MAP);
-                *self.wanted.insert(1 + numbers.ok_or(TarError::Sparse)?)
+                *self.expected_lines.insert(1 + numbers.ok_or(TarError::Sparse)?)
             }
         };
-        if self.lines < wanted {
+        if self.lines < expected_lines {
             return Ok(None);
         }
-        let numbers = self.text.split(|b| *b == b'\n').take(wanted).skip(1).map(decimal);
+        let numbers = self.text.split(|b| *b == b'\n').take(expected_lines).skip(1).map(decimal);
         from_numbers(&numbers.collect::<Result<Vec<u64>, _>>()?).map(Some)
     }
 }
@@ -87,7 +87,7 @@ mod tests {
     #[test]
     fn parses_map_once_complete() {
         let read = |blocks: &[&[u8]]| {
-            let mut map = Map::default();
+            let mut map = MapParser::default();
             blocks.iter().map(|block| map.add(block)).last().unwrap()
         };
         assert_eq!(read(&[b""]).unwrap(), None);

@@ -12,17 +12,17 @@ use tokio::sync::mpsc;
 
 use crate::archive::import::import_layer;
 use crate::error::ImageError;
-use crate::layer::{Bound, Feed, PackError, Unpacked, pack_as};
+use crate::layer::{Feed, PackError, PackLimit, Unpacked, pack_untrusted};
 use crate::oci::image::Image;
 use crate::oci::manifest::ManifestError;
 use crate::oci::reference::Reference;
-use crate::store::assemble::{self, Documents, Step};
-use crate::store::ingest::IntakeError;
+use crate::store::assemble::{self, Documents, LayerHistory};
+use crate::store::ingest::IngestError;
 use crate::store::{ImageStore, Inner, Lease};
-use crate::task::cancel::Stop;
+use crate::task::cancel::CancelToken;
 
-const PIECE: usize = 256 << 10;
-const PIECES: usize = 8;
+const BUFFER_SIZE: usize = 256 << 10;
+const CHANNEL_CAPACITY: usize = 8;
 
 /// Options for committing a snapshot.
 #[derive(Debug, Clone, Default)]
@@ -40,7 +40,7 @@ pub struct CommitOptions {
     /// The command that created the layer, for the image history.
     pub created_by: String,
     /// Container-specific paths to omit from the layer, without a leading slash.
-    pub left_out: Vec<String>,
+    pub excluded: Vec<String>,
 }
 
 impl ImageStore {
@@ -60,37 +60,37 @@ impl ImageStore {
         // Dropping the future does not stop the blocking thread, so the thread polls this handle.
         let waiting = Arc::new(());
         let waits = Arc::downgrade(&waiting);
-        let is_wanted = move || waits.strong_count() > 0;
+        let should_continue = move || waits.strong_count() > 0;
         let committed = self.blocking(snapshot, move |store| {
             if let Some(named) = options.reference.as_ref().filter(|name| name.digest().is_some()) {
-                return Err(ImageError::NewName(named.clone()));
+                return Err(ImageError::TagRequired(named.clone()));
             }
             let mut config = options.base()?;
             options.change(&mut config)?;
             let snapshot = store.content.snapshot(&id);
             let (snapshot, parents) = snapshot.ok_or_else(|| ImageError::NoSnapshot(id.clone()))?;
             let _parents = Lease::new(store, parents.layers.clone());
-            let left_out: Vec<&str> = options.left_out.iter().map(String::as_str).collect();
-            let (layer, _lease) = pack_layer(store, &snapshot.upper, &left_out, is_wanted)?;
+            let excluded: Vec<&str> = options.excluded.iter().map(String::as_str).collect();
+            let (layer, _lease) = pack_layer(store, &snapshot.upper, &excluded, should_continue)?;
             // If the snapshot was removed during packing, the layer may be incomplete.
             if store.content.snapshot(&id).is_none() {
                 return Err(ImageError::NoSnapshot(id));
             }
             let layers = [parents.layers, vec![layer.diff_id]].concat();
-            let step = Step {
+            let step = LayerHistory {
                 created_by: &options.created_by,
                 author: &options.author,
                 comment: &options.comment,
             };
             let documents = Documents {
-                config: assemble::configuration(config, &layers, &step),
+                config: assemble::finalize_config(config, &layers, &step),
                 manifests: Vec::new(),
                 platform: Platform::host(),
             };
             let names: Vec<Reference> = options.reference.into_iter().collect();
-            let image = store.keep_image(documents, &names, None)?;
+            let image = store.register_image(documents, &names, None)?;
             tracing::info!(snapshot = id, id = %image, "snapshot committed");
-            store.image(&image)?.ok_or_else(|| ImageError::NotHere(image.to_string()))
+            store.image(&image)?.ok_or_else(|| ImageError::NotFound(image.to_string()))
         });
         let committed = committed.await;
         drop(waiting);
@@ -101,7 +101,7 @@ impl ImageStore {
 impl CommitOptions {
     fn base(&self) -> Result<Map<String, Value>, ImageError> {
         if self.config.is_empty() {
-            return Ok(assemble::configuration_for(&Platform::host()));
+            return Ok(assemble::base_config(&Platform::host()));
         }
         serde_json::from_str(&self.config).map_err(|error| ImageError::Manifest {
             image: "used as the base".to_owned(),
@@ -115,7 +115,7 @@ impl CommitOptions {
             Some(Value::Object(run)) => run,
             _ => Map::new(),
         };
-        shoal_dockerfile::change(&mut run, &self.changes)?;
+        shoal_dockerfile::apply_changes(&mut run, &self.changes)?;
         config.insert("config".to_owned(), run.into());
         Ok(())
     }
@@ -125,39 +125,39 @@ impl CommitOptions {
 fn pack_layer(
     store: &Arc<Inner>,
     upper: &Path,
-    left_out: &[&str],
-    is_wanted: impl Fn() -> bool + Send,
+    excluded: &[&str],
+    should_continue: impl Fn() -> bool + Send,
 ) -> Result<(Unpacked, Lease), ImageError> {
-    let (feed, source) = mpsc::channel(PIECES);
+    let (feed, source) = mpsc::channel(CHANNEL_CAPACITY);
     let (packed, received) = std::thread::scope(|scope| {
-        let packing = scope.spawn(|| compress(upper, left_out, feed, is_wanted));
-        let received = import_layer(store, source, Stop::default());
+        let packing = scope.spawn(|| compress(upper, excluded, feed, should_continue));
+        let received = import_layer(store, source, CancelToken::default());
         (packing.join(), received)
     });
     match (packed, received) {
         (Ok(Ok(())), Ok(layer)) => Ok(layer),
         // Prefer the receiver's error, such as a full disk, over the resulting broken pipe.
-        (_, Err(IntakeError::Other(error))) => Err(error),
+        (_, Err(IngestError::Other(error))) => Err(error),
         (Ok(Err(error)), _) => Err(error.into()),
-        (_, Err(IntakeError::Content(source))) => Err(ImageError::Commit { source }),
+        (_, Err(IngestError::Content(source))) => Err(ImageError::Commit { source }),
         (Err(_), _) => Err(ImageError::Interrupted(upper.display().to_string())),
     }
 }
 
 fn compress(
     upper: &Path,
-    left_out: &[&str],
+    excluded: &[&str],
     feed: mpsc::Sender<Feed>,
-    is_wanted: impl Fn() -> bool,
+    should_continue: impl Fn() -> bool,
 ) -> Result<(), PackError> {
-    let bound = Bound::of(upper, is_wanted).map_err(PackError::at(Path::new("/")))?;
-    let pieces = BufWriter::with_capacity(PIECE, FeedWriter(feed));
-    let output = bound.around(GzEncoder::new(pieces, flate2::Compression::default()));
-    let packed = pack_as(upper, left_out, output, |found| bound.see(found))?;
+    let bound = PackLimit::new(upper, should_continue).map_err(PackError::at(Path::new("/")))?;
+    let chunks = BufWriter::with_capacity(BUFFER_SIZE, FeedWriter(feed));
+    let output = bound.wrap(GzEncoder::new(chunks, flate2::Compression::default()));
+    let packed = pack_untrusted(upper, excluded, output, |found| bound.check_file(found))?;
     let done = packed
         .into_inner()
         .finish()
-        .and_then(|pieces| pieces.into_inner().map_err(|e| e.into_error()));
+        .and_then(|chunks| chunks.into_inner().map_err(|e| e.into_error()));
     // On failure, the receiver has the more useful error.
     if let Ok(FeedWriter(feed)) = done {
         let _ = feed.blocking_send(Feed::End);

@@ -6,23 +6,25 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use oci_spec::image::Config;
 use serde_json::Value;
-use shoal_dockerfile::{RunConfig, change, exposed_ports};
+use shoal_dockerfile::{RunConfig, apply_changes, exposed_ports};
 use shoal_proto::spec::platform::Platform;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::mpsc;
 
-use crate::archive::load::Incoming;
+use crate::archive::load::ChannelReader;
 use crate::error::ImageError;
-use crate::layer::{Expected, Feed, Foreign, LayerError, PEEK, Unpacked, decompress};
+use crate::layer::{
+    ArchiveCompression, Expected, Feed, LayerError, PEEK_LEN, Unpacked, decompress,
+};
 use crate::oci::image::Image;
 use crate::oci::reference::Reference;
-use crate::store::assemble::{self, Documents, Step};
-use crate::store::ingest::{IntakeError, pump, receive};
+use crate::store::assemble::{self, Documents, LayerHistory};
+use crate::store::ingest::{IngestError, pump, receive};
 use crate::store::{ImageStore, Inner, Lease};
-use crate::task::cancel::Stop;
+use crate::task::cancel::CancelToken;
 
-const PIECE: usize = 256 << 10;
-const PIECES: usize = 8;
+const CHUNK_SIZE: usize = 256 << 10;
+const CHANNEL_CAPACITY: usize = 8;
 
 /// Options for importing an archive. Empty and unset values are omitted from the image config.
 #[derive(Debug, Clone)]
@@ -79,7 +81,7 @@ impl ImportOptions {
 
     fn check(&self) -> Result<(), ImageError> {
         if let Some(named) = self.reference.as_ref().filter(|name| name.digest().is_some()) {
-            return Err(ImageError::NewName(named.clone()));
+            return Err(ImageError::TagRequired(named.clone()));
         }
         match self.env.iter().find(|entry| entry.find('=').is_none_or(|at| at == 0)) {
             Some(entry) => Err(ImageError::Environment(entry.clone())),
@@ -108,7 +110,7 @@ impl ImportOptions {
             Ok(Value::Object(config)) => config,
             _ => RunConfig::new(),
         };
-        change(&mut config, &self.changes)?;
+        apply_changes(&mut config, &self.changes)?;
         Ok(config)
     }
 }
@@ -129,45 +131,45 @@ impl ImageStore {
         options.check()?;
         let config = options.config()?;
         let name = options.reference.as_ref().map_or("an image".to_owned(), Reference::familiar);
-        let unread = |source: std::io::Error| {
+        let read_error = |source: std::io::Error| {
             let source = source.into();
             ImageError::ImportRead { image: name.clone(), source }
         };
         let mut start = Vec::new();
-        let peeked = (&mut reader).take(PEEK as u64).read_to_end(&mut start).await;
-        peeked.map_err(unread)?;
-        let take = match Foreign::detect(&start) {
+        let peeked = (&mut reader).take(PEEK_LEN as u64).read_to_end(&mut start).await;
+        peeked.map_err(read_error)?;
+        let importer = match ArchiveCompression::detect(&start) {
             None => import_layer,
             Some(_) => import_plain,
         };
-        let (feed, source) = mpsc::channel(PIECES);
-        let stop = Stop::default();
-        let _waiting = stop.when_dropped();
-        let unpacking = self.inner.spawn(move |store| take(store, source, stop));
+        let (feed, source) = mpsc::channel(CHANNEL_CAPACITY);
+        let stop = CancelToken::default();
+        let _waiting = stop.drop_guard();
+        let unpacking = self.inner.spawn(move |store| importer(store, source, stop));
         let read = send((&start[..]).chain(reader), &feed).await;
         drop(feed);
         let unpacked = unpacking
             .await
-            .unwrap_or(Err(IntakeError::Other(ImageError::Interrupted(name.clone()))));
-        read.map_err(unread)?;
+            .unwrap_or(Err(IngestError::Other(ImageError::Interrupted(name.clone()))));
+        read.map_err(read_error)?;
         let (unpacked, lease) = unpacked.map_err(|failure| match failure {
-            IntakeError::Content(source) => ImageError::Import { image: name.clone(), source },
-            IntakeError::Other(error) => error,
+            IngestError::Content(source) => ImageError::Import { image: name.clone(), source },
+            IngestError::Other(error) => error,
         })?;
         self.blocking(&name, move |store| {
-            let mut whole = assemble::configuration_for(&options.platform);
-            whole.insert("config".to_owned(), config.into());
-            let step = Step { created_by: "", author: "", comment: &options.comment };
+            let mut document = assemble::base_config(&options.platform);
+            document.insert("config".to_owned(), config.into());
+            let step = LayerHistory { created_by: "", author: "", comment: &options.comment };
             let documents = Documents {
-                config: assemble::configuration(whole, &[unpacked.diff_id], &step),
+                config: assemble::finalize_config(document, &[unpacked.diff_id], &step),
                 manifests: Vec::new(),
                 platform: options.platform.clone(),
             };
             let names: Vec<Reference> = options.reference.into_iter().collect();
-            let id = store.keep_image(documents, &names, None)?;
+            let id = store.register_image(documents, &names, None)?;
             drop(lease);
             tracing::info!(id = %id, "image imported");
-            store.image(&id)?.ok_or_else(|| ImageError::NotHere(id.to_string()))
+            store.image(&id)?.ok_or_else(|| ImageError::NotFound(id.to_string()))
         })
         .await
     }
@@ -179,9 +181,9 @@ pub(crate) async fn send(
     feed: &mpsc::Sender<Feed>,
 ) -> std::io::Result<()> {
     loop {
-        let mut piece = BytesMut::with_capacity(PIECE);
-        let last = reader.read_buf(&mut piece).await? == 0;
-        let message = if last { Feed::End } else { Feed::Data(piece.freeze()) };
+        let mut chunk = BytesMut::with_capacity(CHUNK_SIZE);
+        let last = reader.read_buf(&mut chunk).await? == 0;
+        let message = if last { Feed::End } else { Feed::Data(chunk.freeze()) };
         // If the receiver is gone, it reports its own error.
         if feed.send(message).await.is_err() || last {
             return Ok(());
@@ -192,29 +194,29 @@ pub(crate) async fn send(
 pub(crate) fn import_layer(
     store: &Arc<Inner>,
     source: mpsc::Receiver<Feed>,
-    stop: Stop,
-) -> Result<(Unpacked, Lease), IntakeError> {
+    stop: CancelToken,
+) -> Result<(Unpacked, Lease), IngestError> {
     let received = receive(&store.content, source, Expected { stop, ..Expected::default() })?;
     let (blob, diff_id) = (received.layer.blob.clone(), received.layer.diff_id.clone());
     let lease = Lease::new(store, vec![blob, diff_id]);
-    Ok((received.keep(&store.content)?, lease))
+    Ok((received.commit(&store.content)?, lease))
 }
 
 /// Imports an xz or bzip2 archive. Layers cannot use these formats, so it is stored uncompressed.
 fn import_plain(
     store: &Arc<Inner>,
     source: mpsc::Receiver<Feed>,
-    stop: Stop,
-) -> Result<(Unpacked, Lease), IntakeError> {
-    let (feed, plain) = mpsc::channel(PIECES);
+    stop: CancelToken,
+) -> Result<(Unpacked, Lease), IngestError> {
+    let (feed, plain) = mpsc::channel(CHANNEL_CAPACITY);
     std::thread::scope(|scope| {
         let decoding = scope.spawn(move || {
-            let plain = decompress(Incoming::new(source))?;
-            pump(plain, &feed).map_err(|error| LayerError::Packed(error.into()))
+            let plain = decompress(ChannelReader::new(source))?;
+            pump(plain, &feed).map_err(|error| LayerError::Decompress(error.into()))
         });
         let imported = import_layer(store, plain, stop);
         match decoding.join() {
-            Ok(Err(error)) => Err(IntakeError::Content(error)),
+            Ok(Err(error)) => Err(IngestError::Content(error)),
             _ => imported,
         }
     })
@@ -232,6 +234,6 @@ mod tests {
         assert!(matches!(options.check(), Err(ImageError::Environment(_))));
         let pinned = format!("a@{}", Digest::of(b""));
         let options = ImportOptions::new(pinned.parse().unwrap());
-        assert!(matches!(options.check(), Err(ImageError::NewName(_))));
+        assert!(matches!(options.check(), Err(ImageError::TagRequired(_))));
     }
 }

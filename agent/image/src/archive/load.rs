@@ -18,21 +18,21 @@ use tokio::sync::mpsc;
 
 use crate::archive::import::send;
 use crate::archive::save::{FULL_NAME, REF_NAME};
-use crate::error::load::{LoadError, MAX_DOCUMENTS, MAX_FILES, MAX_IMAGES, MAX_NAMES};
+use crate::error::load::{LoadError, MAX_DOCUMENTS, MAX_FILES, MAX_IMAGES, MAX_NAME_BYTES};
 use crate::error::{ImageError, is_full};
-use crate::layer::{Archive, Expected, Feed, Kind, Room, TarError, clean, decompress};
+use crate::layer::{Archive, Expected, Feed, FreeSpaceGuard, Kind, TarError, clean, decompress};
 use crate::oci::digest::Digest;
 use crate::oci::json::{self, JsonError};
 use crate::oci::manifest::{self, Document, MAX_DOCUMENT, Manifest, ManifestError};
 use crate::oci::reference::Reference;
 use crate::store::assemble::Documents;
-use crate::store::ingest::{IntakeError, receive_file};
+use crate::store::ingest::{IngestError, receive_file};
 use crate::store::{ImageStore, Inner, Lease, Staging};
-use crate::task::cancel::Stop;
-use shoal_files::truncate::{excerpt, excerpt_of};
+use crate::task::cancel::CancelToken;
+use shoal_files::truncate::{excerpt, excerpt_bytes};
 
-const PIECES: usize = 8;
-const PIECE: usize = 256 << 10;
+const CHANNEL_CAPACITY: usize = 8;
+const BUFFER_SIZE: usize = 256 << 10;
 /// Maximum length of a link chain within the archive.
 const MAX_LINKS: usize = 8;
 
@@ -65,9 +65,9 @@ impl ImageStore {
         &self,
         reader: impl AsyncRead + Unpin + Send,
     ) -> Result<Vec<Loaded>, ImageError> {
-        let (feed, source) = mpsc::channel(PIECES);
-        let stop = Stop::default();
-        let _waiting = stop.when_dropped();
+        let (feed, source) = mpsc::channel(CHANNEL_CAPACITY);
+        let stop = CancelToken::default();
+        let _waiting = stop.drop_guard();
         let loading = self.inner.spawn(move |store| load(store, source, stop));
         let read = send(reader, &feed).await;
         drop(feed);
@@ -80,34 +80,34 @@ impl ImageStore {
 fn load(
     store: &Arc<Inner>,
     source: mpsc::Receiver<Feed>,
-    stop: Stop,
+    stop: CancelToken,
 ) -> Result<Vec<Loaded>, ImageError> {
-    let files = Files::take(store, Incoming::new(source), stop)?;
+    let files = StagedArchive::stage(store, ChannelReader::new(source), stop)?;
     let images = files.images()?;
     if images.len() > MAX_IMAGES {
         return Err(LoadError::TooManyImages.into());
     }
-    let keep = |image: Packed| {
+    let keep = |image: ArchivedImage| {
         files.stop.check().map_err(|_| ImageError::Interrupted("the archive".to_owned()))?;
-        image.keep(store, &files)
+        image.store(store, &files)
     };
     images.into_iter().map(keep).collect()
 }
 
 /// A blocking reader over a feed channel. Fails if the channel closes without `Feed::End`.
-pub(crate) struct Incoming {
+pub(crate) struct ChannelReader {
     source: mpsc::Receiver<Feed>,
     current: Bytes,
     ended: bool,
 }
 
-impl Incoming {
+impl ChannelReader {
     pub(crate) fn new(source: mpsc::Receiver<Feed>) -> Self {
         Self { source, current: Bytes::new(), ended: false }
     }
 }
 
-impl Read for Incoming {
+impl Read for ChannelReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.current.is_empty() && !self.ended {
             match self.source.blocking_recv() {
@@ -123,14 +123,14 @@ impl Read for Incoming {
 }
 
 /// A staged archive entry.
-enum Place {
+enum StagedEntry {
     /// A regular file, identified by its number in the staging directory.
     File(u64),
     /// A link to another path. Older archives use links for layers that images share.
     Link(Vec<u8>),
 }
 
-impl Place {
+impl StagedEntry {
     /// Returns the heap memory used by the entry, in bytes.
     fn length(&self) -> usize {
         match self {
@@ -141,60 +141,60 @@ impl Place {
 }
 
 /// The staged files of an archive.
-struct Files {
+struct StagedArchive {
     staging: Staging,
-    places: BTreeMap<Vec<u8>, Place>,
+    entries: BTreeMap<Vec<u8>, StagedEntry>,
     /// Total bytes of metadata documents read so far.
     read: Cell<usize>,
-    stop: Stop,
+    stop: CancelToken,
 }
 
-impl Files {
-    fn take(store: &Inner, source: Incoming, stop: Stop) -> Result<Self, ImageError> {
+impl StagedArchive {
+    fn stage(store: &Inner, source: ChannelReader, stop: CancelToken) -> Result<Self, ImageError> {
         let staging = store.content.staging()?;
         let mut files =
-            Self { staging, places: BTreeMap::new(), read: Cell::new(0), stop: stop.clone() };
+            Self { staging, entries: BTreeMap::new(), read: Cell::new(0), stop: stop.clone() };
         let plain = decompress(source).map_err(LoadError::from)?;
-        let mut archive = Archive::new(BufReader::with_capacity(PIECE, stop.around(plain)));
-        let (mut room, mut names) = (Room::new(), 0);
+        let mut archive = Archive::new(BufReader::with_capacity(BUFFER_SIZE, stop.wrap(plain)));
+        let (mut space, mut names) = (FreeSpaceGuard::new(), 0);
         // If a path occurs twice, the last entry wins.
         let mut numbers = 0..MAX_FILES as u64;
         while let Some(entry) = archive.next().map_err(LoadError::from)? {
             let number = numbers.next().ok_or(LoadError::TooMany)?;
             let Some(path) = clean(&entry.path) else { continue };
-            let place = match entry.kind {
+            let staged = match entry.kind {
                 Kind::File => {
-                    let path = files.aside(number);
+                    let path = files.staged_path(number);
                     let io = |error: io::Error| match is_full(&error) {
                         true => ImageError::DiskFull { path: store.content.layout().root().into() },
                         false => ImageError::io("write", &path, error),
                     };
                     let mut file = File::create_new(&path).map_err(io)?;
-                    room.take(&file, Room::OF_A_NAME).map_err(io)?;
-                    archive.data(|piece| {
-                        room.take(&file, piece.len() as u64).map_err(io)?;
-                        file.write_all(piece).map_err(io)
+                    space.charge(&file, FreeSpaceGuard::ENTRY_COST).map_err(io)?;
+                    archive.data(|chunk| {
+                        space.charge(&file, chunk.len() as u64).map_err(io)?;
+                        file.write_all(chunk).map_err(io)
                     })?;
-                    Place::File(number)
+                    StagedEntry::File(number)
                 }
-                Kind::HardLink => Place::Link(entry.link),
+                Kind::HardLink => StagedEntry::Link(entry.link),
                 Kind::Symlink => {
                     let parent = path.iter().rposition(|b| *b == b'/').map_or(0, |slash| slash + 1);
-                    Place::Link([&path[..parent], &entry.link].concat())
+                    StagedEntry::Link([&path[..parent], &entry.link].concat())
                 }
                 _ => continue,
             };
-            names += path.len() + place.length();
-            if names > MAX_NAMES {
+            names += path.len() + staged.length();
+            if names > MAX_NAME_BYTES {
                 return Err(LoadError::TooMany.into());
             }
-            files.places.insert(path, place);
+            files.entries.insert(path, staged);
         }
         archive.drain().map_err(LoadError::from)?;
         Ok(files)
     }
 
-    fn aside(&self, number: u64) -> PathBuf {
+    fn staged_path(&self, number: u64) -> PathBuf {
         self.staging.path().join(number.to_string())
     }
 
@@ -202,9 +202,9 @@ impl Files {
     fn find(&self, path: &str) -> Option<PathBuf> {
         let mut path = clean(path.as_bytes())?;
         for _ in 0..MAX_LINKS {
-            match self.places.get(&path)? {
-                Place::File(number) => return Some(self.aside(*number)),
-                Place::Link(target) => path = clean(target)?,
+            match self.entries.get(&path)? {
+                StagedEntry::File(number) => return Some(self.staged_path(*number)),
+                StagedEntry::Link(target) => path = clean(target)?,
             }
         }
         None
@@ -212,13 +212,14 @@ impl Files {
 
     /// Reads the document at `path`, or returns `None` if it is missing.
     fn read(&self, path: &str) -> Result<Option<Bytes>, ImageError> {
-        let Some(place) = self.find(path) else { return Ok(None) };
+        let Some(staged) = self.find(path) else { return Ok(None) };
         let mut bytes = Vec::new();
-        let read =
-            File::open(&place).and_then(|file| file.take(MAX_DOCUMENT + 1).read_to_end(&mut bytes));
-        read.map_err(|error| ImageError::io("read", &place, error))?;
+        let read = File::open(&staged)
+            .and_then(|file| file.take(MAX_DOCUMENT + 1).read_to_end(&mut bytes));
+        read.map_err(|error| ImageError::io("read", &staged, error))?;
         if bytes.len() as u64 > MAX_DOCUMENT {
-            let source = ManifestError::Json(format!("document is longer than {MAX_DOCUMENT} bytes"));
+            let source =
+                ManifestError::Json(format!("document is longer than {MAX_DOCUMENT} bytes"));
             return Err(LoadError::Document { what: excerpt(path), source }.into());
         }
         self.read.update(|read| read + bytes.len());
@@ -234,17 +235,17 @@ impl Files {
 
     /// Reads a metadata blob and verifies its digest.
     fn blob(&self, digest: &Digest) -> Result<Bytes, ImageError> {
-        let bytes = self.document(&place(digest))?;
+        let bytes = self.document(&blob_path(digest))?;
         if digest.matches(&bytes) {
             return Ok(bytes);
         }
         let (want, got) = (digest.clone(), Digest::of(&bytes));
-        Err(LoadError::Digest { what: place(digest), want, got }.into())
+        Err(LoadError::Digest { what: blob_path(digest), want, got }.into())
     }
 
     /// Lists the images from `index.json`, or else from `manifest.json`. Tags are collected from
     /// both.
-    fn images(&self) -> Result<Vec<Packed>, ImageError> {
+    fn images(&self) -> Result<Vec<ArchivedImage>, ImageError> {
         let docker = match self.read("manifest.json")? {
             Some(bytes) => read_json::<Vec<Docker>>("manifest.json", &bytes)?,
             None => Vec::new(),
@@ -255,7 +256,7 @@ impl Files {
             }
             return docker.iter().map(|image| self.docker(image)).collect();
         };
-        let mut images: Vec<Packed> = Vec::new();
+        let mut images: Vec<ArchivedImage> = Vec::new();
         for entry in read_json::<Layout>("index.json", &index)?.manifests {
             let image = self.oci(&entry)?;
             // The index lists an image once per tag.
@@ -273,19 +274,19 @@ impl Files {
         Ok(images)
     }
 
-    fn docker(&self, image: &Docker) -> Result<Packed, ImageError> {
+    fn docker(&self, image: &Docker) -> Result<ArchivedImage, ImageError> {
         let config = self.document(&image.config)?;
         let config = (Digest::of(&config), config);
         let layers = image.layers.iter().map(|path| (path.clone(), None)).collect();
-        Ok(Packed { names: image.names(), config, manifests: Vec::new(), layers })
+        Ok(ArchivedImage { names: image.names(), config, manifests: Vec::new(), layers })
     }
 
-    fn oci(&self, entry: &Descriptor) -> Result<Packed, ImageError> {
+    fn oci(&self, entry: &Descriptor) -> Result<ArchivedImage, ImageError> {
         let top = self.blob(&entry.digest)?;
         let mut manifests = vec![(entry.digest.clone(), top.clone())];
         let read = |digest: &Digest, kind: Option<&str>, bytes: &Bytes| {
             manifest::read(kind, bytes)
-                .map_err(|source| LoadError::Document { what: place(digest), source })
+                .map_err(|source| LoadError::Document { what: blob_path(digest), source })
         };
         let manifest = match read(&entry.digest, entry.media_type.as_deref(), &top)? {
             Document::Manifest(manifest) => manifest,
@@ -298,9 +299,11 @@ impl Files {
                     Document::Manifest(manifest) => manifest,
                     Document::Index(_) => {
                         let source = ManifestError::Type("nested index".to_owned());
-                        return Err(
-                            LoadError::Document { what: place(&chosen.digest), source }.into()
-                        );
+                        return Err(LoadError::Document {
+                            what: blob_path(&chosen.digest),
+                            source,
+                        }
+                        .into());
                     }
                 }
             }
@@ -308,15 +311,15 @@ impl Files {
         let Manifest { config, layers } = manifest;
         let layers = layers
             .into_iter()
-            .map(|layer| (place(&layer.digest), Some((layer.digest, layer.size))));
+            .map(|layer| (blob_path(&layer.digest), Some((layer.digest, layer.size))));
         let layers = layers.collect();
         let config = (config.digest.clone(), self.blob(&config.digest)?);
-        Ok(Packed { names: entry.names(), config, manifests, layers })
+        Ok(ArchivedImage { names: entry.names(), config, manifests, layers })
     }
 }
 
 /// An image in an archive.
-struct Packed {
+struct ArchivedImage {
     names: Vec<Reference>,
     config: (Digest, Bytes),
     /// The manifest followed by its index, with their digests. Empty for Docker's format.
@@ -325,8 +328,8 @@ struct Packed {
     layers: Vec<(String, Option<(Digest, u64)>)>,
 }
 
-impl Packed {
-    fn keep(mut self, store: &Arc<Inner>, files: &Files) -> Result<Loaded, ImageError> {
+impl ArchivedImage {
+    fn store(mut self, store: &Arc<Inner>, files: &StagedArchive) -> Result<Loaded, ImageError> {
         let document = |source| LoadError::Document { what: "configuration".to_owned(), source };
         let (_, diff_ids) = manifest::read_config(&self.config.1).map_err(document)?;
         if self.layers.len() != diff_ids.len() {
@@ -337,7 +340,7 @@ impl Packed {
         for ((path, blob), diff_id) in self.layers.drain(..).zip(diff_ids) {
             if store.content.layer_blob(&diff_id).is_none() {
                 let file = files.find(&path).ok_or_else(|| LoadError::Missing(excerpt(&path)))?;
-                keep_layer(
+                store_layer(
                     store,
                     &path,
                     &file,
@@ -354,7 +357,7 @@ impl Packed {
             platform: Platform::host(),
         };
         let before = store.catalog.current();
-        let id = store.keep_image(documents, &names, None)?;
+        let id = store.register_image(documents, &names, None)?;
         let holders =
             names.iter().filter_map(|name| Some((name.familiar(), before.by_reference(name)?)));
         let taken_from = holders.filter(|(_, holder)| *holder != id).collect();
@@ -363,7 +366,7 @@ impl Packed {
     }
 }
 
-fn keep_layer(
+fn store_layer(
     store: &Arc<Inner>,
     name: &str,
     file: &Path,
@@ -371,23 +374,23 @@ fn keep_layer(
 ) -> Result<(), ImageError> {
     let received =
         receive_file(&store.content, file, expected).map_err(|failure| match failure {
-            IntakeError::Content(source) => {
+            IngestError::Content(source) => {
                 LoadError::Layer { layer: excerpt(name), source }.into()
             }
-            IntakeError::Other(error) => error,
+            IngestError::Other(error) => error,
         })?;
     let _lease = Lease::new(store, vec![received.layer.blob.clone()]);
-    received.keep(&store.content).map(drop)
+    received.commit(&store.content).map(drop)
 }
 
-fn place(digest: &Digest) -> String {
+fn blob_path(digest: &Digest) -> String {
     format!("blobs/{}", digest.as_str().replace(':', "/"))
 }
 
 fn read_json<T: serde::de::DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, LoadError> {
     json::read(bytes).map_err(|error: JsonError| LoadError::Document {
         what: what.to_owned(),
-        source: ManifestError::Json(excerpt_of(error.to_string().as_bytes())),
+        source: ManifestError::Json(excerpt_bytes(error.to_string().as_bytes())),
     })
 }
 

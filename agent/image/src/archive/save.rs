@@ -53,7 +53,7 @@ impl Inner {
     fn blobs(&self, layers: &[Digest]) -> Result<Vec<(Digest, LayerBlob)>, ImageError> {
         let blob = |layer: &Digest| {
             let blob = self.content.layer_blob(layer);
-            let blob = blob.ok_or_else(|| ImageError::ContentGone { content: layer.clone() })?;
+            let blob = blob.ok_or_else(|| ImageError::ContentMissing { content: layer.clone() })?;
             Ok((layer.clone(), blob))
         };
         layers.iter().map(blob).collect()
@@ -74,7 +74,7 @@ impl Inner {
         top: Option<&Digest>,
     ) -> Result<Bundle, ImageError> {
         let index = self.catalog.current();
-        let record = index.images.get(id).ok_or_else(|| ImageError::NotHere(id.to_string()))?;
+        let record = index.images.get(id).ok_or_else(|| ImageError::NotFound(id.to_string()))?;
         let own = top.and_then(|top| self.manifest_in(top, &record.documents));
         let own = own.unwrap_or_else(|| record.manifest.clone());
         let _lease = Lease::new(self, [&[id.clone(), own.clone()], &record.layers[..]].concat());
@@ -82,16 +82,16 @@ impl Inner {
         let config = self.content.read_blob(id)?;
         let own = self.content.read_blob(&own)?;
         // A layer may have been pulled from another source with different compression.
-        let is_whole = matches!(
+        let matches_local = matches!(
             manifest::read(None, &own),
             Ok(Document::Manifest(own)) if own.config.size == config.len() as u64
                 && own.layers.iter().map(|layer| (&layer.digest, layer.size))
                     .eq(layers.iter().map(|(_, blob)| (&blob.digest, blob.size)))
         );
-        let (manifest, original) = match is_whole {
+        let (manifest, original) = match matches_local {
             true => (own, None),
             false => {
-                (self.make_manifest(id, config.len() as u64, &record.layers)?, Some(own.into()))
+                (self.generate_manifest(id, config.len() as u64, &record.layers)?, Some(own.into()))
             }
         };
         let manifest = (Digest::of(&manifest), manifest.into());
@@ -100,17 +100,17 @@ impl Inner {
 
     /// Stores the exported manifests and optional index, so that other nodes can request the images
     /// by those digests.
-    pub(crate) fn keep_manifests(
+    pub(crate) fn store_manifests(
         self: &Arc<Self>,
         images: &[Bundle],
         list: Option<&(Digest, Bytes)>,
     ) -> Result<(), ImageError> {
         let documents: Vec<_> = images.iter().map(|one| &one.manifest).chain(list).collect();
         let _lease = Lease::new(self, documents.iter().map(|(digest, _)| digest.clone()).collect());
-        self.keep_documents(documents)?;
+        self.store_documents(documents)?;
         self.add(|index| {
             for Bundle { config, manifest, .. } in images {
-                index.renew(&config.0, &manifest.0, list.map(|(digest, _)| digest));
+                index.update_manifest(&config.0, &manifest.0, list.map(|(digest, _)| digest));
             }
             Ok(())
         })
@@ -132,15 +132,15 @@ impl ImageStore {
     ) -> Result<(), ImageError> {
         let names = names.to_vec();
         self.blocking("the images to save", move |store| {
-            let mut wanted: BTreeMap<Digest, Vec<Reference>> = BTreeMap::new();
+            let mut selected: BTreeMap<Digest, Vec<Reference>> = BTreeMap::new();
             for name in &names {
                 for (id, tag) in store.catalog.current().named(name)? {
-                    let tags = wanted.entry(id).or_default();
+                    let tags = selected.entry(id).or_default();
                     tags.extend(tag.filter(|tag| !tags.contains(tag)));
                 }
             }
-            let bundles = wanted.into_iter().map(|(id, tags)| {
-                let top = tags.first().and_then(|tag| store.catalog.current().top(tag));
+            let bundles = selected.into_iter().map(|(id, tags)| {
+                let top = tags.first().and_then(|tag| store.catalog.current().top_digest(tag));
                 Ok((store.bundle(&id, top.as_ref())?, tags))
             });
             let bundles = bundles.collect::<Result<Vec<_>, ImageError>>()?;
@@ -152,19 +152,21 @@ impl ImageStore {
     }
 }
 
-/// Writes an archive of images and their tags. If the multi-platform index `whole` is given,
+/// Writes an archive of images and their tags. If the multi-platform index `image_index` is given,
 /// `index.json` assigns the tags to it.
 pub(crate) fn write_archive(
     store: &Inner,
     images: &[(Bundle, Vec<Reference>)],
-    whole: Option<&(Digest, Bytes)>,
+    image_index: Option<&(Digest, Bytes)>,
     output: impl Write,
 ) -> io::Result<()> {
     let mut archive = tar::Builder::new(output);
     let layout = br#"{"imageLayoutVersion":"1.0.0"}"#;
     add(&mut archive, "oci-layout", layout.len() as u64, &layout[..])?;
-    let top: Vec<(&(Digest, Bytes), Vec<&Reference>)> = match whole {
-        Some(whole) => vec![(whole, images.iter().flat_map(|(_, tags)| tags).collect())],
+    let top: Vec<(&(Digest, Bytes), Vec<&Reference>)> = match image_index {
+        Some(image_index) => {
+            vec![(image_index, images.iter().flat_map(|(_, tags)| tags).collect())]
+        }
         None => images.iter().map(|(one, tags)| (&one.manifest, tags.iter().collect())).collect(),
     };
     for (name, document) in [("index.json", index(&top)), ("manifest.json", docker(images))] {
@@ -173,16 +175,16 @@ pub(crate) fn write_archive(
     }
     let documents = images.iter().flat_map(|(image, _)| [&image.manifest, &image.config]);
     let documents: BTreeMap<&Digest, &Bytes> =
-        documents.chain(whole).map(|(name, it)| (name, it)).collect();
+        documents.chain(image_index).map(|(name, it)| (name, it)).collect();
     for (digest, bytes) in documents {
-        add(&mut archive, &place(digest), bytes.len() as u64, &bytes[..])?;
+        add(&mut archive, &blob_path(digest), bytes.len() as u64, &bytes[..])?;
     }
     let layers = images.iter().flat_map(|(image, _)| &image.layers);
     let layers: BTreeMap<&Digest, (&Digest, &LayerBlob)> =
         layers.map(|(diff_id, blob)| (&blob.digest, (diff_id, blob))).collect();
     for (digest, (diff_id, blob)) in layers {
         let file = store.open_layer(diff_id, blob).map_err(io::Error::other)?;
-        add(&mut archive, &place(digest), blob.size, file)?;
+        add(&mut archive, &blob_path(digest), blob.size, file)?;
     }
     archive.into_inner()?.flush()
 }
@@ -202,7 +204,7 @@ fn add(
     archive.append_data(&mut header, name, data.take(size))
 }
 
-fn place(digest: &Digest) -> String {
+fn blob_path(digest: &Digest) -> String {
     format!("blobs/{}", digest.as_str().replace(':', "/"))
 }
 
@@ -233,8 +235,8 @@ fn docker(images: &[(Bundle, Vec<Reference>)]) -> Value {
     let image = |(image, tags): &(Bundle, Vec<Reference>)| {
         let tags: Vec<String> = tags.iter().map(Reference::familiar).collect();
         let layers: Vec<String> =
-            image.layers.iter().map(|(_, blob)| place(&blob.digest)).collect();
-        json!({"Config": place(&image.config.0), "RepoTags": tags, "Layers": layers})
+            image.layers.iter().map(|(_, blob)| blob_path(&blob.digest)).collect();
+        json!({"Config": blob_path(&image.config.0), "RepoTags": tags, "Layers": layers})
     };
     images.iter().map(image).collect()
 }

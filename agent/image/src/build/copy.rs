@@ -19,10 +19,10 @@ use rustix::fs::FileType;
 use shoal_files::kind;
 
 use super::error::CopyError;
-use super::layered_tree::{Dir, Found, Place, Tree, fits};
-use crate::task::cancel::Stop;
+use super::layered_tree::{Dir, ResolvedPath, Tree, TreeEntry, check_path_length};
+use crate::task::cancel::CancelToken;
 use filter::{Filter, Verdict};
-use plan::{Content, Item, Manner, Origin, Plan, modified};
+use plan::{Content, CopyOptions, CopyPlan, Item, Origin, modified};
 
 /// The traversal state of a directory that is being copied.
 struct Level {
@@ -33,63 +33,63 @@ struct Level {
     /// The path in the new layer.
     to: PathBuf,
     /// The existing directory at the destination, if any.
-    beneath: Option<Dir>,
-    found: Found,
-    there: Option<FileType>,
+    lower: Option<Dir>,
+    found: TreeEntry,
+    existing: Option<FileType>,
     /// Whether the directory is in the plan. An excluded directory is added only when a descendant
     /// is included.
-    is_made: bool,
+    is_planned: bool,
     filter: Filter,
 }
 
-impl Plan {
-    /// Plans a copy of `place` from `origin`. `name` is the source file name before symlinks were
+impl CopyPlan {
+    /// Plans a copy of `source` from `origin`. `name` is the source file name before symlinks were
     /// followed. A trailing slash marks `destination` as a directory.
     pub(super) fn copy(
         &mut self,
         origin: &Origin,
-        place: Place,
+        source: ResolvedPath,
         name: &OsStr,
         destination: &Path,
-        manner: &Manner,
+        options: &CopyOptions,
         filter: Filter,
     ) -> Result<(), CopyError> {
-        let found = place.found.ok_or_else(|| CopyError::Missing(place.path.clone()))?;
+        let found = source.found.ok_or_else(|| CopyError::Missing(source.path.clone()))?;
         let number = self.add_origin(origin);
         let modified = modified(&found.stat);
-        let made = self.made(manner, modified);
-        let (path, is_folder) = self.destination(destination, &made)?;
-        let Some(dir) = place.dir else {
-            let path = if is_folder { path.join(name) } else { path };
+        let dir_item = self.implicit_dir(options, modified);
+        let (path, is_dir) = self.destination(destination, &dir_item)?;
+        let Some(dir) = source.dir else {
+            let path = if is_dir { path.join(name) } else { path };
             if let Some(parent) = path.parent() {
-                self.ensure(parent, &made)?;
+                self.ensure_dir(parent, &dir_item)?;
             }
-            let item = self.item(number, &found, &place.path, manner);
-            let there = self.there(&path)?;
-            return self.put(path, item, &found, number, there);
+            let item = self.item(number, &found, &source.path, options);
+            let existing = self.existing_type(&path)?;
+            return self.add_copy(path, item, &found, number, existing);
         };
-        self.ensure(&path, &made)?;
-        let level = self.level(dir, place.path, path, found, filter)?;
-        self.walk(number, level, manner)
+        self.ensure_dir(&path, &dir_item)?;
+        let level = self.level(dir, source.path, path, found, filter)?;
+        self.walk(number, level, options)
     }
 
-    /// Plans a copy of `place` that preserves its parent directories below `pivot` (`--parents`).
+    /// Plans a copy of `source` that preserves its parent directories below `pivot` (`--parents`).
     pub(super) fn copy_with_parents(
         &mut self,
         origin: &Origin,
-        place: Place,
+        source: ResolvedPath,
         pivot: &Path,
         destination: &Path,
-        manner: &Manner,
+        options: &CopyOptions,
         filter: Filter,
     ) -> Result<(), CopyError> {
-        let found = place.found.ok_or_else(|| CopyError::Missing(place.path.clone()))?;
+        let found = source.found.ok_or_else(|| CopyError::Missing(source.path.clone()))?;
         let number = self.add_origin(origin);
-        let made = self.made(manner, modified(&found.stat));
-        let (base, _) = self.destination(destination, &made)?;
-        self.ensure(&base, &made)?;
-        let below = place.path.strip_prefix(pivot).unwrap_or(&place.path).to_owned();
-        let root = origin.tree.root().map_err(CopyError::at(&place.path))?;
+        let dir_item = self.implicit_dir(options, modified(&found.stat));
+        let (base, _) = self.destination(destination, &dir_item)?;
+        self.ensure_dir(&base, &dir_item)?;
+        let below = source.path.strip_prefix(pivot).unwrap_or(&source.path).to_owned();
+        let root = origin.tree.root().map_err(CopyError::at(&source.path))?;
         let mut dir = root;
         for part in pivot {
             dir = dir.enter(part).map_err(CopyError::at(pivot))?;
@@ -100,21 +100,21 @@ impl Plan {
             dir = dir.enter(part).map_err(CopyError::at(&from))?;
             let found = dir.stat().map_err(CopyError::at(&from))?;
             let found = found.ok_or_else(|| CopyError::Changed(from.clone()))?;
-            let item = self.item(number, &found, &from, manner);
-            let there = self.there(&to)?;
-            self.put(to.clone(), item, &found, number, there)?;
+            let item = self.item(number, &found, &from, options);
+            let existing = self.existing_type(&to)?;
+            self.add_copy(to.clone(), item, &found, number, existing)?;
         }
         if let Some(name) = below.file_name() {
             to.push(name);
-            let item = self.item(number, &found, &place.path, manner);
-            let there = self.there(&to)?;
-            self.put(to.clone(), item, &found, number, there)?;
+            let item = self.item(number, &found, &source.path, options);
+            let existing = self.existing_type(&to)?;
+            self.add_copy(to.clone(), item, &found, number, existing)?;
         }
-        match place.dir {
+        match source.dir {
             None => Ok(()),
             Some(dir) => {
-                let level = self.level(dir, place.path, to, found, filter)?;
-                self.walk(number, level, manner)
+                let level = self.level(dir, source.path, to, found, filter)?;
+                self.walk(number, level, options)
             }
         }
     }
@@ -125,32 +125,32 @@ impl Plan {
         name: &str,
         text: &str,
         destination: &Path,
-        manner: &Manner,
+        options: &CopyOptions,
     ) -> Result<(), CopyError> {
-        let made = self.made(manner, (self.now, 0));
-        let (path, is_folder) = self.destination(destination, &made)?;
-        let path = if is_folder { path.join(name) } else { path };
+        let dir_item = self.implicit_dir(options, (self.now, 0));
+        let (path, is_dir) = self.destination(destination, &dir_item)?;
+        let path = if is_dir { path.join(name) } else { path };
         if let Some(parent) = path.parent() {
-            self.ensure(parent, &made)?;
+            self.ensure_dir(parent, &dir_item)?;
         }
-        let mode = manner.chmod.as_ref().map_or(0o644, |chmod| chmod.apply(0o644, false));
+        let mode = options.chmod.as_ref().map_or(0o644, |chmod| chmod.apply(0o644, false));
         let item = Item {
             kind: FileType::RegularFile,
             mode,
             size: text.len() as u64,
-            content: Content::Text(text.as_bytes().into()),
-            ..made
+            content: Content::Inline(text.as_bytes().into()),
+            ..dir_item
         };
-        self.check(&path, false, self.there(&path)?)?;
+        self.check(&path, false, self.existing_type(&path)?)?;
         self.insert(path, item)
     }
 
     /// Adds a directory to the plan if it does not exist (WORKDIR).
-    pub(super) fn make_folder(&mut self, path: &Path, owner: (u32, u32)) -> Result<(), CopyError> {
-        let manner = Manner { owner: Some(owner), chmod: None };
-        let made = self.made(&manner, (self.now, 0));
-        let (path, _) = self.destination(path, &made)?;
-        self.ensure(&path, &made)
+    pub(super) fn create_dir(&mut self, path: &Path, owner: (u32, u32)) -> Result<(), CopyError> {
+        let options = CopyOptions { owner: Some(owner), chmod: None };
+        let dir_item = self.implicit_dir(&options, (self.now, 0));
+        let (path, _) = self.destination(path, &dir_item)?;
+        self.ensure_dir(&path, &dir_item)
     }
 
     fn level(
@@ -158,17 +158,17 @@ impl Plan {
         dir: Dir,
         from: PathBuf,
         to: PathBuf,
-        found: Found,
+        found: TreeEntry,
         filter: Filter,
     ) -> Result<Level, CopyError> {
         let names = dir.names().map_err(CopyError::at(&from))?.into_iter();
-        let beneath = self.beneath(&to)?.dir;
-        let there = beneath.as_ref().map(|_| FileType::Directory);
-        Ok(Level { dir, names, from, to, beneath, found, there, is_made: true, filter })
+        let lower = self.lookup_lower(&to)?.dir;
+        let existing = lower.as_ref().map(|_| FileType::Directory);
+        Ok(Level { dir, names, from, to, lower, found, existing, is_planned: true, filter })
     }
 
     /// Recursively adds the contents of a directory, applying its filter.
-    fn walk(&mut self, origin: usize, top: Level, manner: &Manner) -> Result<(), CopyError> {
+    fn walk(&mut self, origin: usize, top: Level, options: &CopyOptions) -> Result<(), CopyError> {
         let mut levels = vec![top];
         while let Some(level) = levels.last_mut() {
             let Some(name) = level.names.next() else {
@@ -179,25 +179,25 @@ impl Plan {
             let (from, to) = (level.from.join(&name), level.to.join(&name));
             // Limit the path length, which also bounds the number of directory listings in memory.
             for path in [&from, &to] {
-                fits(path).map_err(CopyError::at(path))?;
+                check_path_length(path).map_err(CopyError::at(path))?;
             }
             // Skip entries that were removed concurrently.
-            let Some(found) = level.dir.look(&name).map_err(CopyError::at(&from))? else {
+            let Some(found) = level.dir.lookup(&name).map_err(CopyError::at(&from))? else {
                 continue;
             };
-            let is_folder = kind(&found.stat) == FileType::Directory;
-            let (verdict, filter) = level.filter.see(&from, is_folder);
-            if verdict == Verdict::Out {
+            let is_dir = kind(&found.stat) == FileType::Directory;
+            let (verdict, filter) = level.filter.check_child(&from, is_dir);
+            if verdict == Verdict::Exclude {
                 continue;
             }
-            let there = match &level.beneath {
-                Some(dir) => dir.look(&name).map_err(CopyError::at(&to))?,
+            let existing = match &level.lower {
+                Some(dir) => dir.lookup(&name).map_err(CopyError::at(&to))?,
                 None => None,
             };
-            let there = there.map(|found| kind(&found.stat));
+            let existing = existing.map(|found| kind(&found.stat));
             let mut next = None;
-            if is_folder {
-                let beneath = match (&level.beneath, there) {
+            if is_dir {
+                let lower = match (&level.lower, existing) {
                     (Some(dir), Some(FileType::Directory)) => {
                         Some(dir.enter(&name).map_err(CopyError::at(&to))?)
                     }
@@ -210,22 +210,22 @@ impl Plan {
                     names,
                     from: from.clone(),
                     to: to.clone(),
-                    beneath,
+                    lower,
                     found: found.clone(),
-                    there,
-                    is_made: verdict == Verdict::In,
+                    existing,
+                    is_planned: verdict == Verdict::Include,
                     filter,
                 });
             }
-            if verdict == Verdict::In {
+            if verdict == Verdict::Include {
                 // Excluded directories are still needed as parents of included files.
-                for level in levels.iter_mut().filter(|level| !level.is_made) {
-                    level.is_made = true;
-                    let item = self.item(origin, &level.found, &level.from, manner);
-                    self.put(level.to.clone(), item, &level.found, origin, level.there)?;
+                for level in levels.iter_mut().filter(|level| !level.is_planned) {
+                    level.is_planned = true;
+                    let item = self.item(origin, &level.found, &level.from, options);
+                    self.add_copy(level.to.clone(), item, &level.found, origin, level.existing)?;
                 }
-                let item = self.item(origin, &found, &from, manner);
-                self.put(to, item, &found, origin, there)?;
+                let item = self.item(origin, &found, &from, options);
+                self.add_copy(to, item, &found, origin, existing)?;
             }
             levels.extend(next);
         }
@@ -234,13 +234,13 @@ impl Plan {
 }
 
 /// Copies the subpath `part` of `tree` into the new directory `to`.
-pub(super) fn fill(tree: Tree, part: &str, to: &Path, stop: Stop) -> Result<(), CopyError> {
+pub(super) fn fill(tree: Tree, part: &str, to: &Path, stop: CancelToken) -> Result<(), CopyError> {
     let at = |error| CopyError::at(Path::new(part))(error);
-    let place = tree.root().map_err(at)?.resolve(Path::new(part), &tree, true).map_err(at)?;
-    let mut plan = Plan::new(None, stop, 0)?;
+    let source = tree.root().map_err(at)?.resolve(Path::new(part), &tree, true).map_err(at)?;
+    let mut plan = CopyPlan::new(None, stop, 0)?;
     let origin = Origin { tree, keeps_owners: true, replaces: false };
-    let (manner, filter) = (Manner::default(), Filter::default());
-    plan.copy(&origin, place, OsStr::new("file"), Path::new("/"), &manner, filter)?;
-    plan.link();
+    let (options, filter) = (CopyOptions::default(), Filter::default());
+    plan.copy(&origin, source, OsStr::new("file"), Path::new("/"), &options, filter)?;
+    plan.resolve_hard_links();
     plan.write(to, None, None)
 }

@@ -4,9 +4,9 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use shoal_dockerfile::{Diagnostic, Errors, Place};
+use shoal_dockerfile::{Diagnostic, Errors, SourceLocation};
 
-use super::layered_tree::fits;
+use super::layered_tree::check_path_length;
 use crate::error::ImageError;
 use shoal_files::truncate::excerpt;
 
@@ -20,7 +20,7 @@ pub enum BuildError {
     #[error(transparent)]
     Step(#[from] Diagnostic),
     /// A RUN command failed.
-    #[error("{diagnostic}{}", last(.output))]
+    #[error("{diagnostic}{}", format_output_tail(.output))]
     Command {
         /// The location of the command and its exit code.
         diagnostic: Diagnostic,
@@ -39,7 +39,7 @@ pub enum BuildError {
     Context(String),
     /// The agent cannot access the client's directory, so the client must upload the context.
     #[error("the agent cannot read directory {0:?} in place")]
-    NotHeld(String),
+    ContextNotLocal(String),
     /// The build request is invalid.
     #[error("{0}")]
     Request(String),
@@ -74,7 +74,7 @@ pub(super) enum CopyError {
     #[error("cannot replace file {0:?} in the image with a directory")]
     File(PathBuf),
     #[error("cannot replace directory {0:?} in the image with a file")]
-    Folder(PathBuf),
+    Dir(PathBuf),
     #[error("{0:?} changed while it was being copied; try again")]
     Changed(PathBuf),
     #[error(transparent)]
@@ -85,7 +85,7 @@ pub(super) enum CopyError {
 
 impl CopyError {
     pub(super) fn at(path: &Path) -> impl FnOnce(io::Error) -> Self {
-        let path = match fits(path) {
+        let path = match check_path_length(path) {
             Ok(()) => path.to_owned(),
             // Truncate overlong paths so that the error fits in an RPC response.
             Err(_) => excerpt(&path.to_string_lossy()).into(),
@@ -94,14 +94,14 @@ impl CopyError {
     }
 }
 
-fn last(output: &str) -> String {
+fn format_output_tail(output: &str) -> String {
     match output.trim_end() {
         "" => String::new(),
         output => format!("\nlast output:\n{output}"),
     }
 }
 
-/// Returns a function that converts an error into a step error at `place`.
-pub(super) fn at<E: fmt::Display>(place: &Place) -> impl Fn(E) -> BuildError {
-    |error| BuildError::Step(place.error(error.to_string()))
+/// Returns a function that converts an error into a step error at `location`.
+pub(super) fn at<E: fmt::Display>(location: &SourceLocation) -> impl Fn(E) -> BuildError {
+    |error| BuildError::Step(location.error(error.to_string()))
 }

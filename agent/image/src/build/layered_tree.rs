@@ -15,35 +15,35 @@ use std::sync::Arc;
 
 use rustix::fs::{FileType, OFlags, ResolveFlags, Stat};
 use rustix::io::Errno;
-use shoal_files::writable_dirs::Written;
-use shoal_files::{Folder, MAX_PATH, Memory, Source, kind, regular};
+use shoal_files::writable_dirs::WritableDirs;
+use shoal_files::{MAX_PATH, MemoryBudget, SafeDir, Source, kind, regular};
 
-use crate::layer::{OPAQUE, attribute, is_whiteout};
+use crate::layer::{OPAQUE, is_whiteout, xattr_first_byte};
 
 /// Maximum number of symlinks followed in one lookup, as in the kernel.
-const MOST_LINKS: usize = 40;
+const MAX_SYMLINKS: usize = 40;
 /// Maximum size in bytes of a file that is read into memory, such as a Dockerfile or /etc/passwd.
-const MOST_TEXT: u64 = 4 << 20;
+const MAX_FILE_BYTES: u64 = 4 << 20;
 /// Maximum number of directory descriptors open along one path. The image's author controls both
 /// the depth and the number of layers.
-const MOST_OPEN: usize = 1 << 14;
+const MAX_OPEN_DIRS: usize = 1 << 14;
 /// Maximum memory in bytes for one directory listing.
-const MOST_NAMES: usize = 128 << 20;
+const MAX_LISTING_BYTES: usize = 128 << 20;
 
 /// A read-only view of a layer stack or a build context. Clones share the open directories.
 #[derive(Clone)]
 pub(crate) struct Tree {
     /// The layer directories, topmost first.
-    layers: Arc<Vec<Folder>>,
+    layers: Arc<Vec<SafeDir>>,
     is_context: bool,
     /// The context's directories that containers have had write access to, relative to the context.
-    written: Arc<Written>,
+    writable_dirs: Arc<WritableDirs>,
 }
 
 /// A merged directory: the open directory in each contributing layer, with that layer's index.
 #[derive(Clone)]
 pub(super) struct Dir {
-    parts: Vec<(usize, Arc<Folder>)>,
+    parts: Vec<(usize, Arc<SafeDir>)>,
     is_context: bool,
     /// The number of descriptors held by this directory and its ancestors.
     open: usize,
@@ -51,31 +51,31 @@ pub(super) struct Dir {
 
 /// An entry in a tree.
 #[derive(Clone)]
-pub(super) struct Found {
+pub(super) struct TreeEntry {
     /// The index of the layer that provides the entry.
     pub(super) layer: usize,
     pub(super) stat: Stat,
 }
 
 /// The result of resolving a path.
-pub(super) struct Place {
+pub(super) struct ResolvedPath {
     /// The path relative to the root, with the symlinks in its existing components resolved.
     pub(super) path: PathBuf,
-    pub(super) found: Option<Found>,
+    pub(super) found: Option<TreeEntry>,
     /// The open directory, if the entry is a directory.
     pub(super) dir: Option<Dir>,
 }
 
 impl Tree {
     /// Opens a stack of layer directories, topmost first.
-    pub(super) fn of_layers(folders: &[PathBuf]) -> io::Result<Self> {
-        let layers = folders.iter().map(|folder| Folder::at(folder)).collect::<io::Result<_>>()?;
+    pub(super) fn from_layers(dirs: &[PathBuf]) -> io::Result<Self> {
+        let layers = dirs.iter().map(|dir| SafeDir::from_path(dir)).collect::<io::Result<_>>()?;
         Ok(Self { layers: Arc::new(layers), ..Self::empty() })
     }
 
     /// Creates an empty tree.
     pub(super) fn empty() -> Self {
-        Self { layers: Arc::default(), is_context: false, written: Arc::default() }
+        Self { layers: Arc::default(), is_context: false, writable_dirs: Arc::default() }
     }
 
     pub(super) fn is_same(&self, other: &Self) -> bool {
@@ -83,18 +83,18 @@ impl Tree {
     }
 
     /// Creates a tree for a build context directory.
-    pub(super) fn of_context(folder: Folder) -> Self {
-        Self { layers: Arc::new(vec![folder]), is_context: true, ..Self::empty() }
+    pub(super) fn from_context(dir: SafeDir) -> Self {
+        Self { layers: Arc::new(vec![dir]), is_context: true, ..Self::empty() }
     }
 
-    /// Forbids symlinks in the `written` directories from escaping them or reaching their guarded
-    /// paths.
-    pub(super) fn with_written(self, written: Written) -> Self {
-        Self { written: Arc::new(written), ..self }
+    /// Forbids symlinks in the `writable_dirs` directories from escaping them or reaching their
+    /// guarded paths.
+    pub(super) fn with_writable_dirs(self, writable_dirs: WritableDirs) -> Self {
+        Self { writable_dirs: Arc::new(writable_dirs), ..self }
     }
 
     pub(super) fn root(&self) -> io::Result<Dir> {
-        let own = |layer: &Folder| layer.plain(Path::new("")).map(Arc::new);
+        let own = |layer: &SafeDir| layer.open_dir_nofollow(Path::new("")).map(Arc::new);
         let parts = self.layers.iter().map(own).enumerate();
         let parts = parts.map(|(number, part)| Ok((number, part?))).collect::<io::Result<_>>()?;
         Ok(Dir { parts, is_context: self.is_context, open: self.layers.len() })
@@ -103,48 +103,47 @@ impl Tree {
     /// Opens the file at a symlink-free path in `layer`. Returns `None` if it is no longer a
     /// regular file.
     pub(super) fn file(&self, layer: usize, path: &Path) -> io::Result<Option<File>> {
-        let (folder, how) =
-            (&self.layers[layer], ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS);
+        let (dir, how) = (&self.layers[layer], ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS);
         match self.is_context {
             // An attacker may have swapped in a device, and opening a device can have side effects.
-            true => folder.regular_of_host(path, how),
+            true => dir.resolve_file_checked(path, how),
             // Layers are immutable.
-            false => regular(folder.resolve(path, OFlags::RDONLY | OFlags::NOCTTY, how)?),
+            false => regular(dir.resolve(path, OFlags::RDONLY | OFlags::NOCTTY, how)?),
         }
     }
 
     /// Reads the target of the symlink at `path` in `layer`.
-    pub(super) fn link(&self, layer: usize, path: &Path) -> io::Result<PathBuf> {
-        let (folder, name) = shoal_files::split(path);
-        self.layers[layer].plain(folder)?.link(name)
+    pub(super) fn read_link(&self, layer: usize, path: &Path) -> io::Result<PathBuf> {
+        let (dir, name) = shoal_files::split(path);
+        self.layers[layer].open_dir_nofollow(dir)?.read_link(name)
     }
 
     /// Opens the entry at `path` in `layer` according to its file type.
     pub(super) fn source(&self, layer: usize, path: &Path, kind: FileType) -> io::Result<Source> {
         Ok(match kind {
             FileType::RegularFile => Source::file(self.file(layer, path)?),
-            FileType::Directory => Source::Folder(self.layers[layer].plain(path)?),
-            FileType::Symlink => Source::Link(self.link(layer, path)?),
+            FileType::Directory => Source::Dir(self.layers[layer].open_dir_nofollow(path)?),
+            FileType::Symlink => Source::Symlink(self.read_link(layer, path)?),
             _ => Source::Special,
         })
     }
 
     /// Reads a UTF-8 file. Returns `None` if it does not exist.
-    pub(super) fn text(&self, path: &Path) -> io::Result<Option<String>> {
-        let text = self.bytes(path)?.map(String::from_utf8).transpose();
+    pub(super) fn read_to_string(&self, path: &Path) -> io::Result<Option<String>> {
+        let text = self.read(path)?.map(String::from_utf8).transpose();
         text.map_err(|_| io::Error::other("file is not valid UTF-8"))
     }
 
     /// Reads a small file. Returns `None` if it does not exist.
-    pub(super) fn bytes(&self, path: &Path) -> io::Result<Option<Vec<u8>>> {
-        let place = self.root()?.resolve(path, self, true)?;
-        let Some(found) = place.found else { return Ok(None) };
+    pub(super) fn read(&self, path: &Path) -> io::Result<Option<Vec<u8>>> {
+        let resolved = self.root()?.resolve(path, self, true)?;
+        let Some(found) = resolved.found else { return Ok(None) };
         // Opening a device can have side effects.
         let is_regular = kind(&found.stat) == FileType::RegularFile;
-        let file = if is_regular { self.file(found.layer, &place.path)? } else { None };
+        let file = if is_regular { self.file(found.layer, &resolved.path)? } else { None };
         let file = file.ok_or_else(|| io::Error::other("not a regular file"))?;
         let mut text = Vec::new();
-        if file.take(MOST_TEXT + 1).read_to_end(&mut text)? as u64 > MOST_TEXT {
+        if file.take(MAX_FILE_BYTES + 1).read_to_end(&mut text)? as u64 > MAX_FILE_BYTES {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
         Ok(Some(text))
@@ -153,11 +152,11 @@ impl Tree {
 
 impl Dir {
     /// Looks up `name`, honoring whiteouts.
-    pub(super) fn look(&self, name: &OsStr) -> io::Result<Option<Found>> {
+    pub(super) fn lookup(&self, name: &OsStr) -> io::Result<Option<TreeEntry>> {
         for (layer, part) in &self.parts {
-            match there(part.look(name))? {
+            match ignore_missing(part.lstat(name))? {
                 Some(stat) if !self.is_context && is_whiteout(&stat) => return Ok(None),
-                Some(stat) => return Ok(Some(Found { layer: *layer, stat })),
+                Some(stat) => return Ok(Some(TreeEntry { layer: *layer, stat })),
                 None => {}
             }
         }
@@ -165,23 +164,23 @@ impl Dir {
     }
 
     /// Returns the directory's metadata, or `None` for the root of an empty tree.
-    pub(super) fn stat(&self) -> io::Result<Option<Found>> {
+    pub(super) fn stat(&self) -> io::Result<Option<TreeEntry>> {
         let Some((layer, part)) = self.parts.first() else { return Ok(None) };
-        Ok(Some(Found { layer: *layer, stat: part.stat()? }))
+        Ok(Some(TreeEntry { layer: *layer, stat: part.stat()? }))
     }
 
     /// Opens the subdirectory `name`.
     pub(super) fn enter(&self, name: &OsStr) -> io::Result<Self> {
         let mut parts = Vec::new();
         for (layer, part) in &self.parts {
-            let Some(stat) = there(part.look(name))? else { continue };
+            let Some(stat) = ignore_missing(part.lstat(name))? else { continue };
             // Any non-directory hides the lower layers.
             if kind(&stat) != FileType::Directory {
                 break;
             }
-            let folder = part.plain(Path::new(name))?;
-            let is_opaque = !self.is_context && attribute(&folder, OPAQUE)? == Some(b'y');
-            parts.push((*layer, Arc::new(folder)));
+            let dir = part.open_dir_nofollow(Path::new(name))?;
+            let is_opaque = !self.is_context && xattr_first_byte(&dir, OPAQUE)? == Some(b'y');
+            parts.push((*layer, Arc::new(dir)));
             if is_opaque {
                 break;
             }
@@ -189,7 +188,7 @@ impl Dir {
         let open = self.open + parts.len();
         match parts.is_empty() {
             true => Err(io::ErrorKind::NotADirectory.into()),
-            false if open > MOST_OPEN => {
+            false if open > MAX_OPEN_DIRS => {
                 Err(io::Error::other("directories are nested too deeply across too many layers"))
             }
             false => Ok(Self { parts, is_context: self.is_context, open }),
@@ -199,7 +198,7 @@ impl Dir {
     /// Returns the sorted names of the visible entries.
     pub(super) fn names(&self) -> io::Result<Vec<OsString>> {
         let mut names: BTreeMap<OsString, bool> = BTreeMap::new();
-        let mut memory = Memory::new(MOST_NAMES);
+        let mut memory = MemoryBudget::new(MAX_LISTING_BYTES);
         for (_, part) in &self.parts {
             for entry in rustix::fs::Dir::read_from(part)? {
                 let entry = entry?;
@@ -211,13 +210,13 @@ impl Dir {
                     matches!(entry.file_type(), FileType::CharacterDevice | FileType::Unknown);
                 let hides = !self.is_context
                     && may_hide
-                    && there(part.look(name))?.is_some_and(|stat| is_whiteout(&stat));
-                let taken = memory.take::<(OsString, bool)>(Path::new(name));
-                taken.map_err(|_| io::Error::other("too many files in one directory"))?;
+                    && ignore_missing(part.lstat(name))?.is_some_and(|stat| is_whiteout(&stat));
+                let reserved = memory.reserve::<(OsString, bool)>(Path::new(name));
+                reserved.map_err(|_| io::Error::other("too many files in one directory"))?;
                 names.insert(name.to_owned(), !hides);
             }
         }
-        Ok(names.into_iter().filter_map(|(name, is_seen)| is_seen.then_some(name)).collect())
+        Ok(names.into_iter().filter_map(|(name, is_visible)| is_visible.then_some(name)).collect())
     }
 
     /// Resolves `path` with this directory as the root. In an image, symlinks are confined to the
@@ -227,11 +226,16 @@ impl Dir {
     ///
     /// Fails if a component is not a directory, there are too many symlinks, a symlink escapes, or
     /// the path is too long, whether or not it exists.
-    pub(super) fn resolve(&self, path: &Path, tree: &Tree, follow_last: bool) -> io::Result<Place> {
+    pub(super) fn resolve(
+        &self,
+        path: &Path,
+        tree: &Tree,
+        follow_last: bool,
+    ) -> io::Result<ResolvedPath> {
         let mut links = Vec::new();
-        let place = self.walk(path, tree, follow_last, &mut links)?;
-        match links.iter().find(|link| !tree.written.lets_lead(link, &place.path)) {
-            None => Ok(place),
+        let resolved = self.walk(path, tree, follow_last, &mut links)?;
+        match links.iter().find(|link| !tree.writable_dirs.allows_symlink(link, &resolved.path)) {
+            None => Ok(resolved),
             Some(link) => Err(io::Error::other(format!(
                 "refusing to follow symlink {}: it is in a directory that a container could \
                  write to and points to a path that the container could not access; if you \
@@ -248,7 +252,7 @@ impl Dir {
         tree: &Tree,
         follow_last: bool,
         links: &mut Vec<PathBuf>,
-    ) -> io::Result<Place> {
+    ) -> io::Result<ResolvedPath> {
         let mut todo: VecDeque<OsString> = parts(path).collect();
         let mut at: Vec<(OsString, Self)> = Vec::new();
         while let Some(name) = todo.pop_front() {
@@ -260,18 +264,18 @@ impl Dir {
             }
             let dir = at.last().map_or(self, |(_, dir)| dir);
             let mut path: PathBuf = at.iter().map(|(name, _)| name).chain([&name]).collect();
-            fits(&path)?;
-            let Some(found) = dir.look(&name)? else {
+            check_path_length(&path)?;
+            let Some(found) = dir.lookup(&name)? else {
                 // The remaining components do not exist, so resolve them lexically.
                 for name in todo {
                     if name == ".." {
                         path.pop();
                     } else {
                         path.push(name);
-                        fits(&path)?;
+                        check_path_length(&path)?;
                     }
                 }
-                return Ok(Place { path, found: None, dir: None });
+                return Ok(ResolvedPath { path, found: None, dir: None });
             };
             match kind(&found.stat) {
                 FileType::Directory => {
@@ -280,36 +284,39 @@ impl Dir {
                 }
                 FileType::Symlink if follow_last || !todo.is_empty() => {
                     links.push(path.clone());
-                    if links.len() > MOST_LINKS {
+                    if links.len() > MAX_SYMLINKS {
                         return Err(Errno::LOOP.into());
                     }
-                    let target = tree.link(found.layer, &path)?;
+                    let target = tree.read_link(found.layer, &path)?;
                     if target.is_absolute() {
                         if self.is_context {
-                            let why = format!("symlink {} points out of the context", path.display());
-                            return Err(io::Error::other(why));
+                            let message =
+                                format!("symlink {} points out of the context", path.display());
+                            return Err(io::Error::other(message));
                         }
                         at.clear();
                     }
                     parts(&target).rev().for_each(|part| todo.push_front(part));
                 }
-                _ if todo.is_empty() => return Ok(Place { path, found: Some(found), dir: None }),
+                _ if todo.is_empty() => {
+                    return Ok(ResolvedPath { path, found: Some(found), dir: None });
+                }
                 _ => return Err(io::ErrorKind::NotADirectory.into()),
             }
         }
         let path = at.iter().map(|(name, _)| name).collect();
         let dir = at.pop().map_or_else(|| self.clone(), |(_, dir)| dir);
-        Ok(Place { path, found: dir.stat()?, dir: Some(dir) })
+        Ok(ResolvedPath { path, found: dir.stat()?, dir: Some(dir) })
     }
 }
 
 /// Fails if `path` exceeds the maximum path length.
-pub(super) fn fits(path: &Path) -> io::Result<()> {
+pub(super) fn check_path_length(path: &Path) -> io::Result<()> {
     if path.as_os_str().len() <= MAX_PATH {
         return Ok(());
     }
-    let why = format!("path is longer than {MAX_PATH} bytes");
-    Err(io::Error::new(io::ErrorKind::InvalidFilename, why))
+    let message = format!("path is longer than {MAX_PATH} bytes");
+    Err(io::Error::new(io::ErrorKind::InvalidFilename, message))
 }
 
 /// Returns the normal and `..` components of `path`.
@@ -321,7 +328,7 @@ fn parts(path: &Path) -> impl DoubleEndedIterator<Item = OsString> {
     })
 }
 
-fn there<T>(found: io::Result<T>) -> io::Result<Option<T>> {
+fn ignore_missing<T>(found: io::Result<T>) -> io::Result<Option<T>> {
     match found {
         Ok(found) => Ok(Some(found)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::build_progress::Progress;
 use shoal_proto::v1::build_step::State;
-use shoal_proto::v1::{BuildLog, BuildProgress, BuildStep, BuildWarning, KeptFiles};
+use shoal_proto::v1::{BuildLog, BuildProgress, BuildStep, BuildWarning, CachedFiles};
 use tokio::sync::mpsc;
 
 use super::run::Output;
@@ -19,11 +19,11 @@ use crate::progress::{LayerState, PullEvent};
 
 /// Maximum bytes of a failed command's output to include in the error. gRPC sends errors in a
 /// header.
-const TAIL: usize = 1500;
+const MAX_TAIL_BYTES: usize = 1500;
 
 /// A progress reporter. Clones report to the same client.
 #[derive(Clone)]
-pub(super) struct Report {
+pub(super) struct Reporter {
     sender: mpsc::Sender<BuildProgress>,
     next: Arc<AtomicU32>,
     /// The running steps by step number.
@@ -31,38 +31,41 @@ pub(super) struct Report {
 }
 
 /// A progress handle for one step. Nothing is reported until the step starts or finishes.
-pub(super) struct Step {
-    report: Report,
+pub(super) struct StepReporter {
+    report: Reporter,
     step: BuildStep,
 }
 
-fn told(progress: Progress) -> BuildProgress {
+fn to_message(progress: Progress) -> BuildProgress {
     BuildProgress { progress: Some(progress) }
 }
 
-impl Report {
+impl Reporter {
     pub(super) fn new(sender: mpsc::Sender<BuildProgress>) -> Self {
         Self { sender, next: Arc::default(), running: Arc::default() }
     }
 
     /// Sends a progress message. A slow client applies backpressure. Send errors are ignored
     /// because a disconnect cancels the build.
-    async fn tell(&self, progress: Progress) {
-        let _ = self.sender.send(told(progress)).await;
+    async fn send(&self, progress: Progress) {
+        let _ = self.sender.send(to_message(progress)).await;
     }
 
     pub(super) async fn warn(&self, warning: BuildWarning) {
-        self.tell(Progress::Warning(warning)).await;
+        self.send(Progress::Warning(warning)).await;
     }
 
     /// Reports which files of a remote context the node already has.
-    pub(super) async fn kept(&self, files: KeptFiles) {
-        self.tell(Progress::Kept(files)).await;
+    pub(super) async fn report_cached_files(&self, files: CachedFiles) {
+        self.send(Progress::CachedFiles(files)).await;
     }
 
-    pub(super) fn step(&self, name: String) -> Step {
+    pub(super) fn step(&self, name: String) -> StepReporter {
         let number = self.next.fetch_add(1, Ordering::Relaxed) + 1;
-        Step { report: self.clone(), step: BuildStep { number, name, ..BuildStep::default() } }
+        StepReporter {
+            report: self.clone(),
+            step: BuildStep { number, name, ..BuildStep::default() },
+        }
     }
 
     fn running(&self) -> MutexGuard<'_, BTreeMap<u32, BuildStep>> {
@@ -75,55 +78,55 @@ impl Report {
         for mut step in running.into_values() {
             step.set_state(State::Canceled);
             step.ended_at = Some(timestamp(SystemTime::now()));
-            self.tell(Progress::Step(step)).await;
+            self.send(Progress::Step(step)).await;
         }
     }
 
     /// Returns a blocking writer that streams an archive to the client.
     pub(super) fn archive(&self) -> impl io::Write + Send + 'static {
-        Archive(self.sender.clone())
+        ArchiveWriter(self.sender.clone())
     }
 }
 
-impl Step {
-    pub(super) async fn run(&mut self) {
+impl StepReporter {
+    pub(super) async fn start(&mut self) {
         if self.step.state() == State::Running {
             return;
         }
         self.step.started_at = Some(timestamp(SystemTime::now()));
         self.step.set_state(State::Running);
         self.report.running().insert(self.step.number, self.step.clone());
-        self.report.tell(Progress::Step(self.step.clone())).await;
+        self.report.send(Progress::Step(self.step.clone())).await;
     }
 
     /// Adds a message from the builder to the step's output.
-    pub(super) async fn say(&self, text: &str) {
+    pub(super) async fn note(&self, text: &str) {
         let log = BuildLog { step: self.step.number, data: text.into(), is_stderr: true };
-        self.report.tell(Progress::Log(log)).await;
+        self.report.send(Progress::Log(log)).await;
     }
 
     /// Marks the step as done or cached.
-    pub(super) async fn end(mut self, is_cached: bool) {
+    pub(super) async fn finish(mut self, is_cached: bool) {
         self.step.set_state(if is_cached { State::Cached } else { State::Done });
-        self.tell_end().await;
+        self.send_final().await;
     }
 
     pub(super) async fn fail(mut self, error: &str) {
         self.step.set_state(State::Failed);
         self.step.error = error.to_owned();
-        self.tell_end().await;
+        self.send_final().await;
     }
 
-    async fn tell_end(&mut self) {
+    async fn send_final(&mut self) {
         let now = Some(timestamp(SystemTime::now()));
         self.step.started_at = self.step.started_at.or(now);
         self.step.ended_at = now;
         self.report.running().remove(&self.step.number);
-        self.report.tell(Progress::Step(self.step.clone())).await;
+        self.report.send(Progress::Step(self.step.clone())).await;
     }
 
     /// Returns a callback that reports pull progress. Updates are dropped if the client is slow.
-    pub(super) fn pulled(&self) -> impl FnMut(PullEvent) + Send + use<> {
+    pub(super) fn pull_progress(&self) -> impl FnMut(PullEvent) + Send + use<> {
         let (sender, mut step) = (self.report.sender.clone(), self.step.clone());
         let mut layers = BTreeMap::new();
         move |event| {
@@ -135,13 +138,13 @@ impl Step {
                 layers.values().map(|(current, _)| *current).fold(0, u64::saturating_add);
             step.total_bytes =
                 layers.values().map(|(_, total)| *total).fold(0, u64::saturating_add);
-            let _ = sender.try_send(told(Progress::Step(step.clone())));
+            let _ = sender.try_send(to_message(Progress::Step(step.clone())));
         }
     }
 
     /// Forwards a command's output with secrets redacted until the stream ends. Returns the tail of
     /// the output.
-    pub(super) async fn follow(
+    pub(super) async fn forward_output(
         &self,
         mut output: mpsc::Receiver<Output>,
         secrets: &[Arc<[u8]>],
@@ -169,18 +172,18 @@ impl Step {
             return;
         }
         tail.extend(&data);
-        tail.drain(..tail.len().saturating_sub(TAIL));
+        tail.drain(..tail.len().saturating_sub(MAX_TAIL_BYTES));
         let log = BuildLog { step: self.step.number, data, is_stderr };
-        self.report.tell(Progress::Log(log)).await;
+        self.report.send(Progress::Log(log)).await;
     }
 }
 
-struct Archive(mpsc::Sender<BuildProgress>);
+struct ArchiveWriter(mpsc::Sender<BuildProgress>);
 
-impl io::Write for Archive {
+impl io::Write for ArchiveWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let piece = told(Progress::Archive(Bytes::copy_from_slice(bytes)));
-        self.0.blocking_send(piece).map_err(|_| io::ErrorKind::BrokenPipe)?;
+        let chunk = to_message(Progress::Archive(Bytes::copy_from_slice(bytes)));
+        self.0.blocking_send(chunk).map_err(|_| io::ErrorKind::BrokenPipe)?;
         Ok(bytes.len())
     }
 

@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 
 use crate::error::ImageError;
 use crate::oci::digest::Digest;
-use crate::store::{Held, Inner, Parents, Snapshot, Staging};
+use crate::store::{CacheGuard, Inner, Parents, Snapshot, Staging};
 
 /// Runs each build command in its own container.
 pub trait Runner: Send + Sync + 'static {
@@ -32,11 +32,11 @@ pub trait Runner: Send + Sync + 'static {
     fn new_id(&self) -> io::Result<String>;
 
     /// Returns whether this host can run binaries for `platform`.
-    fn runs(&self, platform: &Platform) -> bool;
+    fn supports_platform(&self, platform: &Platform) -> bool;
 
     /// Returns whether `address` belongs to a container that the host can reach but build commands
     /// cannot. URLs in a Dockerfile are not fetched from such addresses either.
-    fn is_apart(&self, address: IpAddr) -> bool;
+    fn is_isolated(&self, address: IpAddr) -> bool;
 
     /// Returns the mount points that the runtime creates in every container, relative to its root.
     /// They do not count as changes made by the command.
@@ -92,8 +92,8 @@ pub struct Command {
     pub shm_size: u64,
     /// The container's resource limits.
     pub ulimits: Vec<Ulimit>,
-    pub(super) files: Written,
-    pub(super) _held: Vec<Keep>,
+    pub(super) files: SnapshotGuard,
+    pub(super) _guards: Vec<ResourceGuard>,
 }
 
 impl fmt::Debug for Command {
@@ -134,7 +134,7 @@ pub struct CommandMount {
 /// The source of a build command's mount.
 pub enum MountSource {
     /// A persistent host directory.
-    Folder {
+    Dir {
         /// The path on the host.
         path: PathBuf,
         /// Whether the directory is mounted read-write.
@@ -143,7 +143,7 @@ pub enum MountSource {
     /// A subpath of an overlay of image layers.
     Layers {
         /// The layer directories, topmost first.
-        folders: Vec<PathBuf>,
+        dirs: Vec<PathBuf>,
         /// The subpath to mount, or empty for the root.
         part: String,
         /// The overlay's upper and work directories, or `None` for a read-only mount.
@@ -177,7 +177,7 @@ pub enum MountSource {
 impl fmt::Debug for MountSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Folder { .. } => "a directory",
+            Self::Dir { .. } => "a directory",
             Self::Layers { .. } => "an image's files",
             Self::Memory { .. } => "memory",
             Self::File { .. } => "a file",
@@ -198,19 +198,19 @@ pub struct HostSocket {
 
 /// A resource that must stay alive while the command runs.
 #[allow(dead_code)] // the values are only held for their Drop impls
-pub(super) enum Keep {
-    Cache(Held),
+pub(super) enum ResourceGuard {
+    Cache(CacheGuard),
     Staging(Staging),
 }
 
 /// A command's writable snapshot, removed on drop.
-pub(super) struct Written {
+pub(super) struct SnapshotGuard {
     store: Arc<Inner>,
     id: String,
     snapshot: Snapshot,
 }
 
-impl Written {
+impl SnapshotGuard {
     pub(super) fn new(
         store: &Arc<Inner>,
         id: &str,
@@ -222,7 +222,7 @@ impl Written {
     }
 }
 
-impl Drop for Written {
+impl Drop for SnapshotGuard {
     fn drop(&mut self) {
         if let Err(error) = self.store.content.remove_snapshot(&self.id) {
             tracing::warn!(snapshot = self.id, %error, "cannot remove build snapshot");

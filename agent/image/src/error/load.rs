@@ -9,7 +9,7 @@ use crate::oci::manifest::ManifestError;
 /// Maximum number of archive entries, enough for over 1,000 images.
 pub(crate) const MAX_FILES: usize = 200_000;
 /// Maximum total bytes of paths and link targets held in memory. A single path can be 1 MiB long.
-pub(crate) const MAX_NAMES: usize = 16 << 20;
+pub(crate) const MAX_NAME_BYTES: usize = 16 << 20;
 /// Maximum total bytes of manifests and configs, counted per reference. All are read before the
 /// first image is stored.
 pub(crate) const MAX_DOCUMENTS: usize = 64 << 20;
@@ -44,5 +44,5 @@ pub enum LoadError {
     #[error(transparent)]
     Tar(#[from] TarError),
     #[error(transparent)]
-    Packed(#[from] LayerError),
+    Decompress(#[from] LayerError),
 }

@@ -18,17 +18,17 @@ const DEFAULT_ACL: &[u8] = b"system.posix_acl_default";
 const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
 
 /// Returns whether the entry has a default ACL, which files created in it would inherit.
-pub(super) fn hands_down(entry: &Entry) -> bool {
-    kept(entry).any(|(name, _)| name == DEFAULT_ACL)
+pub(super) fn has_default_acl(entry: &Entry) -> bool {
+    allowed_xattrs(entry).any(|(name, _)| name == DEFAULT_ACL)
 }
 
 /// Removes inherited ACLs from `name`.
-pub(super) fn disinherit(parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
+pub(super) fn remove_inherited_acls(parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
     for acl in [ACCESS_ACL, DEFAULT_ACL] {
-        match rustix::fs::lremovexattr(at(parent, name), acl) {
+        match rustix::fs::lremovexattr(proc_path(parent, name), acl) {
             // The ACL is absent, or the file is not a directory.
             Err(Errno::NODATA | Errno::ACCESS) => {}
-            removed => tolerate(removed)?,
+            removed => ignore_unsupported(removed)?,
         }
     }
     Ok(())
@@ -39,8 +39,8 @@ pub(super) fn disinherit(parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
 pub(super) fn apply(handle: &OwnedFd, entry: &Entry) -> io::Result<()> {
     rustix::fs::fchown(handle, Some(Uid::from_raw(entry.uid)), Some(Gid::from_raw(entry.gid)))?;
     rustix::fs::fchmod(handle, Mode::from_raw_mode(entry.mode))?;
-    for (name, value) in kept(entry) {
-        tolerate(rustix::fs::fsetxattr(handle, name, value, XattrFlags::empty()))?;
+    for (name, value) in allowed_xattrs(entry) {
+        ignore_unsupported(rustix::fs::fsetxattr(handle, name, value, XattrFlags::empty()))?;
     }
     Ok(())
 }
@@ -53,20 +53,21 @@ pub(super) fn apply_at(
     has_mode: bool,
 ) -> io::Result<()> {
     let (owner, group) = (Uid::from_raw(entry.uid), Gid::from_raw(entry.gid));
-    let itself = AtFlags::SYMLINK_NOFOLLOW;
-    rustix::fs::chownat(parent, name, Some(owner), Some(group), itself)?;
+    let nofollow = AtFlags::SYMLINK_NOFOLLOW;
+    rustix::fs::chownat(parent, name, Some(owner), Some(group), nofollow)?;
     if has_mode {
         rustix::fs::chmodat(parent, name, Mode::from_raw_mode(entry.mode), AtFlags::empty())?;
     }
-    for (attribute, value) in kept(entry) {
-        let set = rustix::fs::lsetxattr(at(parent, name), attribute, value, XattrFlags::empty());
-        tolerate(set)?;
+    for (attribute, value) in allowed_xattrs(entry) {
+        let set =
+            rustix::fs::lsetxattr(proc_path(parent, name), attribute, value, XattrFlags::empty());
+        ignore_unsupported(set)?;
     }
-    Ok(rustix::fs::utimensat(parent, name, &times(entry.mtime), itself)?)
+    Ok(rustix::fs::utimensat(parent, name, &times(entry.mtime), nofollow)?)
 }
 
 /// Returns a /proc path for `name` in `parent`, for system calls that have no `*at` variant.
-pub(super) fn at(parent: &OwnedFd, name: &[u8]) -> PathBuf {
+pub(super) fn proc_path(parent: &OwnedFd, name: &[u8]) -> PathBuf {
     let mut path = PathBuf::from(format!("/proc/self/fd/{}", parent.as_raw_fd()));
     path.push(OsString::from_vec(name.to_vec()));
     path
@@ -78,19 +79,21 @@ pub(super) fn times((seconds, nanos): (i64, u32)) -> Timestamps {
 }
 
 /// Returns the entry's xattrs that an image is allowed to set.
-fn kept(entry: &Entry) -> impl Iterator<Item = (&[u8], &[u8])> {
+fn allowed_xattrs(entry: &Entry) -> impl Iterator<Item = (&[u8], &[u8])> {
     let all = entry.xattrs.iter().map(|(name, value)| (name.as_slice(), value.as_slice()));
     all.filter(|(name, _)| shoal_files::is_portable(name))
 }
 
 /// Ignores errors from filesystems without xattr support and from symlinks, which cannot have
 /// `user.` xattrs.
-fn tolerate(result: rustix::io::Result<()>) -> io::Result<()> {
+fn ignore_unsupported(result: rustix::io::Result<()>) -> io::Result<()> {
     match result {
         Err(Errno::NOTSUP | Errno::PERM) | Ok(()) => Ok(()),
         // Free space was just checked. ext4 returns ENOSPC when a file's xattrs exceed one block
         // (xattr(7)).
-        Err(Errno::NOSPC) => Err(io::Error::other("extended attributes are too large for the filesystem")),
+        Err(Errno::NOSPC) => {
+            Err(io::Error::other("extended attributes are too large for the filesystem"))
+        }
         Err(error) => Err(error.into()),
     }
 }

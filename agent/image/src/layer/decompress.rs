@@ -5,10 +5,10 @@ use std::fmt;
 use std::io::{self, BufRead, BufReader, Read};
 
 use bzip2::bufread::MultiBzDecoder;
-use shoal_files::archive::is_plain;
+use shoal_files::archive::has_tar_header;
 
 use super::LayerError;
-use super::decompression_limit::{ANY_ARCHIVE, Plain};
+use super::decompression_limit::{ARCHIVE_ALLOWANCE, LimitedDecoder};
 use super::xz::XzReader;
 
 /// How a layer is compressed.
@@ -26,13 +26,13 @@ pub enum Compression {
 const MAX_WINDOW: u32 = 27;
 
 /// The number of bytes that [`Compression::detect`] needs: one tar header.
-pub(crate) const PEEK: usize = 512;
+pub(crate) const PEEK_LEN: usize = 512;
 
 impl Compression {
     /// Detects the compression format from its magic number. Fails on unsupported formats.
     pub(super) fn detect(start: &[u8]) -> Result<Self, LayerError> {
         match start {
-            _ if is_plain(start) => Ok(Self::None),
+            _ if has_tar_header(start) => Ok(Self::None),
             [0x1f, 0x8b, ..] => Ok(Self::Gzip),
             // A frame, or a skippable frame before it (RFC 8878, 3.1).
             [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => Ok(Self::Zstd),
@@ -68,15 +68,15 @@ impl Compression {
 
 /// Compression formats that are accepted for user archives but have no layer media type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Foreign {
+pub(crate) enum ArchiveCompression {
     Bzip2,
     Xz,
 }
 
-impl Foreign {
+impl ArchiveCompression {
     pub(crate) fn detect(start: &[u8]) -> Option<Self> {
         match start {
-            _ if is_plain(start) => None,
+            _ if has_tar_header(start) => None,
             [b'B', b'Z', b'h', ..] => Some(Self::Bzip2),
             [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => Some(Self::Xz),
             _ => None,
@@ -95,21 +95,24 @@ pub fn decompress<'a>(mut source: impl Read + 'a) -> Result<Box<dyn Read + 'a>, 
         move |source: io::Error| LayerError::Decode { compression, source: source.into() }
     };
     let mut start = Vec::new();
-    let peeked = source.by_ref().take(PEEK as u64).read_to_end(&mut start);
+    let peeked = source.by_ref().take(PEEK_LEN as u64).read_to_end(&mut start);
     peeked.map_err(failed(Compression::None))?;
-    let foreign = Foreign::detect(&start);
-    let compression = match foreign {
+    let archive_format = ArchiveCompression::detect(&start);
+    let compression = match archive_format {
         None => Compression::detect(&start)?,
         Some(_) => Compression::None,
     };
-    let plain = Plain::of(io::Cursor::new(start).chain(source), ANY_ARCHIVE, |packed| {
-        let whole = BufReader::with_capacity(64 << 10, packed);
-        match foreign {
-            Some(Foreign::Bzip2) => Ok(Box::new(MultiBzDecoder::new(whole)) as Box<dyn Read>),
-            Some(Foreign::Xz) => Ok(Box::new(XzReader::new(whole)?)),
-            None => compression.reader(whole),
-        }
-    });
+    let plain =
+        LimitedDecoder::new(io::Cursor::new(start).chain(source), ARCHIVE_ALLOWANCE, |packed| {
+            let whole = BufReader::with_capacity(64 << 10, packed);
+            match archive_format {
+                Some(ArchiveCompression::Bzip2) => {
+                    Ok(Box::new(MultiBzDecoder::new(whole)) as Box<dyn Read>)
+                }
+                Some(ArchiveCompression::Xz) => Ok(Box::new(XzReader::new(whole)?)),
+                None => compression.reader(whole),
+            }
+        });
     Ok(Box::new(plain.map_err(failed(compression))?))
 }
 

@@ -22,15 +22,15 @@ const MAX_OPEN: usize = 64;
 /// CPU time budget per archive for resolving paths through symlinks. A normal path takes
 /// microseconds, but a chain of 40 long symlinks takes milliseconds, and a few kilobytes of archive
 /// can use it a million times.
-const FOR_LINKS: Duration = Duration::from_secs(3);
+const SYMLINK_CPU_BUDGET: Duration = Duration::from_secs(3);
 pub(crate) const OPAQUE: &str = "trusted.overlay.opaque";
 
 /// A cache of open directories below one root.
 pub(super) struct Directories {
     root: Rc<OwnedFd>,
     open: HashMap<Vec<u8>, Rc<OwnedFd>>,
-    /// The unused part of [`FOR_LINKS`].
-    for_links: Duration,
+    /// The unused part of [`SYMLINK_CPU_BUDGET`].
+    symlink_budget: Duration,
 }
 
 impl Directories {
@@ -38,7 +38,7 @@ impl Directories {
     pub(super) fn new(root: &Path) -> io::Result<Self> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let root = rustix::fs::open(root, flags, Mode::empty())?;
-        Ok(Self { root: Rc::new(root), open: HashMap::new(), for_links: FOR_LINKS })
+        Ok(Self { root: Rc::new(root), open: HashMap::new(), symlink_budget: SYMLINK_CPU_BUDGET })
     }
 
     /// Opens the existing directory at a normalized path, such as `a/b`. The empty path is the
@@ -51,7 +51,7 @@ impl Directories {
             return Ok(Rc::clone(handle));
         }
         let handle = Rc::new(self.resolve(path)?);
-        self.remember(path, &handle);
+        self.cache(path, &handle);
         Ok(handle)
     }
 
@@ -66,7 +66,7 @@ impl Directories {
         let mut directory = loop {
             match self.existing(found) {
                 // ENOTDIR can mean that an earlier whiteout occupies a parent's name.
-                Err(error) if is(&error, Errno::NOENT) || is(&error, Errno::NOTDIR) => {
+                Err(error) if is_errno(&error, Errno::NOENT) || is_errno(&error, Errno::NOTDIR) => {
                     missing.push(found);
                     found = split(found).0;
                 }
@@ -75,7 +75,7 @@ impl Directories {
         };
         for path in missing.into_iter().rev() {
             let name = split(path).1;
-            let handle = if make(&directory, name, false)? {
+            let handle = if create(&directory, name, false)? {
                 let handle = open_child(&directory, name)?;
                 rustix::fs::fchmod(&handle, Mode::from_raw_mode(0o755))?;
                 handle
@@ -83,7 +83,7 @@ impl Directories {
                 self.resolve(path)?
             };
             directory = Rc::new(handle);
-            self.remember(path, &directory);
+            self.cache(path, &directory);
         }
         Ok(directory)
     }
@@ -95,20 +95,21 @@ impl Directories {
             shoal_files::resolve(&*self.root, Path::new(OsStr::from_bytes(path)), flags, how)
         };
         match open(ResolveFlags::NO_SYMLINKS) {
-            Err(error) if is(&error, Errno::LOOP) => {}
+            Err(error) if is_errno(&error, Errno::LOOP) => {}
             result => return result,
         }
-        if self.for_links.is_zero() {
+        if self.symlink_budget.is_zero() {
             return Err(io::Error::other("the archive's symlinks take too long to resolve"));
         }
-        let before = worked();
+        let before = thread_cpu_time();
         let result = open(ResolveFlags::NO_MAGICLINKS);
-        self.for_links = self.for_links.saturating_sub(worked().saturating_sub(before));
+        self.symlink_budget =
+            self.symlink_budget.saturating_sub(thread_cpu_time().saturating_sub(before));
         result
     }
 
     /// Caches a directory handle that the caller has opened.
-    pub(super) fn remember(&mut self, path: &[u8], handle: &Rc<OwnedFd>) {
+    pub(super) fn cache(&mut self, path: &[u8], handle: &Rc<OwnedFd>) {
         if self.open.len() >= MAX_OPEN {
             self.open.clear();
         }
@@ -117,7 +118,7 @@ impl Directories {
 
     /// Clears the cache. Call this after replacing a directory or symlink, because paths may
     /// resolve differently.
-    pub(super) fn forget(&mut self) {
+    pub(super) fn invalidate(&mut self) {
         self.open.clear();
     }
 }
@@ -135,7 +136,7 @@ pub(super) fn split(path: &[u8]) -> (&[u8], &[u8]) {
 /// A directory that replaces a whiteout is marked opaque so that lower layers stay hidden. Any
 /// other file is replaced only if `replace` is set, meaning that the archive has an entry for the
 /// directory.
-pub(super) fn make(parent: &OwnedFd, name: &[u8], replace: bool) -> io::Result<bool> {
+pub(super) fn create(parent: &OwnedFd, name: &[u8], replace: bool) -> io::Result<bool> {
     let mode = Mode::from_raw_mode(0o700);
     match rustix::fs::mkdirat(parent, name, mode) {
         Ok(()) => return Ok(true),
@@ -178,10 +179,10 @@ pub(crate) fn is_whiteout(stat: &rustix::fs::Stat) -> bool {
 }
 
 /// Returns the CPU time used by the current thread.
-fn worked() -> Duration {
+fn thread_cpu_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }
 
-pub(super) fn is(error: &io::Error, errno: Errno) -> bool {
+pub(super) fn is_errno(error: &io::Error, errno: Errno) -> bool {
     error.raw_os_error() == Some(errno.raw_os_error())
 }

@@ -17,16 +17,16 @@ use rustix::fs::{AtFlags, FileType, Mode, OFlags};
 use rustix::io::Errno;
 use shoal_files::{device, remove_tree};
 
-use super::Room;
+use super::FreeSpaceGuard;
 use super::attributes;
 use super::dir_handles::{self, Directories};
 use super::path::{self, Name};
 use shoal_files::archive::{Archive, Entry, Kind, TarError};
-use shoal_files::truncate::excerpt_of;
+use shoal_files::truncate::excerpt_bytes;
 
 /// Maximum memory in bytes for deferred directory timestamps, enough for a few hundred thousand. A
 /// tiny archive can contain a million directory entries.
-const MAX_TIMES: usize = 16 << 20;
+const MAX_DEFERRED_TIMES_BYTES: usize = 16 << 20;
 
 /// The smallest hole size in bytes.
 const PAGE: usize = 4096;
@@ -74,9 +74,9 @@ fn extract_as<R: BufRead>(
         directories,
         times: BTreeMap::new(),
         times_size: 0,
-        room: Room::new(),
+        space: FreeSpaceGuard::new(),
         content: 0,
-        hands_down: false,
+        has_default_acl: false,
         is_layer,
     };
     while let Some(entry) = archive.next()? {
@@ -93,10 +93,10 @@ struct Extractor {
     times: BTreeMap<Vec<u8>, (i64, u32)>,
     /// The memory used by `times`, in bytes.
     times_size: usize,
-    room: Room,
+    space: FreeSpaceGuard,
     content: u64,
     /// Whether any directory so far has a default ACL.
-    hands_down: bool,
+    has_default_acl: bool,
     is_layer: bool,
 }
 
@@ -106,8 +106,8 @@ impl Extractor {
         archive: &mut Archive<R>,
         entry: &Entry,
     ) -> Result<(), ExtractError> {
-        self.hands_down |= attributes::hands_down(entry);
-        let outside = || ExtractError::Outside { path: excerpt_of(&entry.path) };
+        self.has_default_acl |= attributes::has_default_acl(entry);
+        let outside = || ExtractError::Outside { path: excerpt_bytes(&entry.path) };
         let path = path::clean(&entry.path).ok_or_else(outside)?;
         if path.is_empty() {
             return match entry.kind {
@@ -121,8 +121,10 @@ impl Extractor {
         let parts = path.iter().filter(|b| **b == b'/').count() as u64 + 1;
         let root = self.directories.existing(b"").map_err(io)?;
         let attributes = entry.xattrs.iter().map(|(name, value)| (name.len() + value.len()) as u64);
-        self.room.take(&*root, parts * Room::OF_A_NAME + attributes.sum::<u64>()).map_err(io)?;
-        match path::meaning(name) {
+        self.space
+            .charge(&*root, parts * FreeSpaceGuard::ENTRY_COST + attributes.sum::<u64>())
+            .map_err(io)?;
+        match path::classify(name) {
             _ if !self.is_layer => {}
             Name::Plain => {}
             Name::Meta => return Ok(()),
@@ -134,7 +136,7 @@ impl Extractor {
                 let directory = self.directories.ensure(parent).map_err(io)?;
                 return white_out(&directory, hidden).map_err(io);
             }
-            Name::Wrong => return Err(ExtractError::Whiteout { path: excerpt_of(&path) }),
+            Name::Invalid => return Err(ExtractError::Whiteout { path: excerpt_bytes(&path) }),
         }
         let directory = self.directories.ensure(parent).map_err(io)?;
         match entry.kind {
@@ -160,22 +162,22 @@ impl Extractor {
 
     fn root(&mut self, entry: &Entry) -> io::Result<()> {
         let root = self.directories.existing(b"")?;
-        self.remember_time(b"", entry);
+        self.defer_time(b"", entry);
         attributes::apply(&root, entry)
     }
 
     fn directory(&mut self, parent: &OwnedFd, path: &[u8], entry: &Entry) -> io::Result<()> {
         let (_, name) = dir_handles::split(path);
-        if dir_handles::make(parent, name, true)? {
+        if dir_handles::create(parent, name, true)? {
             // The new directory may have replaced a symlink through which cached handles were
             // opened.
-            self.directories.forget();
+            self.directories.invalidate();
         }
-        self.disinherit(parent, name)?;
+        self.remove_inherited_acls(parent, name)?;
         let handle = Rc::new(dir_handles::open_child(parent, name)?);
         attributes::apply(&handle, entry)?;
-        self.directories.remember(path, &handle);
-        self.remember_time(path, entry);
+        self.directories.cache(path, &handle);
+        self.defer_time(path, entry);
         Ok(())
     }
 
@@ -195,15 +197,15 @@ impl Extractor {
                 rustix::fs::openat(directory, name, flags, Mode::from_raw_mode(0o600))
             })
             .map_err(io)?;
-        self.disinherit(directory, name).map_err(io)?;
+        self.remove_inherited_acls(directory, name).map_err(io)?;
         let file = File::from(handle);
         match &entry.sparse {
             None => {
                 let (mut at, mut ends_in_hole) = (0, false);
-                archive.data(|piece| {
-                    self.room.take(&file, piece.len() as u64).map_err(io)?;
-                    ends_in_hole = !write_but_zeros(&file, piece, at).map_err(io)?;
-                    at += piece.len() as u64;
+                archive.data(|chunk| {
+                    self.space.charge(&file, chunk.len() as u64).map_err(io)?;
+                    ends_in_hole = !write_sparse(&file, chunk, at).map_err(io)?;
+                    at += chunk.len() as u64;
                     Ok::<_, ExtractError>(())
                 })?;
                 self.content += at;
@@ -215,15 +217,17 @@ impl Extractor {
                 file.set_len(entry.size).map_err(io)?;
                 let mut segments = segments.iter().copied();
                 let mut current = segments.next();
-                archive.data(|mut piece| {
-                    self.content += piece.len() as u64;
-                    while let Some(segment) = current.as_mut().filter(|_| !piece.is_empty()) {
+                archive.data(|mut chunk| {
+                    self.content += chunk.len() as u64;
+                    while let Some(segment) = current.as_mut().filter(|_| !chunk.is_empty()) {
                         let length =
-                            piece.len().min(usize::try_from(segment.length).unwrap_or(usize::MAX));
+                            chunk.len().min(usize::try_from(segment.length).unwrap_or(usize::MAX));
                         // Even a one-byte segment occupies a block.
-                        self.room.take(&file, length as u64 + Room::OF_A_NAME).map_err(io)?;
-                        file.write_all_at(&piece[..length], segment.offset).map_err(io)?;
-                        piece = &piece[length..];
+                        self.space
+                            .charge(&file, length as u64 + FreeSpaceGuard::ENTRY_COST)
+                            .map_err(io)?;
+                        file.write_all_at(&chunk[..length], segment.offset).map_err(io)?;
+                        chunk = &chunk[length..];
                         segment.offset += length as u64;
                         segment.length -= length as u64;
                         if segment.length == 0 {
@@ -248,15 +252,19 @@ impl Extractor {
         entry: &Entry,
     ) -> Result<(), ExtractError> {
         let (_, name) = dir_handles::split(path);
-        let missing =
-            || ExtractError::HardLink { path: excerpt_of(path), target: excerpt_of(&entry.link) };
+        let missing = || ExtractError::HardLink {
+            path: excerpt_bytes(path),
+            target: excerpt_bytes(&entry.link),
+        };
         let target = path::clean(&entry.link).ok_or_else(missing)?;
         if target == path {
             return Ok(());
         }
         let (target_parent, target_name) = dir_handles::split(&target);
         let absent = |error: io::Error| {
-            if dir_handles::is(&error, Errno::NOENT) || dir_handles::is(&error, Errno::NOTDIR) {
+            if dir_handles::is_errno(&error, Errno::NOENT)
+                || dir_handles::is_errno(&error, Errno::NOTDIR)
+            {
                 missing()
             } else {
                 failed(path, error)
@@ -296,44 +304,48 @@ impl Extractor {
         self.replacing(directory, name, |directory| {
             rustix::fs::mknodat(directory, name, kind, Mode::from_raw_mode(0o600), number)
         })?;
-        self.disinherit(directory, name)?;
+        self.remove_inherited_acls(directory, name)?;
         attributes::apply_at(directory, name, entry, true)
     }
 
     /// Removes inherited ACLs, so that a new file has only the permissions in its entry.
-    fn disinherit(&self, directory: &OwnedFd, name: &[u8]) -> io::Result<()> {
-        if self.hands_down { attributes::disinherit(directory, name) } else { Ok(()) }
+    fn remove_inherited_acls(&self, directory: &OwnedFd, name: &[u8]) -> io::Result<()> {
+        if self.has_default_acl {
+            attributes::remove_inherited_acls(directory, name)
+        } else {
+            Ok(())
+        }
     }
 
-    /// Calls `make` to create `name`. If the name exists, removes it and retries.
+    /// Calls `create` to create `name`. If the name exists, removes it and retries.
     fn replacing<T>(
         &mut self,
         directory: &OwnedFd,
         name: &[u8],
-        make: impl Fn(&OwnedFd) -> rustix::io::Result<T>,
+        create: impl Fn(&OwnedFd) -> rustix::io::Result<T>,
     ) -> io::Result<T> {
-        match make(directory) {
+        match create(directory) {
             Err(Errno::EXIST) => {}
             result => return Ok(result?),
         }
         match rustix::fs::unlinkat(directory, name, AtFlags::empty()) {
             Ok(()) => {}
-            Err(Errno::ISDIR) => remove_tree(&attributes::at(directory, name))?,
+            Err(Errno::ISDIR) => remove_tree(&attributes::proc_path(directory, name))?,
             Err(error) => return Err(error.into()),
         }
-        self.directories.forget();
-        Ok(make(directory)?)
+        self.directories.invalidate();
+        Ok(create(directory)?)
     }
 
     /// Defers setting a directory's mtime. When the memory limit is reached, flushes all pending
     /// times except those of the current path's ancestors. A flushed directory that gets more
     /// entries later ends up with the extraction time.
-    fn remember_time(&mut self, path: &[u8], entry: &Entry) {
+    fn defer_time(&mut self, path: &[u8], entry: &Entry) {
         let size = |path: &[u8]| path.len() + size_of::<(Vec<u8>, (i64, u32))>();
         if self.times.insert(path.to_vec(), entry.mtime).is_none() {
             self.times_size += size(path);
         }
-        if self.times_size > MAX_TIMES {
+        if self.times_size > MAX_DEFERRED_TIMES_BYTES {
             let is_above = |other: &[u8]| {
                 path.strip_prefix(other).is_some_and(|rest| {
                     other.is_empty() || rest.is_empty() || rest.starts_with(b"/")
@@ -367,31 +379,31 @@ impl Extractor {
 
 /// Writes a chunk to a new file, leaving holes for all-zero pages, which are common in database and
 /// VM files. Returns whether the end of the chunk was written.
-fn write_but_zeros(file: &File, piece: &[u8], at: u64) -> io::Result<bool> {
+fn write_sparse(file: &File, chunk: &[u8], at: u64) -> io::Result<bool> {
     let (mut from, mut end) = (0, 0);
-    while end < piece.len() {
+    while end < chunk.len() {
         let to_next = PAGE - ((at + end as u64) % PAGE as u64) as usize;
-        let page = &piece[end..piece.len().min(end + to_next)];
+        let page = &chunk[end..chunk.len().min(end + to_next)];
         if page == [0; PAGE] {
-            file.write_all_at(&piece[from..end], at + from as u64)?;
+            file.write_all_at(&chunk[from..end], at + from as u64)?;
             from = end + PAGE;
         }
         end += page.len();
     }
-    file.write_all_at(&piece[from..], at + from as u64)?;
-    Ok(from < piece.len())
+    file.write_all_at(&chunk[from..], at + from as u64)?;
+    Ok(from < chunk.len())
 }
 
 /// Creates a whiteout for `name`. If this layer already has the name, a file needs no whiteout and
 /// a directory is marked opaque.
 fn white_out(directory: &OwnedFd, name: &[u8]) -> io::Result<()> {
-    let made = rustix::fs::mknodat(directory, name, FileType::CharacterDevice, Mode::empty(), 0);
-    match made {
+    let created = rustix::fs::mknodat(directory, name, FileType::CharacterDevice, Mode::empty(), 0);
+    match created {
         Err(Errno::EXIST) => match dir_handles::open_child(directory, name) {
             Ok(own) => dir_handles::set_opaque(&own),
             Err(error)
-                if dir_handles::is(&error, Errno::NOTDIR)
-                    || dir_handles::is(&error, Errno::LOOP) =>
+                if dir_handles::is_errno(&error, Errno::NOTDIR)
+                    || dir_handles::is_errno(&error, Errno::LOOP) =>
             {
                 Ok(())
             }
@@ -402,7 +414,7 @@ fn white_out(directory: &OwnedFd, name: &[u8]) -> io::Result<()> {
 }
 
 fn failed(path: &[u8], source: io::Error) -> ExtractError {
-    ExtractError::Io { path: excerpt_of(path), source: Arc::new(source) }
+    ExtractError::Io { path: excerpt_bytes(path), source: Arc::new(source) }
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::io::{BufReader, Read};
 use std::path::Path;
 
 use bytes::Bytes;
-use shoal_fuzz::archives::{MEMORY, archive, beside_a_victim, target};
+use shoal_fuzz::archives::{MEMORY_LIMIT, archive, assert_no_escape, target};
 use shoal_fuzz::{Target, fuzz};
 
 use super::extract::extract;
@@ -17,8 +17,8 @@ fn fuzz_layers() {
     if !rustix::process::geteuid().is_root() {
         return;
     }
-    fuzz(&target(shoal_fuzz::test!("fuzz_layers")), |bytes| {
-        let result = beside_a_victim(|layer| extract(&mut Archive::new(bytes), layer));
+    fuzz(&target(shoal_fuzz::test!()), |bytes| {
+        let result = assert_no_escape(|layer| extract(&mut Archive::new(bytes), layer));
         format!("{result:?}")
     });
 }
@@ -33,18 +33,18 @@ fn fuzz_packed_layers() {
         memory: 300 << 20,
         block: 1,
         corpus: Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus/packed"),
-        make: |random| match random.below(2) {
+        generate: |random| match random.below(2) {
             0 => zstd::encode_all(&archive(random)[..], 1).unwrap(),
             _ => archive(random),
         },
-        ..target(shoal_fuzz::test!("fuzz_packed_layers"))
+        ..target(shoal_fuzz::test!())
     };
     fuzz(&target, |bytes| {
         let (feed, source) = tokio::sync::mpsc::channel(2);
         feed.try_send(Feed::Data(Bytes::copy_from_slice(bytes))).unwrap();
         feed.try_send(Feed::End).unwrap();
         let blob = File::create("/dev/null").unwrap();
-        let result = beside_a_victim(|layer| unpack(source, blob, layer, Expected::default()));
+        let result = assert_no_escape(|layer| unpack(source, blob, layer, Expected::default()));
         match result {
             Ok(layer) => layer.compression.to_string(),
             Err(LayerError::Decode { source, .. }) => source.to_string(),
@@ -96,49 +96,47 @@ fn no_archive_makes_its_reader_hold_much_or_work_long() {
     let unpack = |what: &str, archive: &mut dyn Read| {
         println!("{what}");
         let mut archive = Archive::new(BufReader::new(archive));
-        shoal_fuzz::limited(MEMORY, || beside_a_victim(|layer| extract(&mut archive, layer)))
+        shoal_fuzz::with_limits(MEMORY_LIMIT, || {
+            assert_no_escape(|layer| extract(&mut archive, layer))
+        })
     };
-    let passed = shoal_fuzz::alone(
-        shoal_fuzz::test!("no_archive_makes_its_reader_hold_much_or_work_long"),
-        || {
-            for kind in [b'x', b'g', b'L', b'K'] {
-                let header = entry(kind, "x", &attribute("a", &[b'a'; 60_000]));
-                let error =
-                    unpack("endless headers", &mut Endless(std::io::Cursor::new(header)));
-                assert!(error.unwrap_err().to_string().contains("exceeds the 1 MiB limit"));
-            }
-            // Fill a header with xattrs. Extraction may fail if the filesystem cannot store them.
-            let many: Vec<u8> =
-                (0..38_000).flat_map(|number| attribute(&format!("{number:x}"), b"")).collect();
-            let file = [entry(b'x', "x", &many), entry(b'0', "a", b"")];
-            let _ = unpack("attributes", &mut file.concat().as_slice());
-            // Sparse maps of 1 MB, each spanning 2,000 blocks.
-            let count = 250_000;
-            let mut map = [format!("{count}\n").into_bytes(), b"0\n0\n".repeat(count)].concat();
-            map.resize(map.len().next_multiple_of(512), 0);
-            let major = b"22 GNU.sparse.major=1\n25 GNU.sparse.realsize=1\n";
-            let sparse = [entry(b'x', "x", major), entry(b'0', "a", &map)].concat();
-            unpack("sparse maps", &mut sparse.repeat(5).as_slice()).unwrap();
-            // 10,000 directories whose deferred timestamps would take 40 MB of paths.
-            let deep = vec!["d".repeat(250); 15].join("/");
-            let path = |number: usize| {
-                let record = format!(" path={deep}/{number:05}\n");
-                let header = format!("{}{record}", record.len() + 4);
-                [entry(b'x', "x", header.as_bytes()), entry(b'5', "a", b"")].concat()
-            };
-            let all: Vec<u8> = (0..10_000).flat_map(path).collect();
-            unpack("directories", &mut all.as_slice()).unwrap();
-            // Repeated paths with 2,000 components each.
-            let levels = "a/".repeat(2000);
-            let record = |number: usize| format!("4015 path={number:03}/{levels}\n").into_bytes();
-            assert_eq!(record(0).len(), 4015);
-            let all: Vec<u8> = (0..20)
-                .flat_map(|number| [entry(b'x', "x", &record(number)), entry(b'5', "a", b"")])
-                .flatten()
-                .collect();
-            unpack("levels", &mut all.as_slice()).unwrap();
-        },
-    );
+    let passed = shoal_fuzz::run_isolated(shoal_fuzz::test!(), || {
+        for kind in [b'x', b'g', b'L', b'K'] {
+            let header = entry(kind, "x", &attribute("a", &[b'a'; 60_000]));
+            let error = unpack("endless headers", &mut Endless(std::io::Cursor::new(header)));
+            assert!(error.unwrap_err().to_string().contains("exceeds the 1 MiB limit"));
+        }
+        // Fill a header with xattrs. Extraction may fail if the filesystem cannot store them.
+        let many: Vec<u8> =
+            (0..38_000).flat_map(|number| attribute(&format!("{number:x}"), b"")).collect();
+        let file = [entry(b'x', "x", &many), entry(b'0', "a", b"")];
+        let _ = unpack("attributes", &mut file.concat().as_slice());
+        // Sparse maps of 1 MB, each spanning 2,000 blocks.
+        let count = 250_000;
+        let mut map = [format!("{count}\n").into_bytes(), b"0\n0\n".repeat(count)].concat();
+        map.resize(map.len().next_multiple_of(512), 0);
+        let major = b"22 GNU.sparse.major=1\n25 GNU.sparse.realsize=1\n";
+        let sparse = [entry(b'x', "x", major), entry(b'0', "a", &map)].concat();
+        unpack("sparse maps", &mut sparse.repeat(5).as_slice()).unwrap();
+        // 10,000 directories whose deferred timestamps would take 40 MB of paths.
+        let deep = vec!["d".repeat(250); 15].join("/");
+        let path = |number: usize| {
+            let record = format!(" path={deep}/{number:05}\n");
+            let header = format!("{}{record}", record.len() + 4);
+            [entry(b'x', "x", header.as_bytes()), entry(b'5', "a", b"")].concat()
+        };
+        let all: Vec<u8> = (0..10_000).flat_map(path).collect();
+        unpack("directories", &mut all.as_slice()).unwrap();
+        // Repeated paths with 2,000 components each.
+        let levels = "a/".repeat(2000);
+        let record = |number: usize| format!("4015 path={number:03}/{levels}\n").into_bytes();
+        assert_eq!(record(0).len(), 4015);
+        let all: Vec<u8> = (0..20)
+            .flat_map(|number| [entry(b'x', "x", &record(number)), entry(b'5', "a", b"")])
+            .flatten()
+            .collect();
+        unpack("levels", &mut all.as_slice()).unwrap();
+    });
     assert!(passed, "see above");
 }
 

@@ -12,11 +12,11 @@ use std::thread;
 
 use rustix::fs::{FileType, Stat};
 use rustix::io::Errno;
-use shoal_files::{Entry, Folder, Packer, Source, Walk, kind};
+use shoal_files::{Entry, Packer, SafeDir, Source, Walk, kind};
 
 use super::dir_handles::{OPAQUE, is_whiteout};
 use super::path::{self, Name};
-use shoal_files::truncate::excerpt_of;
+use shoal_files::truncate::excerpt_bytes;
 
 /// The xattr that marks a renamed directory whose contents are in a lower layer.
 const REDIRECT: &str = "trusted.overlay.redirect";
@@ -24,9 +24,9 @@ const REDIRECT: &str = "trusted.overlay.redirect";
 const METACOPY: &str = "trusted.overlay.metacopy";
 
 /// Number of opened files per batch. Batching avoids a thread wakeup per file.
-const AT_ONCE: usize = 16;
+const BATCH_SIZE: usize = 16;
 /// Maximum number of queued batches.
-const AHEAD: usize = 2;
+const MAX_QUEUED_BATCHES: usize = 2;
 
 /// An error while packing a directory as a layer.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -49,7 +49,7 @@ pub enum PackError {
 impl PackError {
     pub(crate) fn at(path: &Path) -> impl Fn(io::Error) -> Self {
         move |source| Self::Io {
-            path: excerpt_of(path.as_os_str().as_bytes()),
+            path: excerpt_bytes(path.as_os_str().as_bytes()),
             source: source.into(),
         }
     }
@@ -57,60 +57,60 @@ impl PackError {
 
 /// Packs `root` with directory mtimes set to zero, for comparing extracted layers. Directories that
 /// an archive omits otherwise carry the extraction time.
-pub(crate) fn pack_timeless<W: Write>(root: &Path, output: W) -> Result<W, PackError> {
-    pack_as(root, &[], output, |found| {
-        if kind(found) == FileType::Directory {
-            found.st_mtime = 0;
+pub(crate) fn pack_without_dir_times<W: Write>(root: &Path, output: W) -> Result<W, PackError> {
+    pack_untrusted(root, &[], output, |stat| {
+        if kind(stat) == FileType::Directory {
+            stat.st_mtime = 0;
         }
     })
 }
 
-/// Packs `root` and its contents, except the paths in `left_out`. `change` is called for each file
+/// Packs `root` and its contents, except the paths in `excluded`. `change` is called for each file
 /// and may modify its metadata.
-pub(crate) fn pack_as<W: Write>(
+pub(crate) fn pack_untrusted<W: Write>(
     root: &Path,
-    left_out: &[&str],
+    excluded: &[&str],
     output: W,
     change: impl Fn(&mut Stat),
 ) -> Result<W, PackError> {
     // A running container could swap a file for a device.
-    pack_by(Source::of_host, root, left_out, output, change)
+    pack_by(Source::from_entry_checked, root, excluded, output, change)
 }
 
 /// Packs a directory that no other process can modify, which allows a faster way to open files.
-pub(crate) fn pack_own<W: Write>(
+pub(crate) fn pack_trusted<W: Write>(
     root: &Path,
     output: W,
     change: impl Fn(&mut Stat),
 ) -> Result<W, PackError> {
-    pack_by(Source::of, root, &[], output, change)
+    pack_by(Source::from_entry, root, &[], output, change)
 }
 
 fn pack_by<W: Write>(
     open: fn(&Entry) -> io::Result<Source>,
     root: &Path,
-    left_out: &[&str],
+    excluded: &[&str],
     output: W,
     change: impl Fn(&mut Stat),
 ) -> Result<W, PackError> {
     let io = PackError::at(Path::new("/"));
-    let top = &Folder::at(root).map_err(&io)?;
+    let top = &SafeDir::from_path(root).map_err(&io)?;
     let mut packer = Packer::new(output);
-    let mut found = top.stat().map_err(&io)?;
-    change(&mut found);
-    let own = Folder::at(root).map(Source::Folder).map_err(&io)?;
-    packer.add(Path::new(""), &found, own).map_err(&io)?;
+    let mut stat = top.stat().map_err(&io)?;
+    change(&mut stat);
+    let own = SafeDir::from_path(root).map(Source::Dir).map_err(&io)?;
+    packer.add(Path::new(""), &stat, own).map_err(&io)?;
     // Opening a small file takes as long as reading it, so use one thread for each job.
-    let (sender, opened) = mpsc::sync_channel(AHEAD);
+    let (sender, opened) = mpsc::sync_channel(MAX_QUEUED_BATCHES);
     thread::scope(|scope| {
-        scope.spawn(move || open_all(top, left_out, open, &sender));
+        scope.spawn(move || open_all(top, excluded, open, &sender));
         opened.into_iter().flatten().try_for_each(|file| add(&mut packer, file?, &change))
     })?;
     packer.finish().map_err(io)
 }
 
 /// An entry that is ready to be packed.
-struct Met {
+struct OpenedEntry {
     path: PathBuf,
     /// The metadata and contents, or `None` for a whiteout.
     file: Option<(Stat, Source)>,
@@ -120,27 +120,27 @@ struct Met {
 /// Walks `top` and sends batches of opened entries. Stops at the first error or when the receiver
 /// is dropped.
 fn open_all(
-    top: &Folder,
-    left_out: &[&str],
+    top: &SafeDir,
+    excluded: &[&str],
     open: fn(&Entry) -> io::Result<Source>,
-    opened: &SyncSender<Vec<Result<Met, PackError>>>,
+    opened: &SyncSender<Vec<Result<OpenedEntry, PackError>>>,
 ) {
     let io = PackError::at(Path::new("/"));
     let mut walk = Walk::new(top);
-    let mut files = Vec::with_capacity(AT_ONCE);
+    let mut files = Vec::with_capacity(BATCH_SIZE);
     while let Some(entry) = walk.next().map_err(&io).transpose() {
-        let met = match entry {
-            Ok(entry) if left_out.iter().any(|path| entry.path == Path::new(path)) => continue,
-            Ok(entry) => look(&entry, open),
+        let item = match entry {
+            Ok(entry) if excluded.iter().any(|path| entry.path == Path::new(path)) => continue,
+            Ok(entry) => open_entry(&entry, open),
             Err(error) => Err(error),
         };
-        let is_last = met.is_err();
-        files.push(met);
+        let is_last = item.is_err();
+        files.push(item);
         if is_last {
             break;
         }
-        if files.len() == AT_ONCE {
-            let next = Vec::with_capacity(AT_ONCE);
+        if files.len() == BATCH_SIZE {
+            let next = Vec::with_capacity(BATCH_SIZE);
             if opened.send(std::mem::replace(&mut files, next)).is_err() {
                 return;
             }
@@ -150,55 +150,59 @@ fn open_all(
     let _ = opened.send(files);
 }
 
-fn look(entry: &Entry, open: fn(&Entry) -> io::Result<Source>) -> Result<Met, PackError> {
+fn open_entry(
+    entry: &Entry,
+    open: fn(&Entry) -> io::Result<Source>,
+) -> Result<OpenedEntry, PackError> {
     let io = PackError::at(&entry.path);
-    let told = || excerpt_of(entry.path.as_os_str().as_bytes());
-    if path::meaning(entry.name.as_bytes()) != Name::Plain {
-        return Err(PackError::Name { path: told() });
+    let display_path = || excerpt_bytes(entry.path.as_os_str().as_bytes());
+    if path::classify(entry.name.as_bytes()) != Name::Plain {
+        return Err(PackError::Name { path: display_path() });
     }
-    if is_whiteout(&entry.found) {
+    if is_whiteout(&entry.stat) {
         let name = [path::WHITEOUT, entry.name.as_bytes()].concat();
-        return Ok(Met { path: beside(&entry.path, name), file: None, is_opaque: false });
+        return Ok(OpenedEntry { path: sibling(&entry.path, name), file: None, is_opaque: false });
     }
     let source = open(entry).map_err(&io)?;
-    let found = source.look(&entry.found).map_err(&io)?;
-    let (elsewhere, opaque) = match &source {
-        Source::File(file) => (attribute(file, METACOPY).map_err(&io)?, None),
-        Source::Folder(folder) => {
-            (attribute(folder, REDIRECT).map_err(&io)?, attribute(folder, OPAQUE).map_err(&io)?)
-        }
+    let stat = source.stat(&entry.stat).map_err(&io)?;
+    let (redirect, opaque) = match &source {
+        Source::File(file) => (xattr_first_byte(file, METACOPY).map_err(&io)?, None),
+        Source::Dir(dir) => (
+            xattr_first_byte(dir, REDIRECT).map_err(&io)?,
+            xattr_first_byte(dir, OPAQUE).map_err(&io)?,
+        ),
         _ => (None, None),
     };
-    if elsewhere.is_some() {
-        return Err(PackError::Redirected { path: told() });
+    if redirect.is_some() {
+        return Err(PackError::Redirected { path: display_path() });
     }
-    let (path, file) = (entry.path.clone(), Some((found, source)));
-    Ok(Met { path, file, is_opaque: opaque == Some(b'y') })
+    let (path, file) = (entry.path.clone(), Some((stat, source)));
+    Ok(OpenedEntry { path, file, is_opaque: opaque == Some(b'y') })
 }
 
 fn add<W: Write>(
     packer: &mut Packer<W>,
-    met: Met,
+    item: OpenedEntry,
     change: impl Fn(&mut Stat),
 ) -> Result<(), PackError> {
-    let Met { path, file, is_opaque } = met;
+    let OpenedEntry { path, file, is_opaque } = item;
     let io = PackError::at(&path);
-    let Some((mut found, source)) = file else { return packer.add_mark(&path).map_err(io) };
-    change(&mut found);
-    packer.add(&path, &found, source).map_err(&io)?;
+    let Some((mut stat, source)) = file else { return packer.add_marker(&path).map_err(io) };
+    change(&mut stat);
+    packer.add(&path, &stat, source).map_err(&io)?;
     if is_opaque {
         let mark = path.join(OsString::from_vec(path::OPAQUE.to_vec()));
-        packer.add_mark(&mark).map_err(io)?;
+        packer.add_marker(&mark).map_err(io)?;
     }
     Ok(())
 }
 
-fn beside(path: &Path, name: Vec<u8>) -> PathBuf {
+fn sibling(path: &Path, name: Vec<u8>) -> PathBuf {
     path.with_file_name(OsString::from_vec(name))
 }
 
 /// Returns the first byte of the xattr `name`, or `None` if it is not set.
-pub(crate) fn attribute(file: impl AsFd, name: &str) -> io::Result<Option<u8>> {
+pub(crate) fn xattr_first_byte(file: impl AsFd, name: &str) -> io::Result<Option<u8>> {
     let mut value = [0; 4096];
     match rustix::fs::fgetxattr(file, name, &mut value[..]) {
         Ok(_) => Ok(Some(value[0])),

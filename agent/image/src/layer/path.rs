@@ -36,10 +36,10 @@ pub(super) enum Name<'a> {
     /// aufs metadata, which is ignored.
     Meta,
     /// A whiteout of an empty name, `.` or `..`.
-    Wrong,
+    Invalid,
 }
 
-pub(super) fn meaning(name: &[u8]) -> Name<'_> {
+pub(super) fn classify(name: &[u8]) -> Name<'_> {
     if name == OPAQUE {
         return Name::Opaque;
     }
@@ -48,7 +48,7 @@ pub(super) fn meaning(name: &[u8]) -> Name<'_> {
     }
     match name.strip_prefix(WHITEOUT) {
         None => Name::Plain,
-        Some(b"" | b"." | b"..") => Name::Wrong,
+        Some(b"" | b"." | b"..") => Name::Invalid,
         Some(hidden) => Name::Whiteout(hidden),
     }
 }
@@ -79,12 +79,12 @@ mod tests {
 
     #[test]
     fn classifies_whiteout_names() {
-        assert_eq!(meaning(b".wh.a"), Name::Whiteout(b"a"));
-        assert_eq!(meaning(b".wh..wh..opq"), Name::Opaque);
-        assert_eq!(meaning(b".wh..wh.plnk"), Name::Meta);
-        assert_eq!(meaning(b".wh.."), Name::Wrong);
-        assert_eq!(meaning(b".wh."), Name::Wrong);
-        assert_eq!(meaning(b".wh"), Name::Plain);
+        assert_eq!(classify(b".wh.a"), Name::Whiteout(b"a"));
+        assert_eq!(classify(b".wh..wh..opq"), Name::Opaque);
+        assert_eq!(classify(b".wh..wh.plnk"), Name::Meta);
+        assert_eq!(classify(b".wh.."), Name::Invalid);
+        assert_eq!(classify(b".wh."), Name::Invalid);
+        assert_eq!(classify(b".wh"), Name::Plain);
     }
 
     proptest! {

@@ -13,16 +13,16 @@ use std::thread::{Scope, ScopedJoinHandle};
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::sync::mpsc;
 
+use super::FreeSpaceGuard;
 use super::LayerError;
-use super::Room;
 use crate::oci::digest::{Digest, Hasher};
 
 /// Bytes per batch sent to the writer thread. Batching avoids a wakeup per network chunk.
-const BATCH: usize = 64 << 10;
+const BATCH_BYTES: usize = 64 << 10;
 /// Minimum size in bytes counted per chunk, to account for its memory overhead.
-const PIECE: usize = 1 << 10;
+const MIN_CHUNK_COST: usize = 1 << 10;
 /// Maximum number of queued batches.
-const BATCHES: usize = 8;
+const MAX_QUEUED_BATCHES: usize = 8;
 
 /// A message in a layer stream. Closing the channel without `End` aborts the transfer.
 #[derive(Debug)]
@@ -38,8 +38,8 @@ pub(super) struct FeedReader<'scope> {
     ended: bool,
     /// The chunks not yet sent to the writer thread, and their size.
     batch: (Vec<Bytes>, usize),
-    keeper: SyncSender<Vec<Bytes>>,
-    kept: ScopedJoinHandle<'scope, Result<Digest, LayerError>>,
+    batch_sender: SyncSender<Vec<Bytes>>,
+    writer: ScopedJoinHandle<'scope, Result<Digest, LayerError>>,
     /// The number of bytes received, shared with the decompression ratio check.
     count: Arc<AtomicU64>,
     want: Option<(Digest, u64)>,
@@ -57,15 +57,16 @@ impl<'scope> FeedReader<'scope> {
         want: Option<(Digest, u64)>,
     ) -> Self {
         let hasher = Hasher::for_digest(want.as_ref().map(|(digest, _)| digest));
-        let (room, (keeper, batches)) = (Room::new(), sync_channel(BATCHES));
-        let kept = scope.spawn(move || keep(&batches, blob, room, hasher));
+        let (space, (batch_sender, batches)) =
+            (FreeSpaceGuard::new(), sync_channel(MAX_QUEUED_BATCHES));
+        let writer = scope.spawn(move || write_blob(&batches, blob, space, hasher));
         Self {
             source,
             current: Bytes::new(),
             ended: false,
             batch: (Vec::new(), 0),
-            keeper,
-            kept,
+            batch_sender,
+            writer,
             count: Arc::default(),
             want,
             error: None,
@@ -73,7 +74,7 @@ impl<'scope> FeedReader<'scope> {
     }
 
     /// Returns the shared counter of received bytes.
-    pub(super) fn taken(&self) -> Arc<AtomicU64> {
+    pub(super) fn byte_counter(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.count)
     }
 
@@ -95,11 +96,11 @@ impl<'scope> FeedReader<'scope> {
             // The error is in `self.error`.
             let _ = self.receive();
         }
-        self.hand_on();
-        let Self { keeper, kept, error, count, want, .. } = self;
-        drop(keeper);
+        self.flush_batch();
+        let Self { batch_sender, writer, error, count, want, .. } = self;
+        drop(batch_sender);
         // Report a write error such as a full disk first, because it is the root cause.
-        let got = kept.join().unwrap_or(Err(LayerError::Stopped))?;
+        let got = writer.join().unwrap_or(Err(LayerError::Stopped))?;
         if let Some(error) = error {
             return Err(error);
         }
@@ -120,9 +121,11 @@ impl<'scope> FeedReader<'scope> {
             match self.source.blocking_recv() {
                 Some(Feed::Data(bytes)) if bytes.is_empty() => {}
                 Some(Feed::Data(bytes)) => {
-                    return match self.take(&bytes) {
+                    return match self.accept(&bytes) {
                         true => Ok(Some(bytes)),
-                        false => Err(io::Error::other("the layer data is too long or cannot be stored")),
+                        false => {
+                            Err(io::Error::other("the layer data is too long or cannot be stored"))
+                        }
                     };
                 }
                 Some(Feed::End) => {
@@ -138,7 +141,7 @@ impl<'scope> FeedReader<'scope> {
     }
 
     /// Counts and queues a chunk. Returns false on failure, which `finish` reports.
-    fn take(&mut self, bytes: &Bytes) -> bool {
+    fn accept(&mut self, bytes: &Bytes) -> bool {
         let length = bytes.len() as u64;
         let count = self.count.fetch_add(length, Ordering::Relaxed) + length;
         if let Some((_, want)) = self.want.as_ref().filter(|(_, want)| count > *want) {
@@ -146,31 +149,32 @@ impl<'scope> FeedReader<'scope> {
             return false;
         }
         self.batch.0.push(bytes.clone());
-        self.batch.1 += bytes.len().max(PIECE);
-        self.batch.1 < BATCH || self.hand_on()
+        self.batch.1 += bytes.len().max(MIN_CHUNK_COST);
+        self.batch.1 < BATCH_BYTES || self.flush_batch()
     }
 
     /// Sends the current batch to the writer thread. Returns false if that thread has failed.
-    fn hand_on(&mut self) -> bool {
+    fn flush_batch(&mut self) -> bool {
         let (batch, _) = std::mem::take(&mut self.batch);
-        let is_taken = self.keeper.send(batch).is_ok();
-        self.ended |= !is_taken;
-        is_taken
+        let is_sent = self.batch_sender.send(batch).is_ok();
+        self.ended |= !is_sent;
+        is_sent
     }
 }
 
 /// Hashes all batches and writes them to `blob`. Returns the digest.
-fn keep(
+fn write_blob(
     batches: &Receiver<Vec<Bytes>>,
     mut blob: File,
-    mut room: Room,
+    mut space: FreeSpaceGuard,
     mut hasher: Hasher,
 ) -> Result<Digest, LayerError> {
     for bytes in batches.iter().flatten() {
         hasher.update(&bytes);
-        room.take(&blob, bytes.len() as u64)
+        space
+            .charge(&blob, bytes.len() as u64)
             .and_then(|()| blob.write_all(&bytes))
-            .map_err(|error| LayerError::Keep(error.into()))?;
+            .map_err(|error| LayerError::Store(error.into()))?;
     }
     Ok(hasher.finish())
 }
@@ -193,9 +197,9 @@ impl BufRead for FeedReader<'_> {
 
 impl Read for FeedReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let piece = self.fill_buf()?;
-        let length = piece.len().min(buffer.len());
-        buffer[..length].copy_from_slice(&piece[..length]);
+        let chunk = self.fill_buf()?;
+        let length = chunk.len().min(buffer.len());
+        buffer[..length].copy_from_slice(&chunk[..length]);
         self.consume(length);
         Ok(length)
     }

@@ -17,12 +17,12 @@ use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 
 use tokio::sync::mpsc;
 
-use super::decompress::{Compression, PEEK};
+use super::decompress::{Compression, PEEK_LEN};
 use super::extract::{ExtractError, extract};
 use super::stream_bridge::{Feed, FeedReader};
 use super::{LayerError, decompression_limit};
 use crate::oci::digest::{Digest, Hasher};
-use crate::task::cancel::Stop;
+use crate::task::cancel::CancelToken;
 use shoal_files::archive::{Archive, TarError};
 
 const BLOCK: usize = 256 << 10;
@@ -39,7 +39,7 @@ pub(crate) struct Expected {
     pub(crate) diff_id: Option<Digest>,
     /// The cancellation flag. Closing the feed is not enough, because a few kilobytes that were
     /// already received can take hours to unpack.
-    pub(crate) stop: Stop,
+    pub(crate) stop: CancelToken,
 }
 
 /// The digests and sizes of an unpacked layer.
@@ -69,13 +69,13 @@ pub(crate) fn unpack(
     // also cause disk errors, and the digest shows whether the sender is at fault.
     let disk_failed = AtomicBool::new(false);
     let has_digest = expected.blob.is_some();
-    let is_given_up =
+    let should_abort =
         || !has_digest && disk_failed.load(Ordering::Acquire) || expected.stop.check().is_err();
     let (decoded, extracted) = std::thread::scope(|scope| {
         let reader = FeedReader::new(scope, feed, blob, expected.blob);
         let decoder = scope.spawn(|| {
             let (full, free) = (full, free);
-            decode(reader, &full, &free, is_given_up)
+            decode(reader, &full, &free, should_abort)
         });
         let blocks = BlockReader::new(blocks, used, diff_id.as_ref(), expected.stop.clone());
         let extracted = untar(blocks, root, &disk_failed);
@@ -126,14 +126,14 @@ fn decode(
     mut feed: FeedReader<'_>,
     full: &SyncSender<Block>,
     free: &Receiver<Vec<u8>>,
-    is_given_up: impl Fn() -> bool,
+    should_abort: impl Fn() -> bool,
 ) -> Result<Decoded, LayerError> {
     let pumped = feed
-        .peek(PEEK)
+        .peek(PEEK_LEN)
         .map_err(|_| LayerError::Stopped)
         .and_then(Compression::detect)
         .and_then(|compression| Ok((compression, pump(&mut feed, compression, full, free)?)));
-    if is_given_up() {
+    if should_abort() {
         return Err(LayerError::Stopped);
     }
     // Report stream errors, such as a digest mismatch, before decoding errors.
@@ -154,7 +154,7 @@ fn pump(
     free: &Receiver<Vec<u8>>,
 ) -> Result<bool, LayerError> {
     let damaged = |source: io::Error| LayerError::Decode { compression, source: source.into() };
-    let (packed, mut total) = (feed.taken(), 0u64);
+    let (packed, mut total) = (feed.byte_counter(), 0u64);
     let mut reader = compression.reader(feed).map_err(damaged)?;
     loop {
         let mut block = free.try_recv().unwrap_or_else(|_| vec![0; BLOCK]);
@@ -174,7 +174,7 @@ fn pump(
         decompression_limit::check(
             packed.load(Ordering::Relaxed),
             total,
-            decompression_limit::ANY_LAYER,
+            decompression_limit::LAYER_ALLOWANCE,
         )?;
         if full.send(Block::Data(block, length)).is_err() {
             return Ok(false);
@@ -189,7 +189,7 @@ fn untar(
 ) -> Result<Extracted, LayerError> {
     let mut archive = Archive::new(reader);
     let content = extract(&mut archive, root).map_err(LayerError::from).inspect_err(|error| {
-        disk_failed.store(error.local().is_some(), Ordering::Release);
+        disk_failed.store(error.local_io_error().is_some(), Ordering::Release);
     })?;
     Ok(Extracted { diff_id: archive.into_source().hasher.finish(), content })
 }
@@ -203,7 +203,7 @@ struct BlockReader {
     position: usize,
     length: usize,
     ended: bool,
-    stop: Stop,
+    stop: CancelToken,
 }
 
 impl BlockReader {
@@ -211,7 +211,7 @@ impl BlockReader {
         blocks: Receiver<Block>,
         used: Sender<Vec<u8>>,
         diff_id: Option<&Digest>,
-        stop: Stop,
+        stop: CancelToken,
     ) -> Self {
         let hasher = Hasher::for_digest(diff_id);
         Self {
@@ -256,9 +256,9 @@ impl BufRead for BlockReader {
 
 impl Read for BlockReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let piece = self.fill_buf()?;
-        let length = piece.len().min(buffer.len());
-        buffer[..length].copy_from_slice(&piece[..length]);
+        let chunk = self.fill_buf()?;
+        let length = chunk.len().min(buffer.len());
+        buffer[..length].copy_from_slice(&chunk[..length]);
         self.consume(length);
         Ok(length)
     }

@@ -6,7 +6,7 @@ use liblzma::bufread::XzDecoder;
 use liblzma::stream::{CONCATENATED, Error, Stream};
 
 /// Decoder memory limit in bytes: twice the dictionary size of `xz -9`, plus overhead.
-const MOST_MEMORY: u64 = 129 << 20;
+const MAX_MEMORY: u64 = 129 << 20;
 
 /// An xz decoder that accepts concatenated streams with zero padding (section 2.2, "Stream
 /// Padding").
@@ -14,7 +14,7 @@ pub(super) struct XzReader<R>(XzDecoder<R>);
 
 impl<R: BufRead> XzReader<R> {
     pub(super) fn new(source: R) -> io::Result<Self> {
-        let stream = Stream::new_stream_decoder(MOST_MEMORY, CONCATENATED)?;
+        let stream = Stream::new_stream_decoder(MAX_MEMORY, CONCATENATED)?;
         Ok(Self(XzDecoder::new_stream(source, stream)))
     }
 }
@@ -22,9 +22,9 @@ impl<R: BufRead> XzReader<R> {
 impl<R: BufRead> Read for XzReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.0.read(buffer).map_err(|error| {
-            let why = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+            let message = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
                 Some(Error::MemLimit) => {
-                    format!("the xz data requires more than {} MiB of memory", MOST_MEMORY >> 20)
+                    format!("the xz data requires more than {} MiB of memory", MAX_MEMORY >> 20)
                 }
                 Some(inner) => format!("the xz data is damaged: {inner}"),
                 None if error.kind() == ErrorKind::UnexpectedEof => {
@@ -32,7 +32,7 @@ impl<R: BufRead> Read for XzReader<R> {
                 }
                 None => return error,
             };
-            io::Error::new(ErrorKind::InvalidData, why)
+            io::Error::new(ErrorKind::InvalidData, message)
         })
     }
 }

@@ -13,16 +13,16 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 use crate::error::ImageError;
-use crate::layer::{missing, with_relief};
+use crate::layer::{shortfall, with_reclaimer};
 use crate::manage::Pruned;
 use crate::oci::digest::Digest;
-use crate::store::peer_client::{KnownAs, Removal};
+use crate::store::peer_client::{ImageIdentifiers, Removal};
 use crate::store::{ImageStore, Inner, PruneSteps};
 
 /// Minimum idle time before an image can be evicted. Protects a freshly pulled image that has no
 /// container yet.
-const IDLE: Duration = Duration::from_secs(600);
-const WHAT: &str = "the eviction candidates";
+const MIN_IDLE_TIME: Duration = Duration::from_secs(600);
+const SUBJECT: &str = "the eviction candidates";
 /// The reason shown to users when an image is evicted.
 const REASON: &str = "the disk is nearly full";
 
@@ -33,44 +33,45 @@ impl ImageStore {
     /// # Errors
     ///
     /// Fails if the free space cannot be determined or the index cannot be written.
-    pub async fn make_room(&self) -> Result<Pruned, ImageError> {
-        self.inner.make_room().await
+    pub async fn reclaim_space(&self) -> Result<Pruned, ImageError> {
+        self.inner.reclaim_space().await
     }
 }
 
 impl Inner {
     /// Evicts data if the disk is nearly full, and waits until the space has been released.
-    pub(crate) async fn make_room(self: &Arc<Self>) -> Result<Pruned, ImageError> {
+    pub(crate) async fn reclaim_space(self: &Arc<Self>) -> Result<Pruned, ImageError> {
         // Serialize evictions so that a second caller sees the space that the first freed.
-        let _turn = self.evictions.lock().await;
-        let look = move |store: &Arc<Self>| {
-            if store.content.is_overdue() {
+        let _guard = self.evictions.lock().await;
+        let inspect = move |store: &Arc<Self>| {
+            if store.content.has_expired_layers() {
                 store.collect();
             }
             let root = store.content.layout().root();
-            let wanted = missing(root);
-            let wanted = wanted.map_err(|error| ImageError::io("check free space in", root, error))?;
-            if wanted == 0 {
+            let target = shortfall(root);
+            let target =
+                target.map_err(|error| ImageError::io("check free space in", root, error))?;
+            if target == 0 {
                 return Ok((0, 0, Vec::new()));
             }
             // The build cache can be regenerated, so evict it before images.
-            let until = SystemTime::now().checked_sub(IDLE);
-            let mut freed = store.content.drop_copies() + store.drop_waiting();
-            if freed < wanted {
+            let until = SystemTime::now().checked_sub(MIN_IDLE_TIME);
+            let mut freed = store.content.evict_packed_blobs() + store.evict_retained();
+            if freed < target {
                 freed += store.drop_contexts();
             }
-            if freed < wanted {
+            if freed < target {
                 freed += store.prune_steps(&PruneSteps { until, keep_bytes: 0 }).1;
             }
-            Ok((wanted, freed, if freed < wanted { store.idle() } else { Vec::new() }))
+            Ok((target, freed, if freed < target { store.idle() } else { Vec::new() }))
         };
-        let (wanted, freed, mut idle) = self.blocking(WHAT, look).await?;
-        if wanted == 0 {
+        let (target, freed, mut idle) = self.blocking(SUBJECT, inspect).await?;
+        if target == 0 {
             return Ok(Pruned::default());
         }
         let needed = self.needed(idle.iter().map(|(_, id)| id.clone()).collect()).await;
         idle.retain(|(_, id)| needed.as_ref().is_some_and(|needed| !needed.contains(id)));
-        self.blocking(WHAT, move |store| store.remove_idle(wanted, freed, idle)).await
+        self.blocking(SUBJECT, move |store| store.remove_idle(target, freed, idle)).await
     }
 
     /// Runs `work` on a blocking thread. If it fills the disk, unused images are evicted.
@@ -80,13 +81,13 @@ impl Inner {
     ) -> JoinHandle<T> {
         let store = Arc::clone(self);
         tokio::task::spawn_blocking(move || {
-            let (own, runtime) = (Arc::downgrade(&store), Handle::current());
-            let relief = move || {
-                let Some(store) = own.upgrade() else { return false };
-                let made = runtime.block_on(store.make_room());
-                made.is_ok_and(|made| made.freed > 0)
+            let (weak, runtime) = (Arc::downgrade(&store), Handle::current());
+            let reclaimer = move || {
+                let Some(store) = weak.upgrade() else { return false };
+                let pruned = runtime.block_on(store.reclaim_space());
+                pruned.is_ok_and(|pruned| pruned.freed > 0)
             };
-            with_relief(Arc::new(relief), || work(&store))
+            with_reclaimer(Arc::new(reclaimer), || work(&store))
         })
     }
 
@@ -97,37 +98,37 @@ impl Inner {
             return Some(BTreeSet::new());
         };
         let index = self.catalog.current();
-        let images: Vec<KnownAs> = ids.iter().map(|id| index.known_as(id)).collect();
+        let images: Vec<ImageIdentifiers> = ids.iter().map(|id| index.identifiers(id)).collect();
         let needed = peers.needed(&images).await;
-        let is_whole = needed.len() == ids.len();
+        let is_complete = needed.len() == ids.len();
         let needed =
             ids.into_iter().zip(needed).filter_map(|(id, is_needed)| is_needed.then_some(id));
-        is_whole.then(|| needed.collect())
+        is_complete.then(|| needed.collect())
     }
 
-    /// Removes idle images until `wanted` bytes have been freed, counting the `freed` bytes already
+    /// Removes idle images until `target` bytes have been freed, counting the `freed` bytes already
     /// reclaimed.
     fn remove_idle(
         &self,
-        wanted: u64,
+        target: u64,
         freed: u64,
         idle: Vec<(SystemTime, Digest)>,
     ) -> Result<Pruned, ImageError> {
         let mut all = Pruned { freed, ..Pruned::default() };
         for (used, id) in idle {
-            if all.freed >= wanted {
+            if all.freed >= target {
                 break;
             }
             // Check again, because the image may have been used or tagged since it was selected.
-            let (removed, freed) = self.freeing(|index| {
-                let goes = index.is_at_registry(&id) && self.content.users(&id).is_empty();
-                Ok(goes.then(|| index.take(&id)))
+            let (removed, freed) = self.remove_and_collect(|index| {
+                let is_evictable = index.is_at_registry(&id) && self.content.users(&id).is_empty();
+                Ok(is_evictable.then(|| index.remove_image(&id)))
             })?;
             let Some(removed) = removed else { continue };
             let idle = used.elapsed().unwrap_or_default().as_secs();
             let names = removed.untagged.join(", ");
             tracing::warn!(id = %id, names, bytes = freed, idle, "image removed: the disk is nearly full");
-            self.tell_removed([Removal::new(id, &removed, REASON)]);
+            self.report_removed([Removal::new(id, &removed, REASON)]);
             all.freed += freed;
             all.removed.untagged.extend(removed.untagged);
             all.removed.deleted.extend(removed.deleted);
@@ -141,10 +142,11 @@ impl Inner {
     /// Returns the evictable images with their last use times, oldest first.
     fn idle(&self) -> Vec<(SystemTime, Digest)> {
         let index = self.catalog.current();
-        let can_go = |id: &&Digest| index.is_at_registry(id) && self.content.users(id).is_empty();
-        let used = |id: &Digest| Some((self.content.used(id)?, id.clone()));
-        let mut idle: Vec<_> = index.images.keys().filter(can_go).filter_map(used).collect();
-        idle.retain(|(used, _)| used.elapsed().is_ok_and(|age| age >= IDLE));
+        let is_candidate =
+            |id: &&Digest| index.is_at_registry(id) && self.content.users(id).is_empty();
+        let used = |id: &Digest| Some((self.content.last_used(id)?, id.clone()));
+        let mut idle: Vec<_> = index.images.keys().filter(is_candidate).filter_map(used).collect();
+        idle.retain(|(used, _)| used.elapsed().is_ok_and(|age| age >= MIN_IDLE_TIME));
         idle.sort();
         idle
     }

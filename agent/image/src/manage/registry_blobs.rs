@@ -13,45 +13,45 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::error::ImageError;
-use crate::layer::Room;
+use crate::layer::FreeSpaceGuard;
 use crate::oci::digest::{Algorithm, Digest, Hasher};
 use crate::store::{ImageStore, Inner, Staging, names, use_now};
 
-const PIECE: usize = 256 << 10;
+const BUFFER_SIZE: usize = 256 << 10;
 
 /// The built-in registry's blob storage on this node. Clones share the same storage.
 #[derive(Clone)]
-pub struct Shelf {
+pub struct RegistryBlobs {
     store: Arc<Inner>,
 }
 
 /// A blob upload in progress. It is invisible until committed, and is removed on drop or, after a
 /// crash, at the next start.
-pub struct Incoming {
+pub struct BlobUpload {
     store: Arc<Inner>,
     staging: Staging,
     file: File,
     hasher: Hasher,
     size: u64,
-    room: Room,
+    space: FreeSpaceGuard,
 }
 
 impl ImageStore {
     /// Returns the built-in registry's blob storage.
     #[must_use]
-    pub fn shelf(&self) -> Shelf {
-        Shelf { store: Arc::clone(&self.inner) }
+    pub fn registry_blobs(&self) -> RegistryBlobs {
+        RegistryBlobs { store: Arc::clone(&self.inner) }
     }
 }
 
-impl Shelf {
+impl RegistryBlobs {
     /// Opens a blob and returns it with its size, or `None` if this node does not have it.
     ///
     /// # Errors
     ///
     /// Fails if the blob cannot be read.
     pub async fn open(&self, digest: &Digest) -> Result<Option<(File, u64)>, ImageError> {
-        self.at(digest, |_, path| {
+        self.with_blob(digest, |_, path| {
             let file = File::open(path)?;
             let size = file.metadata()?.len();
             Ok((file, size))
@@ -65,8 +65,8 @@ impl Shelf {
     /// # Errors
     ///
     /// Fails if the blob's metadata cannot be read or updated.
-    pub async fn want(&self, digest: &Digest) -> Result<Option<u64>, ImageError> {
-        self.at(digest, |_, path| {
+    pub async fn touch(&self, digest: &Digest) -> Result<Option<u64>, ImageError> {
+        self.with_blob(digest, |_, path| {
             let size = fs::metadata(path)?.len();
             use_now(path)?;
             Ok(size)
@@ -82,7 +82,7 @@ impl Shelf {
     /// Fails if the blob cannot be synced or linked.
     pub async fn adopt(&self, digest: &Digest) -> Result<Option<u64>, ImageError> {
         let wanted = digest.clone();
-        self.at(digest, move |store, path| {
+        self.with_blob(digest, move |store, path| {
             let own = store.content.layout().blob(&wanted);
             // Sync first, because image blobs become visible before they are durable.
             File::open(&own)?.sync_data()?;
@@ -101,17 +101,17 @@ impl Shelf {
     ///
     /// Fails if the file cannot be moved to the trash.
     pub async fn remove(&self, digest: &Digest) -> Result<(), ImageError> {
-        let path = self.store.content.layout().shelved(digest);
+        let path = self.store.content.layout().registry_blob(digest);
         let remove = move |store: &Arc<Inner>| store.content.janitor().discard(&path);
         self.store.blocking(digest.as_str(), remove).await
     }
 
-    async fn at<T: Send + 'static>(
+    async fn with_blob<T: Send + 'static>(
         &self,
         digest: &Digest,
         work: impl FnOnce(&Inner, &Path) -> io::Result<T> + Send + 'static,
     ) -> Result<Option<T>, ImageError> {
-        let path = self.store.content.layout().shelved(digest);
+        let path = self.store.content.layout().registry_blob(digest);
         let work = move |store: &Arc<Inner>| match work(store, &path) {
             Ok(found) => Ok(Some(found)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -125,14 +125,14 @@ impl Shelf {
     /// # Errors
     ///
     /// Fails if the staging file cannot be created.
-    pub async fn receive(&self) -> Result<Incoming, ImageError> {
+    pub async fn receive(&self) -> Result<BlobUpload, ImageError> {
         let begin = |store: &Arc<Inner>| {
             let staging = store.content.staging()?;
             let path = staging.path().join("blob");
             let file = File::options().read(true).write(true).create_new(true).open(&path);
             let file = file.map_err(|error| ImageError::io("create", &path, error))?;
-            let (hasher, room) = (Hasher::for_digest(None), Room::new());
-            Ok(Incoming { store: Arc::clone(store), staging, file, hasher, size: 0, room })
+            let (hasher, space) = (Hasher::for_digest(None), FreeSpaceGuard::new());
+            Ok(BlobUpload { store: Arc::clone(store), staging, file, hasher, size: 0, space })
         };
         self.store.blocking("a registry blob", begin).await
     }
@@ -149,27 +149,27 @@ impl Shelf {
         idle: Duration,
     ) -> Result<usize, ImageError> {
         let sweep = move |store: &Arc<Inner>| {
-            let mut gone = 0;
-            for folder in store.content.layout().shelf() {
-                let algorithm = folder.file_name().unwrap_or_default().to_string_lossy();
-                for name in names(&folder)? {
-                    let path = folder.join(&name);
+            let mut removed = 0;
+            for dir in store.content.layout().registry_dirs() {
+                let algorithm = dir.file_name().unwrap_or_default().to_string_lossy();
+                for name in names(&dir)? {
+                    let path = dir.join(&name);
                     let digest = format!("{algorithm}:{name}").parse::<Digest>();
                     let used = fs::metadata(&path).and_then(|found| found.modified()).ok();
                     let age = used.and_then(|used| used.elapsed().ok()).unwrap_or_default();
                     if age >= idle && !digest.is_ok_and(|digest| needed.contains(&digest)) {
                         store.content.janitor().discard(&path)?;
-                        gone += 1;
+                        removed += 1;
                     }
                 }
             }
-            Ok(gone)
+            Ok(removed)
         };
         self.store.blocking("a registry blob", sweep).await
     }
 }
 
-impl Incoming {
+impl BlobUpload {
     /// Returns the number of bytes received.
     #[must_use]
     pub fn size(&self) -> u64 {
@@ -185,8 +185,8 @@ impl Incoming {
         let store = Arc::clone(&self.store);
         let write = move |store: &Arc<Inner>| {
             let written = self
-                .room
-                .take(&self.file, bytes.len() as u64)
+                .space
+                .charge(&self.file, bytes.len() as u64)
                 .and_then(|()| self.file.write_all(&bytes));
             written.map_err(|error| {
                 ImageError::io("write to", store.content.layout().root(), error)
@@ -204,14 +204,14 @@ impl Incoming {
     /// # Errors
     ///
     /// Fails if the blob cannot be written to disk.
-    pub async fn keep(self, digest: &Digest) -> Result<bool, ImageError> {
+    pub async fn commit(self, digest: &Digest) -> Result<bool, ImageError> {
         let (store, digest) = (Arc::clone(&self.store), digest.clone());
         let keep = move |store: &Arc<Inner>| {
-            let path = store.content.layout().shelved(&digest);
+            let path = store.content.layout().registry_blob(&digest);
             let failed = |error| ImageError::io("create", &path, error);
             let got = match digest.algorithm() == Algorithm::Sha256 {
                 true => self.hasher.finish(),
-                false => again(&self.file, &digest).map_err(failed)?,
+                false => rehash(&self.file, &digest).map_err(failed)?,
             };
             if got != digest {
                 return Ok(false);
@@ -226,14 +226,14 @@ impl Incoming {
     }
 }
 
-/// Hashes a file from the start with the algorithm of `like`.
-fn again(mut file: &File, like: &Digest) -> io::Result<Digest> {
+/// Hashes a file from the start with the algorithm of `expected`.
+fn rehash(mut file: &File, expected: &Digest) -> io::Result<Digest> {
     file.rewind()?;
-    let (mut hasher, mut piece) = (Hasher::for_digest(Some(like)), vec![0; PIECE]);
+    let (mut hasher, mut buffer) = (Hasher::for_digest(Some(expected)), vec![0; BUFFER_SIZE]);
     loop {
-        match file.read(&mut piece)? {
+        match file.read(&mut buffer)? {
             0 => return Ok(hasher.finish()),
-            length => hasher.update(&piece[..length]),
+            length => hasher.update(&buffer[..length]),
         }
     }
 }

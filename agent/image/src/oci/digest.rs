@@ -20,8 +20,10 @@ pub struct Digest(Arc<str>);
 
 /// An error returned when parsing an invalid digest.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("invalid digest {text:?}: expected sha256: followed by 64, or sha512: followed by 128, \
-     lower-case hex digits")]
+#[error(
+    "invalid digest {text:?}: expected sha256: followed by 64, or sha512: followed by 128, \
+     lower-case hex digits"
+)]
 pub struct DigestError {
     /// The rejected input, truncated if it is long.
     pub text: String,

@@ -22,7 +22,7 @@ pub(crate) enum JsonError {
 
 /// Parses a document, rejecting it if it has too many values.
 pub(crate) fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, JsonError> {
-    if values(bytes) > MAX_VALUES {
+    if count_values(bytes) > MAX_VALUES {
         return Err(JsonError::TooMany);
     }
     serde_json::from_slice(bytes).map_err(|error| JsonError::Invalid(excerpt(&error.to_string())))
@@ -30,7 +30,7 @@ pub(crate) fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, JsonError> {
 
 /// Returns an upper bound on the number of values. Each value after the first follows a `,`, `:`,
 /// `[` or `{` outside a string.
-fn values(bytes: &[u8]) -> usize {
+fn count_values(bytes: &[u8]) -> usize {
     let (mut count, mut in_string, mut escaped) = (1, false, false);
     for byte in bytes {
         match (in_string, byte) {
@@ -50,7 +50,7 @@ mod tests {
 
     #[test]
     fn rejects_too_many_values_before_parsing() {
-        assert_eq!(values(br#"{"a\\\",": [1, 2], "b": "[,,,"}"#), 7);
+        assert_eq!(count_values(br#"{"a\\\",": [1, 2], "b": "[,,,"}"#), 7);
         let many = |count| format!("[{}0]", "0,".repeat(count));
         assert_eq!(read::<Vec<u8>>(many(MAX_VALUES).as_bytes()), Err(JsonError::TooMany));
         assert_eq!(read::<Vec<u8>>(many(1000).as_bytes()).unwrap().len(), 1001);

@@ -35,7 +35,7 @@ pub(crate) const MAX_LAYERS: usize = 127;
 /// a mount.
 const MAX_VOLUMES: usize = 1000;
 /// Maximum length in bytes of a timestamp, signal name or platform.
-const MAX_WORD: usize = 255;
+const MAX_SHORT_FIELD_LEN: usize = 255;
 
 /// An error in a manifest, index or image config.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -150,7 +150,7 @@ fn read_manifest(value: serde_json::Value) -> Result<Document, ManifestError> {
         let artifact = manifest.artifact_type().as_ref().map_or(kind, AsRef::as_ref);
         return Err(ManifestError::NotAnImage(excerpt(artifact)));
     }
-    at_most("layers", manifest.layers().len(), MAX_LAYERS)?;
+    check_limit("layers", manifest.layers().len(), MAX_LAYERS)?;
     let layers = manifest.layers().iter().map(blob).collect::<Result<_, _>>()?;
     Ok(Document::Manifest(Manifest { config: blob(manifest.config())?, layers }))
 }
@@ -191,13 +191,13 @@ impl Index {
 pub(crate) fn read_config(
     bytes: &[u8],
 ) -> Result<(ImageConfiguration, Vec<Digest>), ManifestError> {
-    at_most("bytes", bytes.len(), MAX_DOCUMENT as usize)?;
+    check_limit("bytes", bytes.len(), MAX_DOCUMENT as usize)?;
     let mut config: ImageConfiguration = json::read(bytes).map_err(json)?;
     check_lengths(&config)?;
-    at_most("layers", config.rootfs().diff_ids().len(), MAX_LAYERS)?;
+    check_limit("layers", config.rootfs().diff_ids().len(), MAX_LAYERS)?;
     let volumes =
         config.config().as_ref().and_then(|run| run.volumes().as_ref()).map_or(0, Vec::len);
-    at_most("volumes", volumes, MAX_VOLUMES)?;
+    check_limit("volumes", volumes, MAX_VOLUMES)?;
     let diff_ids =
         config.rootfs().diff_ids().iter().map(|id| id.parse()).collect::<Result<_, _>>()?;
     // oci-spec reads these JSON maps through a hash map, so their order is random.
@@ -281,17 +281,21 @@ fn check_lengths(config: &ImageConfiguration) -> Result<(), ManifestError> {
     let length = |text: &Option<String>| text.as_ref().map_or(0, String::len);
     let steps = config.history().iter().flatten().map(|step| step.created());
     for time in steps.chain([config.created()]) {
-        at_most("bytes in a timestamp", length(time), MAX_WORD)?;
+        check_limit("bytes in a timestamp", length(time), MAX_SHORT_FIELD_LEN)?;
     }
     let platform = format!("{}{}", config.os(), config.architecture());
-    at_most("bytes in its platform", platform.len() + length(config.variant()), MAX_WORD)?;
+    check_limit(
+        "bytes in its platform",
+        platform.len() + length(config.variant()),
+        MAX_SHORT_FIELD_LEN,
+    )?;
     let Some(run) = config.config() else { return Ok(()) };
-    at_most("bytes in its stop signal", length(run.stop_signal()), MAX_WORD)?;
-    at_most("bytes in its user", length(run.user()), MAX_PATH)?;
-    at_most("bytes in its working directory", length(run.working_dir()), MAX_PATH)
+    check_limit("bytes in its stop signal", length(run.stop_signal()), MAX_SHORT_FIELD_LEN)?;
+    check_limit("bytes in its user", length(run.user()), MAX_PATH)?;
+    check_limit("bytes in its working directory", length(run.working_dir()), MAX_PATH)
 }
 
-fn at_most(what: &'static str, count: usize, limit: usize) -> Result<(), ManifestError> {
+fn check_limit(what: &'static str, count: usize, limit: usize) -> Result<(), ManifestError> {
     if count > limit { Err(ManifestError::TooMany { what, count, limit }) } else { Ok(()) }
 }
 

@@ -12,7 +12,7 @@ use shoal_files::truncate::excerpt;
 
 /// The references and metadata that a registry needs from a manifest.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Outline {
+pub struct ManifestRefs {
     /// The manifest's media type.
     pub media_type: String,
     /// The artifact type, such as a signature. Falls back to the config's media type.
@@ -48,7 +48,7 @@ struct Descriptor {
     urls: Option<Vec<String>>,
 }
 
-impl Outline {
+impl ManifestRefs {
     /// Parses a manifest that was uploaded with `content_type`.
     ///
     /// # Errors
@@ -75,16 +75,16 @@ impl Outline {
         if !is_index && fields.config.is_none() {
             return Err(ManifestError::Type(excerpt(sent.unwrap_or("unknown"))));
         }
-        let usual = if is_index { OCI_INDEX } else { OCI_MANIFEST };
-        let media_type = own.or(sent.map(str::to_owned)).unwrap_or_else(|| usual.to_owned());
+        let fallback = if is_index { OCI_INDEX } else { OCI_MANIFEST };
+        let media_type = own.or(sent.map(str::to_owned)).unwrap_or_else(|| fallback.to_owned());
         // Without `artifactType`, use the config's media type (distribution-spec, "Listing
         // Referrers").
         let kind = fields.config.as_ref().and_then(|config| config.media_type.clone());
         let artifact_type = fields.artifact_type.filter(|own| !own.is_empty()).or(kind);
         // Foreign layers, which have URLs, are not stored in the registry.
-        let is_here = |one: &Descriptor| one.urls.as_ref().is_none_or(Vec::is_empty);
+        let is_local = |one: &Descriptor| one.urls.as_ref().is_none_or(Vec::is_empty);
         let layers = fields.layers.into_iter().flatten();
-        let blobs = fields.config.into_iter().chain(layers).filter(is_here);
+        let blobs = fields.config.into_iter().chain(layers).filter(is_local);
         let manifests = fields.manifests.into_iter().flatten();
         Ok(Self {
             media_type,
@@ -116,17 +116,17 @@ mod tests {
             digest('c'),
             digest('d'),
         );
-        let outline =
-            Outline::read(Some(&format!("{OCI_MANIFEST}; x=y")), text.as_bytes()).unwrap();
-        let blobs: Vec<&str> = outline.blobs.iter().map(Digest::as_str).collect();
+        let refs =
+            ManifestRefs::read(Some(&format!("{OCI_MANIFEST}; x=y")), text.as_bytes()).unwrap();
+        let blobs: Vec<&str> = refs.blobs.iter().map(Digest::as_str).collect();
         assert_eq!(blobs, [digest('a'), digest('b')]);
-        assert_eq!(outline.subject.unwrap().as_str(), digest('d'));
-        assert_eq!(outline.artifact_type.as_deref(), Some("text/x"));
-        assert_eq!((outline.media_type.as_str(), outline.annotations.len()), (OCI_MANIFEST, 1));
+        assert_eq!(refs.subject.unwrap().as_str(), digest('d'));
+        assert_eq!(refs.artifact_type.as_deref(), Some("text/x"));
+        assert_eq!((refs.media_type.as_str(), refs.annotations.len()), (OCI_MANIFEST, 1));
         let index =
             format!(r#"{{"schemaVersion":2,"manifests":[{{"digest":"{}"}}]}}"#, digest('e'));
-        let outline = Outline::read(None, index.as_bytes()).unwrap();
-        assert_eq!((outline.media_type.as_str(), outline.manifests.len()), (OCI_INDEX, 1));
+        let refs = ManifestRefs::read(None, index.as_bytes()).unwrap();
+        assert_eq!((refs.media_type.as_str(), refs.manifests.len()), (OCI_INDEX, 1));
     }
 
     #[test]
@@ -139,7 +139,7 @@ mod tests {
             (Some(OCI_MANIFEST), r#"{"mediaType":"other","manifests":[]}"#),
             (None, r#"{"manifests":[{"digest":"sha256:../../x"}]}"#),
         ] {
-            assert!(Outline::read(sent, text.as_bytes()).is_err(), "{text}");
+            assert!(ManifestRefs::read(sent, text.as_bytes()).is_err(), "{text}");
         }
     }
 }

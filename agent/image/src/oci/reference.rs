@@ -34,7 +34,9 @@ pub enum ReferenceError {
     Empty,
     #[error("image name {text:?} has upper-case letters in its repository; use lower case")]
     UpperCase { text: String },
-    #[error("invalid {part} {value:?} in image name {text:?}: expected [REGISTRY/]NAME[:TAG][@DIGEST]")]
+    #[error(
+        "invalid {part} {value:?} in image name {text:?}: expected [REGISTRY/]NAME[:TAG][@DIGEST]"
+    )]
     Part { text: String, part: &'static str, value: String },
     #[error("invalid image name {text:?}: {source}")]
     Digest { text: String, source: DigestError },
@@ -77,7 +79,7 @@ impl Reference {
 
     /// Returns a reference to `digest` in the same repository, without a tag.
     #[must_use]
-    pub fn at(&self, digest: Digest) -> Self {
+    pub fn with_digest(&self, digest: Digest) -> Self {
         Self { tag: None, digest: Some(digest), ..self.clone() }
     }
 
@@ -124,7 +126,7 @@ impl FromStr for Reference {
         if text.len() == 64 && text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f')) {
             return Err(ReferenceError::Id { text: excerpt(text) });
         }
-        let wrong = |part, value: &str| ReferenceError::Part {
+        let invalid = |part, value: &str| ReferenceError::Part {
             text: excerpt(text),
             part,
             value: excerpt(value),
@@ -145,17 +147,17 @@ impl FromStr for Reference {
             Some(colon) => (&rest[..slash + colon], Some(&rest[slash + colon + 1..])),
         };
         if let Some(tag) = tag.filter(|tag| !is_tag(tag)) {
-            return Err(wrong("tag", tag));
+            return Err(invalid("tag", tag));
         }
         let (registry, repository) = split_registry(name);
         if !is_registry(registry) {
-            return Err(wrong("registry", registry));
+            return Err(invalid("registry", registry));
         }
         if repository.bytes().any(|b| b.is_ascii_uppercase()) {
             return Err(ReferenceError::UpperCase { text: excerpt(text) });
         }
         if !repository.split('/').all(is_component) {
-            return Err(wrong("repository", repository));
+            return Err(invalid("repository", repository));
         }
         let official = registry == DOCKER_HUB && !repository.contains('/');
         let repository = format!("{}{repository}", if official { OFFICIAL } else { "" });

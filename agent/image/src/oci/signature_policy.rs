@@ -79,7 +79,7 @@ impl FromStr for Scope {
 }
 
 impl Scope {
-    fn has(&self, image: &Reference) -> bool {
+    fn contains(&self, image: &Reference) -> bool {
         let below = image.repository().strip_prefix(&self.name);
         let is_below = below
             .is_some_and(|rest| self.name.is_empty() || rest.is_empty() || rest.starts_with('/'));
@@ -93,6 +93,6 @@ pub type Signers = Vec<(Scope, Vec<PublicKey>)>;
 
 /// Returns the keys of which one must have signed `image`. Empty if no signature is required.
 pub(crate) fn keys<'a>(signers: &'a Signers, image: &Reference) -> &'a [PublicKey] {
-    let fit = signers.iter().filter(|(scope, _)| scope.has(image));
+    let fit = signers.iter().filter(|(scope, _)| scope.contains(image));
     fit.max_by_key(|(scope, _)| scope.name.len()).map_or(&[], |(_, keys)| keys)
 }

@@ -10,30 +10,30 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::error::ImageError;
 use crate::oci::digest::Digest;
-use crate::peers::PART;
+use crate::peers::MAX_PART_BYTES;
 use crate::store::ImageStore;
 use crate::store::blob_reader::OpenBlob;
-use crate::store::peer_client::Part;
+use crate::store::peer_client::BlobPart;
 
 /// How long a request waits for data that has not arrived before the peer has to retry.
-const HOLD: Duration = Duration::from_secs(2);
+const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval for polling a growing file. Polling is cheaper than a notification per chunk.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Minimum number of bytes to send while the blob is still downloading.
-const LEAST: u64 = 64 << 10;
+const MIN_PART_BYTES: u64 = 64 << 10;
 
 /// A blob range to send to another node.
 #[derive(Debug)]
-pub struct Given<P> {
+pub struct ServedPart<P> {
     /// The data. If it is empty, it is not available yet and the peer should retry.
-    pub part: Part,
+    pub part: BlobPart,
     /// The upload permit. Drop it once the data has been sent.
-    pub turn: Option<P>,
+    pub permit: Option<P>,
 }
 
-impl<P> Default for Given<P> {
+impl<P> Default for ServedPart<P> {
     fn default() -> Self {
-        Self { part: Part::default(), turn: None }
+        Self { part: BlobPart::default(), permit: None }
     }
 }
 
@@ -41,7 +41,7 @@ impl ImageStore {
     /// Returns the digest of the blob to serve for a peer's request. If `any_form` is set, `digest`
     /// is a diff ID and any local blob of that layer is acceptable.
     #[must_use]
-    pub fn meant_blob(&self, digest: Digest, any_form: bool) -> Digest {
+    pub fn resolve_peer_blob(&self, digest: Digest, any_form: bool) -> Digest {
         let layer = self.inner.content.layer_blob(&digest).filter(|_| any_form);
         layer.map_or(digest, |layer| layer.digest)
     }
@@ -55,58 +55,58 @@ impl ImageStore {
     /// # Errors
     ///
     /// Fails if the blob cannot be read.
-    pub async fn give_part<P>(
+    pub async fn serve_part<P>(
         &self,
         blob: &Digest,
         at: u64,
         length: u64,
         permit: impl Future<Output = P>,
-    ) -> Result<Option<Given<P>>, ImageError> {
-        let length = length.min(PART);
-        let deadline = Instant::now() + HOLD;
+    ) -> Result<Option<ServedPart<P>>, ImageError> {
+        let length = length.min(MAX_PART_BYTES);
+        let deadline = Instant::now() + LONG_POLL_TIMEOUT;
         let content = &self.inner.content;
-        if content.is_made(blob) && !content.has_blob(blob) {
+        if content.is_built_locally(blob) && !content.has_blob(blob) {
             // Packing a locally built layer is slow, so let it continue after this request times
             // out.
             let (store, wanted) = (self.clone(), blob.clone());
             let packing = tokio::spawn(async move { store.open_blob(&wanted).await });
             if timeout_at(deadline, packing).await.is_err() {
-                return Ok(Some(Given::default()));
+                return Ok(Some(ServedPart::default()));
             }
         }
         let (open, size) = loop {
             // Check in-flight blobs first: a blob is stored before it stops being in flight, so
             // this order cannot miss it.
-            let coming = content.arrivals().file(blob);
+            let inflight = content.inflight().file(blob);
             if let Some(open) = self.open_blob(blob).await? {
                 let size = open.size();
                 break (open, Some(size));
             }
-            let Some(file) = coming else { return Ok(None) };
+            let Some(file) = inflight else { return Ok(None) };
             let is_late = Instant::now() >= deadline;
-            let least = if is_late { 1 } else { length.min(LEAST) };
-            match file.and_then(so_far) {
-                Some(open) if open.size() >= at.saturating_add(least) => break (open, None),
-                _ if is_late => return Ok(Some(Given::default())),
-                _ => sleep(LOOK).await,
+            let min_bytes = if is_late { 1 } else { length.min(MIN_PART_BYTES) };
+            match file.and_then(open_partial) {
+                Some(open) if open.size() >= at.saturating_add(min_bytes) => break (open, None),
+                _ if is_late => return Ok(Some(ServedPart::default())),
+                _ => sleep(POLL_INTERVAL).await,
             }
         };
         let turn = timeout_at(deadline, permit).await.ok();
         if turn.is_none() {
-            return Ok(Some(Given::default()));
+            return Ok(Some(ServedPart::default()));
         }
-        let pieces: Vec<_> = open
+        let chunks: Vec<_> = open
             .read(at, length)
             .try_collect()
             .await
             .map_err(|error| ImageError::io("read", &content.layout().blob(blob), error))?;
-        let data = if let [whole] = &pieces[..] { whole.clone() } else { pieces.concat().into() };
-        Ok(Some(Given { part: Part { data, size }, turn }))
+        let data = if let [whole] = &chunks[..] { whole.clone() } else { chunks.concat().into() };
+        Ok(Some(ServedPart { part: BlobPart { data, size }, permit: turn }))
     }
 }
 
 /// Opens the part of a blob that has been written so far.
-fn so_far(file: Arc<File>) -> Option<OpenBlob> {
+fn open_partial(file: Arc<File>) -> Option<OpenBlob> {
     let size = file.metadata().ok()?.len();
     Some(OpenBlob::new(file, size))
 }

@@ -30,12 +30,12 @@ impl Authorization {
 
 /// A token server's response. Servers set either of the two fields.
 #[derive(Deserialize)]
-pub(super) struct TokenAnswer {
+pub(super) struct TokenResponse {
     token: Option<String>,
     access_token: Option<String>,
 }
 
-impl TokenAnswer {
+impl TokenResponse {
     pub(super) fn into_token(self) -> Option<String> {
         self.token.or(self.access_token).filter(|token| !token.is_empty())
     }

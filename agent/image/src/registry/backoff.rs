@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 /// Maximum number of consecutive failed attempts.
-const ATTEMPTS: u32 = 5;
-const FIRST: Duration = Duration::from_millis(200);
+const MAX_ATTEMPTS: u32 = 5;
+const INITIAL_DELAY: Duration = Duration::from_millis(200);
 /// The longest `Retry-After` to honor. If the server requests more, the operation fails instead.
-const LONGEST: Duration = Duration::from_secs(120);
+const MAX_DELAY: Duration = Duration::from_secs(120);
 
 /// Tracks consecutive failures.
 #[derive(Debug, Default)]
@@ -16,26 +16,26 @@ pub(crate) struct Backoff {
 
 impl Backoff {
     /// Resets the failure count after progress.
-    pub(crate) const fn progress(&mut self) {
+    pub(crate) const fn reset(&mut self) {
         self.failures = 0;
     }
 
     /// Sleeps before the next attempt. Returns `false` immediately if the caller should give up.
-    pub(crate) async fn wait(&mut self, asked: Option<Duration>) -> bool {
+    pub(crate) async fn wait(&mut self, retry_after: Option<Duration>) -> bool {
         self.failures += 1;
-        let Some(pause) = pause(self.failures, asked) else { return false };
+        let Some(pause) = pause(self.failures, retry_after) else { return false };
         tokio::time::sleep(pause).await;
         true
     }
 }
 
 /// Returns the delay after `failures` failures, or `None` to give up.
-fn pause(failures: u32, asked: Option<Duration>) -> Option<Duration> {
-    if failures >= ATTEMPTS {
+fn pause(failures: u32, retry_after: Option<Duration>) -> Option<Duration> {
+    if failures >= MAX_ATTEMPTS {
         return None;
     }
-    let own = FIRST * 2u32.pow(failures.saturating_sub(1));
-    Some(asked.unwrap_or(own)).filter(|pause| *pause <= LONGEST)
+    let exponential = INITIAL_DELAY * 2u32.pow(failures.saturating_sub(1));
+    Some(retry_after.unwrap_or(exponential)).filter(|pause| *pause <= MAX_DELAY)
 }
 
 #[cfg(test)]
@@ -47,7 +47,7 @@ mod tests {
         let minutes = |count: u64| Some(Duration::from_secs(60 * count));
         assert_eq!(pause(1, minutes(1)), minutes(1));
         assert_eq!(pause(1, minutes(60)), None);
-        assert_eq!(pause(2, None), Some(2 * FIRST));
-        assert_eq!(pause(ATTEMPTS, None), None);
+        assert_eq!(pause(2, None), Some(2 * INITIAL_DELAY));
+        assert_eq!(pause(MAX_ATTEMPTS, None), None);
     }
 }

@@ -3,7 +3,7 @@
 use reqwest::StatusCode;
 use reqwest::header::{CONTENT_RANGE, RANGE};
 
-use super::client::{Answer, Ask, SLOWEST};
+use super::client::{HttpRequest, HttpResponse, MIN_BYTES_PER_PERIOD};
 use super::{Backoff, RegistryError, Session};
 use crate::layer::Feed;
 use crate::oci::digest::Digest;
@@ -35,8 +35,8 @@ impl Session {
             };
             // Require real progress, so that one byte per connection cannot cause endless retries.
             let got = progress.current();
-            if got >= before + SLOWEST {
-                backoff.progress();
+            if got >= before + MIN_BYTES_PER_PERIOD {
+                backoff.reset();
             }
             if !error.is_transient() || !backoff.wait(error.retry_after()).await {
                 return Err(error);
@@ -56,18 +56,18 @@ impl Session {
         let got = progress.current();
         let range = (got > 0).then(|| (RANGE, format!("bytes={got}-")));
         let headers: Vec<_> = range.into_iter().collect();
-        let ask = Ask { headers: &headers, ..Ask::default() };
-        let answer = self.request(&format!("blobs/{digest}"), &ask).await?;
-        let mut answer = self.blob_found(answer, digest).await?;
+        let request = HttpRequest { headers: &headers, ..HttpRequest::default() };
+        let response = self.request(&format!("blobs/{digest}"), &request).await?;
+        let mut response = self.check_blob_status(response, digest).await?;
         // A server without range support restarts from the beginning, so skip the bytes already
         // received.
-        let mut skip = if starts_at(&answer, got) { 0 } else { got };
-        while let Some(mut piece) = answer.piece().await? {
-            let passed = skip.min(piece.len() as u64);
-            skip -= passed;
-            let _ = piece.split_to(passed as usize);
-            progress.add(piece.len() as u64);
-            if !piece.is_empty() && feed.send(Feed::Data(piece)).await.is_err() {
+        let mut skip = if starts_at(&response, got) { 0 } else { got };
+        while let Some(mut chunk) = response.chunk().await? {
+            let skipped = skip.min(chunk.len() as u64);
+            skip -= skipped;
+            let _ = chunk.split_to(skipped as usize);
+            progress.add(chunk.len() as u64);
+            if !chunk.is_empty() && feed.send(Feed::Data(chunk)).await.is_err() {
                 return Ok(false);
             }
         }
@@ -80,12 +80,12 @@ impl Session {
     }
 }
 
-fn starts_at(answer: &Answer, offset: u64) -> bool {
+fn starts_at(response: &HttpResponse, offset: u64) -> bool {
     if offset == 0 {
         return true;
     }
-    answer.status() == StatusCode::PARTIAL_CONTENT
-        && answer
+    response.status() == StatusCode::PARTIAL_CONTENT
+        && response
             .header(CONTENT_RANGE)
             .is_some_and(|text| text.starts_with(&format!("bytes {offset}-")))
 }

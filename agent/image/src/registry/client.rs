@@ -4,9 +4,10 @@
 //! use this to steal credentials or for SSRF, so these rules apply:
 //!
 //! - Credentials are not forwarded on redirects to another scheme, host or port.
-//! - An [`Answer`] records whether it was redirected, because only the original server may request
-//!   credentials.
-//! - Local and link-local addresses are allowed only if the registry itself is local ([`Reach`]).
+//! - An [`HttpResponse`] records whether it was redirected, because only the original server may
+//!   request credentials.
+//! - Local and link-local addresses are allowed only if the registry itself is local
+//!   ([`SsrfGuard`]).
 //! - Redirects from HTTPS to HTTP are rejected.
 
 use std::path::{Path, PathBuf};
@@ -18,24 +19,24 @@ use reqwest::header::{HeaderName, LOCATION};
 use reqwest::{Method, StatusCode, Url};
 
 use super::auth::Authorization;
-use super::config::{Trust, is_loopback};
-use super::ssrf_guard::{Apart, Reach, Standing};
-use super::upload::Part;
+use super::config::{TlsFiles, is_loopback};
+use super::ssrf_guard::{IsIsolated, RegistryTrust, SsrfGuard};
+use super::upload::FileRange;
 use super::{RegistryError, tls};
 
 /// Timeout for establishing a connection.
-pub(super) const CONNECT: Duration = Duration::from_secs(15);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum time without receiving data.
-pub(super) const SILENCE: Duration = Duration::from_secs(60);
-/// Minimum number of bytes per [`SILENCE`] period, so that a trickling server cannot hold one of
-/// the node's few download slots.
-pub(super) const SLOWEST: u64 = 16 << 10;
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(60);
+/// Minimum number of bytes per [`READ_TIMEOUT`] period, so that a trickling server cannot hold one
+/// of the node's few download slots.
+pub(super) const MIN_BYTES_PER_PERIOD: u64 = 16 << 10;
 /// Maximum number of redirects per request, as in Go.
-pub(super) const REDIRECTS: usize = 10;
+pub(super) const MAX_REDIRECTS: usize = 10;
 
 /// The method, headers and body of a request.
 #[derive(Default)]
-pub(super) struct Ask<'a> {
+pub(super) struct HttpRequest<'a> {
     pub(super) method: Method,
     pub(super) headers: &'a [(HeaderName, String)],
     pub(super) body: Option<Body>,
@@ -44,10 +45,10 @@ pub(super) struct Ask<'a> {
 /// A request body that can be replayed for each attempt.
 pub(super) enum Body {
     Bytes(Bytes),
-    File(Part),
+    File(FileRange),
 }
 
-impl Ask<'_> {
+impl HttpRequest<'_> {
     /// Creates a request without content. POST gets an empty body, which disables redirects.
     pub(super) fn empty(method: Method) -> Self {
         let body = (method == Method::POST).then(|| Body::Bytes(Bytes::new()));
@@ -73,12 +74,12 @@ pub(super) struct Client {
     /// The registry's port, or `None` for the default.
     port: Option<u16>,
     /// The path at which to install the registry's CA certificate.
-    put_at: Option<PathBuf>,
+    ca_path: Option<PathBuf>,
     registry: reqwest::Client,
     others: reqwest::Client,
     /// The SSRF policy for servers other than the registry.
-    reach: Reach,
-    standing: Standing,
+    reach: SsrfGuard,
+    trust_level: RegistryTrust,
 }
 
 impl Client {
@@ -87,19 +88,19 @@ impl Client {
     pub(super) fn new(
         name: &str,
         host: &str,
-        put_at: Option<PathBuf>,
-        trust: &Trust,
-        apart: Apart,
-        standing: Standing,
+        ca_path: Option<PathBuf>,
+        trust: &TlsFiles,
+        is_isolated: IsIsolated,
+        trust_level: RegistryTrust,
     ) -> Result<Self, RegistryError> {
-        let own = Reach::new(host, Arc::clone(&apart));
-        let reach = match standing {
-            Standing::VouchedFor => own.clone(),
-            Standing::Strange => Reach::from_afar(apart),
+        let own = SsrfGuard::new(host, Arc::clone(&is_isolated));
+        let reach = match trust_level {
+            RegistryTrust::Trusted => own.clone(),
+            RegistryTrust::Untrusted => SsrfGuard::for_remote(is_isolated),
         };
         // Present the client certificate only to the registry.
-        let others = Trust { own: None, ..trust.clone() };
-        let build = |builder: reqwest::ClientBuilder, reach: &Reach| {
+        let others = TlsFiles { client_cert: None, ..trust.clone() };
+        let build = |builder: reqwest::ClientBuilder, reach: &SsrfGuard| {
             // Bypass proxies for loopback registries, because a proxy would connect to its own
             // loopback.
             let builder = if is_loopback(name) { builder.no_proxy() } else { builder };
@@ -113,27 +114,27 @@ impl Client {
             host: host.into(),
             // Use a scheme without a default port, because the parser drops default ports.
             port: Url::parse(&format!("registry://{name}")).ok().and_then(|url| url.port()),
-            put_at,
+            ca_path,
             registry: build(builder(trust)?, &own),
             others: build(builder(&others)?, &reach),
             reach,
-            standing,
+            trust_level,
         })
     }
 
     /// Creates a client for a local registry on a Unix socket. All requests go to that socket.
     pub(super) fn at_socket(name: &str, socket: &Path) -> Result<Self, RegistryError> {
-        let client = builder(&Trust::default())?.unix_socket(socket).build();
+        let client = builder(&TlsFiles::default())?.unix_socket(socket).build();
         let client = client.expect("the HTTP client configuration is valid");
         Ok(Self {
             name: name.into(),
             host: name.into(),
             port: None,
-            put_at: None,
+            ca_path: None,
             registry: client.clone(),
             others: client,
-            reach: Reach::new(name, Arc::new(|_| false)),
-            standing: Standing::VouchedFor,
+            reach: SsrfGuard::new(name, Arc::new(|_| false)),
+            trust_level: RegistryTrust::Trusted,
         })
     }
 
@@ -143,35 +144,36 @@ impl Client {
         &self,
         url: &Url,
         authorization: &Authorization,
-        ask: &Ask<'_>,
-    ) -> Result<Answer, RegistryError> {
+        spec: &HttpRequest<'_>,
+    ) -> Result<HttpResponse, RegistryError> {
         let mut at = url.clone();
-        let mut elsewhere = None;
-        for _ in 0..=REDIRECTS {
-            let authorization = elsewhere.is_none().then_some(authorization);
-            let response = self.send_once(&at, authorization, ask).await?;
+        let mut redirected_to = None;
+        for _ in 0..=MAX_REDIRECTS {
+            let authorization = redirected_to.is_none().then_some(authorization);
+            let response = self.send_once(&at, authorization, spec).await?;
             // Never resend a request body to a redirect target.
-            let is_followed = is_redirect(&response) && ask.body.is_none();
+            let is_followed = is_redirect(&response) && spec.body.is_none();
             let location = response.headers().get(LOCATION).filter(|_| is_followed);
             let Some(location) = location else {
-                return Ok(Answer {
+                return Ok(HttpResponse {
                     response,
-                    elsewhere,
-                    pace: Pace::default(),
+                    redirected_to,
+                    throughput: Throughput::default(),
                     client: self.clone(),
                 });
             };
             let next = location.to_str().ok().and_then(|text| at.join(text).ok());
-            let next = next.ok_or_else(|| self.astray(&at, "which sent an invalid redirect"))?;
+            let next =
+                next.ok_or_else(|| self.redirect_error(&at, "which sent an invalid redirect"))?;
             if at.scheme() == "https" && next.scheme() != "https" {
-                return Err(self.astray(&next, "which has no TLS"));
+                return Err(self.redirect_error(&next, "which has no TLS"));
             }
             if next.origin() != url.origin() {
-                elsewhere = Some(origin(&next));
+                redirected_to = Some(origin(&next));
             }
             at = next;
         }
-        Err(self.astray(&at, "which redirects too many times"))
+        Err(self.redirect_error(&at, "which redirects too many times"))
     }
 
     /// Returns whether `url` has the registry's host and port. Another port is a different server,
@@ -185,86 +187,86 @@ impl Client {
         &self,
         url: &Url,
         authorization: Option<&Authorization>,
-        ask: &Ask<'_>,
+        spec: &HttpRequest<'_>,
     ) -> Result<reqwest::Response, RegistryError> {
         let host = url.host_str().unwrap_or_default();
         let is_own = authorization.is_some() && self.is_registry(url);
-        let is_beside = host == &*self.host && self.standing == Standing::VouchedFor;
-        if !is_own && (!is_beside || authorization.is_none()) {
-            self.reach.check(host).map_err(|near| self.near(near.0))?;
+        let is_same_host = host == &*self.host && self.trust_level == RegistryTrust::Trusted;
+        if !is_own && (!is_same_host || authorization.is_none()) {
+            self.reach.check(host).map_err(|blocked| self.blocked_error(blocked.0))?;
         }
         let client = if is_own { &self.registry } else { &self.others };
-        let mut request = client.request(ask.method.clone(), url.clone());
+        let mut request = client.request(spec.method.clone(), url.clone());
         if let Some(authorization) = authorization {
             request = authorization.add_to(request);
         }
-        for (name, value) in ask.headers {
+        for (name, value) in spec.headers {
             request = request.header(name, value);
         }
-        request = match &ask.body {
+        request = match &spec.body {
             Some(Body::Bytes(bytes)) => request.body(bytes.clone()),
             Some(Body::File(part)) => request.body(part.body()),
             None => request,
         };
         let sending = request.send();
         tokio::pin!(sending);
-        let mut sent = ask.sent();
+        let mut sent = spec.sent();
         loop {
             // This timeout also covers response headers that trickle in.
-            match tokio::time::timeout(CONNECT + SILENCE, &mut sending).await {
-                Ok(Ok(answer)) => {
-                    let peer = answer.remote_addr().filter(|_| !is_own);
-                    self.reach.check_peer(peer).map_err(|near| self.near(near.0))?;
-                    return Ok(answer);
+            match tokio::time::timeout(CONNECT_TIMEOUT + READ_TIMEOUT, &mut sending).await {
+                Ok(Ok(response)) => {
+                    let peer = response.remote_addr().filter(|_| !is_own);
+                    self.reach.check_peer(peer).map_err(|blocked| self.blocked_error(blocked.0))?;
+                    return Ok(response);
                 }
-                Ok(Err(error)) => return Err(self.failed(error)),
+                Ok(Err(error)) => return Err(self.transport_error(error)),
                 // The upload is still making progress, so keep waiting.
-                Err(_) if ask.sent() >= sent + SLOWEST => sent = ask.sent(),
-                Err(_) => return Err(self.silent()),
+                Err(_) if spec.sent() >= sent + MIN_BYTES_PER_PERIOD => sent = spec.sent(),
+                Err(_) => return Err(self.timeout_error()),
             }
         }
     }
 
     /// Classifies a transport error. The URL is removed because signed storage URLs are
     /// credentials.
-    fn failed(&self, error: reqwest::Error) -> RegistryError {
-        RegistryError::transport(&self.name, self.put_at.clone(), &error.without_url())
+    fn transport_error(&self, error: reqwest::Error) -> RegistryError {
+        RegistryError::transport(&self.name, self.ca_path.clone(), &error.without_url())
     }
 
-    fn silent(&self) -> RegistryError {
-        RegistryError::Timeout { host: self.name.to_string(), seconds: SILENCE.as_secs() }
+    fn timeout_error(&self) -> RegistryError {
+        RegistryError::Timeout { host: self.name.to_string(), seconds: READ_TIMEOUT.as_secs() }
     }
 
-    fn near(&self, to: String) -> RegistryError {
+    fn blocked_error(&self, to: String) -> RegistryError {
         let host = self.name.to_string();
-        RegistryError::Astray { host, to, reason: RegistryError::NEAR }
+        RegistryError::UnsafeRedirect { host, to, reason: RegistryError::BLOCKED_ADDRESS }
     }
 
-    pub(super) fn astray(&self, to: &Url, reason: &'static str) -> RegistryError {
-        RegistryError::Astray { host: self.name.to_string(), to: origin(to), reason }
+    pub(super) fn redirect_error(&self, to: &Url, reason: &'static str) -> RegistryError {
+        RegistryError::UnsafeRedirect { host: self.name.to_string(), to: origin(to), reason }
     }
 }
 
 /// Returns a client builder with automatic redirects disabled.
-pub(super) fn builder(trust: &Trust) -> Result<reqwest::ClientBuilder, RegistryError> {
+pub(super) fn builder(trust: &TlsFiles) -> Result<reqwest::ClientBuilder, RegistryError> {
     Ok(reqwest::Client::builder()
         .use_preconfigured_tls(tls::config(trust)?)
         .http1_only()
         .user_agent(concat!("shoal/", env!("CARGO_PKG_VERSION")))
-        .connect_timeout(CONNECT)
+        .connect_timeout(CONNECT_TIMEOUT)
         .redirect(reqwest::redirect::Policy::none()))
 }
 
 /// A response whose body has not been read yet.
-pub(super) struct Answer {
+pub(super) struct HttpResponse {
     response: reqwest::Response,
     /// The origin that the request was redirected to, if it left the original origin.
-    pub(super) elsewhere: Option<String>,
-    pace: Pace,
+    pub(super) redirected_to: Option<String>,
+    throughput: Throughput,
     client: Client,
 }
 
-impl Answer {
+impl HttpResponse {
     pub(super) fn status(&self) -> StatusCode {
         self.response.status()
     }
@@ -284,34 +286,34 @@ impl Answer {
     }
 
     /// Reads the next chunk of the body.
-    pub(super) async fn piece(&mut self) -> Result<Option<Bytes>, RegistryError> {
+    pub(super) async fn chunk(&mut self) -> Result<Option<Bytes>, RegistryError> {
         let start = Instant::now();
-        let piece = tokio::time::timeout(SILENCE, self.response.chunk()).await;
-        let piece = piece.map_err(|_| self.client.silent())?;
-        let piece = piece.map_err(|error| self.client.failed(error))?;
-        let length = piece.as_ref().map_or(0, Bytes::len) as u64;
-        match piece.is_none() || self.pace.keeps_up(start.elapsed(), length) {
-            true => Ok(piece),
-            false => Err(self.client.silent()),
+        let chunk = tokio::time::timeout(READ_TIMEOUT, self.response.chunk()).await;
+        let chunk = chunk.map_err(|_| self.client.timeout_error())?;
+        let chunk = chunk.map_err(|error| self.client.transport_error(error))?;
+        let length = chunk.as_ref().map_or(0, Bytes::len) as u64;
+        match chunk.is_none() || self.throughput.keeps_up(start.elapsed(), length) {
+            true => Ok(chunk),
+            false => Err(self.client.timeout_error()),
         }
     }
 }
 
 /// Measures download throughput. Only time spent waiting for the server is counted.
 #[derive(Default)]
-struct Pace {
+struct Throughput {
     waited: Duration,
-    came: u64,
+    received: u64,
 }
 
-impl Pace {
-    fn keeps_up(&mut self, waited: Duration, came: u64) -> bool {
+impl Throughput {
+    fn keeps_up(&mut self, waited: Duration, received: u64) -> bool {
         self.waited += waited;
-        self.came += came;
-        if self.waited < SILENCE {
+        self.received += received;
+        if self.waited < READ_TIMEOUT {
             return true;
         }
-        let enough = self.came >= SLOWEST;
+        let enough = self.received >= MIN_BYTES_PER_PERIOD;
         *self = Self::default();
         enough
     }
@@ -334,10 +336,10 @@ mod tests {
     #[test]
     fn trickling_server_times_out() {
         let second = Duration::from_secs(1);
-        let mut pace = Pace::default();
-        assert!((0..59).all(|_| pace.keeps_up(second, 1)));
-        assert!(!pace.keeps_up(second, 1));
-        assert!((0..600).all(|_| pace.keeps_up(second, SLOWEST / 60 + 1)));
+        let mut throughput = Throughput::default();
+        assert!((0..59).all(|_| throughput.keeps_up(second, 1)));
+        assert!(!throughput.keeps_up(second, 1));
+        assert!((0..600).all(|_| throughput.keeps_up(second, MIN_BYTES_PER_PERIOD / 60 + 1)));
     }
 
     #[test]
@@ -347,9 +349,9 @@ mod tests {
                 name,
                 "a.test",
                 None,
-                &Trust::default(),
+                &TlsFiles::default(),
                 Arc::new(|_| false),
-                Standing::VouchedFor,
+                RegistryTrust::Trusted,
             );
             let client = client.unwrap();
             for port in ["", ":5443", ":8443"] {
@@ -369,17 +371,20 @@ mod tests {
             "192.0.2.1",
             "192.0.2.1",
             None,
-            &Trust::default(),
+            &TlsFiles::default(),
             Arc::new(|_| false),
-            Standing::VouchedFor,
+            RegistryTrust::Trusted,
         )
         .unwrap();
         for host in ["127.0.0.1", "localhost", "0x7f.1", "[::ffff:127.0.0.1]", "0"] {
             let url = Url::parse(&format!("http://{host}:{port}/?key=SECRET")).unwrap();
-            let error =
-                client.send(&url, &Authorization::None, &Ask::default()).await.err().unwrap();
+            let error = client
+                .send(&url, &Authorization::None, &HttpRequest::default())
+                .await
+                .err()
+                .unwrap();
             let text = error.to_string();
-            assert!(matches!(error, RegistryError::Astray { .. }), "{host}: {text}");
+            assert!(matches!(error, RegistryError::UnsafeRedirect { .. }), "{host}: {text}");
             assert!(!text.contains("SECRET"), "{text}");
         }
         assert_eq!(listener.accept().unwrap_err().kind(), std::io::ErrorKind::WouldBlock);

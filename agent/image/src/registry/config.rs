@@ -51,15 +51,18 @@ pub struct ClientCertificate {
 
 /// The CA and client certificate files for a connection.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Trust {
+pub(super) struct TlsFiles {
     pub(super) authorities: Vec<PathBuf>,
-    pub(super) own: Option<ClientCertificate>,
+    pub(super) client_cert: Option<ClientCertificate>,
 }
 
-impl Trust {
+impl TlsFiles {
     pub(super) fn files(&self) -> impl Iterator<Item = &PathBuf> {
-        let own = self.own.iter().flat_map(|own| [&own.certificate, &own.key]);
-        self.authorities.iter().chain(own)
+        let client_cert = self
+            .client_cert
+            .iter()
+            .flat_map(|client_cert| [&client_cert.certificate, &client_cert.key]);
+        self.authorities.iter().chain(client_cert)
     }
 }
 
@@ -82,7 +85,7 @@ impl RegistryConfig {
     }
 
     /// Returns whether `host` is configured as a registry or a mirror.
-    pub(super) fn knows(&self, host: &str) -> bool {
+    pub(super) fn is_configured(&self, host: &str) -> bool {
         let mut mirrors = self.hosts.values().flat_map(|one| &one.mirrors);
         self.hosts.contains_key(host) || mirrors.any(|mirror| mirror.host() == host)
     }
@@ -93,39 +96,39 @@ impl RegistryConfig {
     }
 
     /// Collects the certificate files for `host` in a stable order. Reads `certs_dir`.
-    pub(super) fn trust(&self, host: &str) -> Result<Trust, RegistryError> {
+    pub(super) fn trust(&self, host: &str) -> Result<TlsFiles, RegistryError> {
         let HostConfig { ca_files, certificate, .. } = self.host(host);
-        let mut trust = Trust { authorities: ca_files, own: certificate };
-        if let Some(folder) = self.certs_folder(host) {
-            let wrong = |source: std::io::Error| RegistryError::CaFile {
-                path: folder.clone(),
+        let mut trust = TlsFiles { authorities: ca_files, client_cert: certificate };
+        if let Some(dir) = self.certs_dir(host) {
+            let read_error = |source: std::io::Error| RegistryError::CaFile {
+                path: dir.clone(),
                 reason: source.to_string(),
             };
-            trust.authorities.extend(files_in(&folder, "crt").map_err(wrong)?);
-            let own = files_in(&folder, "cert").map_err(wrong)?.into_iter().next();
-            let own = own.map(|certificate| ClientCertificate {
+            trust.authorities.extend(files_in(&dir, "crt").map_err(read_error)?);
+            let client_cert = files_in(&dir, "cert").map_err(read_error)?.into_iter().next();
+            let client_cert = client_cert.map(|certificate| ClientCertificate {
                 key: certificate.with_extension("key"),
                 certificate,
             });
-            trust.own = trust.own.or(own);
+            trust.client_cert = trust.client_cert.or(client_cert);
         }
         Ok(trust)
     }
 
     /// Returns the path at which to install a CA certificate for `host`, for use in messages.
-    pub(super) fn ca_place(&self, host: &str) -> Option<PathBuf> {
-        Some(self.certs_folder(host)?.join("ca.crt"))
+    pub(super) fn ca_path(&self, host: &str) -> Option<PathBuf> {
+        Some(self.certs_dir(host)?.join("ca.crt"))
     }
 
     /// Returns the certificate directory for `host`. Hosts come from validated references and
     /// contain no slash.
-    fn certs_folder(&self, host: &str) -> Option<PathBuf> {
+    fn certs_dir(&self, host: &str) -> Option<PathBuf> {
         Some(self.certs_dir.as_ref()?.join(host))
     }
 }
 
-fn files_in(folder: &Path, kind: &str) -> std::io::Result<Vec<PathBuf>> {
-    let entries = match fs::read_dir(folder) {
+fn files_in(dir: &Path, kind: &str) -> std::io::Result<Vec<PathBuf>> {
+    let entries = match fs::read_dir(dir) {
         Ok(entries) => entries,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(error),

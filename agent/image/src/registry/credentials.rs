@@ -26,32 +26,32 @@ impl fmt::Debug for Credentials {
 /// Credentials keyed by registry name. Each is sent only to its registry and to that registry's
 /// token service.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub struct Logins {
+pub struct RegistryCredentials {
     by_registry: BTreeMap<String, Credentials>,
     /// Whether the image names may come from untrusted input.
-    pub(super) is_for_strangers: bool,
+    pub(super) untrusted_names: bool,
 }
 
-impl Logins {
-    pub(super) fn at(&self, registry: &str) -> Option<&Credentials> {
+impl RegistryCredentials {
+    pub(super) fn get(&self, registry: &str) -> Option<&Credentials> {
         self.by_registry.get(registry)
     }
 
     /// Returns a copy for use with untrusted image names, such as names in a Dockerfile or its base
     /// images.
-    pub(crate) fn for_strangers(&self) -> Self {
-        Self { is_for_strangers: true, ..self.clone() }
+    pub(crate) fn for_untrusted_names(&self) -> Self {
+        Self { untrusted_names: true, ..self.clone() }
     }
 }
 
 /// If a registry appears more than once, the first entry wins.
-impl FromIterator<(String, Credentials)> for Logins {
-    fn from_iter<T: IntoIterator<Item = (String, Credentials)>>(logins: T) -> Self {
+impl FromIterator<(String, Credentials)> for RegistryCredentials {
+    fn from_iter<T: IntoIterator<Item = (String, Credentials)>>(entries: T) -> Self {
         let mut all = BTreeMap::new();
-        for (registry, credentials) in logins {
+        for (registry, credentials) in entries {
             all.entry(registry).or_insert(credentials);
         }
-        Self { by_registry: all, is_for_strangers: false }
+        Self { by_registry: all, untrusted_names: false }
     }
 }
 
@@ -63,7 +63,8 @@ mod tests {
     fn secrets_are_not_printed() {
         let password = Credentials::Password { username: "u".into(), password: "SECRET".into() };
         let token = Credentials::IdentityToken("SECRET".into());
-        let logins = Logins::from_iter([("a".to_owned(), password), ("b".to_owned(), token)]);
-        assert!(!format!("{logins:?}").contains("SECRET"));
+        let entries =
+            RegistryCredentials::from_iter([("a".to_owned(), password), ("b".to_owned(), token)]);
+        assert!(!format!("{entries:?}").contains("SECRET"));
     }
 }

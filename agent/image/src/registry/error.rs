@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::client;
-use super::ssrf_guard::Near;
+use super::ssrf_guard::BlockedHost;
 use super::tls::is_authority;
 use crate::oci::digest::Digest;
 use crate::oci::reference::Reference;
@@ -23,31 +23,29 @@ pub enum RegistryError {
     BlobNotFound { host: String, repository: String, digest: Digest },
     #[error(
         "registry {host} denies access to {repository}{}; {}",
-        detail(.reason), way_in(.host)
+        detail(.reason), access_hint(.host)
     )]
     Denied { host: String, repository: String, reason: String },
-    #[error("registry {host} refused the user name and password; log in again: {}", logins(.host))]
+    #[error("registry {host} refused the user name and password; log in again: {}", login_hint(.host))]
     BadCredentials { host: String },
     #[error(
         "{away}; its mirror {mirror} denies access; log in with \"ctl login --cluster {mirror}\""
     )]
     MirrorDenied { away: Box<RegistryError>, mirror: String },
-    #[error("registry {host} refuses connections; check that it is running and that the port is \
-         correct")]
-    Refused { host: String },
     #[error(
-        "cannot resolve registry {host}: {reason}; check the name and this host's DNS"
+        "registry {host} refuses connections; check that it is running and that the port is \
+         correct"
     )]
-    Name { host: String, reason: String },
+    Refused { host: String },
+    #[error("cannot resolve registry {host}: {reason}; check the name and this host's DNS")]
+    Dns { host: String, reason: String },
     #[error(
         "registry {host} can't be reached: {reason}; check the address and this host's network"
     )]
     Unreachable { host: String, reason: String },
-    #[error(
-        "registry {host} did not respond within {seconds} s; check the network and firewalls"
-    )]
+    #[error("registry {host} did not respond within {seconds} s; check the network and firewalls")]
     Timeout { host: String, seconds: u64 },
-    #[error("the certificate of registry {host} is signed by an authority that this host does not trust{}", place(.put_at))]
+    #[error("the certificate of registry {host} is signed by an authority that this host does not trust{}", ca_hint(.put_at))]
     UnknownAuthority { host: String, put_at: Option<PathBuf> },
     #[error("the certificate of registry {host} is not valid: {reason}")]
     Certificate { host: String, reason: String },
@@ -58,7 +56,7 @@ pub enum RegistryError {
     PlainHttp { host: String },
     #[error("the connection to registry {host} broke: {reason}")]
     Broken { host: String, reason: String },
-    #[error("registry {host} returned HTTP {status} for {what}{}{}", detail(.reason), pause(.retry_after))]
+    #[error("registry {host} returned HTTP {status} for {what}{}{}", detail(.reason), retry_hint(.retry_after))]
     Status {
         host: String,
         what: String,
@@ -73,14 +71,12 @@ pub enum RegistryError {
          the registry or a proxy is serving damaged data"
     )]
     Digest { host: String, what: String, want: Digest, got: Digest },
-    #[error(
-        "registry {host} sent an unsupported authentication challenge: {challenge:?}"
-    )]
+    #[error("registry {host} sent an unsupported authentication challenge: {challenge:?}")]
     Challenge { host: String, challenge: String },
     #[error("cannot get a token for registry {host} from token server {realm}: {reason}")]
     Token { host: String, realm: String, reason: String },
     #[error("refusing to follow registry {host} to {to}, {reason}")]
-    Astray { host: String, to: String, reason: &'static str },
+    UnsafeRedirect { host: String, to: String, reason: &'static str },
     #[error("cannot load the certificates in {path}: {reason}")]
     CaFile { path: PathBuf, reason: String },
 }
@@ -91,14 +87,14 @@ fn detail(reason: &str) -> String {
 
 /// Returns the remedy for denied access. Any node may pull from the built-in registry, but only
 /// managers may push without credentials.
-fn way_in(host: &str) -> String {
+fn access_hint(host: &str) -> String {
     match host {
         CLUSTER => "workers cannot push to this registry; push from a manager".to_owned(),
-        _ => format!("the repository does not exist or needs a login: {}", logins(host)),
+        _ => format!("the repository does not exist or needs a login: {}", login_hint(host)),
     }
 }
 
-fn pause(after: &Option<Duration>) -> String {
+fn retry_hint(after: &Option<Duration>) -> String {
     match after {
         Some(after) if !after.is_zero() => {
             format!("; retry after {} s", after.as_secs().max(1))
@@ -107,11 +103,11 @@ fn pause(after: &Option<Duration>) -> String {
     }
 }
 
-fn logins(host: &str) -> String {
+fn login_hint(host: &str) -> String {
     format!("\"ctl login {host}\", with --cluster for services")
 }
 
-fn place(put_at: &Option<PathBuf>) -> String {
+fn ca_hint(put_at: &Option<PathBuf>) -> String {
     match put_at {
         Some(path) => format!("; install the CA certificate at {}", path.display()),
         None => "; add the CA certificate to this node's configuration".to_owned(),
@@ -120,7 +116,7 @@ fn place(put_at: &Option<PathBuf>) -> String {
 
 impl RegistryError {
     /// The reason given when the SSRF policy blocks a redirect or token server.
-    pub(super) const NEAR: &'static str = "which is this machine, a link-local address or a container; only a local registry may \
+    pub(super) const BLOCKED_ADDRESS: &'static str = "which is this machine, a link-local address or a container; only a local registry may \
          refer to such addresses, and in a build it must also have credentials or be configured";
 
     /// Classifies an HTTP client error.
@@ -130,8 +126,12 @@ impl RegistryError {
             if let Some(tls) = cause.downcast_ref::<rustls::Error>() {
                 return Self::tls(host, put_at, tls);
             }
-            if let Some(Near(to)) = cause.downcast_ref::<Near>() {
-                return Self::Astray { host, to: to.clone(), reason: Self::NEAR };
+            if let Some(BlockedHost(to)) = cause.downcast_ref::<BlockedHost>() {
+                return Self::UnsafeRedirect {
+                    host,
+                    to: to.clone(),
+                    reason: Self::BLOCKED_ADDRESS,
+                };
             }
             let io = cause.downcast_ref::<io::Error>().map(io::Error::kind);
             match io {
@@ -144,11 +144,12 @@ impl RegistryError {
             // hyper-util does not expose its error kinds, but this message is stable.
             let text = cause.to_string();
             if let Some(reason) = text.strip_prefix("failed to lookup address information: ") {
-                return Self::Name { host, reason: reason.to_lowercase() };
+                return Self::Dns { host, reason: reason.to_lowercase() };
             }
         }
         if error.is_timeout() {
-            let limit = if error.is_connect() { client::CONNECT } else { client::SILENCE };
+            let limit =
+                if error.is_connect() { client::CONNECT_TIMEOUT } else { client::READ_TIMEOUT };
             return Self::Timeout { host, seconds: limit.as_secs() };
         }
         Self::Broken { host, reason: causes(error).last().map(reason).unwrap_or_default() }
@@ -157,7 +158,7 @@ impl RegistryError {
     /// Creates the error for a name that is valid in an image reference but not as a host, such as
     /// `1.2.3.999`.
     pub(super) fn address(host: &str, error: impl ToString) -> Self {
-        Self::Name { host: host.to_owned(), reason: error.to_string() }
+        Self::Dns { host: host.to_owned(), reason: error.to_string() }
     }
 
     fn tls(host: String, put_at: Option<PathBuf>, error: &rustls::Error) -> Self {
@@ -184,7 +185,7 @@ impl RegistryError {
             | Self::Broken { .. }
             | Self::Refused { .. }
             | Self::Unreachable { .. } => true,
-            Self::Status { status, .. } => is_bad_moment(*status),
+            Self::Status { status, .. } => is_transient_status(*status),
             _ => false,
         }
     }
@@ -196,13 +197,13 @@ impl RegistryError {
 
     /// Returns whether the registry is unreachable or failing temporarily, so that the error says
     /// nothing about the image.
-    pub(crate) const fn is_away(&self) -> bool {
-        self.is_transient() || matches!(self, Self::Name { .. } | Self::MirrorDenied { .. })
+    pub(crate) const fn is_unavailable(&self) -> bool {
+        self.is_transient() || matches!(self, Self::Dns { .. } | Self::MirrorDenied { .. })
     }
 
     /// Returns whether no connection could be made. This is final for a first request but is
     /// retried during a transfer.
-    pub(super) const fn is_absence(&self) -> bool {
+    pub(super) const fn is_connect_failure(&self) -> bool {
         matches!(self, Self::Refused { .. } | Self::Unreachable { .. })
     }
 
@@ -216,18 +217,18 @@ impl RegistryError {
 
     /// Returns whether the TLS handshake may have failed. A plain HTTP server either responds in
     /// plain text or closes the connection.
-    pub(super) const fn is_about_tls(&self) -> bool {
-        matches!(self, Self::PlainHttp { .. } | Self::Broken { .. }) || self.is_about_certificate()
+    pub(super) const fn is_tls_error(&self) -> bool {
+        matches!(self, Self::PlainHttp { .. } | Self::Broken { .. }) || self.is_certificate_error()
     }
 
     /// Returns whether the server's certificate was rejected.
-    pub(super) const fn is_about_certificate(&self) -> bool {
+    pub(super) const fn is_certificate_error(&self) -> bool {
         matches!(self, Self::UnknownAuthority { .. } | Self::Certificate { .. })
     }
 }
 
 /// Returns whether an HTTP status indicates a temporary failure.
-pub(super) const fn is_bad_moment(status: u16) -> bool {
+pub(super) const fn is_transient_status(status: u16) -> bool {
     matches!(status, 408 | 429 | 500 | 502..=504)
 }
 

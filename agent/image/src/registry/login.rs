@@ -3,18 +3,18 @@
 use reqwest::header::{CONTENT_TYPE, WWW_AUTHENTICATE};
 use reqwest::{Method, StatusCode, Url};
 
-use super::auth::{Authorization, Challenge, TokenAnswer, challenge};
-use super::client::{Answer, Ask, Body, origin};
+use super::auth::{Authorization, Challenge, TokenResponse, challenge};
+use super::client::{Body, HttpRequest, HttpResponse, origin};
 use super::config::is_loopback;
 use super::credentials::Credentials;
-use super::session::MAX_ANSWER;
+use super::session::MAX_RESPONSE_BYTES;
 use super::{RegistryError, Session};
 use shoal_files::truncate::excerpt;
 
 impl Session {
     /// Parses the challenge in a response, which must come from the registry itself.
-    pub(super) fn challenge(&self, answer: &Answer) -> Result<Challenge, RegistryError> {
-        let texts: Vec<&str> = answer.headers(WWW_AUTHENTICATE).collect();
+    pub(super) fn challenge(&self, response: &HttpResponse) -> Result<Challenge, RegistryError> {
+        let texts: Vec<&str> = response.headers(WWW_AUTHENTICATE).collect();
         challenge(texts.iter().copied()).ok_or_else(|| RegistryError::Challenge {
             host: self.host.clone(),
             challenge: excerpt(&texts.join("; ")),
@@ -63,11 +63,11 @@ impl Session {
         }
         let scopes = scope.map_or_else(|| self.scopes.clone(), |scope| vec![scope]);
         let scopes = scopes.into_iter().map(|scope| ("scope", scope));
-        let wanted = scopes.chain(service.map(|service| ("service", service)));
-        let answer = match &self.credentials {
-            Some(Credentials::IdentityToken(token)) => self.exchange(&url, token, wanted).await?,
+        let params = scopes.chain(service.map(|service| ("service", service)));
+        let response = match &self.credentials {
+            Some(Credentials::IdentityToken(token)) => self.exchange(&url, token, params).await?,
             credentials => {
-                url.query_pairs_mut().extend_pairs(wanted);
+                url.query_pairs_mut().extend_pairs(params);
                 let user = || match credentials {
                     Some(Credentials::Password { username, password }) => {
                         let (username, password) = (username.clone(), password.clone());
@@ -75,23 +75,23 @@ impl Session {
                     }
                     _ => Authorization::None,
                 };
-                self.patiently(&url, user, &Ask::default()).await?
+                self.send_with_retries(&url, user, &HttpRequest::default()).await?
             }
         };
-        match answer.status() {
+        match response.status() {
             StatusCode::OK => {}
             // An invalid refresh token yields 400 Bad Request (RFC 6749, section 5.2).
             StatusCode::UNAUTHORIZED | StatusCode::BAD_REQUEST if self.credentials.is_some() => {
                 return Err(self.bad_credentials());
             }
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
-                return Err(self.denied(self.reason(answer).await));
+                return Err(self.denied(self.reason(response).await));
             }
             status => return Err(failed(&format!("HTTP status {}", status.as_u16()))),
         }
-        let bytes = self.body(answer, "a token", MAX_ANSWER).await?;
+        let bytes = self.body(response, "a token", MAX_RESPONSE_BYTES).await?;
         // Do not quote the response, because it may contain secrets.
-        let token = serde_json::from_slice(&bytes).ok().and_then(TokenAnswer::into_token);
+        let token = serde_json::from_slice(&bytes).ok().and_then(TokenResponse::into_token);
         token.ok_or_else(|| failed("the response contains no token"))
     }
 
@@ -100,17 +100,18 @@ impl Session {
         &self,
         url: &Url,
         token: &str,
-        wanted: impl Iterator<Item = (&'static str, String)>,
-    ) -> Result<Answer, RegistryError> {
+        params: impl Iterator<Item = (&'static str, String)>,
+    ) -> Result<HttpResponse, RegistryError> {
         let mut form = Url::parse("form:").expect("the URL is valid");
         form.query_pairs_mut()
             .extend_pairs([("grant_type", "refresh_token"), ("client_id", "shoal")])
             .append_pair("refresh_token", token)
-            .extend_pairs(wanted);
+            .extend_pairs(params);
         let body = form.query().unwrap_or_default().to_owned().into();
         let headers = [(CONTENT_TYPE, "application/x-www-form-urlencoded".to_owned())];
-        let ask = Ask { method: Method::POST, headers: &headers, body: Some(Body::Bytes(body)) };
-        self.patiently(url, || Authorization::None, &ask).await
+        let request =
+            HttpRequest { method: Method::POST, headers: &headers, body: Some(Body::Bytes(body)) };
+        self.send_with_retries(url, || Authorization::None, &request).await
     }
 
     pub(super) fn bad_credentials(&self) -> RegistryError {
@@ -123,7 +124,7 @@ mod tests {
     use std::sync::Mutex;
 
     use super::super::client::Client;
-    use super::super::config::Trust;
+    use super::super::config::TlsFiles;
     use super::*;
 
     #[tokio::test]
@@ -136,9 +137,9 @@ mod tests {
                 "192.0.2.1",
                 "192.0.2.1",
                 None,
-                &Trust::default(),
+                &TlsFiles::default(),
                 std::sync::Arc::new(|_| false),
-                super::super::ssrf_guard::Standing::VouchedFor,
+                super::super::ssrf_guard::RegistryTrust::Trusted,
             )
             .unwrap(),
             scopes: Vec::new(),

@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 use reqwest::header::{ACCEPT, CONTENT_TYPE, HeaderName};
 use reqwest::{Method, StatusCode};
 
-use super::client::{Answer, Ask};
+use super::client::{HttpRequest, HttpResponse};
 use super::{Backoff, RegistryError, Session};
 use crate::oci::digest::{Digest, Hasher};
 use crate::oci::manifest::{self, MAX_DOCUMENT};
@@ -27,7 +27,7 @@ impl Session {
         reference: &Reference,
         version: Result<&str, &Digest>,
     ) -> Result<Fetched, RegistryError> {
-        again(|| self.document_once(reference, version)).await
+        retry_broken(|| self.document_once(reference, version)).await
     }
 
     /// Resolves a tag to a digest. The content is verified later, when it is fetched.
@@ -37,10 +37,10 @@ impl Session {
         tag: &str,
     ) -> Result<Digest, RegistryError> {
         let headers = [(ACCEPT, manifest::ACCEPT.join(", "))];
-        let ask = Ask { method: Method::HEAD, headers: &headers, body: None };
-        let answer = self.request(&format!("manifests/{tag}"), &ask).await?;
-        let told = answer.header(DIGEST).and_then(|text| text.parse().ok());
-        match (answer.status(), told) {
+        let request = HttpRequest { method: Method::HEAD, headers: &headers, body: None };
+        let response = self.request(&format!("manifests/{tag}"), &request).await?;
+        let reported = response.header(DIGEST).and_then(|text| text.parse().ok());
+        match (response.status(), reported) {
             (StatusCode::OK, Some(digest)) => Ok(digest),
             // Some registries omit the header or do not support HEAD, so fall back to fetching the
             // manifest.
@@ -51,10 +51,11 @@ impl Session {
     /// Fetches the index of a manifest's referrers, such as signatures (distribution-spec 1.1,
     /// "Listing Referrers"). Returns `None` if the registry does not provide one.
     pub(crate) async fn referrers(&self, digest: &Digest) -> Result<Option<Bytes>, RegistryError> {
-        let answer = self.request(&format!("referrers/{digest}"), &Ask::default()).await?;
-        match answer.status() {
+        let response =
+            self.request(&format!("referrers/{digest}"), &HttpRequest::default()).await?;
+        match response.status() {
             StatusCode::OK => {
-                Ok(Some(self.body(answer, "a list of signatures", MAX_DOCUMENT).await?))
+                Ok(Some(self.body(response, "a list of signatures", MAX_DOCUMENT).await?))
             }
             _ => Ok(None),
         }
@@ -66,7 +67,7 @@ impl Session {
         digest: &Digest,
         size: u64,
     ) -> Result<Bytes, RegistryError> {
-        again(|| self.small_blob_once(digest, size)).await
+        retry_broken(|| self.small_blob_once(digest, size)).await
     }
 
     async fn document_once(
@@ -78,8 +79,10 @@ impl Session {
         let path = format!("manifests/{name}");
         let accept = manifest::ACCEPT.join(", ");
         let headers = [(ACCEPT, accept)];
-        let answer = self.request(&path, &Ask { headers: &headers, ..Ask::default() }).await?;
-        match answer.status() {
+        let response = self
+            .request(&path, &HttpRequest { headers: &headers, ..HttpRequest::default() })
+            .await?;
+        match response.status() {
             StatusCode::OK => {}
             StatusCode::NOT_FOUND => {
                 return Err(RegistryError::NotFound {
@@ -87,15 +90,15 @@ impl Session {
                     host: self.host.clone(),
                 });
             }
-            _ => return Err(self.status(answer, &format!("the manifest {name}")).await),
+            _ => return Err(self.status_error(response, &format!("the manifest {name}")).await),
         }
-        let content_type = answer.header(CONTENT_TYPE).map(str::to_owned);
-        let bytes = self.body(answer, "a manifest", MAX_DOCUMENT).await?;
+        let content_type = response.header(CONTENT_TYPE).map(str::to_owned);
+        let bytes = self.body(response, "a manifest", MAX_DOCUMENT).await?;
         let mut hasher = Hasher::for_digest(version.err());
         hasher.update(&bytes);
         let got = hasher.finish();
         match version.err() {
-            Some(want) if *want != got => Err(self.wrong_digest("a manifest", want, got)),
+            Some(want) if *want != got => Err(self.digest_mismatch("a manifest", want, got)),
             _ => Ok(Fetched { digest: got, content_type, bytes }),
         }
     }
@@ -106,50 +109,50 @@ impl Session {
             let (host, what) = (self.host.clone(), what.to_owned());
             return Err(RegistryError::TooLong { host, what, limit: MAX_DOCUMENT });
         }
-        let answer = self.request(&format!("blobs/{digest}"), &Ask::default()).await?;
-        let answer = self.blob_found(answer, digest).await?;
-        let bytes = self.body(answer, what, size).await?;
+        let response = self.request(&format!("blobs/{digest}"), &HttpRequest::default()).await?;
+        let response = self.check_blob_status(response, digest).await?;
+        let bytes = self.body(response, what, size).await?;
         let mut hasher = Hasher::for_digest(Some(digest));
         hasher.update(&bytes);
         let got = hasher.finish();
-        if got == *digest { Ok(bytes) } else { Err(self.wrong_digest(what, digest, got)) }
+        if got == *digest { Ok(bytes) } else { Err(self.digest_mismatch(what, digest, got)) }
     }
 
-    pub(super) async fn blob_found(
+    pub(super) async fn check_blob_status(
         &self,
-        answer: Answer,
+        response: HttpResponse,
         digest: &Digest,
-    ) -> Result<Answer, RegistryError> {
-        match answer.status() {
-            StatusCode::OK | StatusCode::PARTIAL_CONTENT => Ok(answer),
+    ) -> Result<HttpResponse, RegistryError> {
+        match response.status() {
+            StatusCode::OK | StatusCode::PARTIAL_CONTENT => Ok(response),
             StatusCode::NOT_FOUND => Err(RegistryError::BlobNotFound {
                 host: self.host.clone(),
                 repository: self.repository.clone(),
                 digest: digest.clone(),
             }),
-            _ => Err(self.status(answer, &format!("the blob {digest}")).await),
+            _ => Err(self.status_error(response, &format!("the blob {digest}")).await),
         }
     }
 
     /// Reads a response body, failing if it exceeds `limit` bytes.
     pub(super) async fn body(
         &self,
-        mut answer: Answer,
+        mut response: HttpResponse,
         what: &str,
         limit: u64,
     ) -> Result<Bytes, RegistryError> {
         let mut body = BytesMut::new();
-        while let Some(piece) = answer.piece().await? {
-            if (body.len() + piece.len()) as u64 > limit {
+        while let Some(chunk) = response.chunk().await? {
+            if (body.len() + chunk.len()) as u64 > limit {
                 let (host, what) = (self.host.clone(), what.to_owned());
                 return Err(RegistryError::TooLong { host, what, limit });
             }
-            body.extend_from_slice(&piece);
+            body.extend_from_slice(&chunk);
         }
         Ok(body.freeze())
     }
 
-    fn wrong_digest(&self, what: &str, want: &Digest, got: Digest) -> RegistryError {
+    fn digest_mismatch(&self, what: &str, want: &Digest, got: Digest) -> RegistryError {
         RegistryError::Digest {
             host: self.host.clone(),
             what: what.to_owned(),
@@ -161,7 +164,7 @@ impl Session {
 
 /// Retries `attempt` if the connection breaks during a response. Requests that get no response are
 /// already retried at a lower level.
-async fn again<T, F: Future<Output = Result<T, RegistryError>>>(
+async fn retry_broken<T, F: Future<Output = Result<T, RegistryError>>>(
     attempt: impl Fn() -> F,
 ) -> Result<T, RegistryError> {
     let mut backoff = Backoff::default();

@@ -12,7 +12,7 @@ pub struct Mirror {
     /// The repository prefix. If empty, repositories have the same names as upstream.
     prefix: String,
     /// Whether the mirror is used to resolve tags as well as to fetch by digest.
-    knows_tags: bool,
+    resolves_tags: bool,
 }
 
 /// An error returned when parsing an invalid mirror address.
@@ -27,11 +27,11 @@ impl Mirror {
     /// Disables tag resolution on this mirror, whose tags may be stale.
     #[must_use]
     pub fn without_tags(self) -> Self {
-        Self { knows_tags: false, ..self }
+        Self { resolves_tags: false, ..self }
     }
 
-    pub(super) fn knows_tags(&self) -> bool {
-        self.knows_tags
+    pub(super) fn resolves_tags(&self) -> bool {
+        self.resolves_tags
     }
 
     pub(super) fn host(&self) -> &str {
@@ -48,15 +48,17 @@ impl FromStr for Mirror {
     type Err = MirrorError;
 
     fn from_str(text: &str) -> Result<Self, MirrorError> {
-        let wrong = || MirrorError(text.to_owned());
+        let invalid = || MirrorError(text.to_owned());
         let (host, prefix) = text.split_once('/').unwrap_or((text, ""));
         let name = if prefix.is_empty() { "image" } else { prefix };
         // Validate the host and prefix by parsing them as an image reference.
-        let reference: Reference = format!("{host}/{name}").parse().map_err(|_| wrong())?;
+        let reference: Reference = format!("{host}/{name}").parse().map_err(|_| invalid())?;
         let is_plain = reference.tag() == Some("latest") && !name.contains([':', '@']);
         match reference.registry() == host && is_plain && !text.ends_with('/') {
-            true => Ok(Self { host: host.to_owned(), prefix: prefix.to_owned(), knows_tags: true }),
-            false => Err(wrong()),
+            true => {
+                Ok(Self { host: host.to_owned(), prefix: prefix.to_owned(), resolves_tags: true })
+            }
+            false => Err(invalid()),
         }
     }
 }
@@ -88,7 +90,7 @@ mod tests {
                 (text.to_owned(), repository.to_owned())
             );
         }
-        for wrong in [
+        for invalid in [
             "",
             "mirror",
             "https://mirror.lan",
@@ -96,7 +98,7 @@ mod tests {
             "mirror.lan/hub:1",
             "mirror.lan/Hub",
         ] {
-            assert!(wrong.parse::<Mirror>().is_err(), "{wrong}");
+            assert!(invalid.parse::<Mirror>().is_err(), "{invalid}");
         }
     }
 }

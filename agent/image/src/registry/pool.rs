@@ -9,9 +9,9 @@ use reqwest::Url;
 
 use super::auth::Authorization;
 use super::client::Client;
-use super::config::{RegistryConfig, Trust, address, is_loopback};
-use super::credentials::{Credentials, Logins};
-use super::ssrf_guard::{Apart, Standing};
+use super::config::{RegistryConfig, TlsFiles, address, is_loopback};
+use super::credentials::{Credentials, RegistryCredentials};
+use super::ssrf_guard::{IsIsolated, RegistryTrust};
 use super::{Mirror, RegistryError, Session};
 use crate::oci::reference::Reference;
 use crate::oci::signature_policy::{self, PublicKey};
@@ -21,25 +21,30 @@ use crate::oci::signature_policy::{self, PublicKey};
 const MAX_CLIENTS: usize = 32;
 
 /// How long an unavailable mirror is skipped.
-const LEFT_ALONE: Duration = Duration::from_secs(60);
+const MIRROR_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A factory for registry sessions.
 pub(crate) struct Registries {
     config: RegistryConfig,
     /// Cached clients by host and trust level.
-    clients: Mutex<HashMap<(String, Standing), (Files, Client)>>,
+    clients: Mutex<HashMap<(String, RegistryTrust), (FileStamps, Client)>>,
     /// The time of each mirror's last failure.
     failed: Mutex<HashMap<String, Instant>>,
     /// The predicate for isolated container addresses, set once networking is up.
-    pub(crate) apart: Arc<OnceLock<Apart>>,
+    pub(crate) is_isolated: Arc<OnceLock<IsIsolated>>,
 }
 
 /// The mtimes and sizes of a client's certificate files. The client is recreated when they change.
-type Files = Vec<(PathBuf, Option<(SystemTime, u64)>)>;
+type FileStamps = Vec<(PathBuf, Option<(SystemTime, u64)>)>;
 
 impl Registries {
     pub(crate) fn new(config: RegistryConfig) -> Self {
-        Self { config, clients: Mutex::default(), failed: Mutex::default(), apart: Arc::default() }
+        Self {
+            config,
+            clients: Mutex::default(),
+            failed: Mutex::default(),
+            is_isolated: Arc::default(),
+        }
     }
 
     /// Returns the keys of which one must have signed `image`. Empty if no signature is required.
@@ -51,14 +56,15 @@ impl Registries {
     pub(super) fn mirrors(&self, registry: &str) -> Vec<Mirror> {
         let mut mirrors = self.config.host(registry).mirrors;
         let failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
-        mirrors
-            .retain(|mirror| failed.get(mirror.host()).is_none_or(|at| at.elapsed() > LEFT_ALONE));
+        mirrors.retain(|mirror| {
+            failed.get(mirror.host()).is_none_or(|at| at.elapsed() > MIRROR_RETRY_INTERVAL)
+        });
         mirrors
     }
 
     /// Records that a mirror is unavailable, so that it is skipped for a while.
     pub(super) fn note_failure(&self, mirror: &str, error: &RegistryError) {
-        if error.is_away() {
+        if error.is_unavailable() {
             let mut failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
             failed.insert(mirror.to_owned(), Instant::now());
         }
@@ -70,12 +76,12 @@ impl Registries {
         &self,
         reference: &Reference,
         others: &BTreeSet<&String>,
-        logins: &Logins,
+        auth: &RegistryCredentials,
     ) -> Result<Session, RegistryError> {
         let others = others.iter().map(|other| format!("repository:{other}:pull"));
         let own = format!("repository:{}:pull,push", reference.repository());
         let scopes = std::iter::once(own).chain(others).collect();
-        self.reach(reference.registry(), reference.repository(), scopes, logins, true).await
+        self.connect(reference.registry(), reference.repository(), scopes, auth, true).await
     }
 
     /// Verifies that a registry accepts `credentials`.
@@ -84,22 +90,22 @@ impl Registries {
         registry: &str,
         credentials: Credentials,
     ) -> Result<(), RegistryError> {
-        let logins = Logins::from_iter([(registry.to_owned(), credentials)]);
-        self.reach(registry, "", Vec::new(), &logins, true).await?.check_login().await
+        let auth = RegistryCredentials::from_iter([(registry.to_owned(), credentials)]);
+        self.connect(registry, "", Vec::new(), &auth, true).await?.check_login().await
     }
 
-    /// Connects to a registry and authenticates. Transient failures are retried if `is_patient` is
+    /// Connects to a registry and authenticates. Transient failures are retried if `retry` is
     /// set.
     ///
     /// As in Docker, a loopback registry without a configured CA falls back to plain HTTP if TLS
     /// fails.
-    pub(super) async fn reach(
+    pub(super) async fn connect(
         &self,
         host: &str,
         repository: &str,
         scopes: Vec<String>,
-        logins: &Logins,
-        is_patient: bool,
+        auth: &RegistryCredentials,
+        retry: bool,
     ) -> Result<Session, RegistryError> {
         let settings = self.config.host(host);
         let trust = self.config.trust(host)?;
@@ -115,15 +121,16 @@ impl Registries {
             url.map_err(|error| RegistryError::address(host, error))
         };
         let base_url = base(schemes[0])?;
-        let is_vouched_for =
-            !logins.is_for_strangers || logins.at(host).is_some() || self.config.knows(host);
-        let standing = if is_vouched_for { Standing::VouchedFor } else { Standing::Strange };
+        let is_trusted =
+            !auth.untrusted_names || auth.get(host).is_some() || self.config.is_configured(host);
+        let trust_level =
+            if is_trusted { RegistryTrust::Trusted } else { RegistryTrust::Untrusted };
         let mut session = Session {
             host: host.to_owned(),
             repository: repository.to_owned(),
-            client: self.client(host, standing, &base_url, &trust)?,
+            client: self.client(host, trust_level, &base_url, &trust)?,
             base: base_url,
-            credentials: logins.at(host).cloned(),
+            credentials: auth.get(host).cloned(),
             scopes,
             authorization: Mutex::new(Authorization::None),
         };
@@ -131,13 +138,13 @@ impl Registries {
         for scheme in schemes {
             session.base = base(scheme)?;
             let is_last = *scheme == schemes[schemes.len() - 1];
-            match session.greet(*scheme == "http", is_last && is_patient).await {
+            match session.ping(*scheme == "http", is_last && retry).await {
                 Ok(()) => return Ok(session),
-                Err(error) if !is_last && error.is_about_tls() => over_tls = Some(error),
+                Err(error) if !is_last && error.is_tls_error() => over_tls = Some(error),
                 // If both schemes failed, a certificate error is more useful than the plain HTTP
                 // error.
                 Err(error) => {
-                    let certificate = over_tls.filter(RegistryError::is_about_certificate);
+                    let certificate = over_tls.filter(RegistryError::is_certificate_error);
                     return Err(certificate.unwrap_or(error));
                 }
             }
@@ -148,26 +155,34 @@ impl Registries {
     fn client(
         &self,
         host: &str,
-        standing: Standing,
+        trust_level: RegistryTrust,
         base: &Url,
-        trust: &Trust,
+        trust: &TlsFiles,
     ) -> Result<Client, RegistryError> {
         let stat = |path: &PathBuf| {
             let metadata = path.metadata().ok()?;
             Some((metadata.modified().ok()?, metadata.len()))
         };
-        let files: Files = trust.files().map(|path| (path.clone(), stat(path))).collect();
+        let files: FileStamps = trust.files().map(|path| (path.clone(), stat(path))).collect();
         let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
-        let key = (host.to_owned(), standing);
+        let key = (host.to_owned(), trust_level);
         if let Some((_, client)) = clients.get(&key).filter(|(known, _)| *known == files) {
             return Ok(client.clone());
         }
         let address = base.host_str().unwrap_or_default();
-        let known = Arc::clone(&self.apart);
-        let apart = Arc::new(move |address| known.get().is_some_and(|apart| apart(address)));
+        let known = Arc::clone(&self.is_isolated);
+        let is_isolated =
+            Arc::new(move |address| known.get().is_some_and(|is_isolated| is_isolated(address)));
         let client = match self.config.socket(host) {
             Some(socket) => Client::at_socket(host, socket)?,
-            None => Client::new(host, address, self.config.ca_place(host), trust, apart, standing)?,
+            None => Client::new(
+                host,
+                address,
+                self.config.ca_path(host),
+                trust,
+                is_isolated,
+                trust_level,
+            )?,
         };
         if clients.len() >= MAX_CLIENTS {
             clients.clear();

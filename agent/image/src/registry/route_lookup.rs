@@ -25,15 +25,15 @@ const ROUTE_TYPE: usize = HEADER + 7;
 /// Returns whether packets to `address` are delivered locally.
 pub(super) fn is_local(address: IpAddr) -> io::Result<bool> {
     let socket = socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, None)?;
-    send(&socket, &question(address.to_canonical()), SendFlags::empty())?;
+    send(&socket, &encode_request(address.to_canonical()), SendFlags::empty())?;
     // The kernel responds synchronously, with an error message if there is no route.
-    let mut answer = [0; HEADER + ROUTE];
-    recv(&socket, &mut answer, RecvFlags::DONTWAIT)?;
-    let is_route = answer[MESSAGE_TYPE] == RTM_NEWROUTE.to_ne_bytes();
-    Ok(is_route && [RTN_LOCAL, RTN_ANYCAST].contains(&answer[ROUTE_TYPE]))
+    let mut response = [0; HEADER + ROUTE];
+    recv(&socket, &mut response, RecvFlags::DONTWAIT)?;
+    let is_route = response[MESSAGE_TYPE] == RTM_NEWROUTE.to_ne_bytes();
+    Ok(is_route && [RTN_LOCAL, RTN_ANYCAST].contains(&response[ROUTE_TYPE]))
 }
 
-fn question(address: IpAddr) -> Vec<u8> {
+fn encode_request(address: IpAddr) -> Vec<u8> {
     let (family, bytes) = match address {
         IpAddr::V4(address) => (AddressFamily::INET, address.octets().to_vec()),
         IpAddr::V6(address) => (AddressFamily::INET6, address.octets().to_vec()),

@@ -8,14 +8,14 @@ use reqwest::header::RETRY_AFTER;
 use reqwest::{StatusCode, Url};
 
 use super::auth::Authorization;
-use super::client::{Answer, Ask, Client};
+use super::client::{Client, HttpRequest, HttpResponse};
 use super::credentials::Credentials;
-use super::error::is_bad_moment;
+use super::error::is_transient_status;
 use super::{Backoff, RegistryError};
 use shoal_files::truncate::excerpt;
 
 /// Maximum size in bytes of an error or token response.
-pub(super) const MAX_ANSWER: u64 = 64 << 10;
+pub(super) const MAX_RESPONSE_BYTES: u64 = 64 << 10;
 
 /// An authenticated connection to a repository.
 pub(crate) struct Session {
@@ -34,20 +34,25 @@ pub(crate) struct Session {
 impl Session {
     /// Requests the API root and authenticates if challenged (distribution-spec, "Determining
     /// Support").
-    pub(super) async fn greet(&self, plain: bool, patient: bool) -> Result<(), RegistryError> {
-        let nobody = Authorization::None;
-        let answer = match patient {
-            true => self.patiently(&self.base, || Authorization::None, &Ask::default()).await?,
-            false => self.client.send(&self.base, &nobody, &Ask::default()).await?,
+    pub(super) async fn ping(&self, plain: bool, retry: bool) -> Result<(), RegistryError> {
+        let anonymous = Authorization::None;
+        let response = match retry {
+            true => {
+                self.send_with_retries(&self.base, || Authorization::None, &HttpRequest::default())
+                    .await?
+            }
+            false => self.client.send(&self.base, &anonymous, &HttpRequest::default()).await?,
         };
-        match answer.status() {
+        match response.status() {
             // Ignore challenges from redirect targets. The first real request reports them.
-            StatusCode::UNAUTHORIZED if answer.elsewhere.is_none() => {
-                let challenge = self.challenge(&answer)?;
+            StatusCode::UNAUTHORIZED if response.redirected_to.is_none() => {
+                let challenge = self.challenge(&response)?;
                 self.authenticate(challenge).await
             }
             // A TLS server responds to plain HTTP with 400.
-            StatusCode::BAD_REQUEST if plain => Err(self.status(answer, "the API version check").await),
+            StatusCode::BAD_REQUEST if plain => {
+                Err(self.status_error(response, "the API version check").await)
+            }
             // Some registries do not serve the API root, so defer errors to the first real request.
             _ => Ok(()),
         }
@@ -55,21 +60,26 @@ impl Session {
 
     /// Verifies the session's credentials by requesting the API root.
     pub(super) async fn check_login(&self) -> Result<(), RegistryError> {
-        let ask = Ask::default();
-        let answer = self.patiently(&self.base, || self.authorization(), &ask).await?;
-        match answer.status() {
+        let request = HttpRequest::default();
+        let response =
+            self.send_with_retries(&self.base, || self.authorization(), &request).await?;
+        match response.status() {
             StatusCode::UNAUTHORIZED => Err(self.bad_credentials()),
             status if status.is_success() => Ok(()),
-            _ => Err(self.status(answer, "a login").await),
+            _ => Err(self.status_error(response, "a login").await),
         }
     }
 
     /// Sends an authenticated request within the repository, retrying transient failures. Other
     /// error statuses are returned as responses.
-    pub(super) async fn request(&self, path: &str, ask: &Ask<'_>) -> Result<Answer, RegistryError> {
+    pub(super) async fn request(
+        &self,
+        path: &str,
+        request: &HttpRequest<'_>,
+    ) -> Result<HttpResponse, RegistryError> {
         let url = self.base.join(&format!("{}/{path}", self.repository));
         let url = url.map_err(|error| RegistryError::address(&self.host, error))?;
-        self.authenticated(|| self.patiently(&url, || self.authorization(), ask)).await
+        self.authenticated(|| self.send_with_retries(&url, || self.authorization(), request)).await
     }
 
     /// Sends a request to a URL supplied by the registry. It is not retried, because part of the
@@ -77,58 +87,60 @@ impl Session {
     pub(super) async fn request_at(
         &self,
         url: &Url,
-        ask: &Ask<'_>,
-    ) -> Result<Answer, RegistryError> {
+        request: &HttpRequest<'_>,
+    ) -> Result<HttpResponse, RegistryError> {
         let is_own = url.origin() == self.base.origin();
         let send = || async move {
-            let who = if is_own { self.authorization() } else { Authorization::None };
-            let answer = self.client.send(url, &who, ask).await?;
-            match is_bad_moment(answer.status().as_u16()) {
-                true => Err(self.status(answer, "a request").await),
-                false => Ok(answer),
+            let auth = if is_own { self.authorization() } else { Authorization::None };
+            let response = self.client.send(url, &auth, request).await?;
+            match is_transient_status(response.status().as_u16()) {
+                true => Err(self.status_error(response, "a request").await),
+                false => Ok(response),
             }
         };
         if is_own { self.authenticated(send).await } else { send().await }
     }
 
-    async fn authenticated<F: Future<Output = Result<Answer, RegistryError>>>(
+    async fn authenticated<F: Future<Output = Result<HttpResponse, RegistryError>>>(
         &self,
         send: impl Fn() -> F,
-    ) -> Result<Answer, RegistryError> {
-        let mut answer = send().await?;
-        if answer.status() == StatusCode::UNAUTHORIZED && answer.elsewhere.is_none() {
+    ) -> Result<HttpResponse, RegistryError> {
+        let mut response = send().await?;
+        if response.status() == StatusCode::UNAUTHORIZED && response.redirected_to.is_none() {
             // The token has expired or lacks the required scope.
-            let challenge = self.challenge(&answer)?;
+            let challenge = self.challenge(&response)?;
             self.authenticate(challenge).await?;
-            answer = send().await?;
+            response = send().await?;
         }
-        match &answer.elsewhere {
-            Some(to) if answer.status() == StatusCode::UNAUTHORIZED => Err(RegistryError::Astray {
-                host: self.host.clone(),
-                to: to.clone(),
-                reason: "which asks for a login; credentials are sent only to the registry itself",
-            }),
-            _ => Ok(answer),
+        match &response.redirected_to {
+            Some(to) if response.status() == StatusCode::UNAUTHORIZED => {
+                Err(RegistryError::UnsafeRedirect {
+                    host: self.host.clone(),
+                    to: to.clone(),
+                    reason: "which asks for a login; credentials are sent only to the registry itself",
+                })
+            }
+            _ => Ok(response),
         }
     }
 
-    pub(super) async fn patiently(
+    pub(super) async fn send_with_retries(
         &self,
         url: &Url,
         authorization: impl Fn() -> Authorization,
-        ask: &Ask<'_>,
-    ) -> Result<Answer, RegistryError> {
+        request: &HttpRequest<'_>,
+    ) -> Result<HttpResponse, RegistryError> {
         let mut backoff = Backoff::default();
         loop {
-            let error = match self.client.send(url, &authorization(), ask).await {
+            let error = match self.client.send(url, &authorization(), request).await {
                 Err(error) => error,
-                Ok(answer) if is_bad_moment(answer.status().as_u16()) => {
-                    self.status(answer, "a request").await
+                Ok(response) if is_transient_status(response.status().as_u16()) => {
+                    self.status_error(response, "a request").await
                 }
-                Ok(answer) => return Ok(answer),
+                Ok(response) => return Ok(response),
             };
-            let hopeless = error.is_absence() || !error.is_transient();
-            if hopeless || !backoff.wait(error.retry_after()).await {
+            let is_fatal = error.is_connect_failure() || !error.is_transient();
+            if is_fatal || !backoff.wait(error.retry_after()).await {
                 return Err(error);
             }
             tracing::debug!(registry = self.host, %error, "retrying registry request");
@@ -136,10 +148,11 @@ impl Session {
     }
 
     /// Converts an unsuccessful response into an error.
-    pub(super) async fn status(&self, answer: Answer, what: &str) -> RegistryError {
-        let status = answer.status();
-        let retry_after = answer.header(RETRY_AFTER).and_then(|text| pause(text, Timestamp::now()));
-        let reason = self.reason(answer).await;
+    pub(super) async fn status_error(&self, response: HttpResponse, what: &str) -> RegistryError {
+        let status = response.status();
+        let retry_after =
+            response.header(RETRY_AFTER).and_then(|text| parse_retry_after(text, Timestamp::now()));
+        let reason = self.reason(response).await;
         match status {
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => self.denied(reason),
             _ => RegistryError::Status {
@@ -153,8 +166,8 @@ impl Session {
     }
 
     /// Extracts the registry's error message, if any (distribution-spec, "Error Codes").
-    pub(super) async fn reason(&self, answer: Answer) -> String {
-        let Ok(bytes) = self.body(answer, "an error", MAX_ANSWER).await else {
+    pub(super) async fn reason(&self, response: HttpResponse) -> String {
+        let Ok(bytes) = self.body(response, "an error", MAX_RESPONSE_BYTES).await else {
             return String::new();
         };
         let value: serde_json::Value = serde_json::from_slice(&bytes).unwrap_or_default();
@@ -177,7 +190,7 @@ impl Session {
 }
 
 /// Parses a `Retry-After` value: seconds or an HTTP date (RFC 9110, section 10.2.3).
-fn pause(text: &str, now: Timestamp) -> Option<Duration> {
+fn parse_retry_after(text: &str, now: Timestamp) -> Option<Duration> {
     if let Ok(seconds) = text.parse() {
         return Some(Duration::from_secs(seconds));
     }
@@ -199,7 +212,7 @@ mod tests {
             ("Thu, 24 Dec 2026 08:00:00 GMT", Some(0)),
             ("soon", None),
         ] {
-            assert_eq!(pause(text, now), seconds.map(Duration::from_secs), "{text}");
+            assert_eq!(parse_retry_after(text, now), seconds.map(Duration::from_secs), "{text}");
         }
     }
 }

@@ -9,7 +9,7 @@ use tokio::sync::OnceCell;
 use tokio::sync::mpsc::Sender;
 
 use super::manifests::Fetched;
-use super::{Logins, Registries, RegistryError, Session};
+use super::{Registries, RegistryCredentials, RegistryError, Session};
 use crate::layer::Feed;
 use crate::oci::digest::Digest;
 use crate::oci::reference::Reference;
@@ -19,7 +19,7 @@ use crate::progress::Counter;
 pub(crate) struct Sources {
     registries: Arc<Registries>,
     reference: Reference,
-    logins: Logins,
+    credentials: RegistryCredentials,
     mirrors: Vec<Source>,
     registry: Source,
 }
@@ -28,7 +28,7 @@ struct Source {
     host: String,
     repository: String,
     /// See [`super::Mirror::without_tags`].
-    knows_tags: bool,
+    resolves_tags: bool,
     /// Whether the source has failed and is skipped.
     has_failed: AtomicBool,
     /// Whether the failure was an authentication error.
@@ -38,9 +38,9 @@ struct Source {
 }
 
 impl Source {
-    fn new(host: &str, repository: String, knows_tags: bool) -> Self {
+    fn new(host: &str, repository: String, resolves_tags: bool) -> Self {
         let (has_failed, has_denied, session) = Default::default();
-        Self { host: host.to_owned(), repository, knows_tags, has_failed, has_denied, session }
+        Self { host: host.to_owned(), repository, resolves_tags, has_failed, has_denied, session }
     }
 }
 
@@ -48,16 +48,16 @@ impl Sources {
     pub(crate) fn new(
         registries: &Arc<Registries>,
         reference: &Reference,
-        logins: &Logins,
+        credentials: &RegistryCredentials,
     ) -> Self {
         let (host, repository) = (reference.registry(), reference.repository());
         let mirrors = registries.mirrors(host).into_iter();
         Self {
             registries: Arc::clone(registries),
             reference: reference.clone(),
-            logins: logins.clone(),
+            credentials: credentials.clone(),
             mirrors: mirrors
-                .map(|one| Source::new(one.host(), one.repository(repository), one.knows_tags()))
+                .map(|one| Source::new(one.host(), one.repository(repository), one.resolves_tags()))
                 .collect(),
             registry: Source::new(host, repository.to_owned(), true),
         }
@@ -68,34 +68,34 @@ impl Sources {
         source: &Source,
         is_mirror: bool,
     ) -> Result<Arc<Session>, RegistryError> {
-        let reach = || async {
+        let connect = || async {
             let scopes = vec![format!("repository:{}:pull", source.repository)];
             let (host, repository) = (&source.host, &source.repository);
             // Do not retry a mirror, because there is a fallback.
-            let is_patient = !is_mirror;
-            let reached =
-                self.registries.reach(host, repository, scopes, &self.logins, is_patient).await;
-            reached.map(Arc::new)
+            let retry = !is_mirror;
+            let connected =
+                self.registries.connect(host, repository, scopes, &self.credentials, retry).await;
+            connected.map(Arc::new)
         };
-        source.session.get_or_try_init(reach).await.map(Arc::clone)
+        source.session.get_or_try_init(connect).await.map(Arc::clone)
     }
 
-    /// Runs `ask` against each source until one succeeds. `is_tag` skips mirrors that do not
+    /// Runs `request` against each source until one succeeds. `is_tag` skips mirrors that do not
     /// resolve tags.
-    async fn ask<T, F: Future<Output = Result<T, RegistryError>>>(
+    async fn try_each<T, F: Future<Output = Result<T, RegistryError>>>(
         &self,
         is_tag: bool,
-        ask: impl Fn(Arc<Session>) -> F,
+        request: impl Fn(Arc<Session>) -> F,
     ) -> Result<T, RegistryError> {
         for mirror in &self.mirrors {
-            if mirror.has_failed.load(Ordering::Relaxed) || (is_tag && !mirror.knows_tags) {
+            if mirror.has_failed.load(Ordering::Relaxed) || (is_tag && !mirror.resolves_tags) {
                 continue;
             }
-            let answer = match self.session(mirror, true).await {
-                Ok(session) => ask(session).await,
+            let result = match self.session(mirror, true).await {
+                Ok(session) => request(session).await,
                 Err(error) => Err(error),
             };
-            let Err(error) = answer else { return answer };
+            let Err(error) = result else { return result };
             tracing::warn!(mirror = mirror.host, %error, "mirror failed, trying the next source");
             self.registries.note_failure(&mirror.host, &error);
             mirror.has_failed.store(true, Ordering::Relaxed);
@@ -106,28 +106,28 @@ impl Sources {
             mirror.has_denied.store(has_denied, Ordering::Relaxed);
         }
         let session = self.session(&self.registry, false).await;
-        ask(session.map_err(|error| self.with_denials(error))?).await
+        request(session.map_err(|error| self.with_denials(error))?).await
     }
 
     /// Adds a mirror's access denial to the error if the registry is unreachable, because the
     /// mirror may be the only route.
     fn with_denials(&self, error: RegistryError) -> RegistryError {
         match self.mirrors.iter().find(|mirror| mirror.has_denied.load(Ordering::Relaxed)) {
-            Some(mirror) if error.is_away() => {
+            Some(mirror) if error.is_unavailable() => {
                 RegistryError::MirrorDenied { away: error.into(), mirror: mirror.host.clone() }
             }
             _ => error,
         }
     }
 
-    /// Disables one more mirror after corrupt data was received. `doubts` counts the failed
-    /// attempts. Returns whether to retry.
-    pub(crate) fn distrust(&self, doubts: &mut usize) -> bool {
-        *doubts += 1;
-        for mirror in self.mirrors.iter().take(*doubts) {
+    /// Disables one more mirror after corrupt data was received. `corrupt_attempts` counts the
+    /// failed attempts. Returns whether to retry.
+    pub(crate) fn distrust(&self, corrupt_attempts: &mut usize) -> bool {
+        *corrupt_attempts += 1;
+        for mirror in self.mirrors.iter().take(*corrupt_attempts) {
             mirror.has_failed.store(true, Ordering::Relaxed);
         }
-        *doubts <= self.mirrors.len()
+        *corrupt_attempts <= self.mirrors.len()
     }
 
     /// See [`Session::document`].
@@ -136,19 +136,20 @@ impl Sources {
         version: Result<&str, &Digest>,
     ) -> Result<Fetched, RegistryError> {
         let reference = &self.reference;
-        let ask = |session: Arc<Session>| async move { session.document(reference, version).await };
-        self.ask(version.is_ok(), ask).await
+        let request =
+            |session: Arc<Session>| async move { session.document(reference, version).await };
+        self.try_each(version.is_ok(), request).await
     }
 
     /// See [`Session::digest`].
     pub(crate) async fn digest(&self, tag: &str) -> Result<Digest, RegistryError> {
         let reference = &self.reference;
-        self.ask(true, |session| async move { session.digest(reference, tag).await }).await
+        self.try_each(true, |session| async move { session.digest(reference, tag).await }).await
     }
 
     /// See [`Session::referrers`].
     pub(crate) async fn referrers(&self, digest: &Digest) -> Result<Option<Bytes>, RegistryError> {
-        self.ask(false, |session| async move { session.referrers(digest).await }).await
+        self.try_each(false, |session| async move { session.referrers(digest).await }).await
     }
 
     /// See [`Session::small_blob`].
@@ -157,7 +158,7 @@ impl Sources {
         digest: &Digest,
         size: u64,
     ) -> Result<Bytes, RegistryError> {
-        self.ask(false, |session| async move { session.small_blob(digest, size).await }).await
+        self.try_each(false, |session| async move { session.small_blob(digest, size).await }).await
     }
 
     /// See [`Session::blob`].
@@ -168,8 +169,8 @@ impl Sources {
         feed: &Sender<Feed>,
         progress: &Counter,
     ) -> Result<(), RegistryError> {
-        let ask =
+        let request =
             |session: Arc<Session>| async move { session.blob(digest, size, feed, progress).await };
-        self.ask(false, ask).await
+        self.try_each(false, request).await
     }
 }

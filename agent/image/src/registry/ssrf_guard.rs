@@ -14,38 +14,40 @@ use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 
 /// An error for a host that the SSRF policy blocks.
 #[derive(Debug, thiserror::Error)]
-#[error("refusing to connect to {0}, which is this machine, a link-local address or an isolated \
-     container")]
-pub(crate) struct Near(pub(super) String);
+#[error(
+    "refusing to connect to {0}, which is this machine, a link-local address or an isolated \
+     container"
+)]
+pub(crate) struct BlockedHost(pub(super) String);
 
 /// The SSRF policy for a registry or for untrusted URLs. Also acts as the DNS resolver that
 /// enforces it.
 #[derive(Clone)]
-pub(crate) struct Reach(Arc<Settings>);
+pub(crate) struct SsrfGuard(Arc<Settings>);
 
 /// A predicate for container addresses that untrusted input must not reach.
-pub(crate) type Apart = Arc<dyn Fn(IpAddr) -> bool + Send + Sync>;
+pub(crate) type IsIsolated = Arc<dyn Fn(IpAddr) -> bool + Send + Sync>;
 
 /// Whether a registry was chosen by the operator or by untrusted input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Standing {
+pub(super) enum RegistryTrust {
     /// Chosen or configured by the operator.
-    VouchedFor,
+    Trusted,
     /// Named by untrusted input. It is treated as remote even on loopback, where it could be an
     /// attacker's published container port.
-    Strange,
+    Untrusted,
 }
 
 /// How private an address is. A registry may not refer to an address that is more private than its
 /// own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Nearness {
+enum Locality {
     /// Reachable from other hosts.
-    Afar,
+    Remote,
     /// A container address that the host can reach but outside clients cannot.
-    Apart,
+    Container,
     /// This machine or a link-local address.
-    Here,
+    Local,
 }
 
 struct Settings {
@@ -56,51 +58,52 @@ struct Settings {
     furthest: Mutex<Option<IpAddr>>,
     /// Hosts of the operator's proxies, which are often on this machine.
     proxies: BTreeSet<String>,
-    apart: Apart,
+    is_isolated: IsIsolated,
 }
 
-impl Reach {
+impl SsrfGuard {
     /// Creates the policy for a registry and the servers it refers to.
-    pub(crate) fn new(registry: &str, apart: Apart) -> Self {
-        Self::with(Some(registry.to_owned()), apart)
+    pub(crate) fn new(registry: &str, is_isolated: IsIsolated) -> Self {
+        Self::with(Some(registry.to_owned()), is_isolated)
     }
 
     /// Creates the policy for a registry that is treated as remote regardless of its address.
-    pub(super) fn from_afar(apart: Apart) -> Self {
-        Self::new("", apart)
+    pub(super) fn for_remote(is_isolated: IsIsolated) -> Self {
+        Self::new("", is_isolated)
     }
 
     /// Creates the policy for untrusted URLs, such as those in Dockerfiles. All of the node's
     /// addresses are blocked, because services on them may be meant only for the local network.
-    pub(crate) fn of_strangers(apart: Apart) -> Self {
-        Self::with(None, apart)
+    pub(crate) fn for_untrusted(is_isolated: IsIsolated) -> Self {
+        Self::with(None, is_isolated)
     }
 
-    fn with(registry: Option<String>, apart: Apart) -> Self {
+    fn with(registry: Option<String>, is_isolated: IsIsolated) -> Self {
         let variables = ["http_proxy", "https_proxy", "all_proxy"];
         let values = variables.iter().flat_map(|name| [name.to_string(), name.to_uppercase()]);
         let proxies = values.filter_map(|name| proxy_host(&std::env::var(name).ok()?)).collect();
-        Self(Arc::new(Settings { registry, furthest: Mutex::default(), proxies, apart }))
+        Self(Arc::new(Settings { registry, furthest: Mutex::default(), proxies, is_isolated }))
     }
 
     /// Checks a host other than the registry. Only IP literals and proxy hosts are rejected here.
     /// Other names are checked when they are resolved.
-    pub(crate) fn check(&self, host: &str) -> Result<(), Near> {
-        let is_near = literal(host).is_some_and(|address| self.nearness(address) > self.nearest());
-        match is_near || self.0.proxies.contains(host) {
-            true => Err(Near(host.to_owned())),
+    pub(crate) fn check(&self, host: &str) -> Result<(), BlockedHost> {
+        let is_blocked =
+            literal(host).is_some_and(|address| self.locality(address) > self.max_locality());
+        match is_blocked || self.0.proxies.contains(host) {
+            true => Err(BlockedHost(host.to_owned())),
             false => Ok(()),
         }
     }
 
     /// Checks the peer of an established connection, because a container network may have been
     /// added since the address was first checked.
-    pub(crate) fn check_peer(&self, peer: Option<SocketAddr>) -> Result<(), Near> {
-        let is_apart = |peer: &IpAddr| (self.0.apart)(peer.to_canonical());
+    pub(crate) fn check_peer(&self, peer: Option<SocketAddr>) -> Result<(), BlockedHost> {
+        let is_container = |peer: &IpAddr| (self.0.is_isolated)(peer.to_canonical());
         // The operator's proxy may be a container.
-        let is_refused = self.0.proxies.is_empty() && self.nearest() < Nearness::Apart;
-        let peer = peer.map(|peer| peer.ip()).filter(|peer| is_refused && is_apart(peer));
-        peer.map_or(Ok(()), |peer| Err(Near(peer.to_string())))
+        let is_refused = self.0.proxies.is_empty() && self.max_locality() < Locality::Container;
+        let peer = peer.map(|peer| peer.ip()).filter(|peer| is_refused && is_container(peer));
+        peer.map_or(Ok(()), |peer| Err(BlockedHost(peer.to_string())))
     }
 
     /// Resolves `host` to its allowed addresses, with port 0.
@@ -108,25 +111,25 @@ impl Reach {
     /// # Errors
     ///
     /// Fails if the lookup fails or every address is blocked.
-    pub(crate) async fn find(&self, host: &str) -> io::Result<Vec<SocketAddr>> {
+    pub(crate) async fn lookup(&self, host: &str) -> io::Result<Vec<SocketAddr>> {
         self.check(host).map_err(io::Error::other)?;
         self.clone().addresses(host.trim_matches(['[', ']']).to_owned()).await
     }
 
-    fn nearness(&self, address: IpAddr) -> Nearness {
-        if is_near(address) || self.0.registry.is_none() && is_own(address) {
-            Nearness::Here
-        } else if (self.0.apart)(address.to_canonical()) {
-            Nearness::Apart
+    fn locality(&self, address: IpAddr) -> Locality {
+        if is_host_local(address) || self.0.registry.is_none() && is_node_address(address) {
+            Locality::Local
+        } else if (self.0.is_isolated)(address.to_canonical()) {
+            Locality::Container
         } else {
-            Nearness::Afar
+            Locality::Remote
         }
     }
 
     /// Returns the most private class of address that is allowed.
-    fn nearest(&self) -> Nearness {
+    fn max_locality(&self) -> Locality {
         let own = self.0.registry.as_deref().and_then(literal).or_else(|| *self.furthest());
-        own.map_or(Nearness::Afar, |own| self.nearness(own))
+        own.map_or(Locality::Remote, |own| self.locality(own))
     }
 
     fn furthest(&self) -> MutexGuard<'_, Option<IpAddr>> {
@@ -139,7 +142,7 @@ impl Reach {
     }
 
     /// Filters the resolved addresses of `name` by the policy.
-    fn choose(&self, name: &str, mut all: Vec<SocketAddr>) -> Result<Vec<SocketAddr>, Near> {
+    fn choose(&self, name: &str, mut all: Vec<SocketAddr>) -> Result<Vec<SocketAddr>, BlockedHost> {
         // Use only IPv4 for `localhost`, because any local user could bind the loopback address
         // that the registry does not use.
         if all.iter().any(|one| one.is_ipv4() && one.ip().is_loopback()) {
@@ -151,17 +154,17 @@ impl Reach {
                 .iter()
                 .map(SocketAddr::ip)
                 .chain(*furthest)
-                .min_by_key(|one| self.nearness(*one));
+                .min_by_key(|one| self.locality(*one));
         }
         if !self.0.proxies.contains(name) {
-            let nearest = self.nearest();
-            all.retain(|one| self.nearness(one.ip()) <= nearest);
+            let max_locality = self.max_locality();
+            all.retain(|one| self.locality(one.ip()) <= max_locality);
         }
-        if all.is_empty() { Err(Near(name.to_owned())) } else { Ok(all) }
+        if all.is_empty() { Err(BlockedHost(name.to_owned())) } else { Ok(all) }
     }
 }
 
-impl Resolve for Reach {
+impl Resolve for SsrfGuard {
     fn resolve(&self, name: Name) -> Resolving {
         let addresses = self.clone().addresses(name.as_str().to_owned());
         Box::pin(async move { Ok(Box::new(addresses.await?.into_iter()) as Addrs) })
@@ -183,7 +186,7 @@ fn literal(host: &str) -> Option<IpAddr> {
 }
 
 /// Returns whether `address` belongs to this node. Fails closed by returning true on error.
-fn is_own(address: IpAddr) -> bool {
+fn is_node_address(address: IpAddr) -> bool {
     super::route_lookup::is_local(address).unwrap_or(true)
 }
 
@@ -197,7 +200,7 @@ const METADATA: [IpAddr; 5] = [
 ];
 
 /// Returns whether `address` is loopback, unspecified, link-local or a cloud metadata endpoint.
-fn is_near(address: IpAddr) -> bool {
+fn is_host_local(address: IpAddr) -> bool {
     match address.to_canonical() {
         address if METADATA.contains(&address) => true,
         IpAddr::V4(address) => {
@@ -216,19 +219,20 @@ mod tests {
 
     #[test]
     fn rechecks_connected_peer() {
-        let apart = Arc::new(|address: IpAddr| address.to_string() == "10.65.0.9");
+        let is_isolated = Arc::new(|address: IpAddr| address.to_string() == "10.65.0.9");
         let (furthest, proxies) = Default::default();
-        let reach = Reach(Arc::new(Settings { registry: None, furthest, proxies, apart }));
-        let peer = |text: &str| reach.check_peer(text.parse().ok());
+        let guard =
+            SsrfGuard(Arc::new(Settings { registry: None, furthest, proxies, is_isolated }));
+        let peer = |text: &str| guard.check_peer(text.parse().ok());
         assert!(peer("10.65.0.9:80").is_err() && peer("192.0.2.1:80").is_ok());
     }
 
     #[test]
     fn localhost_prefers_ipv4() {
-        let reach = Reach::new("localhost", Arc::new(|_| false));
+        let guard = SsrfGuard::new("localhost", Arc::new(|_| false));
         let [six, four] = ["[::1]:0", "127.0.0.1:0"].map(|text| text.parse().unwrap());
-        assert_eq!(reach.choose("localhost", vec![six, four]).unwrap(), [four]);
-        assert_eq!(reach.choose("localhost", vec![six]).unwrap(), [six]);
+        assert_eq!(guard.choose("localhost", vec![six, four]).unwrap(), [four]);
+        assert_eq!(guard.choose("localhost", vec![six]).unwrap(), [six]);
     }
 
     #[test]
@@ -245,69 +249,70 @@ mod tests {
             "::ffff:100.100.100.200",
             "::ffff:127.0.0.1",
         ] {
-            assert!(is_near(address.parse().unwrap()), "{address}");
+            assert!(is_host_local(address.parse().unwrap()), "{address}");
         }
         for address in ["10.0.0.1", "192.168.1.1", "1.1.1.1", "fd00::1", "2001:db8::1"] {
-            assert!(!is_near(address.parse().unwrap()), "{address}");
+            assert!(!is_host_local(address.parse().unwrap()), "{address}");
         }
     }
 
     #[tokio::test]
     async fn only_local_registry_may_refer_to_local_addresses() {
-        let distant = Reach::new("192.0.2.1", Arc::new(|_| false));
+        let distant = SsrfGuard::new("192.0.2.1", Arc::new(|_| false));
         for host in ["127.0.0.1", "[::1]", "169.254.169.254", "[fe80::1]"] {
             assert!(distant.check(host).is_err(), "{host}");
-            assert!(Reach::new("127.0.0.1", Arc::new(|_| false)).check(host).is_ok(), "{host}");
+            assert!(SsrfGuard::new("127.0.0.1", Arc::new(|_| false)).check(host).is_ok(), "{host}");
         }
         assert!(distant.check("10.0.0.1").is_ok());
         assert!(distant.clone().addresses("localhost".to_owned()).await.is_err());
-        let here =
-            Reach::new("localhost", Arc::new(|_| false)).addresses("localhost".to_owned()).await;
+        let here = SsrfGuard::new("localhost", Arc::new(|_| false))
+            .addresses("localhost".to_owned())
+            .await;
         assert!(!here.unwrap().is_empty());
     }
 
     #[test]
     fn blocks_dns_rebinding() {
-        let reach =
-            Reach::new("evil", Arc::new(|address| address == IpAddr::from([10, 208, 4, 2])));
+        let guard =
+            SsrfGuard::new("evil", Arc::new(|address| address == IpAddr::from([10, 208, 4, 2])));
         let choose = |name: &str, all: &[&str]| {
             let all = all.iter().map(|one| SocketAddr::new(one.parse().unwrap(), 0)).collect();
-            reach.choose(name, all).unwrap_or_default().len()
+            guard.choose(name, all).unwrap_or_default().len()
         };
         assert_eq!(choose("evil", &["10.208.4.2"]), 1);
-        assert!(reach.check("10.208.4.2").is_ok() && reach.check("127.0.0.1").is_err());
+        assert!(guard.check("10.208.4.2").is_ok() && guard.check("127.0.0.1").is_err());
         assert_eq!(choose("evil", &["127.0.0.9", "192.0.2.1"]), 1);
         for name in ["evil", "other"] {
             assert_eq!(choose(name, &["127.0.0.1", "10.208.4.2"]), 0, "{name}");
         }
-        assert!(reach.check("10.208.4.2").is_err());
+        assert!(guard.check("10.208.4.2").is_err());
     }
 
     #[test]
     fn registry_stays_allowed_when_its_network_appears_later() {
         let is_there = Arc::new(std::sync::OnceLock::new());
         let known = Arc::clone(&is_there);
-        let reach = Reach::new("own", Arc::new(move |_| known.get().is_some()));
-        let choose = || reach.choose("own", vec![([10, 208, 4, 2], 0).into()]);
+        let guard = SsrfGuard::new("own", Arc::new(move |_| known.get().is_some()));
+        let choose = || guard.choose("own", vec![([10, 208, 4, 2], 0).into()]);
         assert!(choose().is_ok() && is_there.set(()).is_ok() && choose().is_ok());
     }
 
     #[tokio::test]
     async fn untrusted_urls_cannot_reach_node_addresses() {
         let container: IpAddr = "10.208.4.2".parse().unwrap();
-        let reach = Reach::of_strangers(Arc::new(move |address| address == container));
-        assert!(reach.find("localhost").await.is_err() && reach.find("[::1]").await.is_err());
+        let guard = SsrfGuard::for_untrusted(Arc::new(move |address| address == container));
+        assert!(guard.lookup("localhost").await.is_err() && guard.lookup("[::1]").await.is_err());
         for host in ["10.208.4.2", "[::ffff:10.208.4.2]"] {
-            assert!(reach.check(host).is_err() && reach.find(host).await.is_err(), "{host}");
+            assert!(guard.check(host).is_err() && guard.lookup(host).await.is_err(), "{host}");
         }
-        assert!(reach.check("192.0.2.1").is_ok());
+        assert!(guard.check("192.0.2.1").is_ok());
         // Find the node's outbound address, if it has one. No packet is sent.
         let own = std::net::UdpSocket::bind("0.0.0.0:0").unwrap();
         if own.connect("192.0.2.1:9").is_ok() {
             let address = own.local_addr().unwrap().ip().to_string();
-            assert!(reach.check(&address).is_err(), "{address}");
+            assert!(guard.check(&address).is_err(), "{address}");
             assert!(
-                Reach::new("192.0.2.1", Arc::new(|_| false)).check(&address).is_ok(),
+                SsrfGuard::new("192.0.2.1", Arc::new(|_| false)).check(&address).is_ok(),
                 "a registry may refer to the node's external address"
             );
         }

@@ -14,11 +14,11 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 
 use super::RegistryError;
-use super::config::{ClientCertificate, Trust};
+use super::config::{ClientCertificate, TlsFiles};
 
 /// Builds a TLS config with the system and configured CAs, and the client certificate if there is
 /// one.
-pub(super) fn config(trust: &Trust) -> Result<ClientConfig, RegistryError> {
+pub(super) fn config(trust: &TlsFiles) -> Result<ClientConfig, RegistryError> {
     let mut roots = RootCertStore::empty();
     let (added, _) =
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
@@ -26,36 +26,38 @@ pub(super) fn config(trust: &Trust) -> Result<ClientConfig, RegistryError> {
         // A host without ca-certificates can still reach public registries.
         roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
     }
-    let mut named = Vec::new();
+    let mut pinned = Vec::new();
     for path in &trust.authorities {
-        let wrong = |reason: String| wrong(path, reason);
-        let before = named.len();
-        for certificate in CertificateDer::pem_file_iter(path).map_err(|e| wrong(e.to_string()))? {
-            let certificate = certificate.map_err(|e| wrong(e.to_string()))?;
-            roots.add(certificate.clone()).map_err(|e| wrong(e.to_string()))?;
-            named.push(certificate);
+        let invalid = |reason: String| cert_file_error(path, reason);
+        let before = pinned.len();
+        for certificate in
+            CertificateDer::pem_file_iter(path).map_err(|e| invalid(e.to_string()))?
+        {
+            let certificate = certificate.map_err(|e| invalid(e.to_string()))?;
+            roots.add(certificate.clone()).map_err(|e| invalid(e.to_string()))?;
+            pinned.push(certificate);
         }
-        if named.len() == before {
-            return Err(wrong("no PEM certificate found".to_owned()));
+        if pinned.len() == before {
+            return Err(invalid("no PEM certificate found".to_owned()));
         }
     }
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let verifier = Verifier::new(roots, named, &provider);
+    let verifier = Verifier::new(roots, pinned, &provider);
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("ring's provider has the default versions")
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));
-    let mut tls = match &trust.own {
+    let mut tls = match &trust.client_cert {
         None => builder.with_no_client_auth(),
         Some(ClientCertificate { certificate, key }) => {
             let chain = CertificateDer::pem_file_iter(certificate)
                 .and_then(Iterator::collect::<Result<Vec<_>, _>>)
-                .map_err(|error| wrong(certificate, error.to_string()))?;
+                .map_err(|error| cert_file_error(certificate, error.to_string()))?;
             let own = PrivateKeyDer::from_pem_file(key);
-            let own = own.map_err(|error| wrong(key, error.to_string()))?;
+            let own = own.map_err(|error| cert_file_error(key, error.to_string()))?;
             let built = builder.with_client_auth_cert(chain, own);
-            built.map_err(|error| wrong(certificate, error.to_string()))?
+            built.map_err(|error| cert_file_error(certificate, error.to_string()))?
         }
     };
     // Use HTTP/1.1 so that each layer has its own connection and flow control window.
@@ -63,7 +65,7 @@ pub(super) fn config(trust: &Trust) -> Result<ClientConfig, RegistryError> {
     Ok(tls)
 }
 
-fn wrong(path: &Path, reason: String) -> RegistryError {
+fn cert_file_error(path: &Path, reason: String) -> RegistryError {
     RegistryError::CaFile { path: path.to_owned(), reason }
 }
 
@@ -78,19 +80,22 @@ pub(super) fn is_authority(error: &CertificateError) -> bool {
 #[derive(Debug)]
 struct Verifier {
     authorities: Arc<WebPkiServerVerifier>,
-    named: Vec<CertificateDer<'static>>,
+    pinned: Vec<CertificateDer<'static>>,
 }
 
 impl Verifier {
     fn new(
         authorities: RootCertStore,
-        named: Vec<CertificateDer<'static>>,
+        pinned: Vec<CertificateDer<'static>>,
         provider: &Arc<CryptoProvider>,
     ) -> Self {
         let provider = Arc::clone(provider);
         let built =
             WebPkiServerVerifier::builder_with_provider(Arc::new(authorities), provider).build();
-        Self { authorities: built.expect("the root store is not empty and there are no CRLs"), named }
+        Self {
+            authorities: built.expect("the root store is not empty and there are no CRLs"),
+            pinned,
+        }
     }
 }
 
@@ -110,14 +115,14 @@ impl ServerCertVerifier for Verifier {
             ocsp_response,
             now,
         );
-        let is_alone = |error: &CertificateError| {
+        let lacks_issuer = |error: &CertificateError| {
             matches!(error, CertificateError::UnknownIssuer) || is_authority(error)
         };
         match &verified {
             // webpki checks the validity period before the issuer, so only the name remains to be
             // verified.
             Err(Error::InvalidCertificate(error))
-                if is_alone(error) && self.named.iter().any(|own| **own == **end_entity) =>
+                if lacks_issuer(error) && self.pinned.iter().any(|own| **own == **end_entity) =>
             {
                 verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
                 Ok(ServerCertVerified::assertion())
@@ -158,7 +163,7 @@ mod tests {
     use super::*;
 
     /// Generates a self-signed CA certificate like `openssl req -x509`.
-    fn made() -> CertificateDer<'static> {
+    fn self_signed() -> CertificateDer<'static> {
         let mut params = CertificateParams::new(vec!["10.0.0.1".to_owned()]).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.not_after = rcgen::date_time_ymd(2030, 1, 1);
@@ -167,22 +172,22 @@ mod tests {
 
     #[test]
     fn pinned_certificate_is_checked_for_name_and_expiry() {
-        let (own, other) = (made(), made());
+        let (own, other) = (self_signed(), self_signed());
         let mut roots = RootCertStore::empty();
         roots.add(own.clone()).unwrap();
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier = Verifier::new(roots, vec![own.clone()], &provider);
-        let verify = |shown: &CertificateDer<'static>, name: &'static str, year: u64| {
+        let verify = |presented: &CertificateDer<'static>, name: &'static str, year: u64| {
             let name = ServerName::try_from(name).unwrap();
             let now = Duration::from_secs((year - 1970) * 31_557_600);
             let now = UnixTime::since_unix_epoch(now);
-            verifier.verify_server_cert(shown, &[], &name, &[], now)
+            verifier.verify_server_cert(presented, &[], &name, &[], now)
         };
         verify(&own, "10.0.0.1", 2026).unwrap();
-        for (shown, name, year) in
+        for (presented, name, year) in
             [(&own, "10.0.0.2", 2026), (&own, "10.0.0.1", 2032), (&other, "10.0.0.1", 2026)]
         {
-            assert!(verify(shown, name, year).is_err(), "{name} {year}");
+            assert!(verify(presented, name, year).is_err(), "{name} {year}");
         }
     }
 }

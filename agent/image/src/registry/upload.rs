@@ -10,7 +10,7 @@ use reqwest::header::{CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, HeaderName, L
 use reqwest::{Method, StatusCode, Url};
 use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _};
 
-use super::client::{Answer, Ask, Body, SLOWEST};
+use super::client::{Body, HttpRequest, HttpResponse, MIN_BYTES_PER_PERIOD};
 use super::{Backoff, RegistryError, Session};
 use crate::oci::digest::Digest;
 use crate::oci::manifest::Blob;
@@ -18,16 +18,16 @@ use crate::progress::{Counter, LayerState};
 
 const CHUNK_MIN_LENGTH: HeaderName = HeaderName::from_static("oci-chunk-min-length");
 /// Read buffer size in bytes.
-const PIECE: usize = 512 << 10;
+const BUFFER_SIZE: usize = 512 << 10;
 /// Initial chunk size in bytes if the registry rejects a monolithic upload. It is halved until
 /// accepted.
-const PART: u64 = 32 << 20;
+const INITIAL_CHUNK_SIZE: u64 = 32 << 20;
 /// The smallest chunk size to try, in bytes.
-const SMALLEST: u64 = 256 << 10;
+const MIN_CHUNK_SIZE: u64 = 256 << 10;
 
 /// A byte range of a file to upload, with a progress counter.
 #[derive(Clone)]
-pub(super) struct Part {
+pub(super) struct FileRange {
     path: PathBuf,
     from: u64,
     to: u64,
@@ -35,22 +35,22 @@ pub(super) struct Part {
 }
 
 /// The state of an upload session.
-struct Place {
+struct UploadState {
     url: Url,
     /// The number of bytes that the registry has received.
     from: u64,
     /// The registry's minimum chunk size (`OCI-Chunk-Min-Length`).
-    least: u64,
+    min_chunk: u64,
 }
 
-impl Part {
+impl FileRange {
     pub(super) fn sent(&self) -> u64 {
         self.sent.current()
     }
 
     pub(super) fn body(&self) -> reqwest::Body {
         let part = self.clone();
-        let pieces = futures_util::stream::try_unfold(None, move |file| {
+        let chunks = futures_util::stream::try_unfold(None, move |file| {
             let part = part.clone();
             async move {
                 let mut file = match file {
@@ -61,13 +61,13 @@ impl Part {
                         file.take(part.to - part.from)
                     }
                 };
-                let mut piece = BytesMut::with_capacity(PIECE);
-                let length = file.read_buf(&mut piece).await?;
+                let mut chunk = BytesMut::with_capacity(BUFFER_SIZE);
+                let length = file.read_buf(&mut chunk).await?;
                 part.sent.add(length as u64);
-                Ok::<_, std::io::Error>((length > 0).then(|| (piece.freeze(), Some(file))))
+                Ok::<_, std::io::Error>((length > 0).then(|| (chunk.freeze(), Some(file))))
             }
         });
-        reqwest::Body::wrap_stream(pieces)
+        reqwest::Body::wrap_stream(chunks)
     }
 }
 
@@ -81,30 +81,31 @@ impl Session {
         others: &[String],
         sent: &Arc<Counter>,
     ) -> Result<LayerState, RegistryError> {
-        if let Some(state) = self.find(&blob.digest, others).await? {
+        if let Some(state) = self.find_or_mount(&blob.digest, others).await? {
             return Ok(state);
         }
         sent.set(LayerState::Uploading);
         let mut backoff = Backoff::default();
-        let (mut begun, mut size) = (None, u64::MAX);
+        let (mut resumed, mut size) = (None, u64::MAX);
         loop {
-            let mut place = match begun.take() {
-                Some(place) => place,
+            let mut upload = match resumed.take() {
+                Some(upload) => upload,
                 None => self.begin_upload().await?,
             };
-            let from = place.from;
+            let from = upload.from;
             sent.rewind(from);
-            let Err(error) = self.send_blob(&mut place, blob, &path, size, sent).await else {
+            let Err(error) = self.send_blob(&mut upload, blob, &path, size, sent).await else {
                 return Ok(LayerState::Done);
             };
-            if error.is_too_large() && size > place.least.max(SMALLEST) {
-                size = if size == u64::MAX { PART.min(blob.size / 2) } else { size / 2 };
-                size = size.max(place.least).max(SMALLEST);
+            if error.is_too_large() && size > upload.min_chunk.max(MIN_CHUNK_SIZE) {
+                size =
+                    if size == u64::MAX { INITIAL_CHUNK_SIZE.min(blob.size / 2) } else { size / 2 };
+                size = size.max(upload.min_chunk).max(MIN_CHUNK_SIZE);
                 tracing::debug!(blob = %blob.digest, size, "upload too large, retrying with smaller chunks");
                 continue;
             }
-            if sent.current() >= from + SLOWEST {
-                backoff.progress();
+            if sent.current() >= from + MIN_BYTES_PER_PERIOD {
+                backoff.reset();
             }
             // A resumed upload is rejected if the registry has received more than it reported.
             // Start again.
@@ -113,7 +114,7 @@ impl Session {
                 return Err(error);
             }
             if !is_stale {
-                begun = self.upload_status(&place).await;
+                resumed = self.upload_status(&upload).await;
             }
             tracing::debug!(blob = %blob.digest, at = sent.current(), %error, "retrying blob upload");
         }
@@ -121,7 +122,7 @@ impl Session {
 
     /// Checks whether the repository has a blob, or mounts it from `others`. Returns `None` if it
     /// must be uploaded.
-    pub(crate) async fn find(
+    pub(crate) async fn find_or_mount(
         &self,
         blob: &Digest,
         others: &[String],
@@ -132,8 +133,8 @@ impl Session {
         for other in others {
             let query = format!("blobs/uploads/?mount={blob}&from={other}");
             // Ignore errors: a client without read access to the other repository can still upload.
-            if let Ok(answer) = self.request(&query, &Ask::empty(Method::POST)).await
-                && answer.status() == StatusCode::CREATED
+            if let Ok(response) = self.request(&query, &HttpRequest::empty(Method::POST)).await
+                && response.status() == StatusCode::CREATED
             {
                 return Ok(Some(LayerState::Mounted));
             }
@@ -144,31 +145,32 @@ impl Session {
     /// Uploads the remaining bytes in chunks of `size` and commits the blob.
     async fn send_blob(
         &self,
-        place: &mut Place,
+        upload: &mut UploadState,
         blob: &Blob,
         path: &Path,
         size: u64,
         sent: &Arc<Counter>,
     ) -> Result<(), RegistryError> {
-        let part = |from, to| Part { path: path.to_owned(), from, to, sent: Arc::clone(sent) };
+        let part = |from, to| FileRange { path: path.to_owned(), from, to, sent: Arc::clone(sent) };
         // The registry may report an offset past the end. Its digest check catches any real
         // mismatch.
-        place.from = place.from.min(blob.size);
-        while blob.size - place.from > size {
-            let to = place.from + size;
-            let answer = self.send_part(Method::PATCH, &place.url, part(place.from, to)).await?;
-            match answer.status() {
+        upload.from = upload.from.min(blob.size);
+        while blob.size - upload.from > size {
+            let to = upload.from + size;
+            let response =
+                self.send_part(Method::PATCH, &upload.url, part(upload.from, to)).await?;
+            match response.status() {
                 StatusCode::ACCEPTED | StatusCode::NO_CONTENT | StatusCode::CREATED => {}
-                _ => return Err(self.status(answer, "a blob chunk").await),
+                _ => return Err(self.status_error(response, "a blob chunk").await),
             }
-            (place.url, place.from) = (self.place(&answer)?, to);
+            (upload.url, upload.from) = (self.upload_url(&response)?, to);
         }
-        let mut url = place.url.clone();
+        let mut url = upload.url.clone();
         url.query_pairs_mut().append_pair("digest", blob.digest.as_str());
-        let answer = self.send_part(Method::PUT, &url, part(place.from, blob.size)).await?;
-        match answer.status() {
+        let response = self.send_part(Method::PUT, &url, part(upload.from, blob.size)).await?;
+        match response.status() {
             StatusCode::CREATED | StatusCode::OK | StatusCode::NO_CONTENT => Ok(()),
-            _ => Err(self.status(answer, &format!("the blob {}", blob.digest)).await),
+            _ => Err(self.status_error(response, &format!("the blob {}", blob.digest)).await),
         }
     }
 
@@ -176,8 +178,8 @@ impl Session {
         &self,
         method: Method,
         url: &Url,
-        part: Part,
-    ) -> Result<Answer, RegistryError> {
+        part: FileRange,
+    ) -> Result<HttpResponse, RegistryError> {
         let mut headers = vec![
             (CONTENT_TYPE, "application/octet-stream".to_owned()),
             (CONTENT_LENGTH, (part.to - part.from).to_string()),
@@ -185,50 +187,64 @@ impl Session {
         if part.from > 0 || method == Method::PATCH {
             headers.push((CONTENT_RANGE, format!("{}-{}", part.from, part.to.max(1) - 1)));
         }
-        self.request_at(url, &Ask { method, headers: &headers, body: Some(Body::File(part)) }).await
+        self.request_at(
+            url,
+            &HttpRequest { method, headers: &headers, body: Some(Body::File(part)) },
+        )
+        .await
     }
 
     async fn has(&self, digest: &Digest) -> Result<bool, RegistryError> {
-        let answer = self.request(&format!("blobs/{digest}"), &Ask::empty(Method::HEAD)).await?;
-        match answer.status() {
+        let response =
+            self.request(&format!("blobs/{digest}"), &HttpRequest::empty(Method::HEAD)).await?;
+        match response.status() {
             StatusCode::OK => Ok(true),
             StatusCode::NOT_FOUND => Ok(false),
-            _ => Err(self.status(answer, &format!("the existence check of blob {digest}")).await),
+            _ => Err(self
+                .status_error(response, &format!("the existence check of blob {digest}"))
+                .await),
         }
     }
 
     /// Starts an upload session.
-    async fn begin_upload(&self) -> Result<Place, RegistryError> {
-        let answer = self.request("blobs/uploads/", &Ask::empty(Method::POST)).await?;
-        let least = answer.header(CHUNK_MIN_LENGTH).and_then(|text| text.parse().ok()).unwrap_or(0);
-        match answer.status() {
-            StatusCode::ACCEPTED => Ok(Place { url: self.place(&answer)?, from: 0, least }),
-            _ => Err(self.status(answer, "an upload").await),
+    async fn begin_upload(&self) -> Result<UploadState, RegistryError> {
+        let response = self.request("blobs/uploads/", &HttpRequest::empty(Method::POST)).await?;
+        let min_chunk =
+            response.header(CHUNK_MIN_LENGTH).and_then(|text| text.parse().ok()).unwrap_or(0);
+        match response.status() {
+            StatusCode::ACCEPTED => {
+                Ok(UploadState { url: self.upload_url(&response)?, from: 0, min_chunk })
+            }
+            _ => Err(self.status_error(response, "an upload").await),
         }
     }
 
     /// Returns the next upload URL from the `Location` header.
-    fn place(&self, answer: &Answer) -> Result<Url, RegistryError> {
-        let place = answer.header(LOCATION).and_then(|text| answer.url().join(text).ok());
-        let place = place.ok_or_else(|| RegistryError::Broken {
+    fn upload_url(&self, response: &HttpResponse) -> Result<Url, RegistryError> {
+        let upload = response.header(LOCATION).and_then(|text| response.url().join(text).ok());
+        let upload = upload.ok_or_else(|| RegistryError::Broken {
             host: self.host.clone(),
             reason: "the upload response has no valid Location header".to_owned(),
         })?;
-        match self.base.scheme() == "https" && place.scheme() != "https" {
-            true => Err(self.client.astray(&place, "which has no TLS")),
-            false => Ok(place),
+        match self.base.scheme() == "https" && upload.scheme() != "https" {
+            true => Err(self.client.redirect_error(&upload, "which has no TLS")),
+            false => Ok(upload),
         }
     }
 
     /// Queries the URL and offset at which to resume an upload. Returns `None` if it must be
     /// restarted.
-    async fn upload_status(&self, place: &Place) -> Option<Place> {
-        let answer = self.request_at(&place.url, &Ask::default()).await.ok()?;
-        let last: u64 = answer.header(RANGE)?.rsplit('-').next()?.parse().ok()?;
+    async fn upload_status(&self, upload: &UploadState) -> Option<UploadState> {
+        let response = self.request_at(&upload.url, &HttpRequest::default()).await.ok()?;
+        let last: u64 = response.header(RANGE)?.rsplit('-').next()?.parse().ok()?;
         // `0-0` is ambiguous: it means either one byte or none.
-        let is_begun = answer.status() == StatusCode::NO_CONTENT && last > 0;
-        let url = self.place(&answer).ok()?;
-        is_begun.then_some(Place { url, from: last.checked_add(1)?, least: place.least })
+        let is_begun = response.status() == StatusCode::NO_CONTENT && last > 0;
+        let url = self.upload_url(&response).ok()?;
+        is_begun.then_some(UploadState {
+            url,
+            from: last.checked_add(1)?,
+            min_chunk: upload.min_chunk,
+        })
     }
 
     /// Uploads a manifest under a tag or digest, which makes the image available.
@@ -239,11 +255,12 @@ impl Session {
         bytes: bytes::Bytes,
     ) -> Result<(), RegistryError> {
         let headers = [(CONTENT_TYPE, kind.to_owned())];
-        let ask = Ask { method: Method::PUT, headers: &headers, body: Some(Body::Bytes(bytes)) };
-        let answer = self.request(&format!("manifests/{tag}"), &ask).await?;
-        match answer.status() {
+        let request =
+            HttpRequest { method: Method::PUT, headers: &headers, body: Some(Body::Bytes(bytes)) };
+        let response = self.request(&format!("manifests/{tag}"), &request).await?;
+        match response.status() {
             StatusCode::CREATED | StatusCode::OK | StatusCode::ACCEPTED => Ok(()),
-            _ => Err(self.status(answer, &format!("the manifest {tag}")).await),
+            _ => Err(self.status_error(response, &format!("the manifest {tag}")).await),
         }
     }
 }

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use reqwest::header::LOCATION;
 use reqwest::{Client, Response, StatusCode, Url};
 
-use super::client::{REDIRECTS, SILENCE, builder, is_redirect};
-use super::config::Trust;
+use super::client::{MAX_REDIRECTS, READ_TIMEOUT, builder, is_redirect};
+use super::config::TlsFiles;
 use super::error::RegistryError;
-use super::ssrf_guard::{Near, Reach};
+use super::ssrf_guard::{BlockedHost, SsrfGuard};
 use shoal_files::truncate::excerpt;
 
 /// `url::ParseError`, which reqwest does not re-export.
@@ -23,7 +23,7 @@ pub(crate) enum FetchError {
     #[error(transparent)]
     Client(#[from] RegistryError),
     #[error(transparent)]
-    Blocked(#[from] Near),
+    Blocked(#[from] BlockedHost),
     #[error("{}", reason(.0))]
     Request(#[source] reqwest::Error),
     #[error("the server responded with {0}")]
@@ -41,10 +41,10 @@ pub(crate) enum FetchError {
 /// # Errors
 ///
 /// Returns an error if the address is blocked, the request fails or the status is not a success.
-pub(crate) async fn get(address: &str, reach: &Reach) -> Result<Response, FetchError> {
+pub(crate) async fn get(address: &str, reach: &SsrfGuard) -> Result<Response, FetchError> {
     let url = Url::parse(address).map_err(FetchError::InvalidUrl)?;
-    let client = builder(&Trust::default())?;
-    let client = client.read_timeout(SILENCE).dns_resolver(Arc::new(reach.clone())).build();
+    let client = builder(&TlsFiles::default())?;
+    let client = client.read_timeout(READ_TIMEOUT).dns_resolver(Arc::new(reach.clone())).build();
     let response =
         follow(&client.expect("the HTTP client configuration is valid"), &url, reach).await?;
     match response.status() {
@@ -55,9 +55,9 @@ pub(crate) async fn get(address: &str, reach: &Reach) -> Result<Response, FetchE
 
 /// Follows redirects manually. reqwest's own handling would leak the credentials, the proxy
 /// credentials and the original URL as `Referer`.
-async fn follow(client: &Client, url: &Url, reach: &Reach) -> Result<Response, FetchError> {
-    let (mut at, mut has_left) = (url.clone(), false);
-    for _ in 0..=REDIRECTS {
+async fn follow(client: &Client, url: &Url, reach: &SsrfGuard) -> Result<Response, FetchError> {
+    let (mut at, mut left_origin) = (url.clone(), false);
+    for _ in 0..=MAX_REDIRECTS {
         reach.check(at.host_str().unwrap_or_default())?;
         let response = client.get(at.clone()).send().await;
         let response = response.map_err(|error| FetchError::Request(error.without_url()))?;
@@ -69,8 +69,8 @@ async fn follow(client: &Client, url: &Url, reach: &Reach) -> Result<Response, F
         if at.scheme() == "https" && next.scheme() != "https" {
             return Err(FetchError::InsecureRedirect);
         }
-        has_left |= next.origin() != url.origin();
-        if !has_left && next.username().is_empty() {
+        left_origin |= next.origin() != url.origin();
+        if !left_origin && next.username().is_empty() {
             // These calls fail only for a URL without a host.
             let _ = (next.set_username(url.username()), next.set_password(url.password()));
         }
@@ -96,19 +96,19 @@ mod tests {
 
     use super::*;
 
-    /// Starts a server that redirects each request to the next of `places`, or returns 200 for an
-    /// empty location. Returns the request headers.
-    fn serve<const N: usize>(at: TcpListener, places: [String; N]) -> JoinHandle<[String; N]> {
-        let answer = move |place: String| {
+    /// Starts a server that redirects each request to the next of `locations`, or returns 200 for
+    /// an empty location. Returns the request headers.
+    fn serve<const N: usize>(at: TcpListener, locations: [String; N]) -> JoinHandle<[String; N]> {
+        let reply = move |location: String| {
             let (mut stream, _) = at.accept().unwrap();
             let lines = BufReader::new(&stream).lines().map(Result::unwrap);
             let head = lines.take_while(|line| !line.is_empty()).collect();
-            let status = if place.is_empty() { 200 } else { 302 };
-            let answer = format!("HTTP/1.0 {status} So\r\nLocation: {place}\r\n\r\n");
-            stream.write_all(answer.as_bytes()).unwrap();
+            let status = if location.is_empty() { 200 } else { 302 };
+            let reply = format!("HTTP/1.0 {status} So\r\nLocation: {location}\r\n\r\n");
+            stream.write_all(reply.as_bytes()).unwrap();
             head
         };
-        thread::spawn(|| places.map(answer))
+        thread::spawn(|| locations.map(reply))
     }
 
     #[tokio::test]
@@ -118,11 +118,11 @@ mod tests {
         let named = serve(named, [format!("http://{here}/1"), format!("//{there}/2"), "".into()]);
         let other = serve(other, ["/3".into(), format!("http://{here}/4")]);
         let url = format!("http://ann:p%40ss@{here}/?token=secret").parse().unwrap();
-        let client = builder(&Trust::default()).unwrap().no_proxy().build().unwrap();
-        let reach = Reach::new("127.0.0.1", Arc::new(|_| false));
+        let client = builder(&TlsFiles::default()).unwrap().no_proxy().build().unwrap();
+        let reach = SsrfGuard::new("127.0.0.1", Arc::new(|_| false));
         assert_eq!(follow(&client, &url, &reach).await.unwrap().status(), 200);
-        let has_login = named.join().unwrap().map(|head| head.contains("Basic YW5uOnBAc3M="));
-        assert_eq!(has_login, [true, true, false]);
+        let has_credentials = named.join().unwrap().map(|head| head.contains("Basic YW5uOnBAc3M="));
+        assert_eq!(has_credentials, [true, true, false]);
         for head in other.join().unwrap() {
             assert!(!head.contains("Basic") && !head.contains("secret"), "{head}");
         }

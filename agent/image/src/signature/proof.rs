@@ -12,20 +12,20 @@ use base64::Engine as _;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::{BASE64, PublicKey, is_about, is_bundle};
+use super::{BASE64, PublicKey, payload_matches, verify_bundle};
 use crate::error::ImageError;
 use crate::oci::digest::Digest;
 use crate::oci::json;
 use crate::store::assemble::to_json;
-use crate::store::peer_client::{Peers, Wanted};
+use crate::store::peer_client::{BlobRequest, Peers};
 use crate::store::{Inner, Lease};
 
 /// Maximum size in bytes of an encoded proof. The signed payload is at most 64 KiB.
-const LONGEST: u64 = 128 << 10;
+const MAX_PROOF_BYTES: u64 = 128 << 10;
 /// Maximum number of peer lookups sent to the managers.
-const SEARCHES: usize = 8;
+const MAX_LOOKUPS: usize = 8;
 /// How long to try peers before falling back to the registry.
-const PATIENCE: Duration = Duration::from_secs(10);
+const PEER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A signed payload with its signature.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -45,23 +45,23 @@ pub(crate) struct Signed {
 }
 
 impl Proof {
-    pub(super) fn of_tag(signed: &[u8], signature: &str) -> Self {
+    pub(super) fn from_tag(signed: &[u8], signature: &str) -> Self {
         Self::Tag { signed: BASE64.encode(signed), signature: signature.to_owned() }
     }
 
-    pub(super) fn of_bundle(bundle: &[u8]) -> Self {
+    pub(super) fn from_bundle(bundle: &[u8]) -> Self {
         Self::Bundle(BASE64.encode(bundle))
     }
 
     /// Returns whether this is a valid signature of `manifest` by one of `keys`.
-    pub(super) fn is_of(&self, manifest: &Digest, keys: &[PublicKey]) -> bool {
+    pub(super) fn verify(&self, manifest: &Digest, keys: &[PublicKey]) -> bool {
         match self {
             Self::Tag { signed, signature } => BASE64.decode(signed).is_ok_and(|signed| {
-                is_about(&signed, manifest)
+                payload_matches(&signed, manifest)
                     && keys.iter().any(|key| key.has_signed(&signed, signature))
             }),
             Self::Bundle(bundle) => {
-                BASE64.decode(bundle).is_ok_and(|bundle| is_bundle(&bundle, manifest, keys))
+                BASE64.decode(bundle).is_ok_and(|bundle| verify_bundle(&bundle, manifest, keys))
             }
         }
     }
@@ -69,41 +69,41 @@ impl Proof {
 
 impl Signed {
     /// Stores the signature for as long as `image` exists, so that peers can fetch it.
-    pub(crate) fn keep(&self, store: &Arc<Inner>, image: &Digest) -> Result<(), ImageError> {
+    pub(crate) fn store(&self, store: &Arc<Inner>, image: &Digest) -> Result<(), ImageError> {
         let bytes = to_json(&self.proof);
         let blob = Digest::of(&bytes);
         let _lease = Lease::new(store, vec![blob.clone()]);
         store.content.write_blob(&blob, &bytes)?;
         store.add(|index| {
-            index.sign(image, name(&self.manifest), blob);
+            index.sign(image, lookup_digest(&self.manifest), blob);
             Ok(())
         })
     }
 }
 
 /// Returns the digest under which peers request the signature of `manifest`.
-fn name(manifest: &Digest) -> Digest {
+fn lookup_digest(manifest: &Digest) -> Digest {
     Digest::of(format!("signature of {manifest}").as_bytes())
 }
 
 /// Fetches a valid signature of `manifest` from a peer that has the image.
-pub(super) async fn at_nodes(
+pub(super) async fn fetch_from_peers(
     store: &Inner,
     manifest: &Digest,
     keys: &[PublicKey],
 ) -> Option<Proof> {
     let peers = store.peers.get()?;
-    let wanted = Wanted {
-        blob: name(manifest),
+    let request = BlobRequest {
+        blob: lookup_digest(manifest),
         manifest: Some(manifest.clone()),
-        is_last: false,
+        is_last_resort: false,
         any_form: false,
     };
-    let _search = Search { peers: &**peers, blob: &wanted.blob };
-    let look = async {
-        let mut avoid: BTreeSet<_> = store.shunned.now();
-        for _ in 0..SEARCHES {
-            let nodes = peers.find(&wanted, &avoid).await;
+    let _search = LookupGuard { peers: &**peers, blob: &request.blob };
+    let lookup = async {
+        let mut avoid: BTreeSet<_> = store.denylist.active();
+        for _ in 0..MAX_LOOKUPS {
+            let nodes = peers.find(&request, &avoid).await;
             if nodes.is_empty() {
                 break;
             }
@@ -111,26 +111,28 @@ pub(super) async fn at_nodes(
                 // A peer may have pulled the image before signatures were required, or may trust
                 // other keys.
                 avoid.insert(node.node);
-                let Ok(part) = peers.read(&node, &wanted, 0, LONGEST).await else { continue };
+                let Ok(part) = peers.read(&node, &request, 0, MAX_PROOF_BYTES).await else {
+                    continue;
+                };
                 let proof = json::read::<Proof>(&part.data).ok();
-                if let Some(proof) = proof.filter(|proof| proof.is_of(manifest, keys)) {
+                if let Some(proof) = proof.filter(|proof| proof.verify(manifest, keys)) {
                     return Some(proof);
                 }
             }
         }
         None
     };
-    timeout(PATIENCE, look).await.ok().flatten()
+    timeout(PEER_TIMEOUT, lookup).await.ok().flatten()
 }
 
 /// A guard that notifies the managers when the lookup ends or is cancelled.
-struct Search<'a> {
+struct LookupGuard<'a> {
     peers: &'a dyn Peers,
     blob: &'a Digest,
 }
 
-impl Drop for Search<'_> {
+impl Drop for LookupGuard<'_> {
     fn drop(&mut self) {
-        self.peers.ended(self.blob, false);
+        self.peers.report_finished(self.blob, false);
     }
 }

@@ -27,14 +27,14 @@ pub(crate) struct Documents {
 }
 
 /// The history entry for an image's top layer. Empty fields are omitted.
-pub(crate) struct Step<'a> {
+pub(crate) struct LayerHistory<'a> {
     pub(crate) created_by: &'a str,
     pub(crate) author: &'a str,
     pub(crate) comment: &'a str,
 }
 
 /// Creates an image config that contains only the platform (OCI image-spec, config.md).
-pub(crate) fn configuration_for(platform: &Platform) -> Map<String, Value> {
+pub(crate) fn base_config(platform: &Platform) -> Map<String, Value> {
     let mut config = Map::new();
     config.insert("os".to_owned(), platform.os.as_str().into());
     config.insert("architecture".to_owned(), platform.architecture.as_str().into());
@@ -46,24 +46,24 @@ pub(crate) fn configuration_for(platform: &Platform) -> Map<String, Value> {
 
 /// Sets the layers, author and creation time in `config`, appends a history entry and serializes
 /// the result.
-pub(crate) fn configuration(
+pub(crate) fn finalize_config(
     mut config: Map<String, Value>,
     layers: &[Digest],
-    step: &Step<'_>,
+    step: &LayerHistory<'_>,
 ) -> (Digest, Bytes) {
     let created = jiff::Timestamp::now().to_string();
     // Drop legacy fields that describe how the parent image was created.
     for old in ["container", "container_config", "docker_version", "id", "parent"] {
         config.remove(old);
     }
-    let told = [
+    let fields = [
         ("created", created.as_str()),
         ("created_by", step.created_by),
         ("author", step.author),
         ("comment", step.comment),
     ];
-    let told = told.into_iter().filter(|(_, text)| !text.is_empty());
-    let told: Map<_, _> = told.map(|(name, text)| (name.to_owned(), text.into())).collect();
+    let fields = fields.into_iter().filter(|(_, text)| !text.is_empty());
+    let fields: Map<_, _> = fields.map(|(name, text)| (name.to_owned(), text.into())).collect();
     if !step.author.is_empty() {
         config.insert("author".to_owned(), step.author.into());
     }
@@ -71,7 +71,7 @@ pub(crate) fn configuration(
         Some(Value::Array(history)) => history,
         _ => Vec::new(),
     };
-    history.push(told.into());
+    history.push(fields.into());
     config.insert("history".to_owned(), history.into());
     config.insert("created".to_owned(), created.into());
     let diff_ids: Vec<&str> = layers.iter().map(Digest::as_str).collect();
@@ -84,7 +84,7 @@ impl Inner {
     /// Registers an image and points `names` at it, taking them from other images if necessary. The
     /// documents must be verified, and the layers stored and leased. `pulled` is when the names
     /// were resolved at a registry.
-    pub(crate) fn keep_image(
+    pub(crate) fn register_image(
         self: &Arc<Self>,
         mut documents: Documents,
         names: &[Reference],
@@ -98,7 +98,7 @@ impl Inner {
             source,
         })?;
         if documents.manifests.is_empty() {
-            let manifest = self.make_manifest(&id, config_bytes.len() as u64, &layers)?;
+            let manifest = self.generate_manifest(&id, config_bytes.len() as u64, &layers)?;
             documents.manifests.push((Digest::of(&manifest), manifest.into()));
         }
         let size = layers.iter().filter_map(|layer| self.content.layer_size(layer)).sum();
@@ -115,8 +115,8 @@ impl Inner {
         let top = all[all.len() - 1].0.clone();
         all.push((id.clone(), config_bytes));
         let _lease = Lease::new(self, all.iter().map(|(digest, _)| digest.clone()).collect());
-        self.keep_documents(&all)?;
-        self.content.use_now(&id);
+        self.store_documents(&all)?;
+        self.content.mark_used(&id);
         self.add(|index| {
             index.insert(id.clone(), record, names, &top);
             if let Some(at) = pulled {
@@ -124,12 +124,12 @@ impl Inner {
             }
             Ok(())
         })?;
-        self.content.wait_no_more(&layers);
+        self.content.release_retained(&layers);
         Ok(id)
     }
 
     /// Stores metadata blobs. The caller must hold a lease on them.
-    pub(crate) fn keep_documents<'a>(
+    pub(crate) fn store_documents<'a>(
         &self,
         documents: impl IntoIterator<Item = &'a (Digest, Bytes)>,
     ) -> Result<(), ImageError> {
@@ -142,7 +142,7 @@ impl Inner {
     }
 
     /// Generates a manifest for a config and the locally stored layer blobs.
-    pub(crate) fn make_manifest(
+    pub(crate) fn generate_manifest(
         &self,
         config: &Digest,
         config_size: u64,
@@ -150,7 +150,7 @@ impl Inner {
     ) -> Result<Vec<u8>, ImageError> {
         let blob = |layer: &Digest| {
             let blob = self.content.layer_blob(layer);
-            blob.ok_or_else(|| ImageError::ContentGone { content: layer.clone() })
+            blob.ok_or_else(|| ImageError::ContentMissing { content: layer.clone() })
         };
         let blobs = layers.iter().map(blob).collect::<Result<Vec<_>, _>>()?;
         Ok(to_json(&manifest(config, config_size, &blobs)))

@@ -13,7 +13,7 @@ use super::layout::{Layout, names};
 use crate::error::ImageError;
 
 /// Interval between retries of failed deletions.
-const AGAIN: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// A counter that makes trash names unique within a run.
 static NEXT: AtomicU64 = AtomicU64::new(0);
 
@@ -23,27 +23,27 @@ pub(crate) struct Janitor {
     trash: PathBuf,
     jobs: Sender<Job>,
     /// Whether a garbage collection is queued and has not started.
-    collects: Arc<AtomicBool>,
+    gc_queued: Arc<AtomicBool>,
 }
 
 #[derive(Debug)]
 enum Job {
     Delete(PathBuf),
     Collect(Weak<Inner>),
-    Tell(Sender<()>),
+    Notify(Sender<()>),
 }
 
 impl Janitor {
     /// Starts the thread and queues the trash left by a previous run.
     pub(crate) fn start(layout: &Layout) -> Result<Self, ImageError> {
         let trash = layout.trash();
-        let ((jobs, queue), collects) = (channel(), Arc::<AtomicBool>::default());
-        let is_asked = Arc::clone(&collects);
+        let ((jobs, queue), gc_queued) = (channel(), Arc::<AtomicBool>::default());
+        let gc_requested = Arc::clone(&gc_queued);
         std::thread::Builder::new()
             .name("image-janitor".to_owned())
-            .spawn(move || work(&queue, &is_asked))
+            .spawn(move || work(&queue, &gc_requested))
             .map_err(|error| ImageError::io("start a thread for", &trash, error))?;
-        let janitor = Self { trash, jobs, collects };
+        let janitor = Self { trash, jobs, gc_queued };
         for name in names(&janitor.trash)? {
             janitor.send(Job::Delete(janitor.trash.join(name)));
         }
@@ -55,10 +55,10 @@ impl Janitor {
     pub(crate) fn discard(&self, path: &Path) -> Result<(), ImageError> {
         let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let place = self.trash.join(format!("{time:x}-{number:x}"));
-        match std::fs::rename(path, &place) {
+        let target = self.trash.join(format!("{time:x}-{number:x}"));
+        match std::fs::rename(path, &target) {
             Ok(()) => {
-                self.send(Job::Delete(place));
+                self.send(Job::Delete(target));
                 Ok(())
             }
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
@@ -69,7 +69,7 @@ impl Janitor {
     /// Schedules a garbage collection. Requests are coalesced until it starts, because a build
     /// makes one per layer.
     pub(crate) fn collect(&self, store: Weak<Inner>) {
-        if !self.collects.swap(true, Ordering::AcqRel) {
+        if !self.gc_queued.swap(true, Ordering::AcqRel) {
             self.send(Job::Collect(store));
         }
     }
@@ -77,7 +77,7 @@ impl Janitor {
     /// Waits until all queued deletions have been processed.
     pub(crate) fn finish(&self) {
         let (done, wait) = channel();
-        self.send(Job::Tell(done));
+        self.send(Job::Notify(done));
         // If the thread has exited, there is nothing to wait for.
         let _ = wait.recv();
     }
@@ -88,19 +88,19 @@ impl Janitor {
     }
 }
 
-fn work(queue: &Receiver<Job>, is_asked: &AtomicBool) {
+fn work(queue: &Receiver<Job>, gc_requested: &AtomicBool) {
     // Deletions are retried, because another container may still write to a layer through a passed
     // descriptor.
-    let mut left: Vec<PathBuf> = Vec::new();
-    let mut again = Instant::now();
+    let mut failed: Vec<PathBuf> = Vec::new();
+    let mut next_retry = Instant::now();
     loop {
-        let job = match left.is_empty() {
+        let job = match failed.is_empty() {
             true => queue.recv().map_err(RecvTimeoutError::from),
-            false => queue.recv_timeout(again.saturating_duration_since(Instant::now())),
+            false => queue.recv_timeout(next_retry.saturating_duration_since(Instant::now())),
         };
-        if matches!(job, Err(RecvTimeoutError::Timeout) | Ok(Job::Tell(_))) {
-            left.retain(|path| delete(path).is_err());
-            again = Instant::now() + AGAIN;
+        if matches!(job, Err(RecvTimeoutError::Timeout) | Ok(Job::Notify(_))) {
+            failed.retain(|path| delete(path).is_err());
+            next_retry = Instant::now() + RETRY_INTERVAL;
         }
         let job = match job {
             Ok(job) => job,
@@ -111,17 +111,17 @@ fn work(queue: &Receiver<Job>, is_asked: &AtomicBool) {
             Job::Delete(path) => {
                 if let Err(error) = delete(&path) {
                     tracing::warn!(path = %path.display(), %error, "cannot delete from the trash; will retry");
-                    left.push(path);
+                    failed.push(path);
                 }
             }
             Job::Collect(store) => {
                 // Clear the flag first so that later requests schedule another collection.
-                is_asked.swap(false, Ordering::AcqRel);
+                gc_requested.swap(false, Ordering::AcqRel);
                 if let Some(store) = store.upgrade() {
                     store.collect();
                 }
             }
-            Job::Tell(done) => drop(done.send(())),
+            Job::Notify(done) => drop(done.send(())),
         }
     }
 }
@@ -145,14 +145,14 @@ mod tests {
     fn retries_failed_deletions() {
         let dir = tempfile::tempdir().unwrap();
         let (jobs, queue) = channel();
-        let janitor = Janitor { trash: dir.path().into(), jobs, collects: Arc::default() };
+        let janitor = Janitor { trash: dir.path().into(), jobs, gc_queued: Arc::default() };
         std::thread::spawn(move || work(&queue, &AtomicBool::default()));
-        let (folder, layer) = (dir.path().join("folder"), dir.path().join("folder/layer"));
+        let (directory, layer) = (dir.path().join("folder"), dir.path().join("folder/layer"));
         // Deletion fails while the parent is a regular file.
-        fs::write(&folder, "").unwrap();
+        fs::write(&directory, "").unwrap();
         janitor.send(Job::Delete(layer.clone()));
         janitor.finish();
-        fs::remove_file(&folder).unwrap();
+        fs::remove_file(&directory).unwrap();
         fs::create_dir_all(&layer).unwrap();
         janitor.finish();
         assert!(!layer.exists());

@@ -14,7 +14,7 @@ use crate::oci::digest::Digest;
 use crate::store::ImageStore;
 
 /// Read size in bytes.
-const PIECE: u64 = 256 << 10;
+const CHUNK_SIZE: u64 = 256 << 10;
 
 /// An open blob, which stays readable even if its image is removed.
 #[derive(Debug, Clone)]
@@ -31,7 +31,7 @@ impl ImageStore {
     /// Fails if the file cannot be opened.
     pub async fn open_blob(&self, digest: &Digest) -> Result<Option<OpenBlob>, ImageError> {
         let content = &self.inner.content;
-        if content.is_made(digest) && !content.has_blob(digest) {
+        if content.is_built_locally(digest) && !content.has_blob(digest) {
             self.pack(digest).await?;
         }
         let digest = self.inner.catalog.current().signature(digest).unwrap_or(digest).clone();
@@ -43,7 +43,7 @@ impl ImageStore {
         let name = layer.to_string();
         let (flight, _) = self.inner.packs.join(layer.clone(), |_| {
             let (store, layer, name) = (Arc::clone(&self.inner), layer.clone(), name.clone());
-            async move { store.blocking(&name, move |store| store.keep_plain(&layer)).await }
+            async move { store.blocking(&name, move |store| store.store_uncompressed(&layer)).await }
         });
         flight.wait().await.ok_or(ImageError::Interrupted(name))??;
         Ok(())
@@ -72,9 +72,9 @@ impl OpenBlob {
             if at >= end {
                 return Ok(None);
             }
-            let piece = read_at(Arc::clone(&file), at, PIECE.min(end - at)).await?;
-            let next = at + piece.len() as u64;
-            Ok(Some((piece, (file, next))))
+            let chunk = read_at(Arc::clone(&file), at, CHUNK_SIZE.min(end - at)).await?;
+            let next = at + chunk.len() as u64;
+            Ok(Some((chunk, (file, next))))
         })
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Each entry is a small file under `build/steps` that is replaced atomically, so it survives an
 //! agent crash. A power failure can also lose layer data, so entries from an earlier boot are used
-//! only if they were synced ([`Steps::synced`]).
+//! only if they were synced ([`BuildCache::mark_synced`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -20,15 +20,15 @@ use crate::error::ImageError;
 use crate::oci::digest::Digest;
 
 /// Idle time after which an entry is removed.
-const AGE: Duration = Duration::from_secs(30 * 24 * 3600);
-/// The cache may use the disk size divided by this number, but at least `LEAST` bytes.
-const PART: u64 = 10;
-const LEAST: u64 = 2 << 30;
+const MAX_IDLE_TIME: Duration = Duration::from_secs(30 * 24 * 3600);
+/// The cache may use the disk size divided by this number, but at least `MIN_SIZE_LIMIT` bytes.
+const DISK_DIVISOR: u64 = 10;
+const MIN_SIZE_LIMIT: u64 = 2 << 30;
 const SYNCED: &str = "synced";
 
 /// The result of a build step.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Made {
+pub(crate) struct StepResult {
     /// A human-readable description, such as "RUN make".
     pub(crate) description: String,
     /// The layer's diff ID, or `None` if the step changed nothing.
@@ -42,7 +42,7 @@ pub(crate) struct Made {
 /// A persisted cache entry.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Entry {
-    made: Made,
+    made: StepResult,
     /// All cache keys that map to this result.
     keys: BTreeSet<Digest>,
     used: SystemTime,
@@ -81,7 +81,7 @@ pub struct PruneSteps {
     pub keep_bytes: u64,
 }
 
-pub(crate) struct Steps {
+pub(crate) struct BuildCache {
     dir: PathBuf,
     boot: String,
     state: Mutex<State>,
@@ -93,33 +93,33 @@ struct State {
     entries: BTreeMap<Digest, Entry>,
     /// The primary key for each cache key.
     ids: BTreeMap<Digest, Digest>,
-    /// The number of entries per [`Made::about`].
-    about: BTreeMap<Digest, usize>,
+    /// The number of entries per [`StepResult::about`].
+    operations: BTreeMap<Digest, usize>,
     number: u64,
     /// Entries used since they were last written, and whether each must be written at the next
     /// opportunity.
     used: BTreeMap<Digest, bool>,
 }
 
-impl Steps {
+impl BuildCache {
     /// Loads the cache and pins each entry's layer for as long as the entry exists.
     pub(crate) fn load(layout: &Layout, content: &Content) -> Result<Self, ImageError> {
         let dir = layout.build().join("steps");
         fs::create_dir_all(&dir).map_err(|error| ImageError::io("create", &dir, error))?;
-        let boot = super::boot().trim().to_owned();
+        let boot = super::boot_id().trim().to_owned();
         let synced = fs::read_to_string(layout.build().join(SYNCED)).ok();
         let synced: u64 = synced.and_then(|text| text.trim().parse().ok()).unwrap_or(0);
         let mut state = State { number: synced, ..State::default() };
         for name in names(&dir)? {
             let path = dir.join(&name);
             let entry = fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
-            let is_here = |entry: &Entry| {
+            let is_valid = |entry: &Entry| {
                 let layer = entry.made.layer.as_ref();
                 layer.is_none_or(|layer| content.layer_size(layer).is_some())
                     && (entry.boot == boot || entry.number <= synced)
             };
             let id = format!("sha256:{name}").parse::<Digest>();
-            match (id, entry.filter(is_here)) {
+            match (id, entry.filter(is_valid)) {
                 (Ok(id), Some(entry)) => {
                     state.number = state.number.max(entry.number);
                     content.pin(entry.made.layer.as_slice());
@@ -141,7 +141,7 @@ impl Steps {
     }
 
     /// Records that all entries up to sequence `number` are durable.
-    fn synced(&self, number: u64) {
+    fn mark_synced(&self, number: u64) {
         let path = self.dir.with_file_name(SYNCED);
         // If this fails, a power failure only causes some steps to run again.
         if let Err(error) = atomic::replace_unsynced(&path, number.to_string().as_bytes()) {
@@ -162,7 +162,7 @@ impl State {
         for key in &entry.keys {
             self.ids.insert(key.clone(), id.clone());
         }
-        *self.about.entry(entry.made.about.clone()).or_default() += 1;
+        *self.operations.entry(entry.made.about.clone()).or_default() += 1;
         self.entries.insert(id, entry);
     }
 
@@ -175,10 +175,10 @@ impl State {
                 self.ids.remove(key);
             }
         }
-        if let Some(count) = self.about.get_mut(&entry.made.about) {
+        if let Some(count) = self.operations.get_mut(&entry.made.about) {
             *count -= 1;
             if *count == 0 {
-                self.about.remove(&entry.made.about);
+                self.operations.remove(&entry.made.about);
             }
         }
         Some(entry)
@@ -196,55 +196,57 @@ impl Inner {
     pub(crate) fn sync(&self) -> Result<(), ImageError> {
         let number = self.steps.state().number;
         self.content.sync()?;
-        self.steps.synced(number);
+        self.steps.mark_synced(number);
         Ok(())
     }
 
     /// Returns whether the cache is locked, in which case a lookup could block on disk I/O.
-    pub(crate) fn writes_step(&self) -> bool {
+    pub(crate) fn is_build_cache_busy(&self) -> bool {
         matches!(self.steps.state.try_lock(), Err(TryLockError::WouldBlock))
     }
 
     /// Returns whether this operation has been cached for any inputs.
-    pub(crate) fn knows_step(&self, about: &Digest) -> bool {
-        self.steps.state().about.contains_key(about)
+    pub(crate) fn knows_step(&self, operation: &Digest) -> bool {
+        self.steps.state().operations.contains_key(operation)
     }
 
     /// Returns the directory of the most recent layer produced by the same operation.
-    pub(crate) fn last_layer(&self, about: &Digest) -> Option<PathBuf> {
+    pub(crate) fn last_layer(&self, operation: &Digest) -> Option<PathBuf> {
         let state = self.steps.state();
-        let same = state.entries.values().filter(|entry| entry.made.about == *about);
+        let same = state.entries.values().filter(|entry| entry.made.about == *operation);
         let last = same.max_by_key(|entry| entry.number)?;
         self.content.layer_files(last.made.layer.as_ref()?)
     }
 
     /// Returns the result for the first known key, and registers the other keys as aliases.
-    pub(crate) fn find_step(&self, keys: &[Digest]) -> Option<Made> {
+    pub(crate) fn find_step(&self, keys: &[Digest]) -> Option<StepResult> {
         let mut state = self.steps.state();
         let State { entries, ids, used, .. } = &mut *state;
         let id = keys.iter().find_map(|key| ids.get(key).cloned())?;
         let entry = entries.get_mut(&id)?;
         let now = SystemTime::now();
-        let mut is_news = hour(entry.used) != hour(now);
+        let mut is_dirty = hour(entry.used) != hour(now);
         for key in keys {
             if entry.keys.insert(key.clone()) {
                 ids.insert(key.clone(), id.clone());
-                is_news = true;
+                is_dirty = true;
             }
         }
         entry.used = now;
         entry.uses += 1;
-        *used.entry(id).or_default() |= is_news;
+        *used.entry(id).or_default() |= is_dirty;
         Some(entry.made.clone())
     }
 
-    /// Persists new aliases and last-use times with hourly granularity. With `is_end`, persists all
-    /// usage data. Usage that has not been persisted is lost in a crash.
-    pub(crate) fn keep_uses(&self, is_end: bool) {
+    /// Persists new aliases and last-use times with hourly granularity. With `at_shutdown`,
+    /// persists all usage data. Usage that has not been persisted is lost in a crash.
+    pub(crate) fn persist_usage(&self, at_shutdown: bool) {
         let mut state = self.steps.state();
         let State { entries, used, .. } = &mut *state;
-        used.retain(|id, is_news| {
-            let Some(entry) = entries.get(id).filter(|_| *is_news || is_end) else { return true };
+        used.retain(|id, is_dirty| {
+            let Some(entry) = entries.get(id).filter(|_| *is_dirty || at_shutdown) else {
+                return true;
+            };
             if let Err(error) = self.steps.write(id, entry) {
                 tracing::warn!(%error, "cannot record build cache usage");
             }
@@ -253,14 +255,14 @@ impl Inner {
     }
 
     /// Caches a result, replacing any entries for `keys`. Its layer must be stored and leased.
-    pub(crate) fn keep_step(&self, keys: &[Digest], made: Made) -> Result<(), ImageError> {
+    pub(crate) fn cache_step(&self, keys: &[Digest], made: StepResult) -> Result<(), ImageError> {
         let Some(id) = keys.first().cloned() else { return Ok(()) };
         let mut state = self.steps.state();
         self.content.pin(made.layer.as_slice());
         for key in keys {
             let old = state.ids.get(key).cloned();
             if let Some(old) = old.and_then(|old| Some((state.remove(&old)?, old))) {
-                self.forget(&old.1, &old.0);
+                self.delete_step(&old.1, &old.0);
             }
         }
         state.number += 1;
@@ -281,7 +283,7 @@ impl Inner {
         Ok(())
     }
 
-    fn forget(&self, id: &Digest, entry: &Entry) {
+    fn delete_step(&self, id: &Digest, entry: &Entry) {
         let path = self.steps.path(id);
         if let Err(error) = fs::remove_file(&path) {
             tracing::warn!(path = %path.display(), %error, "can't remove a cached step");
@@ -295,7 +297,7 @@ impl Inner {
         for layer in state.entries.values().filter_map(|entry| entry.made.layer.as_ref()) {
             *own.entry(layer).or_default() += 1;
         }
-        let needed = self.catalog.hold(|index| self.content.needed(index));
+        let needed = self.catalog.with_locked(|index| self.content.needed(index));
         let mut steps: Vec<_> = state
             .entries
             .iter()
@@ -307,7 +309,7 @@ impl Inner {
                 CachedStep {
                     id: id.clone(),
                     description: entry.made.description.clone(),
-                    size: layer.map_or(0, |layer| self.content.layer_room(layer)),
+                    size: layer.map_or(0, |layer| self.content.layer_disk_usage(layer)),
                     created: entry.made.created,
                     used: entry.used,
                     uses: entry.uses,
@@ -332,7 +334,7 @@ impl Inner {
             }
             let entry = self.steps.state().remove(&step.id);
             if let Some(entry) = entry {
-                self.forget(&step.id, &entry);
+                self.delete_step(&step.id, &entry);
                 total -= if step.in_use { 0 } else { step.size.min(total) };
                 removed.push(step.id);
             }
@@ -345,12 +347,13 @@ impl Inner {
 
     /// Removes expired entries and enforces the cache size limit.
     pub(crate) fn trim_steps(&self) {
-        self.keep_uses(false);
+        self.persist_usage(false);
         let root = self.content.layout().root();
         let disk = rustix::fs::statvfs(root);
         let size = disk.map_or(0, |disk| disk.f_blocks.saturating_mul(disk.f_frsize));
-        let old = PruneSteps { until: SystemTime::now().checked_sub(AGE), keep_bytes: 0 };
-        let large = PruneSteps { until: None, keep_bytes: (size / PART).max(LEAST) };
+        let old = PruneSteps { until: SystemTime::now().checked_sub(MAX_IDLE_TIME), keep_bytes: 0 };
+        let large =
+            PruneSteps { until: None, keep_bytes: (size / DISK_DIVISOR).max(MIN_SIZE_LIMIT) };
         for options in [old, large] {
             let (removed, freed) = self.prune_steps(&options);
             if !removed.is_empty() {

@@ -1,13 +1,13 @@
 //! Layers built on this node.
 //!
 //! The next build step needs a layer immediately, but its digest only at the end. The files are
-//! therefore stored under a temporary ID ([`Inner::take_layer`]) and hashed in the background
-//! ([`Inner::settle_layer`]).
+//! therefore stored under a temporary ID ([`Inner::adopt_layer`]) and hashed in the background
+//! ([`Inner::hash_layer`]).
 //!
 //! No blob is stored at first. Packing is deterministic, so the archive is regenerated and verified
 //! on demand ([`Inner::open_layer`]). A push stores the compressed blob
 //! ([`Inner::compress_layer`]). Uncompressed blobs requested by peers are cached
-//! ([`Inner::keep_plain`]) until disk space is low ([`Content::drop_copies`]).
+//! ([`Inner::store_uncompressed`]) until disk space is low ([`Content::evict_packed_blobs`]).
 
 use std::cell::Cell;
 use std::fs::{self, File};
@@ -22,18 +22,18 @@ use shoal_files::{atomic, kind};
 use super::content::{Content, Description, Layer, LayerBlob, State};
 use super::{Inner, Lease};
 use crate::error::{ImageError, is_full};
-use crate::layer::{Bound, Compression, PackError, Room, pack_own};
+use crate::layer::{Compression, FreeSpaceGuard, PackError, PackLimit, pack_trusted};
 use crate::oci::digest::{Algorithm, Digest, Hasher};
 use crate::progress::Counter;
 
 /// Buffer size in bytes for hashing and writing an archive.
-const PIECE: usize = 256 << 10;
+const BUFFER_SIZE: usize = 256 << 10;
 
 impl Inner {
     /// Moves the directory `files` into the store as a layer and returns its temporary ID and a
     /// lease. It must be on the store's filesystem, and no process may still be able to write to
     /// it, even through an open descriptor.
-    pub(crate) fn take_layer(
+    pub(crate) fn adopt_layer(
         self: &Arc<Self>,
         files: &Path,
     ) -> Result<(Digest, Lease), ImageError> {
@@ -41,7 +41,7 @@ impl Inner {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let name = Digest::of(format!("layer {number:x} of {}", now.as_nanos()).as_bytes());
         let lease = Lease::new(self, vec![name.clone()]);
-        self.content.take_files(number, &name, files)?;
+        self.content.adopt_files(number, &name, files)?;
         Ok((name, lease))
     }
 
@@ -50,24 +50,25 @@ impl Inner {
     ///
     /// # Errors
     ///
-    /// Fails on I/O errors, if `is_wanted` returns false, or if a file is larger than the disk.
-    pub(crate) fn settle_layer(
+    /// Fails on I/O errors, if `should_continue` returns false, or if a file is larger than the
+    /// disk.
+    pub(crate) fn hash_layer(
         self: &Arc<Self>,
         name: &Digest,
-        is_wanted: impl Fn() -> bool,
+        should_continue: impl Fn() -> bool,
     ) -> Result<(Digest, Lease), ImageError> {
         let root = self.content.layer_files(name);
-        let root = root.ok_or_else(|| ImageError::ContentGone { content: name.clone() })?;
-        let bound = Bound::of(&root, is_wanted);
-        let bound = bound.map_err(|error| ImageError::io("read", &root, error))?;
+        let root = root.ok_or_else(|| ImageError::ContentMissing { content: name.clone() })?;
+        let limit = PackLimit::new(&root, should_continue);
+        let limit = limit.map_err(|error| ImageError::io("read", &root, error))?;
         let size = Cell::new(0);
         let add = |found: &mut rustix::fs::Stat| {
-            bound.see(found);
+            limit.check_file(found);
             if kind(found) == rustix::fs::FileType::RegularFile {
                 size.set(size.get() + u64::try_from(found.st_size).unwrap_or(0));
             }
         };
-        let packed = pack_own(&root, summed(bound.around(io::sink())), add)?;
+        let packed = pack_trusted(&root, summed(limit.wrap(io::sink())), add)?;
         let (diff_id, length, _) = finish(packed).map_err(|e| ImageError::io("read", &root, e))?;
         let lease = Lease::new(self, vec![diff_id.clone()]);
         self.content.name_layer(name, &diff_id, size.get(), length)?;
@@ -83,7 +84,7 @@ impl Inner {
         if self.content.has_blob(&blob.digest) {
             let path = self.content.layout().blob(&blob.digest);
             match File::open(&path) {
-                // The cached blob was just evicted (see `drop_copies`).
+                // The cached blob was just evicted (see `evict_packed_blobs`).
                 Err(error)
                     if error.kind() == io::ErrorKind::NotFound && blob.digest == *diff_id => {}
                 opened => return opened.map_err(|error| ImageError::io("read", &path, error)),
@@ -96,24 +97,24 @@ impl Inner {
 
     /// Stores the uncompressed blob of a locally built layer. Returns false if there is no such
     /// layer.
-    pub(crate) fn keep_plain(&self, diff_id: &Digest) -> Result<bool, ImageError> {
-        if !self.content.is_made(diff_id) {
+    pub(crate) fn store_uncompressed(&self, diff_id: &Digest) -> Result<bool, ImageError> {
+        if !self.content.is_built_locally(diff_id) {
             return Ok(false);
         }
         let staging = self.content.staging()?;
         let path = staging.path().join("archive");
         self.pack_plain(diff_id, &path)?;
-        self.content.keep_blob(diff_id, &path)?;
+        self.content.commit_blob(diff_id, &path)?;
         Ok(true)
     }
 
     fn pack_plain(&self, diff_id: &Digest, path: &Path) -> Result<File, ImageError> {
         let io = |error| ImageError::io("write", path, error);
-        let (packed, root) = self.pack_made(diff_id, Roomy::new(path).map_err(io)?)?;
-        let (own, _, Roomy { mut file, .. }) = finish(packed).map_err(io)?;
-        if own != *diff_id {
+        let (packed, root) = self.pack_built(diff_id, GuardedFile::new(path).map_err(io)?)?;
+        let (actual, _, GuardedFile { mut file, .. }) = finish(packed).map_err(io)?;
+        if actual != *diff_id {
             tracing::error!(path = %root.display(), "layer files no longer match their digest");
-            return Err(ImageError::ContentGone { content: diff_id.clone() });
+            return Err(ImageError::ContentMissing { content: diff_id.clone() });
         }
         file.rewind().map_err(io)?;
         Ok(file)
@@ -122,7 +123,8 @@ impl Inner {
     /// Returns the uncompressed size of a layer that must be compressed before it is pushed, or
     /// `None` if it is ready.
     pub(crate) fn uncompressed(&self, diff_id: &Digest) -> Option<u64> {
-        let blob = self.content.layer_blob(diff_id).filter(|_| self.content.is_made(diff_id))?;
+        let blob =
+            self.content.layer_blob(diff_id).filter(|_| self.content.is_built_locally(diff_id))?;
         match blob.compression {
             Compression::None => Some(blob.size),
             _ if self.content.has_blob(&blob.digest) => None,
@@ -144,29 +146,30 @@ impl Inner {
         let staging = self.content.staging()?;
         let path = staging.path().join("archive");
         let io = |error| ImageError::io("write", &path, error);
-        let file = summed(Roomy::new(&path).map_err(io)?);
+        let file = summed(GuardedFile::new(&path).map_err(io)?);
         let encoder = GzEncoder::new(file, flate2::Compression::default());
-        let (packed, _) = self.pack_made(diff_id, Counted { output: encoder, counter: packed })?;
-        let (own, _, Counted { output: encoder, .. }) = finish(packed).map_err(io)?;
-        let (digest, size, Roomy { file, .. }) = encoder.finish().and_then(finish).map_err(io)?;
-        if own != *diff_id {
-            return Err(ImageError::ContentGone { content: diff_id.clone() });
+        let (packed, _) = self.pack_built(diff_id, Counted { output: encoder, counter: packed })?;
+        let (actual, _, Counted { output: encoder, .. }) = finish(packed).map_err(io)?;
+        let (digest, size, GuardedFile { file, .. }) =
+            encoder.finish().and_then(finish).map_err(io)?;
+        if actual != *diff_id {
+            return Err(ImageError::ContentMissing { content: diff_id.clone() });
         }
         // The blob must be durable before `layer.json` refers to it.
         file.sync_data().map_err(io)?;
         let blob = LayerBlob { digest, size, compression: Compression::Gzip };
-        self.content.keep_archive(diff_id, blob, &path)
+        self.content.commit_archive(diff_id, blob, &path)
     }
 
     /// Packs a locally built layer into `output`. Also returns the layer's directory.
-    fn pack_made<W: Write>(
+    fn pack_built<W: Write>(
         &self,
         diff_id: &Digest,
         output: W,
-    ) -> Result<(BufWriter<Sum<W>>, PathBuf), ImageError> {
+    ) -> Result<(BufWriter<HashingWriter<W>>, PathBuf), ImageError> {
         let root = self.content.layer_files(diff_id);
-        let root = root.ok_or_else(|| ImageError::ContentGone { content: diff_id.clone() })?;
-        match pack_own(&root, summed(output), |_| ()) {
+        let root = root.ok_or_else(|| ImageError::ContentMissing { content: diff_id.clone() })?;
+        match pack_trusted(&root, summed(output), |_| ()) {
             Ok(packed) => Ok((packed, root)),
             Err(PackError::Io { source, .. }) if is_full(&source) => {
                 Err(ImageError::DiskFull { path: self.content.layout().root().to_owned() })
@@ -179,12 +182,12 @@ impl Inner {
 impl Content {
     /// Returns whether the layer was built locally, so that its archive can be regenerated from its
     /// files.
-    pub(crate) fn is_made(&self, diff_id: &Digest) -> bool {
+    pub(crate) fn is_built_locally(&self, diff_id: &Digest) -> bool {
         self.state().layers.get(diff_id).is_some_and(|layer| layer.is_made)
     }
 
     /// Removes the regenerable blobs that were packed for peers. Returns the bytes freed.
-    pub(crate) fn drop_copies(&self) -> u64 {
+    pub(crate) fn evict_packed_blobs(&self) -> u64 {
         let mut state = self.state();
         let State { layers, blobs, .. } = &mut *state;
         let mut freed = 0;
@@ -205,16 +208,16 @@ impl Content {
         freed
     }
 
-    fn take_files(&self, number: u64, name: &Digest, files: &Path) -> Result<(), ImageError> {
+    fn adopt_files(&self, number: u64, name: &Digest, files: &Path) -> Result<(), ImageError> {
         let staging = self.staging()?;
         let moved = fs::rename(files, staging.path().join("fs"));
         moved.map_err(|error| ImageError::io("move", files, error))?;
         let blob = LayerBlob { digest: name.clone(), size: 0, compression: Compression::None };
-        let layer = Layer { number, size: 0, blob, is_made: true, waits: None };
-        describe(staging.path(), name, &layer)?;
-        let place = self.layout().layer(number);
+        let layer = Layer { number, size: 0, blob, is_made: true, retain_until: None };
+        write_description(staging.path(), name, &layer)?;
+        let target = self.layout().layer(number);
         let mut state = self.state();
-        fs::rename(staging.path(), &place).map_err(|e| ImageError::io("create", &place, e))?;
+        fs::rename(staging.path(), &target).map_err(|e| ImageError::io("create", &target, e))?;
         state.layers.insert(name.clone(), layer);
         Ok(())
     }
@@ -229,27 +232,27 @@ impl Content {
     ) -> Result<(), ImageError> {
         let mut state = self.state();
         let number = state.layers.get(name).map(|layer| layer.number);
-        let number = number.ok_or_else(|| ImageError::ContentGone { content: name.clone() })?;
+        let number = number.ok_or_else(|| ImageError::ContentMissing { content: name.clone() })?;
         if state.layers.contains_key(diff_id) {
             return Ok(());
         }
         let blob =
             LayerBlob { digest: diff_id.clone(), size: length, compression: Compression::None };
-        let layer = Layer { number, size, blob, is_made: true, waits: None };
-        describe(&self.layout().layer(layer.number), diff_id, &layer)?;
+        let layer = Layer { number, size, blob, is_made: true, retain_until: None };
+        write_description(&self.layout().layer(layer.number), diff_id, &layer)?;
         state.layers.insert(diff_id.clone(), layer);
         Ok(())
     }
 
     /// Makes the already synced archive `file` the layer's blob.
-    fn keep_archive(
+    fn commit_archive(
         &self,
         diff_id: &Digest,
         blob: LayerBlob,
         file: &Path,
     ) -> Result<(), ImageError> {
-        let gone = || ImageError::ContentGone { content: diff_id.clone() };
-        let layer = self.state().layers.get(diff_id).cloned().ok_or_else(gone)?;
+        let missing = || ImageError::ContentMissing { content: diff_id.clone() };
+        let layer = self.state().layers.get(diff_id).cloned().ok_or_else(missing)?;
         let layer = Layer { blob: blob.clone(), ..layer };
         // Sync before renaming: images depend on this file, and some filesystems persist a rename
         // before the data.
@@ -261,12 +264,12 @@ impl Content {
         written.map_err(|error| ImageError::io("write", &new, error))?;
         let mut state = self.state();
         let State { layers, blobs, .. } = &mut *state;
-        let layer = layers.get_mut(diff_id).ok_or_else(gone)?;
-        let place = self.layout().blob(&blob.digest);
-        fs::rename(file, &place).map_err(|error| ImageError::io("create", &place, error))?;
+        let layer = layers.get_mut(diff_id).ok_or_else(missing)?;
+        let target = self.layout().blob(&blob.digest);
+        fs::rename(file, &target).map_err(|error| ImageError::io("create", &target, error))?;
         blobs.insert(blob.digest.clone());
-        let place = self.layout().layer(layer.number).join("layer.json");
-        fs::rename(&new, &place).map_err(|error| ImageError::io("replace", &place, error))?;
+        let target = self.layout().layer(layer.number).join("layer.json");
+        fs::rename(&new, &target).map_err(|error| ImageError::io("replace", &target, error))?;
         layer.blob = blob;
         Ok(())
     }
@@ -280,31 +283,32 @@ fn description(diff_id: &Digest, layer: &Layer) -> Vec<u8> {
 }
 
 /// Writes `layer.json` without syncing. Only for layers that no image refers to yet.
-fn describe(folder: &Path, diff_id: &Digest, layer: &Layer) -> Result<(), ImageError> {
-    let place = folder.join("layer.json");
-    let written = atomic::replace_unsynced(&place, description(diff_id, layer));
-    written.map_err(|error| ImageError::io("write", &place, error))
+fn write_description(dir: &Path, diff_id: &Digest, layer: &Layer) -> Result<(), ImageError> {
+    let target = dir.join("layer.json");
+    let written = atomic::replace_unsynced(&target, description(diff_id, layer));
+    written.map_err(|error| ImageError::io("write", &target, error))
 }
 
 /// A writer that hashes and counts the bytes written.
-struct Sum<W> {
+struct HashingWriter<W> {
     hasher: Hasher,
     count: u64,
     output: W,
 }
 
-fn summed<W: Write>(output: W) -> BufWriter<Sum<W>> {
-    let sum = Sum { hasher: Hasher::new(Algorithm::Sha256), count: 0, output };
-    BufWriter::with_capacity(PIECE, sum)
+fn summed<W: Write>(output: W) -> BufWriter<HashingWriter<W>> {
+    let sum = HashingWriter { hasher: Hasher::new(Algorithm::Sha256), count: 0, output };
+    BufWriter::with_capacity(BUFFER_SIZE, sum)
 }
 
 /// Flushes the writer and returns the digest, the length and the inner writer.
-fn finish<W: Write>(summed: BufWriter<Sum<W>>) -> io::Result<(Digest, u64, W)> {
-    let Sum { hasher, count, output } = summed.into_inner().map_err(|error| error.into_error())?;
+fn finish<W: Write>(summed: BufWriter<HashingWriter<W>>) -> io::Result<(Digest, u64, W)> {
+    let HashingWriter { hasher, count, output } =
+        summed.into_inner().map_err(|error| error.into_error())?;
     Ok((hasher.finish(), count, output))
 }
 
-impl<W: Write> Write for Sum<W> {
+impl<W: Write> Write for HashingWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let length = self.output.write(bytes)?;
         self.hasher.update(&bytes[..length]);
@@ -336,22 +340,22 @@ impl<W: Write> Write for Counted<'_, W> {
 }
 
 /// A new file whose writes respect the free space reserve.
-struct Roomy {
+struct GuardedFile {
     file: File,
-    room: Room,
+    space: FreeSpaceGuard,
 }
 
-impl Roomy {
+impl GuardedFile {
     fn new(path: &Path) -> io::Result<Self> {
         let mut options = File::options();
         let file = options.read(true).write(true).create_new(true).open(path)?;
-        Ok(Self { file, room: Room::new() })
+        Ok(Self { file, space: FreeSpaceGuard::new() })
     }
 }
 
-impl Write for Roomy {
+impl Write for GuardedFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.room.take(&self.file, bytes.len() as u64)?;
+        self.space.charge(&self.file, bytes.len() as u64)?;
         self.file.write(bytes)
     }
 

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use shoal_files::{Folder, Walk};
+use shoal_files::{SafeDir, Walk};
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 
 use super::layout::names;
@@ -45,7 +45,7 @@ pub(crate) enum Sharing {
 
 /// The mode and owner of a new cache directory.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Like {
+pub(crate) struct DirAttrs {
     pub(crate) mode: u32,
     pub(crate) owner: (u32, u32),
 }
@@ -54,29 +54,29 @@ pub(crate) struct Like {
 pub(crate) type Fill = Box<dyn FnOnce(&Arc<Inner>, &Path) -> Result<(), ImageError> + Send>;
 
 /// A cache ID and instance number.
-type Place = (String, usize);
+type InstanceKey = (String, usize);
 
 #[derive(Default)]
 pub(crate) struct Caches {
-    locks: Mutex<HashMap<Place, Arc<RwLock<()>>>>,
+    locks: Mutex<HashMap<InstanceKey, Arc<RwLock<()>>>>,
     /// Held while an instance is created or removed, because instances share a parent directory.
     changing: Mutex<()>,
 }
 
 /// A guard for a cache directory that is in use.
-pub(crate) struct Held {
+pub(crate) struct CacheGuard {
     pub(crate) path: PathBuf,
     _lock: Lock,
 }
 
 enum Lock {
     Shared { _guard: OwnedRwLockReadGuard<()> },
-    Alone { _guard: OwnedRwLockWriteGuard<()> },
+    Exclusive { _guard: OwnedRwLockWriteGuard<()> },
 }
 
 /// A cache directory in the build cache listing.
 #[derive(Debug, Clone)]
-pub struct CachedFolder {
+pub struct CachedDir {
     /// The unique ID.
     pub id: String,
     /// The cache mount's ID in the Dockerfile, or the host and path of a context.
@@ -94,21 +94,21 @@ pub struct CachedFolder {
 }
 
 impl Caches {
-    fn lock(&self, place: Place) -> Arc<RwLock<()>> {
+    fn lock(&self, key: InstanceKey) -> Arc<RwLock<()>> {
         let mut locks = self.locks.lock().unwrap_or_else(PoisonError::into_inner);
-        Arc::clone(locks.entry(place).or_default())
+        Arc::clone(locks.entry(key).or_default())
     }
 
-    async fn hold(&self, id: &str, sharing: Sharing) -> (usize, Lock) {
+    async fn acquire(&self, id: &str, sharing: Sharing) -> (usize, Lock) {
         let first = self.lock((id.to_owned(), 0));
         match sharing {
             Sharing::Shared => (0, Lock::Shared { _guard: first.read_owned().await }),
-            Sharing::Locked => (0, Lock::Alone { _guard: first.write_owned().await }),
+            Sharing::Locked => (0, Lock::Exclusive { _guard: first.write_owned().await }),
             Sharing::Private => {
                 let mut number = 0;
                 loop {
                     if let Ok(guard) = self.lock((id.to_owned(), number)).try_write_owned() {
-                        return (number, Lock::Alone { _guard: guard });
+                        return (number, Lock::Exclusive { _guard: guard });
                     }
                     number += 1;
                 }
@@ -128,53 +128,60 @@ fn hash(name: &str) -> String {
 impl Inner {
     /// Acquires the cache mount `name`, creating it and seeding it with `fill` if it does not
     /// exist.
-    pub(crate) async fn hold_cache(
+    pub(crate) async fn acquire_cache(
         self: &Arc<Self>,
         name: &str,
         sharing: Sharing,
-        like: Like,
+        attrs: DirAttrs,
         fill: Option<Fill>,
-    ) -> Result<Held, ImageError> {
-        self.hold_folder(hash(name), name, sharing, like, fill).await
+    ) -> Result<CacheGuard, ImageError> {
+        self.acquire_dir(hash(name), name, sharing, attrs, fill).await
     }
 
     /// Acquires a context mirror directory for exclusive use.
-    pub(crate) async fn hold_context(self: &Arc<Self>, name: &str) -> Result<Held, ImageError> {
+    pub(crate) async fn acquire_context(
+        self: &Arc<Self>,
+        name: &str,
+    ) -> Result<CacheGuard, ImageError> {
         let owner = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
         let id = format!("{CONTEXT}{}", hash(name));
-        self.hold_folder(id, name, Sharing::Private, Like { mode: 0o700, owner }, None).await
+        self.acquire_dir(id, name, Sharing::Private, DirAttrs { mode: 0o700, owner }, None).await
     }
 
-    async fn hold_folder(
+    async fn acquire_dir(
         self: &Arc<Self>,
         id: String,
         name: &str,
         sharing: Sharing,
-        like: Like,
+        attrs: DirAttrs,
         fill: Option<Fill>,
-    ) -> Result<Held, ImageError> {
-        let (number, lock) = self.caches.hold(&id, sharing).await;
+    ) -> Result<CacheGuard, ImageError> {
+        let (number, lock) = self.caches.acquire(&id, sharing).await;
         // The first user of a shared cache creates it while the others wait.
-        let making = self.caches.lock((format!("{id}/new"), number)).write_owned().await;
+        let creating = self.caches.lock((format!("{id}/new"), number)).write_owned().await;
         let name = name.to_owned();
         self.blocking("a cache mount", move |inner| {
-            let _making = making;
-            let folder = root(inner.content.layout()).join(id);
-            let path = folder.join(number.to_string());
+            let _creating = creating;
+            let dir = root(inner.content.layout()).join(id);
+            let path = dir.join(number.to_string());
             let new = match path.is_dir() {
                 true => None,
-                false => Some(inner.make_cache(like, fill)?),
+                false => Some(inner.stage_cache(attrs, fill)?),
             };
             let _changing = inner.caches.changing.lock().unwrap_or_else(PoisonError::into_inner);
-            let placed = place(&folder, &path, &name, new.as_ref());
+            let placed = install(&dir, &path, &name, new.as_ref());
             placed.map_err(|error| ImageError::io("create", &path, error))?;
-            Ok(Held { path, _lock: lock })
+            Ok(CacheGuard { path, _lock: lock })
         })
         .await
     }
 
     /// Creates a cache directory in staging, so that a crash cannot leave a partial cache.
-    fn make_cache(self: &Arc<Self>, like: Like, fill: Option<Fill>) -> Result<Staging, ImageError> {
+    fn stage_cache(
+        self: &Arc<Self>,
+        attrs: DirAttrs,
+        fill: Option<Fill>,
+    ) -> Result<Staging, ImageError> {
         let staging = self.content.staging()?;
         let new = staging.path().join(FILES);
         let io = |error| ImageError::io("create", &new, error);
@@ -186,37 +193,37 @@ impl Inner {
                 self.content.sync()?;
             }
         }
-        chown(&new, Some(like.owner.0), Some(like.owner.1)).map_err(io)?;
-        fs::set_permissions(&new, fs::Permissions::from_mode(like.mode)).map_err(io)?;
+        chown(&new, Some(attrs.owner.0), Some(attrs.owner.1)).map_err(io)?;
+        fs::set_permissions(&new, fs::Permissions::from_mode(attrs.mode)).map_err(io)?;
         Ok(staging)
     }
 
-    pub(crate) fn cached_folders(&self) -> Result<Vec<CachedFolder>, ImageError> {
+    pub(crate) fn cached_dirs(&self) -> Result<Vec<CachedDir>, ImageError> {
         let root = root(self.content.layout());
         if !root.is_dir() {
             return Ok(Vec::new());
         }
         let mut found = Vec::new();
         for id in names(&root)? {
-            let folder = root.join(&id);
-            let numbers = names(&folder)?.into_iter().filter_map(|name| name.parse::<usize>().ok());
+            let dir = root.join(&id);
+            let numbers = names(&dir)?.into_iter().filter_map(|name| name.parse::<usize>().ok());
             let time = |path: &Path| fs::metadata(path).and_then(|found| found.modified()).ok();
-            let name = fs::read_to_string(folder.join(NAME)).unwrap_or_default();
+            let name = fs::read_to_string(dir.join(NAME)).unwrap_or_default();
             for number in numbers {
-                let path = folder.join(number.to_string());
+                let path = dir.join(number.to_string());
                 let used = time(&use_mark(&path)).unwrap_or(SystemTime::UNIX_EPOCH);
-                found.push(CachedFolder {
+                found.push(CachedDir {
                     id: if number == 0 { id.clone() } else { format!("{id}-{number}") },
                     name: name.clone(),
                     is_context: id.starts_with(CONTEXT),
                     size: size(&path),
-                    created: time(&folder.join(NAME)).unwrap_or(used),
+                    created: time(&dir.join(NAME)).unwrap_or(used),
                     used,
                     in_use: self.caches.lock((id.clone(), number)).try_write().is_err(),
                 });
             }
         }
-        found.sort_by_key(|folder| folder.used);
+        found.sort_by_key(|dir| dir.used);
         Ok(found)
     }
 
@@ -226,43 +233,43 @@ impl Inner {
         until: Option<SystemTime>,
         keep_bytes: u64,
     ) -> Result<(Vec<String>, u64), ImageError> {
-        self.prune_folders(self.cached_folders()?, until, keep_bytes)
+        self.prune_dirs(self.cached_dirs()?, until, keep_bytes)
     }
 
     /// Removes all context mirrors that are not in use, since clients can upload them again.
     /// Returns the bytes freed.
     pub(crate) fn drop_contexts(&self) -> u64 {
-        let mut folders = self.cached_folders().unwrap_or_default();
-        folders.retain(|folder| folder.is_context);
-        self.prune_folders(folders, None, 0).map_or(0, |(_, freed)| freed)
+        let mut dirs = self.cached_dirs().unwrap_or_default();
+        dirs.retain(|dir| dir.is_context);
+        self.prune_dirs(dirs, None, 0).map_or(0, |(_, freed)| freed)
     }
 
-    fn prune_folders(
+    fn prune_dirs(
         &self,
-        folders: Vec<CachedFolder>,
+        dirs: Vec<CachedDir>,
         until: Option<SystemTime>,
         keep_bytes: u64,
     ) -> Result<(Vec<String>, u64), ImageError> {
-        let mut total: u64 = folders.iter().map(|folder| folder.size).sum();
+        let mut total: u64 = dirs.iter().map(|dir| dir.size).sum();
         let (mut removed, mut freed) = (Vec::new(), 0);
-        for folder in folders {
-            let is_spared = until.is_some_and(|until| folder.used >= until);
+        for dir in dirs {
+            let is_spared = until.is_some_and(|until| dir.used >= until);
             if is_spared || (keep_bytes > 0 && total <= keep_bytes) {
                 continue;
             }
-            let (id, number) = folder.id.split_once('-').unwrap_or((&folder.id, "0"));
-            let place = (id.to_owned(), number.parse().unwrap_or(0));
-            let lock = self.caches.lock(place);
-            let Ok(_alone) = lock.try_write() else { continue };
+            let (id, number) = dir.id.split_once('-').unwrap_or((&dir.id, "0"));
+            let key = (id.to_owned(), number.parse().unwrap_or(0));
+            let lock = self.caches.lock(key);
+            let Ok(_exclusive) = lock.try_write() else { continue };
             let _changing = self.caches.changing.lock().unwrap_or_else(PoisonError::into_inner);
             let parent = root(self.content.layout()).join(id);
             self.content.janitor().discard(&parent.join(number))?;
             if names(&parent)?.iter().all(|name| name.parse::<usize>().is_err()) {
                 self.content.janitor().discard(&parent)?;
             }
-            total -= folder.size;
-            freed += folder.size;
-            removed.push(folder.id);
+            total -= dir.size;
+            freed += dir.size;
+            removed.push(dir.id);
         }
         Ok((removed, freed))
     }
@@ -275,15 +282,15 @@ impl Inner {
     }
 }
 
-fn use_mark(folder: &Path) -> PathBuf {
-    folder.with_file_name(USED).with_extension(folder.file_name().unwrap_or_default())
+fn use_mark(dir: &Path) -> PathBuf {
+    dir.with_file_name(USED).with_extension(dir.file_name().unwrap_or_default())
 }
 
 /// Records a use of the cache, and moves it into place if it is new.
-fn place(folder: &Path, path: &Path, name: &str, new: Option<&Staging>) -> std::io::Result<()> {
-    fs::create_dir_all(folder)?;
-    if !folder.join(NAME).exists() {
-        fs::write(folder.join(NAME), name)?;
+fn install(dir: &Path, path: &Path, name: &str, new: Option<&Staging>) -> std::io::Result<()> {
+    fs::create_dir_all(dir)?;
+    if !dir.join(NAME).exists() {
+        fs::write(dir.join(NAME), name)?;
     }
     fs::write(use_mark(path), "")?;
     match new {
@@ -294,11 +301,11 @@ fn place(folder: &Path, path: &Path, name: &str, new: Option<&Staging>) -> std::
 
 /// Returns the disk usage of a directory in bytes, ignoring unreadable files.
 fn size(path: &Path) -> u64 {
-    let Ok(folder) = Folder::at(path) else { return 0 };
-    let mut walk = Walk::new(&folder);
+    let Ok(dir) = SafeDir::from_path(path) else { return 0 };
+    let mut walk = Walk::new(&dir);
     let mut size = fs::metadata(path).map_or(0, |found| found.blocks() * 512);
     while let Ok(Some(entry)) = walk.next() {
-        size += u64::try_from(entry.found.st_blocks).unwrap_or(0) * 512;
+        size += u64::try_from(entry.stat.st_blocks).unwrap_or(0) * 512;
     }
     size
 }
@@ -309,14 +316,17 @@ mod tests {
     use crate::registry::RegistryConfig;
     use crate::store::ImageStore;
 
-    const LIKE: Like = Like { mode: 0o750, owner: (0, 0) };
+    const ATTRS: DirAttrs = DirAttrs { mode: 0o750, owner: (0, 0) };
 
     /// Returns a seed callback that writes `text` and then returns `end`.
     fn fill(text: &'static str, end: Result<(), ImageError>) -> Option<Fill> {
         Some(Box::new(move |store: &Arc<Inner>, path: &Path| {
             fs::create_dir(path).unwrap();
             std::thread::sleep(Duration::from_millis(50));
-            assert!(store.cached_folders().unwrap().is_empty(), "the cache is visible before it is complete");
+            assert!(
+                store.cached_dirs().unwrap().is_empty(),
+                "the cache is visible before it is complete"
+            );
             fs::write(path.join("text"), text).unwrap();
             end
         }))
@@ -329,13 +339,13 @@ mod tests {
         }
         let dir = tempfile::tempdir().unwrap();
         let store = ImageStore::open(dir.path(), RegistryConfig::default()).await.unwrap();
-        let hold = |fill| store.inner.hold_cache("a", Sharing::Shared, LIKE, fill);
+        let hold = |fill| store.inner.acquire_cache("a", Sharing::Shared, ATTRS, fill);
         let stopped = Err(ImageError::Interrupted("the work".to_owned()));
         assert!(hold(fill("half", stopped)).await.is_err());
         let (first, second) = tokio::join!(hold(fill("one", Ok(()))), hold(fill("two", Ok(()))));
         let (first, second) = (first.unwrap(), second.unwrap());
         assert_eq!(first.path, second.path);
         assert_eq!(fs::read_to_string(first.path.join("text")).unwrap(), "one");
-        assert_eq!(fs::metadata(&first.path).unwrap().mode() & 0o7777, LIKE.mode);
+        assert_eq!(fs::metadata(&first.path).unwrap().mode() & 0o7777, ATTRS.mode);
     }
 }

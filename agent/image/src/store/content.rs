@@ -16,15 +16,15 @@ use super::background_delete::Janitor;
 use super::index::{Index, Record};
 use super::layout::{Layout, names};
 use super::retained_layers;
-use super::snapshot::{self, Holding};
+use super::snapshot::{self, SnapshotRecord};
 use super::staging::Staging;
 use crate::error::ImageError;
 use crate::layer::{Compression, Unpacked};
 use crate::oci::digest::Digest;
 use crate::oci::manifest::MAX_DOCUMENT;
 use crate::store::blob_reader::OpenBlob;
-use crate::store::inflight_blobs::Arrivals;
-use crate::task::blocking::aside;
+use crate::store::inflight_blobs::InflightBlobs;
+use crate::task::blocking::run_blocking;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -33,7 +33,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 pub(crate) struct Content {
     layout: Layout,
     janitor: Janitor,
-    arrivals: Arrivals,
+    inflight: InflightBlobs,
     /// The next number for a layer or staging directory. Never reused within one run.
     next: AtomicU64,
     state: Mutex<State>,
@@ -47,7 +47,7 @@ pub(super) struct State {
     /// The number of leases on each blob or layer.
     pins: BTreeMap<Digest, usize>,
     /// The snapshots by ID.
-    pub(super) snapshots: BTreeMap<String, Holding>,
+    pub(super) snapshots: BTreeMap<String, SnapshotRecord>,
     /// Total bytes of layers collected since startup.
     collected: u64,
 }
@@ -63,7 +63,7 @@ pub(super) struct Layer {
     /// `built_layers`).
     pub(super) is_made: bool,
     /// The time until which the layer is kept even if it is unreferenced (see `retained_layers`).
-    pub(super) waits: Option<Instant>,
+    pub(super) retain_until: Option<Instant>,
 }
 
 /// The stored archive of a layer.
@@ -100,9 +100,10 @@ impl Content {
         }
         let mut state = State::default();
         let links = snapshot::read_all(&layout, &janitor)?;
-        let held: BTreeSet<u64> = links.values().flat_map(|one| &one.numbers).copied().collect();
+        let referenced: BTreeSet<u64> =
+            links.values().flat_map(|one| &one.numbers).copied().collect();
         // Never reuse a layer number that a snapshot still refers to.
-        let mut next = held.last().map_or(1, |last| last.saturating_add(1));
+        let mut next = referenced.last().map_or(1, |last| last.saturating_add(1));
         let (mut diff_ids, mut damaged) = (BTreeMap::new(), Vec::new());
         for name in names(&layout.layers())? {
             let path = layout.layers().join(&name);
@@ -112,11 +113,11 @@ impl Content {
                 continue;
             };
             next = next.max(number.saturating_add(1));
-            match describe(&layout, number)? {
+            match load_layer(&layout, number)? {
                 None => damaged.push(number),
                 Some((diff_id, layer))
-                    if (state.layers.contains_key(&diff_id) || layer.is_unsettled())
-                        && !held.contains(&number) =>
+                    if (state.layers.contains_key(&diff_id) || layer.is_unhashed())
+                        && !referenced.contains(&number) =>
                 {
                     janitor.discard(&path)?;
                 }
@@ -128,7 +129,7 @@ impl Content {
         }
         for diff_id in index.images.values().flat_map(|image| &image.layers) {
             if let Some(layer) = state.layers.get_mut(diff_id) {
-                layer.waits = None;
+                layer.retain_until = None;
             }
         }
         let has_layers =
@@ -136,20 +137,20 @@ impl Content {
         let is_whole = index.images.values().all(has_layers);
         for number in damaged {
             let path = layout.layer(number);
-            if held.contains(&number) || !is_whole {
+            if referenced.contains(&number) || !is_whole {
                 return Err(ImageError::Damaged { path });
             }
             // A power failure interrupted this layer before anything referred to it.
             janitor.discard(&path)?;
         }
         for algorithm in ["sha256", "sha512"] {
-            let folder = layout.blobs().join(algorithm);
-            for name in names(&folder)? {
+            let dir = layout.blobs().join(algorithm);
+            for name in names(&dir)? {
                 match format!("{algorithm}:{name}").parse() {
                     Ok(digest) => {
                         state.blobs.insert(digest);
                     }
-                    Err(_) => janitor.discard(&folder.join(name))?,
+                    Err(_) => janitor.discard(&dir.join(name))?,
                 }
             }
         }
@@ -160,16 +161,19 @@ impl Content {
                 janitor.discard(&layout.blob(diff_id))?;
             }
         }
-        let holding = |(id, links): (String, snapshot::Links)| {
-            let holding = Holding::of(links, &diff_ids);
-            if !holding.is_whole {
-                tracing::error!(snapshot = id, "a parent layer of the snapshot is missing; keeping its files");
+        let entry = |(id, links): (String, snapshot::Links)| {
+            let entry = SnapshotRecord::from_links(links, &diff_ids);
+            if !entry.is_complete {
+                tracing::error!(
+                    snapshot = id,
+                    "a parent layer of the snapshot is missing; keeping its files"
+                );
             }
-            (id, holding)
+            (id, entry)
         };
-        state.snapshots = links.into_iter().map(holding).collect();
-        let (arrivals, next) = (Arrivals::default(), AtomicU64::new(next));
-        Ok(Self { layout, janitor, arrivals, next, state: Mutex::new(state) })
+        state.snapshots = links.into_iter().map(entry).collect();
+        let (inflight, next) = (InflightBlobs::default(), AtomicU64::new(next));
+        Ok(Self { layout, janitor, inflight, next, state: Mutex::new(state) })
     }
 
     pub(crate) fn layout(&self) -> &Layout {
@@ -180,13 +184,14 @@ impl Content {
         &self.janitor
     }
 
-    pub(crate) fn arrivals(&self) -> &Arrivals {
-        &self.arrivals
+    pub(crate) fn inflight(&self) -> &InflightBlobs {
+        &self.inflight
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
         // The lock holder may be blocked on a busy disk, so do not stall the async runtime.
-        let state = self.state.try_lock().ok().map_or_else(|| aside(|| self.state.lock()), Ok);
+        let state =
+            self.state.try_lock().ok().map_or_else(|| run_blocking(|| self.state.lock()), Ok);
         state.unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -194,9 +199,9 @@ impl Content {
         self.next.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// See [`Layout::workshops`].
-    pub(crate) fn workshops(&self) -> PathBuf {
-        self.layout.workshops()
+    /// See [`Layout::git_workdirs`].
+    pub(crate) fn git_workdirs(&self) -> PathBuf {
+        self.layout.git_workdirs()
     }
 
     /// Creates a staging directory.
@@ -246,16 +251,16 @@ impl Content {
 
     /// Records that an image was used. Writes at most once a minute, because a write can block on
     /// the disk while a stat does not.
-    pub(crate) fn use_now(&self, image: &Digest) {
-        let is_news = |used: SystemTime| !used.elapsed().is_ok_and(|age| age < MINUTE);
-        if self.used(image).is_some_and(is_news) {
+    pub(crate) fn mark_used(&self, image: &Digest) {
+        let is_stale = |used: SystemTime| !used.elapsed().is_ok_and(|age| age < MINUTE);
+        if self.last_used(image).is_some_and(is_stale) {
             // The image may have been removed.
             let _ = use_now(&self.layout.blob(image));
         }
     }
 
     /// Returns when an image was last used, or `None` if it does not exist.
-    pub(crate) fn used(&self, image: &Digest) -> Option<SystemTime> {
+    pub(crate) fn last_used(&self, image: &Digest) -> Option<SystemTime> {
         fs::metadata(self.layout.blob(image)).and_then(|found| found.modified()).ok()
     }
 
@@ -276,14 +281,14 @@ impl Content {
     pub(crate) fn layer_blob(&self, diff_id: &Digest) -> Option<LayerBlob> {
         let state = self.state();
         let layer = state.layers.get(diff_id)?;
-        let is_here = layer.is_made || state.blobs.contains(&layer.blob.digest);
-        is_here.then(|| layer.blob.clone())
+        let is_available = layer.is_made || state.blobs.contains(&layer.blob.digest);
+        is_available.then(|| layer.blob.clone())
     }
 
     /// Returns a layer's disk usage in bytes, including its blob.
-    pub(crate) fn layer_room(&self, diff_id: &Digest) -> u64 {
+    pub(crate) fn layer_disk_usage(&self, diff_id: &Digest) -> u64 {
         let state = self.state();
-        state.layers.get(diff_id).map_or(0, |layer| layer.room(&state.blobs))
+        state.layers.get(diff_id).map_or(0, |layer| layer.disk_usage(&state.blobs))
     }
 
     /// Returns whether everything needed to run the image is stored. Layer blobs are not required.
@@ -336,15 +341,15 @@ impl Content {
         File::create_new(&path)
             .and_then(|mut file| file.write_all(bytes))
             .map_err(|error| ImageError::io("write", &path, error))?;
-        self.keep_blob(digest, &path)
+        self.commit_blob(digest, &path)
     }
 
     /// Moves a verified blob file into the store.
-    pub(crate) fn keep_blob(&self, digest: &Digest, file: &Path) -> Result<(), ImageError> {
+    pub(crate) fn commit_blob(&self, digest: &Digest, file: &Path) -> Result<(), ImageError> {
         let path = self.layout.blob(digest);
         // If the built-in registry has the blob, hard-link it to save space.
         let shared = file.with_extension("shared");
-        let is_shared = fs::hard_link(self.layout.shelved(digest), &shared).is_ok();
+        let is_shared = fs::hard_link(self.layout.registry_blob(digest), &shared).is_ok();
         let file = if is_shared { &shared } else { file };
         let mut state = self.state();
         fs::rename(file, &path).map_err(|error| ImageError::io("create", &path, error))?;
@@ -354,7 +359,7 @@ impl Content {
 
     /// Moves a verified layer into the store. Its blob must already be stored, and `staging` must
     /// contain only `fs`.
-    pub(crate) fn keep_layer(
+    pub(crate) fn commit_layer(
         &self,
         unpacked: &Unpacked,
         staging: &Staging,
@@ -375,16 +380,16 @@ impl Content {
         if let Some(known) = layers.get_mut(&diff_id) {
             // Keep the existing files, which may be mounted, and only attach the missing blob.
             if !blobs.contains(&known.blob.digest) {
-                let place = self.layout.layer(known.number).join("layer.json");
-                fs::rename(&path, &place).map_err(|e| ImageError::io("replace", &place, e))?;
+                let target = self.layout.layer(known.number).join("layer.json");
+                fs::rename(&path, &target).map_err(|e| ImageError::io("replace", &target, e))?;
                 (known.blob, known.is_made) = (blob, false);
             }
             return Ok(());
         }
         let number = self.number();
-        let place = self.layout.layer(number);
-        fs::rename(staging.path(), &place).map_err(|e| ImageError::io("create", &place, e))?;
-        layers.insert(diff_id, Layer { number, size, blob, is_made: false, waits: None });
+        let target = self.layout.layer(number);
+        fs::rename(staging.path(), &target).map_err(|e| ImageError::io("create", &target, e))?;
+        layers.insert(diff_id, Layer { number, size, blob, is_made: false, retain_until: None });
         Ok(())
     }
 
@@ -414,7 +419,7 @@ impl Content {
             needed.extend(record.signatures.values());
         }
         needed.extend(state.snapshots.values().flat_map(|one| &one.parents.layers));
-        let spared = retained_layers::spared(&mut state.layers, &state.blobs, &needed);
+        let spared = retained_layers::select_retained(&mut state.layers, &state.blobs, &needed);
         needed.extend(&spared);
         let discard = |path: &Path| match self.janitor.discard(path) {
             Ok(()) => false,
@@ -433,7 +438,7 @@ impl Content {
                 return needed.contains(diff_id);
             }
             let stays = discard(&self.layout.layer(layer.number));
-            *collected += if stays { 0 } else { layer.room(blobs) };
+            *collected += if stays { 0 } else { layer.disk_usage(blobs) };
             stays
         });
         needed.extend(layers.values().map(|layer| &layer.blob.digest));
@@ -443,11 +448,11 @@ impl Content {
 
 impl Layer {
     /// Returns whether this is a locally built layer that has not been hashed yet.
-    fn is_unsettled(&self) -> bool {
+    fn is_unhashed(&self) -> bool {
         self.is_made && self.blob.size == 0
     }
 
-    pub(super) fn room(&self, blobs: &BTreeSet<Digest>) -> u64 {
+    pub(super) fn disk_usage(&self, blobs: &BTreeSet<Digest>) -> u64 {
         self.size + if blobs.contains(&self.blob.digest) { self.blob.size } else { 0 }
     }
 }
@@ -460,18 +465,18 @@ pub(crate) fn use_now(path: &Path) -> io::Result<()> {
 }
 
 /// Loads a layer's metadata. Returns `None` if the layer is incomplete or corrupt.
-fn describe(layout: &Layout, number: u64) -> Result<Option<(Digest, Layer)>, ImageError> {
+fn load_layer(layout: &Layout, number: u64) -> Result<Option<(Digest, Layer)>, ImageError> {
     let path = layout.layer(number).join("layer.json");
     let files = layout.layer_files(number);
-    let look = fs::read(&path).and_then(|bytes| Ok((bytes, fs::symlink_metadata(&files)?)));
-    let (bytes, files) = match look {
+    let loaded = fs::read(&path).and_then(|bytes| Ok((bytes, fs::symlink_metadata(&files)?)));
+    let (bytes, files) = match loaded {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         found => found.map_err(|error| ImageError::io("read", &path, error))?,
     };
     let described: Option<Description> = serde_json::from_slice(&bytes).ok();
     let described = described.filter(|_| files.is_dir());
     Ok(described.map(|Description { diff_id, size, blob, is_made }| {
-        let waits = retained_layers::left_over(&layout.layer(number));
-        (diff_id, Layer { number, size, blob, is_made, waits })
+        let retain_until = retained_layers::load_deadline(&layout.layer(number));
+        (diff_id, Layer { number, size, blob, is_made, retain_until })
     }))
 }

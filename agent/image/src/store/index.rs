@@ -11,12 +11,12 @@ use crate::error::{ImageError, IndexError};
 use crate::oci::digest::Digest;
 use crate::oci::image::ImageSummary;
 use crate::oci::reference::Reference;
-use crate::store::peer_client::KnownAs;
+use crate::store::peer_client::ImageIdentifiers;
 
 const VERSION: u32 = 6;
 /// Maximum number of repositories to try for a cross-repository mount. Each costs a registry
 /// request.
-const MOUNTS: usize = 3;
+const MAX_MOUNT_CANDIDATES: usize = 3;
 
 /// All images in the store and the references to them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,7 +98,7 @@ impl Index {
     }
 
     /// Increments the revision.
-    pub(crate) fn count(&mut self) {
+    pub(crate) fn bump_revision(&mut self) {
         self.changes += 1;
     }
 
@@ -154,7 +154,7 @@ impl Index {
 
     /// Returns the manifest or index that `name` resolves to, or `None` if the image was tagged by
     /// ID.
-    pub(crate) fn top(&self, name: &Reference) -> Option<Digest> {
+    pub(crate) fn top_digest(&self, name: &Reference) -> Option<Digest> {
         let image = self.images.get(&self.by_reference(name)?)?;
         let top = name.digest().or_else(|| self.tops.get(&name.to_string()));
         top.filter(|top| image.documents.contains(top)).cloned()
@@ -176,7 +176,7 @@ impl Index {
                 return Ok(tags);
             }
         }
-        let id = self.find(name)?.ok_or_else(|| ImageError::NotHere(name.to_owned()))?;
+        let id = self.find(name)?.ok_or_else(|| ImageError::NotFound(name.to_owned()))?;
         let tag = reference
             .filter(|tag| tag.digest().is_none() && self.by_reference(tag).as_ref() == Some(&id));
         Ok(vec![(id, tag)])
@@ -190,11 +190,11 @@ impl Index {
     }
 
     /// Removes an image and all of its names.
-    pub(crate) fn take(&mut self, id: &Digest) -> Removed {
+    pub(crate) fn remove_image(&mut self, id: &Digest) -> Removed {
         let (tags, digests) = self.names_of(id);
         self.names.retain(|_, image| image != id);
         self.images.remove(id);
-        self.forget_lost_names();
+        self.prune_name_metadata();
         Removed { untagged: [tags, digests].concat(), deleted: vec![id.clone()] }
     }
 
@@ -213,7 +213,12 @@ impl Index {
     }
 
     /// Records a new manifest and optional index for an image. Its previous digests stay valid.
-    pub(crate) fn renew(&mut self, id: &Digest, manifest: &Digest, list: Option<&Digest>) {
+    pub(crate) fn update_manifest(
+        &mut self,
+        id: &Digest,
+        manifest: &Digest,
+        list: Option<&Digest>,
+    ) {
         if let Some(image) = self.images.get_mut(id) {
             image.manifest = manifest.clone();
             image.documents.extend([manifest].into_iter().chain(list).cloned());
@@ -228,7 +233,7 @@ impl Index {
         let others = known.filter(|one| one.registry() == name.registry());
         let others = others.map(|one| one.repository().to_owned());
         let others: BTreeSet<String> = others.filter(|one| one != name.repository()).collect();
-        others.into_iter().take(MOUNTS).collect()
+        others.into_iter().take(MAX_MOUNT_CANDIDATES).collect()
     }
 
     /// Tags an image that was pulled by digest, unless a locally built image has that tag.
@@ -243,7 +248,8 @@ impl Index {
 
     /// Returns the last known registry digest of `tag`.
     pub(crate) fn digest_at_registry(&self, tag: &Reference) -> Option<Digest> {
-        self.top(tag).filter(|top| self.names.contains_key(&tag.at(top.clone()).to_string()))
+        self.top_digest(tag)
+            .filter(|top| self.names.contains_key(&tag.with_digest(top.clone()).to_string()))
     }
 
     /// Removes the images for which `keep` returns false, along with their names.
@@ -251,10 +257,10 @@ impl Index {
         self.images.retain(|id, record| keep(id, record));
         let images = &self.images;
         self.names.retain(|_, id| images.contains_key(id));
-        self.forget_lost_names();
+        self.prune_name_metadata();
     }
 
-    fn forget_lost_names(&mut self) {
+    fn prune_name_metadata(&mut self) {
         self.pulled.retain(|name, _| self.names.contains_key(name));
         self.tops.retain(|name, _| self.names.contains_key(name));
     }
@@ -281,10 +287,11 @@ impl Index {
         }
         let prefix = name.strip_prefix("sha256:").unwrap_or(name);
         // A short ID takes precedence, so that a tag from an archive cannot impersonate it.
-        let is_shown = |id: &Digest| prefix.starts_with(id.short()) && id.hex().starts_with(prefix);
+        let matches_short_id =
+            |id: &Digest| prefix.starts_with(id.short()) && id.hex().starts_with(prefix);
         let reference = name.parse::<Reference>();
         if let Some(id) = reference.as_ref().ok().and_then(|reference| self.by_reference(reference))
-            && !self.images.keys().any(is_shown)
+            && !self.images.keys().any(matches_short_id)
         {
             return Ok(Some(id));
         }
@@ -305,7 +312,7 @@ impl Index {
 
     /// Looks up an image by full name, digest or ID. Prefixes are rejected so that untrusted input
     /// cannot enumerate images.
-    pub(crate) fn find_whole(&self, name: &str) -> Option<Digest> {
+    pub(crate) fn find_exact(&self, name: &str) -> Option<Digest> {
         let by_id =
             || format!("sha256:{name}").parse().ok().filter(|id| self.images.contains_key(id));
         match name.parse::<Digest>() {
@@ -319,7 +326,7 @@ impl Index {
         let Some(digest) = reference.digest() else {
             return self.names.get(&reference.to_string()).cloned();
         };
-        let pinned = reference.at(digest.clone()).to_string();
+        let pinned = reference.with_digest(digest.clone()).to_string();
         self.names.get(&pinned).cloned().or_else(|| {
             let name = reference.name();
             let in_repository = self.names.iter().filter(|(text, _)| repository(text) == name);
@@ -329,9 +336,9 @@ impl Index {
     }
 
     /// Returns the digests and tags that identify an image across the cluster.
-    pub(crate) fn known_as(&self, id: &Digest) -> KnownAs {
+    pub(crate) fn identifiers(&self, id: &Digest) -> ImageIdentifiers {
         let tags = self.names.iter().filter(|(name, image)| *image == id && !name.contains('@'));
-        KnownAs {
+        ImageIdentifiers {
             documents: self.images.get(id).map(|image| image.documents.clone()).unwrap_or_default(),
             names: tags.map(|(name, _)| name.clone()).collect(),
         }
@@ -380,25 +387,26 @@ impl Index {
         force: bool,
         users: impl Fn(&Digest) -> Vec<String>,
     ) -> Result<Removed, ImageError> {
-        let id = self.find(name)?.ok_or_else(|| ImageError::NotHere(name.to_owned()))?;
+        let id = self.find(name)?.ok_or_else(|| ImageError::NotFound(name.to_owned()))?;
         let own: Vec<String> = self
             .names
             .iter()
             .filter(|(_, image)| **image == id)
             .map(|(name, _)| name.clone())
             .collect();
-        let asked = name.parse::<Reference>().ok().filter(|asked| {
-            self.by_reference(asked).as_ref() == Some(&id) && name.parse::<Digest>().is_err()
+        let requested = name.parse::<Reference>().ok().filter(|requested| {
+            self.by_reference(requested).as_ref() == Some(&id) && name.parse::<Digest>().is_err()
         });
-        let going: Vec<String> = match &asked {
+        let to_remove: Vec<String> = match &requested {
             // Removing the last tag in a repository also removes the digest references in it.
-            Some(asked) => {
-                let (tag, name) = (asked.to_string(), asked.name());
+            Some(requested) => {
+                let (tag, name) = (requested.to_string(), requested.name());
                 let last = !own.iter().any(|other| {
                     *other != tag && repository(other) == name && !other.contains('@')
                 });
-                let goes = |other: &&String| **other == tag || (last && repository(other) == name);
-                own.iter().filter(goes).cloned().collect()
+                let is_removed =
+                    |other: &&String| **other == tag || (last && repository(other) == name);
+                own.iter().filter(is_removed).cloned().collect()
             }
             None => {
                 let repositories: BTreeSet<&str> =
@@ -410,19 +418,19 @@ impl Index {
                 own.clone()
             }
         };
-        let is_last = going.len() == own.len();
+        let is_last = to_remove.len() == own.len();
         let users = if is_last { users(&id) } else { Vec::new() };
-        let dies = is_last && users.is_empty();
-        if !users.is_empty() && (!force || going.is_empty()) {
+        let deletes_image = is_last && users.is_empty();
+        if !users.is_empty() && (!force || to_remove.is_empty()) {
             return Err(ImageError::InUse { image: name.to_owned(), users });
         }
         let mut removed = Removed::default();
-        for name in going {
+        for name in to_remove {
             self.names.remove(&name);
             removed.untagged.push(familiar(&name));
         }
-        self.forget_lost_names();
-        if dies {
+        self.prune_name_metadata();
+        if deletes_image {
             self.images.remove(&id);
             removed.deleted.push(id);
         }

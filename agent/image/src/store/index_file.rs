@@ -3,7 +3,7 @@
 //! Content must be durable before an index that refers to it, but syncfs can be slow on a busy
 //! disk. Additions ([`Catalog::add`]) therefore do not wait. They are visible immediately and are
 //! written to a file that is valid until the next reboot, so they survive an agent crash. A
-//! background flush ([`Inner::settle`](super::Inner::settle)) makes them durable, and a power
+//! background flush ([`Inner::flush`](super::Inner::settle)) makes them durable, and a power
 //! failure before then loses only those additions. Removals ([`Catalog::update`]) are synchronous,
 //! because the content is deleted next.
 
@@ -18,7 +18,7 @@ use tokio::sync::watch;
 
 use super::index::Index;
 use super::layout::Layout;
-use super::retained_layers::boot;
+use super::retained_layers::boot_id;
 use crate::error::ImageError;
 use crate::oci::digest::Digest;
 
@@ -30,38 +30,39 @@ pub(crate) struct Catalog {
     writer: Mutex<()>,
     current: watch::Sender<Arc<Index>>,
     /// The most recent index that is durable together with its content.
-    settled: Mutex<Arc<Index>>,
+    durable: Mutex<Arc<Index>>,
     /// Serializes writes of the durable index. Acquired after `writer`. Additions never take it.
     disk: Mutex<()>,
 }
 
 /// Index changes that are not durable yet.
-pub(crate) struct Owed {
+pub(crate) struct PendingSync {
     index: Arc<Index>,
-    settled: Arc<Index>,
+    durable: Arc<Index>,
 }
 
-impl Owed {
+impl PendingSync {
     /// Returns whether the changes involve image content and not just tags.
     pub(crate) fn has_content(&self) -> bool {
-        self.index.images != self.settled.images
+        self.index.images != self.durable.images
     }
 }
 
 impl Catalog {
     pub(crate) fn load(layout: &Layout) -> Result<Self, ImageError> {
         let (path, recent) = (layout.index(), layout.recent());
-        let settled = match fs::read(&path) {
+        let durable = match fs::read(&path) {
             Ok(bytes) => Index::read(&bytes)
                 .map_err(|reason| ImageError::Index { path: path.clone(), reason })?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => Index::default(),
             Err(error) => return Err(ImageError::io("read", &path, error)),
         };
-        let settled = Arc::new(settled);
-        let current = left_over(&recent, &settled).map_or_else(|| Arc::clone(&settled), Arc::new);
-        let (current, settled) = (watch::Sender::new(current), Mutex::new(settled));
+        let durable = Arc::new(durable);
+        let current =
+            load_unsynced(&recent, &durable).map_or_else(|| Arc::clone(&durable), Arc::new);
+        let (current, durable) = (watch::Sender::new(current), Mutex::new(durable));
         let (writer, disk) = (Mutex::default(), Mutex::default());
-        Ok(Self { path, recent, writer, current, settled, disk })
+        Ok(Self { path, recent, writer, current, durable, disk })
     }
 
     /// Returns the current index.
@@ -74,13 +75,13 @@ impl Catalog {
         self.current.subscribe()
     }
 
-    fn settled(&self) -> Arc<Index> {
-        Arc::clone(&self.settled.lock().unwrap_or_else(PoisonError::into_inner))
+    fn durable(&self) -> Arc<Index> {
+        Arc::clone(&self.durable.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Returns whether the current index is durable.
-    pub(crate) fn is_settled(&self) -> bool {
-        Arc::ptr_eq(&self.current(), &self.settled())
+    pub(crate) fn is_durable(&self) -> bool {
+        Arc::ptr_eq(&self.current(), &self.durable())
     }
 
     /// Applies a change durably and then publishes it. The index is unchanged on error. Blocks the
@@ -91,8 +92,8 @@ impl Catalog {
     ) -> Result<T, ImageError> {
         self.change(change, |index| {
             let _disk = self.disk.lock().unwrap_or_else(PoisonError::into_inner);
-            let owed = Owed { index: self.current(), settled: self.settled() };
-            if owed.has_content() {
+            let pending = PendingSync { index: self.current(), durable: self.durable() };
+            if pending.has_content() {
                 syncfs(File::open(self.path.with_file_name("."))?)?;
             }
             self.write(index)
@@ -105,7 +106,7 @@ impl Catalog {
         change: impl FnOnce(&mut Index) -> Result<T, ImageError>,
     ) -> Result<T, ImageError> {
         self.change(change, |index| {
-            let mut bytes = boot().into_bytes();
+            let mut bytes = boot_id().into_bytes();
             serde_json::to_writer(&mut bytes, &**index)?;
             atomic::replace_unsynced(&self.recent, bytes)
         })
@@ -121,7 +122,7 @@ impl Catalog {
         let mut index = Index::clone(&old);
         let result = change(&mut index)?;
         if index != *old {
-            index.count();
+            index.bump_revision();
             let index = Arc::new(index);
             // A failed write leaves the previous file intact.
             write(&index).map_err(|error| ImageError::io("write", &self.path, error))?;
@@ -134,45 +135,45 @@ impl Catalog {
     fn write(&self, index: &Arc<Index>) -> io::Result<()> {
         let bytes = serde_json::to_vec(&**index)?;
         atomic::replace(&self.path, |file| file.write_all(&bytes))?;
-        *self.settled.lock().unwrap_or_else(PoisonError::into_inner) = Arc::clone(index);
+        *self.durable.lock().unwrap_or_else(PoisonError::into_inner) = Arc::clone(index);
         Ok(())
     }
 
     /// Returns whether `image` exists but is not durable yet.
-    pub(crate) fn owes(&self, image: &Digest) -> bool {
-        !self.settled().images.contains_key(image) && self.current().images.contains_key(image)
+    pub(crate) fn is_pending(&self, image: &Digest) -> bool {
+        !self.durable().images.contains_key(image) && self.current().images.contains_key(image)
     }
 
     /// Returns the changes that are not durable yet, if any.
-    pub(crate) fn owed(&self) -> Option<Owed> {
+    pub(crate) fn pending_sync(&self) -> Option<PendingSync> {
         let _writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
-        let owed = Owed { index: self.current(), settled: self.settled() };
-        (owed.index != owed.settled).then_some(owed)
+        let pending = PendingSync { index: self.current(), durable: self.durable() };
+        (pending.index != pending.durable).then_some(pending)
     }
 
     /// Persists the pending index. The caller must have synced its content.
-    pub(crate) fn settle(&self, owed: &Owed) -> Result<(), ImageError> {
+    pub(crate) fn persist(&self, pending: &PendingSync) -> Result<(), ImageError> {
         let _disk = self.disk.lock().unwrap_or_else(PoisonError::into_inner);
         // A concurrent removal may already have persisted a newer index.
-        if !Arc::ptr_eq(&self.settled(), &owed.settled) {
+        if !Arc::ptr_eq(&self.durable(), &pending.durable) {
             return Ok(());
         }
-        let written = self.write(&owed.index);
+        let written = self.write(&pending.index);
         written.map_err(|error| ImageError::io("write", &self.path, error))
     }
 
-    /// Calls `look` with the index while blocking writers.
-    pub(crate) fn hold<T>(&self, look: impl FnOnce(&Index) -> T) -> T {
+    /// Calls `inspect` with the index while blocking writers.
+    pub(crate) fn with_locked<T>(&self, inspect: impl FnOnce(&Index) -> T) -> T {
         let _writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
-        look(&self.current())
+        inspect(&self.current())
     }
 }
 
-/// Loads the unsynced index of a previous agent, if it is from this boot and newer than `settled`.
-fn left_over(recent: &Path, settled: &Index) -> Option<Index> {
-    let (bytes, boot) = (fs::read(recent).ok()?, boot());
+/// Loads the unsynced index of a previous agent, if it is from this boot and newer than `durable`.
+fn load_unsynced(recent: &Path, durable: &Index) -> Option<Index> {
+    let (bytes, boot) = (fs::read(recent).ok()?, boot_id());
     let index = bytes.strip_prefix(boot.as_bytes()).filter(|_| !boot.is_empty())?;
-    Index::read(index).ok().filter(|index| index.is_after(settled))
+    Index::read(index).ok().filter(|index| index.is_after(durable))
 }
 
 #[cfg(test)]
@@ -210,28 +211,28 @@ mod tests {
         };
         let cut_power = || {
             let text = fs::read_to_string(layout.recent()).unwrap();
-            fs::write(layout.recent(), text.replacen(&boot(), "another boot\n", 1)).unwrap();
+            fs::write(layout.recent(), text.replacen(&boot_id(), "another boot\n", 1)).unwrap();
         };
         let catalog = load();
         let first = add(&catalog, "a:1");
-        assert!(catalog.owes(&first));
+        assert!(catalog.is_pending(&first));
         assert_eq!(names(&load()), ["a:1"], "the agent was killed");
 
-        let owed = catalog.owed().unwrap();
+        let pending = catalog.pending_sync().unwrap();
         add(&catalog, "b:1");
-        catalog.settle(&owed).unwrap();
-        assert!(!catalog.owes(&first) && catalog.owed().unwrap().has_content());
+        catalog.persist(&pending).unwrap();
+        assert!(!catalog.is_pending(&first) && catalog.pending_sync().unwrap().has_content());
         assert_eq!(names(&load()), ["a:1", "b:1"]);
         cut_power();
         assert_eq!(names(&load()), ["a:1"], "the unflushed image should be dropped");
 
         // A late flush of older additions must not undo a removal.
         add(&catalog, "c:1");
-        let owed = catalog.owed().unwrap();
+        let pending = catalog.pending_sync().unwrap();
         let removed = catalog.update(|index| index.remove("a:1", false, |_| Vec::new()));
         assert_eq!(removed.unwrap().deleted, [first]);
-        catalog.settle(&owed).unwrap();
-        assert!(catalog.owed().is_none());
+        catalog.persist(&pending).unwrap();
+        assert!(catalog.pending_sync().is_none());
         assert_eq!(names(&load()), ["b:1", "c:1"]);
     }
 }

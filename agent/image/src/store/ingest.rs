@@ -11,24 +11,24 @@ use crate::error::{ImageError, is_full};
 use crate::layer::{Expected, Feed, LayerError, Unpacked, unpack};
 use crate::store::{Content, Staging};
 
-const PIECE: usize = 256 << 10;
-const PIECES: usize = 8;
+const CHUNK_SIZE: usize = 256 << 10;
+const CHANNEL_CAPACITY: usize = 8;
 
 /// An ingest failure, separating invalid layer contents from other errors.
 #[derive(Debug, Clone)]
-pub(crate) enum IntakeError {
+pub(crate) enum IngestError {
     Content(LayerError),
     Other(ImageError),
 }
 
-impl From<ImageError> for IntakeError {
+impl From<ImageError> for IngestError {
     fn from(error: ImageError) -> Self {
         Self::Other(error)
     }
 }
 
 /// An unpacked and verified layer that is still in staging. It is removed if dropped.
-pub(crate) struct Received {
+pub(crate) struct StagedLayer {
     pub(crate) layer: Unpacked,
     files: Staging,
     blob: Staging,
@@ -39,7 +39,7 @@ pub(crate) fn receive(
     content: &Content,
     source: mpsc::Receiver<Feed>,
     expected: Expected,
-) -> Result<Received, IntakeError> {
+) -> Result<StagedLayer, IngestError> {
     let (files, blob) = (content.staging()?, content.staging()?);
     let (root, file) = (files.path().join("fs"), blob.path().join("blob"));
     // Set the mode regardless of the umask, because the archive may have no entry for its root.
@@ -50,15 +50,15 @@ pub(crate) fn receive(
     let compressed = File::options().read(true).write(true).create_new(true).open(&file);
     let compressed = compressed.map_err(|error| ImageError::io("create", &file, error))?;
     if let Some((blob, _)) = &expected.blob {
-        content.arrivals().show(blob, &compressed);
+        content.inflight().set_file(blob, &compressed);
     }
     let layer = unpack(source, compressed, &root, expected).map_err(|error| {
-        match error.local().is_some_and(is_full) {
+        match error.local_io_error().is_some_and(is_full) {
             true => ImageError::DiskFull { path: content.layout().root().to_owned() }.into(),
-            false => IntakeError::Content(error),
+            false => IngestError::Content(error),
         }
     })?;
-    Ok(Received { layer, files, blob })
+    Ok(StagedLayer { layer, files, blob })
 }
 
 /// Unpacks a layer file into staging directories.
@@ -66,10 +66,10 @@ pub(crate) fn receive_file(
     content: &Content,
     file: &Path,
     expected: Expected,
-) -> Result<Received, IntakeError> {
+) -> Result<StagedLayer, IngestError> {
     let io = |error| ImageError::io("read", file, error);
     let mut data = File::open(file).map_err(io)?;
-    let (feed, source) = mpsc::channel(PIECES);
+    let (feed, source) = mpsc::channel(CHANNEL_CAPACITY);
     let (read, received) = std::thread::scope(|scope| {
         let reading = scope.spawn(move || pump(&mut data, &feed));
         let received = receive(content, source, expected);
@@ -83,16 +83,16 @@ pub(crate) fn receive_file(
 /// reports its own.
 pub(crate) fn pump(mut data: impl Read, feed: &mpsc::Sender<Feed>) -> io::Result<()> {
     loop {
-        let mut piece = Vec::with_capacity(PIECE);
-        let last = data.by_ref().take(PIECE as u64).read_to_end(&mut piece)? == 0;
-        let message = if last { Feed::End } else { Feed::Data(piece.into()) };
+        let mut chunk = Vec::with_capacity(CHUNK_SIZE);
+        let last = data.by_ref().take(CHUNK_SIZE as u64).read_to_end(&mut chunk)? == 0;
+        let message = if last { Feed::End } else { Feed::Data(chunk.into()) };
         if feed.blocking_send(message).is_err() || last {
             return Ok(());
         }
     }
 }
 
-impl Received {
+impl StagedLayer {
     /// Returns the staged root directory, valid until the layer is committed or dropped.
     pub(crate) fn root(&self) -> PathBuf {
         self.files.path().join("fs")
@@ -100,10 +100,10 @@ impl Received {
 
     /// Moves the layer and its compressed blob into the store. The caller must hold a lease on
     /// both.
-    pub(crate) fn keep(self, content: &Content) -> Result<Unpacked, ImageError> {
+    pub(crate) fn commit(self, content: &Content) -> Result<Unpacked, ImageError> {
         let Self { layer, files, blob } = self;
-        content.keep_blob(&layer.blob, &blob.path().join("blob"))?;
-        content.keep_layer(&layer, &files)?;
+        content.commit_blob(&layer.blob, &blob.path().join("blob"))?;
+        content.commit_layer(&layer, &files)?;
         Ok(layer)
     }
 }

@@ -20,7 +20,7 @@ impl Layout {
 
     /// Creates any missing directories with mode 0700, because layers contain setuid files.
     pub(crate) fn create(&self) -> Result<(), ImageError> {
-        let folders = [
+        let dirs = [
             self.root.clone(),
             self.root.join("blobs/sha256"),
             self.root.join("blobs/sha512"),
@@ -29,14 +29,14 @@ impl Layout {
             self.layers(),
             self.snapshots(),
             self.build(),
-            self.workshops(),
+            self.git_workdirs(),
             self.tmp(),
             self.trash(),
         ];
-        for folder in folders {
+        for dir in dirs {
             let mut builder = fs::DirBuilder::new();
             builder.recursive(true).mode(0o700);
-            builder.create(&folder).map_err(|e| ImageError::io("create", &folder, e))?;
+            builder.create(&dir).map_err(|e| ImageError::io("create", &dir, e))?;
         }
         let empty = self.empty();
         fs::DirBuilder::new()
@@ -68,11 +68,11 @@ impl Layout {
     }
 
     /// Returns the built-in registry's blob directories, one per digest algorithm.
-    pub(crate) fn shelf(&self) -> [PathBuf; 2] {
+    pub(crate) fn registry_dirs(&self) -> [PathBuf; 2] {
         ["sha256", "sha512"].map(|algorithm| self.root.join("registry").join(algorithm))
     }
 
-    pub(crate) fn shelved(&self, digest: &Digest) -> PathBuf {
+    pub(crate) fn registry_blob(&self, digest: &Digest) -> PathBuf {
         self.root.join("registry").join(digest.algorithm().name()).join(digest.hex())
     }
 
@@ -102,7 +102,7 @@ impl Layout {
     }
 
     /// Returns the parent of Git's working directories.
-    pub(crate) fn workshops(&self) -> PathBuf {
+    pub(crate) fn git_workdirs(&self) -> PathBuf {
         self.root.join("workshops")
     }
 
@@ -120,10 +120,10 @@ impl Layout {
 }
 
 /// Returns the sorted names in a directory. Skips non-UTF-8 names, which the store never creates.
-pub(crate) fn names(folder: &Path) -> Result<Vec<String>, ImageError> {
-    let failed = |error| ImageError::io("read", folder, error);
+pub(crate) fn names(dir: &Path) -> Result<Vec<String>, ImageError> {
+    let failed = |error| ImageError::io("read", dir, error);
     let mut names = Vec::new();
-    for entry in fs::read_dir(folder).map_err(failed)? {
+    for entry in fs::read_dir(dir).map_err(failed)? {
         if let Ok(name) = entry.map_err(failed)?.file_name().into_string() {
             names.push(name);
         }

@@ -20,21 +20,21 @@ pub struct Peer {
 
 /// A request for a blob from peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Wanted {
+pub struct BlobRequest {
     /// The blob's digest.
     pub blob: Digest,
     /// The manifest of the image that contains the blob, unless the blob is itself a manifest.
     pub manifest: Option<Digest>,
     /// Whether peers are the last resort because no registry serves the blob. If so, nodes that
     /// started downloading later are also eligible.
-    pub is_last: bool,
+    pub is_last_resort: bool,
     /// Whether `blob` is a diff ID, so that any blob of that layer is acceptable.
     pub any_form: bool,
 }
 
 /// A byte range of a blob.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Part {
+pub struct BlobPart {
     /// The data, which is empty if the peer has not received it yet.
     pub data: Bytes,
     /// The total blob size in bytes, if the peer has the complete blob.
@@ -43,7 +43,7 @@ pub struct Part {
 
 /// The digests and tags that identify an image across the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct KnownAs {
+pub struct ImageIdentifiers {
     /// The digests of the image's manifest and of the indexes that led to it.
     pub documents: BTreeSet<Digest>,
     /// The image's fully qualified tags.
@@ -88,7 +88,7 @@ pub trait Peers: Send + Sync {
     /// meanwhile.
     fn find<'a>(
         &'a self,
-        wanted: &'a Wanted,
+        request: &'a BlobRequest,
         avoid: &'a BTreeSet<NodeId>,
     ) -> BoxFuture<'a, Vec<Peer>>;
 
@@ -100,18 +100,18 @@ pub trait Peers: Send + Sync {
     fn read<'a>(
         &'a self,
         peer: &'a Peer,
-        wanted: &'a Wanted,
+        request: &'a BlobRequest,
         at: u64,
         length: u64,
-    ) -> BoxFuture<'a, Result<Part, PeerError>>;
+    ) -> BoxFuture<'a, Result<BlobPart, PeerError>>;
 
     /// Reports that this node has stopped fetching `blob`, and whether it now has it.
-    fn ended(&self, blob: &Digest, has: bool);
+    fn report_finished(&self, blob: &Digest, has: bool);
 
     /// Returns, for each image, whether this node must keep it because a service needs it and too
     /// few other nodes have it. Returns an empty list if no manager is reachable.
-    fn needed<'a>(&'a self, images: &'a [KnownAs]) -> BoxFuture<'a, Vec<bool>>;
+    fn needed<'a>(&'a self, images: &'a [ImageIdentifiers]) -> BoxFuture<'a, Vec<bool>>;
 
     /// Reports removed images so that they appear as events.
-    fn removed(&self, images: Vec<Removal>);
+    fn report_removed(&self, images: Vec<Removal>);
 }

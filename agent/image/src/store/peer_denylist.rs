@@ -8,9 +8,9 @@ use shoal_proto::NodeId;
 
 /// Peers that sent corrupt data or did not respond, each with the time its entry expires.
 #[derive(Debug, Default)]
-pub(crate) struct Shunned(Mutex<BTreeMap<NodeId, Instant>>);
+pub(crate) struct Denylist(Mutex<BTreeMap<NodeId, Instant>>);
 
-impl Shunned {
+impl Denylist {
     pub(crate) fn add(&self, node: NodeId, time: Duration) {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let until = all.entry(node).or_insert_with(Instant::now);
@@ -18,7 +18,7 @@ impl Shunned {
     }
 
     /// Returns the currently denylisted nodes.
-    pub(crate) fn now(&self) -> BTreeSet<NodeId> {
+    pub(crate) fn active(&self) -> BTreeSet<NodeId> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|_, until| *until > Instant::now());
         all.keys().copied().collect()

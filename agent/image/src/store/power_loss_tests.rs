@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use crate::oci::digest::Digest;
 use crate::progress::Counter;
 use crate::registry::RegistryConfig;
-use crate::store::assemble::{Documents, Step, configuration, configuration_for};
+use crate::store::assemble::{Documents, LayerHistory, base_config, finalize_config};
 use crate::store::{ImageStore, Lease};
 
 /// The disk size in bytes.
@@ -29,9 +29,9 @@ impl Disk {
         let disk = Self(tempfile::tempdir().unwrap());
         let blocks = disk.path("blocks");
         File::create(&blocks).unwrap().set_len(SIZE).unwrap();
-        let made = Command::new("mkfs.ext4").arg("-q").arg(&blocks).status();
-        let is_made = made.is_ok_and(|made| made.success());
-        (is_made && disk.mount("blocks", "now")).then_some(disk)
+        let status = Command::new("mkfs.ext4").arg("-q").arg(&blocks).status();
+        let is_formatted = status.is_ok_and(|status| status.success());
+        (is_formatted && disk.mount("blocks", "now")).then_some(disk)
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -78,9 +78,9 @@ async fn adopted_registry_blob_survives_power_cut() {
     let digest = Digest::of(&bytes);
     let _lease = Lease::new(&store.inner, vec![digest.clone()]);
     store.inner.content.write_blob(&digest, &bytes).unwrap();
-    store.shelf().adopt(&digest).await.unwrap();
-    let left = disk.cut_power().await;
-    let found = left.shelf().open(&digest).await.unwrap();
+    store.registry_blobs().adopt(&digest).await.unwrap();
+    let recovered = disk.cut_power().await;
+    let found = recovered.registry_blobs().open(&digest).await.unwrap();
     assert_eq!(found.map(|(_, size)| size), Some(100_000));
 }
 
@@ -91,15 +91,16 @@ async fn layer_compressed_for_push_survives_power_cut() {
     let files = disk.path("now/files");
     fs::create_dir(&files).unwrap();
     fs::write(files.join("file"), "text").unwrap();
-    let (name, _own) = store.inner.take_layer(&files).unwrap();
-    let (layer, _lease) = store.inner.settle_layer(&name, || true).unwrap();
-    let (platform, step) = (Platform::host(), Step { created_by: "", author: "", comment: "" });
-    let config = configuration(configuration_for(&platform), slice::from_ref(&layer), &step);
+    let (name, _own) = store.inner.adopt_layer(&files).unwrap();
+    let (layer, _lease) = store.inner.hash_layer(&name, || true).unwrap();
+    let (platform, step) =
+        (Platform::host(), LayerHistory { created_by: "", author: "", comment: "" });
+    let config = finalize_config(base_config(&platform), slice::from_ref(&layer), &step);
     let documents = Documents { config, manifests: Vec::new(), platform };
-    store.inner.keep_image(documents, &["app:1".parse().unwrap()], None).unwrap();
-    store.settle().await.unwrap();
+    store.inner.register_image(documents, &["app:1".parse().unwrap()], None).unwrap();
+    store.flush().await.unwrap();
     store.inner.compress_layer(&layer, &Counter::default()).unwrap();
-    let left = disk.cut_power().await;
-    assert!(left.resolve("app:1").await.unwrap().is_some());
-    assert_eq!(left.verify(None).await.unwrap(), []);
+    let recovered = disk.cut_power().await;
+    assert!(recovered.resolve("app:1").await.unwrap().is_some());
+    assert_eq!(recovered.verify(None).await.unwrap(), []);
 }

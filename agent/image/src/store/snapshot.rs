@@ -75,13 +75,13 @@ impl From<&Image> for Parents {
 
 /// The in-memory record of a snapshot.
 #[derive(Debug, Clone)]
-pub(super) struct Holding {
+pub(super) struct SnapshotRecord {
     /// The parents, excluding any missing layers.
     pub(super) parents: Parents,
     /// The layer numbers, topmost first.
     numbers: Vec<u64>,
     /// Whether all parent layers exist.
-    pub(super) is_whole: bool,
+    pub(super) is_complete: bool,
 }
 
 /// The parsed targets of a snapshot's symlinks.
@@ -90,14 +90,14 @@ pub(super) struct Links {
     pub(super) numbers: Vec<u64>,
 }
 
-impl Holding {
+impl SnapshotRecord {
     /// Creates a record from a snapshot's symlinks. `diff_ids` maps layer numbers to diff IDs.
-    pub(super) fn of(links: Links, diff_ids: &BTreeMap<u64, Digest>) -> Self {
+    pub(super) fn from_links(links: Links, diff_ids: &BTreeMap<u64, Digest>) -> Self {
         let Links { image, numbers } = links;
         let layers = numbers.iter().rev().filter_map(|number| diff_ids.get(number).cloned());
         let layers: Vec<Digest> = layers.collect();
-        let is_whole = layers.len() == numbers.len();
-        Self { parents: Parents { layers, image }, numbers, is_whole }
+        let is_complete = layers.len() == numbers.len();
+        Self { parents: Parents { layers, image }, numbers, is_complete }
     }
 }
 
@@ -113,16 +113,16 @@ impl Content {
         // Hold the lock throughout so that no layer is collected while its number is recorded.
         let mut state = self.state();
         let known = state.snapshots.get(id);
-        if let Some(holding) = known {
-            let is_it = match holding.is_whole {
-                true => holding.parents == *parents,
-                false => parents.image.is_some() && holding.parents.image == parents.image,
+        if let Some(record) = known {
+            let is_same = match record.is_complete {
+                true => record.parents == *parents,
+                false => parents.image.is_some() && record.parents.image == parents.image,
             };
-            if !is_it {
-                return Err(ImageError::SnapshotTaken { id: id.to_owned() });
+            if !is_same {
+                return Err(ImageError::SnapshotConflict { id: id.to_owned() });
             }
-            if holding.is_whole {
-                return Ok(snapshot(self.layout(), id, holding));
+            if record.is_complete {
+                return Ok(snapshot(self.layout(), id, record));
             }
         }
         let is_broken = known.is_some();
@@ -130,40 +130,41 @@ impl Content {
             Some(layer) => Ok(layer.number),
             None => {
                 let content = parents.image.as_ref().unwrap_or(diff_id).clone();
-                Err(ImageError::ContentGone { content })
+                Err(ImageError::ContentMissing { content })
             }
         };
         let numbers = parents.layers.iter().rev().map(number).collect::<Result<Vec<_>, _>>()?;
-        let holding = Holding { parents: parents.clone(), numbers, is_whole: true };
-        let snapshot = snapshot(self.layout(), id, &holding);
+        let record = SnapshotRecord { parents: parents.clone(), numbers, is_complete: true };
+        let snapshot = snapshot(self.layout(), id, &record);
         if is_broken {
             // The image was pulled again, so its layers have new numbers.
-            let folder = self.layout().snapshot(id);
-            let linked = link_anew(&folder, &holding.numbers);
-            linked.map_err(|error| ImageError::io("change", &folder, error))?;
-            state.snapshots.insert(id.to_owned(), holding);
+            let dir = self.layout().snapshot(id);
+            let linked = relink(&dir, &record.numbers);
+            linked.map_err(|error| ImageError::io("change", &dir, error))?;
+            state.snapshots.insert(id.to_owned(), record);
             return Ok(snapshot);
         }
         let staging = self.staging()?;
         let image = parents.image.as_ref();
-        let made = make(staging.path(), &snapshot.lower[0], image, &holding.numbers);
-        made.map_err(|error| ImageError::io("create a snapshot in", staging.path(), error))?;
-        let place = self.layout().snapshot(id);
-        fs::rename(staging.path(), &place).map_err(|e| ImageError::io("create", &place, e))?;
-        state.snapshots.insert(id.to_owned(), holding);
+        let created = create(staging.path(), &snapshot.lower[0], image, &record.numbers);
+        created.map_err(|error| ImageError::io("create a snapshot in", staging.path(), error))?;
+        let destination = self.layout().snapshot(id);
+        fs::rename(staging.path(), &destination)
+            .map_err(|e| ImageError::io("create", &destination, e))?;
+        state.snapshots.insert(id.to_owned(), record);
         Ok(snapshot)
     }
 
     /// Returns whether a parent layer of the snapshot is missing.
     pub(crate) fn is_broken(&self, id: &str) -> bool {
-        self.state().snapshots.get(id).is_some_and(|holding| !holding.is_whole)
+        self.state().snapshots.get(id).is_some_and(|record| !record.is_complete)
     }
 
     /// Returns a snapshot's directories and parents.
     pub(crate) fn snapshot(&self, id: &str) -> Option<(Snapshot, Parents)> {
         let state = self.state();
-        let holding = state.snapshots.get(id)?;
-        Some((snapshot(self.layout(), id, holding), holding.parents.clone()))
+        let record = state.snapshots.get(id)?;
+        Some((snapshot(self.layout(), id, record), record.parents.clone()))
     }
 
     /// Renames a snapshot if it is based on `image` and `to` is unused.
@@ -177,14 +178,14 @@ impl Content {
             return Err(ImageError::SnapshotName(to.to_owned()));
         }
         let mut state = self.state();
-        let is_of_image = |holding: &Holding| holding.parents.image.as_ref() == Some(image);
+        let is_of_image = |record: &SnapshotRecord| record.parents.image.as_ref() == Some(image);
         if state.snapshots.contains_key(to) || !state.snapshots.get(from).is_some_and(is_of_image) {
             return Ok(false);
         }
         let (old, new) = (self.layout().snapshot(from), self.layout().snapshot(to));
         fs::rename(&old, &new).map_err(|error| ImageError::io("rename", &old, error))?;
-        if let Some(holding) = state.snapshots.remove(from) {
-            state.snapshots.insert(to.to_owned(), holding);
+        if let Some(record) = state.snapshots.remove(from) {
+            state.snapshots.insert(to.to_owned(), record);
         }
         Ok(true)
     }
@@ -202,7 +203,7 @@ impl Content {
         self.state().snapshots.keys().cloned().collect()
     }
 
-    pub(crate) fn snapshots_of(&self, prefix: &str) -> Vec<String> {
+    pub(crate) fn snapshots_with_prefix(&self, prefix: &str) -> Vec<String> {
         let state = self.state();
         let from = state.snapshots.range(prefix.to_owned()..);
         from.map(|(id, _)| id).take_while(|id| id.starts_with(prefix)).cloned().collect()
@@ -214,7 +215,7 @@ impl Content {
         let of = state
             .snapshots
             .iter()
-            .filter(|(_, holding)| holding.parents.image.as_ref() == Some(image));
+            .filter(|(_, record)| record.parents.image.as_ref() == Some(image));
         of.map(|(id, _)| id.clone()).collect()
     }
 }
@@ -227,18 +228,18 @@ pub(super) fn read_all(
 ) -> Result<BTreeMap<String, Links>, ImageError> {
     let mut snapshots = BTreeMap::new();
     for id in names(&layout.snapshots())? {
-        let folder = layout.snapshot(&id);
-        if fs::read_link(folder.join("image")).is_ok_and(|image| image.as_os_str() == BUILD) {
-            janitor.discard(&folder)?;
+        let dir = layout.snapshot(&id);
+        if fs::read_link(dir.join("image")).is_ok_and(|image| image.as_os_str() == BUILD) {
+            janitor.discard(&dir)?;
             continue;
         }
-        match read(&folder)? {
+        match read(&dir)? {
             Some(links) if is_id(&id) => drop(snapshots.insert(id, links)),
-            _ => match fs::symlink_metadata(folder.join("upper")) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                    janitor.discard(&folder)?
+            _ => match fs::symlink_metadata(dir.join("upper")) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => janitor.discard(&dir)?,
+                _ => {
+                    tracing::error!(path = %dir.display(), "cannot determine the snapshot's parent layers")
                 }
-                _ => tracing::error!(path = %folder.display(), "cannot determine the snapshot's parent layers"),
             },
         }
     }
@@ -246,9 +247,9 @@ pub(super) fn read_all(
 }
 
 /// Reads a snapshot's symlinks. Returns `None` if `layers` is missing or invalid.
-fn read(folder: &Path) -> Result<Option<Links>, ImageError> {
+fn read(dir: &Path) -> Result<Option<Links>, ImageError> {
     let target = |name: &str| {
-        let path = folder.join(name);
+        let path = dir.join(name);
         match fs::read_link(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(ImageError::io("read", &path, error)),
@@ -264,30 +265,30 @@ fn read(folder: &Path) -> Result<Option<Links>, ImageError> {
     Ok(numbers.map(|numbers| Links { image, numbers }))
 }
 
-fn snapshot(layout: &Layout, id: &str, holding: &Holding) -> Snapshot {
-    let folder = layout.snapshot(id);
+fn snapshot(layout: &Layout, id: &str, record: &SnapshotRecord) -> Snapshot {
+    let dir = layout.snapshot(id);
     // Overlayfs rejects duplicate directories. The topmost occurrence is sufficient.
     let mut seen = BTreeSet::new();
-    let distinct = holding.numbers.iter().filter(|number| seen.insert(**number));
+    let distinct = record.numbers.iter().filter(|number| seen.insert(**number));
     let mut lower: Vec<_> = distinct.map(|number| layout.layer_files(*number)).collect();
     if lower.is_empty() {
         lower.push(layout.empty());
     }
-    let is_volatile = holding.parents.image.is_none();
-    Snapshot { lower, upper: folder.join("upper"), work: folder.join("work"), is_volatile }
+    let is_volatile = record.parents.image.is_none();
+    Snapshot { lower, upper: dir.join("upper"), work: dir.join("work"), is_volatile }
 }
 
 /// Creates a snapshot directory. `upper` gets the owner and mode of the image's root, because the
 /// overlay root takes them from it.
-fn make(folder: &Path, top: &Path, image: Option<&Digest>, numbers: &[u64]) -> io::Result<()> {
-    DirBuilder::new().mode(0o700).create(folder.join("work"))?;
-    let upper = folder.join("upper");
+fn create(dir: &Path, top: &Path, image: Option<&Digest>, numbers: &[u64]) -> io::Result<()> {
+    DirBuilder::new().mode(0o700).create(dir.join("work"))?;
+    let upper = dir.join("upper");
     DirBuilder::new().mode(0o755).create(&upper)?;
-    let like = fs::metadata(top)?;
-    chown(&upper, Some(like.uid()), Some(like.gid()))?;
-    fs::set_permissions(&upper, fs::Permissions::from_mode(like.mode() & 0o7777))?;
-    symlink(image.map_or(BUILD, Digest::as_str), folder.join("image"))?;
-    symlink(as_target(numbers), folder.join("layers"))
+    let image_root = fs::metadata(top)?;
+    chown(&upper, Some(image_root.uid()), Some(image_root.gid()))?;
+    fs::set_permissions(&upper, fs::Permissions::from_mode(image_root.mode() & 0o7777))?;
+    symlink(image.map_or(BUILD, Digest::as_str), dir.join("image"))?;
+    symlink(as_target(numbers), dir.join("layers"))
 }
 
 /// Encodes layer numbers as a symlink target. The leading dot keeps it non-empty.
@@ -297,13 +298,13 @@ fn as_target(numbers: &[u64]) -> String {
 }
 
 /// Atomically replaces a snapshot's `layers` symlink.
-fn link_anew(folder: &Path, numbers: &[u64]) -> io::Result<()> {
-    let new = folder.join("layers.new");
+fn relink(dir: &Path, numbers: &[u64]) -> io::Result<()> {
+    let new = dir.join("layers.new");
     match fs::remove_file(&new) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => symlink(as_target(numbers), &new)?,
     }
-    fs::rename(new, folder.join("layers"))
+    fs::rename(new, dir.join("layers"))
 }
 
 /// Returns whether `id` is a safe directory name. In particular it has no leading dot and no colon,

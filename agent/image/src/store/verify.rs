@@ -3,11 +3,11 @@
 use std::io::{self, Write};
 
 use crate::error::ImageError;
-use crate::layer::{Expected, pack_timeless};
+use crate::layer::{Expected, pack_without_dir_times};
 use crate::oci::digest::{Algorithm, Digest, Hasher};
-use crate::store::ingest::{IntakeError, receive_file};
+use crate::store::ingest::{IngestError, receive_file};
 use crate::store::{ImageStore, Inner, Lease};
-use crate::task::cancel::Stop;
+use crate::task::cancel::CancelToken;
 
 /// A corruption found in an image.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,13 +28,13 @@ impl ImageStore {
     /// Fails if the image does not exist or the disk is full.
     pub async fn verify(&self, name: Option<&str>) -> Result<Vec<Damage>, ImageError> {
         let name = name.map(str::to_owned);
-        let stop = Stop::default();
-        let _waiting = stop.when_dropped();
+        let stop = CancelToken::default();
+        let _waiting = stop.drop_guard();
         self.blocking("the images to verify", move |store| {
             let index = store.catalog.current();
             let mut images = index.images.clone();
             if let Some(name) = name {
-                let id = index.find(&name)?.ok_or(ImageError::NotHere(name))?;
+                let id = index.find(&name)?.ok_or(ImageError::NotFound(name))?;
                 images.retain(|image, _| *image == id);
             }
             let mut damages = Vec::new();
@@ -55,7 +55,7 @@ impl ImageStore {
                 }
                 for layer in record.layers.iter().filter(|layer| seen.insert((*layer).clone())) {
                     stop.check().map_err(|_| ImageError::Interrupted(layer.to_string()))?;
-                    found.extend(store.look_at_layer(layer, &stop)?);
+                    found.extend(store.verify_layer(layer, &stop)?);
                 }
                 let damage = |reason| Damage { image: id.clone(), reason };
                 damages.extend(found.into_iter().map(damage));
@@ -68,7 +68,11 @@ impl ImageStore {
 
 impl Inner {
     /// Verifies a layer and returns a description of any corruption.
-    fn look_at_layer(&self, diff_id: &Digest, stop: &Stop) -> Result<Option<String>, ImageError> {
+    fn verify_layer(
+        &self,
+        diff_id: &Digest,
+        stop: &CancelToken,
+    ) -> Result<Option<String>, ImageError> {
         let (Some(blob), Some(root)) =
             (self.content.layer_blob(diff_id), self.content.layer_files(diff_id))
         else {
@@ -78,7 +82,7 @@ impl Inner {
             // A locally built layer has no blob, so verify it by packing its files.
             let same = self.open_layer(diff_id, &blob).map(drop);
             return match same {
-                Err(ImageError::ContentGone { .. }) => Ok(Some(format!(
+                Err(ImageError::ContentMissing { .. }) => Ok(Some(format!(
                     "the files of layer {diff_id} have changed since it was built"
                 ))),
                 same => same.map(|()| None),
@@ -89,22 +93,23 @@ impl Inner {
             diff_id: Some(diff_id.clone()),
             stop: stop.clone(),
         };
-        let again = match receive_file(
+        let unpacked = match receive_file(
             &self.content,
             &self.content.layout().blob(&blob.digest),
             expected,
         ) {
-            Ok(again) => again,
-            Err(IntakeError::Other(error)) => return Err(error),
-            Err(IntakeError::Content(error)) => {
+            Ok(unpacked) => unpacked,
+            Err(IngestError::Other(error)) => return Err(error),
+            Err(IngestError::Content(error)) => {
                 return Ok(Some(format!("the archive of layer {diff_id}: {error}")));
             }
         };
         let digest = |root| {
-            let packed = pack_timeless(root, Hashed(Hasher::new(Algorithm::Sha256), stop));
+            let packed =
+                pack_without_dir_times(root, HashingWriter(Hasher::new(Algorithm::Sha256), stop));
             packed.map(|hashed| hashed.0.finish())
         };
-        match (digest(&root), digest(&again.root())) {
+        match (digest(&root), digest(&unpacked.root())) {
             (Ok(own), Ok(new)) if own == new => Ok(None),
             (Err(error), _) => Ok(Some(format!("the files of layer {diff_id}: {error}"))),
             _ => Ok(Some(format!("the files of layer {diff_id} do not match its archive"))),
@@ -114,9 +119,9 @@ impl Inner {
 
 /// A cancellable hashing writer. A small layer can contain sparse files that would take years to
 /// hash.
-struct Hashed<'a>(Hasher, &'a Stop);
+struct HashingWriter<'a>(Hasher, &'a CancelToken);
 
-impl Write for Hashed<'_> {
+impl Write for HashingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.1.check().map_err(io::Error::other)?;
         self.0.update(bytes);

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
 /// In-flight operations by key. `P` is the progress state shared with waiters.
-pub(crate) struct Flights<K, V, P> {
+pub(crate) struct SingleFlight<K, V, P> {
     open: Mutex<HashMap<K, Weak<Flight<V, P>>>>,
 }
 
@@ -37,7 +37,7 @@ impl<V: Clone + Send + Sync + 'static, P> Flight<V, P> {
     }
 }
 
-impl<K: Eq + Hash, V: Send + Sync + 'static, P: Default> Flights<K, V, P> {
+impl<K: Eq + Hash, V: Send + Sync + 'static, P: Default> SingleFlight<K, V, P> {
     pub(crate) fn new() -> Self {
         Self { open: Mutex::new(HashMap::new()) }
     }
@@ -81,7 +81,7 @@ mod tests {
 
     #[tokio::test]
     async fn concurrent_waiters_share_one_run() {
-        let flights = Flights::<u8, usize, ()>::new();
+        let flights = SingleFlight::<u8, usize, ()>::new();
         let runs = Arc::new(AtomicUsize::new(0));
         let begin = || {
             let runs = Arc::clone(&runs);
@@ -99,7 +99,7 @@ mod tests {
 
     #[tokio::test]
     async fn work_outlives_its_first_waiter_but_not_its_last() {
-        let flights = Flights::<u8, (), ()>::new();
+        let flights = SingleFlight::<u8, (), ()>::new();
         let (alive, mut done) = tokio::sync::mpsc::channel::<()>(1);
         let work = |_| async move {
             let _alive = alive;
@@ -118,7 +118,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_panic_ends_the_wait() {
-        let flights = Flights::<u8, (), ()>::new();
+        let flights = SingleFlight::<u8, (), ()>::new();
         let (flight, _) = flights.join(1, |_| async { panic!("on purpose") });
         assert_eq!(flight.wait().await, None);
     }

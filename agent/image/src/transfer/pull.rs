@@ -16,12 +16,12 @@ use crate::oci::digest::Digest;
 use crate::oci::image::Image;
 use crate::oci::manifest::{self, Document, Manifest, ManifestError};
 use crate::oci::reference::Reference;
-use crate::progress::{Board, PullEvent, Row, follow};
-use crate::registry::{Credentials, Logins, Sources};
+use crate::progress::{LayerTracker, PullEvent, PullTracker, follow};
+use crate::registry::{Credentials, RegistryCredentials, Sources};
 use crate::signature;
 use crate::store::assemble::Documents;
 use crate::store::{ImageStore, Inner, Lease};
-use crate::transfer::source_chain::Supply;
+use crate::transfer::source_chain::SourceChain;
 
 /// The verified manifests of an image whose layers have not been fetched yet.
 struct Plan {
@@ -48,19 +48,25 @@ impl ImageStore {
         &self,
         reference: &Reference,
         platform: &Platform,
-        logins: &Logins,
+        credentials: &RegistryCredentials,
         progress: impl FnMut(PullEvent) + Send,
     ) -> Result<Image, ImageError> {
         let name = reference.familiar();
-        let key = (reference.to_string(), platform.clone(), logins.clone());
-        let (flight, _) = self.inner.pulls.join(key, |board| {
+        let key = (reference.to_string(), platform.clone(), credentials.clone());
+        let (flight, _) = self.inner.pulls.join(key, |tracker| {
             let (reference, platform) = (reference.clone(), platform.clone());
-            pull_with_room(Arc::clone(&self.inner), reference, platform, logins.clone(), board)
+            pull_with_retries(
+                Arc::clone(&self.inner),
+                reference,
+                platform,
+                credentials.clone(),
+                tracker,
+            )
         });
         let result = follow(&flight.progress, flight.wait(), progress).await;
         let id = result.unwrap_or_else(|| Err(ImageError::Interrupted(name.clone())))?;
         let image = self.blocking(&name, move |inner| inner.image(&id)).await?;
-        image.ok_or(ImageError::NotHere(name))
+        image.ok_or(ImageError::NotFound(name))
     }
 }
 
@@ -85,33 +91,33 @@ impl ImageStore {
 
 /// Number of retries when no source has the image. A node that can reach the registry may be about
 /// to pull it.
-const TRIES: usize = 3;
-const PAUSE: Duration = Duration::from_secs(1);
+const MAX_RETRIES: usize = 3;
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Pulls an image with retries and returns its ID. Space is reclaimed as layers arrive, because the
 /// sizes that a registry declares are untrusted. If the disk was too full to start, evicts images
 /// and retries once.
-async fn pull_with_room(
+async fn pull_with_retries(
     store: Arc<Inner>,
     reference: Reference,
     platform: Platform,
-    logins: Logins,
-    board: Arc<Board>,
+    credentials: RegistryCredentials,
+    tracker: Arc<PullTracker>,
 ) -> Result<Digest, ImageError> {
     let once = || {
         let (reference, platform) = (reference.clone(), platform.clone());
-        pull(Arc::clone(&store), reference, platform, logins.clone(), Arc::clone(&board))
+        pull(Arc::clone(&store), reference, platform, credentials.clone(), Arc::clone(&tracker))
     };
     let mut pulled = once().await;
-    for _ in 0..TRIES {
-        if !matches!(pulled, Err(ImageError::Nowhere(_))) {
+    for _ in 0..MAX_RETRIES {
+        if !matches!(pulled, Err(ImageError::Unavailable(_))) {
             break;
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
         pulled = once().await;
     }
     match pulled {
-        Err(ImageError::DiskFull { path }) => match store.make_room().await?.freed {
+        Err(ImageError::DiskFull { path }) => match store.reclaim_space().await?.freed {
             0 => Err(ImageError::DiskFull { path }),
             _ => once().await,
         },
@@ -123,23 +129,23 @@ async fn pull(
     store: Arc<Inner>,
     reference: Reference,
     platform: Platform,
-    logins: Logins,
-    board: Arc<Board>,
+    credentials: RegistryCredentials,
+    tracker: Arc<PullTracker>,
 ) -> Result<Digest, ImageError> {
-    if let Some((id, digest)) = pinned_here(&store, &reference, &platform) {
-        let _ = board.resolved.set(digest);
-        store.content.use_now(&id);
+    if let Some((id, digest)) = find_local_by_digest(&store, &reference, &platform) {
+        let _ = tracker.resolved.set(digest);
+        store.content.mark_used(&id);
         return Ok(id);
     }
     let name = reference.familiar();
-    let supply = Arc::new(Supply::new(&store, &reference, &logins));
-    let plan = plan(&supply, &reference, &platform).await?;
-    supply.is_of(&plan.documents[0].0);
-    let _ = board.resolved.set(plan.top.clone());
+    let chain = Arc::new(SourceChain::new(&store, &reference, &credentials));
+    let plan = plan(&chain, &reference, &platform).await?;
+    chain.set_manifest(&plan.documents[0].0);
+    let _ = tracker.resolved.set(plan.top.clone());
     let signers = store.registries.signers(&reference);
     let mut signed = None;
     if !signers.is_empty() {
-        let sources = Sources::new(&store.registries, &reference, &logins);
+        let sources = Sources::new(&store.registries, &reference, &credentials);
         let manifests: Vec<&Digest> = plan.documents.iter().rev().map(|(own, _)| own).collect();
         let checked = signature::check(&store, &sources, &reference, &manifests, signers);
         signed = Some(checked.await?);
@@ -148,7 +154,7 @@ async fn pull(
 
     let documents = plan.documents.iter().map(|(digest, _)| digest);
     let blob_lease = Lease::new(&store, documents.chain([&id]).cloned().collect());
-    let config = supply.config(&plan.manifest.config).await?;
+    let config = chain.config(&plan.manifest.config).await?;
     let broken = |what, source| ImageError::Manifest { image: name.clone(), what, source };
     let (config_read, diff_ids) =
         manifest::read_config(&config).map_err(|source| broken("configuration", source))?;
@@ -163,31 +169,31 @@ async fn pull(
     }
     let layer_lease = Lease::new(&store, diff_ids.clone());
 
-    let rows: Vec<Row> =
-        plan.manifest.layers.iter().map(|l| Row::new(l.digest.clone(), l.size)).collect();
-    let rows = board.rows.get_or_init(|| rows);
+    let rows: Vec<LayerTracker> =
+        plan.manifest.layers.iter().map(|l| LayerTracker::new(l.digest.clone(), l.size)).collect();
+    let rows = tracker.rows.get_or_init(|| rows);
     let wanted = plan.manifest.layers.iter().zip(&diff_ids).zip(rows);
     let queue = Arc::default();
     let fetched = try_join_all(wanted.map(|((blob, diff_id), row)| {
-        layer::fetch(&store, &supply, &queue, &reference, blob, diff_id, row)
+        layer::fetch(&store, &chain, &queue, &reference, blob, diff_id, row)
     }))
     .await;
     if matches!(fetched, Err(ImageError::DiskFull { .. })) {
         // Release the downloaded layers, because their space is needed.
-        store.content.wait_no_more(&diff_ids);
+        store.content.release_retained(&diff_ids);
     }
     fetched?;
 
-    let mut names = vec![reference.at(plan.top.clone())];
+    let mut names = vec![reference.with_digest(plan.top.clone())];
     if reference.digest().is_none() {
         names.push(reference.clone());
     }
     let documents = Documents { config: (id.clone(), config), manifests: plan.documents, platform };
     store
         .blocking(&name, move |store| {
-            let id = store.keep_image(documents, &names, Some(SystemTime::now()))?;
+            let id = store.register_image(documents, &names, Some(SystemTime::now()))?;
             if let Some(signed) = signed {
-                signed.keep(store, &id)?;
+                signed.store(store, &id)?;
             }
             // This thread owns the leases because it continues even if the pull is cancelled.
             drop((blob_lease, layer_lease));
@@ -199,7 +205,7 @@ async fn pull(
 }
 
 /// Returns the local image for a digest reference, in which case no registry request is needed.
-fn pinned_here(
+fn find_local_by_digest(
     store: &Inner,
     reference: &Reference,
     platform: &Platform,
@@ -213,7 +219,7 @@ fn pinned_here(
 
 /// Resolves the reference to the manifest for `platform`.
 async fn plan(
-    supply: &Supply,
+    chain: &SourceChain,
     reference: &Reference,
     platform: &Platform,
 ) -> Result<Plan, ImageError> {
@@ -223,7 +229,7 @@ async fn plan(
         (Some(digest), _) => Err(digest),
         (None, tag) => Ok(tag.unwrap_or("latest")),
     };
-    let top = supply.document(version).await?;
+    let top = chain.document(version).await?;
     let document = manifest::read(top.content_type.as_deref(), &top.bytes).map_err(broken)?;
     let index = match document {
         Document::Manifest(manifest) => {
@@ -240,7 +246,7 @@ async fn plan(
         wanted: platform.clone(),
         available: index.platforms(),
     })?;
-    let own = supply.document(Err(&chosen.digest)).await?;
+    let own = chain.document(Err(&chosen.digest)).await?;
     match manifest::read(own.content_type.as_deref(), &own.bytes).map_err(broken)? {
         Document::Manifest(manifest) => Ok(Plan {
             top: top.digest.clone(),

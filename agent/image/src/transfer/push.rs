@@ -14,12 +14,12 @@ use crate::error::ImageError;
 use crate::oci::digest::Digest;
 use crate::oci::manifest::{self, Blob, Document};
 use crate::oci::reference::Reference;
-use crate::progress::{Board, LayerState, PullEvent, Row, follow};
-use crate::registry::{Logins, Session};
+use crate::progress::{LayerState, LayerTracker, PullEvent, PullTracker, follow};
+use crate::registry::{RegistryCredentials, Session};
 use crate::store::{ImageStore, Index, Inner, LayerBlob, Lease, assemble};
 
 /// Maximum number of concurrent uploads, as in Docker.
-const UPLOADS: usize = 5;
+const MAX_CONCURRENT_UPLOADS: usize = 5;
 
 impl ImageStore {
     /// Pushes an image to the registry in its name, reports to `progress` and returns the pushed
@@ -31,40 +31,40 @@ impl ImageStore {
     pub async fn push(
         &self,
         reference: &Reference,
-        logins: &Logins,
+        credentials: &RegistryCredentials,
         progress: impl FnMut(PullEvent) + Send,
     ) -> Result<Digest, ImageError> {
-        let board = Arc::new(Board::default());
-        let work = push(&self.inner, reference, logins, &board);
-        follow(&board, work, progress).await
+        let tracker = Arc::new(PullTracker::default());
+        let work = push(&self.inner, reference, credentials, &tracker);
+        follow(&tracker, work, progress).await
     }
 }
 
 async fn push(
     store: &Arc<Inner>,
     reference: &Reference,
-    logins: &Logins,
-    board: &Board,
+    credentials: &RegistryCredentials,
+    tracker: &PullTracker,
 ) -> Result<Digest, ImageError> {
     let name = reference.familiar();
     let Some(tag) = reference.tag().filter(|_| reference.digest().is_none()) else {
         return Err(ImageError::PushDigest(reference.clone()));
     };
     let index = store.catalog.current();
-    let id = index.by_reference(reference).ok_or_else(|| ImageError::NotHere(name.clone()))?;
-    let (known, wanted, top) = (Arc::clone(&index), id.clone(), index.top(reference));
-    let listed = store.blocking(&name, move |store| store.listed_with(&known, &wanted, top));
+    let id = index.by_reference(reference).ok_or_else(|| ImageError::NotFound(name.clone()))?;
+    let (known, wanted, top) = (Arc::clone(&index), id.clone(), index.top_digest(reference));
+    let listed = store.blocking(&name, move |store| store.push_set(&known, &wanted, top));
     let (list, ids) = listed.await?;
     let layers = layers(&index, &ids);
     let _lease = Lease::new(store, ids.iter().chain(&layers).cloned().collect());
     let size = |layer: &Digest| store.content.layer_blob(layer).map_or(0, |blob| blob.size);
-    let rows = layers.iter().map(|layer| Row::new(layer.clone(), size(layer))).collect();
-    let rows: &Vec<Row> = board.rows.get_or_init(|| rows);
+    let rows = layers.iter().map(|layer| LayerTracker::new(layer.clone(), size(layer))).collect();
+    let rows: &Vec<LayerTracker> = tracker.rows.get_or_init(|| rows);
 
     let others = layers.iter().map(|layer| index.repositories_with(layer, reference));
     let others: Vec<Vec<String>> = others.collect();
     let readable: BTreeSet<&String> = others.iter().flatten().collect();
-    let session = store.registries.session_to_push(reference, &readable, logins).await?;
+    let session = store.registries.session_to_push(reference, &readable, credentials).await?;
     let transfer = Transfer::new(store, &session);
     // Upload the small configs first, so that a permission error is reported before any layer is
     // compressed.
@@ -77,18 +77,18 @@ async fn push(
 
     let mut bundles = Vec::new();
     for id in ids {
-        let top = index.top(reference);
+        let top = index.top_digest(reference);
         let mut bundle =
             store.blocking(&name, move |store| store.bundle(&id, top.as_ref())).await?;
         // Reuse the original manifest if possible, which preserves its digest and signatures.
         if let Some(original) = bundle.original.take()
-            && transfer.finds_all_of(&original, &readable).await?
+            && transfer.has_all_layers(&original, &readable).await?
         {
             bundle.manifest = (Digest::of(&original), original);
         }
         bundles.push(bundle);
     }
-    let list = list.map(|list| renewed(list, &bundles, &index));
+    let list = list.map(|list| updated_index(list, &bundles, &index));
     if list.is_some() {
         for Bundle { manifest: (digest, own), .. } in &bundles {
             let kind = manifest::media_type(own);
@@ -97,12 +97,12 @@ async fn push(
     }
     let (digest, manifest) = list.as_ref().unwrap_or(&bundles[0].manifest).clone();
     session.put_manifest(tag, manifest::media_type(&manifest), manifest.clone()).await?;
-    let _ = board.resolved.set(digest.clone());
+    let _ = tracker.resolved.set(digest.clone());
 
-    let names = [reference.at(digest.clone()), reference.clone()];
+    let names = [reference.with_digest(digest.clone()), reference.clone()];
     let top = digest.clone();
     let keep = move |store: &Arc<Inner>| {
-        store.keep_manifests(&bundles, list.as_ref())?;
+        store.store_manifests(&bundles, list.as_ref())?;
         store.add(|index| {
             // The image may have been removed or retagged during the push.
             if index.by_reference(&names[1]).as_ref() == Some(&id) {
@@ -139,7 +139,7 @@ struct Transfer<'a> {
 impl<'a> Transfer<'a> {
     fn new(store: &'a Arc<Inner>, session: &'a Session) -> Self {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let (packing, sending) = (Semaphore::new(cores), Semaphore::new(UPLOADS));
+        let (packing, sending) = (Semaphore::new(cores), Semaphore::new(MAX_CONCURRENT_UPLOADS));
         Self { store, session, packing, sending }
     }
 
@@ -155,7 +155,7 @@ impl<'a> Transfer<'a> {
 
     /// Returns whether the repository has every layer of the manifest or can mount it from
     /// `others`.
-    async fn finds_all_of(
+    async fn has_all_layers(
         &self,
         own: &[u8],
         others: &BTreeSet<&String>,
@@ -163,7 +163,7 @@ impl<'a> Transfer<'a> {
         let Ok(Document::Manifest(own)) = manifest::read(None, own) else { return Ok(false) };
         let others: Vec<String> = others.iter().copied().cloned().collect();
         for layer in &own.layers {
-            if self.session.find(&layer.digest, &others).await?.is_none() {
+            if self.session.find_or_mount(&layer.digest, &others).await?.is_none() {
                 return Ok(false);
             }
         }
@@ -176,11 +176,11 @@ impl<'a> Transfer<'a> {
         &self,
         layer: &Digest,
         others: &[String],
-        row: &Row,
+        row: &LayerTracker,
     ) -> Result<(), ImageError> {
         let counter = row.counter();
         if let Some(length) = self.store.uncompressed(layer) {
-            let _turn = self.packing.acquire().await;
+            let _permit = self.packing.acquire().await;
             row.set_total(length);
             counter.set(LayerState::Packing);
             let (wanted, packed) = (layer.clone(), Arc::clone(&counter));
@@ -190,10 +190,10 @@ impl<'a> Transfer<'a> {
             counter.rewind(0);
         }
         let blob = self.store.content.layer_blob(layer);
-        let gone = || ImageError::ContentGone { content: layer.clone() };
+        let gone = || ImageError::ContentMissing { content: layer.clone() };
         let LayerBlob { digest, size, .. } = blob.ok_or_else(gone)?;
         row.set_total(size);
-        let _turn = self.sending.acquire().await;
+        let _permit = self.sending.acquire().await;
         let path = self.store.content.layout().blob(&digest);
         let state = self.session.upload(&Blob { digest, size }, path, others, &counter).await?;
         counter.set(state);
@@ -202,10 +202,10 @@ impl<'a> Transfer<'a> {
 }
 
 /// An optional index and the distinct IDs of the images to push.
-type Listed = (Option<(Digest, Bytes)>, Vec<Digest>);
+type PushSet = (Option<(Digest, Bytes)>, Vec<Digest>);
 
 /// Regenerates the index if any of its manifest digests has changed.
-fn renewed(list: (Digest, Bytes), bundles: &[Bundle], index: &Index) -> (Digest, Bytes) {
+fn updated_index(list: (Digest, Bytes), bundles: &[Bundle], index: &Index) -> (Digest, Bytes) {
     let is_same = match manifest::read(None, &list.1) {
         Ok(Document::Index(old)) => {
             distinct(old.digests()).eq(bundles.iter().map(|one| &one.manifest.0))
@@ -224,12 +224,12 @@ fn renewed(list: (Digest, Bytes), bundles: &[Bundle], index: &Index) -> (Digest,
 impl Inner {
     /// Returns the index `top` with all of its images if they are all local. Otherwise returns just
     /// the image `id`.
-    fn listed_with(
+    fn push_set(
         &self,
         index: &Index,
         id: &Digest,
         top: Option<Digest>,
-    ) -> Result<Listed, ImageError> {
+    ) -> Result<PushSet, ImageError> {
         let alone = Ok((None, vec![id.clone()]));
         let Some(top) = top else { return alone };
         let bytes = self.content.read_blob(&top)?;

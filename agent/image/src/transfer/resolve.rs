@@ -7,11 +7,11 @@ use crate::error::ImageError;
 use crate::oci::digest::Digest;
 use crate::oci::manifest::{self, Blob, Document};
 use crate::oci::reference::Reference;
-use crate::registry::{Logins, RegistryError, Sources};
+use crate::registry::{RegistryCredentials, RegistryError, Sources};
 use crate::store::{ImageStore, Inner};
 
 /// Timeout for resolving a tag. It is short because resolution blocks a larger operation.
-const PATIENCE: Duration = Duration::from_secs(10);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The result of resolving a reference.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub struct Pinned {
     /// The digest of the manifest or index.
     pub digest: Digest,
     /// Whether this is the last known digest, used because the registry could not resolve the tag.
-    pub is_remembered: bool,
+    pub is_cached: bool,
 }
 
 impl ImageStore {
@@ -31,8 +31,12 @@ impl ImageStore {
     /// # Errors
     ///
     /// Fails if the registry lacks the image or is unavailable, and there is no local fallback.
-    pub async fn pin(&self, reference: &Reference, logins: &Logins) -> Result<Pinned, ImageError> {
-        let known = |digest| Pinned { digest, is_remembered: false };
+    pub async fn pin(
+        &self,
+        reference: &Reference,
+        credentials: &RegistryCredentials,
+    ) -> Result<Pinned, ImageError> {
+        let known = |digest| Pinned { digest, is_cached: false };
         if let Some(digest) = reference.digest() {
             return Ok(known(digest.clone()));
         }
@@ -42,18 +46,19 @@ impl ImageStore {
             let (name, reference) = (reference.familiar(), reference.clone());
             let find = move |store: &Arc<Inner>| match store.pinned_before(&reference, &id) {
                 Some(digest) => Ok(digest),
-                None => store.manifest_to_pass_on(&id),
+                None => store.servable_manifest(&id),
             };
             return self.blocking(&name, find).await.map(known);
         }
-        let asked = self.ask_digest(reference, logins).await;
-        asked.map(known).or_else(|error| {
+        let resolved = self.resolve_remote(reference, credentials).await;
+        resolved.map(known).or_else(|error| {
             // The image may have been built on another node and never pushed.
             let is_only_here = pulled == Some(SystemTime::UNIX_EPOCH);
-            let last =
-                index.digest_at_registry(reference).filter(|_| error.is_away() || is_only_here);
+            let last = index
+                .digest_at_registry(reference)
+                .filter(|_| error.is_unavailable() || is_only_here);
             let digest = last.ok_or(error)?;
-            Ok(Pinned { digest, is_remembered: true })
+            Ok(Pinned { digest, is_cached: true })
         })
     }
 
@@ -81,15 +86,15 @@ impl ImageStore {
     }
 
     /// Resolves a tag at its registry, ignoring local images.
-    pub(crate) async fn ask_digest(
+    pub(crate) async fn resolve_remote(
         &self,
         reference: &Reference,
-        logins: &Logins,
+        credentials: &RegistryCredentials,
     ) -> Result<Digest, RegistryError> {
-        let sources = Sources::new(&self.inner.registries, reference, logins);
-        let ask = sources.digest(reference.tag().unwrap_or("latest"));
-        tokio::time::timeout(PATIENCE, ask).await.unwrap_or_else(|_| {
-            let (host, seconds) = (reference.registry().to_owned(), PATIENCE.as_secs());
+        let sources = Sources::new(&self.inner.registries, reference, credentials);
+        let lookup = sources.digest(reference.tag().unwrap_or("latest"));
+        tokio::time::timeout(RESOLVE_TIMEOUT, lookup).await.unwrap_or_else(|_| {
+            let (host, seconds) = (reference.registry().to_owned(), RESOLVE_TIMEOUT.as_secs());
             Err(RegistryError::Timeout { host, seconds })
         })
     }
@@ -101,22 +106,23 @@ impl Inner {
     /// digest and cause tasks to be replaced.
     pub(crate) fn pinned_before(&self, name: &Reference, id: &Digest) -> Option<Digest> {
         let index = self.catalog.current();
-        let top = index.top(name).filter(|_| index.by_reference(name).as_ref() == Some(id))?;
+        let top =
+            index.top_digest(name).filter(|_| index.by_reference(name).as_ref() == Some(id))?;
         let bytes = self.content.read_blob(&top).ok()?;
         let Ok(Document::Manifest(own)) = manifest::read(None, &bytes) else { return None };
         let layers = &index.images.get(id)?.layers;
-        let is_here = |(blob, layer): (&Blob, &Digest)| match self.content.layer_blob(layer) {
-            Some(kept) if kept.digest == blob.digest => kept.size == blob.size,
-            _ => blob.digest == *layer && self.content.is_made(layer),
+        let is_available = |(blob, layer): (&Blob, &Digest)| match self.content.layer_blob(layer) {
+            Some(stored) if stored.digest == blob.digest => stored.size == blob.size,
+            _ => blob.digest == *layer && self.content.is_built_locally(layer),
         };
-        (own.layers.len() == layers.len() && own.layers.iter().zip(layers).all(is_here))
+        (own.layers.len() == layers.len() && own.layers.iter().zip(layers).all(is_available))
             .then_some(top)
     }
 
     /// Returns the digest of a manifest for the image whose blobs are all available locally.
-    fn manifest_to_pass_on(self: &Arc<Self>, id: &Digest) -> Result<Digest, ImageError> {
+    fn servable_manifest(self: &Arc<Self>, id: &Digest) -> Result<Digest, ImageError> {
         let bundle = self.bundle(id, None)?;
-        self.keep_manifests(std::slice::from_ref(&bundle), None)?;
+        self.store_manifests(std::slice::from_ref(&bundle), None)?;
         Ok(bundle.manifest.0.clone())
     }
 }

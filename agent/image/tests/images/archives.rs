@@ -7,10 +7,10 @@ use serde_json::json;
 use shoal_image::{Digest, ImageError, LoadError, Loaded, PruneOptions};
 
 use crate::image_fixtures::{
-    Built, INDEX, MANIFEST, Packed, gzip, image, image_for, index, layer, tar,
+    INDEX, LayerCompression, MANIFEST, TestImage, gzip, image, image_for, index, layer, tar,
 };
 use crate::mock_registry::Server;
-use crate::{Store, no_root, read, reference};
+use crate::{Store, read, reference, skip_without_root};
 
 /// A shared in-memory writer whose contents can be read through a clone.
 #[derive(Clone, Default)]
@@ -37,21 +37,21 @@ async fn load(store: &Store, archive: &[u8]) -> Result<Vec<Loaded>, ImageError> 
     store.store.load(archive).await
 }
 
-fn two() -> [Built; 2] {
-    let base = layer(&[("etc/", ""), ("etc/base", "x")], Packed::Gzip);
+fn two_images() -> [TestImage; 2] {
+    let base = layer(&[("etc/", ""), ("etc/base", "x")], LayerCompression::Gzip);
     [
-        image(&[base.clone(), layer(&[("one", "1")], Packed::Zstd)]),
-        image(&[base, layer(&[("two", "2")], Packed::Plain)]),
+        image(&[base.clone(), layer(&[("one", "1")], LayerCompression::Zstd)]),
+        image(&[base, layer(&[("two", "2")], LayerCompression::Plain)]),
     ]
 }
 
 #[tokio::test]
 async fn save_and_load_round_trips() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let (server, store) = (Server::start().await, Store::new().await);
-    let [one, two] = two();
+    let [one, two] = two_images();
     server.push("one", "1", &one);
     server.push("two", "1", &two);
     for (from, to) in [("one:1", "app:1"), ("two:1", "app:2"), ("one:1", "other")] {
@@ -74,7 +74,7 @@ async fn save_and_load_round_trips() {
         let found = other.store.resolve("app:1").await.unwrap().unwrap();
         assert_eq!(found.manifest_digest, one.digest(), "the manifest digest changed");
         assert_eq!(read(other.layers(&found).await[0].join("one")), "1");
-        other.settles(3, 7).await;
+        other.wait_for_cleanup(3, 7).await;
         assert_eq!(other.store.verify(None).await.unwrap(), []);
         assert_eq!(save(&other, &["app"]).await, save(&store, &["app"]).await);
     }
@@ -84,20 +84,20 @@ async fn save_and_load_round_trips() {
 
 #[tokio::test]
 async fn layer_with_different_compression_is_reused_and_saved() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let (server, store) = (Server::start().await, Store::new().await);
     let form = |packed| image(&[layer(&[("a", "x")], packed)]);
-    let (gzip, zstd) = (form(Packed::Gzip), form(Packed::Zstd));
+    let (gzip, zstd) = (form(LayerCompression::Gzip), form(LayerCompression::Zstd));
     server.push("one", "1", &gzip);
     server.push("two", "1", &zstd);
     store.pull(&server.name("one:1")).await.unwrap();
     store.pull(&server.name("two:1")).await.unwrap();
-    assert_eq!(server.asked(&format!("two/blobs/{}", Digest::of(&zstd.layers[0].blob))), 0);
+    assert_eq!(server.request_count(&format!("two/blobs/{}", Digest::of(&zstd.layers[0].blob))), 0);
     let other = Store::new().await;
     load(&other, &save(&store, &[&server.name("two:1")]).await).await.unwrap();
-    other.settles(1, 3).await;
+    other.wait_for_cleanup(1, 3).await;
 }
 
 /// Builds a tar archive of regular files and symlinks.
@@ -120,10 +120,10 @@ fn archive(files: &[(&str, &[u8])], links: &[(&str, &str)]) -> Vec<u8> {
 
 #[tokio::test]
 async fn loads_legacy_docker_archives_and_oci_layouts() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
-    let plain = |files: &[(&str, &str)]| layer(files, Packed::Plain);
+    let plain = |files: &[(&str, &str)]| layer(files, LayerCompression::Plain);
     let built = image(&[plain(&[("a", "x")]), plain(&[("b", "y")])]);
     let list = json!([{
         "Config": "c.json",
@@ -147,7 +147,8 @@ async fn loads_legacy_docker_archives_and_oci_layouts() {
     assert_eq!(loaded, [Loaded { id: built.id(), names, taken_from: [].into() }]);
 
     // A multi-platform index that includes blobs only for the host's platform.
-    let (own, arm) = (image(&[layer(&[("a", "x")], Packed::Gzip)]), image_for("s390x", &[]));
+    let (own, arm) =
+        (image(&[layer(&[("a", "x")], LayerCompression::Gzip)]), image_for("s390x", &[]));
     let both = index(&[("amd64", &own), ("s390x", &arm)]);
     let blob = |bytes: &[u8]| format!("blobs/sha256/{}", Digest::of(bytes).hex());
     let entry = |name: &str| {
@@ -169,17 +170,17 @@ async fn loads_legacy_docker_archives_and_oci_layouts() {
 
 #[tokio::test]
 async fn invalid_archive_is_rejected_without_leftovers() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let store = Store::new().await;
-    let built = image(&[layer(&[("a", "x")], Packed::Gzip)]);
-    let place = |digest: &Digest| format!("blobs/sha256/{}", digest.hex());
+    let built = image(&[layer(&[("a", "x")], LayerCompression::Gzip)]);
+    let blob_path = |digest: &Digest| format!("blobs/sha256/{}", digest.hex());
     let top = json!({"manifests": [{"mediaType": MANIFEST, "digest": built.digest().as_str(), "size": 1}]});
     let top = top.to_string();
-    let (manifest, config) = (place(&built.digest()), place(&built.id()));
-    let blob = place(&Digest::of(&built.layers[0].blob));
-    let other = layer(&[("a", "z")], Packed::Gzip).blob;
+    let (manifest, config) = (blob_path(&built.digest()), blob_path(&built.id()));
+    let blob = blob_path(&Digest::of(&built.layers[0].blob));
+    let other = layer(&[("a", "z")], LayerCompression::Gzip).blob;
     let with = |config_bytes: &[u8], layer: &[u8]| {
         let files: [(&str, &[u8]); 4] = [
             ("index.json", top.as_bytes()),
@@ -206,14 +207,14 @@ async fn invalid_archive_is_rejected_without_leftovers() {
             matches!(error, ImageError::Load(LoadError::NoImages)) == (word == "ctl image import")
         );
         assert!(error.to_string().contains(word), "{word}: {error}");
-        store.settles(0, 0).await;
+        store.wait_for_cleanup(0, 0).await;
     }
     load(&store, &whole).await.unwrap();
 }
 
 #[tokio::test]
 async fn repeated_config_references_count_toward_size_limit() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let list = json!(vec![json!({"Config": "c", "Layers": []}); 400]).to_string();
@@ -224,12 +225,12 @@ async fn repeated_config_references_count_toward_size_limit() {
 
 #[tokio::test]
 async fn prune_removes_unused_images() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let (server, store) = (Server::start().await, Store::new().await);
-    let built: Vec<Built> =
-        ["1", "2", "3"].map(|text| image(&[layer(&[("a", text)], Packed::Gzip)])).into();
+    let built: Vec<TestImage> =
+        ["1", "2", "3"].map(|text| image(&[layer(&[("a", text)], LayerCompression::Gzip)])).into();
     for image in &built {
         server.push("app", "1", image);
         store.pull(&server.name("app:1")).await.unwrap();
@@ -237,7 +238,10 @@ async fn prune_removes_unused_images() {
     let first = store.store.resolve(built[0].id().as_str()).await.unwrap().unwrap();
     store.store.prepare_snapshot("c", &first).await.unwrap();
     let details = store.store.details(first.id.as_str()).await.unwrap().unwrap();
-    assert!(details.layers[0].on_disk > details.layers[0].size, "disk usage should include the layer's archive");
+    assert!(
+        details.layers[0].on_disk > details.layers[0].size,
+        "disk usage should include the layer's archive"
+    );
     // By default, only dangling images that no container uses are pruned.
     let pruned = store.store.prune(PruneOptions::default()).await.unwrap();
     assert_eq!(pruned.removed.deleted, [built[1].id()]);
@@ -246,5 +250,5 @@ async fn prune_removes_unused_images() {
     assert!(store.store.prune(none).await.unwrap().removed.deleted.is_empty());
     let all = PruneOptions { all: true, ..PruneOptions::default() };
     assert_eq!(store.store.prune(all).await.unwrap().removed.deleted, [built[2].id()]);
-    store.settles(1, 3).await;
+    store.wait_for_cleanup(1, 3).await;
 }

@@ -6,30 +6,32 @@ use std::sync::Arc;
 use shoal_image::build::{
     BuildError, BuildRequest, Builder, Command, Context, Output, Runner, Running,
 };
-use shoal_image::{ImageStore, LayerProgress, LayerState, Logins, Platform, PullEvent};
+use shoal_image::{
+    ImageStore, LayerProgress, LayerState, Platform, PullEvent, RegistryCredentials,
+};
 use shoal_proto::v1::build_progress::Progress;
 use shoal_proto::v1::build_step::State;
 use shoal_proto::v1::{self, BuildDone, BuildSpec};
 use tokio::sync::mpsc;
 
-use crate::image_fixtures::{INDEX, Packed, big, image_for, index, layer};
+use crate::image_fixtures::{INDEX, LayerCompression, big, image_for, index, layer};
 use crate::mock_registry::Server;
-use crate::real_registry::{Registry, cannot_run};
-use crate::{Store, no_root, read, reference};
+use crate::real_registry::{Registry, skip_without_registry};
+use crate::{Store, read, reference, skip_without_root};
 
 /// A stub runner for builds that have no `RUN` steps.
-struct Nobody;
+struct StubRunner;
 
-impl Runner for Nobody {
+impl Runner for StubRunner {
     fn new_id(&self) -> std::io::Result<String> {
         Err(std::io::ErrorKind::Unsupported.into())
     }
 
-    fn runs(&self, _platform: &Platform) -> bool {
+    fn supports_platform(&self, _platform: &Platform) -> bool {
         false
     }
 
-    fn is_apart(&self, _: std::net::IpAddr) -> bool {
+    fn is_isolated(&self, _: std::net::IpAddr) -> bool {
         false
     }
 
@@ -59,40 +61,40 @@ fn spec(name: &str, architectures: &[&str]) -> BuildSpec {
 }
 
 async fn build(store: &Store, name: &str, architectures: &[&str]) -> BuildDone {
-    build_as(store, spec(name, architectures)).await.0
+    build_spec(store, spec(name, architectures)).await.0
 }
 
 /// Builds `spec` and returns the result with the number of cached steps.
-async fn build_as(store: &Store, spec: BuildSpec) -> (BuildDone, usize) {
-    let (done, known) = build_of(&store.store, spec, BTreeMap::new()).await;
-    (done.unwrap(), known)
+async fn build_spec(store: &Store, spec: BuildSpec) -> (BuildDone, usize) {
+    let (done, cached_steps) = build_with_contexts(&store.store, spec, BTreeMap::new()).await;
+    (done.unwrap(), cached_steps)
 }
 
 /// Builds `spec` with the given contexts and returns the result with the number of cached steps.
-pub(crate) async fn build_of(
+pub(crate) async fn build_with_contexts(
     store: &ImageStore,
     spec: BuildSpec,
     contexts: BTreeMap<String, Context>,
 ) -> (Result<BuildDone, BuildError>, usize) {
     let ssh = BTreeMap::new();
-    let request = BuildRequest { spec, contexts, logins: Logins::default(), ssh };
-    let (sender, mut told) = mpsc::channel::<v1::BuildProgress>(1);
+    let request = BuildRequest { spec, contexts, credentials: RegistryCredentials::default(), ssh };
+    let (sender, mut events) = mpsc::channel::<v1::BuildProgress>(1);
     let listen = async {
-        let mut known = 0;
-        while let Some(progress) = told.recv().await {
+        let mut cached_steps = 0;
+        while let Some(progress) = events.recv().await {
             if let Some(Progress::Step(step)) = progress.progress {
-                known += usize::from(step.state() == State::Cached);
+                cached_steps += usize::from(step.state() == State::Cached);
             }
         }
-        known
+        cached_steps
     };
     let builder = Builder::new(store.clone()).await.unwrap();
-    tokio::join!(builder.build(Arc::new(Nobody), request, sender), listen)
+    tokio::join!(builder.build(Arc::new(StubRunner), request, sender), listen)
 }
 
 #[tokio::test]
 async fn built_image_is_identical_via_registry_and_peer() {
-    if no_root() || cannot_run() {
+    if skip_without_root() || skip_without_registry() {
         return;
     }
     let (registry, store) = (Registry::start(false).await, Store::new().await);
@@ -102,7 +104,7 @@ async fn built_image_is_identical_via_registry_and_peer() {
     let image = store.store.resolve(&name).await.unwrap().unwrap();
     let blob = store.store.open_blob(&image.layers[0]).await.unwrap();
     assert!(blob.is_some_and(|blob| blob.size() > 0));
-    let logins = Logins::default();
+    let logins = RegistryCredentials::default();
     let digest = store.store.push(&reference(&name), &logins, |_| ()).await.unwrap();
     let other = Store::new().await;
     let pulled = other.pull(&registry.name(&format!("app@{digest}"))).await.unwrap();
@@ -118,18 +120,18 @@ async fn built_image_is_identical_via_registry_and_peer() {
 
 #[tokio::test]
 async fn multi_platform_push_includes_every_platform() {
-    if no_root() || cannot_run() {
+    if skip_without_root() || skip_without_registry() {
         return;
     }
     let (registry, store) = (Registry::start(false).await, Store::new().await);
     let name = registry.name("app:1");
     build(&store, &name, &["amd64", "arm64"]).await;
     store.store.prune(shoal_image::PruneOptions::default()).await.unwrap();
-    store.store.push(&reference(&name), &Logins::default(), |_| ()).await.unwrap();
+    store.store.push(&reference(&name), &RegistryCredentials::default(), |_| ()).await.unwrap();
     let other = Store::new().await;
     for architecture in ["amd64", "arm64"] {
         let platform = Platform::new("linux", architecture, None);
-        let (name, logins) = (reference(&name), Logins::default());
+        let (name, logins) = (reference(&name), RegistryCredentials::default());
         let image = other.store.pull(&name, &platform, &logins, |_| ()).await.unwrap();
         assert_eq!(read(other.layers(&image).await[0].join("dir/file")).trim(), architecture);
     }
@@ -137,12 +139,12 @@ async fn multi_platform_push_includes_every_platform() {
 
 #[tokio::test]
 async fn from_instruction_cannot_retag_local_images() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let (server, store) = (Server::start().await, Store::new().await);
-    let [good, evil] =
-        ["good", "evil"].map(|who| image_for("amd64", &[layer(&[("who", who)], Packed::Gzip)]));
+    let [good, evil] = ["good", "evil"]
+        .map(|who| image_for("amd64", &[layer(&[("who", who)], LayerCompression::Gzip)]));
     server.push("db", "1", &good);
     server.push("other", "1", &evil);
     let name = server.name("db:1");
@@ -150,14 +152,14 @@ async fn from_instruction_cannot_retag_local_images() {
     store.pull(&server.name("other:1")).await.unwrap();
     let from = async |base: String| {
         let spec = BuildSpec { dockerfile: Some(format!("FROM {base}\n")), ..BuildSpec::default() };
-        build_of(&store.store, spec, BTreeMap::new()).await.0
+        build_with_contexts(&store.store, spec, BTreeMap::new()).await.0
     };
     // The tag must not move, whether or not this build succeeds.
     let _ = from(format!("{name}@{}", evil.digest())).await;
     assert_eq!(store.store.resolve(&name).await.unwrap().unwrap().id, good.id());
     from(good.id().to_string()).await.unwrap();
 
-    let arm = image_for("arm64", &[layer(&[("who", "arm")], Packed::Gzip)]);
+    let arm = image_for("arm64", &[layer(&[("who", "arm")], LayerCompression::Gzip)]);
     server.push("db", "arm", &arm);
     server.manifest("db", "1", INDEX, &index(&[("amd64", &good), ("arm64", &arm)]));
     from(format!("--platform=linux/arm64 {name}")).await.unwrap();
@@ -173,25 +175,25 @@ async fn from_instruction_cannot_retag_local_images() {
     let own = server.name("db:arm");
     let (dockerfile, tags) = (Some(format!("FROM {name}\nLABEL own=1\n")), vec![own.clone()]);
     let spec = BuildSpec { dockerfile, tags, ..BuildSpec::default() };
-    build_of(&store.store, spec, BTreeMap::new()).await.0.unwrap();
-    let made = store.store.resolve(&own).await.unwrap().unwrap().id;
+    build_with_contexts(&store.store, spec, BTreeMap::new()).await.0.unwrap();
+    let built_id = store.store.resolve(&own).await.unwrap().unwrap().id;
     from(format!("--platform=linux/arm64 {own}")).await.unwrap();
-    assert_eq!(store.store.resolve(&own).await.unwrap().unwrap().id, made);
+    assert_eq!(store.store.resolve(&own).await.unwrap().unwrap().id, built_id);
     server.push("db", "arm", &evil);
     let spec =
         BuildSpec { dockerfile: Some(format!("FROM {own}\n")), pull: true, ..BuildSpec::default() };
-    build_of(&store.store, spec, BTreeMap::new()).await.0.unwrap();
-    assert_eq!(store.store.resolve(&own).await.unwrap().unwrap().id, made);
+    build_with_contexts(&store.store, spec, BTreeMap::new()).await.0.unwrap();
+    assert_eq!(store.store.resolve(&own).await.unwrap().unwrap().id, built_id);
 }
 
 #[tokio::test]
 async fn digest_is_stable_after_pushing_image_with_shared_layers() {
-    if no_root() || cannot_run() {
+    if skip_without_root() || skip_without_registry() {
         return;
     }
     let (registry, store) = (Registry::start(false).await, Store::new().await);
     let first = build(&store, "app:1", &["amd64"]).await;
-    let (other, logins) = (registry.name("other:1"), Logins::default());
+    let (other, logins) = (registry.name("other:1"), RegistryCredentials::default());
     build(&store, &other, &["amd64"]).await;
     store.store.push(&reference(&other), &logins, |_| ()).await.unwrap();
     assert_eq!(build(&store, "app:1", &["amd64"]).await.digest, first.digest);
@@ -201,23 +203,27 @@ async fn digest_is_stable_after_pushing_image_with_shared_layers() {
 
 #[tokio::test]
 async fn remote_cache_applies_only_to_builds_with_cache_from() {
-    if no_root() || cannot_run() {
+    if skip_without_root() || skip_without_registry() {
         return;
     }
     let (registry, store) = (Registry::start(false).await, Store::new().await);
     let cache = vec![format!("type=registry,ref={}", registry.name("cache:1"))];
     let own = || spec("app:1", &["amd64"]);
-    build_as(&store, BuildSpec { cache_to: cache.clone(), ..own() }).await;
+    build_spec(&store, BuildSpec { cache_to: cache.clone(), ..own() }).await;
     let other = Store::new().await;
-    let naming = || BuildSpec { cache_from: cache.clone(), ..own() };
-    assert_eq!(build_as(&other, naming()).await.1, 1);
-    assert_eq!(build_as(&other, own()).await.1, 0, "a build without cache_from must not trust the remote cache");
-    assert_eq!(build_as(&other, own()).await.1, 1);
+    let with_cache_from = || BuildSpec { cache_from: cache.clone(), ..own() };
+    assert_eq!(build_spec(&other, with_cache_from()).await.1, 1);
+    assert_eq!(
+        build_spec(&other, own()).await.1,
+        0,
+        "a build without cache_from must not trust the remote cache"
+    );
+    assert_eq!(build_spec(&other, own()).await.1, 1);
 }
 
 #[tokio::test]
 async fn push_reports_compression_and_upload_progress() {
-    if no_root() || cannot_run() {
+    if skip_without_root() || skip_without_registry() {
         return;
     }
     let (registry, store) = (Registry::start(false).await, Store::new().await);
@@ -228,36 +234,43 @@ async fn push_reports_compression_and_upload_progress() {
         tags: vec![name.clone()],
         ..BuildSpec::default()
     };
-    build_of(&store.store, spec, [(String::new(), context)].into()).await.0.unwrap();
-    let mut told = Vec::new();
-    let tell = |event| {
+    build_with_contexts(&store.store, spec, [(String::new(), context)].into()).await.0.unwrap();
+    let mut events = Vec::new();
+    let on_event = |event| {
         if let PullEvent::Layer(layer) = event {
-            told.push(layer);
+            events.push(layer);
         }
     };
-    store.store.push(&reference(&name), &Logins::default(), tell).await.unwrap();
+    store.store.push(&reference(&name), &RegistryCredentials::default(), on_event).await.unwrap();
     let is_packing = |one: &LayerProgress| {
         one.state == LayerState::Packing && one.total > 24 << 20 && one.current <= one.total
     };
-    assert!(told.iter().any(|one| is_packing(one) && one.current > 0), "{told:?}");
-    let last = told.last().unwrap();
+    assert!(events.iter().any(|one| is_packing(one) && one.current > 0), "{events:?}");
+    let last = events.last().unwrap();
     assert_eq!((last.state, last.current), (LayerState::Done, last.total));
-    assert!(last.total < 24 << 20 && told.iter().all(|one| one.digest == last.digest), "{told:?}");
+    assert!(
+        last.total < 24 << 20 && events.iter().all(|one| one.digest == last.digest),
+        "{events:?}"
+    );
 }
 
 #[tokio::test]
 async fn run_limits_mount_count_and_secret_copies() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let store = Store::new().await;
-    for (kind, times, words) in
+    for (kind, times, expected) in
         [("secret,id=key", 9, "more than 8 times"), ("tmpfs,target=/a", 257, "256 mounts")]
     {
         let mounts = format!("--mount=type={kind} ").repeat(times);
         let dockerfile = Some(format!("FROM scratch\nRUN {mounts} true\n"));
         let spec = BuildSpec { dockerfile, ..BuildSpec::default() };
-        let error = build_of(&store.store, spec, BTreeMap::new()).await.0.unwrap_err().to_string();
-        assert!(error.contains(words), "{error}");
+        let error = build_with_contexts(&store.store, spec, BTreeMap::new())
+            .await
+            .0
+            .unwrap_err()
+            .to_string();
+        assert!(error.contains(expected), "{error}");
     }
 }

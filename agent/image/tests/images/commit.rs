@@ -6,8 +6,8 @@ use std::os::unix::fs::PermissionsExt;
 use shoal_image::{CommitOptions, Image, ImageError, ImportOptions};
 
 use crate::image_fixtures::tar;
-use crate::snapshots::Mounted;
-use crate::{Store, names, no_root, read, reference};
+use crate::snapshots::OverlayMount;
+use crate::{Store, names, read, reference, skip_without_root};
 
 async fn base(store: &Store) -> Image {
     let archive =
@@ -19,13 +19,13 @@ async fn base(store: &Store) -> Image {
 
 #[tokio::test]
 async fn commit_captures_container_changes() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let store = Store::new().await;
     let base = base(&store).await;
     let snapshot = store.store.prepare_snapshot("c", &base).await.unwrap();
-    let mounted = Mounted::new(store.folder.path(), &snapshot);
+    let mounted = OverlayMount::new(store.dir.path(), &snapshot);
     fs::remove_file(mounted.0.join("etc/gone")).unwrap();
     fs::remove_dir_all(mounted.0.join("var")).unwrap();
     fs::create_dir(mounted.0.join("var")).unwrap();
@@ -40,7 +40,7 @@ async fn commit_captures_container_changes() {
         author: "me".into(),
         comment: "why".into(),
         created_by: "/bin/sh".into(),
-        left_out: vec!["own".into()],
+        excluded: vec!["own".into()],
     };
     let image = store.store.commit("c", options.clone()).await.unwrap();
     drop(mounted);
@@ -54,7 +54,7 @@ async fn commit_captures_container_changes() {
     assert_eq!(last.created_by().as_deref(), Some("/bin/sh"));
 
     let snapshot = store.store.prepare_snapshot("d", &image).await.unwrap();
-    let mounted = Mounted::new(store.folder.path(), &snapshot);
+    let mounted = OverlayMount::new(store.dir.path(), &snapshot);
     let set = |path: &str| names(&mounted.0.join(path)).into_iter().collect::<Vec<_>>();
     assert_eq!(
         (set(""), set("etc"), set("var")),
@@ -72,7 +72,7 @@ async fn commit_captures_container_changes() {
 
 #[tokio::test]
 async fn failed_commit_leaves_no_files() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let store = Store::new().await;
@@ -87,12 +87,12 @@ async fn failed_commit_leaves_no_files() {
     fs::write(snapshot.upper.join(".wh.x"), "").unwrap();
     let error = store.store.commit("c", CommitOptions::default()).await.unwrap_err().to_string();
     assert!(error.contains(".wh.x"), "{error}");
-    store.settles(1, 3).await;
+    store.wait_for_cleanup(1, 3).await;
 }
 
 #[tokio::test]
 async fn commit_is_cancellable_and_limited_to_disk_size() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let store = Store::new().await;
@@ -105,15 +105,15 @@ async fn commit_is_cancellable_and_limited_to_disk_size() {
     let error = store.store.commit("c", CommitOptions::default()).await.unwrap_err().to_string();
     assert!(error.contains("holes") && error.contains("larger than the disk"), "{error}");
     file.set_len(64 << 30).unwrap();
-    let waits = std::time::Duration::from_millis(200);
+    let timeout = std::time::Duration::from_millis(200);
     let commit = store.store.commit("c", CommitOptions::default());
-    assert!(!tokio::time::timeout(waits, commit).await.is_ok_and(|done| done.is_ok()));
-    store.settles(1, 3).await;
+    assert!(!tokio::time::timeout(timeout, commit).await.is_ok_and(|done| done.is_ok()));
+    store.wait_for_cleanup(1, 3).await;
 }
 
 #[tokio::test]
 async fn verify_detects_modified_layer() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let store = Store::new().await;
@@ -124,5 +124,5 @@ async fn verify_detects_modified_layer() {
     fs::write(&file, "y").unwrap();
     let found = store.store.verify(None).await.unwrap();
     assert!(found[0].reason.contains("do not match its archive"), "{found:?}");
-    store.settles(1, 3).await;
+    store.wait_for_cleanup(1, 3).await;
 }

@@ -8,19 +8,19 @@ use shoal_image::build::Context;
 use shoal_image::{ImageError, ImageStore, ImportOptions, RegistryConfig};
 use shoal_proto::v1::BuildSpec;
 
-use crate::built_images::build_of;
+use crate::built_images::build_with_contexts;
 use crate::image_fixtures::{big, image, tar};
 use crate::mock_registry::Server;
-use crate::{amd64, no_root, reference};
+use crate::{amd64, reference, skip_without_root};
 
 /// A size-limited tmpfs.
 struct Disk(tempfile::TempDir);
 
 impl Disk {
     fn new(options: &std::ffi::CStr) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        mount("tmpfs", folder.path(), "tmpfs", MountFlags::empty(), options).unwrap();
-        Self(folder)
+        let dir = tempfile::tempdir().unwrap();
+        mount("tmpfs", dir.path(), "tmpfs", MountFlags::empty(), options).unwrap();
+        Self(dir)
     }
 
     fn path(&self) -> &Path {
@@ -35,7 +35,7 @@ impl Drop for Disk {
 }
 
 /// Backdates an image's last use by `hours`.
-fn age(store: &Path, id: &str, hours: u64) {
+fn backdate(store: &Path, id: &str, hours: u64) {
     let blob: PathBuf = store.join("blobs").join(id.replace(':', "/"));
     let then = SystemTime::now() - Duration::from_secs(hours * 3600);
     std::fs::File::open(blob).unwrap().set_modified(then).unwrap();
@@ -43,7 +43,7 @@ fn age(store: &Path, id: &str, hours: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn evicts_only_unused_images() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let disk = Disk::new(c"size=56m");
@@ -58,27 +58,33 @@ async fn evicts_only_unused_images() {
         server.push(name, "1", &image(&[big(seed as u32 + 1, 8 << 20)]));
     }
     store.import(&tar(&[("a", "x")])[..], ImportOptions::new(reference("own"))).await.unwrap();
-    let own = store.resolve("own").await.unwrap().unwrap();
-    let mut ids = vec![own.id.clone()];
+    let imported = store.resolve("own").await.unwrap().unwrap();
+    let mut ids = vec![imported.id.clone()];
     for name in ["used:1", "old:1", "older:1"] {
         ids.push(pull(name).await.unwrap().id);
     }
     let used = store.resolve(ids[1].as_str()).await.unwrap().unwrap();
     store.prepare_snapshot("container", &used).await.unwrap();
     let full = pull("new:1").await.unwrap_err();
-    assert!(matches!(full, ImageError::DiskFull { .. }), "recently pulled images should not be evicted: {full}");
+    assert!(
+        matches!(full, ImageError::DiskFull { .. }),
+        "recently pulled images should not be evicted: {full}"
+    );
     for (id, hours) in ids.iter().zip([9, 8, 2, 3]) {
-        age(disk.path(), id.as_str(), hours);
+        backdate(disk.path(), id.as_str(), hours);
     }
     let new = pull("new:1").await.unwrap();
-    let mut left: Vec<_> = store.list().await.unwrap().into_iter().map(|image| image.id).collect();
-    left.sort();
-    assert!(left.contains(&ids[0]) && left.contains(&ids[1]) && left.contains(&new.id));
-    assert!(!left.contains(&ids[3]), "the oldest unused image was not evicted");
+    let mut remaining: Vec<_> =
+        store.list().await.unwrap().into_iter().map(|image| image.id).collect();
+    remaining.sort();
+    assert!(
+        remaining.contains(&ids[0]) && remaining.contains(&ids[1]) && remaining.contains(&new.id)
+    );
+    assert!(!remaining.contains(&ids[3]), "the oldest unused image was not evicted");
     assert_eq!(store.verify(None).await.unwrap(), []);
 
     // An import cannot be retried, so space is freed while it streams.
-    age(disk.path(), new.id.as_str(), 1);
+    backdate(disk.path(), new.id.as_str(), 1);
     for seed in [9, 10] {
         let (archive, name) = (big(seed, 8 << 20).blob, reference(&format!("large{seed}")));
         store.import(&archive[..], ImportOptions::new(name)).await.unwrap();
@@ -88,7 +94,7 @@ async fn evicts_only_unused_images() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn evicts_unused_images_for_build_contexts_and_archives() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let server = Server::start().await;
@@ -107,7 +113,7 @@ async fn evicts_unused_images_for_build_contexts_and_archives() {
         let store = ImageStore::open(disk.path(), RegistryConfig::default()).await.unwrap();
         for name in &names {
             let pulled = store.pull(name, &amd64(), &Default::default(), |_| ()).await.unwrap();
-            age(disk.path(), pulled.id.as_str(), 1);
+            backdate(disk.path(), pulled.id.as_str(), 1);
         }
         let spec = BuildSpec {
             dockerfile: Some(format!("FROM scratch\n{instruction}\n")),
@@ -115,7 +121,7 @@ async fn evicts_unused_images_for_build_contexts_and_archives() {
             ..BuildSpec::default()
         };
         let context = Context::Archive(Box::new(std::io::Cursor::new(context)));
-        let (built, _) = build_of(&store, spec, [(String::new(), context)].into()).await;
+        let (built, _) = build_with_contexts(&store, spec, [(String::new(), context)].into()).await;
         assert!(built.is_ok(), "{instruction}: {built:?}");
         assert!(store.list().await.unwrap().len() < 4, "{instruction}: no image was evicted");
     }
@@ -123,7 +129,7 @@ async fn evicts_unused_images_for_build_contexts_and_archives() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn eviction_ignores_inflated_manifest_sizes() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let disk = Disk::new(c"size=40m");
@@ -135,14 +141,14 @@ async fn eviction_ignores_inflated_manifest_sizes() {
     };
     let large = pull("large", image(&[big(1, 16 << 20)])).await.unwrap();
     let small = pull("small", image(&[big(2, 1000)])).await.unwrap();
-    age(disk.path(), large.id.as_str(), 2);
-    age(disk.path(), small.id.as_str(), 1);
+    backdate(disk.path(), large.id.as_str(), 2);
+    backdate(disk.path(), small.id.as_str(), 1);
     // The declared size of a layer that is already present is not verified.
-    let mut boasting = image(&[big(2, 1000), big(3, 8 << 20)]);
-    let mut manifest: serde_json::Value = serde_json::from_slice(&boasting.manifest).unwrap();
+    let mut inflated = image(&[big(2, 1000), big(3, 8 << 20)]);
+    let mut manifest: serde_json::Value = serde_json::from_slice(&inflated.manifest).unwrap();
     manifest["layers"][0]["size"] = (1_u64 << 50).into();
-    boasting.manifest = manifest.to_string().into_bytes();
-    pull("boasting", boasting).await.unwrap();
+    inflated.manifest = manifest.to_string().into_bytes();
+    pull("boasting", inflated).await.unwrap();
     assert!(store.resolve(large.id.as_str()).await.unwrap().is_none());
     assert!(store.resolve(small.id.as_str()).await.unwrap().is_some());
 }

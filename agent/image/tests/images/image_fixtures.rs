@@ -7,7 +7,7 @@ use shoal_image::Digest;
 
 /// How a layer is compressed.
 #[derive(Clone, Copy)]
-pub(crate) enum Packed {
+pub(crate) enum LayerCompression {
     Plain,
     Gzip,
     Zstd,
@@ -23,7 +23,7 @@ pub(crate) struct Layer {
 
 /// A test image: the manifest, config and layers that a registry serves.
 #[derive(Clone)]
-pub(crate) struct Built {
+pub(crate) struct TestImage {
     pub(crate) manifest: Vec<u8>,
     pub(crate) config: Vec<u8>,
     pub(crate) layers: Vec<Layer>,
@@ -37,13 +37,13 @@ pub(crate) fn tar(files: &[(&str, &str)]) -> Vec<u8> {
     let mut builder = tar::Builder::new(Vec::new());
     for (path, content) in files {
         let mut header = tar::Header::new_gnu();
-        let folder = path.ends_with('/');
-        header.set_entry_type(if folder {
+        let dir = path.ends_with('/');
+        header.set_entry_type(if dir {
             tar::EntryType::Directory
         } else {
             tar::EntryType::Regular
         });
-        header.set_mode(if folder { 0o755 } else { 0o644 });
+        header.set_mode(if dir { 0o755 } else { 0o644 });
         header.set_uid(0);
         header.set_gid(0);
         header.set_mtime(1_000_000_000);
@@ -59,16 +59,16 @@ pub(crate) fn gzip(bytes: &[u8]) -> Vec<u8> {
     encoder.finish().unwrap()
 }
 
-pub(crate) fn layer(files: &[(&str, &str)], how: Packed) -> Layer {
-    packed(tar(files), how)
+pub(crate) fn layer(files: &[(&str, &str)], compression: LayerCompression) -> Layer {
+    layer_from_tar(tar(files), compression)
 }
 
-pub(crate) fn packed(tar: Vec<u8>, how: Packed) -> Layer {
+pub(crate) fn layer_from_tar(tar: Vec<u8>, compression: LayerCompression) -> Layer {
     let diff_id = Digest::of(&tar);
-    let (blob, kind) = match how {
-        Packed::Plain => (tar, "application/vnd.oci.image.layer.v1.tar"),
-        Packed::Gzip => (gzip(&tar), "application/vnd.oci.image.layer.v1.tar+gzip"),
-        Packed::Zstd => {
+    let (blob, kind) = match compression {
+        LayerCompression::Plain => (tar, "application/vnd.oci.image.layer.v1.tar"),
+        LayerCompression::Gzip => (gzip(&tar), "application/vnd.oci.image.layer.v1.tar+gzip"),
+        LayerCompression::Zstd => {
             (zstd::encode_all(&tar[..], 3).unwrap(), "application/vnd.oci.image.layer.v1.tar+zstd")
         }
     };
@@ -83,14 +83,14 @@ pub(crate) fn big(seed: u32, length: usize) -> Layer {
         char::from(b' ' + (state >> 26) as u8)
     };
     let content: String = (0..length).map(|_| next()).collect();
-    layer(&[("big", &content)], Packed::Gzip)
+    layer(&[("big", &content)], LayerCompression::Gzip)
 }
 
-pub(crate) fn image(layers: &[Layer]) -> Built {
+pub(crate) fn image(layers: &[Layer]) -> TestImage {
     image_for("amd64", layers)
 }
 
-pub(crate) fn image_for(architecture: &str, layers: &[Layer]) -> Built {
+pub(crate) fn image_for(architecture: &str, layers: &[Layer]) -> TestImage {
     let diff_ids: Vec<_> = layers.iter().map(|layer| layer.diff_id.as_str()).collect();
     let config = json!({
         "os": "linux",
@@ -102,7 +102,7 @@ pub(crate) fn image_for(architecture: &str, layers: &[Layer]) -> Built {
     with_config(config.to_string().into_bytes(), layers)
 }
 
-pub(crate) fn with_config(config: Vec<u8>, layers: &[Layer]) -> Built {
+pub(crate) fn with_config(config: Vec<u8>, layers: &[Layer]) -> TestImage {
     let descriptors: Vec<_> =
         layers.iter().map(|layer| descriptor(layer.kind, &layer.blob)).collect();
     let manifest = json!({
@@ -111,10 +111,10 @@ pub(crate) fn with_config(config: Vec<u8>, layers: &[Layer]) -> Built {
         "config": descriptor("application/vnd.oci.image.config.v1+json", &config),
         "layers": descriptors,
     });
-    Built { manifest: manifest.to_string().into_bytes(), config, layers: layers.to_vec() }
+    TestImage { manifest: manifest.to_string().into_bytes(), config, layers: layers.to_vec() }
 }
 
-pub(crate) fn index(images: &[(&str, &Built)]) -> Vec<u8> {
+pub(crate) fn index(images: &[(&str, &TestImage)]) -> Vec<u8> {
     let entries: Vec<_> = images
         .iter()
         .map(|(architecture, built)| {
@@ -130,7 +130,7 @@ fn descriptor(kind: &str, bytes: &[u8]) -> serde_json::Value {
     json!({"mediaType": kind, "digest": Digest::of(bytes).as_str(), "size": bytes.len()})
 }
 
-impl Built {
+impl TestImage {
     /// Returns the config blob and the layer blobs.
     pub(crate) fn blobs(&self) -> impl Iterator<Item = &Vec<u8>> {
         std::iter::once(&self.config).chain(self.layers.iter().map(|layer| &layer.blob))

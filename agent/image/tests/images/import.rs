@@ -9,7 +9,7 @@ use shoal_image::{ImageError, ImportOptions};
 use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 
 use crate::image_fixtures::{big, gzip, tar};
-use crate::{Store, no_root, read, reference};
+use crate::{Store, read, reference, skip_without_root};
 
 fn options(name: &str) -> ImportOptions {
     ImportOptions::new(reference(name))
@@ -17,7 +17,7 @@ fn options(name: &str) -> ImportOptions {
 
 #[tokio::test]
 async fn import_creates_image_with_given_config() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let store = Store::new().await;
@@ -55,7 +55,7 @@ async fn import_creates_image_with_given_config() {
 
 #[tokio::test]
 async fn failed_import_leaves_no_files() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let store = Store::new().await;
@@ -67,32 +67,35 @@ async fn failed_import_leaves_no_files() {
         (b"BZh9", "cannot decompress"),
     ] {
         let error = store.store.import(bytes, options("a")).await.unwrap_err().to_string();
-        assert!(error.contains("cannot import the archive as a:latest") && error.contains(word), "{error}");
-        store.settles(0, 0).await;
+        assert!(
+            error.contains("cannot import the archive as a:latest") && error.contains(word),
+            "{error}"
+        );
+        store.wait_for_cleanup(0, 0).await;
     }
-    let broken = (&archive[..]).chain(Broken);
+    let broken = (&archive[..]).chain(FailingReader);
     let error = store.store.import(broken, options("a")).await.unwrap_err();
     assert!(matches!(error, ImageError::ImportRead { .. }), "{error}");
-    store.settles(0, 0).await;
+    store.wait_for_cleanup(0, 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cancelled_import_leaves_no_files() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let store = Store::new().await;
     let blob = big(1, 1 << 20).blob;
-    let import = store.store.import((&blob[..]).chain(Silent), options("a"));
+    let import = store.store.import((&blob[..]).chain(PendingReader), options("a"));
     let waiting = tokio::time::timeout(std::time::Duration::from_millis(300), import).await;
     assert!(waiting.is_err());
-    store.settles(0, 0).await;
+    store.wait_for_cleanup(0, 0).await;
 }
 
 /// A reader that always fails.
-struct Broken;
+struct FailingReader;
 
-impl AsyncRead for Broken {
+impl AsyncRead for FailingReader {
     fn poll_read(
         self: Pin<&mut Self>,
         _: &mut Context<'_>,
@@ -103,9 +106,9 @@ impl AsyncRead for Broken {
 }
 
 /// A reader that never becomes ready.
-struct Silent;
+struct PendingReader;
 
-impl AsyncRead for Silent {
+impl AsyncRead for PendingReader {
     fn poll_read(
         self: Pin<&mut Self>,
         _: &mut Context<'_>,

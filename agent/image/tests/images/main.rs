@@ -31,13 +31,15 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use shoal_image::{Image, ImageError, ImageStore, Logins, Platform, Reference, RegistryConfig};
+use shoal_image::{
+    Image, ImageError, ImageStore, Platform, Reference, RegistryConfig, RegistryCredentials,
+};
 use tempfile::TempDir;
 
 /// An image store in a temporary directory.
 struct Store {
     store: ImageStore,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Store {
@@ -46,31 +48,31 @@ impl Store {
     }
 
     async fn with(config: RegistryConfig) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let store = ImageStore::open(folder.path(), config).await.unwrap();
-        Self { store, folder }
+        let dir = tempfile::tempdir().unwrap();
+        let store = ImageStore::open(dir.path(), config).await.unwrap();
+        Self { store, dir }
     }
 
     /// Closes and reopens the store, as an agent restart does.
     async fn reopen(self) -> Self {
-        let Self { store, folder } = self;
+        let Self { store, dir } = self;
         // Finish background writes so that two stores never write to the directory at once.
-        store.settle().await.unwrap();
+        store.flush().await.unwrap();
         drop(store);
-        let store = ImageStore::open(folder.path(), RegistryConfig::default()).await.unwrap();
-        Self { store, folder }
+        let store = ImageStore::open(dir.path(), RegistryConfig::default()).await.unwrap();
+        Self { store, dir }
     }
 
     async fn pull(&self, name: &str) -> Result<Image, ImageError> {
-        self.pull_as(name, &Logins::default()).await
+        self.pull_as(name, &RegistryCredentials::default()).await
     }
 
-    async fn pull_as(&self, name: &str, logins: &Logins) -> Result<Image, ImageError> {
+    async fn pull_as(&self, name: &str, logins: &RegistryCredentials) -> Result<Image, ImageError> {
         self.store.pull(&reference(name), &amd64(), logins, |_| ()).await
     }
 
     fn path(&self, path: &str) -> PathBuf {
-        self.folder.path().join(path)
+        self.dir.path().join(path)
     }
 
     /// Returns the image's layer directories, topmost first.
@@ -80,16 +82,14 @@ impl Store {
         snapshot.lower
     }
 
-    fn count(&self, folder: &str) -> usize {
-        names(&self.path(folder)).len()
+    fn count(&self, dir: &str) -> usize {
+        names(&self.path(dir)).len()
     }
 
     /// Waits until temporary and trashed files are gone and the store has the given numbers of
     /// layers and blobs.
-    async fn settles(&self, layers: usize, blobs: usize) {
-        let state = || {
-            ["tmp", "trash", "layers", "blobs/sha256"].map(|folder| (folder, self.count(folder)))
-        };
+    async fn wait_for_cleanup(&self, layers: usize, blobs: usize) {
+        let state = || ["tmp", "trash", "layers", "blobs/sha256"].map(|dir| (dir, self.count(dir)));
         let want = [("tmp", 0), ("trash", 0), ("layers", layers), ("blobs/sha256", blobs)];
         wait(|| state() == want, || format!("expected {want:?}, got {:?}", state())).await;
     }
@@ -103,8 +103,8 @@ fn amd64() -> Platform {
     "linux/amd64".parse().unwrap()
 }
 
-fn names(folder: &Path) -> BTreeSet<String> {
-    let entries = std::fs::read_dir(folder).unwrap();
+fn names(dir: &Path) -> BTreeSet<String> {
+    let entries = std::fs::read_dir(dir).unwrap();
     entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
 }
 
@@ -134,6 +134,6 @@ fn skip(missing: Option<&str>) -> bool {
 
 /// Returns whether to skip the test for lack of root. Extracting layers needs root for file
 /// ownership, device nodes and overlay xattrs.
-fn no_root() -> bool {
+fn skip_without_root() -> bool {
     skip((!rustix::process::geteuid().is_root()).then_some("root"))
 }

@@ -1,10 +1,10 @@
 //! Tests for registry mirror precedence and fallback.
 
-use shoal_image::{Digest, HostConfig, Logins, Mirror, RegistryConfig};
+use shoal_image::{Digest, HostConfig, Mirror, RegistryConfig, RegistryCredentials};
 
-use crate::image_fixtures::{Built, big, image};
-use crate::mock_registry::{Access, Fault, Server, user_at};
-use crate::{Store, no_root, read};
+use crate::image_fixtures::{TestImage, big, image};
+use crate::mock_registry::{AuthMode, Fault, Server, credentials_for};
+use crate::{Store, read, skip_without_root};
 
 /// Creates a store that tries `mirror` before `registry`.
 async fn store(registry: &Server, mirror: &str) -> Store {
@@ -16,7 +16,7 @@ async fn store(registry: &Server, mirror: &str) -> Store {
 }
 
 /// Returns a single-layer image and the request path of its layer blob.
-fn app() -> (Built, String) {
+fn app() -> (TestImage, String) {
     let built = image(&[big(4, 1 << 20)]);
     let blob = format!("app/blobs/{}", Digest::of(&built.layers[0].blob));
     (built, blob)
@@ -24,7 +24,7 @@ fn app() -> (Built, String) {
 
 #[tokio::test]
 async fn mirror_hit_does_not_contact_registry() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let (registry, mirror) = (Server::start().await, Server::start().await);
@@ -38,16 +38,16 @@ async fn mirror_hit_does_not_contact_registry() {
 
 #[tokio::test]
 async fn falls_back_to_registry_when_mirror_fails() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let (built, blob) = app();
-    let broken = vec![Fault::Break(100_000), Fault::Status(404)];
+    let broken = vec![Fault::Disconnect(100_000), Fault::Status(404)];
     for (what, faults) in [
         ("missing image", None),
         ("missing layer", Some(vec![Fault::Status(404)])),
         ("interrupted transfer", Some(broken)),
-        ("corrupt layer", Some(vec![Fault::Damage(500_000)])),
+        ("corrupt layer", Some(vec![Fault::Corrupt(500_000)])),
     ] {
         let (registry, mirror) = (Server::start().await, Server::start().await);
         registry.push("app", "1", &built);
@@ -65,14 +65,14 @@ async fn falls_back_to_registry_when_mirror_fails() {
 
 #[tokio::test]
 async fn mirror_gets_no_registry_credentials_and_is_skipped_when_down() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let (registry, mirror) = (Server::start().await, Server::start().await);
     let (built, _) = app();
     registry.push("app", "1", &built);
-    registry.access(Access::Basic);
-    let login = user_at(&registry, "pass");
+    registry.set_auth(AuthMode::Basic);
+    let login = credentials_for(&registry, "pass");
     let name = registry.name("app:1");
     let first = store(&registry, &mirror.address.to_string()).await;
     first.pull_as(&name, &login).await.unwrap();
@@ -80,12 +80,18 @@ async fn mirror_gets_no_registry_credentials_and_is_skipped_when_down() {
     let address = mirror.address.to_string();
     drop(mirror);
     assert!(store(&registry, &address).await.pull_as(&name, &login).await.is_ok());
-    assert!(store(&registry, &address).await.pull_as(&name, &Logins::default()).await.is_err());
+    assert!(
+        store(&registry, &address)
+            .await
+            .pull_as(&name, &RegistryCredentials::default())
+            .await
+            .is_err()
+    );
 }
 
 #[tokio::test]
 async fn digest_only_mirror_does_not_resolve_tags() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let (registry, mirror) = (Server::start().await, Server::start().await);
@@ -104,12 +110,12 @@ async fn digest_only_mirror_does_not_resolve_tags() {
 
 #[tokio::test]
 async fn error_suggests_mirror_login_when_registry_is_down() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let (registry, mirror) = (Server::start().await, Server::start().await);
     mirror.push("app", "1", &app().0);
-    mirror.access(Access::Basic);
+    mirror.set_auth(AuthMode::Basic);
     let (store, name) =
         (store(&registry, &mirror.address.to_string()).await, registry.name("app:1"));
     drop(registry);

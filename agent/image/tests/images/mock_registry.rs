@@ -15,11 +15,11 @@ use hyper::body::{Frame, Incoming};
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, header};
 use hyper_util::rt::TokioIo;
-use shoal_image::{Credentials, Digest, Logins};
+use shoal_image::{Credentials, Digest, RegistryCredentials};
 use tokio::net::TcpListener;
 use tokio::task::AbortHandle;
 
-use crate::image_fixtures::Built;
+use crate::image_fixtures::TestImage;
 
 /// A fault to inject into the next request for a path.
 #[derive(Clone, Debug)]
@@ -27,9 +27,9 @@ pub(crate) enum Fault {
     /// Responds with this HTTP status.
     Status(u16),
     /// Drops the connection after sending this many bytes.
-    Break(usize),
+    Disconnect(usize),
     /// Inverts the byte at this offset.
-    Damage(usize),
+    Corrupt(usize),
     /// Appends these bytes to the content.
     Append(&'static [u8]),
     /// Sends half of the content, then waits for [`Server::release`].
@@ -42,7 +42,7 @@ pub(crate) enum Fault {
 
 /// Authentication required by the registry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Access {
+pub(crate) enum AuthMode {
     #[default]
     Open,
     /// Bearer tokens, issued for `user`:`pass` or, if allowed, anonymously.
@@ -60,7 +60,7 @@ struct State {
     requests: Vec<String>,
     /// Path and Authorization header of every request, including rejected ones.
     authorizations: Vec<(String, String)>,
-    access: Access,
+    access: AuthMode,
     tokens: usize,
 }
 
@@ -78,10 +78,10 @@ impl Drop for Server {
 }
 
 /// Returns credentials for `user` at the server. The correct password is `pass`.
-pub(crate) fn user_at(server: &Server, password: &str) -> Logins {
+pub(crate) fn credentials_for(server: &Server, password: &str) -> RegistryCredentials {
     let (username, password) = ("user".to_owned(), password.to_owned());
     let credentials = Credentials::Password { username, password };
-    Logins::from_iter([(server.address.to_string(), credentials)])
+    RegistryCredentials::from_iter([(server.address.to_string(), credentials)])
 }
 
 type Body = UnsyncBoxBody<Bytes, io::Error>;
@@ -108,7 +108,7 @@ impl Server {
                         let (head, body) = request.into_parts();
                         let body = body.collect().await.map(|body| body.to_bytes());
                         let request = Request::from_parts(head, body.unwrap_or_default());
-                        Ok::<_, Infallible>(answer(&shared, &opened, address, &request))
+                        Ok::<_, Infallible>(respond(&shared, &opened, address, &request))
                     }
                 });
                 let connection = hyper::server::conn::http1::Builder::new()
@@ -126,7 +126,7 @@ impl Server {
     }
 
     /// Stores an image under a repository and tag.
-    pub(crate) fn push(&self, repository: &str, tag: &str, built: &Built) {
+    pub(crate) fn push(&self, repository: &str, tag: &str, built: &TestImage) {
         for blob in built.blobs() {
             self.put(
                 &format!("{repository}/blobs/{}", Digest::of(blob)),
@@ -152,7 +152,7 @@ impl Server {
         self.state.lock().unwrap().faults.entry(path.to_owned()).or_default().push_back(fault);
     }
 
-    pub(crate) fn access(&self, access: Access) {
+    pub(crate) fn set_auth(&self, access: AuthMode) {
         self.state.lock().unwrap().access = access;
     }
 
@@ -167,7 +167,7 @@ impl Server {
     }
 
     /// Returns the number of requests for a path.
-    pub(crate) fn asked(&self, path: &str) -> usize {
+    pub(crate) fn request_count(&self, path: &str) -> usize {
         let state = self.state.lock().unwrap();
         state.requests.iter().filter(|request| request.split(' ').next() == Some(path)).count()
     }
@@ -183,7 +183,7 @@ impl Server {
     }
 }
 
-fn answer(
+fn respond(
     state: &Mutex<State>,
     gate: &tokio::sync::watch::Receiver<bool>,
     address: SocketAddr,
@@ -206,7 +206,7 @@ fn answer(
     if request.uri().path() == "/token" {
         let query = request.uri().query().unwrap_or_default();
         let scope = query.contains("pull") || !query.contains("scope");
-        let anonymous = state.access == Access::Token { anonymous: true };
+        let anonymous = state.access == AuthMode::Token { anonymous: true };
         if !scope || !(is_user || anonymous && authorization.is_empty()) {
             return plain(401, r#"{"details": "incorrect username or password"}"#);
         }
@@ -214,13 +214,13 @@ fn answer(
         return plain(200, &format!(r#"{{"token": "t{}"}}"#, state.tokens));
     }
     let allowed = match &state.access {
-        Access::Open => true,
-        Access::Token { .. } => authorization == format!("Bearer t{}", state.tokens),
-        Access::Basic => is_user,
+        AuthMode::Open => true,
+        AuthMode::Token { .. } => authorization == format!("Bearer t{}", state.tokens),
+        AuthMode::Basic => is_user,
     };
     if !allowed {
         let challenge = match &state.access {
-            Access::Basic => "Basic realm=\"test\"".to_owned(),
+            AuthMode::Basic => "Basic realm=\"test\"".to_owned(),
             _ => format!("Bearer realm=\"http://{address}/token\",service=\"test\""),
         };
         let mut response = plain(401, r#"{"errors": [{"message": "authentication required"}]}"#);
@@ -254,17 +254,17 @@ fn answer(
         response = response.status(206).header(header::CONTENT_RANGE, range);
     }
     match fault {
-        Some(Fault::Damage(at)) => bytes[at] ^= 0xff,
+        Some(Fault::Corrupt(at)) => bytes[at] ^= 0xff,
         Some(Fault::Append(more)) => bytes.extend_from_slice(more),
         _ => {}
     }
     response = response.header(header::CONTENT_LENGTH, bytes.len());
     let body = match fault {
-        Some(Fault::Break(at)) => {
-            pieces(vec![Ok(bytes[..at].to_vec()), Err(io::Error::other("broken on purpose"))])
+        Some(Fault::Disconnect(at)) => {
+            stream_body(vec![Ok(bytes[..at].to_vec()), Err(io::Error::other("broken on purpose"))])
         }
-        Some(Fault::Hold) => held(bytes, gate.clone()),
-        _ => pieces(vec![Ok(bytes)]),
+        Some(Fault::Hold) => held_body(bytes, gate.clone()),
+        _ => stream_body(vec![Ok(bytes)]),
     };
     response.body(body).unwrap()
 }
@@ -277,29 +277,29 @@ fn plain(status: u16, text: &str) -> Response<Body> {
         .unwrap()
 }
 
-fn pieces(pieces: Vec<io::Result<Vec<u8>>>) -> Body {
-    let stream = futures_util::stream::unfold(pieces.into_iter(), |mut pieces| async move {
-        let piece = pieces.next()?;
-        if piece.is_err() {
+fn stream_body(chunks: Vec<io::Result<Vec<u8>>>) -> Body {
+    let stream = futures_util::stream::unfold(chunks.into_iter(), |mut chunks| async move {
+        let chunk = chunks.next()?;
+        if chunk.is_err() {
             // Let the data already sent arrive before dropping the connection.
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        Some((piece.map(|bytes| Frame::data(Bytes::from(bytes))), pieces))
+        Some((chunk.map(|bytes| Frame::data(Bytes::from(bytes))), chunks))
     });
     BodyExt::boxed_unsync(StreamBody::new(stream))
 }
 
-fn held(bytes: Vec<u8>, gate: tokio::sync::watch::Receiver<bool>) -> Body {
+fn held_body(bytes: Vec<u8>, gate: tokio::sync::watch::Receiver<bool>) -> Body {
     let half = bytes.len() / 2;
-    let pieces = [bytes[..half].to_vec(), bytes[half..].to_vec()];
+    let chunks = [bytes[..half].to_vec(), bytes[half..].to_vec()];
     let stream = futures_util::stream::unfold(
-        (pieces.into_iter(), gate),
-        |(mut pieces, mut gate)| async move {
-            let piece = pieces.next()?;
-            if pieces.len() == 0 {
+        (chunks.into_iter(), gate),
+        |(mut chunks, mut gate)| async move {
+            let chunk = chunks.next()?;
+            if chunks.len() == 0 {
                 gate.wait_for(|open| *open).await.ok()?;
             }
-            Some((Ok(Frame::data(Bytes::from(piece))), (pieces, gate)))
+            Some((Ok(Frame::data(Bytes::from(chunk))), (chunks, gate)))
         },
     );
     BodyExt::boxed_unsync(StreamBody::new(stream))

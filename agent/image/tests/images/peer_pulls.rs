@@ -2,56 +2,62 @@
 
 use std::time::{Duration, Instant};
 
-use shoal_image::{ImageError, ImportOptions, Logins, PruneOptions};
+use shoal_image::{ImageError, ImportOptions, PruneOptions, RegistryCredentials};
 
-use crate::image_fixtures::{Packed, big, image, layer, tar};
+use crate::image_fixtures::{LayerCompression, big, image, layer, tar};
 use crate::mock_registry::Server;
-use crate::peer_fixture::{Faith, Network, Node};
-use crate::{no_root, reference};
+use crate::peer_fixture::{Network, Node, PeerBehavior};
+use crate::{reference, skip_without_root};
 
 /// Creates a node with an imported image that no registry has. Returns the node and the image's
 /// pinned reference.
-async fn made(network: &Network, server: &Server) -> (Node, shoal_image::Reference) {
+async fn node_with_local_image(
+    network: &Network,
+    server: &Server,
+) -> (Node, shoal_image::Reference) {
     let node = network.node(1).await;
     let tag = reference(&server.name("made:1"));
     let file = "0123456789".repeat(300_000);
     let archive = tar(&[("file", &file)]);
     node.store.import(&archive[..], ImportOptions::new(tag.clone())).await.unwrap();
-    let digest = node.store.pin(&tag, &Logins::default()).await.unwrap().digest;
-    network.tell(&node, std::slice::from_ref(&digest));
+    let digest = node.store.pin(&tag, &RegistryCredentials::default()).await.unwrap().digest;
+    network.announce(&node, std::slice::from_ref(&digest));
     (node, reference(&format!("{tag}@{digest}")))
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pulls_locally_created_image_from_peer() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let (server, network) = (Server::start().await, Network::new());
-    let (maker, name) = made(&network, &server).await;
+    let (origin, name) = node_with_local_image(&network, &server).await;
     let other = network.node(2).await;
     let id = other.pull(&name).await.unwrap();
-    assert!(maker.store.resolve(id.as_str()).await.unwrap().is_some());
+    assert!(origin.store.resolve(id.as_str()).await.unwrap().is_some());
     assert!(server.authorizations().is_empty(), "the registry should receive no requests");
     // The tag resolves on the second node although the registry does not have it.
     other.store.adopt_tag(&name).await.unwrap();
     let tag = name.without_digest().unwrap();
-    let pinned = other.store.pin(&tag, &Logins::default()).await.unwrap();
+    let pinned = other.store.pin(&tag, &RegistryCredentials::default()).await.unwrap();
     assert_eq!(Some(&pinned.digest), name.digest());
 
-    network.lose(maker.id);
-    network.lose(other.id);
+    network.disconnect(origin.id);
+    network.disconnect(other.id);
     let alone = network.node(3).await.pull(&name).await.unwrap_err();
-    assert!(matches!(alone, ImageError::Nowhere(_)), "{alone}");
+    assert!(matches!(alone, ImageError::Unavailable(_)), "{alone}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn peer_serves_layer_in_its_stored_compression() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     // The blob digest of an uncompressed layer equals its diff ID.
-    for forms in [[Packed::Zstd, Packed::Gzip], [Packed::Gzip, Packed::Plain]] {
+    for forms in [
+        [LayerCompression::Zstd, LayerCompression::Gzip],
+        [LayerCompression::Gzip, LayerCompression::Plain],
+    ] {
         let (server, network) = (Server::start().await, Network::new());
         let [earlier, wanted] = forms.map(|packed| image(&[layer(&[("file", "text")], packed)]));
         server.push("earlier", "1", &earlier);
@@ -60,11 +66,16 @@ async fn peer_serves_layer_in_its_stored_compression() {
         let first = network.node(1).await;
         first.pull(&reference(&server.name("earlier:1"))).await.unwrap();
         first.pull(&name).await.unwrap();
-        network.tell(&first, &[wanted.digest()]);
+        network.announce(&first, &[wanted.digest()]);
         let named = shoal_image::Digest::of(&wanted.layers[0].blob);
-        let given =
-            first.store.give_part(&first.store.meant_blob(named, false), 0, 1, async {}).await;
-        assert!(given.unwrap().is_none(), "a request for an exact blob must not return a different blob");
+        let served = first
+            .store
+            .serve_part(&first.store.resolve_peer_blob(named, false), 0, 1, async {})
+            .await;
+        assert!(
+            served.unwrap().is_none(),
+            "a request for an exact blob must not return a different blob"
+        );
         drop(server);
         let second = network.node(2).await;
         assert_eq!(second.pull(&name).await.unwrap(), wanted.id());
@@ -74,7 +85,7 @@ async fn peer_serves_layer_in_its_stored_compression() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn prune_keeps_service_images_and_reports_removals() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let network = Network::new();
@@ -93,11 +104,11 @@ async fn prune_keeps_service_images_and_reports_removals() {
         (&pruned.removed.deleted[..], &pruned.needed[..]),
         (&[spare.clone()][..], &[needed][..])
     );
-    let told = network.removed();
-    let told: Vec<_> =
-        told.iter().map(|one| (&one.id, &one.untagged[..], one.is_deleted)).collect();
+    let reported = network.removed();
+    let reported: Vec<_> =
+        reported.iter().map(|one| (&one.id, &one.untagged[..], one.is_deleted)).collect();
     let names = ["other:1".to_owned(), "spare:1".to_owned()];
-    assert_eq!(told, [(&other, &names[..1], true), (&spare, &names[1..], true)]);
+    assert_eq!(reported, [(&other, &names[..1], true), (&spare, &names[1..], true)]);
 
     // Without a manager, prune cannot know which images are in use. Removal by name still works.
     drop(network);
@@ -108,53 +119,58 @@ async fn prune_keeps_service_images_and_reports_removals() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn malicious_peers_only_delay_pull() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     // Each stalled peer adds a 10-second timeout.
-    for (faith, count) in [(Faith::Wrong, 3), (Faith::Endless, 3), (Faith::Stalled, 1)] {
+    for (behavior, count) in
+        [(PeerBehavior::Corrupt, 3), (PeerBehavior::Oversized, 3), (PeerBehavior::Stalled, 1)]
+    {
         let (server, network) = (Server::start().await, Network::new());
-        let (maker, name) = made(&network, &server).await;
+        let (origin, name) = node_with_local_image(&network, &server).await;
         let digest = name.digest().unwrap().clone();
-        let mut liars = Vec::new();
+        let mut bad_peers = Vec::new();
         for number in 2..2 + count {
-            let liar = network.node(number).await;
-            liar.pull(&name).await.unwrap();
-            network.tell(&liar, std::slice::from_ref(&digest));
-            liars.push(liar);
+            let bad_peer = network.node(number).await;
+            bad_peer.pull(&name).await.unwrap();
+            network.announce(&bad_peer, std::slice::from_ref(&digest));
+            bad_peers.push(bad_peer);
         }
-        liars.iter().for_each(|liar| network.set(liar, faith));
+        bad_peers.iter().for_each(|bad_peer| network.set_behavior(bad_peer, behavior));
         let began = Instant::now();
         let node = network.node(9).await;
         let id = node.pull(&name).await.expect("an honest peer has the image");
-        assert!(maker.store.resolve(id.as_str()).await.unwrap().is_some());
-        assert!(began.elapsed() < Duration::from_secs(45), "{faith:?}: {:?}", began.elapsed());
+        assert!(origin.store.resolve(id.as_str()).await.unwrap().is_some());
+        assert!(began.elapsed() < Duration::from_secs(45), "{behavior:?}: {:?}", began.elapsed());
         assert_eq!(node.store.verify(None).await.unwrap(), []);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn falls_back_to_registry_when_all_peers_are_malicious() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
-    for faith in [Faith::Wrong, Faith::Short] {
+    for behavior in [PeerBehavior::Corrupt, PeerBehavior::Truncated] {
         let (server, network) = (Server::start().await, Network::new());
         let built = image(&[big(1, 2 << 20)]);
-        let small = image(&[layer(&[("file", "text")], Packed::Gzip)]);
-        let liar = network.node(1).await;
+        let small = image(&[layer(&[("file", "text")], LayerCompression::Gzip)]);
+        let bad_peer = network.node(1).await;
         let mut names = Vec::new();
         for image in [&built, &small] {
             server.push("app", "1", image);
             let name = reference(&server.name(&format!("app@{}", image.digest())));
-            liar.pull(&name).await.unwrap();
+            bad_peer.pull(&name).await.unwrap();
             names.push(name);
         }
-        network.tell(&liar, &[built.digest(), small.digest()]);
-        network.set(&liar, faith);
+        network.announce(&bad_peer, &[built.digest(), small.digest()]);
+        network.set_behavior(&bad_peer, behavior);
         let node = network.node(2).await;
         let pull = tokio::time::timeout(Duration::from_secs(25), node.pull(&names[0]));
-        assert_eq!(pull.await.expect("the pull should not wait for the malicious peer").unwrap(), built.id());
+        assert_eq!(
+            pull.await.expect("the pull should not wait for the malicious peer").unwrap(),
+            built.id()
+        );
         assert_eq!(node.store.verify(None).await.unwrap(), []);
         // The malicious peer is still used if it is the only source.
         drop(server);

@@ -1,29 +1,34 @@
 //! Tests pulls from a well-behaved registry.
 
-use shoal_image::{Credentials, ImageError, LayerState, Logins, PullEvent, RegistryError};
+use shoal_image::{
+    Credentials, ImageError, LayerState, PullEvent, RegistryCredentials, RegistryError,
+};
 
-use crate::image_fixtures::{INDEX, Packed, image, image_for, index, layer, with_config};
-use crate::mock_registry::{Access, Server, user_at};
-use crate::{Store, amd64, no_root, read, reference};
+use crate::image_fixtures::{INDEX, LayerCompression, image, image_for, index, layer, with_config};
+use crate::mock_registry::{AuthMode, Server, credentials_for};
+use crate::{Store, amd64, read, reference, skip_without_root};
 
 #[tokio::test]
 async fn pulls_gzip_zstd_and_uncompressed_layers() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let (server, store) = (Server::start().await, Store::new().await);
     let built = image(&[
-        layer(&[("etc/", ""), ("etc/a", "lower"), ("etc/b", "x")], Packed::Gzip),
-        layer(&[("etc/a", "middle"), ("etc/.wh.b", "")], Packed::Zstd),
-        layer(&[("top", "plain")], Packed::Plain),
+        layer(&[("etc/", ""), ("etc/a", "lower"), ("etc/b", "x")], LayerCompression::Gzip),
+        layer(&[("etc/a", "middle"), ("etc/.wh.b", "")], LayerCompression::Zstd),
+        layer(&[("top", "plain")], LayerCompression::Plain),
     ]);
     server.push("app", "1", &built);
     let mut events = Vec::new();
     let image = store
         .store
-        .pull(&reference(&server.name("app:1")), &amd64(), &Logins::default(), |event| {
-            events.push(event)
-        })
+        .pull(
+            &reference(&server.name("app:1")),
+            &amd64(),
+            &RegistryCredentials::default(),
+            |event| events.push(event),
+        )
         .await
         .unwrap();
     assert_eq!((&image.id, &image.manifest_digest), (&built.id(), &built.digest()));
@@ -42,7 +47,7 @@ async fn pulls_gzip_zstd_and_uncompressed_layers() {
     });
     assert_eq!(done.count(), 3, "{events:?}");
     // Manifest, configuration, three compressed layers.
-    store.settles(3, 5).await;
+    store.wait_for_cleanup(3, 5).await;
     let listed = store.store.list().await.unwrap();
     assert_eq!((listed.len(), &listed[0].id, listed[0].size), (1, &image.id, image.size));
     assert!(listed[0].created.is_some());
@@ -50,12 +55,12 @@ async fn pulls_gzip_zstd_and_uncompressed_layers() {
 
 #[tokio::test]
 async fn index_selects_platform_and_records_index_digest() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let (server, store) = (Server::start().await, Store::new().await);
-    let amd = image_for("amd64", &[layer(&[("arch", "amd64")], Packed::Gzip)]);
-    let arm = image_for("arm64", &[layer(&[("arch", "arm64")], Packed::Gzip)]);
+    let amd = image_for("amd64", &[layer(&[("arch", "amd64")], LayerCompression::Gzip)]);
+    let arm = image_for("arm64", &[layer(&[("arch", "arm64")], LayerCompression::Gzip)]);
     server.push("app", "amd", &amd);
     server.push("app", "arm", &arm);
     let both = index(&[("arm64", &arm), ("amd64", &amd)]);
@@ -69,15 +74,22 @@ async fn index_selects_platform_and_records_index_digest() {
         assert_eq!(store.store.resolve(name).await.unwrap().unwrap().id, amd.id(), "{name}");
     }
     let arm64 = "linux/arm64".parse().unwrap();
-    let other =
-        store.store.pull(&reference(&name), &arm64, &Logins::default(), |_| ()).await.unwrap();
+    let other = store
+        .store
+        .pull(&reference(&name), &arm64, &RegistryCredentials::default(), |_| ())
+        .await
+        .unwrap();
     assert_eq!(other.id, arm.id());
-    let meant = store.store.resolve(&pinned).await.unwrap().unwrap();
-    assert_eq!(meant.id == amd.id(), cfg!(target_arch = "x86_64"), "the index digest, which services pin, should resolve to the native image");
+    let resolved = store.store.resolve(&pinned).await.unwrap().unwrap();
+    assert_eq!(
+        resolved.id == amd.id(),
+        cfg!(target_arch = "x86_64"),
+        "the index digest, which services pin, should resolve to the native image"
+    );
     let s390x = "linux/s390x".parse().unwrap();
     let error = store
         .store
-        .pull(&reference(&name), &s390x, &Logins::default(), |_| ())
+        .pull(&reference(&name), &s390x, &RegistryCredentials::default(), |_| ())
         .await
         .unwrap_err()
         .to_string();
@@ -88,11 +100,11 @@ async fn index_selects_platform_and_records_index_digest() {
 
 #[tokio::test]
 async fn accepts_creation_date_in_year_1() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let (server, store) = (Server::start().await, Store::new().await);
-    let built = image(&[layer(&[("a", "x")], Packed::Gzip)]);
+    let built = image(&[layer(&[("a", "x")], LayerCompression::Gzip)]);
     let config = String::from_utf8(built.config.clone()).unwrap();
     let config = config.replace("2024-05-06T07:08:09Z", "0001-01-01T00:00:00Z");
     server.push("app", "1", &with_config(config.into_bytes(), &built.layers));
@@ -105,11 +117,11 @@ async fn accepts_creation_date_in_year_1() {
 
 #[tokio::test]
 async fn pull_by_digest_uses_local_image_without_registry() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let (server, store) = (Server::start().await, Store::new().await);
-    let built = image(&[layer(&[("a", "x")], Packed::Gzip)]);
+    let built = image(&[layer(&[("a", "x")], LayerCompression::Gzip)]);
     server.push("app", "1", &built);
     let pinned = format!("{}@{}", server.name("app"), built.digest());
     let image = store.pull(&pinned).await.unwrap();
@@ -120,20 +132,20 @@ async fn pull_by_digest_uses_local_image_without_registry() {
 
 #[tokio::test]
 async fn moved_tag_fetches_only_new_layers() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let (server, store) = (Server::start().await, Store::new().await);
-    let base = layer(&[("base", "x")], Packed::Gzip);
-    let old = image(&[base.clone(), layer(&[("app", "1")], Packed::Gzip)]);
-    let new = image(&[base.clone(), layer(&[("app", "2")], Packed::Gzip)]);
+    let base = layer(&[("base", "x")], LayerCompression::Gzip);
+    let old = image(&[base.clone(), layer(&[("app", "1")], LayerCompression::Gzip)]);
+    let new = image(&[base.clone(), layer(&[("app", "2")], LayerCompression::Gzip)]);
     server.push("app", "latest", &old);
     store.pull(&server.name("app")).await.unwrap();
     server.push("app", "latest", &new);
     let image = store.pull(&server.name("app")).await.unwrap();
     assert_eq!(image.id, new.id());
     let base_blob = format!("app/blobs/{}", shoal_image::Digest::of(&base.blob));
-    assert_eq!(server.asked(&base_blob), 1);
+    assert_eq!(server.request_count(&base_blob), 1);
     assert_eq!(store.count("layers"), 3);
     let old = store.store.resolve(old.id().short()).await.unwrap().unwrap();
     assert!(old.tags.is_empty(), "{:?}", old.tags);
@@ -141,11 +153,11 @@ async fn moved_tag_fetches_only_new_layers() {
 
 #[tokio::test]
 async fn accepts_duplicate_layers_and_no_layers() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let (server, store) = (Server::start().await, Store::new().await);
-    let twice = layer(&[("a", "x")], Packed::Gzip);
+    let twice = layer(&[("a", "x")], LayerCompression::Gzip);
     server.push("twice", "1", &image(&[twice.clone(), twice]));
     server.push("none", "1", &image(&[]));
     let image = store.pull(&server.name("twice:1")).await.unwrap();
@@ -156,24 +168,24 @@ async fn accepts_duplicate_layers_and_no_layers() {
 
 #[tokio::test]
 async fn responds_to_bearer_and_basic_challenges() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let server = Server::start().await;
-    let built = image(&[layer(&[("a", "x")], Packed::Gzip)]);
+    let built = image(&[layer(&[("a", "x")], LayerCompression::Gzip)]);
     server.push("app", "1", &built);
     let name = server.name("app:1");
     for access in
-        [Access::Token { anonymous: true }, Access::Token { anonymous: false }, Access::Basic]
+        [AuthMode::Token { anonymous: true }, AuthMode::Token { anonymous: false }, AuthMode::Basic]
     {
-        server.access(access.clone());
+        server.set_auth(access.clone());
         let anonymous = Store::new().await.pull(&name).await;
-        let is_open = access == Access::Token { anonymous: true };
+        let is_open = access == AuthMode::Token { anonymous: true };
         assert_eq!(anonymous.is_ok(), is_open, "{access:?}");
         if let Err(error) = anonymous {
             assert!(error.to_string().contains("denies access"), "{error}");
         }
-        let (right, wrong) = (user_at(&server, "pass"), user_at(&server, "wrong"));
+        let (right, wrong) = (credentials_for(&server, "pass"), credentials_for(&server, "wrong"));
         assert!(Store::new().await.pull_as(&name, &right).await.is_ok(), "{access:?}");
         let error = Store::new().await.pull_as(&name, &wrong).await.unwrap_err().to_string();
         assert!(error.contains("refused the user name and password"), "{access:?}: {error}");
@@ -182,15 +194,17 @@ async fn responds_to_bearer_and_basic_challenges() {
 
 #[tokio::test]
 async fn tag_resolves_via_registry_or_cached_digest() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let (server, store) = (Server::start().await, Store::new().await);
-    let built = [b"x", b"y"]
-        .map(|text| image(&[layer(&[("a", std::str::from_utf8(text).unwrap())], Packed::Gzip)]));
+    let built = [b"x", b"y"].map(|text| {
+        image(&[layer(&[("a", std::str::from_utf8(text).unwrap())], LayerCompression::Gzip)])
+    });
     let (name, other) = (reference(&server.name("app:1")), reference(&server.name("other:1")));
-    let digest =
-        async |name| store.store.pin(name, &Logins::default()).await.map(|pinned| pinned.digest);
+    let digest = async |name| {
+        store.store.pin(name, &RegistryCredentials::default()).await.map(|pinned| pinned.digest)
+    };
     for one in &built {
         server.push("app", "1", one);
         assert_eq!(digest(&name).await.unwrap(), one.digest());
@@ -202,44 +216,48 @@ async fn tag_resolves_via_registry_or_cached_digest() {
     let free = || std::net::TcpStream::connect(address).is_err();
     crate::wait(free, || "the server did not stop".to_owned()).await;
     assert_eq!(digest(&name).await.unwrap(), built[1].digest());
-    assert!(store.store.pin(&name, &Logins::default()).await.unwrap().is_remembered);
+    assert!(store.store.pin(&name, &RegistryCredentials::default()).await.unwrap().is_cached);
     assert!(digest(&other).await.is_err());
 
     let archive = crate::image_fixtures::tar(&[("a", "x")]);
     let options = shoal_image::ImportOptions::new(other.clone());
-    let made = store.store.import(&archive[..], options).await.unwrap();
-    assert_eq!(digest(&other).await.unwrap(), made.manifest_digest, "an imported image should resolve without a registry");
+    let imported = store.store.import(&archive[..], options).await.unwrap();
+    assert_eq!(
+        digest(&other).await.unwrap(),
+        imported.manifest_digest,
+        "an imported image should resolve without a registry"
+    );
 }
 
 #[tokio::test]
 async fn credentials_are_not_sent_to_other_registries() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let (server, other) = (Server::start().await, Server::start().await);
-    server.push("app", "1", &image(&[layer(&[("a", "x")], Packed::Gzip)]));
-    let user = user_at(&other, "pass");
+    server.push("app", "1", &image(&[layer(&[("a", "x")], LayerCompression::Gzip)]));
+    let user = credentials_for(&other, "pass");
     Store::new().await.pull_as(&server.name("app:1"), &user).await.unwrap();
-    assert!(server.authorizations().iter().all(|(_, shown)| shown.is_empty()));
-    server.access(Access::Basic);
+    assert!(server.authorizations().iter().all(|(_, authorization)| authorization.is_empty()));
+    server.set_auth(AuthMode::Basic);
     assert!(Store::new().await.pull_as(&server.name("app:1"), &user).await.is_err());
-    assert!(server.authorizations().iter().all(|(_, shown)| shown.is_empty()));
+    assert!(server.authorizations().iter().all(|(_, authorization)| authorization.is_empty()));
 }
 
 #[tokio::test]
 async fn identity_token_is_exchanged_for_access_token() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let server = Server::start().await;
-    server.push("app", "1", &image(&[layer(&[("a", "x")], Packed::Gzip)]));
-    server.access(Access::Token { anonymous: false });
+    server.push("app", "1", &image(&[layer(&[("a", "x")], LayerCompression::Gzip)]));
+    server.set_auth(AuthMode::Token { anonymous: false });
     let host = server.address.to_string();
-    for (token, is_good) in [("identity", true), ("another", false)] {
+    for (token, is_valid) in [("identity", true), ("another", false)] {
         let credentials = Credentials::IdentityToken(token.to_owned());
-        let logins = Logins::from_iter([(host.clone(), credentials)]);
+        let logins = RegistryCredentials::from_iter([(host.clone(), credentials)]);
         let pulled = Store::new().await.pull_as(&server.name("app:1"), &logins).await;
-        assert_eq!(pulled.is_ok(), is_good, "{token}: {pulled:?}");
+        assert_eq!(pulled.is_ok(), is_valid, "{token}: {pulled:?}");
     }
 }
 
@@ -247,13 +265,13 @@ async fn identity_token_is_exchanged_for_access_token() {
 async fn verifies_credentials_without_an_image() {
     let (server, store) = (Server::start().await, Store::new().await);
     let host = server.address.to_string();
-    for access in [Access::Token { anonymous: false }, Access::Basic] {
-        server.access(access.clone());
-        for (password, is_good) in [("pass", true), ("wrong", false)] {
+    for access in [AuthMode::Token { anonymous: false }, AuthMode::Basic] {
+        server.set_auth(access.clone());
+        for (password, is_valid) in [("pass", true), ("wrong", false)] {
             let (username, password) = ("user".to_owned(), password.to_owned());
             let credentials = Credentials::Password { username, password };
             let checked = store.store.check_login(&host, credentials).await;
-            assert_eq!(checked.is_ok(), is_good, "{access:?}: {checked:?}");
+            assert_eq!(checked.is_ok(), is_valid, "{access:?}: {checked:?}");
             let is_refused = |error: &ImageError| {
                 matches!(error, ImageError::Registry(RegistryError::BadCredentials { .. }))
             };
@@ -264,17 +282,17 @@ async fn verifies_credentials_without_an_image() {
 
 #[tokio::test]
 async fn refreshes_token_that_expires_during_pull() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let (server, store) = (Server::start().await, Store::new().await);
-    let built = image(&[layer(&[("a", "x")], Packed::Gzip)]);
+    let built = image(&[layer(&[("a", "x")], LayerCompression::Gzip)]);
     server.push("app", "1", &built);
-    server.access(Access::Token { anonymous: true });
+    server.set_auth(AuthMode::Token { anonymous: true });
     let mut first = true;
     let image = store
         .store
-        .pull(&reference(&server.name("app:1")), &amd64(), &Logins::default(), |_| {
+        .pull(&reference(&server.name("app:1")), &amd64(), &RegistryCredentials::default(), |_| {
             if std::mem::take(&mut first) {
                 server.expire_tokens();
             }
@@ -285,7 +303,7 @@ async fn refreshes_token_that_expires_during_pull() {
 
 #[tokio::test]
 async fn accepts_image_without_platform() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let (server, store) = (Server::start().await, Store::new().await);

@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
-use shoal_image::{Digest, Logins, PruneOptions};
+use shoal_image::{Digest, PruneOptions, RegistryCredentials};
 
-use crate::image_fixtures::{Built, Packed, big, image, layer};
+use crate::image_fixtures::{LayerCompression, TestImage, big, image, layer};
 use crate::mock_registry::{Fault, Server};
-use crate::{Store, no_root};
+use crate::{Store, skip_without_root};
 
-fn app(server: &Server) -> (Built, String) {
+fn app(server: &Server) -> (TestImage, String) {
     let built = image(&[big(1, 300_000), big(2, 300_000)]);
     server.push("app", "1", &built);
     let blob = format!("app/blobs/{}", Digest::of(&built.layers[0].blob));
@@ -18,7 +18,7 @@ fn app(server: &Server) -> (Built, String) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_pulls_fetch_image_once() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let (server, store) = (Server::start().await, Arc::new(Store::new().await));
@@ -30,7 +30,8 @@ async fn concurrent_pulls_fetch_image_once() {
             tokio::spawn(async move { store.pull(&name).await })
         })
         .collect();
-    crate::wait(|| server.asked(&blob) > 0, || "the layer was not requested".to_owned()).await;
+    crate::wait(|| server.request_count(&blob) > 0, || "the layer was not requested".to_owned())
+        .await;
     server.release();
     for pull in pulls {
         assert_eq!(pull.await.unwrap().unwrap().id, built.id());
@@ -40,17 +41,17 @@ async fn concurrent_pulls_fetch_image_once() {
     let all = requests.len();
     requests.dedup();
     assert_eq!((all, requests.len()), (4, 4), "manifest, configuration, two layers: {requests:?}");
-    store.settles(2, 4).await;
+    store.wait_for_cleanup(2, 4).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_images_share_inflight_layer() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let (server, store) = (Server::start().await, Arc::new(Store::new().await));
     let (_, blob) = app(&server);
-    let other = image(&[big(1, 300_000), layer(&[("own", "x")], Packed::Gzip)]);
+    let other = image(&[big(1, 300_000), layer(&[("own", "x")], LayerCompression::Gzip)]);
     server.push("app", "2", &other);
     server.fault(&blob, Fault::Hold);
     let pull = |tag: &str| {
@@ -58,19 +59,24 @@ async fn two_images_share_inflight_layer() {
         tokio::spawn(async move { store.pull(&name).await })
     };
     let first = pull("1");
-    crate::wait(|| server.asked(&blob) > 0, || "the layer was not requested".to_owned()).await;
+    crate::wait(|| server.request_count(&blob) > 0, || "the layer was not requested".to_owned())
+        .await;
     let second = pull("2");
     let config = format!("app/blobs/{}", other.id());
-    crate::wait(|| server.asked(&config) > 0, || "the second pull did not start".to_owned()).await;
+    crate::wait(
+        || server.request_count(&config) > 0,
+        || "the second pull did not start".to_owned(),
+    )
+    .await;
     server.release();
     first.await.unwrap().unwrap();
     assert_eq!(second.await.unwrap().unwrap().id, other.id());
-    assert_eq!(server.asked(&blob), 1);
+    assert_eq!(server.request_count(&blob), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cancellation_keeps_completed_layers_and_other_waiters() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let (server, store) = (Server::start().await, Arc::new(Store::new().await));
@@ -85,32 +91,35 @@ async fn cancellation_keeps_completed_layers_and_other_waiters() {
     let other_layer = || store.count("layers") == 1;
     crate::wait(other_layer, || "the unblocked layer was not downloaded".to_owned()).await;
     only.abort();
-    store.settles(1, 1).await;
+    store.wait_for_cleanup(1, 1).await;
 
     let first = pull();
-    crate::wait(|| server.asked(&blob) == 2, || "no second attempt".to_owned()).await;
-    let (joined, mut heard) = tokio::sync::mpsc::unbounded_channel();
+    crate::wait(|| server.request_count(&blob) == 2, || "no second attempt".to_owned()).await;
+    let (joined, mut events) = tokio::sync::mpsc::unbounded_channel();
     let second = tokio::spawn({
         let (store, name) = (Arc::clone(&store), crate::reference(&server.name("app:1")));
         async move {
-            let tell = move |event| drop(joined.send(event));
-            store.store.pull(&name, &crate::amd64(), &Logins::default(), tell).await
+            let on_progress = move |event| drop(joined.send(event));
+            store
+                .store
+                .pull(&name, &crate::amd64(), &RegistryCredentials::default(), on_progress)
+                .await
         }
     });
     // A progress event shows that the second pull has joined the first.
-    assert!(heard.recv().await.is_some());
+    assert!(events.recv().await.is_some());
     first.abort();
     assert!(first.await.unwrap_err().is_cancelled());
     server.release();
     assert_eq!(second.await.unwrap().unwrap().id, built.id());
-    assert_eq!(server.asked(&blob), 2, "the second waiter should not restart the download");
-    let whole = format!("app/blobs/{}", Digest::of(&built.layers[1].blob));
-    assert_eq!(server.asked(&whole), 1, "the completed layer should be reused");
+    assert_eq!(server.request_count(&blob), 2, "the second waiter should not restart the download");
+    let completed = format!("app/blobs/{}", Digest::of(&built.layers[1].blob));
+    assert_eq!(server.request_count(&completed), 1, "the completed layer should be reused");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn layer_from_canceled_pull_survives_restart_until_pruned() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let (server, store) = (Server::start().await, Arc::new(Store::new().await));
@@ -124,16 +133,16 @@ async fn layer_from_canceled_pull_survives_restart_until_pruned() {
     crate::wait(other_layer, || "the unblocked layer was not downloaded".to_owned()).await;
     pull.abort();
     assert!(pull.await.unwrap_err().is_cancelled());
-    store.settles(1, 1).await;
+    store.wait_for_cleanup(1, 1).await;
     let store = Arc::into_inner(store).unwrap().reopen().await;
-    store.settles(1, 1).await;
+    store.wait_for_cleanup(1, 1).await;
     assert!(store.store.prune(PruneOptions::default()).await.unwrap().freed > 300_000);
-    store.settles(0, 0).await;
+    store.wait_for_cleanup(0, 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pull_does_not_wait_for_same_layer_from_another_registry() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let (slow, honest) = (Server::start().await, Server::start().await);
@@ -141,11 +150,12 @@ async fn pull_does_not_wait_for_same_layer_from_another_registry() {
     slow.fault(&blob, Fault::Hold);
     let store = Store::new().await;
     let second = async {
-        crate::wait(|| slow.asked(&blob) > 0, || "the layer was not requested".to_owned()).await;
+        crate::wait(|| slow.request_count(&blob) > 0, || "the layer was not requested".to_owned())
+            .await;
         store.pull(&honest.name("app:1")).await.unwrap();
-        assert_eq!(honest.asked(&blob), 1);
+        assert_eq!(honest.request_count(&blob), 1);
         slow.release();
     };
     tokio::join!(async { store.pull(&slow.name("app:1")).await.unwrap() }, second);
-    store.settles(2, 4).await;
+    store.wait_for_cleanup(2, 4).await;
 }

@@ -1,36 +1,38 @@
 //! Tests registry redirects. A registry may redirect to external blob storage, which must never
 //! receive the node's credentials.
 
-use shoal_image::{Digest, HostConfig, ImageError, Logins, RegistryConfig, RegistryError};
+use shoal_image::{
+    Digest, HostConfig, ImageError, RegistryConfig, RegistryCredentials, RegistryError,
+};
 
-use crate::image_fixtures::{Packed, image, layer};
-use crate::mock_registry::{Access, Fault, Server, user_at};
-use crate::{Store, no_root};
+use crate::image_fixtures::{LayerCompression, image, layer};
+use crate::mock_registry::{AuthMode, Fault, Server, credentials_for};
+use crate::{Store, skip_without_root};
 
 /// Publishes an image whose layer redirects to `storage`. Returns a store, credentials for
 /// `registry` and the layer's path on `storage`.
-async fn app(registry: &Server, storage: &Server) -> (Store, Logins, String) {
-    let built = image(&[layer(&[("a", "x")], Packed::Gzip)]);
+async fn app(registry: &Server, storage: &Server) -> (Store, RegistryCredentials, String) {
+    let built = image(&[layer(&[("a", "x")], LayerCompression::Gzip)]);
     let blob = Digest::of(&built.layers[0].blob);
     registry.push("app", "1", &built);
     storage.push("kept", "1", &built);
-    let place = format!("http://{}/v2/kept/blobs/{blob}?signature=SECRET", storage.address);
-    registry.fault(&format!("app/blobs/{blob}"), Fault::Redirect(place));
+    let location = format!("http://{}/v2/kept/blobs/{blob}?signature=SECRET", storage.address);
+    registry.fault(&format!("app/blobs/{blob}"), Fault::Redirect(location));
     let host = HostConfig { plain_http: true, ..HostConfig::default() };
     let mut config = RegistryConfig::default();
     config.hosts.insert(registry.address.to_string(), host);
-    (Store::with(config).await, user_at(registry, "pass"), format!("/v2/kept/blobs/{blob}"))
+    (Store::with(config).await, credentials_for(registry, "pass"), format!("/v2/kept/blobs/{blob}"))
 }
 
 #[tokio::test]
 async fn credentials_are_not_forwarded_on_redirect() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
-    for access in [Access::Basic, Access::Token { anonymous: false }] {
+    for access in [AuthMode::Basic, AuthMode::Token { anonymous: false }] {
         let (registry, storage) = (Server::start().await, Server::start().await);
         let (store, user, blob) = app(&registry, &storage).await;
-        registry.access(access);
+        registry.set_auth(access);
         store.pull_as(&registry.name("app:1"), &user).await.unwrap();
         assert_eq!(storage.authorizations(), [(blob, String::new())]);
     }
@@ -38,28 +40,28 @@ async fn credentials_are_not_forwarded_on_redirect() {
 
 #[tokio::test]
 async fn auth_challenge_from_redirect_target_is_rejected() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
-    for access in [Access::Basic, Access::Token { anonymous: true }] {
+    for access in [AuthMode::Basic, AuthMode::Token { anonymous: true }] {
         let (registry, storage) = (Server::start().await, Server::start().await);
         let (store, user, blob) = app(&registry, &storage).await;
         // The storage server responds with 401 and names itself as the token service.
-        storage.access(access);
+        storage.set_auth(access);
         let error = store.pull_as(&registry.name("app:1"), &user).await.unwrap_err();
-        let ImageError::Registry(RegistryError::Astray { to, .. }) = &error else {
+        let ImageError::Registry(RegistryError::UnsafeRedirect { to, .. }) = &error else {
             panic!("{error}");
         };
         assert_eq!(*to, format!("http://{}", storage.address));
         assert!(!error.to_string().contains("SECRET"), "{error}");
         assert_eq!(storage.authorizations(), [(blob, String::new())]);
-        store.settles(0, 0).await;
+        store.wait_for_cleanup(0, 0).await;
     }
 }
 
 #[tokio::test]
 async fn redirect_loop_fails() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let server = Server::start().await;
@@ -71,5 +73,5 @@ async fn redirect_loop_fails() {
     }
     let error = Store::new().await.pull(&server.name("app:1")).await.unwrap_err().to_string();
     assert!(error.contains("redirects too many times"), "{error}");
-    assert_eq!(server.asked("app/manifests/1"), 11);
+    assert_eq!(server.request_count("app/manifests/1"), 11);
 }

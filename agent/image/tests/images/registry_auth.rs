@@ -7,12 +7,12 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair};
 use serde_json::{Value, json};
-use shoal_image::{Credentials, ImportOptions, Logins};
+use shoal_image::{Credentials, ImportOptions, RegistryCredentials};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 
 use crate::image_fixtures::tar;
-use crate::real_registry::{Registry, cannot_run};
+use crate::real_registry::{Registry, skip_without_registry};
 use crate::{Store, reference};
 
 /// An htpasswd entry (bcrypt) for user `ann` with password `pass`.
@@ -20,22 +20,32 @@ const USERS: &str = "ann:$2b$05$abcdefghijklmnopqrstuuZFBUbfXoM8LFiPx8LYlO/sXZB/
 
 /// Asserts that push and pull succeed only with ann's password, and that errors never contain a
 /// password.
-async fn lets_ann_alone_in(registry: &Registry) {
+async fn assert_requires_credentials(registry: &Registry) {
     let ann = |password: &str| {
         let (username, password) = ("ann".to_owned(), password.to_owned());
-        Logins::from_iter([(registry.host(), Credentials::Password { username, password })])
+        RegistryCredentials::from_iter([(
+            registry.host(),
+            Credentials::Password { username, password },
+        )])
     };
     let name = registry.name("app:1");
     let (own, other) =
-        (Store::with(registry.trusted()).await, Store::with(registry.trusted()).await);
+        (Store::with(registry.client_config()).await, Store::with(registry.client_config()).await);
     let archive = tar(&[("a", "x")]);
     let image = own.store.import(&archive[..], ImportOptions::new(reference(&name))).await.unwrap();
-    let push = async |logins: &Logins| own.store.push(&reference(&name), logins, |_| ()).await;
+    let push = async |logins: &RegistryCredentials| {
+        own.store.push(&reference(&name), logins, |_| ()).await
+    };
     push(&ann("pass")).await.unwrap();
-    for stranger in [Logins::default(), ann("mistyped")] {
-        let refused = [push(&stranger).await.err(), other.pull_as(&name, &stranger).await.err()];
-        for words in refused.map(|error| error.expect("the request should be rejected").to_string()) {
-            assert!(words.contains("login") && !words.contains("mistyped"), "{words}");
+    for bad_credentials in [RegistryCredentials::default(), ann("mistyped")] {
+        let refused = [
+            push(&bad_credentials).await.err(),
+            other.pull_as(&name, &bad_credentials).await.err(),
+        ];
+        for message in
+            refused.map(|error| error.expect("the request should be rejected").to_string())
+        {
+            assert!(message.contains("login") && !message.contains("mistyped"), "{message}");
         }
     }
     assert_eq!(other.pull_as(&name, &ann("pass")).await.unwrap().id, image.id);
@@ -43,14 +53,14 @@ async fn lets_ann_alone_in(registry: &Registry) {
 
 #[tokio::test]
 async fn authenticates_with_password() {
-    if cannot_run() {
+    if skip_without_registry() {
         return;
     }
-    let folder = tempfile::tempdir().unwrap();
-    let users = folder.path().join("users");
+    let dir = tempfile::tempdir().unwrap();
+    let users = dir.path().join("users");
     fs::write(&users, USERS).unwrap();
     let auth = format!("{{htpasswd: {{realm: test, path: {}}}}}", users.display());
-    lets_ann_alone_in(&Registry::start_for(&auth).await).await;
+    assert_requires_credentials(&Registry::start_with_auth(&auth).await).await;
 }
 
 /// Creates a token with full access to `app`, signed by the certificate in its `x5c` header
@@ -91,12 +101,12 @@ async fn serve(listener: TcpListener, token: String) {
 
 #[tokio::test]
 async fn authenticates_with_token_service() {
-    if cannot_run() {
+    if skip_without_registry() {
         return;
     }
     let signer = rcgen::generate_simple_self_signed(["tokens".to_owned()]).unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    let certificate = folder.path().join("tokens.crt");
+    let dir = tempfile::tempdir().unwrap();
+    let certificate = dir.path().join("tokens.crt");
     fs::write(&certificate, signer.cert.pem()).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let auth = format!(
@@ -105,5 +115,5 @@ async fn authenticates_with_token_service() {
         certificate.display()
     );
     tokio::spawn(serve(listener, token(&signer)));
-    lets_ann_alone_in(&Registry::start_for(&auth).await).await;
+    assert_requires_credentials(&Registry::start_with_auth(&auth).await).await;
 }

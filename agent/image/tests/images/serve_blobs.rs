@@ -5,16 +5,16 @@ use shoal_image::{Digest, OpenBlob};
 
 use crate::image_fixtures::{big, image};
 use crate::mock_registry::Server;
-use crate::{Store, no_root};
+use crate::{Store, skip_without_root};
 
 async fn bytes(blob: &OpenBlob, start: u64, length: u64) -> Vec<u8> {
-    let pieces: Vec<_> = blob.read(start, length).try_collect().await.unwrap();
-    pieces.concat()
+    let chunks: Vec<_> = blob.read(start, length).try_collect().await.unwrap();
+    chunks.concat()
 }
 
 #[tokio::test]
 async fn open_blob_supports_ranges_and_survives_image_removal() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let (server, store) = (Server::start().await, Store::new().await);
@@ -30,7 +30,7 @@ async fn open_blob_supports_ranges_and_survives_image_removal() {
     let layer = &built.layers[0].blob;
     let blob = store.store.open_blob(&Digest::of(layer)).await.unwrap().unwrap();
     store.store.remove(&server.name("app:1"), false).await.unwrap();
-    store.settles(0, 0).await;
+    store.wait_for_cleanup(0, 0).await;
     assert_eq!(bytes(&blob, 300_000, 300_000).await, layer[300_000..600_000]);
     assert_eq!(bytes(&blob, blob.size(), 1).await, b"");
 }

@@ -7,10 +7,10 @@ use ring::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair};
 use serde_json::json;
 use shoal_image::{Digest, ImageError, PublicKey, RegistryConfig};
 
-use crate::image_fixtures::{Built, MANIFEST, Packed, image, layer};
+use crate::image_fixtures::{LayerCompression, MANIFEST, TestImage, image, layer};
 use crate::mock_registry::Server;
 use crate::peer_fixture::Network;
-use crate::{Store, no_root, reference};
+use crate::{Store, reference, skip_without_root};
 
 /// Generates a key pair and parses its public key from cosign's PEM format.
 fn key() -> (EcdsaKeyPair, PublicKey) {
@@ -25,7 +25,7 @@ fn key() -> (EcdsaKeyPair, PublicKey) {
 }
 
 /// Uploads a cosign signature for an image to the registry.
-fn sign(server: &Server, built: &Built, key: &EcdsaKeyPair) {
+fn sign(server: &Server, built: &TestImage, key: &EcdsaKeyPair) {
     let digest = built.digest();
     let signed = json!({"critical": {"image": {"docker-manifest-digest": digest.as_str()}}});
     let signed = signed.to_string().into_bytes();
@@ -44,11 +44,11 @@ fn sign(server: &Server, built: &Built, key: &EcdsaKeyPair) {
 
 #[tokio::test]
 async fn rejects_image_without_required_signature() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
-    let (server, (own, public), (other, _)) = (Server::start().await, key(), key());
-    let built = image(&[layer(&[("a", "1")], Packed::Gzip)]);
+    let (server, (signing_key, public), (other, _)) = (Server::start().await, key(), key());
+    let built = image(&[layer(&[("a", "1")], LayerCompression::Gzip)]);
     server.push("app", "1", &built);
     server.push("free", "1", &built);
     let mut config = RegistryConfig::default();
@@ -61,38 +61,41 @@ async fn rejects_image_without_required_signature() {
         let pinned = server.name(&format!("app@{}", built.digest()));
         assert!(store.pull(&pinned).await.is_err());
     }
-    store.settles(0, 0).await;
-    sign(&server, &built, &own);
+    store.wait_for_cleanup(0, 0).await;
+    sign(&server, &built, &signing_key);
     assert_eq!(store.pull(&server.name("app:1")).await.unwrap().id, built.id());
-    assert!(store.pull(&server.name("free:1")).await.is_ok(), "no signature policy should apply to this repository");
+    assert!(
+        store.pull(&server.name("free:1")).await.is_ok(),
+        "no signature policy should apply to this repository"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn signatures_from_peers_are_verified_with_local_keys() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
-    let (server, (own, public), (_, other)) = (Server::start().await, key(), key());
+    let (server, (signing_key, public), (_, other)) = (Server::start().await, key(), key());
     let network = Network::new();
-    let built = image(&[layer(&[("a", "1")], Packed::Gzip)]);
+    let built = image(&[layer(&[("a", "1")], LayerCompression::Gzip)]);
     server.push("app", "1", &built);
-    sign(&server, &built, &own);
-    let needing = |key: &PublicKey| {
+    sign(&server, &built, &signing_key);
+    let requiring = |key: &PublicKey| {
         let mut config = RegistryConfig::default();
         config.signers.push((server.name("app").parse().unwrap(), vec![key.clone()]));
         config
     };
-    let first = network.node_with(1, needing(&public)).await;
-    let second = network.node_with(2, needing(&public)).await;
-    let stranger = network.node_with(3, needing(&other)).await;
+    let first = network.node_with(1, requiring(&public)).await;
+    let second = network.node_with(2, requiring(&public)).await;
+    let wrong_key_node = network.node_with(3, requiring(&other)).await;
     let name = reference(&server.name(&format!("app@{}", built.digest())));
     first.pull(&name).await.unwrap();
-    network.tell(&first, &[built.digest()]);
+    network.announce(&first, &[built.digest()]);
     let address = server.address;
     drop(server);
-    let is_away = || std::net::TcpStream::connect(address).is_err();
-    crate::wait(is_away, || "the server did not stop".to_owned()).await;
+    let is_down = || std::net::TcpStream::connect(address).is_err();
+    crate::wait(is_down, || "the server did not stop".to_owned()).await;
     assert_eq!(second.pull(&name).await.unwrap(), built.id());
-    let refused = stranger.pull(&name).await.unwrap_err();
+    let refused = wrong_key_node.pull(&name).await.unwrap_err();
     assert!(matches!(refused, ImageError::NoSignature { .. }), "{refused}");
 }

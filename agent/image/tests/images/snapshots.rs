@@ -7,27 +7,27 @@ use std::path::{Path, PathBuf};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use shoal_image::{ImageError, ImageStore, ImportOptions, Parents, RegistryConfig, Snapshot};
 
-use crate::image_fixtures::{Packed, image, layer, tar};
+use crate::image_fixtures::{LayerCompression, image, layer, tar};
 use crate::mock_registry::Server;
-use crate::{Store, names, no_root, read, reference};
+use crate::{Store, names, read, reference, skip_without_root};
 
 /// An overlay mount equivalent to a container's rootfs.
-pub(crate) struct Mounted(pub(crate) PathBuf);
+pub(crate) struct OverlayMount(pub(crate) PathBuf);
 
-impl Mounted {
-    pub(crate) fn new(folder: &Path, snapshot: &Snapshot) -> Self {
+impl OverlayMount {
+    pub(crate) fn new(dir: &Path, snapshot: &Snapshot) -> Self {
         let lower: Vec<_> = snapshot.lower.iter().map(|path| path.to_str().unwrap()).collect();
         let (upper, work) = (snapshot.upper.display(), snapshot.work.display());
         let options = format!("lowerdir={},upperdir={upper},workdir={work}", lower.join(":"));
         let options = std::ffi::CString::new(options).unwrap();
-        let place = folder.join("mounted");
-        fs::create_dir_all(&place).unwrap();
-        mount("overlay", &place, "overlay", MountFlags::empty(), &*options).unwrap();
-        Self(place)
+        let mount_point = dir.join("mounted");
+        fs::create_dir_all(&mount_point).unwrap();
+        mount("overlay", &mount_point, "overlay", MountFlags::empty(), &*options).unwrap();
+        Self(mount_point)
     }
 }
 
-impl Drop for Mounted {
+impl Drop for OverlayMount {
     fn drop(&mut self) {
         let _ = unmount(&self.0, UnmountFlags::DETACH);
     }
@@ -35,21 +35,24 @@ impl Drop for Mounted {
 
 #[tokio::test]
 async fn snapshot_exposes_image_and_persists_writes() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let (server, store) = (Server::start().await, Store::new().await);
     let built = image(&[
         layer(
             &[("etc/", ""), ("etc/gone", "x"), ("etc/kept", "x"), ("var/", ""), ("var/old", "x")],
-            Packed::Gzip,
+            LayerCompression::Gzip,
         ),
-        layer(&[("etc/.wh.gone", ""), ("var/.wh..wh..opq", ""), ("var/new", "y")], Packed::Gzip),
+        layer(
+            &[("etc/.wh.gone", ""), ("var/.wh..wh..opq", ""), ("var/new", "y")],
+            LayerCompression::Gzip,
+        ),
     ]);
     server.push("app", "1", &built);
     let image = store.pull(&server.name("app:1")).await.unwrap();
     let snapshot = store.store.prepare_snapshot("task-1", &image).await.unwrap();
-    let mounted = Mounted::new(store.folder.path(), &snapshot);
+    let mounted = OverlayMount::new(store.dir.path(), &snapshot);
     let set = |path: &Path| names(path).into_iter().collect::<Vec<_>>();
     assert_eq!(set(&mounted.0), ["etc", "var"]);
     assert_eq!(set(&mounted.0.join("etc")), ["kept"]);
@@ -70,7 +73,7 @@ async fn snapshot_exposes_image_and_persists_writes() {
 
 #[tokio::test]
 async fn snapshot_root_inherits_image_mode_and_owner() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let store = Store::new().await;
@@ -92,7 +95,7 @@ async fn snapshot_root_inherits_image_mode_and_owner() {
 
 #[tokio::test]
 async fn validates_snapshot_name_and_parent() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let store = Store::new().await;
@@ -116,12 +119,12 @@ async fn validates_snapshot_name_and_parent() {
     );
     assert_eq!(store.store.prepare_snapshot("step", parents).await.unwrap(), step);
     let error = store.store.prepare_snapshot("s", &b).await.unwrap_err();
-    assert!(matches!(error, ImageError::SnapshotTaken { .. }), "{error}");
+    assert!(matches!(error, ImageError::SnapshotConflict { .. }), "{error}");
 }
 
 #[tokio::test]
 async fn reopen_keeps_complete_content_and_removes_leftovers() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let store = Store::new().await;
@@ -131,10 +134,10 @@ async fn reopen_keeps_complete_content_and_removes_leftovers() {
     fs::write(snapshot.upper.join("written"), "x").unwrap();
     // Simulate crash leftovers: a partial layer, an unreferenced layer and blob, and trash.
     let layer = &snapshot.lower[0];
-    for folder in
+    for dir in
         ["tmp/99/fs/deep", "layers/77/fs", "layers/78/fs", "trash/1/deep", "snapshots/broken"]
     {
-        fs::create_dir_all(store.path(folder)).unwrap();
+        fs::create_dir_all(store.path(dir)).unwrap();
     }
     let orphan = format!(
         r#"{{"diff_id":"{0}","size":1,"blob":{{"digest":"{0}","size":1,"compression":"gzip"}}}}"#,
@@ -150,7 +153,7 @@ async fn reopen_keeps_complete_content_and_removes_leftovers() {
         symlink(target, store.path("snapshots/step").join(link)).unwrap();
     }
     let store = store.reopen().await;
-    store.settles(1, 3).await;
+    store.wait_for_cleanup(1, 3).await;
     assert_eq!(store.store.resolve("a").await.unwrap().unwrap().id, image.id);
     assert_eq!(store.store.snapshots().await.unwrap(), ["s"]);
     let again = store.store.prepare_snapshot("s", &image).await.unwrap();
@@ -159,30 +162,30 @@ async fn reopen_keeps_complete_content_and_removes_leftovers() {
 
 #[tokio::test]
 async fn container_writes_survive_image_corruption_or_loss() {
-    if no_root() {
+    if skip_without_root() {
         return;
     }
     let (server, store) = (Server::start().await, Store::new().await);
-    server.push("app", "1", &image(&[layer(&[("a", "x")], Packed::Gzip)]));
+    server.push("app", "1", &image(&[layer(&[("a", "x")], LayerCompression::Gzip)]));
     let image = store.pull(&server.name("app:1")).await.unwrap();
     let snapshot = store.store.prepare_snapshot("s", &image).await.unwrap();
     fs::write(snapshot.upper.join("written"), "x").unwrap();
     let layer = snapshot.lower[0].parent().unwrap().to_owned();
-    let described = layer.join("layer.json");
-    let text = read(&described);
-    let Store { store, folder } = store;
-    store.settle().await.unwrap();
+    let metadata_path = layer.join("layer.json");
+    let text = read(&metadata_path);
+    let Store { store, dir } = store;
+    store.flush().await.unwrap();
     drop(store);
     // Simulate a read error by replacing the file with a directory, then simulate corruption.
-    let open = || ImageStore::open(folder.path(), RegistryConfig::default());
-    fs::remove_file(&described).unwrap();
-    fs::create_dir(&described).unwrap();
+    let open = || ImageStore::open(dir.path(), RegistryConfig::default());
+    fs::remove_file(&metadata_path).unwrap();
+    fs::create_dir(&metadata_path).unwrap();
     assert!(open().await.is_err_and(|error| error.to_string().contains("layer.json")));
-    fs::remove_dir(&described).unwrap();
-    fs::write(&described, "{").unwrap();
+    fs::remove_dir(&metadata_path).unwrap();
+    fs::write(&metadata_path, "{").unwrap();
     assert!(open().await.is_err_and(|error| matches!(error, ImageError::Damaged { .. })));
-    fs::write(&described, text).unwrap();
-    let store = Store { store: open().await.unwrap(), folder };
+    fs::write(&metadata_path, text).unwrap();
+    let store = Store { store: open().await.unwrap(), dir };
     assert_eq!(store.store.snapshot("s").await.unwrap().unwrap().0, snapshot);
 
     // An image with a missing layer is unusable and must be pulled again.
@@ -191,7 +194,7 @@ async fn container_writes_survive_image_corruption_or_loss() {
     assert!(store.store.resolve(&server.name("app:1")).await.unwrap().is_none());
     assert_eq!(store.store.snapshots().await.unwrap(), ["s"]);
     let gone = store.store.snapshot("s").await.unwrap_err();
-    assert!(matches!(gone, ImageError::ContentGone { .. }), "{gone}");
+    assert!(matches!(gone, ImageError::ContentMissing { .. }), "{gone}");
     store.pull(&server.name("app:1")).await.unwrap();
     let store = store.reopen().await;
     let (again, _) = store.store.snapshot("s").await.unwrap().unwrap();
@@ -205,8 +208,8 @@ async fn container_writes_survive_image_corruption_or_loss() {
 async fn corrupt_index_is_not_treated_as_empty() {
     let store = Store::new().await;
     fs::write(store.path("index.json"), "{\"version\":1,").unwrap();
-    let folder = store.folder;
-    let opened = ImageStore::open(folder.path(), RegistryConfig::default()).await;
+    let dir = store.dir;
+    let opened = ImageStore::open(dir.path(), RegistryConfig::default()).await;
     let Err(error) = opened else { panic!("the store opened despite a corrupt index") };
     assert!(matches!(&error, ImageError::Index { .. }), "{error}");
     assert!(error.to_string().contains("index.json"), "{error}");

@@ -5,16 +5,16 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
 
-use super::Look;
+use super::ScanScope;
 use crate::kernel::conntrack::Flow;
 use crate::model::desired::{Desired, Network, Protocol};
-use crate::model::firewall::View;
+use crate::model::firewall::FirewallModel;
 use crate::model::marks::{MARK, MARK_MASK};
 use crate::model::masquerade::EPHEMERAL;
 
 /// Snapshot of the addresses and ports that flows may use.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Places {
+pub(crate) struct Destinations {
     /// Subnets managed by the engine.
     pub(super) subnets: BTreeSet<IpNet>,
     /// Gateway address of each subnet.
@@ -26,17 +26,17 @@ pub(crate) struct Places {
     /// Addresses of all known containers, on any node.
     pub(super) containers: BTreeSet<IpAddr>,
     /// Addresses and IDs of local containers.
-    pub(super) own: BTreeSet<(IpAddr, String)>,
+    pub(super) local: BTreeSet<(IpAddr, String)>,
     /// Addresses of containers on other nodes.
-    pub(super) elsewhere: BTreeSet<IpAddr>,
+    pub(super) remote: BTreeSet<IpAddr>,
     /// Addresses of containers on nodes that have missed their heartbeats.
-    pub(super) silent: BTreeSet<IpAddr>,
+    pub(super) unresponsive: BTreeSet<IpAddr>,
     /// See [`SourcePorts::published`](SourcePorts::published).
     pub(super) published: BTreeSet<(Protocol, u16)>,
-    /// See [`SourcePorts::own`](SourcePorts::own).
+    /// See [`SourcePorts::preserved`](SourcePorts::own).
     pub(super) own_ports: BTreeSet<(IpAddr, u16)>,
     /// Mappings from published UDP ports to endpoints on any node.
-    pub(super) ways: BTreeSet<Way>,
+    pub(super) udp_mappings: BTreeSet<PortMapping>,
     /// Published TCP and SCTP ports, paired with each of their endpoints.
     pub(super) streams: BTreeSet<(u16, IpAddr)>,
     /// Conntrack marks of the overlay peers.
@@ -45,7 +45,7 @@ pub(crate) struct Places {
 
 /// A mapping from a published port to an endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Way {
+pub(super) struct PortMapping {
     /// Host address, or `None` for all addresses.
     at: Option<IpAddr>,
     /// Published port and target port.
@@ -53,45 +53,47 @@ pub(super) struct Way {
     to: IpAddr,
 }
 
-impl Way {
+impl PortMapping {
     /// Returns the host address, the published port and whether the mapping is IPv4.
-    fn front(&self) -> (Option<IpAddr>, u16, bool) {
+    fn frontend(&self) -> (Option<IpAddr>, u16, bool) {
         (self.at, self.ports.0, self.to.is_ipv4())
     }
 }
 
-impl Places {
-    pub(crate) fn of(desired: &Desired, views: &[View]) -> Self {
+impl Destinations {
+    pub(crate) fn new(desired: &Desired, views: &[FirewallModel]) -> Self {
         let networks = || views.iter().flat_map(|view| &view.networks);
-        let elsewhere = || views.iter().filter_map(|view| view.others.as_ref());
-        let homes = || elsewhere().flat_map(|others| &others.homes);
-        let is_silent = |node: &Ipv4Addr| {
+        let remote = || views.iter().filter_map(|view| view.peers.as_ref());
+        let homes = || remote().flat_map(|others| &others.container_nodes);
+        let is_unresponsive = |node: &Ipv4Addr| {
             let peer = desired.overlay.as_ref().and_then(|others| others.peers.get(node));
-            peer.is_some_and(|peer| peer.is_silent)
+            peer.is_some_and(|peer| peer.is_unresponsive)
         };
-        let silent = homes().filter(|(_, node)| is_silent(node));
+        let unresponsive = homes().filter(|(_, node)| is_unresponsive(node));
         let dual: Vec<&Network> =
             desired.networks.iter().filter(|network| network.subnet6.is_some()).collect();
         let both = |address: &Ipv4Addr| {
-            let second = dual.iter().find(|network| network.subnet.contains(address));
-            let second = second.and_then(|network| network.second(*address)).map(IpAddr::V6);
-            [Some(IpAddr::V4(*address)), second].into_iter().flatten()
+            let ipv6 = dual.iter().find(|network| network.subnet.contains(address));
+            let ipv6 = ipv6.and_then(|network| network.ipv6_for(*address)).map(IpAddr::V6);
+            [Some(IpAddr::V4(*address)), ipv6].into_iter().flatten()
         };
-        let held = desired.held.iter().flat_map(both);
+        let held = desired.allocated.iter().flat_map(both);
         let by_id = desired.containers.iter().flat_map(|container| {
             let addresses = container.attachments.iter().flat_map(|one| both(&one.address));
             addresses.map(|address| (address, container.id.clone()))
         });
-        let own = views.iter().flat_map(|view| &view.own).copied();
+        let own = views.iter().flat_map(|view| &view.local_addresses).copied();
         let ports = || views.iter().map(|view| &view.source_ports);
-        let (mut ways, mut streams) = (BTreeSet::new(), BTreeSet::new());
+        let (mut udp_mappings, mut streams) = (BTreeSet::new(), BTreeSet::new());
         for service in &desired.services {
             for port in &service.ports {
-                let (at, ports) = (port.at(), (port.published, port.target));
+                let (at, ports) = (port.bind_ip(), (port.published, port.target));
                 let all = service.endpoints.iter().flat_map(|endpoint| endpoint.addresses.values());
                 let all = all.flat_map(both);
                 match port.protocol {
-                    Protocol::Udp => ways.extend(all.map(|to| Way { at, ports, to })),
+                    Protocol::Udp => {
+                        udp_mappings.extend(all.map(|to| PortMapping { at, ports, to }))
+                    }
                     _ => streams.extend(all.map(|to| (port.published, to))),
                 }
             }
@@ -99,37 +101,39 @@ impl Places {
         let serving = desired.services.iter().flat_map(|service| &service.endpoints);
         Self {
             serving: serving.flat_map(|one| one.addresses.values()).flat_map(both).collect(),
-            ways,
+            udp_mappings,
             streams,
-            marks: elsewhere().flat_map(|others| &others.marks).map(|(_, mark)| *mark).collect(),
+            marks: remote().flat_map(|others| &others.marks).map(|(_, mark)| *mark).collect(),
             published: ports().flat_map(|ports| &ports.published).copied().collect(),
-            own_ports: ports().flat_map(|ports| &ports.own).copied().collect(),
+            own_ports: ports().flat_map(|ports| &ports.preserved).copied().collect(),
             subnets: networks().map(|network| network.subnet).collect(),
             gateways: networks().map(|network| network.gateway).collect(),
             endpoints: views.iter().flat_map(|view| &view.endpoints).copied().collect(),
-            own: by_id.collect(),
-            elsewhere: homes().map(|(address, _)| *address).collect(),
+            local: by_id.collect(),
+            remote: homes().map(|(address, _)| *address).collect(),
             containers: own.chain(held).chain(homes().map(|(address, _)| *address)).collect(),
-            silent: silent.map(|(address, _)| *address).collect(),
+            unresponsive: unresponsive.map(|(address, _)| *address).collect(),
         }
     }
 
     /// Returns the scope of flows that may have become stale since `before`.
-    pub(super) fn lost_since(&self, before: &Self) -> Look {
+    pub(super) fn stale_since(&self, before: &Self) -> ScanScope {
         let has_other_ports =
             !self.published.is_subset(&before.published) || self.own_ports != before.own_ports;
-        let fronts = |places: &Self| places.ways.iter().map(Way::front).collect::<BTreeSet<_>>();
+        let fronts = |destinations: &Self| {
+            destinations.udp_mappings.iter().map(PortMapping::frontend).collect::<BTreeSet<_>>()
+        };
         let has_other_ports = has_other_ports || !fronts(self).is_subset(&fronts(before));
         if self.subnets != before.subnets || has_other_ports || !before.marks.is_subset(&self.marks)
         {
-            return Look::All;
+            return ScanScope::All;
         }
         let left = before.endpoints.difference(&self.endpoints);
         let gone = before.containers.difference(&self.containers);
-        let lost = left.chain(gone).chain(self.silent.difference(&before.silent));
-        let closed = before.ways.difference(&self.ways).map(|way| &way.to);
+        let lost = left.chain(gone).chain(self.unresponsive.difference(&before.unresponsive));
+        let closed = before.udp_mappings.difference(&self.udp_mappings).map(|mapping| &mapping.to);
         let unpublished = self.unpublished_since(before).into_iter().map(|(_, to)| to);
-        Look::At(lost.chain(closed).copied().chain(unpublished).collect())
+        ScanScope::Addresses(lost.chain(closed).copied().chain(unpublished).collect())
     }
 
     /// Returns the removed [`Self::streams`] entries whose endpoint is still serving. A stopping
@@ -142,17 +146,17 @@ impl Places {
     /// Returns the published port that a DNAT flow was addressed to, or `None` if it used a service
     /// VIP.
     pub(super) fn published_port(&self, flow: &Flow) -> Option<u16> {
-        let is_of_service = !self.gateways.contains(&flow.asked)
-            && self.subnets.iter().any(|one| one.contains(&flow.asked));
-        flow.ports.filter(|_| !is_of_service).map(|(port, _)| port)
+        let is_vip = !self.gateways.contains(&flow.original_dst)
+            && self.subnets.iter().any(|one| one.contains(&flow.original_dst));
+        flow.ports.filter(|_| !is_vip).map(|(port, _)| port)
     }
 
     /// Returns the addresses of containers on any node that have exited since `before`, including
     /// reassigned addresses.
-    pub(super) fn ended_since(&self, before: &Self) -> BTreeSet<IpAddr> {
-        let come = self.own.difference(&before.own).map(|(address, _)| address);
-        let replaced = come.filter(|address| before.elsewhere.contains(address));
-        let own = before.own.difference(&self.own).map(|(address, _)| address);
+    pub(super) fn exited_since(&self, before: &Self) -> BTreeSet<IpAddr> {
+        let added = self.local.difference(&before.local).map(|(address, _)| address);
+        let replaced = added.filter(|address| before.remote.contains(address));
+        let own = before.local.difference(&self.local).map(|(address, _)| address);
         own.chain(replaced).chain(before.containers.difference(&self.containers)).copied().collect()
     }
 
@@ -160,9 +164,9 @@ impl Places {
     /// assign. Established connections are exempt: they had the port first and involve only one
     /// peer.
     pub(super) fn has_wrong_port(&self, flow: &Flow) -> bool {
-        let Some((own, left_by)) = flow.left_by else { return false };
+        let Some((own, snat_port)) = flow.snat_ports else { return false };
         let is_container = |address| self.subnets.iter().any(|subnet| subnet.contains(address));
-        if !is_container(&flow.from) || is_container(&flow.to) || !flow.is_udp && flow.is_answered {
+        if !is_container(&flow.from) || is_container(&flow.to) || !flow.is_udp && flow.seen_reply {
             return false;
         }
         // The container exited while the agent was stopped.
@@ -174,18 +178,17 @@ impl Places {
         }
         let protocols: &[Protocol] =
             if flow.is_udp { &[Protocol::Udp] } else { &[Protocol::Tcp, Protocol::Sctp] };
-        let is_published = |protocol: &Protocol| self.published.contains(&(*protocol, left_by));
+        let is_published = |protocol: &Protocol| self.published.contains(&(*protocol, snat_port));
         match flow.is_udp && self.own_ports.contains(&(flow.from, own)) {
-            true => left_by != own,
-            false => protocols.iter().any(is_published) || !EPHEMERAL.contains(&left_by),
+            true => snat_port != own,
+            false => protocols.iter().any(is_published) || !EPHEMERAL.contains(&snat_port),
         }
     }
 
     /// Returns whether a local container addresses a container on another network directly.
     pub(super) fn is_between_networks(&self, flow: &Flow) -> bool {
         let network = |address| self.subnets.iter().find(|subnet| subnet.contains(address));
-        let is_own =
-            || self.containers.contains(&flow.from) && !self.elsewhere.contains(&flow.from);
+        let is_own = || self.containers.contains(&flow.from) && !self.remote.contains(&flow.from);
         flow.mark & MARK_MASK != MARK
             && network(&flow.to).is_some_and(|to| !to.contains(&flow.from))
             && is_own()
@@ -193,23 +196,29 @@ impl Places {
 
     /// Returns whether a UDP flow is forwarded to an endpoint that its published port no longer
     /// maps to.
-    pub(super) fn is_astray(&self, flow: &Flow) -> bool {
-        let Flow { asked, to, ports: Some(ports), is_udp: true, .. } = *flow else { return false };
-        let is_of_service = self.published_port(flow).is_none();
-        let leads = |at| self.ways.contains(&Way { at, ports, to });
-        self.endpoints.contains(&to) && !is_of_service && !leads(None) && !leads(Some(asked))
+    pub(super) fn has_stale_mapping(&self, flow: &Flow) -> bool {
+        let Flow { original_dst, to, ports: Some(ports), is_udp: true, .. } = *flow else {
+            return false;
+        };
+        let is_vip = self.published_port(flow).is_none();
+        let is_mapped = |at| self.udp_mappings.contains(&PortMapping { at, ports, to });
+        self.endpoints.contains(&to)
+            && !is_vip
+            && !is_mapped(None)
+            && !is_mapped(Some(original_dst))
     }
 
     /// Returns whether a UDP flow to one of the node's addresses bypasses DNAT because it started
     /// before the port was published.
-    pub(super) fn passes_by_its_way(&self, flow: &Flow, own: &BTreeSet<IpAddr>) -> bool {
+    pub(super) fn bypasses_dnat(&self, flow: &Flow, own: &BTreeSet<IpAddr>) -> bool {
         let Flow { to, ports: Some((port, _)), is_udp: true, .. } = *flow else { return false };
         let fronts = [None, Some(to)].map(|at| (at, port, to.is_ipv4()));
-        own.contains(&to) && self.ways.iter().any(|way| fronts.contains(&way.front()))
+        own.contains(&to)
+            && self.udp_mappings.iter().any(|mapping| fronts.contains(&mapping.frontend()))
     }
 
     /// Returns whether a flow forwarded to `address` is still valid.
-    pub(super) fn keep(&self, address: IpAddr, is_udp: bool, is_answered: bool) -> bool {
+    pub(super) fn should_keep(&self, address: IpAddr, is_udp: bool, is_answered: bool) -> bool {
         if self.endpoints.contains(&address) || self.gateways.contains(&address) {
             return true;
         }
@@ -218,6 +227,6 @@ impl Places {
         }
         // Keep established connections until the container exits, and pending ones unless its node
         // is unresponsive.
-        !is_udp && (is_answered || !self.silent.contains(&address))
+        !is_udp && (is_answered || !self.unresponsive.contains(&address))
     }
 }

@@ -17,11 +17,12 @@ use crate::model::firewall::Family;
 const GET: u16 = 20;
 const DESTROY: u16 = 21;
 const TCP: u8 = 6;
-/// States in which a socket may still send data: `ESTABLISHED`, `SYN_SENT`, `FIN_WAIT1`, `CLOSE_WAIT`, `LAST_ACK`, `CLOSING`.
+/// States in which a socket may still send data: `ESTABLISHED`, `SYN_SENT`, `FIN_WAIT1`,
+/// `CLOSE_WAIT`, `LAST_ACK`, `CLOSING`.
 const SENDING: u32 = 1 << 1 | 1 << 2 | 1 << 4 | 1 << 8 | 1 << 9 | 1 << 11;
 
 /// `inet_diag_sockid`: both socket addresses and a unique cookie.
-type Id = [u8; 48];
+type SocketId = [u8; 48];
 /// Byte range of the socket ID in `inet_diag_msg`.
 const ID: Range<usize> = 4..52;
 /// Offset of the peer address in the socket ID.
@@ -40,7 +41,7 @@ pub(super) fn abort(peers: &BTreeSet<IpAddr>) -> io::Result<()> {
     for family in [Family::V4, Family::V6] {
         let mut found = Vec::new();
         dump_table(&socket, &message(GET, NLM_F_DUMP, family, &[0; 48]), |frame| {
-            let id = frame.payload().get(ID).and_then(|id| Id::try_from(id).ok());
+            let id = frame.payload().get(ID).and_then(|id| SocketId::try_from(id).ok());
             found.extend(id.filter(|id| peer(family, id).is_some_and(|one| peers.contains(&one))));
         })?;
         for id in found {
@@ -50,7 +51,7 @@ pub(super) fn abort(peers: &BTreeSet<IpAddr>) -> io::Result<()> {
     Ok(())
 }
 
-fn peer(family: Family, id: &Id) -> Option<IpAddr> {
+fn peer(family: Family, id: &SocketId) -> Option<IpAddr> {
     Some(match family {
         Family::V4 => IpAddr::from(*id[PEER..].first_chunk::<4>()?),
         Family::V6 => Ipv6Addr::from(*id[PEER..].first_chunk::<16>()?).to_canonical(),
@@ -58,7 +59,7 @@ fn peer(family: Family, id: &Id) -> Option<IpAddr> {
 }
 
 /// Builds a netlink message with an `inet_diag_req_v2` payload.
-fn message(kind: u16, flags: u16, family: Family, id: &Id) -> Vec<u8> {
+fn message(kind: u16, flags: u16, family: Family, id: &SocketId) -> Vec<u8> {
     let body = [&[family.number(), TCP, 0, 0][..], &SENDING.to_ne_bytes(), id].concat();
     request(kind, flags, &body)
 }

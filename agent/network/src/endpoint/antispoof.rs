@@ -29,7 +29,7 @@ use rtnetlink::{Error, Handle};
 
 use crate::error::NetworkError;
 use crate::kernel::bpf::{
-    self, AND, IS, Instruction, LOAD_BYTE, LOAD_HALF, LOAD_HALF_BEHIND, LOAD_HEADER_LENGTH,
+    self, AND, Instruction, JUMP_EQ, LOAD_BYTE, LOAD_HALF, LOAD_HALF_INDIRECT, LOAD_HEADER_LENGTH,
     LOAD_WORD, PLAIN_IPV4,
 };
 use crate::kernel::link;
@@ -97,16 +97,18 @@ impl Antispoof {
         netlink: &Handle,
         device: u32,
         address: Ipv4Addr,
-        second: Option<Ipv6Addr>,
+        ipv6: Option<Ipv6Addr>,
     ) -> Result<(), NetworkError> {
         static WARNED: Once = Once::new();
-        match self.add_filters(netlink, device.cast_signed(), &program(address, second)).await {
+        match self.add_filters(netlink, device.cast_signed(), &program(address, ipv6)).await {
             Err(error) if link::errno(&error) == Some(Errno::ENOENT as i32) => {
-                let words = "the kernel lacks sch_ingress or cls_bpf: containers with NET_RAW can reach other networks";
-                WARNED.call_once(|| tracing::warn!("{words}"));
+                let parts = "the kernel lacks sch_ingress or cls_bpf: containers with NET_RAW can reach other networks";
+                WARNED.call_once(|| tracing::warn!("{parts}"));
                 Ok(())
             }
-            added => added.map_err(NetworkError::netlink(format!("install the anti-spoofing filter for {address}"))),
+            added => added.map_err(NetworkError::netlink(format!(
+                "install the anti-spoofing filter for {address}"
+            ))),
         }
     }
 
@@ -127,8 +129,14 @@ impl Antispoof {
             add_filter(netlink, from, 1, vec![loaded]).await?;
         }
         add_filter(netlink, from, 2, classic(program)).await?;
-        let to_all = [(LOAD_HALF, ETHER_TYPE), (IS, IPV4), (LOAD_WORD, IPV4_DESTINATION), (IS, !0)];
-        add_filter(netlink, to, 1, classic(&bpf::first_of(&[(to_all.into(), DROP)], PASS))).await
+        let broadcast = [
+            (LOAD_HALF, ETHER_TYPE),
+            (JUMP_EQ, IPV4),
+            (LOAD_WORD, IPV4_DESTINATION),
+            (JUMP_EQ, !0),
+        ];
+        add_filter(netlink, to, 1, classic(&bpf::first_match(&[(broadcast.into(), DROP)], PASS)))
+            .await
     }
 }
 
@@ -139,45 +147,47 @@ fn classic(program: &[Instruction]) -> Vec<TcFilterBpfOption> {
     options.map(|(kind, value)| TcFilterBpfOption::Other(DefaultNla::new(kind, value))).into()
 }
 
-fn program(address: Ipv4Addr, second: Option<Ipv6Addr>) -> Vec<Instruction> {
+fn program(address: Ipv4Addr, ipv6: Option<Ipv6Addr>) -> Vec<Instruction> {
     let of_type =
-        |kind, steps: &[bpf::Step]| [&[(LOAD_HALF, ETHER_TYPE), (IS, kind)], steps].concat();
+        |kind, steps: &[bpf::Step]| [&[(LOAD_HALF, ETHER_TYPE), (JUMP_EQ, kind)], steps].concat();
     // Reject IP options, which could shift a port to an offset that checksum offload can overwrite.
     // Check this before loading a port, because an out-of-bounds load passes the packet.
-    let plain = [(LOAD_BYTE, PAYLOAD), (IS, PLAIN_IPV4)];
-    let own =
-        [of_type(IPV4, &[(LOAD_WORD, IPV4_SOURCE), (IS, address.into())]), plain.into()].concat();
+    let plain = [(LOAD_BYTE, PAYLOAD), (JUMP_EQ, PLAIN_IPV4)];
+    let own = [of_type(IPV4, &[(LOAD_WORD, IPV4_SOURCE), (JUMP_EQ, address.into())]), plain.into()]
+        .concat();
     // Match an IP protocol and two bytes of its header.
-    let begins = |protocol, at, value| {
+    let match_header = |protocol, at, value| {
         let first = [
             (LOAD_BYTE, IPV4_PROTOCOL),
-            (IS, protocol),
+            (JUMP_EQ, protocol),
             (LOAD_HALF, IPV4_FRAGMENT),
             (AND, 0x1fff),
-            (IS, 0),
+            (JUMP_EQ, 0),
         ];
-        let header = [(LOAD_HEADER_LENGTH, PAYLOAD), (LOAD_HALF_BEHIND, PAYLOAD + at), (IS, value)];
+        let header =
+            [(LOAD_HEADER_LENGTH, PAYLOAD), (LOAD_HALF_INDIRECT, PAYLOAD + at), (JUMP_EQ, value)];
         [&own[..], &first, &header].concat()
     };
     let mut cases = vec![
         // Containers are not routers. The recipient would attribute the ICMP error to the node and
         // lower its path MTU for all traffic to the node.
-        (begins(ICMP, 0, FRAGMENTATION_NEEDED), DROP),
-        (begins(UDP, 2, DHCP_CLIENT), DROP),
+        (match_header(ICMP, 0, FRAGMENTATION_NEEDED), DROP),
+        (match_header(UDP, 2, DHCP_CLIENT), DROP),
         (own.clone(), PASS),
-        (of_type(ARP, &[(LOAD_WORD, ARP_SENDER), (IS, address.into())]), PASS),
+        (of_type(ARP, &[(LOAD_WORD, ARP_SENDER), (JUMP_EQ, address.into())]), PASS),
     ];
-    if let Some(second) = second {
-        let octets = second.octets();
-        let words = octets.as_chunks().0.iter().zip((IPV6_SOURCE..).step_by(4));
-        let own = words.flat_map(|(word, at)| [(LOAD_WORD, at), (IS, u32::from_be_bytes(*word))]);
+    if let Some(ipv6) = ipv6 {
+        let octets = ipv6.octets();
+        let parts = octets.as_chunks().0.iter().zip((IPV6_SOURCE..).step_by(4));
+        let own =
+            parts.flat_map(|(word, at)| [(LOAD_WORD, at), (JUMP_EQ, u32::from_be_bytes(*word))]);
         cases.push((of_type(IPV6, &own.collect::<Vec<_>>()), PASS));
         // Neighbor discovery also uses link-local source addresses, fe80::/10 (RFC 4861).
-        let link_local = [(LOAD_HALF, IPV6_SOURCE), (AND, 0xffc0), (IS, 0xfe80)];
-        let control = [(LOAD_BYTE, IPV6_NEXT_HEADER), (IS, ICMPV6)];
+        let link_local = [(LOAD_HALF, IPV6_SOURCE), (AND, 0xffc0), (JUMP_EQ, 0xfe80)];
+        let control = [(LOAD_BYTE, IPV6_NEXT_HEADER), (JUMP_EQ, ICMPV6)];
         cases.push((of_type(IPV6, &[&link_local[..], &control].concat()), PASS));
     }
-    bpf::first_of(&cases, DROP)
+    bpf::first_match(&cases, DROP)
 }
 
 /// Attaches a tc-bpf filter to an interface. Filters run in ascending order of `priority`.
@@ -201,9 +211,9 @@ async fn add_filter(
 async fn create(netlink: &Handle, message: RouteNetlinkMessage) -> Result<(), Error> {
     let mut request = NetlinkMessage::from(message);
     request.header.flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE;
-    let mut answers = netlink.clone().request(request)?;
-    while let Some(answer) = answers.next().await {
-        if let NetlinkPayload::Error(error) = answer.payload {
+    let mut responses = netlink.clone().request(request)?;
+    while let Some(response) = responses.next().await {
+        if let NetlinkPayload::Error(error) = response.payload {
             return Err(Error::NetlinkError(error));
         }
     }

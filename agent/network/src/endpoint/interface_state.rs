@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 /// A recorded container interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Recorded {
+pub(crate) struct InterfaceRecord {
     /// Name on the host.
     pub(crate) outer: String,
     /// Name in the container.
@@ -16,19 +16,19 @@ pub(crate) struct Recorded {
     pub(crate) addresses: Vec<IpAddr>,
 }
 
-pub(crate) fn parse(text: &str) -> Vec<Recorded> {
+pub(crate) fn parse(text: &str) -> Vec<InterfaceRecord> {
     let line = |line: &str| {
         let mut words = line.split(' ').map(str::to_owned);
         let mut next = || words.next().unwrap_or_default();
         let (outer, inner, network) = (next(), next(), next());
         let addresses = words.filter_map(|word| word.parse().ok()).collect();
-        Recorded { outer, inner, network, addresses }
+        InterfaceRecord { outer, inner, network, addresses }
     };
     text.lines().map(line).collect()
 }
 
-pub(crate) fn text(interfaces: &[Recorded]) -> String {
-    let line = |one: &Recorded| {
+pub(crate) fn serialize(interfaces: &[InterfaceRecord]) -> String {
+    let line = |one: &InterfaceRecord| {
         let addresses: String = one.addresses.iter().map(|address| format!(" {address}")).collect();
         format!("{} {} {}{addresses}\n", one.outer, one.inner, one.network)
     };
@@ -37,11 +37,11 @@ pub(crate) fn text(interfaces: &[Recorded]) -> String {
 
 /// Returns the first of `eth0`, `eth1`, … that is neither in use nor explicitly requested.
 pub(crate) fn free_name<'a>(
-    taken: impl Iterator<Item = &'a Recorded> + Clone,
-    asked: &[&str],
+    taken: impl Iterator<Item = &'a InterfaceRecord> + Clone,
+    requested: &[&str],
 ) -> String {
     let is_free = |name: &String| {
-        taken.clone().all(|one| one.inner != *name) && !asked.contains(&name.as_str())
+        taken.clone().all(|one| one.inner != *name) && !requested.contains(&name.as_str())
     };
     let mut names = (0..=u16::MAX).map(|number| format!("eth{number}"));
     // The range is never exhausted in practice.
@@ -54,14 +54,14 @@ mod tests {
 
     #[test]
     fn round_trips_and_finds_free_name() {
-        let one = |outer: &str, inner: &str| Recorded {
+        let one = |outer: &str, inner: &str| InterfaceRecord {
             outer: outer.to_owned(),
             inner: inner.to_owned(),
             network: "n".to_owned(),
             addresses: ["10.0.0.2", "fd00::2"].map(|text| text.parse().unwrap()).into(),
         };
         let all = [one("a", "eth0"), one("b", "eth2")];
-        assert_eq!(parse(&text(&all)), all);
+        assert_eq!(parse(&serialize(&all)), all);
         assert_eq!(free_name(all.iter(), &[]), "eth1");
         assert_eq!(free_name(all[1..].iter(), &["eth0"]), "eth1");
         assert!(parse("").is_empty());

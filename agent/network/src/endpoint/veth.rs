@@ -14,7 +14,7 @@ use rtnetlink::{Handle, LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBu
 
 use crate::endpoint::antispoof::Antispoof;
 use crate::error::NetworkError;
-use crate::kernel::link::{add_address, add_route, connect_here, exists_already, index};
+use crate::kernel::link::{add_address, add_route, connect_in_thread, exists_already, index};
 use crate::kernel::sysctl;
 
 /// The host's link-local address on every veth pair. IPv6 cannot proxy neighbor discovery for a
@@ -36,11 +36,11 @@ pub(crate) struct Interface {
     pub(crate) address: Ipv4Addr,
     pub(crate) prefix_length: u8,
     /// IPv6 address and prefix length.
-    pub(crate) second: Option<Ipv6Net>,
+    pub(crate) ipv6: Option<Ipv6Net>,
     /// IPv4 default gateway. Set on at most one interface.
     pub(crate) default_via: Option<Ipv4Addr>,
     /// Whether this interface carries the IPv6 default route.
-    pub(crate) default_second: bool,
+    pub(crate) is_ipv6_default: bool,
     /// MTU in bytes, or `None` for the kernel's default.
     pub(crate) mtu: Option<u32>,
     /// MAC address.
@@ -73,24 +73,24 @@ pub(crate) async fn add_veth(
     let what = format!("create interface {}", interface.outer);
     handle.link().add(pair).execute().await.map_err(NetworkError::netlink(what))?;
     let device = index(&interface.outer)?;
-    let second = interface.second.map(|second| second.addr());
+    let ipv6 = interface.ipv6.map(|ipv6| ipv6.addr());
     if !interface.is_router {
-        antispoof.allow_only(handle, device, interface.address, second).await?;
+        antispoof.allow_only(handle, device, interface.address, ipv6).await?;
     }
     sysctl::set_up_veth(&interface.outer)?;
     // Bring the link up only after filtering is in place. A running container may already have
     // brought up its end.
     let up = handle.link().set(LinkUnspec::new_with_index(device).up().build()).execute();
     up.await.map_err(NetworkError::netlink(format!("bring {} up", interface.outer)))?;
-    lead_to(handle, device, interface.address.into()).await?;
-    let Some(second) = second else { return Ok(()) };
+    add_host_route(handle, device, interface.address.into()).await?;
+    let Some(ipv6) = ipv6 else { return Ok(()) };
     sysctl::enable_ipv6(&interface.outer)?;
     add_address(handle, device, IpNet::V6(Ipv6Net::new_assert(ROUTER, 64))).await?;
-    lead_to(handle, device, second.into()).await
+    add_host_route(handle, device, ipv6.into()).await
 }
 
 /// Adds the host route to a container address.
-pub(crate) async fn lead_to(
+pub(crate) async fn add_host_route(
     handle: &Handle,
     device: u32,
     address: IpAddr,
@@ -143,14 +143,14 @@ pub(crate) async fn set_up_inside(
 }
 
 async fn configure(interfaces: &[Interface]) -> Result<(), NetworkError> {
-    let handle = connect_here()?;
+    let handle = connect_in_thread()?;
     let up = LinkUnspec::new_with_index(index("lo")?).up().build();
     handle.link().set(up).execute().await.map_err(NetworkError::netlink("bring lo up"))?;
     for interface in interfaces {
         let device = index(&interface.inner)?;
         let address = Ipv4Net::new_assert(interface.address, interface.prefix_length);
         add_address(&handle, device, address.into()).await?;
-        if interface.second.is_some() {
+        if interface.ipv6.is_some() {
             sysctl::enable_ipv6(&interface.inner)?;
         }
         for address in &interface.link_local {
@@ -160,7 +160,7 @@ async fn configure(interfaces: &[Interface]) -> Result<(), NetworkError> {
             add_address(&handle, device, IpNet::from(*address)).await?;
         }
         for (name, value) in &interface.sysctls {
-            sysctl::set_in_network(name, &interface.inner, value)?;
+            sysctl::set_for_interface(name, &interface.inner, value)?;
         }
         // A veth cannot be brought up at creation, before it is linked to its peer.
         let up = LinkUnspec::new_with_index(device).up().build();
@@ -174,38 +174,35 @@ async fn configure(interfaces: &[Interface]) -> Result<(), NetworkError> {
             let what = format!("add a default route via {gateway}");
             add_route(&handle, route).await.map_err(NetworkError::netlink(what))?;
         }
-        let Some(second) = interface.second else { continue };
+        let Some(ipv6) = interface.ipv6 else { continue };
         // Use a /128 address, because other containers are reached through the router.
-        add_address(&handle, device, IpNet::from(IpAddr::V6(second.addr()))).await?;
-        let subnet = by_router(device, Some(second.trunc()));
-        let default = interface.default_second.then(|| by_router(device, None));
+        add_address(&handle, device, IpNet::from(IpAddr::V6(ipv6.addr()))).await?;
+        let subnet = via_router(device, Some(ipv6.trunc()));
+        let default = interface.is_ipv6_default.then(|| via_router(device, None));
         for route in [Some(subnet), default].into_iter().flatten() {
             let what = format!("add IPv6 routes on {}", interface.inner);
             add_route(&handle, route.build()).await.map_err(NetworkError::netlink(what))?;
         }
     }
-    answer_by_the_way_out(&handle, interfaces).await
+    add_reply_routes(&handle, interfaces).await
 }
 
 /// Adds source-based routes for replies from the default network's address. Published ports forward
 /// to that address even for clients on the container's other networks, whose interfaces would drop
 /// the replies as spoofed.
-async fn answer_by_the_way_out(
-    handle: &Handle,
-    interfaces: &[Interface],
-) -> Result<(), NetworkError> {
-    let way_out = interfaces.iter().find_map(|one| Some((one, one.default_via?)));
-    let Some((own, gateway)) = way_out else { return Ok(()) };
-    let what = || NetworkError::netlink(format!("add reply routes for {}", own.inner));
-    let device = index(&own.inner)?;
+async fn add_reply_routes(handle: &Handle, interfaces: &[Interface]) -> Result<(), NetworkError> {
+    let default_route = interfaces.iter().find_map(|one| Some((one, one.default_via?)));
+    let Some((primary, gateway)) = default_route else { return Ok(()) };
+    let what = || NetworkError::netlink(format!("add reply routes for {}", primary.inner));
+    let device = index(&primary.inner)?;
     let table = FIRST_TABLE + device;
     let rule =
         || handle.rule().add().table_id(table).priority(RULE_PRIORITY).action(RuleAction::ToTable);
-    let unless_there = |added: Result<(), _>| match added {
+    let ignore_existing = |added: Result<(), _>| match added {
         Err(error) if exists_already(&error) => Ok(()),
         added => added.map_err(what()),
     };
-    for other in interfaces.iter().filter(|other| other.inner != own.inner) {
+    for other in interfaces.iter().filter(|other| other.inner != primary.inner) {
         let subnet = Ipv4Net::new_assert(other.address, other.prefix_length).network();
         let route = RouteMessageBuilder::<Ipv4Addr>::new()
             .destination_prefix(subnet, other.prefix_length)
@@ -213,17 +210,17 @@ async fn answer_by_the_way_out(
             .output_interface(device)
             .table_id(table);
         add_route(handle, route.build()).await.map_err(what())?;
-        unless_there(rule().v4().source_prefix(own.address, 32).execute().await)?;
-        let (Some(second), Some(subnet)) = (own.second, other.second) else { continue };
-        let route = by_router(device, Some(subnet.trunc())).table_id(table);
+        ignore_existing(rule().v4().source_prefix(primary.address, 32).execute().await)?;
+        let (Some(ipv6), Some(subnet)) = (primary.ipv6, other.ipv6) else { continue };
+        let route = via_router(device, Some(subnet.trunc())).table_id(table);
         add_route(handle, route.build()).await.map_err(what())?;
-        unless_there(rule().v6().source_prefix(second.addr(), 128).execute().await)?;
+        ignore_existing(rule().v6().source_prefix(ipv6.addr(), 128).execute().await)?;
     }
     Ok(())
 }
 
 /// Builds an IPv6 route to `to` through [`ROUTER`], or a default route if `to` is `None`.
-fn by_router(device: u32, to: Option<Ipv6Net>) -> RouteMessageBuilder<Ipv6Addr> {
+fn via_router(device: u32, to: Option<Ipv6Net>) -> RouteMessageBuilder<Ipv6Addr> {
     let mut route =
         RouteMessageBuilder::<Ipv6Addr>::new().gateway(ROUTER).output_interface(device).onlink();
     if let Some(to) = to {

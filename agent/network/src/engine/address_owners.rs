@@ -5,34 +5,34 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use super::persisted_state::Kept;
+use super::persisted_state::Persisted;
 use crate::model::desired::Desired;
 
 /// Container IDs by address.
-type Held = BTreeMap<IpAddr, String>;
+type OwnerMap = BTreeMap<IpAddr, String>;
 
-pub(super) struct Holders {
-    kept: Kept<Held>,
+pub(super) struct AddressOwners {
+    persisted: Persisted<OwnerMap>,
     /// Addresses from the previous run that have not yet appeared in a desired state.
-    left: Held,
+    inherited: OwnerMap,
 }
 
-impl Holders {
+impl AddressOwners {
     pub(super) fn open(file: PathBuf) -> Self {
-        let kept: Kept<Held> = Kept::open(file);
-        Self { left: kept.get().clone(), kept }
+        let persisted: Persisted<OwnerMap> = Persisted::open(file);
+        Self { inherited: persisted.get().clone(), persisted }
     }
 
     /// Records the current owners. Returns the addresses whose owner differs from the previous run.
-    pub(super) fn follow(&mut self, desired: &Desired) -> BTreeSet<IpAddr> {
-        let (mut now, mut taken_over) = (Held::new(), BTreeSet::new());
-        for (container, _, address) in desired.own_addresses() {
-            let before = self.left.remove(&address);
-            taken_over.extend(before.filter(|id| *id != container.id).map(|_| address));
+    pub(super) fn update(&mut self, desired: &Desired) -> BTreeSet<IpAddr> {
+        let (mut now, mut reassigned) = (OwnerMap::new(), BTreeSet::new());
+        for (container, _, address) in desired.local_addresses() {
+            let before = self.inherited.remove(&address);
+            reassigned.extend(before.filter(|id| *id != container.id).map(|_| address));
             now.insert(address, container.id.clone());
         }
-        now.extend(self.left.clone());
-        self.kept.set(now);
-        taken_over
+        now.extend(self.inherited.clone());
+        self.persisted.set(now);
+        reassigned
     }
 }

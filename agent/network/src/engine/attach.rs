@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::Engine;
-use crate::endpoint::interface_state::{self, Recorded};
+use crate::endpoint::interface_state::{self, InterfaceRecord};
 use crate::endpoint::veth::{self, Interface};
 use crate::error::NetworkError;
 use crate::kernel::link;
@@ -18,7 +18,7 @@ use crate::model::name;
 
 /// How long to wait for a network's rules. The network may have just been removed with its last
 /// container and be about to be added again.
-const RETURN: Duration = Duration::from_secs(10);
+const NETWORK_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A request to attach a container to a network.
 #[derive(Debug, Clone)]
@@ -53,18 +53,21 @@ pub struct InterfaceSettings {
 }
 
 /// Returns the index of the request that provides the default route, among those matching `fits`.
-fn way_out(requests: &[AttachRequest], fits: impl Fn(&AttachRequest) -> bool) -> Option<usize> {
+fn default_route_index(
+    requests: &[AttachRequest],
+    fits: impl Fn(&AttachRequest) -> bool,
+) -> Option<usize> {
     let fit = requests.iter().enumerate();
     let fit = fit.filter(|(_, request)| !request.network.internal && fits(request));
-    fit.max_by_key(|(place, one)| (one.settings.gateway_priority, Reverse(*place)))
-        .map(|(place, _)| place)
+    fit.max_by_key(|(index, one)| (one.settings.gateway_priority, Reverse(*index)))
+        .map(|(index, _)| index)
 }
 
 /// Planned changes to a container's interfaces.
-struct Plan {
-    gone: Vec<Recorded>,
-    kept: Vec<Recorded>,
-    new: Vec<Recorded>,
+struct InterfacePlan {
+    removed: Vec<InterfaceRecord>,
+    kept: Vec<InterfaceRecord>,
+    new: Vec<InterfaceRecord>,
     /// All interfaces that the container will have.
     interfaces: Vec<Interface>,
 }
@@ -92,39 +95,41 @@ impl Engine {
         if !requests.is_empty() {
             self.require_rules().await?;
         }
-        self.require_networks(requests, RETURN).await?;
-        self.settle(container).await;
+        self.require_networks(requests, NETWORK_WAIT_TIMEOUT).await?;
+        self.wait_for_detach(container).await;
         let namespace: OwnedFd = fs::File::open(netns).map_err(NetworkError::io(netns))?.into();
-        let path = self.record(container);
+        let path = self.state_file(container);
         let before = match fs::read_to_string(&path) {
             Ok(text) => interface_state::parse(&text),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             Err(source) => return Err(NetworkError::Io { path, source }),
         };
         let plan = self.plan(container, &before, requests);
-        let all = [plan.gone.as_slice(), plan.kept.as_slice(), plan.new.as_slice()].concat();
+        let all = [plan.removed.as_slice(), plan.kept.as_slice(), plan.new.as_slice()].concat();
         // Record the interfaces before creating them, so that a restarted agent can find them.
-        fs::write(&path, interface_state::text(&all)).map_err(NetworkError::io(&path))?;
+        fs::write(&path, interface_state::serialize(&all)).map_err(NetworkError::io(&path))?;
         let attached = self.attach_all(namespace, &plan).await;
         // A concurrent network removal would have missed the new interfaces.
         let attached = attached.and(self.require_networks(requests, Duration::ZERO).await);
         match &attached {
             Ok(()) => {
-                let stays = [plan.kept.as_slice(), plan.new.as_slice()].concat();
-                fs::write(&path, interface_state::text(&stays)).map_err(NetworkError::io(&path))?;
+                let remaining = [plan.kept.as_slice(), plan.new.as_slice()].concat();
+                fs::write(&path, interface_state::serialize(&remaining))
+                    .map_err(NetworkError::io(&path))?;
             }
             Err(_) if before.is_empty() => {
                 if let Err(error) = self.detach(container).await {
                     tracing::warn!(container.id = container, %error, "cannot clean up after a failed network attach");
                 }
-                self.settle(container).await;
+                self.wait_for_detach(container).await;
             }
             Err(_) => {
-                for made in &plan.new {
-                    link::delete(&self.shared.netlink, &made.outer).await?;
+                for created in &plan.new {
+                    link::delete(&self.shared.netlink, &created.outer).await?;
                 }
-                let stays = [plan.gone.as_slice(), plan.kept.as_slice()].concat();
-                fs::write(&path, interface_state::text(&stays)).map_err(NetworkError::io(&path))?;
+                let remaining = [plan.removed.as_slice(), plan.kept.as_slice()].concat();
+                fs::write(&path, interface_state::serialize(&remaining))
+                    .map_err(NetworkError::io(&path))?;
             }
         }
         attached
@@ -135,49 +140,59 @@ impl Engine {
     async fn require_networks(
         &self,
         requests: &[AttachRequest],
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<(), NetworkError> {
-        let mut in_force = self.shared.in_force.subscribe();
+        let mut applied = self.shared.applied_networks.subscribe();
         for AttachRequest { network, .. } in requests {
-            let is_there = in_force.wait_for(|ids| ids.contains(&network.id));
-            if tokio::time::timeout(patience, is_there).await.is_err() {
-                return Err(NetworkError::NotInForce(network.name.clone()));
+            let ready = applied.wait_for(|ids| ids.contains(&network.id));
+            if tokio::time::timeout(timeout, ready).await.is_err() {
+                return Err(NetworkError::NetworkNotApplied(network.name.clone()));
             }
         }
         Ok(())
     }
 
-    fn plan(&self, container: &str, before: &[Recorded], requests: &[AttachRequest]) -> Plan {
-        let wanted = |one: &Recorded| requests.iter().any(|r| r.network.id == one.network);
-        let (kept, gone): (Vec<Recorded>, Vec<Recorded>) = before.iter().cloned().partition(wanted);
-        let way_out = way_out(requests, |_| true);
-        let way_out6 = self::way_out(requests, |request| request.network.subnet6.is_some());
-        let asked: Vec<&str> =
+    fn plan(
+        &self,
+        container: &str,
+        before: &[InterfaceRecord],
+        requests: &[AttachRequest],
+    ) -> InterfacePlan {
+        let wanted = |one: &InterfaceRecord| requests.iter().any(|r| r.network.id == one.network);
+        let (kept, removed): (Vec<InterfaceRecord>, Vec<InterfaceRecord>) =
+            before.iter().cloned().partition(wanted);
+        let default_route = default_route_index(requests, |_| true);
+        let default_route6 =
+            self::default_route_index(requests, |request| request.network.subnet6.is_some());
+        let requested_names: Vec<&str> =
             requests.iter().filter_map(|request| request.settings.name.as_deref()).collect();
-        let mut plan = Plan { gone, kept, new: Vec::new(), interfaces: Vec::new() };
+        let mut plan = InterfacePlan { removed, kept, new: Vec::new(), interfaces: Vec::new() };
         for (number, request) in requests.iter().enumerate() {
             let AttachRequest { network, settings, .. } = request;
             let known = plan.kept.iter().find(|one| one.network == network.id).cloned();
             let own = known.unwrap_or_else(|| {
-                let made = Recorded {
+                let created = InterfaceRecord {
                     outer: self.shared.names.veth(container, &network.id),
                     inner: request.settings.name.clone().unwrap_or_else(|| {
-                        interface_state::free_name(plan.kept.iter().chain(&plan.new), &asked)
+                        interface_state::free_name(
+                            plan.kept.iter().chain(&plan.new),
+                            &requested_names,
+                        )
                     }),
                     network: network.id.clone(),
-                    addresses: network.both(request.address).collect(),
+                    addresses: network.dual_stack(request.address).collect(),
                 };
-                plan.new.push(made.clone());
-                made
+                plan.new.push(created.clone());
+                created
             });
             plan.interfaces.push(Interface {
                 inner: own.inner,
                 outer: own.outer,
                 address: request.address,
                 prefix_length: network.subnet.prefix_len(),
-                second: network.second_net(request.address),
-                default_via: (way_out == Some(number)).then_some(network.gateway),
-                default_second: way_out6 == Some(number),
+                ipv6: network.ipv6_net_for(request.address),
+                default_via: (default_route == Some(number)).then_some(network.gateway),
+                is_ipv6_default: default_route6 == Some(number),
                 mtu: request.mtu,
                 mac: settings.mac.unwrap_or_else(|| name::hardware_address(request.address)),
                 link_local: settings.link_local.clone(),
@@ -188,24 +203,29 @@ impl Engine {
         plan
     }
 
-    async fn attach_all(&self, namespace: OwnedFd, plan: &Plan) -> Result<(), NetworkError> {
-        let is_new =
-            |interface: &&Interface| plan.new.iter().any(|made| made.outer == interface.outer);
+    async fn attach_all(
+        &self,
+        namespace: OwnedFd,
+        plan: &InterfacePlan,
+    ) -> Result<(), NetworkError> {
+        let is_new = |interface: &&Interface| {
+            plan.new.iter().any(|created| created.outer == interface.outer)
+        };
         for interface in plan.interfaces.iter().filter(is_new) {
             veth::add_veth(&self.shared.netlink, &self.shared.antispoof, &namespace, interface)
                 .await?;
         }
-        for gone in &plan.gone {
-            link::delete(&self.shared.netlink, &gone.outer).await?;
+        for removed in &plan.removed {
+            link::delete(&self.shared.netlink, &removed.outer).await?;
         }
         veth::set_up_inside(namespace, plan.interfaces.clone()).await?;
-        for made in &plan.new {
-            link::await_operational(&self.shared.netlink, &made.outer).await?;
+        for created in &plan.new {
+            link::await_operational(&self.shared.netlink, &created.outer).await?;
         }
         Ok(())
     }
 
-    pub(super) fn record(&self, container: &str) -> PathBuf {
+    pub(super) fn state_file(&self, container: &str) -> PathBuf {
         self.shared.config.state_dir.join("containers").join(container)
     }
 
@@ -219,7 +239,7 @@ impl Engine {
     ///
     /// Returns an error if the interface state file cannot be read.
     pub async fn detach(&self, container: &str) -> Result<(), NetworkError> {
-        let path = self.record(container);
+        let path = self.state_file(container);
         let record = match fs::read_to_string(&path) {
             Ok(record) => record,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -262,7 +282,7 @@ impl Engine {
             return Ok(());
         }
         for container in self.containers()? {
-            self.keep_interfaces(&container, |network| !networks.contains(&network)).await?;
+            self.retain_interfaces(&container, |network| !networks.contains(&network)).await?;
         }
         Ok(())
     }
@@ -273,30 +293,31 @@ impl Engine {
     /// # Errors
     ///
     /// Returns an error if an interface cannot be deleted or the state file cannot be written.
-    pub async fn keep_interfaces(
+    pub async fn retain_interfaces(
         &self,
         container: &str,
         wanted: impl Fn(&str) -> bool,
     ) -> Result<(), NetworkError> {
-        let path = self.record(container);
+        let path = self.state_file(container);
         // The container may have been detached concurrently.
         let all = interface_state::parse(&fs::read_to_string(&path).unwrap_or_default());
-        let (kept, gone): (Vec<_>, Vec<_>) = all.into_iter().partition(|one| wanted(&one.network));
-        if gone.is_empty() {
+        let (kept, removed): (Vec<_>, Vec<_>) =
+            all.into_iter().partition(|one| wanted(&one.network));
+        if removed.is_empty() {
             return Ok(());
         }
-        for device in gone {
+        for device in removed {
             link::delete(&self.shared.netlink, &device.outer).await?;
         }
         if let Ok(mut file) = fs::File::options().write(true).truncate(true).open(&path) {
-            file.write_all(interface_state::text(&kept).as_bytes())
+            file.write_all(interface_state::serialize(&kept).as_bytes())
                 .map_err(NetworkError::io(&path))?;
         }
         Ok(())
     }
 
     /// Waits for a pending deletion of the container's interfaces, whose names will be reused.
-    async fn settle(&self, container: &str) {
+    async fn wait_for_detach(&self, container: &str) {
         let work = self.shared.detaching.lock().await.remove(container);
         if let Some(work) = work {
             // The task logs its own errors.

@@ -15,21 +15,21 @@ use tokio::time::{Instant, sleep};
 use crate::engine::Engine;
 
 /// Interval between checks of conntrack table usage.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Ratio of the pause after counting entries per container to the time that counting took.
-const REST: u32 = 20;
+const PAUSE_FACTOR: u32 = 20;
 /// Containers that use at most the table size divided by this value are never limited.
-const LEAST: usize = 64;
+const MIN_SHARE_DIVISOR: usize = 64;
 
 /// Usage and capacity of the conntrack table, in entries.
-struct Table {
+struct TableUsage {
     used: usize,
     size: usize,
 }
 
-impl Table {
+impl TableUsage {
     /// Reads the current usage. Returns `None` if conntrack is not loaded.
-    fn look() -> Option<Self> {
+    fn read() -> Option<Self> {
         let read = |name: &str| {
             let text = fs::read_to_string(format!("/proc/sys/net/netfilter/nf_conntrack_{name}"));
             text.ok()?.trim().parse().ok()
@@ -40,17 +40,17 @@ impl Table {
 
 /// Monitors conntrack usage and limits the heaviest users. Never returns.
 pub(crate) async fn run(engine: Engine) {
-    let mut is_short = false;
+    let mut under_pressure = false;
     let mut next_count = Instant::now();
     loop {
-        sleep(LOOK).await;
-        let Some(Table { used, size }) = Table::look() else { continue };
+        sleep(POLL_INTERVAL).await;
+        let Some(TableUsage { used, size }) = TableUsage::read() else { continue };
         // Hysteresis: start limiting at 75% usage and stop at 50%.
-        let was_short = is_short;
-        is_short = used > size / 4 * if was_short { 2 } else { 3 };
-        if !is_short {
-            if was_short {
-                engine.bound(BTreeSet::new()).await;
+        let was_under_pressure = under_pressure;
+        under_pressure = used > size / 4 * if was_under_pressure { 2 } else { 3 };
+        if !under_pressure {
+            if was_under_pressure {
+                engine.set_throttled(BTreeSet::new()).await;
             }
             continue;
         }
@@ -58,11 +58,11 @@ pub(crate) async fn run(engine: Engine) {
         if begin < next_count {
             continue;
         }
-        let holders = engine.holders().await;
-        let crowding = crowding(&holders, size);
-        if engine.bound(crowding.clone()).await {
+        let usage = engine.flow_counts().await;
+        let crowding = over_fair_share(&usage, size);
+        if engine.set_throttled(crowding.clone()).await {
             for container in crowding {
-                let count = holders[&container];
+                let count = usage[&container];
                 tracing::warn!(
                     %container,
                     count,
@@ -74,27 +74,27 @@ pub(crate) async fn run(engine: Engine) {
             }
         }
         // The table may have grown during counting.
-        let used = Table::look().map_or(used, |table| table.used);
-        engine.relieve(used.saturating_sub(size / 8 * 7)).await;
-        next_count = Instant::now() + begin.elapsed() * REST;
+        let used = TableUsage::read().map_or(used, |table| table.used);
+        engine.evict_flows(used.saturating_sub(size / 8 * 7)).await;
+        next_count = Instant::now() + begin.elapsed() * PAUSE_FACTOR;
     }
 }
 
 /// Returns the addresses that exceed their max-min fair share of half the table.
-fn crowding(holders: &BTreeMap<IpAddr, usize>, size: usize) -> BTreeSet<IpAddr> {
-    let mut counts: Vec<usize> = holders.values().copied().collect();
+fn over_fair_share(usage: &BTreeMap<IpAddr, usize>, size: usize) -> BTreeSet<IpAddr> {
+    let mut counts: Vec<usize> = usage.values().copied().collect();
     counts.sort_unstable();
-    let (mut room, mut left) = (size / 2, counts.len());
+    let (mut capacity, mut left) = (size / 2, counts.len());
     let mut level = usize::MAX;
     for count in counts {
-        if count > room / left {
-            level = room / left;
+        if count > capacity / left {
+            level = capacity / left;
             break;
         }
-        (room, left) = (room - count, left - 1);
+        (capacity, left) = (capacity - count, left - 1);
     }
-    let level = level.max(size / LEAST);
-    holders.iter().filter(|(_, count)| **count > level).map(|(address, _)| *address).collect()
+    let level = level.max(size / MIN_SHARE_DIVISOR);
+    usage.iter().filter(|(_, count)| **count > level).map(|(address, _)| *address).collect()
 }
 
 #[cfg(test)]
@@ -104,11 +104,11 @@ mod tests {
     #[test]
     fn limits_only_heaviest_users() {
         let of = |counts: &[usize]| -> Vec<usize> {
-            let address = |place: usize| IpAddr::from([10, 0, 0, u8::try_from(place).unwrap()]);
+            let address = |index: usize| IpAddr::from([10, 0, 0, u8::try_from(index).unwrap()]);
             let counts = counts.iter().enumerate();
-            let holders: BTreeMap<IpAddr, usize> =
-                counts.map(|(place, count)| (address(place), *count)).collect();
-            crowding(&holders, 6400).into_iter().map(|address| holders[&address]).collect()
+            let usage: BTreeMap<IpAddr, usize> =
+                counts.map(|(index, count)| (address(index), *count)).collect();
+            over_fair_share(&usage, 6400).into_iter().map(|address| usage[&address]).collect()
         };
         assert_eq!(of(&[5000, 10, 300]), [5000]);
         assert_eq!(of(&[2500, 10, 2400, 300]), [2500, 2400]);

@@ -5,14 +5,14 @@ use std::time::Duration;
 use crate::engine::Engine;
 
 /// Interval between repair passes.
-const LOOK: Duration = Duration::from_secs(1);
+const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs the repair loop. Never returns.
 pub(crate) async fn run(engine: Engine) {
-    let mut ticks = tokio::time::interval(LOOK);
+    let mut ticks = tokio::time::interval(REPAIR_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        engine.guard().await;
+        engine.repair().await;
     }
 }

@@ -4,22 +4,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
 use super::Engine;
-use crate::engine::reachability::path_mtu::Ways;
+use crate::engine::reachability::path_mtu::OverlayPaths;
 use crate::kernel::link;
-use crate::model::firewall::Host;
+use crate::model::firewall::HostState;
 
 impl Engine {
     /// Updates the observed state and, if it changed, reapplies the last desired state. Returns
     /// whether it changed.
-    pub(super) async fn note(&self, note: impl FnOnce(&mut Host)) -> bool {
+    pub(super) async fn update_observed(&self, update: impl FnOnce(&mut HostState)) -> bool {
         let mut applied = self.shared.applied.lock().await;
         let before = applied.host.clone();
-        note(&mut applied.host);
+        update(&mut applied.host);
         if applied.host == before {
             return false;
         }
         if let Some(desired) = applied.desired.clone()
-            && let Err(error) = self.bring_about(applied, desired).await
+            && let Err(error) = self.reconcile(applied, desired).await
         {
             tracing::error!(%error, "cannot update the network after a change in host or peer state");
         }
@@ -28,51 +28,56 @@ impl Engine {
 
     /// Replaces the set of unreachable nodes. They get no new connections, and their existing flows
     /// are deleted.
-    pub(crate) async fn lose(&self, nodes: BTreeSet<Ipv4Addr>) {
-        let containers = self.shared.applied.lock().await.overlay.on(&nodes);
-        self.note(|host| host.gone = nodes).await;
-        self.shared.flows.give_up(&containers);
+    pub(crate) async fn set_unreachable(&self, nodes: BTreeSet<Ipv4Addr>) {
+        let containers = self.shared.applied.lock().await.overlay.containers_on(&nodes);
+        self.update_observed(|host| host.unreachable = nodes).await;
+        self.shared.flows.mark_unreachable(&containers);
     }
 
     /// Replaces the reduced path MTUs, keyed by node address.
-    pub(crate) async fn narrow(&self, narrow: BTreeMap<Ipv4Addr, u32>) {
-        self.note(|host| host.narrow = narrow).await;
+    pub(crate) async fn set_path_mtus(&self, path_mtus: BTreeMap<Ipv4Addr, u32>) {
+        self.update_observed(|host| host.path_mtus = path_mtus).await;
     }
 
     /// Returns the overlay paths to other nodes, or `None` if there is no overlay or the advertised
     /// address is not on a local interface.
-    pub(crate) async fn ways(&self) -> Option<Ways> {
-        let (own, marks) = self.shared.applied.lock().await.overlay.ways()?;
-        link::device_of(own).ok()??;
+    pub(crate) async fn overlay_paths(&self) -> Option<OverlayPaths> {
+        let (local_addr, marks) = self.shared.applied.lock().await.overlay.peer_marks()?;
+        link::device_of(local_addr).ok()??;
         let device = link::index(&self.shared.names.overlay()).ok()?;
-        Some(Ways { own, device, marks, mtu: self.overlay_mtu(own).await.ok()? })
+        Some(OverlayPaths {
+            local_addr,
+            device,
+            marks,
+            mtu: self.overlay_mtu(local_addr).await.ok()?,
+        })
     }
 
     /// Replaces the set of containers that may not open new connections. Returns whether it
     /// changed.
-    pub(crate) async fn bound(&self, crowding: BTreeSet<IpAddr>) -> bool {
-        self.note(|host| host.crowding = crowding).await
+    pub(crate) async fn set_throttled(&self, throttled: BTreeSet<IpAddr>) -> bool {
+        self.update_observed(|host| host.throttled = throttled).await
     }
 
     /// Returns the number of conntrack entries per container address.
-    pub(crate) async fn holders(&self) -> BTreeMap<IpAddr, usize> {
+    pub(crate) async fn flow_counts(&self) -> BTreeMap<IpAddr, usize> {
         let flows = self.shared.flows.clone();
-        let holders = tokio::task::spawn_blocking(move || flows.holders()).await;
-        holders.map_err(std::io::Error::other).flatten().unwrap_or_else(|error| {
+        let counts = tokio::task::spawn_blocking(move || flows.count_by_container()).await;
+        counts.map_err(std::io::Error::other).flatten().unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot count conntrack entries");
             BTreeMap::new()
         })
     }
 
     /// Evicts up to `count` conntrack entries of the throttled containers.
-    pub(crate) async fn relieve(&self, count: usize) {
-        let crowding = self.shared.applied.lock().await.host.crowding.clone();
-        if count == 0 || crowding.is_empty() {
+    pub(crate) async fn evict_flows(&self, count: usize) {
+        let throttled = self.shared.applied.lock().await.host.throttled.clone();
+        if count == 0 || throttled.is_empty() {
             return;
         }
         let flows = self.shared.flows.clone();
-        let relieved = tokio::task::spawn_blocking(move || flows.relieve(&crowding, count)).await;
-        if let Err(error) = relieved.map_err(std::io::Error::other).flatten() {
+        let evicted = tokio::task::spawn_blocking(move || flows.evict(&throttled, count)).await;
+        if let Err(error) = evicted.map_err(std::io::Error::other).flatten() {
             tracing::warn!(%error, "cannot evict conntrack entries of throttled containers");
         }
     }

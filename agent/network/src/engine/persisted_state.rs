@@ -7,12 +7,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use shoal_files::atomic;
 
-pub(super) struct Kept<T> {
+pub(super) struct Persisted<T> {
     file: PathBuf,
     value: T,
 }
 
-impl<T: Default + PartialEq + Serialize + DeserializeOwned> Kept<T> {
+impl<T: Default + PartialEq + Serialize + DeserializeOwned> Persisted<T> {
     /// Loads the value from `file`, or uses the default if the file is missing or invalid.
     pub(super) fn open(file: PathBuf) -> Self {
         let value = serde_json::from_slice(&fs::read(&file).unwrap_or_default());

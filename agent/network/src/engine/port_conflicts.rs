@@ -14,12 +14,12 @@ use tokio::sync::watch;
 use super::Engine;
 use crate::error::NetworkError;
 use crate::kernel::port_owner;
-use crate::model::desired::{Desired, OwnPort, Protocol};
-use crate::model::firewall::{Front, View};
+use crate::model::desired::{Desired, HostPort, Protocol};
+use crate::model::firewall::{FirewallModel, Frontend};
 
 /// A published port that is unavailable to some or all clients because it is already in use.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TakenPort {
+pub struct PortConflict {
     /// Port number.
     pub port: u16,
     /// Transport protocol.
@@ -31,31 +31,31 @@ pub struct TakenPort {
 }
 
 /// Ports that the firewall rules forward. Persisted because the rules outlive the agent.
-pub(super) struct Led {
+pub(super) struct ForwardedPorts {
     file: PathBuf,
-    ports: BTreeSet<OwnPort>,
+    ports: BTreeSet<HostPort>,
 }
 
-impl Led {
+impl ForwardedPorts {
     pub(super) fn open(file: PathBuf) -> Self {
         let ports = parse(&fs::read_to_string(&file).unwrap_or_default());
         Self { file, ports }
     }
 
-    pub(super) fn follow(&mut self, views: &[View]) {
-        let fronts = views.iter().flat_map(|view| &view.balanced).map(|one| one.front);
-        let ports: BTreeSet<OwnPort> = fronts
+    pub(super) fn update(&mut self, views: &[FirewallModel]) {
+        let fronts = views.iter().flat_map(|view| &view.balancers).map(|one| one.frontend);
+        let ports: BTreeSet<HostPort> = fronts
             .filter_map(|front| match front {
-                Front::Port { address, protocol, published, .. } => {
+                Frontend::Port { address, protocol, published, .. } => {
                     Some((protocol, published, address))
                 }
-                Front::Vip(_) => None,
+                Frontend::Vip(_) => None,
             })
             .collect();
         if ports == self.ports {
             return;
         }
-        if let Err(error) = fs::write(&self.file, text(&ports)) {
+        if let Err(error) = fs::write(&self.file, serialize(&ports)) {
             tracing::warn!(%error, "cannot save the list of published ports; other processes may take them over if \
                  the agent restarts");
         }
@@ -63,15 +63,15 @@ impl Led {
     }
 }
 
-fn text(ports: &BTreeSet<OwnPort>) -> String {
-    let line = |(protocol, port, at): &OwnPort| {
+fn serialize(ports: &BTreeSet<HostPort>) -> String {
+    let line = |(protocol, port, at): &HostPort| {
         let at = at.map(|at| format!(" {at}")).unwrap_or_default();
         format!("{protocol} {port}{at}\n")
     };
     ports.iter().map(line).collect()
 }
 
-fn parse(text: &str) -> BTreeSet<OwnPort> {
+fn parse(text: &str) -> BTreeSet<HostPort> {
     let line = |line: &str| {
         let mut words = line.split(' ');
         let name = words.next()?;
@@ -85,40 +85,40 @@ fn parse(text: &str) -> BTreeSet<OwnPort> {
 impl Engine {
     /// Subscribes to the list of port conflicts on this node.
     #[must_use]
-    pub fn taken_ports(&self) -> watch::Receiver<Vec<TakenPort>> {
-        self.shared.taken.subscribe()
+    pub fn port_conflicts(&self) -> watch::Receiver<Vec<PortConflict>> {
+        self.shared.port_conflicts.subscribe()
     }
 
     /// Publishes the port conflicts in `errors`. Returns the ports that the firewall must not
     /// forward because another process owns them.
-    pub(super) fn tell_taken(
+    pub(super) fn report_conflicts(
         &self,
         desired: &Desired,
         errors: &[NetworkError],
-        led: &Led,
-    ) -> BTreeSet<OwnPort> {
-        let own = desired.own_ports();
-        let (mut left, mut taken) = (BTreeSet::new(), Vec::new());
+        forwarded: &ForwardedPorts,
+    ) -> BTreeSet<HostPort> {
+        let own = desired.host_ports();
+        let (mut excluded, mut conflicts) = (BTreeSet::new(), Vec::new());
         for error in errors {
-            let NetworkError::PortTaken { port, protocol, address, owner } = error else {
+            let NetworkError::PortInUse { port, protocol, address, owner } = error else {
                 continue;
             };
             let (port, protocol) = (*port, *protocol);
             let at = address.filter(|address: &IpAddr| !address.is_unspecified());
             // If another container has the port, the rules must keep forwarding to that container.
-            let is_own = own.iter().any(|(its, number, _)| (*its, *number) == (protocol, port));
+            let is_own = own.iter().any(|(proto, number, _)| (*proto, *number) == (protocol, port));
             let loopback = !is_own
-                && (led.ports.contains(&(protocol, port, at))
-                    || port_owner::is_on_loopback_alone(protocol, port));
+                && (forwarded.ports.contains(&(protocol, port, at))
+                    || port_owner::is_loopback_only(protocol, port));
             if !is_own && !loopback {
-                left.insert((protocol, port, at));
+                excluded.insert((protocol, port, at));
             }
-            taken.push(TakenPort { port, protocol, holder: owner.clone(), loopback });
+            conflicts.push(PortConflict { port, protocol, holder: owner.clone(), loopback });
         }
         self.shared
-            .taken
-            .send_if_modified(|known| std::mem::replace(known, taken.clone()) != taken);
-        left
+            .port_conflicts
+            .send_if_modified(|known| std::mem::replace(known, conflicts.clone()) != conflicts);
+        excluded
     }
 }
 
@@ -130,7 +130,7 @@ mod tests {
     fn ports_round_trip_through_text() {
         let at = Some(IpAddr::from([192, 0, 2, 1]));
         let ports = BTreeSet::from([(Protocol::Tcp, 80, None), (Protocol::Udp, 53, at)]);
-        assert_eq!(parse(&text(&ports)), ports);
+        assert_eq!(parse(&serialize(&ports)), ports);
         assert!(parse("").is_empty() && parse("icmp 7\ntcp\n").is_empty());
     }
 }

@@ -24,125 +24,125 @@ use crate::model::desired::Peer;
 use ping::Echo;
 
 /// Interval between probe rounds.
-const LOOK: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// ICMP echo settings for one probe round.
-const ECHO: Echo = Echo { size: 64, times: 3, pause: Duration::from_millis(150) };
+const ECHO: Echo = Echo { size: 64, attempts: 3, pause: Duration::from_millis(150) };
 /// Timeout of the fallback TCP probe, for hosts that block ICMP.
-const CONNECT: Duration = Duration::from_millis(300);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 /// Consecutive failed rounds before a previously reachable host counts as unreachable.
-const LOOKS: u32 = 3;
+const MAX_MISSED_PROBES: u32 = 3;
 
 /// Probe history of a peer host.
 #[derive(Debug, Default, Clone, Copy)]
-struct Known {
-    is_silent: bool,
-    has_answered: bool,
+struct PeerHealth {
+    is_unresponsive: bool,
+    has_responded: bool,
     /// Whether the host has responded since its heartbeat status changed. If so, only its agent is
     /// down.
-    has_answered_since: bool,
+    has_responded_since: bool,
     missed: u32,
 }
 
-impl Known {
-    fn hear(&mut self, is_silent: bool) {
-        self.has_answered_since &= self.is_silent == is_silent;
-        self.is_silent = is_silent;
+impl PeerHealth {
+    fn set_unresponsive(&mut self, is_unresponsive: bool) {
+        self.has_responded_since &= self.is_unresponsive == is_unresponsive;
+        self.is_unresponsive = is_unresponsive;
     }
 
-    fn look(&mut self, answers: bool) {
-        self.has_answered |= answers;
-        self.has_answered_since |= answers;
-        self.missed = if answers { 0 } else { self.missed + 1 };
+    fn record_probe(&mut self, responded: bool) {
+        self.has_responded |= responded;
+        self.has_responded_since |= responded;
+        self.missed = if responded { 0 } else { self.missed + 1 };
     }
 
-    fn is_gone(&self) -> bool {
-        if self.is_silent && !self.has_answered_since {
+    fn is_unreachable(&self) -> bool {
+        if self.is_unresponsive && !self.has_responded_since {
             return self.missed > 0;
         }
         // A host that sends heartbeats but has never responded may just be filtering probes.
-        self.has_answered && self.missed >= LOOKS
+        self.has_responded && self.missed >= MAX_MISSED_PROBES
     }
 }
 
 /// Probes all peers and reports the unreachable ones to the engine. Never returns.
 pub(crate) async fn run(engine: Engine, mut peers: watch::Receiver<BTreeMap<Ipv4Addr, Peer>>) {
-    let mut known: BTreeMap<Ipv4Addr, Known> = BTreeMap::new();
-    let mut gone = BTreeSet::new();
+    let mut known: BTreeMap<Ipv4Addr, PeerHealth> = BTreeMap::new();
+    let mut unreachable = BTreeSet::new();
     loop {
         let now = peers.borrow_and_update().clone();
         known.retain(|node, _| now.contains_key(node));
         for (node, peer) in &now {
-            known.entry(*node).or_default().hear(peer.is_silent);
+            known.entry(*node).or_default().set_unresponsive(peer.is_unresponsive);
         }
-        let there = there(&now).await;
-        known.iter_mut().for_each(|(node, host)| host.look(there.contains(node)));
-        let missing = known.iter().filter(|(_, host)| host.is_gone()).map(|(node, _)| *node);
+        let reachable = probe_all(&now).await;
+        known.iter_mut().for_each(|(node, host)| host.record_probe(reachable.contains(node)));
+        let missing = known.iter().filter(|(_, host)| host.is_unreachable()).map(|(node, _)| *node);
         let missing: BTreeSet<Ipv4Addr> = missing.collect();
-        if missing != gone {
-            let (lost, back) = (&missing - &gone, &gone - &missing);
+        if missing != unreachable {
+            let (lost, back) = (&missing - &unreachable, &unreachable - &missing);
             tracing::info!(?lost, ?back, "reachability of peer hosts changed");
-            engine.lose(missing.clone()).await;
-            gone = missing;
+            engine.set_unreachable(missing.clone()).await;
+            unreachable = missing;
         }
         if known.is_empty() {
             // The sender stays alive because this task holds the engine.
             let _ = peers.changed().await;
         } else {
-            let _ = timeout(LOOK, peers.changed()).await;
+            let _ = timeout(PROBE_INTERVAL, peers.changed()).await;
         }
     }
 }
 
 /// Returns the peers that respond to an ICMP echo request, or that accept or refuse a TCP
 /// connection to the agent port.
-async fn there(peers: &BTreeMap<Ipv4Addr, Peer>) -> BTreeSet<Ipv4Addr> {
+async fn probe_all(peers: &BTreeMap<Ipv4Addr, Peer>) -> BTreeSet<Ipv4Addr> {
     let unmarked = peers.keys().map(|node| (*node, 0)).collect();
-    let mut there = ECHO.ask(&unmarked).await.unwrap_or_else(|error| {
+    let mut reachable = ECHO.ping(&unmarked).await.unwrap_or_else(|error| {
         tracing::debug!(%error, "cannot send ICMP echo requests");
         BTreeSet::new()
     });
-    let others = peers.iter().filter(|(node, _)| !there.contains(node));
+    let others = peers.iter().filter(|(node, _)| !reachable.contains(node));
     let connect = others.map(|(node, peer)| async {
-        let connected = timeout(CONNECT, TcpStream::connect((*node, peer.port))).await;
-        let answers = connected.is_ok_and(|connected| match connected {
+        let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect((*node, peer.port))).await;
+        let responded = connected.is_ok_and(|connected| match connected {
             Ok(_) => true,
             Err(error) => error.kind() == ErrorKind::ConnectionRefused,
         });
-        answers.then_some(*node)
+        responded.then_some(*node)
     });
     let connected: Vec<Option<Ipv4Addr>> = join_all(connect).await;
-    there.extend(connected.into_iter().flatten());
-    there
+    reachable.extend(connected.into_iter().flatten());
+    reachable
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn after(host: &mut Known, looks: &[bool]) -> Vec<bool> {
-        let look = |answers: &bool| {
-            host.look(*answers);
-            host.is_gone()
+    fn after(host: &mut PeerHealth, probes: &[bool]) -> Vec<bool> {
+        let record = |responded: &bool| {
+            host.record_probe(*responded);
+            host.is_unreachable()
         };
-        looks.iter().map(look).collect()
+        probes.iter().map(record).collect()
     }
 
     #[test]
     fn detects_failure_faster_when_heartbeats_also_stop() {
-        let mut host = Known::default();
-        host.hear(true);
+        let mut host = PeerHealth::default();
+        host.set_unresponsive(true);
         assert_eq!(after(&mut host, &[false]), [true], "both heartbeats and probes have stopped");
         assert_eq!(after(&mut host, &[true, false, false, false]), [false, false, false, true]);
     }
 
     #[test]
     fn detects_failure_without_managers() {
-        let mut host = Known::default();
+        let mut host = PeerHealth::default();
         assert_eq!(after(&mut host, &[false; 4]), [false; 4], "the host may filter all probes");
         assert_eq!(after(&mut host, &[true, false, false]), [false; 3]);
-        host.hear(true);
-        assert!(host.is_gone(), "heartbeats have also stopped");
-        host.hear(false);
+        host.set_unresponsive(true);
+        assert!(host.is_unreachable(), "heartbeats have also stopped");
+        host.set_unresponsive(false);
         assert_eq!(after(&mut host, &[false, true]), [true, false]);
     }
 }

@@ -18,22 +18,22 @@ use crate::model::desired::{Desired, Network};
 
 /// Ratio of the pause after a route check to the check's duration. Limits the cost on hosts with
 /// many routes.
-const REST: u32 = 100;
+const PAUSE_FACTOR: u32 = 100;
 /// Maximum pause between route checks, which can be slow merely because the host is busy.
-const LONGEST_REST: Duration = Duration::from_secs(20);
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(20);
 
 impl Engine {
     /// Runs one repair pass over ports, routes and firewall rules.
-    pub(crate) async fn guard(&self) {
-        self.try_ports(|next| next <= Instant::now()).await;
+    pub(crate) async fn repair(&self) {
+        self.retry_ports(|next| next <= Instant::now()).await;
         let mut applied = self.shared.applied.lock().await;
         let begin = Instant::now();
-        if applied.next_look.is_none_or(|next| next <= begin) {
-            self.keep_ways(&mut applied).await;
-            let rest = (begin.elapsed() * REST).min(LONGEST_REST);
-            applied.next_look = Some(Instant::now() + rest);
+        if applied.next_check.is_none_or(|next| next <= begin) {
+            self.repair_routes(&mut applied).await;
+            let rest = (begin.elapsed() * PAUSE_FACTOR).min(MAX_CHECK_INTERVAL);
+            applied.next_check = Some(Instant::now() + rest);
         }
-        if let Err(error) = self.keep_rules(&mut applied).await {
+        if let Err(error) = self.repair_rules(&mut applied).await {
             tracing::error!(%error, "cannot restore externally modified firewall rules");
         }
         let families = applied.families.clone();
@@ -42,7 +42,7 @@ impl Engine {
             // so that the check cannot re-add removed rules.
             let mut coexist = coexist.lock().await;
             drop(applied);
-            coexist.look(&families).await;
+            coexist.check(&families).await;
         }
     }
 
@@ -50,50 +50,50 @@ impl Engine {
     /// containers would not be isolated.
     pub(super) async fn require_rules(&self) -> Result<(), NetworkError> {
         match self.shared.are_rules_lost.load(Ordering::Relaxed) {
-            true => self.keep_rules(&mut *self.shared.applied.lock().await).await,
+            true => self.repair_rules(&mut *self.shared.applied.lock().await).await,
             false => Ok(()),
         }
     }
 
-    async fn keep_rules(&self, applied: &mut Applied) -> Result<(), NetworkError> {
+    async fn repair_rules(&self, applied: &mut Applied) -> Result<(), NetworkError> {
         let restored = applied.firewall.restore().await;
         self.shared.are_rules_lost.store(restored.is_err(), Ordering::Relaxed);
         if restored? {
             tracing::warn!("restored firewall rules that were modified externally");
-            self.shared.flows.look_at_all();
+            self.shared.flows.schedule_full_scan();
         }
         Ok(())
     }
 
-    /// Retries ports that were in use, if `is_now` accepts the scheduled retry time.
-    pub(super) async fn try_ports(&self, is_now: impl FnOnce(Instant) -> bool) {
+    /// Retries ports that were in use, if `is_due` accepts the scheduled retry time.
+    pub(super) async fn retry_ports(&self, is_due: impl FnOnce(Instant) -> bool) {
         let applied = self.shared.applied.lock().await;
-        if applied.next_try.is_some_and(is_now)
+        if applied.next_retry.is_some_and(is_due)
             && let Some(desired) = applied.desired.clone()
-            && let Err(error) = self.bring_about(applied, desired).await
+            && let Err(error) = self.reconcile(applied, desired).await
         {
             tracing::error!(%error, "cannot retry published ports that were in use");
         }
     }
 
-    async fn keep_ways(&self, applied: &mut Applied) {
+    async fn repair_routes(&self, applied: &mut Applied) {
         let Shared { netlink, names, .. } = &*self.shared;
-        let was_told = applied.overlay.is_incomplete();
+        let already_reported = applied.overlay.is_incomplete();
         match applied.overlay.restore(netlink, &names.overlay()).await {
             Ok(false) => {}
-            Ok(true) if was_told => {
+            Ok(true) if already_reported => {
                 tracing::info!("containers on other nodes can be reached again");
             }
             Ok(true) => {
                 tracing::warn!("restored routes to other nodes that were removed externally");
             }
-            Err(_) if was_told => {}
+            Err(_) if already_reported => {}
             Err(error) => tracing::error!(%error, "cannot restore routes to other nodes"),
         }
         let Some(desired) = applied.desired.clone().filter(|one| !one.networks.is_empty()) else {
             return;
         };
-        match self.keep_containers(&desired).await {
+        match self.repair_container_routes(&desired).await {
             Ok(false) => {}
             Ok(true) => {
                 tracing::warn!("restored routes to containers that were removed externally")
@@ -103,46 +103,48 @@ impl Engine {
     }
 
     /// Restores missing gateway addresses and container routes. Returns whether any were missing.
-    async fn keep_containers(&self, desired: &Desired) -> Result<bool, NetworkError> {
-        let mut lacked = self.ensure_gateways(&desired.networks).await?;
+    async fn repair_container_routes(&self, desired: &Desired) -> Result<bool, NetworkError> {
+        let mut repaired = self.ensure_gateways(&desired.networks).await?;
         let Shared { netlink, names, .. } = &*self.shared;
-        let there: BTreeSet<(IpNet, u32)> = link::routes(netlink).await?.into_iter().collect();
+        let existing: BTreeSet<(IpNet, u32)> = link::routes(netlink).await?.into_iter().collect();
         let anchor = link::index(&names.anchor())?;
         let gateways = desired.networks.iter().flat_map(Network::gateways);
-        for gateway in gateways.filter(|one| !there.contains(&(one.trunc(), anchor))) {
+        for gateway in gateways.filter(|one| !existing.contains(&(one.trunc(), anchor))) {
             link::add_subnet(netlink, anchor, gateway).await?;
-            lacked = true;
+            repaired = true;
         }
-        let mut ways = Vec::new();
+        let mut routes = Vec::new();
         for container in &desired.containers {
             // Containers that are not currently attached have no state file.
-            let Ok(record) = fs::read_to_string(self.record(&container.id)) else { continue };
+            let Ok(record) = fs::read_to_string(self.state_file(&container.id)) else { continue };
             let interfaces = interface_state::parse(&record);
-            for place in &container.attachments {
-                let device = interfaces.iter().find(|one| one.network == place.network);
+            for attachment in &container.attachments {
+                let device = interfaces.iter().find(|one| one.network == attachment.network);
                 let Some(device) = device.and_then(|one| link::index(&one.outer).ok()) else {
                     continue;
                 };
-                let network = desired.networks.iter().find(|one| one.id == place.network);
-                let own = network.into_iter().flat_map(|network| network.both(place.address));
-                ways.extend(own.map(|address| (address, device)));
+                let network = desired.networks.iter().find(|one| one.id == attachment.network);
+                let own =
+                    network.into_iter().flat_map(|network| network.dual_stack(attachment.address));
+                routes.extend(own.map(|address| (address, device)));
             }
         }
-        for (address, device) in missing(&ways, &there) {
-            veth::lead_to(netlink, device, address).await?;
-            lacked = true;
+        for (address, device) in missing(&routes, &existing) {
+            veth::add_host_route(netlink, device, address).await?;
+            repaired = true;
         }
-        Ok(lacked)
+        Ok(repaired)
     }
 }
 
 /// Returns the routes whose address is not routed to any of its interfaces. An address can be
 /// reassigned while the old interface is still being deleted, and its route must not be moved back.
-fn missing(ways: &[(IpAddr, u32)], there: &BTreeSet<(IpNet, u32)>) -> Vec<(IpAddr, u32)> {
-    let is_there =
-        |(address, device): &&(IpAddr, u32)| there.contains(&(IpNet::from(*address), *device));
-    let led: BTreeSet<IpAddr> = ways.iter().filter(is_there).map(|(address, _)| *address).collect();
-    ways.iter().filter(|(address, _)| !led.contains(address)).copied().collect()
+fn missing(routes: &[(IpAddr, u32)], existing: &BTreeSet<(IpNet, u32)>) -> Vec<(IpAddr, u32)> {
+    let exists =
+        |(address, device): &&(IpAddr, u32)| existing.contains(&(IpNet::from(*address), *device));
+    let routed: BTreeSet<IpAddr> =
+        routes.iter().filter(exists).map(|(address, _)| *address).collect();
+    routes.iter().filter(|(address, _)| !routed.contains(address)).copied().collect()
 }
 
 #[cfg(test)]
@@ -153,8 +155,8 @@ mod tests {
     fn keeps_route_of_reassigned_address() {
         let [one, other] = [[10, 0, 0, 2], [10, 0, 0, 3]].map(IpAddr::from);
         let (gone, next, last) = (7, 8, 9);
-        let ways = [(one, gone), (one, next), (other, last)];
-        let there = BTreeSet::from([(IpNet::from(one), next)]);
-        assert_eq!(missing(&ways, &there), [(other, last)]);
+        let routes = [(one, gone), (one, next), (other, last)];
+        let existing = BTreeSet::from([(IpNet::from(one), next)]);
+        assert_eq!(missing(&routes, &existing), [(other, last)]);
     }
 }

@@ -11,11 +11,11 @@ use serde::{Deserialize, Serialize};
 use crate::model::desired::{Desired, PortMode};
 
 /// Maximum time between a node's last update and its being marked unresponsive.
-const UNNOTICED: Duration = Duration::from_secs(60);
+const MAX_DETECTION_DELAY: Duration = Duration::from_secs(60);
 
 /// A period during which a service's published ports forwarded to an address.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-struct Term {
+struct EndpointPeriod {
     address: Ipv4Addr,
     /// Full service name.
     service: String,
@@ -24,53 +24,59 @@ struct Term {
     until: Option<SystemTime>,
 }
 
-impl Term {
-    fn may_be_known(&self, silent_since: SystemTime) -> bool {
-        self.since <= silent_since
-            && self.until.is_none_or(|until| silent_since <= until + UNNOTICED)
+impl EndpointPeriod {
+    fn may_be_known(&self, unresponsive_since: SystemTime) -> bool {
+        self.since <= unresponsive_since
+            && self.until.is_none_or(|until| unresponsive_since <= until + MAX_DETECTION_DELAY)
     }
 }
 
 /// Past and current endpoints that some node may still be using.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct History {
-    terms: Vec<Term>,
+pub(super) struct EndpointHistory {
+    periods: Vec<EndpointPeriod>,
     /// Time at which each unresponsive node was first seen as such.
-    silent: BTreeMap<Ipv4Addr, SystemTime>,
+    unresponsive: BTreeMap<Ipv4Addr, SystemTime>,
 }
 
-impl History {
+impl EndpointHistory {
     /// Returns the history updated with a desired state received at `now`.
-    pub(super) fn followed_by(&self, desired: &Desired, now: SystemTime) -> Self {
+    pub(super) fn updated(&self, desired: &Desired, now: SystemTime) -> Self {
         let Some(overlay) = &desired.overlay else { return self.clone() };
-        let silent = overlay.peers.iter().filter(|(_, peer)| peer.is_silent);
-        let since = |node| self.silent.get(node).copied().unwrap_or(now);
-        let silent: BTreeMap<_, _> = silent.map(|(node, _)| (*node, since(node))).collect();
+        let unresponsive = overlay.peers.iter().filter(|(_, peer)| peer.is_unresponsive);
+        let since = |node| self.unresponsive.get(node).copied().unwrap_or(now);
+        let unresponsive: BTreeMap<_, _> =
+            unresponsive.map(|(node, _)| (*node, since(node))).collect();
         let mut new = endpoints(desired);
-        let mut terms = self.terms.clone();
-        for term in terms.iter_mut().filter(|term| term.until.is_none()) {
-            let goes_on = new.remove(&(term.address, term.service.clone()));
-            term.until = (!goes_on).then_some(now);
+        let mut periods = self.periods.clone();
+        for period in periods.iter_mut().filter(|period| period.until.is_none()) {
+            let is_active = new.remove(&(period.address, period.service.clone()));
+            period.until = (!is_active).then_some(now);
         }
-        terms.retain(|term| silent.values().chain([&now]).any(|since| term.may_be_known(*since)));
-        let begun = |(address, service)| Term { address, service, since: now, until: None };
-        terms.extend(new.into_iter().map(begun));
-        Self { terms, silent }
+        periods.retain(|period| {
+            unresponsive.values().chain([&now]).any(|since| period.may_be_known(*since))
+        });
+        let begun =
+            |(address, service)| EndpointPeriod { address, service, since: now, until: None };
+        periods.extend(new.into_iter().map(begun));
+        Self { periods, unresponsive }
     }
 
     /// Returns pairs of an unresponsive node and a local address that it may still associate with
     /// another service.
-    pub(super) fn unheard(&self, desired: &Desired) -> BTreeSet<(Ipv4Addr, IpAddr)> {
-        let mut unheard = BTreeSet::new();
-        let over: Vec<&Term> = self.terms.iter().filter(|term| term.until.is_some()).collect();
-        for (container, first, address) in desired.own_addresses() {
-            let others = over.iter().filter(|one| one.address == first);
-            for term in others.filter(|one| one.service != container.service) {
-                let nodes = self.silent.iter().filter(|(_, since)| term.may_be_known(**since));
-                unheard.extend(nodes.map(|(node, _)| (*node, address)));
+    pub(super) fn stale_endpoints(&self, desired: &Desired) -> BTreeSet<(Ipv4Addr, IpAddr)> {
+        let mut stale = BTreeSet::new();
+        let over: Vec<&EndpointPeriod> =
+            self.periods.iter().filter(|period| period.until.is_some()).collect();
+        for (container, ipv4, address) in desired.local_addresses() {
+            let others = over.iter().filter(|one| one.address == ipv4);
+            for period in others.filter(|one| one.service != container.service) {
+                let nodes =
+                    self.unresponsive.iter().filter(|(_, since)| period.may_be_known(**since));
+                stale.extend(nodes.map(|(node, _)| (*node, address)));
             }
         }
-        unheard
+        stale
     }
 }
 
@@ -97,7 +103,7 @@ mod tests {
 
     /// Returns a state in which a task of `service` has the test address. Only `web` publishes a
     /// port.
-    fn state(service: &str, is_silent: bool) -> Desired {
+    fn state(service: &str, is_unresponsive: bool) -> Desired {
         let network = Network {
             id: "net".into(),
             name: "net".into(),
@@ -132,15 +138,16 @@ mod tests {
                 aliases: vec![],
             }],
         };
-        let peers = [([192, 0, 2, 2].into(), Peer { port: 2377, is_silent })].into();
-        let overlay = Some(Overlay { own: [192, 0, 2, 1].into(), peers, routes: BTreeMap::new() });
+        let peers = [([192, 0, 2, 2].into(), Peer { port: 2377, is_unresponsive })].into();
+        let overlay =
+            Some(Overlay { local_addr: [192, 0, 2, 1].into(), peers, routes: BTreeMap::new() });
         let (networks, services, containers) = (vec![network], vec![web], vec![container]);
         Desired { networks, services, containers, overlay, ..Desired::default() }
     }
 
     #[test]
     fn blocks_unresponsive_node_only_from_reassigned_addresses() {
-        for (steps, is_kept) in [
+        for (steps, is_blocked) in [
             (&[(0, "web", false), (10, "web", true), (9000, "db", true)][..], true),
             // The address is reassigned before the node is marked unresponsive.
             (&[(0, "web", false), (10, "db", false), (13, "db", true), (9000, "db", true)], true),
@@ -149,14 +156,14 @@ mod tests {
             (&[(0, "db", true), (10, "web", true), (20, "db", true)], false),
             (&[(0, "web", true), (10, "db", true), (20, "db", false)], false),
         ] {
-            let (mut history, mut unheard) = (History::default(), BTreeSet::new());
-            for (seconds, service, is_silent) in steps {
-                let desired = state(service, *is_silent);
+            let (mut history, mut stale) = (EndpointHistory::default(), BTreeSet::new());
+            for (seconds, service, is_unresponsive) in steps {
+                let desired = state(service, *is_unresponsive);
                 let now = SystemTime::UNIX_EPOCH + Duration::from_secs(*seconds);
-                history = history.followed_by(&desired, now);
-                unheard = history.unheard(&desired);
+                history = history.updated(&desired, now);
+                stale = history.stale_endpoints(&desired);
             }
-            assert_eq!(!unheard.is_empty(), is_kept, "{steps:?}");
+            assert_eq!(!stale.is_empty(), is_blocked, "{steps:?}");
         }
     }
 }

@@ -25,113 +25,115 @@ use tokio::time::Instant;
 use crate::error::NetworkError;
 use crate::firewall::{iptables, nft};
 use crate::model::firewall::Family;
-use crate::model::name::Names;
+use crate::model::name::InstanceNames;
 
 use foreign_nft::BaseChain;
-use host_iptables::Addition;
+use host_iptables::AcceptChain;
 
 /// Ratio of the pause after a check to the check's duration. Limits the time spent checking.
-const REST: u32 = 20;
+const PAUSE_FACTOR: u32 = 20;
 const FAMILIES: [Family; 2] = [Family::V4, Family::V6];
 
 /// Keeps other firewalls on the host from blocking container traffic.
 pub(crate) struct Coexist {
-    names: Names,
-    additions: Vec<Addition>,
+    names: InstanceNames,
+    additions: Vec<AcceptChain>,
     /// The nftables ruleset generation at the last check that needed no changes.
-    seen: Option<u32>,
-    next_look: Option<Instant>,
+    generation: Option<u32>,
+    next_check: Option<Instant>,
     /// Warnings that have already been logged.
-    told: BTreeSet<String>,
+    warned: BTreeSet<String>,
 }
 
 /// The kernel backend that holds the host's iptables rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Interface {
+enum IptablesBackend {
     Nftables,
     Legacy,
 }
 
 impl Coexist {
-    pub(crate) fn new(names: &Names) -> Self {
+    pub(crate) fn new(names: &InstanceNames) -> Self {
         Self {
             names: names.clone(),
-            additions: host_iptables::additions(names),
-            seen: None,
-            next_look: None,
-            told: BTreeSet::new(),
+            additions: host_iptables::accept_chains(names),
+            generation: None,
+            next_check: None,
+            warned: BTreeSet::new(),
         }
     }
 
     /// Checks the host's other firewalls for the given address families and adds missing accept
     /// rules. If no rules have changed, this costs one system call and two small file reads.
-    pub(crate) async fn look(&mut self, families: &[Family]) {
+    pub(crate) async fn check(&mut self, families: &[Family]) {
         let begin = Instant::now();
         let now = nft::generation().ok();
-        let is_known = now.is_some() && now == self.seen && !FAMILIES.into_iter().any(has_legacy);
-        if is_known || self.next_look.is_some_and(|next| begin < next) {
+        let is_known =
+            now.is_some() && now == self.generation && !FAMILIES.into_iter().any(has_legacy);
+        if is_known || self.next_check.is_some_and(|next| begin < next) {
             return;
         }
-        let (has_changed, in_the_way) = self.follow(families).await;
-        for words in in_the_way.difference(&self.told) {
-            tracing::warn!("{words}");
+        let (has_changed, warnings) = self.reconcile(families).await;
+        for message in warnings.difference(&self.warned) {
+            tracing::warn!("{message}");
         }
-        self.told = in_the_way;
+        self.warned = warnings;
         // After a change, force the next check to verify the result.
-        self.seen = now.filter(|_| !has_changed);
-        self.next_look = Some(Instant::now() + begin.elapsed().min(Duration::from_secs(1)) * REST);
+        self.generation = now.filter(|_| !has_changed);
+        self.next_check =
+            Some(Instant::now() + begin.elapsed().min(Duration::from_secs(1)) * PAUSE_FACTOR);
     }
 
     /// Removes the engine's rules from the host's iptables chains.
     pub(crate) async fn clear(&mut self) {
-        (self.seen, self.next_look) = (None, None);
-        self.told.clear();
-        let (_, left) = self.follow(&[]).await;
-        for words in left {
-            tracing::debug!("{words}");
+        (self.generation, self.next_check) = (None, None);
+        self.warned.clear();
+        let (_, left) = self.reconcile(&[]).await;
+        for message in left {
+            tracing::debug!("{message}");
         }
     }
 
     /// Reconciles the accept rules for the `wanted` families. Returns whether any rule changed, and
     /// warnings about firewalls that may still block traffic.
-    async fn follow(&self, wanted: &[Family]) -> (bool, BTreeSet<String>) {
-        let (mut has_changed, mut in_the_way) = (false, BTreeSet::new());
+    async fn reconcile(&self, wanted: &[Family]) -> (bool, BTreeSet<String>) {
+        let (mut has_changed, mut warnings) = (false, BTreeSet::new());
         let chains = match nft::list_chains().await {
             Ok(listing) => foreign_nft::base_chains(&listing),
             Err(error) => {
-                in_the_way.insert(error.to_string());
+                warnings.insert(error.to_string());
                 Vec::new()
             }
         };
-        for (interface, family) in shared_by(&chains) {
-            match self.add_to(interface, family, wanted.contains(&family)).await {
+        for (backend, family) in active_backends(&chains) {
+            match self.sync_rules(backend, family, wanted.contains(&family)).await {
                 Ok(changed) => has_changed |= changed,
                 Err(error) => {
-                    let words = "iptables rules may block container traffic";
-                    in_the_way.insert(format!("{words}: {error}"));
+                    let message = "iptables rules may block container traffic";
+                    warnings.insert(format!("{message}: {error}"));
                 }
             }
         }
         let suspects = chains.iter().filter(|chain| {
-            let is_of = |family: &Family| chain.is_of(*family);
-            wanted.iter().any(is_of) && chain.may_refuse(&self.names.table())
+            let is_of = |family: &Family| chain.handles_family(*family);
+            wanted.iter().any(is_of) && chain.may_block(&self.names.table())
         });
         for chain in suspects {
             let table = nft::list_table(&chain.family, &chain.table).await;
-            if !table.is_some_and(|text| foreign_nft::knows(&text, &self.names)) {
-                in_the_way.insert(chain.lacks(&self.names));
+            if !table.is_some_and(|text| foreign_nft::mentions_veths(&text, &self.names)) {
+                warnings.insert(chain.warning(&self.names));
             }
         }
-        (has_changed, in_the_way)
+        (has_changed, warnings)
     }
 
-    async fn add_to(
+    async fn sync_rules(
         &self,
-        interface: Interface,
+        backend: IptablesBackend,
         family: Family,
         is_wanted: bool,
     ) -> Result<bool, NetworkError> {
-        let [save, restore] = programs(interface, family);
+        let [save, restore] = programs(backend, family);
         let found = run(save, &["-t", "filter"], "").await?;
         let change = host_iptables::change(&self.additions, &found, is_wanted);
         if change.is_empty() {
@@ -144,12 +146,12 @@ impl Coexist {
 }
 
 /// Returns the backends and address families for which the host has an iptables filter table.
-fn shared_by(chains: &[BaseChain]) -> Vec<(Interface, Family)> {
-    let is_there = |family| chains.iter().any(|chain| chain.is_of_iptables(family));
-    let nftables = FAMILIES.into_iter().filter(|family| is_there(*family));
+fn active_backends(chains: &[BaseChain]) -> Vec<(IptablesBackend, Family)> {
+    let exists = |family| chains.iter().any(|chain| chain.is_iptables(family));
+    let nftables = FAMILIES.into_iter().filter(|family| exists(*family));
     let legacy = FAMILIES.into_iter().filter(|family| has_legacy(*family));
-    let nftables = nftables.map(|family| (Interface::Nftables, family));
-    nftables.chain(legacy.map(|family| (Interface::Legacy, family))).collect()
+    let nftables = nftables.map(|family| (IptablesBackend::Nftables, family));
+    nftables.chain(legacy.map(|family| (IptablesBackend::Legacy, family))).collect()
 }
 
 /// Returns whether a legacy filter table exists. Reads /proc because running iptables would create
@@ -167,20 +169,20 @@ type Program = [&'static str; 2];
 
 /// Returns the save and restore binaries, each as a backend-specific name and a generic fallback
 /// name.
-fn programs(interface: Interface, family: Family) -> [Program; 2] {
-    match (interface, family) {
-        (Interface::Nftables, Family::V4) => {
+fn programs(backend: IptablesBackend, family: Family) -> [Program; 2] {
+    match (backend, family) {
+        (IptablesBackend::Nftables, Family::V4) => {
             [["iptables-nft-save", "iptables-save"], ["iptables-nft-restore", "iptables-restore"]]
         }
-        (Interface::Nftables, Family::V6) => [
+        (IptablesBackend::Nftables, Family::V6) => [
             ["ip6tables-nft-save", "ip6tables-save"],
             ["ip6tables-nft-restore", "ip6tables-restore"],
         ],
-        (Interface::Legacy, Family::V4) => [
+        (IptablesBackend::Legacy, Family::V4) => [
             ["iptables-legacy-save", "iptables-save"],
             ["iptables-legacy-restore", "iptables-restore"],
         ],
-        (Interface::Legacy, Family::V6) => [
+        (IptablesBackend::Legacy, Family::V6) => [
             ["ip6tables-legacy-save", "ip6tables-save"],
             ["ip6tables-legacy-restore", "ip6tables-restore"],
         ],

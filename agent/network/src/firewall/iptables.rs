@@ -29,8 +29,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::error::NetworkError;
-use crate::model::firewall::{Family, View};
-use crate::model::name::Names;
+use crate::model::firewall::{Family, FirewallModel};
+use crate::model::name::InstanceNames;
 
 pub(crate) use chains::Chains;
 pub(crate) use command::{WAIT, run};
@@ -39,21 +39,21 @@ use rules::Rules;
 use save_parser::Listing;
 
 /// Ratio of the pause after a drift check to the check's duration.
-const REST: u32 = 20;
+const PAUSE_FACTOR: u32 = 20;
 
 /// The iptables firewall backend.
 pub(crate) struct Iptables {
-    names: Names,
+    names: InstanceNames,
     chains: Chains,
     has_ipv6: bool,
     /// The applied rules. `None` until the first apply, although chains from a previous run may
     /// exist.
     rules: Option<Vec<Rules>>,
     /// Whether the kernel's rules may differ from `rules`.
-    is_unsure: bool,
+    is_dirty: bool,
     /// Listings of the unmodified rules, for drift detection.
-    seal: Option<Vec<Listing>>,
-    next_look: Option<Instant>,
+    baseline: Option<Vec<Listing>>,
+    next_check: Option<Instant>,
 }
 
 impl Iptables {
@@ -62,7 +62,7 @@ impl Iptables {
     /// # Errors
     ///
     /// Returns an error if a binary is missing or the kernel lacks the required tables.
-    pub(crate) async fn open(names: Names) -> Result<Self, NetworkError> {
+    pub(crate) async fn open(names: InstanceNames) -> Result<Self, NetworkError> {
         command::check().await?;
         let has_ipv6 = command::save(Family::V6).await.is_ok();
         let chains = Chains::new(&names);
@@ -71,9 +71,9 @@ impl Iptables {
             chains,
             has_ipv6,
             rules: None,
-            is_unsure: false,
-            seal: None,
-            next_look: None,
+            is_dirty: false,
+            baseline: None,
+            next_check: None,
         })
     }
 
@@ -88,50 +88,52 @@ impl Iptables {
     ///
     /// Returns an error if the kernel rejects the rules. [`Self::restore`] reverts any tables that
     /// were already replaced.
-    pub(crate) async fn apply(&mut self, views: &[View]) -> Result<(), NetworkError> {
+    pub(crate) async fn apply(&mut self, views: &[FirewallModel]) -> Result<(), NetworkError> {
         let wanted = |view| Rules::new(&self.chains, &self.names, view);
         let wanted: Vec<Rules> =
             views.iter().map(wanted).filter(|rules| !rules.is_empty()).collect();
-        if self.rules.as_ref() == Some(&wanted) && !self.is_unsure {
+        if self.rules.as_ref() == Some(&wanted) && !self.is_dirty {
             return Ok(());
         }
         // The baseline is invalid whether or not the update succeeds.
-        self.seal = None;
-        let done = self.put_in_force(&wanted).await;
-        self.is_unsure = done.is_err();
+        self.baseline = None;
+        let done = self.apply_rules(&wanted).await;
+        self.is_dirty = done.is_err();
         done?;
         self.rules = Some(wanted);
         Ok(())
     }
 
-    async fn put_in_force(&self, wanted: &[Rules]) -> Result<(), NetworkError> {
+    async fn apply_rules(&self, wanted: &[Rules]) -> Result<(), NetworkError> {
         for family in [Family::V4, Family::V6] {
-            let now = of(wanted, family);
-            let before = self.rules.as_ref().map(|before| of(before, family));
-            if let Some(before) = before.filter(|_| !self.is_unsure) {
-                let change = restore_script::from_known(&self.chains, &before, &now);
+            let now = for_family(wanted, family);
+            let before = self.rules.as_ref().map(|before| for_family(before, family));
+            if let Some(before) = before.filter(|_| !self.is_dirty) {
+                let change = restore_script::incremental(&self.chains, &before, &now);
                 match command::restore(family, &change).await {
                     Ok(()) => continue,
                     // The rules were modified externally. Fall back to a full rewrite.
-                    Err(error) => tracing::info!(%error, "incremental iptables update failed; rewriting all rules"),
+                    Err(error) => {
+                        tracing::info!(%error, "incremental iptables update failed; rewriting all rules")
+                    }
                 }
             }
-            self.make_anew(&now).await?;
+            self.rewrite(&now).await?;
         }
         Ok(())
     }
 
     /// Replaces all of the engine's rules for one address family, whatever their current state.
-    async fn make_anew(&self, wanted: &Rules) -> Result<(), NetworkError> {
+    async fn rewrite(&self, wanted: &Rules) -> Result<(), NetworkError> {
         let found = match command::save(wanted.family).await {
             // Without IPv6 support or ip6tables, there are no IPv6 rules to remove.
             Err(error) if wanted.family == Family::V6 && wanted.is_empty() => {
                 tracing::debug!(%error, "no IPv6 rules to remove");
                 return Ok(());
             }
-            found => Listing::read(&self.chains, &found?),
+            found => Listing::parse(&self.chains, &found?),
         };
-        let change = restore_script::from_found(&self.chains, &found, wanted);
+        let change = restore_script::full_rewrite(&self.chains, &found, wanted);
         command::restore(wanted.family, &change).await
     }
 
@@ -142,9 +144,9 @@ impl Iptables {
     /// Returns an error if the kernel rejects the change. Both address families are always
     /// attempted.
     pub(crate) async fn clear(&mut self) -> Result<(), NetworkError> {
-        (self.rules, self.seal, self.is_unsure) = (None, None, false);
-        let six = self.make_anew(&Rules::none(Family::V6)).await;
-        self.make_anew(&Rules::none(Family::V4)).await.and(six)
+        (self.rules, self.baseline, self.is_dirty) = (None, None, false);
+        let v6 = self.rewrite(&Rules::empty(Family::V6)).await;
+        self.rewrite(&Rules::empty(Family::V4)).await.and(v6)
     }
 
     /// Reapplies the rules if they were modified externally, and returns whether they were.
@@ -155,36 +157,37 @@ impl Iptables {
     pub(crate) async fn restore(&mut self) -> Result<bool, NetworkError> {
         let Some(rules) = &self.rules else { return Ok(false) };
         let begin = Instant::now();
-        if self.next_look.is_some_and(|next| begin < next) {
+        if self.next_check.is_some_and(|next| begin < next) {
             return Ok(false);
         }
         let mut listings = Vec::new();
         for rules in rules {
-            listings.push(Listing::read(&self.chains, &command::save(rules.family).await?));
+            listings.push(Listing::parse(&self.chains, &command::save(rules.family).await?));
         }
-        self.next_look = Some(Instant::now() + begin.elapsed().min(Duration::from_secs(1)) * REST);
+        self.next_check =
+            Some(Instant::now() + begin.elapsed().min(Duration::from_secs(1)) * PAUSE_FACTOR);
         let mut pairs = listings.iter().zip(rules);
-        let is_whole = match &self.seal {
-            Some(seal) => listings.iter().eq(seal),
-            None => pairs.all(|(listing, rules)| listing.fits(&self.chains, rules)),
+        let is_intact = match &self.baseline {
+            Some(baseline) => listings.iter().eq(baseline),
+            None => pairs.all(|(listing, rules)| listing.matches_shape(&self.chains, rules)),
         };
-        if is_whole {
-            self.seal = Some(listings);
+        if is_intact {
+            self.baseline = Some(listings);
             return Ok(false);
         }
-        self.seal = None;
-        self.is_unsure = true;
+        self.baseline = None;
+        self.is_dirty = true;
         for (listing, rules) in listings.iter().zip(rules) {
-            let change = restore_script::from_found(&self.chains, listing, rules);
+            let change = restore_script::full_rewrite(&self.chains, listing, rules);
             command::restore(rules.family, &change).await?;
         }
-        self.is_unsure = false;
+        self.is_dirty = false;
         Ok(true)
     }
 }
 
 /// Returns the rules for `family`, which may be empty.
-fn of(all: &[Rules], family: Family) -> Rules {
+fn for_family(all: &[Rules], family: Family) -> Rules {
     let found = all.iter().find(|rules| rules.family == family);
-    found.cloned().unwrap_or_else(|| Rules::none(family))
+    found.cloned().unwrap_or_else(|| Rules::empty(family))
 }

@@ -27,7 +27,7 @@ async fn apply(script: &str) -> Result<(), NetworkError> {
 
 /// Lists a table without counters. Returns `None` if it does not exist.
 async fn list(family: Family, table: &str) -> Option<String> {
-    run(&["-s", "list", "table", &family.words("FAMILY"), table], "").await.ok()
+    run(&["-s", "list", "table", &family.expand("FAMILY"), table], "").await.ok()
 }
 
 /// Lists the chains of all tables, without their rules.
@@ -45,7 +45,7 @@ async fn delete_tables(table: &str, families: &[Family]) -> Result<(), NetworkEr
     let script: String = families
         .iter()
         .map(|family| {
-            family.words(&format!("table FAMILY {table} {{}}\ndelete table FAMILY {table}\n"))
+            family.expand(&format!("table FAMILY {table} {{}}\ndelete table FAMILY {table}\n"))
         })
         .collect();
     apply(&script).await
@@ -53,8 +53,8 @@ async fn delete_tables(table: &str, families: &[Family]) -> Result<(), NetworkEr
 
 async fn run(args: &[&str], input: &str) -> Result<String, NetworkError> {
     match subprocess::run("nft", args, input).await.map_err(missing)? {
-        Outcome::Done(output) => Ok(output),
-        Outcome::Refused(error) => {
+        Outcome::Success(output) => Ok(output),
+        Outcome::Failure(error) => {
             Err(NetworkError::Nft(error.lines().next().unwrap_or("no reason given").to_owned()))
         }
     }

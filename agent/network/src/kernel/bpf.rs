@@ -8,14 +8,14 @@ pub(crate) const LOAD_WORD: u16 = 0x20;
 pub(crate) const LOAD_HALF: u16 = 0x28;
 pub(crate) const LOAD_BYTE: u16 = 0x30;
 /// Opcodes that load from an offset relative to register X.
-pub(crate) const LOAD_WORD_BEHIND: u16 = 0x40;
-pub(crate) const LOAD_HALF_BEHIND: u16 = 0x48;
+pub(crate) const LOAD_WORD_INDIRECT: u16 = 0x40;
+pub(crate) const LOAD_HALF_INDIRECT: u16 = 0x48;
 /// Opcode that loads the IPv4 header length into register X.
 pub(crate) const LOAD_HEADER_LENGTH: u16 = 0xb1;
 pub(crate) const AND: u16 = 0x54;
 pub(crate) const MOVE_TO_X: u16 = 0x07;
-pub(crate) const IS_X: u16 = 0x1d;
-pub(crate) const IS: u16 = 0x15;
+pub(crate) const JUMP_EQ_X: u16 = 0x1d;
+pub(crate) const JUMP_EQ: u16 = 0x15;
 const RETURN: u16 = 0x06;
 
 /// A BPF opcode and its operand.
@@ -40,18 +40,18 @@ impl Instruction {
 }
 
 /// Builds a program that returns the verdict of the first case whose comparisons all match, or
-/// `other` if no case matches. The program returns 0 if a load is beyond the end of the packet.
-pub(crate) fn first_of(cases: &[(Vec<Step>, u32)], other: u32) -> Vec<Instruction> {
+/// `fallback` if no case matches. The program returns 0 if a load is beyond the end of the packet.
+pub(crate) fn first_match(cases: &[(Vec<Step>, u32)], fallback: u32) -> Vec<Instruction> {
     let result = |argument| Instruction { operation: RETURN, if_false: 0, argument };
     let mut program = Vec::new();
-    for (steps, own) in cases {
+    for (steps, verdict) in cases {
         for (at, &(operation, argument)) in steps.iter().enumerate() {
             let rest = u8::try_from(steps.len() - at).expect("a case has fewer than 256 steps");
-            let if_false = if [IS, IS_X].contains(&operation) { rest } else { 0 };
+            let if_false = if [JUMP_EQ, JUMP_EQ_X].contains(&operation) { rest } else { 0 };
             program.push(Instruction { operation, if_false, argument });
         }
-        program.push(result(*own));
+        program.push(result(*verdict));
     }
-    program.push(result(other));
+    program.push(result(fallback));
     program
 }

@@ -36,15 +36,15 @@ pub(crate) struct Flow {
     /// Destination address after DNAT, which is the source of replies.
     pub(crate) to: IpAddr,
     pub(crate) is_udp: bool,
-    pub(crate) is_answered: bool,
+    pub(crate) seen_reply: bool,
     /// Whether DNAT was applied, for a service VIP or a published port.
-    pub(crate) is_led: bool,
+    pub(crate) is_dnat: bool,
     /// Destination port before and after DNAT.
     pub(crate) ports: Option<(u16, u16)>,
     /// Destination address before DNAT.
-    pub(crate) asked: IpAddr,
+    pub(crate) original_dst: IpAddr,
     /// Source port before and after SNAT, if the flow is masqueraded.
-    pub(crate) left_by: Option<(u16, u16)>,
+    pub(crate) snat_ports: Option<(u16, u16)>,
     /// Whether another node forwarded the flow. Its source address is then not meaningful on this
     /// node.
     pub(crate) is_foreign: bool,
@@ -57,14 +57,14 @@ pub(crate) struct Flow {
 /// is deleted, the client may reuse its port for a new flow to another backend, which must not be
 /// deleted.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Name(ConntrackAttribute);
+pub(crate) struct FlowKey(ConntrackAttribute);
 
 /// A kernel-side dump filter, about 100 times cheaper than a full dump. IPv4 only, because many
 /// kernels invert the match for IPv6 addresses (`ctnetlink_filter_match_tuple`).
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Which {
+pub(crate) enum FlowFilter {
     From(Ipv4Addr),
-    LedTo(Ipv4Addr),
+    To(Ipv4Addr),
 }
 
 pub(crate) struct Conntrack(Socket);
@@ -81,22 +81,23 @@ impl Conntrack {
         Ok(Self(socket))
     }
 
-    /// Calls `look` with each matching flow of the address family and its key for [`Self::forget`].
+    /// Calls `visit` with each matching flow of the address family and its key for
+    /// [`Self::delete`].
     ///
     /// # Errors
     ///
     /// Returns an error if the netlink dump fails.
-    pub(crate) fn each(
+    pub(crate) fn for_each(
         &self,
         family: Family,
-        which: Option<Which>,
-        mut look: impl FnMut(Flow, Name),
+        which: Option<FlowFilter>,
+        mut visit: impl FnMut(Flow, FlowKey),
     ) -> io::Result<()> {
         let message = which.map_or(ConntrackMessage::Get(Vec::new()), filter);
         let request = netfilter_request(family.number(), 0, NLM_F_DUMP, message);
         dump_table(&self.0, &request, |entry| {
             if let Some((flow, name)) = flow(entry) {
-                look(flow, name);
+                visit(flow, name);
             }
         })
     }
@@ -106,7 +107,7 @@ impl Conntrack {
     /// # Errors
     ///
     /// Returns an error if the kernel rejects the request.
-    pub(crate) fn forget(&self, family: Family, key: &Name) -> io::Result<()> {
+    pub(crate) fn delete(&self, family: Family, key: &FlowKey) -> io::Result<()> {
         let message = ConntrackMessage::Delete(vec![key.0.clone()]);
         delete_entry(&self.0, &netfilter_request(family.number(), 0, NLM_F_ACK, message))
     }
@@ -114,10 +115,10 @@ impl Conntrack {
 
 /// Builds a filtered dump request from untyped attributes. `ConntrackAttribute::Other` would drop
 /// the `NLA_F_NESTED` flag, which the kernel requires on `CTA_FILTER`.
-fn filter(which: Which) -> ConntrackMessage {
+fn filter(which: FlowFilter) -> ConntrackMessage {
     let (source, tuple, direction) = match which {
-        Which::From(from) => (from, CTA_TUPLE_ORIG, CTA_FILTER_ORIG_FLAGS),
-        Which::LedTo(to) => (to, CTA_TUPLE_REPLY, CTA_FILTER_REPLY_FLAGS),
+        FlowFilter::From(from) => (from, CTA_TUPLE_ORIG, CTA_FILTER_ORIG_FLAGS),
+        FlowFilter::To(to) => (to, CTA_TUPLE_REPLY, CTA_FILTER_REPLY_FLAGS),
     };
     let address = Tuple::Ip(vec![IPTuple::SourceAddress(source.into())]);
     let flags = DefaultNla::new(direction, CTA_FILTER_FLAG_IP_SRC.to_ne_bytes().to_vec());
@@ -161,7 +162,7 @@ impl TupleFields {
     }
 }
 
-fn flow(entry: &Frame<'_>) -> Option<(Flow, Name)> {
+fn flow(entry: &Frame<'_>) -> Option<(Flow, FlowKey)> {
     let NetfilterMessageInner::Conntrack(ConntrackMessage::New(attributes)) =
         parse_netfilter(entry)?
     else {
@@ -184,16 +185,16 @@ fn flow(entry: &Frame<'_>) -> Option<(Flow, Name)> {
         from: original.source?,
         to: reply.source?,
         is_udp: reply.is_udp,
-        is_answered: status.contains(Status::SeenReply),
-        is_led: status.contains(Status::DstNat),
+        seen_reply: status.contains(Status::SeenReply),
+        is_dnat: status.contains(Status::DstNat),
         ports: original.destination_port.zip(reply.source_port),
-        asked: original.destination?,
-        left_by: source_ports.filter(|_| status.contains(Status::SrcNat)),
+        original_dst: original.destination?,
+        snat_ports: source_ports.filter(|_| status.contains(Status::SrcNat)),
         is_foreign: original.has_zone,
         mark,
     };
-    let key = if flow.is_led { CtaTupleReply(reply_tuple) } else { CtaTupleOrig(original_tuple) };
-    Some((flow, Name(key)))
+    let key = if flow.is_dnat { CtaTupleReply(reply_tuple) } else { CtaTupleOrig(original_tuple) };
+    Some((flow, FlowKey(key)))
 }
 
 #[cfg(test)]
@@ -225,25 +226,25 @@ mod tests {
         let part = netfilter_request(Family::V4.number(), 0, 0, entry);
         let end = request(NLMSG_DONE, 0, &[0; 4]);
         let mut found = Vec::new();
-        let mut look = |entry: &Frame<'_>| found.extend(flow(entry));
-        assert!(!visit_entries(&part, &mut look).unwrap());
-        assert!(visit_entries(&[&part[..], &end].concat(), &mut look).unwrap());
+        let mut visit = |entry: &Frame<'_>| found.extend(flow(entry));
+        assert!(!visit_entries(&part, &mut visit).unwrap());
+        assert!(visit_entries(&[&part[..], &end].concat(), &mut visit).unwrap());
         for broken in [&part[..30], &[1, 2, 3], &[0; 40]] {
-            assert!(!visit_entries(broken, &mut look).unwrap());
+            assert!(!visit_entries(broken, &mut visit).unwrap());
         }
         let flow = Flow {
             from: CLIENT.into(),
             to: [10, 0, 0, 5].into(),
             is_udp: true,
-            is_answered: true,
-            is_led: true,
+            seen_reply: true,
+            is_dnat: true,
             ports: None,
-            asked: [0; 4].into(),
-            left_by: None,
+            original_dst: [0; 4].into(),
+            snat_ports: None,
             is_foreign: false,
             mark: 0,
         };
-        let name = Name(CtaTupleReply(tuple([10, 0, 0, 5])));
+        let name = FlowKey(CtaTupleReply(tuple([10, 0, 0, 5])));
         assert_eq!(found, [(flow, name.clone()), (flow, name)]);
     }
 
@@ -252,7 +253,10 @@ mod tests {
     fn kernel_filters_flows_by_destination() {
         let is_root = rustix::process::geteuid().is_root();
         if !is_root {
-            assert!(std::env::var_os("SHOAL_REQUIRE_PRIVILEGED").is_none(), "this test requires root");
+            assert!(
+                std::env::var_os("SHOAL_REQUIRE_PRIVILEGED").is_none(),
+                "this test requires root"
+            );
             return;
         }
         unshare(CloneFlags::CLONE_NEWNET).unwrap();
@@ -267,8 +271,8 @@ mod tests {
         let conntrack = Conntrack::open().unwrap();
         let to = |address: Option<Ipv4Addr>| {
             let mut found = Vec::new();
-            let look = |flow: Flow, name: Name| found.push((flow.to, name));
-            conntrack.each(Family::V4, address.map(Which::LedTo), look).unwrap();
+            let visit = |flow: Flow, name: FlowKey| found.push((flow.to, name));
+            conntrack.for_each(Family::V4, address.map(FlowFilter::To), visit).unwrap();
             found.retain(|(to, _)| to.is_loopback());
             found
         };
@@ -276,12 +280,12 @@ mod tests {
         let found = to(Some(three));
         assert!(found.len() == 2 && found.iter().all(|(to, _)| *to == three), "{found:?}");
         assert!(to(None).len() >= 4);
-        found.iter().for_each(|(_, name)| conntrack.forget(Family::V4, name).unwrap());
+        found.iter().for_each(|(_, name)| conntrack.delete(Family::V4, name).unwrap());
         assert!(to(Some(three)).is_empty());
 
         // The client reuses its port for a flow to another backend just before the first flow is
         // deleted.
-        let lead = |last: u8| {
+        let dnat_to = |last: u8| {
             let rules = format!(
                 "table ip n; delete table ip n; table ip n {{ chain c {{ type nat hook output priority 0; \
                  dnat to 127.0.0.{last}; }}; }}"
@@ -290,10 +294,10 @@ mod tests {
             let _ = socket.send_to(&[], (Ipv4Addr::new(127, 0, 0, 9), 1000));
             to(Some(Ipv4Addr::new(127, 0, 0, last)))
         };
-        let (_, first) = lead(5).remove(0);
-        conntrack.forget(Family::V4, &first).unwrap();
-        let next = lead(6);
-        conntrack.forget(Family::V4, &first).unwrap();
+        let (_, first) = dnat_to(5).remove(0);
+        conntrack.delete(Family::V4, &first).unwrap();
+        let next = dnat_to(6);
+        conntrack.delete(Family::V4, &first).unwrap();
         assert!(next.len() == 1 && to(Some(Ipv4Addr::new(127, 0, 0, 6))) == next, "{next:?}");
     }
 }

@@ -30,7 +30,7 @@ pub(crate) fn connect() -> Result<Handle, NetworkError> {
 
 /// Opens an rtnetlink connection in the calling thread's network namespace, driven by that thread's
 /// runtime.
-pub(crate) fn connect_here() -> Result<Handle, NetworkError> {
+pub(crate) fn connect_in_thread() -> Result<Handle, NetworkError> {
     let (connection, handle) = open()?;
     tokio::spawn(connection);
     Ok(handle)
@@ -65,9 +65,9 @@ pub(crate) async fn set_up(handle: &Handle, index: u32, device: &str) -> Result<
 /// error, because a container may set its end of the veth pair down.
 pub(crate) async fn await_operational(handle: &Handle, device: &str) -> Result<(), NetworkError> {
     /// Linkwatch can be delayed by up to one second.
-    const PATIENCE: Duration = Duration::from_secs(2);
+    const LINK_UP_TIMEOUT: Duration = Duration::from_secs(2);
     let begin = Instant::now();
-    while begin.elapsed() < PATIENCE {
+    while begin.elapsed() < LINK_UP_TIMEOUT {
         if attributes(handle, device).await?.contains(&LinkAttribute::OperState(State::Up)) {
             break;
         }
@@ -98,41 +98,41 @@ pub(crate) async fn mtu_of(handle: &Handle, address: Ipv4Addr) -> Result<u32, Ne
 
 /// Returns the addresses that cannot belong to another host and are invalid as route gateways:
 /// multicast, broadcast, loopback, 0.0.0.0/8 and local addresses.
-pub(crate) fn nowhere(
+pub(crate) fn invalid_peer_addresses(
     addresses: impl IntoIterator<Item = Ipv4Addr>,
 ) -> Result<BTreeSet<Ipv4Addr>, NetworkError> {
     let mut own = BTreeSet::new();
-    for one in rtnl::call(|| getifaddrs().map(Vec::from_iter)).map_err(unknown)? {
+    for one in rtnl::call(|| getifaddrs().map(Vec::from_iter)).map_err(getifaddrs_error)? {
         let ip = |known: Option<SockaddrStorage>| Some(known?.as_sockaddr_in()?.ip());
         let Some(address) = ip(one.address) else { continue };
         own.insert(address);
         let net = ip(one.netmask).and_then(|mask| Ipv4Net::with_netmask(address, mask).ok());
         own.extend(net.filter(|net| net.prefix_len() < 31).map(|net| net.broadcast()));
     }
-    let is_nobodys = |address: &Ipv4Addr| {
+    let is_invalid = |address: &Ipv4Addr| {
         let all = address.is_multicast() || address.is_broadcast();
         all || address.is_loopback() || address.octets()[0] == 0 || own.contains(address)
     };
-    Ok(addresses.into_iter().filter(is_nobodys).collect())
+    Ok(addresses.into_iter().filter(is_invalid).collect())
 }
 
 /// Returns the host's non-loopback addresses.
-pub(crate) fn own_addresses() -> Result<BTreeSet<IpAddr>, NetworkError> {
-    let all = rtnl::call(|| getifaddrs().map(Vec::from_iter)).map_err(unknown)?;
+pub(crate) fn host_addresses() -> Result<BTreeSet<IpAddr>, NetworkError> {
+    let all = rtnl::call(|| getifaddrs().map(Vec::from_iter)).map_err(getifaddrs_error)?;
     let ip = |known: SockaddrStorage| {
-        let four = known.as_sockaddr_in().map(|four| IpAddr::V4(four.ip()));
-        four.or_else(|| Some(known.as_sockaddr_in6()?.ip().into()))
+        let v4 = known.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));
+        v4.or_else(|| Some(known.as_sockaddr_in6()?.ip().into()))
     };
     Ok(all.into_iter().filter_map(|one| ip(one.address?)).filter(|ip| !ip.is_loopback()).collect())
 }
 
-fn unknown(error: nix::errno::Errno) -> NetworkError {
+fn getifaddrs_error(error: nix::errno::Errno) -> NetworkError {
     NetworkError::Io { path: Path::new("host address list").to_owned(), source: error.into() }
 }
 
 /// Returns the name of the interface that has `address`.
 pub(crate) fn device_of(address: Ipv4Addr) -> Result<Option<String>, NetworkError> {
-    let all = rtnl::call(|| getifaddrs().map(Vec::from_iter)).map_err(unknown)?;
+    let all = rtnl::call(|| getifaddrs().map(Vec::from_iter)).map_err(getifaddrs_error)?;
     let mut own = all.into_iter().filter(|one| {
         let known = one.address.as_ref().and_then(|known| known.as_sockaddr_in());
         known.is_some_and(|known| known.ip() == address)
@@ -183,8 +183,8 @@ pub(crate) async fn addresses(handle: &Handle, index: u32) -> Result<Vec<IpNet>,
         for attribute in &message.attributes {
             let address = match attribute {
                 AddressAttribute::Local(address @ IpAddr::V4(_)) => address,
-                AddressAttribute::Address(address @ IpAddr::V6(six))
-                    if !six.is_unicast_link_local() =>
+                AddressAttribute::Address(address @ IpAddr::V6(v6))
+                    if !v6.is_unicast_link_local() =>
                 {
                     address
                 }
@@ -251,15 +251,15 @@ pub(crate) async fn add_subnet(
     /// The kernel's metric for IPv6 prefix routes (`IP6_RT_PRIO_ADDRCONF`).
     const PRIORITY: u32 = 256;
     let route = match address {
-        IpNet::V4(four) => RouteMessageBuilder::<Ipv4Addr>::new()
-            .destination_prefix(four.network(), four.prefix_len())
-            .pref_source(four.addr())
+        IpNet::V4(v4) => RouteMessageBuilder::<Ipv4Addr>::new()
+            .destination_prefix(v4.network(), v4.prefix_len())
+            .pref_source(v4.addr())
             .scope(RouteScope::Link)
             .output_interface(index)
             .protocol(RouteProtocol::Kernel)
             .build(),
-        IpNet::V6(six) => RouteMessageBuilder::<Ipv6Addr>::new()
-            .destination_prefix(six.network(), six.prefix_len())
+        IpNet::V6(v6) => RouteMessageBuilder::<Ipv6Addr>::new()
+            .destination_prefix(v6.network(), v6.prefix_len())
             .priority(PRIORITY)
             .output_interface(index)
             .protocol(RouteProtocol::Kernel)
@@ -327,9 +327,9 @@ pub(crate) async fn bridges(handle: &Handle) -> Result<BTreeSet<String>, Network
 /// and IPv6 link-local routes.
 pub(crate) async fn routes(handle: &Handle) -> Result<Vec<(IpNet, u32)>, NetworkError> {
     let mut found = Vec::new();
-    let four = RouteMessageBuilder::<Ipv4Addr>::new().build();
-    let six = RouteMessageBuilder::<Ipv6Addr>::new().build();
-    for filter in [four, six] {
+    let v4 = RouteMessageBuilder::<Ipv4Addr>::new().build();
+    let v6 = RouteMessageBuilder::<Ipv6Addr>::new().build();
+    for filter in [v4, v6] {
         let mut list = handle.route().get(filter).execute();
         loop {
             let next = list.try_next().await;
@@ -359,6 +359,6 @@ fn destination(route: &RouteMessage) -> Option<(IpNet, u32)> {
     }
     let length = route.header.destination_prefix_length;
     let net = IpNet::new(destination?, length).ok().filter(|_| length > 0)?;
-    let is_of_link = matches!(net, IpNet::V6(six) if six.addr().is_unicast_link_local());
-    (!is_of_link).then_some((net, device))
+    let is_link_local = matches!(net, IpNet::V6(v6) if v6.addr().is_unicast_link_local());
+    (!is_link_local).then_some((net, device))
 }

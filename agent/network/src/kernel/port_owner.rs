@@ -14,11 +14,11 @@ use scan_budget::Budget;
 use crate::model::desired::Protocol;
 
 /// The TCP LISTEN state in /proc/net/tcp. Listening sockets are listed first.
-const LISTENS: &str = "0A";
+const TCP_LISTEN: &str = "0A";
 
 /// How long a socket list is cached. Reading it takes milliseconds, so ports that are checked
 /// together share one.
-const FRESH: Duration = Duration::from_millis(200);
+const CACHE_TTL: Duration = Duration::from_millis(200);
 
 /// A socket's inode and address.
 type Listener = (String, IpAddr);
@@ -26,15 +26,17 @@ type Listener = (String, IpAddr);
 type Listeners = BTreeMap<u16, Vec<Listener>>;
 
 /// Cached socket lists and the times at which they were read.
-static SEEN: Mutex<BTreeMap<Protocol, (Instant, Listeners)>> = Mutex::new(BTreeMap::new());
-static FOR_SOCKETS: Budget = Budget::new();
-static FOR_PROCESSES: Budget = Budget::new();
+static LISTENER_CACHE: Mutex<BTreeMap<Protocol, (Instant, Listeners)>> =
+    Mutex::new(BTreeMap::new());
+static SOCKET_BUDGET: Budget = Budget::new();
+static PROCESS_BUDGET: Budget = Budget::new();
 /// Cached socket inode and process description for each port.
-static PROGRAMS: Mutex<BTreeMap<(Protocol, u16), (String, String)>> = Mutex::new(BTreeMap::new());
+static PROCESS_CACHE: Mutex<BTreeMap<(Protocol, u16), (String, String)>> =
+    Mutex::new(BTreeMap::new());
 
 /// The search exceeded its time budget.
 #[derive(Debug, PartialEq, Eq)]
-struct Late;
+struct TimedOut;
 
 /// Returns the procfs files that list the protocol's sockets.
 fn tables(protocol: Protocol) -> &'static [&'static str] {
@@ -47,28 +49,28 @@ fn tables(protocol: Protocol) -> &'static [&'static str] {
 
 /// Returns the sockets listening on a port that was just found to be in use.
 fn listening(protocol: Protocol, port: u16) -> Vec<Listener> {
-    let mut seen = SEEN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut seen = LISTENER_CACHE.lock().unwrap_or_else(PoisonError::into_inner);
     let is_known =
-        |(at, ports): &(Instant, Listeners)| at.elapsed() < FRESH && ports.contains_key(&port);
+        |(at, ports): &(Instant, Listeners)| at.elapsed() < CACHE_TTL && ports.contains_key(&port);
     // If the time budget is exhausted, fall back to the cached list.
     if !seen.get(&protocol).is_some_and(is_known)
-        && let Ok(ports) = FOR_SOCKETS.spend(|until| listeners(protocol, until))
+        && let Ok(ports) = SOCKET_BUDGET.spend(|deadline| listeners(protocol, deadline))
     {
         seen.insert(protocol, (Instant::now(), ports));
     }
     seen.get(&protocol).and_then(|(_, ports)| ports.get(&port)).cloned().unwrap_or_default()
 }
 
-fn listeners(protocol: Protocol, until: Instant) -> Result<Listeners, Late> {
+fn listeners(protocol: Protocol, deadline: Instant) -> Result<Listeners, TimedOut> {
     let mut found = Listeners::new();
     for table in tables(protocol).iter().filter_map(|table| File::open(table).ok()) {
-        in_time(until)?;
+        check_deadline(deadline)?;
         for line in BufReader::new(table).lines().map_while(Result::ok).skip(1) {
-            in_time(until)?;
+            check_deadline(deadline)?;
             // `sl local_address rem_address st … inode`; numbers in addresses are hexadecimal.
             let fields: Vec<&str> = line.split_ascii_whitespace().collect();
             let [_, local, _, state, _, _, _, _, _, inode, ..] = fields[..] else { continue };
-            if protocol == Protocol::Tcp && state != LISTENS {
+            if protocol == Protocol::Tcp && state != TCP_LISTEN {
                 break;
             }
             let port =
@@ -81,12 +83,12 @@ fn listeners(protocol: Protocol, until: Instant) -> Result<Listeners, Late> {
     Ok(found)
 }
 
-fn in_time(until: Instant) -> Result<(), Late> {
-    if Instant::now() < until { Ok(()) } else { Err(Late) }
+fn check_deadline(deadline: Instant) -> Result<(), TimedOut> {
+    if Instant::now() < deadline { Ok(()) } else { Err(TimedOut) }
 }
 
 /// Returns whether the port has listeners and all of them are bound to loopback addresses.
-pub(crate) fn is_on_loopback_alone(protocol: Protocol, port: u16) -> bool {
+pub(crate) fn is_loopback_only(protocol: Protocol, port: u16) -> bool {
     let found = listening(protocol, port);
     !found.is_empty() && found.iter().all(|(_, address)| address.is_loopback())
 }
@@ -99,7 +101,7 @@ fn address(line: &str) -> Option<IpAddr> {
     let words: Option<Vec<u32>> = text.as_bytes().chunks(8).map(word).collect();
     let bytes: Vec<u8> = words?.into_iter().flat_map(u32::to_ne_bytes).collect();
     match <[u8; 4]>::try_from(bytes.as_slice()) {
-        Ok(four) => Some(four.into()),
+        Ok(v4) => Some(v4.into()),
         Err(_) => Some(IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?).to_canonical()),
     }
 }
@@ -108,9 +110,9 @@ fn address(line: &str) -> Option<IpAddr> {
 /// `None` if no listener is found.
 pub(crate) fn owner(protocol: Protocol, port: u16) -> Option<String> {
     let (inode, address) = listening(protocol, port).into_iter().next()?;
-    let mut programs = PROGRAMS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut programs = PROCESS_CACHE.lock().unwrap_or_else(PoisonError::into_inner);
     let known = programs.get(&(protocol, port)).filter(|(known, _)| *known == inode).cloned();
-    let search = || FOR_PROCESSES.spend(|until| program(&inode, until));
+    let search = || PROCESS_BUDGET.spend(|deadline| find_process(&inode, deadline));
     let program = match known.map_or_else(search, |(_, program)| Ok(Some(program))) {
         Ok(Some(program)) => {
             programs.insert((protocol, port), (inode, program.clone()));
@@ -119,20 +121,20 @@ pub(crate) fn owner(protocol: Protocol, port: u16) -> Option<String> {
         // Kernel sockets have no process. Processes outside our PID namespace are not visible
         // either.
         Ok(None) => "the kernel (for example NFS)".to_owned(),
-        Err(Late) => "an unidentified process (see `ss -lnp`)".to_owned(),
+        Err(TimedOut) => "an unidentified process (see `ss -lnp`)".to_owned(),
     };
     Some(format!("{program} at {}", SocketAddr::new(address, port)))
 }
 
 /// Returns the name, PID and systemd unit of the process that has the socket open.
-fn program(inode: &str, until: Instant) -> Result<Option<String>, Late> {
+fn find_process(inode: &str, deadline: Instant) -> Result<Option<String>, TimedOut> {
     let wanted = format!("socket:[{inode}]");
     for process in fs::read_dir("/proc").into_iter().flatten().flatten() {
-        in_time(until)?;
+        check_deadline(deadline)?;
         let name = process.file_name();
         let Some(pid) = name.to_str().and_then(|name| name.parse::<u32>().ok()) else { continue };
         for descriptor in fs::read_dir(process.path().join("fd")).into_iter().flatten().flatten() {
-            in_time(until)?;
+            check_deadline(deadline)?;
             if fs::read_link(descriptor.path()).is_ok_and(|target| target.as_os_str() == &*wanted) {
                 let read = |file| fs::read_to_string(process.path().join(file)).unwrap_or_default();
                 let (command, cgroups) = (read("comm"), read("cgroup"));
@@ -169,13 +171,13 @@ mod tests {
         let held: Vec<_> =
             (0..500).map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap()).collect();
         let mut ports = held.iter().map(|one| one.local_addr().unwrap().port());
-        assert!(ports.all(|port| is_on_loopback_alone(Protocol::Tcp, port)));
+        assert!(ports.all(|port| is_loopback_only(Protocol::Tcp, port)));
     }
 
     #[test]
     fn searches_stop_at_deadline() {
-        assert_eq!(program("1", Instant::now()), Err(Late));
-        assert_eq!(listeners(Protocol::Tcp, Instant::now()), Err(Late));
+        assert_eq!(find_process("1", Instant::now()), Err(TimedOut));
+        assert_eq!(listeners(Protocol::Tcp, Instant::now()), Err(TimedOut));
     }
 
     #[test]

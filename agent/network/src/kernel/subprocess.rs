@@ -9,14 +9,14 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 /// Timeout for one command. The largest rulesets need about a quarter of it.
-const LONGEST: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Result of a command.
 pub(crate) enum Outcome {
     /// The command succeeded. Holds its stdout.
-    Done(String),
+    Success(String),
     /// The command failed or timed out. Holds its stderr or a timeout message.
-    Refused(String),
+    Failure(String),
 }
 
 /// Runs `program` with `input` on stdin and waits for it to exit.
@@ -39,14 +39,14 @@ pub(crate) async fn run(program: &str, args: &[&str], input: &str) -> io::Result
         }
         child.wait_with_output().await
     };
-    let Ok(output) = timeout(LONGEST, work).await else {
-        let seconds = LONGEST.as_secs();
-        return Ok(Outcome::Refused(format!("{program} timed out after {seconds} s")));
+    let Ok(output) = timeout(COMMAND_TIMEOUT, work).await else {
+        let seconds = COMMAND_TIMEOUT.as_secs();
+        return Ok(Outcome::Failure(format!("{program} timed out after {seconds} s")));
     };
     let output = output?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     Ok(match output.status.success() {
-        true => Outcome::Done(text(&output.stdout)),
-        false => Outcome::Refused(text(&output.stderr)),
+        true => Outcome::Success(text(&output.stdout)),
+        false => Outcome::Failure(text(&output.stderr)),
     })
 }

@@ -10,7 +10,7 @@ use crate::model::firewall::Family;
 
 /// Minimum neighbor table thresholds. Garbage collection starts at `gc_thresh1`, and `gc_thresh3`
 /// is the hard limit (arp(7)).
-const NEIGHBOURS: [(&str, u32); 3] =
+const NEIGHBOR_THRESHOLDS: [(&str, u32); 3] =
     [("gc_thresh3", 1 << 18), ("gc_thresh2", 1 << 15), ("gc_thresh1", 1 << 12)];
 
 fn write(path: &Path, value: &str) -> Result<(), NetworkError> {
@@ -19,7 +19,7 @@ fn write(path: &Path, value: &str) -> Result<(), NetworkError> {
 
 /// Sets a per-interface sysctl, such as `net.ipv4.conf.IFNAME.log_martians`, in the calling
 /// thread's network namespace. Other sysctls are rejected because they could affect the host.
-pub(crate) fn set_in_network(name: &str, device: &str, value: &str) -> Result<(), NetworkError> {
+pub(crate) fn set_for_interface(name: &str, device: &str, value: &str) -> Result<(), NetworkError> {
     let is_of_device = name.starts_with("net.") && name.contains(".IFNAME.") && !name.contains('/');
     if !is_of_device {
         let source = io::Error::new(io::ErrorKind::InvalidInput, "not a per-interface sysctl");
@@ -61,8 +61,8 @@ pub(crate) fn first_local_port() -> Option<u16> {
 }
 
 /// Enables IP forwarding and returns whether it was disabled. The previous settings are saved for
-/// [`closed`] and [`restore_forwarding`]. Also raises `accept_ra` to 2, because a forwarding host
-/// would otherwise ignore router advertisements and lose its IPv6 default route.
+/// [`non_forwarding_devices`] and [`restore_forwarding`]. Also raises `accept_ra` to 2, because a
+/// forwarding host would otherwise ignore router advertisements and lose its IPv6 default route.
 pub(crate) fn enable_forwarding(state: &Path, family: Family) -> Result<bool, NetworkError> {
     let conf = conf(family);
     let all = conf.join("all/forwarding");
@@ -73,8 +73,8 @@ pub(crate) fn enable_forwarding(state: &Path, family: Family) -> Result<bool, Ne
     let devices: Vec<PathBuf> = devices.filter_map(|device| Some(device.ok()?.path())).collect();
     let advertised = devices.iter().map(|device| device.join("accept_ra"));
     let advertised: Vec<PathBuf> = advertised.filter(|path| read(path) == "1").collect();
-    let kept = kept(state, family);
-    if !kept.exists() {
+    let backup = backup_path(state, family);
+    if !backup.exists() {
         let own =
             devices.iter().map(|device| device.join("forwarding")).filter(|path| *path != all);
         let own: Vec<PathBuf> = own.collect();
@@ -82,7 +82,7 @@ pub(crate) fn enable_forwarding(state: &Path, family: Family) -> Result<bool, Ne
         // Entries are restored in reverse order. `all` must be restored first because it overwrites
         // the others.
         let before: String = advertised.iter().chain(&own).chain([&all]).map(line).collect();
-        write(&kept, &before)?;
+        write(&backup, &before)?;
     }
     // Do this before enabling forwarding, so that no advertised route is lost.
     for path in advertised {
@@ -94,8 +94,8 @@ pub(crate) fn enable_forwarding(state: &Path, family: Family) -> Result<bool, Ne
 
 /// Returns the interfaces that had forwarding disabled before [`enable_forwarding`]. Interfaces
 /// created later are excluded, because their owners may rely on forwarding.
-pub(crate) fn closed(state: &Path, family: Family) -> Vec<String> {
-    let before = fs::read_to_string(kept(state, family)).unwrap_or_default();
+pub(crate) fn non_forwarding_devices(state: &Path, family: Family) -> Vec<String> {
+    let before = fs::read_to_string(backup_path(state, family)).unwrap_or_default();
     let closed = before.lines().filter_map(|line| {
         let device = line.strip_prefix("0 ")?.strip_suffix("/forwarding")?.rsplit('/').next()?;
         // Skip names that could be misparsed in firewall rules.
@@ -109,15 +109,15 @@ pub(crate) fn closed(state: &Path, family: Family) -> Vec<String> {
 
 /// Raises the neighbor table limits, but never lowers them. The table is shared by all network
 /// namespaces, and a single container can exhaust the default of 1,024 entries.
-pub(crate) fn make_room_for_neighbours() -> Result<(), NetworkError> {
+pub(crate) fn raise_neighbor_limits() -> Result<(), NetworkError> {
     for family in ["ipv4", "ipv6"] {
-        let folder = Path::new("/proc/sys/net").join(family).join("neigh/default");
+        let dir = Path::new("/proc/sys/net").join(family).join("neigh/default");
         // Raise the hard limit first, so that the other thresholds stay below it.
-        for (name, least) in NEIGHBOURS {
-            let path = folder.join(name);
+        for (name, min) in NEIGHBOR_THRESHOLDS {
+            let path = dir.join(name);
             let now = fs::read_to_string(&path).ok().and_then(|text| text.trim().parse().ok());
-            if now.is_some_and(|now: u32| now < least) {
-                write(&path, &least.to_string())?;
+            if now.is_some_and(|now: u32| now < min) {
+                write(&path, &min.to_string())?;
             }
         }
     }
@@ -126,20 +126,20 @@ pub(crate) fn make_room_for_neighbours() -> Result<(), NetworkError> {
 
 /// Restores the forwarding settings saved by [`enable_forwarding`].
 pub(crate) fn restore_forwarding(state: &Path) -> Result<(), NetworkError> {
-    restore(&kept(state, Family::V6)).and(restore(&kept(state, Family::V4)))
+    restore(&backup_path(state, Family::V6)).and(restore(&backup_path(state, Family::V4)))
 }
 
-fn kept(state: &Path, family: Family) -> PathBuf {
+fn backup_path(state: &Path, family: Family) -> PathBuf {
     state.join(match family {
         Family::V4 => "ipv4.before",
         Family::V6 => "ipv6.before",
     })
 }
 
-fn restore(kept: &Path) -> Result<(), NetworkError> {
-    let before = match fs::read_to_string(kept) {
+fn restore(backup: &Path) -> Result<(), NetworkError> {
+    let before = match fs::read_to_string(backup) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        read => read.map_err(NetworkError::io(kept))?,
+        read => read.map_err(NetworkError::io(backup))?,
     };
     for (value, path) in before.lines().rev().filter_map(|line| line.split_once(' ')) {
         // The interface may have been removed.
@@ -147,7 +147,7 @@ fn restore(kept: &Path) -> Result<(), NetworkError> {
             write(Path::new(path), value)?;
         }
     }
-    fs::remove_file(kept).map_err(NetworkError::io(kept))
+    fs::remove_file(backup).map_err(NetworkError::io(backup))
 }
 
 const IPV6: &str = "/proc/sys/net/ipv6/conf";
@@ -177,12 +177,12 @@ pub(crate) fn set_up_overlay(name: &str) -> Result<(), NetworkError> {
     for (key, value) in [("rp_filter", check), ("send_redirects", "0"), ("forwarding", "1")] {
         write(&conf.join(name).join(key), value)?;
     }
-    let six = Path::new(IPV6).join(name);
-    if !six.exists() {
+    let v6 = Path::new(IPV6).join(name);
+    if !v6.exists() {
         return Ok(());
     }
     let no = [("disable_ipv6", "0"), ("accept_ra", "0"), ("accept_redirects", "0")];
-    no.iter().try_for_each(|(key, value)| write(&six.join(key), value))
+    no.iter().try_for_each(|(key, value)| write(&v6.join(key), value))
 }
 
 /// Configures the host end of a veth pair: proxy ARP without delay, strict reverse path filtering,
@@ -196,9 +196,9 @@ pub(crate) fn set_up_veth(name: &str) -> Result<(), NetworkError> {
     }
     write(&Path::new("/proc/sys/net/ipv4/neigh").join(name).join("proxy_delay"), "0")?;
     // Never accept a container as the host's router.
-    let six = Path::new(IPV6).join(name);
-    if !six.exists() {
+    let v6 = Path::new(IPV6).join(name);
+    if !v6.exists() {
         return Ok(());
     }
-    ["accept_ra", "accept_redirects"].iter().try_for_each(|key| write(&six.join(key), "0"))
+    ["accept_ra", "accept_redirects"].iter().try_for_each(|key| write(&v6.join(key), "0"))
 }

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
-use shoal_proto::net::dual_stack::Pairs;
+use shoal_proto::net::dual_stack::AddressPairs;
 
 /// Cluster-wide ID of a network.
 pub type NetworkId = String;
@@ -21,9 +21,9 @@ pub struct Desired {
     /// Containers on this node.
     pub containers: Vec<Container>,
     /// Containers on other nodes that have their own DNS names.
-    pub elsewhere: Vec<Container>,
+    pub remote_containers: Vec<Container>,
     /// Addresses allocated to containers on any node.
-    pub held: BTreeSet<Ipv4Addr>,
+    pub allocated: BTreeSet<Ipv4Addr>,
     /// Overlay configuration, or `None` if there are no other nodes.
     pub overlay: Option<Overlay>,
 }
@@ -32,7 +32,7 @@ pub struct Desired {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Overlay {
     /// Address at which peers reach this node.
-    pub own: Ipv4Addr,
+    pub local_addr: Ipv4Addr,
     /// Peers, keyed by node address.
     pub peers: BTreeMap<Ipv4Addr, Peer>,
     /// Node address for each remote container address that local containers may reach.
@@ -46,7 +46,7 @@ pub struct Peer {
     pub port: u16,
     /// Whether the peer has missed its heartbeats to the managers. Its containers may still be
     /// running.
-    pub is_silent: bool,
+    pub is_unresponsive: bool,
 }
 
 /// A network as seen on a node.
@@ -64,40 +64,40 @@ pub struct Network {
     /// IPv6 subnet, if any. At least as large as the IPv4 subnet.
     pub subnet6: Option<Ipv6Net>,
     /// Explicit pairs of IPv4 and IPv6 addresses whose offsets in their subnets differ.
-    pub pairs: Pairs,
+    pub pairs: AddressPairs,
     /// Whether external connectivity is disabled.
     pub internal: bool,
 }
 
 impl Network {
     /// ID of the node-local network. Every node uses the same addresses on its local network.
-    pub const OWN: &str = "local";
+    pub const LOCAL_ID: &str = "local";
 
     /// Returns the IPv6 address paired with an IPv4 address. Both always have the same owner.
     #[must_use]
-    pub fn second(&self, address: Ipv4Addr) -> Option<Ipv6Addr> {
-        self.pairs.second(self.subnet, self.subnet6?, address)
+    pub fn ipv6_for(&self, address: Ipv4Addr) -> Option<Ipv6Addr> {
+        self.pairs.to_ipv6(self.subnet, self.subnet6?, address)
     }
 
     /// Returns `address` followed by its paired IPv6 address, if any.
-    pub fn both(&self, address: Ipv4Addr) -> impl Iterator<Item = IpAddr> + use<> {
-        [Some(IpAddr::V4(address)), self.second(address).map(IpAddr::V6)].into_iter().flatten()
+    pub fn dual_stack(&self, address: Ipv4Addr) -> impl Iterator<Item = IpAddr> + use<> {
+        [Some(IpAddr::V4(address)), self.ipv6_for(address).map(IpAddr::V6)].into_iter().flatten()
     }
 
     /// Returns the gateway addresses with their prefix lengths.
     pub(crate) fn gateways(&self) -> impl Iterator<Item = IpNet> + use<> {
-        let four = IpNet::new(self.gateway.into(), self.subnet.prefix_len()).ok();
-        [four, self.second_net(self.gateway).map(IpNet::V6)].into_iter().flatten()
+        let v4 = IpNet::new(self.gateway.into(), self.subnet.prefix_len()).ok();
+        [v4, self.ipv6_net_for(self.gateway).map(IpNet::V6)].into_iter().flatten()
     }
 
     /// Returns the IPv4 address paired with an IPv6 address.
-    pub(crate) fn first(&self, second: Ipv6Addr) -> Option<Ipv4Addr> {
-        self.pairs.first(self.subnet, self.subnet6?, second)
+    pub(crate) fn ipv4_for(&self, ipv6: Ipv6Addr) -> Option<Ipv4Addr> {
+        self.pairs.to_ipv4(self.subnet, self.subnet6?, ipv6)
     }
 
     /// Returns the IPv6 address paired with `address`, with the subnet's prefix length.
-    pub(crate) fn second_net(&self, address: Ipv4Addr) -> Option<Ipv6Net> {
-        Ipv6Net::new(self.second(address)?, self.subnet6?.prefix_len()).ok()
+    pub(crate) fn ipv6_net_for(&self, address: Ipv4Addr) -> Option<Ipv6Net> {
+        Ipv6Net::new(self.ipv6_for(address)?, self.subnet6?.prefix_len()).ok()
     }
 }
 
@@ -134,17 +134,17 @@ pub struct Endpoint {
     /// Address of the task on each network.
     pub addresses: BTreeMap<NetworkId, Ipv4Addr>,
     /// Network that carries the container's default route. `None` selects its only network.
-    pub way_out: Option<NetworkId>,
+    pub default_network: Option<NetworkId>,
 }
 
 impl Endpoint {
     /// Returns the network and address that published ports forward to. Replies from any other
     /// address would leave through the wrong interface.
-    fn outward(&self) -> Option<(&str, Ipv4Addr)> {
-        let way_out =
-            self.way_out.as_ref().and_then(|network| self.addresses.get_key_value(network));
-        let place = way_out.or_else(|| self.addresses.first_key_value());
-        place.map(|(network, address)| (network.as_str(), *address))
+    fn publish_target(&self) -> Option<(&str, Ipv4Addr)> {
+        let default_network =
+            self.default_network.as_ref().and_then(|network| self.addresses.get_key_value(network));
+        let entry = default_network.or_else(|| self.addresses.first_key_value());
+        entry.map(|(network, address)| (network.as_str(), *address))
     }
 }
 
@@ -197,30 +197,30 @@ pub struct PublishedPort {
 }
 
 /// Protocol, port and host address of a published port. `None` means all addresses.
-pub(crate) type OwnPort = (Protocol, u16, Option<IpAddr>);
+pub(crate) type HostPort = (Protocol, u16, Option<IpAddr>);
 
 impl PublishedPort {
     /// Returns the protocol, port and host address that this port occupies.
-    pub(crate) fn place(&self) -> OwnPort {
-        (self.protocol, self.published, self.at())
+    pub(crate) fn host_port(&self) -> HostPort {
+        (self.protocol, self.published, self.bind_ip())
     }
 
-    pub(crate) fn at(&self) -> Option<IpAddr> {
+    pub(crate) fn bind_ip(&self) -> Option<IpAddr> {
         self.host_ip.filter(|ip| !ip.is_unspecified())
     }
 
     /// Returns whether only the userspace proxy can serve the port, because it is on a loopback
     /// address or uses the PROXY protocol.
-    pub(crate) fn is_the_proxys(&self) -> bool {
+    pub(crate) fn requires_proxy(&self) -> bool {
         self.proxy_protocol || self.host_ip.is_some_and(|ip| ip.is_loopback())
     }
 
     /// Returns whether the port is not shadowed by the host-mode ports in `own`, which take
     /// precedence over ingress ports. A host-mode port on a specific address leaves the other
     /// addresses available.
-    pub(crate) fn is_free(&self, own: &BTreeSet<OwnPort>) -> bool {
+    pub(crate) fn is_free(&self, own: &BTreeSet<HostPort>) -> bool {
         let is_taken = |at| own.contains(&(self.protocol, self.published, at));
-        self.mode == PortMode::Host || !(is_taken(None) || is_taken(self.at()))
+        self.mode == PortMode::Host || !(is_taken(None) || is_taken(self.bind_ip()))
     }
 }
 
@@ -255,22 +255,23 @@ pub struct Container {
 impl Desired {
     /// Returns the host-mode ports of local containers. They take precedence over ingress ports,
     /// which may have been allocated without knowledge of them.
-    pub(crate) fn own_ports(&self) -> BTreeSet<OwnPort> {
+    pub(crate) fn host_ports(&self) -> BTreeSet<HostPort> {
         let here = self.services.iter().filter(|one| one.endpoints.iter().any(|one| one.local));
         let ports = here.flat_map(|service| &service.ports);
         let own = ports.filter(|port| port.mode == PortMode::Host && port.published != 0);
-        own.map(PublishedPort::place).collect()
+        own.map(PublishedPort::host_port).collect()
     }
 
     /// Returns every IPv4 and IPv6 address of the local containers, as (container, paired IPv4
     /// address, address).
-    pub(crate) fn own_addresses(&self) -> Vec<(&Container, Ipv4Addr, IpAddr)> {
+    pub(crate) fn local_addresses(&self) -> Vec<(&Container, Ipv4Addr, IpAddr)> {
         let networks: BTreeMap<&str, &Network> =
             self.networks.iter().map(|network| (network.id.as_str(), network)).collect();
         let mut all = Vec::new();
         for container in &self.containers {
             for Attachment { network, address, .. } in &container.attachments {
-                let both = networks.get(network.as_str()).map(|network| network.both(*address));
+                let both =
+                    networks.get(network.as_str()).map(|network| network.dual_stack(*address));
                 all.extend(both.into_iter().flatten().map(|one| (container, *address, one)));
             }
         }
@@ -278,9 +279,10 @@ impl Desired {
     }
 
     /// Describes the local container whose host-mode port shadows `port`, if any.
-    pub(crate) fn publisher_here(&self, port: &PublishedPort) -> Option<String> {
-        let wanted = [(port.protocol, port.published, None), port.place()];
-        let has = |own: &PublishedPort| own.mode == PortMode::Host && wanted.contains(&own.place());
+    pub(crate) fn local_publisher(&self, port: &PublishedPort) -> Option<String> {
+        let wanted = [(port.protocol, port.published, None), port.host_port()];
+        let has =
+            |own: &PublishedPort| own.mode == PortMode::Host && wanted.contains(&own.host_port());
         let mut here = self.services.iter().filter(|one| one.ports.iter().any(has));
         here.find_map(|service| {
             let endpoint = service.endpoints.iter().find(|endpoint| endpoint.local)?;
@@ -301,13 +303,13 @@ impl Desired {
 
     /// Returns a copy in which the given nodes are marked unresponsive and their endpoints are
     /// removed, so that they get no new connections.
-    pub(crate) fn without(&self, gone: &BTreeSet<Ipv4Addr>) -> Self {
+    pub(crate) fn without_endpoints_on(&self, gone: &BTreeSet<Ipv4Addr>) -> Self {
         let mut without = self.clone();
         let Some(overlay) = without.overlay.as_mut().filter(|_| !gone.is_empty()) else {
             return without;
         };
         for (_, peer) in overlay.peers.iter_mut().filter(|(node, _)| gone.contains(node)) {
-            peer.is_silent = true;
+            peer.is_unresponsive = true;
         }
         let is_gone = |address: &Ipv4Addr| {
             overlay.routes.get(address).is_some_and(|node| gone.contains(node))
@@ -319,8 +321,8 @@ impl Desired {
     }
 
     /// Returns a copy without the endpoints, peer entries and routes of the given nodes.
-    pub(crate) fn forgetting(&self, nodes: &BTreeSet<Ipv4Addr>) -> Self {
-        let mut without = self.without(nodes);
+    pub(crate) fn without_nodes(&self, nodes: &BTreeSet<Ipv4Addr>) -> Self {
+        let mut without = self.without_endpoints_on(nodes);
         if let Some(overlay) = &mut without.overlay {
             overlay.peers.retain(|node, _| !nodes.contains(node));
             overlay.routes.retain(|_, node| !nodes.contains(node));
@@ -335,14 +337,14 @@ impl Desired {
         sorted.services.sort_by(|a, b| a.id.cmp(&b.id));
         sorted.containers.sort_by(|a, b| a.id.cmp(&b.id));
         for service in &mut sorted.services {
-            let place = |port: &PublishedPort| {
+            let entry = |port: &PublishedPort| {
                 let target = (port.target, port.mode, port.proxy_protocol);
                 (port.protocol, port.published, port.host_ip, target)
             };
-            service.ports.sort_by_key(place);
+            service.ports.sort_by_key(entry);
             service.endpoints.sort_by(|a, b| (a.slot, &a.task).cmp(&(b.slot, &b.task)));
         }
-        sorted.elsewhere.sort_by(|a, b| a.id.cmp(&b.id));
+        sorted.remote_containers.sort_by(|a, b| a.id.cmp(&b.id));
         for container in &mut sorted.containers {
             container.attachments.sort_by(|a, b| a.network.cmp(&b.network));
         }
@@ -366,6 +368,6 @@ impl Service {
             .endpoints
             .iter()
             .filter(|endpoint| endpoint.local || (port.mode == PortMode::Ingress && !has_local));
-        reachable.filter_map(Endpoint::outward).collect()
+        reachable.filter_map(Endpoint::publish_target).collect()
     }
 }

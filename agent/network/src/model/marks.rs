@@ -9,14 +9,14 @@ pub(crate) const MARK_MASK: u32 = 0xfff0_0000;
 /// Mark on encapsulated packets whose inner packet was sent by a host process. Encapsulation
 /// preserves the socket owner, so only this mark distinguishes them from VXLAN packets that a
 /// process has forged. No routing rule matches it.
-pub(crate) const WRAPPED: u32 = 0x5a20_0000;
+pub(crate) const ENCAPSULATED_MARK: u32 = 0x5a20_0000;
 
 /// Peer numbers by node address. Persisted because existing connections carry them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Marks(BTreeMap<Ipv4Addr, u32>);
 
 impl Marks {
-    pub(crate) fn read(text: &str) -> Self {
+    pub(crate) fn parse(text: &str) -> Self {
         let entries = text.lines().filter_map(|line| {
             let (address, number) = line.split_once(' ')?;
             Some((address.parse().ok()?, number.parse().ok()?))
@@ -24,12 +24,12 @@ impl Marks {
         Self(entries.collect())
     }
 
-    pub(crate) fn text(&self) -> String {
+    pub(crate) fn serialize(&self) -> String {
         self.0.iter().map(|(address, number)| format!("{address} {number}\n")).collect()
     }
 
     /// Drops removed peers and assigns unused numbers to new ones.
-    pub(crate) fn follow(&mut self, peers: &BTreeSet<Ipv4Addr>) {
+    pub(crate) fn update(&mut self, peers: &BTreeSet<Ipv4Addr>) {
         self.0.retain(|address, _| peers.contains(address));
         let mut next = 1;
         for peer in peers {
@@ -63,10 +63,10 @@ mod tests {
     fn peer_numbers_are_stable_and_unique() {
         let node = |last: u8| Ipv4Addr::new(10, 0, 0, last);
         let mut marks = Marks::default();
-        marks.follow(&[node(1), node(2), node(3)].into());
-        let mut again = Marks::read(&marks.text());
+        marks.update(&[node(1), node(2), node(3)].into());
+        let mut again = Marks::parse(&marks.serialize());
         assert_eq!(again, marks);
-        again.follow(&[node(1), node(3), node(4)].into());
+        again.update(&[node(1), node(3), node(4)].into());
         let numbers: Vec<_> = again.iter().map(|(peer, mark)| (peer, mark - MARK)).collect();
         assert_eq!(numbers, [(node(1), 1), (node(3), 3), (node(4), 2)]);
     }

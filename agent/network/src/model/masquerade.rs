@@ -11,23 +11,23 @@ use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 use crate::model::desired::{Desired, Protocol};
-use crate::model::firewall::{Balanced, Front};
+use crate::model::firewall::{Frontend, LoadBalancer};
 
 /// Ports from the start of Linux's default ephemeral range upward. Servers usually avoid them.
 pub(crate) const EPHEMERAL: RangeInclusive<u16> = 32_768..=65_535;
 /// Conntrack label set on a masqueraded connection once the server has sent SYN-ACK.
-pub(crate) const AGREED: u8 = 115;
+pub(crate) const SYN_ACK_LABEL: u8 = 115;
 /// Minimum size of the port range. A smaller one would allow too few connections to one server.
-const FEWEST: usize = 1024;
+const MIN_RANGE_LEN: usize = 1024;
 
 /// A node's masquerade port policy for one address family.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SourcePorts {
-    /// Source port range for all flows except those in `own`.
+    /// Source port range for all flows except those in `preserved`.
     pub(crate) range: RangeInclusive<u16>,
     /// Containers that are the only backend of a UDP port published under the same number. They
     /// keep it as their source port, as SIP, STUN and WireGuard require.
-    pub(crate) own: BTreeSet<(IpAddr, u16)>,
+    pub(crate) preserved: BTreeSet<(IpAddr, u16)>,
     /// Published ports in the ephemeral range, which older flows may use as their source port.
     pub(crate) published: BTreeSet<(Protocol, u16)>,
     /// All source ports that a container or host connection may use.
@@ -38,7 +38,7 @@ impl Default for SourcePorts {
     fn default() -> Self {
         Self {
             range: EPHEMERAL,
-            own: BTreeSet::new(),
+            preserved: BTreeSet::new(),
             published: BTreeSet::new(),
             possible: EPHEMERAL,
         }
@@ -48,14 +48,14 @@ impl Default for SourcePorts {
 impl SourcePorts {
     /// Computes the policy. `reserved` lists the ports reserved for host services, and
     /// `first_local` is the start of the host's ephemeral range.
-    pub(crate) fn of(
+    pub(crate) fn new(
         desired: &Desired,
-        balanced: &[Balanced],
+        balanced: &[LoadBalancer],
         reserved: &[RangeInclusive<u16>],
         first_local: Option<u16>,
     ) -> Self {
         let (first, last) = EPHEMERAL.into_inner();
-        let possible = first_local.map_or(first, |own| own.min(first))..=last;
+        let possible = first_local.map_or(first, |preserved| preserved.min(first))..=last;
         let ports = || desired.services.iter().flat_map(|service| &service.ports);
         let published = ports().filter(|port| EPHEMERAL.contains(&port.published));
         let published: BTreeSet<_> =
@@ -63,18 +63,23 @@ impl SourcePorts {
         let served =
             published.iter().map(|(_, port)| *port..=*port).chain(reserved.iter().cloned());
         let at_one: BTreeSet<u16> =
-            ports().filter(|port| port.at().is_some()).map(|port| port.published).collect();
-        let own = balanced.iter().filter_map(|one| match (one.front, &one.targets[..]) {
-            (Front::Port { protocol: Protocol::Udp, published, target, .. }, [only]) => {
+            ports().filter(|port| port.bind_ip().is_some()).map(|port| port.published).collect();
+        let preserved = balanced.iter().filter_map(|one| match (one.frontend, &one.targets[..]) {
+            (Frontend::Port { protocol: Protocol::Udp, published, target, .. }, [only]) => {
                 (published == target && !at_one.contains(&published)).then_some((*only, target))
             }
             _ => None,
         });
-        Self { range: widest_beside(served.collect()), own: own.collect(), published, possible }
+        Self {
+            range: widest_free_range(served.collect()),
+            preserved: preserved.collect(),
+            published,
+            possible,
+        }
     }
 }
 
-fn widest_beside(mut served: Vec<RangeInclusive<u16>>) -> RangeInclusive<u16> {
+fn widest_free_range(mut served: Vec<RangeInclusive<u16>>) -> RangeInclusive<u16> {
     served.sort_by_key(|ports| *ports.start());
     let mut gaps = Vec::new();
     let mut next = Some(*EPHEMERAL.start());
@@ -84,7 +89,7 @@ fn widest_beside(mut served: Vec<RangeInclusive<u16>>) -> RangeInclusive<u16> {
     }
     gaps.extend(next.map(|first| first..=*EPHEMERAL.end()));
     let widest = gaps.into_iter().max_by_key(ExactSizeIterator::len);
-    widest.filter(|gap| gap.len() >= FEWEST).unwrap_or(EPHEMERAL)
+    widest.filter(|gap| gap.len() >= MIN_RANGE_LEN).unwrap_or(EPHEMERAL)
 }
 
 #[cfg(test)]
@@ -93,7 +98,7 @@ mod tests {
 
     #[test]
     fn possible_ports_cover_host_and_container_ranges() {
-        let possible = |first| SourcePorts::of(&Desired::default(), &[], &[], first).possible;
+        let possible = |first| SourcePorts::new(&Desired::default(), &[], &[], first).possible;
         assert_eq!(
             [Some(1024), Some(50_000), None].map(possible),
             [1024..=65_535, EPHEMERAL, EPHEMERAL]
@@ -109,7 +114,7 @@ mod tests {
             (vec![1000..=40_000, 35_000..=35_000, 60_000..=65_535], 40_001..=59_999),
             (vec![1000..=65_000], EPHEMERAL),
         ] {
-            assert_eq!(widest_beside(served), expected);
+            assert_eq!(widest_free_range(served), expected);
         }
     }
 }

@@ -7,12 +7,12 @@ use std::net::Ipv4Addr;
 
 /// Interface and table names for one agent instance.
 #[derive(Debug, Clone)]
-pub(crate) struct Names {
+pub(crate) struct InstanceNames {
     instance: String,
     tag: String,
 }
 
-impl Names {
+impl InstanceNames {
     pub(crate) fn new(instance: &str) -> Self {
         let tag = if instance.is_empty() { "00".to_owned() } else { hex(instance, 2) };
         Self { instance: instance.to_owned(), tag }
@@ -71,6 +71,6 @@ pub fn hardware_address(address: Ipv4Addr) -> [u8; 6] {
 }
 
 /// Formats the source MAC address of a node's encapsulated frames for use in firewall rules.
-pub(crate) fn sender(node: Ipv4Addr) -> String {
+pub(crate) fn node_mac(node: Ipv4Addr) -> String {
     hardware_address(node).map(|byte| format!("{byte:02x}")).join(":")
 }

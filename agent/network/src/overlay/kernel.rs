@@ -14,7 +14,7 @@ use crate::model::firewall::Family;
 
 /// A route or routing rule that other software may delete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Part {
+pub(super) enum RoutingEntry {
     /// A routing rule, identified by address family, priority and mark.
     Rule(Family, u32, Option<u32>),
     /// A route, identified by table (`None` for main) and destination (unspecified for the default
@@ -23,53 +23,53 @@ pub(super) enum Part {
 }
 
 /// Returns whether all entries exist, with the routes on interface `index`.
-pub(super) async fn has(
+pub(super) async fn all_exist(
     netlink: &Handle,
     index: u32,
-    parts: &BTreeSet<Part>,
+    entries: &BTreeSet<RoutingEntry>,
 ) -> Result<bool, NetworkError> {
-    let mut lacking = parts.clone();
-    let four = (Family::V4, IpVersion::V4, RouteMessageBuilder::<Ipv4Addr>::new().build());
-    let six = (Family::V6, IpVersion::V6, RouteMessageBuilder::<Ipv6Addr>::new().build());
-    for (family, version, filter) in [four, six] {
+    let mut missing = entries.clone();
+    let v4 = (Family::V4, IpVersion::V4, RouteMessageBuilder::<Ipv4Addr>::new().build());
+    let v6 = (Family::V6, IpVersion::V6, RouteMessageBuilder::<Ipv6Addr>::new().build());
+    for (family, version, filter) in [v4, v6] {
         // Skip unused families, because the dump fails on a kernel without IPv6.
-        let is_one = |part: &Part| match part {
-            Part::Rule(of, ..) => *of == family,
-            Part::Route(_, to) => family.has(*to),
+        let in_family = |entry: &RoutingEntry| match entry {
+            RoutingEntry::Rule(of, ..) => *of == family,
+            RoutingEntry::Route(_, to) => family.has(*to),
         };
-        if !parts.iter().any(is_one) {
+        if !entries.iter().any(in_family) {
             continue;
         }
         let mut rules = netlink.rule().get(version).execute();
         let what = || NetworkError::netlink("list routing rules");
         while let Some(rule) = rules.try_next().await.map_err(what())? {
-            lacking.remove(&of_rule(family, &rule));
+            missing.remove(&rule_entry(family, &rule));
         }
         let mut routes = netlink.route().get(filter).execute();
         while let Some(route) =
             routes.try_next().await.map_err(NetworkError::netlink("list routes"))?
         {
             if route.attributes.contains(&RouteAttribute::Oif(index)) {
-                lacking.remove(&of_route(family, &route));
+                missing.remove(&route_entry(family, &route));
             }
         }
     }
-    Ok(lacking.is_empty())
+    Ok(missing.is_empty())
 }
 
-fn of_rule(family: Family, rule: &RuleMessage) -> Part {
+fn rule_entry(family: Family, rule: &RuleMessage) -> RoutingEntry {
     let (mut priority, mut mark) = (0, None);
     for attribute in &rule.attributes {
         match attribute {
-            RuleAttribute::Priority(own) => priority = *own,
-            RuleAttribute::FwMark(own) => mark = Some(*own),
+            RuleAttribute::Priority(value) => priority = *value,
+            RuleAttribute::FwMark(value) => mark = Some(*value),
             _ => {}
         }
     }
-    Part::Rule(family, priority, mark)
+    RoutingEntry::Rule(family, priority, mark)
 }
 
-fn of_route(family: Family, route: &RouteMessage) -> Part {
+fn route_entry(family: Family, route: &RouteMessage) -> RoutingEntry {
     let mut table = u32::from(route.header.table);
     let mut to = match family {
         Family::V4 => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
@@ -77,12 +77,12 @@ fn of_route(family: Family, route: &RouteMessage) -> Part {
     };
     for attribute in &route.attributes {
         match attribute {
-            RouteAttribute::Table(own) => table = *own,
-            RouteAttribute::Destination(RouteAddress::Inet(own)) => to = IpAddr::V4(*own),
-            RouteAttribute::Destination(RouteAddress::Inet6(own)) => to = IpAddr::V6(*own),
+            RouteAttribute::Table(value) => table = *value,
+            RouteAttribute::Destination(RouteAddress::Inet(value)) => to = IpAddr::V4(*value),
+            RouteAttribute::Destination(RouteAddress::Inet6(value)) => to = IpAddr::V6(*value),
             _ => {}
         }
     }
-    let is_usual = table == u32::from(RouteHeader::RT_TABLE_MAIN);
-    Part::Route((!is_usual).then_some(table), to)
+    let is_main = table == u32::from(RouteHeader::RT_TABLE_MAIN);
+    RoutingEntry::Route((!is_main).then_some(table), to)
 }

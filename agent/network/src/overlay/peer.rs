@@ -11,8 +11,8 @@ use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteMetric};
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleFlags};
 use rtnetlink::{Handle, IpVersion, NeighbourAddRequest, RouteMessageBuilder};
 
-use super::Way;
-use super::kernel::Part;
+use super::NextHop;
+use super::kernel::RoutingEntry;
 use crate::error::NetworkError;
 use crate::kernel::link;
 use crate::model::firewall::Family;
@@ -23,9 +23,9 @@ use crate::model::name;
 const RULE_PRIORITY: u32 = 5200;
 /// Priority of the rule that lets unmarked packets skip all per-peer rules, whose cost grows with
 /// the cluster.
-const PASSING_PRIORITY: u32 = RULE_PRIORITY - 1;
+const SKIP_PRIORITY: u32 = RULE_PRIORITY - 1;
 /// Priority at which unmarked packets resume with the host's rules.
-const PASSED_PRIORITY: u32 = RULE_PRIORITY + 99;
+const RESUME_PRIORITY: u32 = RULE_PRIORITY + 99;
 
 /// Adds a peer's FDB entry and IPv4 neighbor entry.
 pub(super) async fn add_peer(
@@ -47,7 +47,7 @@ fn entries(netlink: &Handle, index: u32, peer: Ipv4Addr) -> [NeighbourAddRequest
 }
 
 /// Adds a peer's IPv6 neighbor entry.
-pub(super) async fn add_second(
+pub(super) async fn add_peer_ipv6(
     netlink: &Handle,
     index: u32,
     peer: Ipv4Addr,
@@ -72,12 +72,12 @@ pub(super) fn link_address(node: Ipv4Addr) -> Ipv6Addr {
 
 /// Adds the rule and route that send replies with `mark` back through the peer with the inner
 /// address `node`.
-pub(super) async fn route_back(
+pub(super) async fn add_return_route(
     netlink: &Handle,
     index: u32,
     node: IpAddr,
     mark: u32,
-    size: Option<u32>,
+    mtu: Option<u32>,
 ) -> Result<(), NetworkError> {
     let what = || NetworkError::netlink(format!("add a return route through node {node}"));
     let route = match node {
@@ -94,7 +94,7 @@ pub(super) async fn route_back(
             .table_id(mark)
             .build(),
     };
-    link::add_route(netlink, narrowed(route, size)).await.map_err(what())?;
+    link::add_route(netlink, with_mtu(route, mtu)).await.map_err(what())?;
     let rule = netlink.rule().add().fw_mark(mark).table_id(mark);
     let rule = rule.priority(RULE_PRIORITY).action(RuleAction::ToTable);
     let done = match node {
@@ -109,65 +109,69 @@ pub(super) async fn route_back(
 
 /// Sets a route's MTU, so that senders of larger packets get an ICMP error. The metric is locked
 /// because IPv6 forwarding ignores it otherwise.
-fn narrowed(mut route: RouteMessage, size: Option<u32>) -> RouteMessage {
+fn with_mtu(mut route: RouteMessage, mtu: Option<u32>) -> RouteMessage {
     /// `1 << RTAX_MTU` of linux/rtnetlink.h.
-    const SIZE: u32 = 1 << 2;
+    const LOCK_MTU: u32 = 1 << 2;
     /// Minimum IPv6 MTU (RFC 8200, section 5).
-    const LEAST: u32 = 1280;
-    let is_six = route.header.address_family == AddressFamily::Inet6;
-    if let Some(size) = size.map(|size| if is_six { size.max(LEAST) } else { size }) {
-        let metrics = vec![RouteMetric::Lock(SIZE), RouteMetric::Mtu(size)];
+    const MIN_IPV6_MTU: u32 = 1280;
+    let is_ipv6 = route.header.address_family == AddressFamily::Inet6;
+    if let Some(mtu) = mtu.map(|mtu| if is_ipv6 { mtu.max(MIN_IPV6_MTU) } else { mtu }) {
+        let metrics = vec![RouteMetric::Lock(LOCK_MTU), RouteMetric::Mtu(mtu)];
         route.attributes.push(RouteAttribute::Metrics(metrics));
     }
     route
 }
 
-/// Returns the entries that [`route_back`] creates.
-pub(super) fn ways_back(family: Family, mark: u32) -> [Part; 2] {
+/// Returns the entries that [`add_return_route`] creates.
+pub(super) fn return_entries(family: Family, mark: u32) -> [RoutingEntry; 2] {
     let everywhere = match family {
         Family::V4 => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
         Family::V6 => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
     };
-    [Part::Rule(family, RULE_PRIORITY, Some(mark)), Part::Route(Some(mark), everywhere)]
+    [
+        RoutingEntry::Rule(family, RULE_PRIORITY, Some(mark)),
+        RoutingEntry::Route(Some(mark), everywhere),
+    ]
 }
 
-/// Returns the entries that [`pass_unmarked`] creates.
-pub(super) fn ways_past(family: Family) -> [Part; 2] {
-    let passing = Part::Rule(family, PASSING_PRIORITY, Some(MARK));
-    [passing, Part::Rule(family, PASSED_PRIORITY, None)]
+/// Returns the entries that [`add_skip_rules`] creates.
+pub(super) fn skip_entries(family: Family) -> [RoutingEntry; 2] {
+    let skip = RoutingEntry::Rule(family, SKIP_PRIORITY, Some(MARK));
+    [skip, RoutingEntry::Rule(family, RESUME_PRIORITY, None)]
 }
 
-/// Adds rules that let unmarked packets skip the rules from [`route_back`].
-pub(super) async fn pass_unmarked(
+/// Adds rules that let unmarked packets skip the rules from [`add_return_route`].
+pub(super) async fn add_skip_rules(
     netlink: &Handle,
     version: &IpVersion,
 ) -> Result<(), NetworkError> {
-    let passed = netlink.rule().add().priority(PASSED_PRIORITY).action(RuleAction::Nop);
-    let mut passing = netlink.rule().add().fw_mark(MARK).priority(PASSING_PRIORITY);
-    let message = passing.message_mut();
+    let resume = netlink.rule().add().priority(RESUME_PRIORITY).action(RuleAction::Nop);
+    let mut skip = netlink.rule().add().fw_mark(MARK).priority(SKIP_PRIORITY);
+    let message = skip.message_mut();
     message
         .attributes
-        .extend([RuleAttribute::FwMask(MARK_MASK), RuleAttribute::Goto(PASSED_PRIORITY)]);
+        .extend([RuleAttribute::FwMask(MARK_MASK), RuleAttribute::Goto(RESUME_PRIORITY)]);
     message.header.flags |= RuleFlags::Invert;
-    let passing = passing.action(RuleAction::Goto);
+    let skip = skip.action(RuleAction::Goto);
     let done = match version {
-        IpVersion::V4 => [passed.v4().execute().await, passing.v4().execute().await],
-        IpVersion::V6 => [passed.v6().execute().await, passing.v6().execute().await],
+        IpVersion::V4 => [resume.v4().execute().await, skip.v4().execute().await],
+        IpVersion::V6 => [resume.v6().execute().await, skip.v6().execute().await],
     };
     for one in done {
         match one {
             Err(error) if link::exists_already(&error) => {}
-            other => other.map_err(NetworkError::netlink("add the routing rules for unmarked packets"))?,
+            other => other
+                .map_err(NetworkError::netlink("add the routing rules for unmarked packets"))?,
         }
     }
     Ok(())
 }
 
-/// Deletes the rules from [`pass_unmarked`] and [`route_back`], which every packet on the host
-/// traverses.
-pub(super) async fn forget_rules(netlink: &Handle) -> Result<(), NetworkError> {
+/// Deletes the rules from [`add_skip_rules`] and [`add_return_route`], which every packet on the
+/// host traverses.
+pub(super) async fn remove_rules(netlink: &Handle) -> Result<(), NetworkError> {
     let what = || NetworkError::netlink("delete a routing rule");
-    let own = [PASSING_PRIORITY, RULE_PRIORITY, PASSED_PRIORITY].map(RuleAttribute::Priority);
+    let own = [SKIP_PRIORITY, RULE_PRIORITY, RESUME_PRIORITY].map(RuleAttribute::Priority);
     for version in [IpVersion::V4, IpVersion::V6] {
         let mut list = netlink.rule().get(version).execute();
         while let Some(message) = list.try_next().await.map_err(what())? {
@@ -179,23 +183,25 @@ pub(super) async fn forget_rules(netlink: &Handle) -> Result<(), NetworkError> {
     Ok(())
 }
 
-pub(super) async fn forget_peer(
+pub(super) async fn remove_peer(
     netlink: &Handle,
     index: u32,
     peer: Ipv4Addr,
 ) -> Result<(), NetworkError> {
-    let six = neighbour(netlink, index, link_address(peer).into(), peer);
-    for mut entry in entries(netlink, index, peer).into_iter().chain([six]) {
+    let v6 = neighbour(netlink, index, link_address(peer).into(), peer);
+    for mut entry in entries(netlink, index, peer).into_iter().chain([v6]) {
         match netlink.neighbours().del(entry.message_mut().clone()).execute().await {
             Err(error) if link::is_missing(&error) => {}
-            other => other.map_err(NetworkError::netlink(format!("delete neighbor entries for node {peer}")))?,
+            other => other.map_err(NetworkError::netlink(format!(
+                "delete neighbor entries for node {peer}"
+            )))?,
         }
     }
     Ok(())
 }
 
-/// Deletes the rules and routes that [`route_back`] created for `mark`.
-pub(super) async fn forget_way_back(netlink: &Handle, mark: u32) -> Result<(), NetworkError> {
+/// Deletes the rules and routes that [`add_return_route`] created for `mark`.
+pub(super) async fn remove_return_route(netlink: &Handle, mark: u32) -> Result<(), NetworkError> {
     let what = || NetworkError::netlink("delete a routing rule");
     for version in [IpVersion::V4, IpVersion::V6] {
         let mut list = netlink.rule().get(version).execute();
@@ -213,7 +219,7 @@ pub(super) async fn add_route(
     netlink: &Handle,
     index: u32,
     address: IpAddr,
-    (node, size): Way,
+    (node, mtu): NextHop,
     source: Option<Ipv4Addr>,
 ) -> Result<(), NetworkError> {
     let route = match address {
@@ -237,10 +243,10 @@ pub(super) async fn add_route(
             .build(),
     };
     let what = format!("add a route to {address} on node {node}");
-    link::add_route(netlink, narrowed(route, size)).await.map_err(NetworkError::netlink(what))
+    link::add_route(netlink, with_mtu(route, mtu)).await.map_err(NetworkError::netlink(what))
 }
 
-pub(super) async fn forget_route(
+pub(super) async fn remove_route(
     netlink: &Handle,
     index: u32,
     address: IpAddr,
@@ -272,7 +278,7 @@ async fn delete_route(netlink: &Handle, route: RouteMessage) -> Result<(), Netwo
 pub(super) async fn routes(
     netlink: &Handle,
     index: u32,
-) -> Result<BTreeMap<IpAddr, Way>, NetworkError> {
+) -> Result<BTreeMap<IpAddr, NextHop>, NetworkError> {
     let all = link::routes(netlink).await?;
     let is_host = |net: &IpNet| net.prefix_len() == net.max_prefix_len();
     let own = all.into_iter().filter(|(net, device)| *device == index && is_host(net));

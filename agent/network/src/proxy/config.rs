@@ -6,25 +6,25 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::published_ports::Choice;
+use super::published_ports::Backends;
 use super::sockets::{Socket, SocketId};
 
 /// The complete proxy configuration.
 #[derive(Default)]
 pub(super) struct Config {
     /// Generation number, incremented on each change. 0 before the first configuration.
-    pub(super) number: u64,
-    /// [`crate::proxy::dns::Names`], encoded.
+    pub(super) generation: u64,
+    /// [`crate::proxy::dns::Dns`], encoded.
     pub(super) names: Arc<[u8]>,
-    /// [`Fronts`], encoded.
-    pub(super) fronts: Arc<[u8]>,
+    /// [`Listeners`], encoded.
+    pub(super) listeners: Arc<[u8]>,
     pub(super) sockets: Vec<Socket>,
 }
 
 /// Configuration of the proxy's listeners.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Fronts {
+pub(super) struct Listeners {
     /// The role of each listening socket.
     pub(super) sockets: BTreeMap<SocketId, Role>,
     /// Whether any port forwards to a container on another node.
@@ -37,12 +37,12 @@ pub(super) struct Fronts {
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Role {
-    Names,
-    Port(Choice),
+    Dns,
+    Port(Backends),
 }
 
-pub(super) fn encoded(what: &impl Serialize) -> Arc<[u8]> {
-    serde_json::to_vec(what).expect("the proxy configuration is serializable as JSON").into()
+pub(super) fn encoded(value: &impl Serialize) -> Arc<[u8]> {
+    serde_json::to_vec(value).expect("the proxy configuration is serializable as JSON").into()
 }
 
 #[cfg(test)]
@@ -51,18 +51,18 @@ mod tests {
 
     #[test]
     fn round_trips_and_rejects_unknown_fields() {
-        let choice = Choice {
+        let backends = Backends {
             endpoints: vec!["10.0.0.2:80".parse().unwrap()],
             sticky: true,
             proxy_protocol: false,
         };
-        let fronts = Fronts {
-            sockets: BTreeMap::from([(7, Role::Names), (u64::MAX, Role::Port(choice))]),
+        let listeners = Listeners {
+            sockets: BTreeMap::from([(7, Role::Dns), (u64::MAX, Role::Port(backends))]),
             leads_elsewhere: true,
             devices: "sh00".to_owned(),
         };
-        assert_eq!(serde_json::from_slice::<Fronts>(&encoded(&fronts)).unwrap(), fronts);
+        assert_eq!(serde_json::from_slice::<Listeners>(&encoded(&listeners)).unwrap(), listeners);
         let text = r#"{"sockets":{},"leads_elsewhere":false,"devices":"","more":1}"#;
-        assert!(serde_json::from_str::<Fronts>(text).is_err());
+        assert!(serde_json::from_str::<Listeners>(text).is_err());
     }
 }

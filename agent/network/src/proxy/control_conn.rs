@@ -15,23 +15,23 @@ use tokio::process::{Child, Command};
 
 use super::config::Config;
 use super::pid_file::{self, Process};
-use super::protocol::{self, FINISH, FRONTS, HAND_OVER, NAMES, OK, SOCKET};
+use super::protocol::{self, DRAIN, HAND_OVER, OK, SET_DNS, SET_LISTENERS, SOCKET};
 use super::sockets::SocketId;
-use super::{NAME, Setup};
+use super::{NAME, ProxyOptions};
 
 const SOCKET_NAME: &str = "socket";
 
-pub(super) struct Link {
+pub(super) struct ControlConn {
     stream: UnixStream,
     process: Process,
     since: Instant,
     /// The sockets already sent to the proxy. The next fields hold the last configuration sent.
     sockets: BTreeSet<SocketId>,
     names: Arc<[u8]>,
-    fronts: Arc<[u8]>,
+    listeners: Arc<[u8]>,
 }
 
-impl Link {
+impl ControlConn {
     /// Connects to the proxy left by a previous agent.
     ///
     /// # Errors
@@ -39,10 +39,10 @@ impl Link {
     /// Returns an error if there is no such process or it no longer accepts connections.
     pub(super) fn find(dir: &Path) -> io::Result<Self> {
         let process = pid_file::list(dir).pop().ok_or(io::ErrorKind::NotFound)?;
-        Self::with(process, dir)
+        Self::connect(process, dir)
     }
 
-    fn with(process: Process, dir: &Path) -> io::Result<Self> {
+    fn connect(process: Process, dir: &Path) -> io::Result<Self> {
         let (_dir, path) = short_path(dir, SOCKET_NAME)?;
         let stream = StdUnixStream::connect(path)?;
         stream.set_nonblocking(true)?;
@@ -52,12 +52,12 @@ impl Link {
             since: Instant::now(),
             sockets: BTreeSet::new(),
             names: Arc::default(),
-            fronts: Arc::default(),
+            listeners: Arc::default(),
         })
     }
 
     /// Spawns a new proxy, records it as the current one and connects to it.
-    pub(super) fn start(setup: &Setup, version: &str) -> io::Result<Self> {
+    pub(super) fn start(setup: &ProxyOptions, version: &str) -> io::Result<Self> {
         let listener = listen(&setup.dir)?;
         let mut child = Command::new(&setup.program)
             .arg0(NAME)
@@ -71,22 +71,22 @@ impl Link {
             .spawn()?;
         let recorded = || {
             let pid = child.id().ok_or(io::ErrorKind::NotFound)?;
-            let process = Process::of(pid, version)?;
+            let process = Process::from_pid(pid, version)?;
             // Record the process before configuring it. An unconfigured proxy exits by itself, so
             // none can leak.
             pid_file::add(&setup.dir, &process)?;
-            Self::with(process, &setup.dir)
+            Self::connect(process, &setup.dir)
         };
-        let link = recorded();
-        if link.is_err() {
+        let conn = recorded();
+        if conn.is_err() {
             // The process may already have exited.
             let _ = child.start_kill();
         }
-        tokio::spawn(report(child));
-        link
+        tokio::spawn(log_exit(child));
+        conn
     }
 
-    pub(super) fn is_of(&self, version: &str) -> bool {
+    pub(super) fn has_version(&self, version: &str) -> bool {
         self.process.version == version
     }
 
@@ -112,7 +112,7 @@ impl Link {
     }
 
     /// Sends the changed parts of `config` and waits until the proxy has applied them.
-    pub(super) async fn tell(&mut self, config: &Config) -> io::Result<()> {
+    pub(super) async fn send_config(&mut self, config: &Config) -> io::Result<()> {
         for socket in &config.sockets {
             if self.sockets.insert(socket.id()) {
                 protocol::send_socket(&self.stream, socket).await?;
@@ -120,23 +120,23 @@ impl Link {
         }
         // Send the DNS records first, so that clients of a new gateway are already known.
         if self.names != config.names {
-            self.ask(NAMES, &config.names).await?;
+            self.request(SET_DNS, &config.names).await?;
             self.names = Arc::clone(&config.names);
         }
-        if self.fronts != config.fronts {
-            self.ask(FRONTS, &config.fronts).await?;
-            self.fronts = Arc::clone(&config.fronts);
+        if self.listeners != config.listeners {
+            self.request(SET_LISTENERS, &config.listeners).await?;
+            self.listeners = Arc::clone(&config.listeners);
             self.sockets = config.sockets.iter().map(super::sockets::Socket::id).collect();
         }
         Ok(())
     }
 
     /// Makes the proxy stop listening. It exits once its client connections have closed.
-    pub(super) async fn finish(&mut self) -> io::Result<()> {
-        self.ask(FINISH, &[]).await
+    pub(super) async fn drain(&mut self) -> io::Result<()> {
+        self.request(DRAIN, &[]).await
     }
 
-    async fn ask(&mut self, kind: u8, payload: &[u8]) -> io::Result<()> {
+    async fn request(&mut self, kind: u8, payload: &[u8]) -> io::Result<()> {
         protocol::send(&mut self.stream, kind, payload).await?;
         match protocol::receive(&mut self.stream).await?.kind {
             OK => Ok(()),
@@ -145,7 +145,7 @@ impl Link {
     }
 
     /// Waits for the proxy to exit. It never sends unsolicited data, so readability means EOF.
-    pub(super) async fn ended(&self) {
+    pub(super) async fn closed(&self) {
         while self.stream.readable().await.is_ok() {
             match self.stream.try_read(&mut [0]) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -154,18 +154,18 @@ impl Link {
         }
     }
 
-    pub(super) async fn end(self) {
-        self.process.end().await;
+    pub(super) async fn kill(self) {
+        self.process.kill().await;
     }
 }
 
 /// Reaps the proxy and logs its stderr if it failed.
-async fn report(child: Child) {
+async fn log_exit(child: Child) {
     match child.wait_with_output().await {
         Ok(output) if output.status.success() => {}
         Ok(output) => {
-            let said = String::from_utf8_lossy(&output.stderr);
-            tracing::warn!(status = %output.status, "proxy process failed: {}", said.trim());
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            tracing::warn!(status = %output.status, "proxy process failed: {}", stderr.trim());
         }
         Err(error) => tracing::warn!(%error, "cannot wait for the proxy process"),
     }

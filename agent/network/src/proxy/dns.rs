@@ -32,77 +32,77 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::model::desired::Desired;
-use crate::proxy::fd_quota::{self, Share};
+use crate::proxy::fd_quota::{self, FdQuota};
 use answer::Answer;
 use forward::Forwarder;
-use rate_limit::Pace;
-use recv_batch::Arrivals;
-use send_batch::{LateReplies, Replies};
-use worker_thread::Apart;
+use rate_limit::RateLimiter;
+use recv_batch::RecvBatch;
+use send_batch::{DeferredReplies, SendBatch};
+use worker_thread::WorkerThread;
 use zone::Zones;
 
 /// Time after which a TCP client that is idle or not reading responses is disconnected (RFC 7766,
 /// section 6.2.3).
-const TCP_IDLE: Duration = Duration::from_secs(10);
-const RETRY: Duration = Duration::from_millis(200);
+const TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Delay before reading from a socket again after an error.
-const PAUSE: Duration = Duration::from_millis(10);
-/// In-flight queries may use the file descriptor limit divided by this value, up to `MOST`. If the
-/// resolvers are unresponsive, each query can hold a descriptor and a host port for seconds.
-const PART: usize = 8;
-const MOST: usize = 4096;
+const RECV_RETRY_INTERVAL: Duration = Duration::from_millis(10);
+/// In-flight queries may use the file descriptor limit divided by this value, up to `MAX_FDS`. If
+/// the resolvers are unresponsive, each query can hold a descriptor and a host port for seconds.
+const FD_LIMIT_DIVISOR: usize = 8;
+const MAX_FDS: usize = 4096;
 /// Divisor that limits each client to a fraction of the descriptors not used by others, to prevent
 /// starvation.
-const PART_OF_ONE: usize = 8;
+const CLIENT_SHARE_DIVISOR: usize = 8;
 
 /// DNS records and upstream configuration.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Names {
+pub(crate) struct DnsConfig {
     zones: Zones,
     /// Path to the host's resolv.conf.
     resolv_conf: PathBuf,
 }
 
-impl Names {
-    pub(crate) fn of(desired: &Desired, resolv_conf: &Path) -> Self {
-        Self { zones: Zones::of(desired), resolv_conf: resolv_conf.to_owned() }
+impl DnsConfig {
+    pub(crate) fn from_desired(desired: &Desired, resolv_conf: &Path) -> Self {
+        Self { zones: Zones::from_desired(desired), resolv_conf: resolv_conf.to_owned() }
     }
 }
 
 /// The node's DNS server.
 pub(crate) struct Dns {
-    thread: Apart,
-    names: watch::Sender<Arc<Names>>,
-    source: Source,
+    thread: WorkerThread,
+    names: watch::Sender<Arc<DnsConfig>>,
+    source: ServerState,
 }
 
 /// State shared by all DNS listeners.
 #[derive(Clone)]
-struct Source {
-    names: watch::Receiver<Arc<Names>>,
+struct ServerState {
+    names: watch::Receiver<Arc<DnsConfig>>,
     forwarder: Arc<Forwarder>,
-    files: Arc<Share<IpAddr>>,
-    pace: Arc<Mutex<Pace>>,
+    fd_quota: Arc<FdQuota<IpAddr>>,
+    limiter: Arc<Mutex<RateLimiter>>,
     /// Receive buffers. All sockets share them because they are served on one thread.
-    questions: Arc<Mutex<Arrivals>>,
+    queries: Arc<Mutex<RecvBatch>>,
 }
 
-impl Source {
-    fn new(names: watch::Receiver<Arc<Names>>, files: Share<IpAddr>) -> Self {
-        let (forwarder, pace, questions) = Default::default();
-        Self { names, forwarder, files: Arc::new(files), pace, questions }
+impl ServerState {
+    fn new(names: watch::Receiver<Arc<DnsConfig>>, fd_quota: FdQuota<IpAddr>) -> Self {
+        let (forwarder, limiter, queries) = Default::default();
+        Self { names, forwarder, fd_quota: Arc::new(fd_quota), limiter, queries }
     }
 
     /// Receives and handles one batch of queries. Returns whether more may be pending.
-    fn answer_some(&self, late: &Arc<LateReplies>) -> io::Result<bool> {
-        let mut questions = locked(&self.questions);
-        let has_more = questions.receive(&late.socket)?;
+    fn handle_batch(&self, late: &Arc<DeferredReplies>) -> io::Result<bool> {
+        let mut queries = locked(&self.queries);
+        let has_more = queries.receive(&late.socket)?;
         let names = self.names.borrow().clone();
-        let (mut pace, now) = (locked(&self.pace), Instant::now());
-        let mut replies = Replies::new(&late.socket);
-        for (query, client) in questions.all() {
-            if pace.admits(client.ip(), now)
+        let (mut limiter, now) = (locked(&self.limiter), Instant::now());
+        let mut replies = SendBatch::new(&late.socket);
+        for (query, client) in queries.iter() {
+            if limiter.admits(client.ip(), now)
                 && let Some(response) = answer_datagram(late, query, client, self, &names)
             {
                 replies.add(client, &response);
@@ -113,8 +113,8 @@ impl Source {
     }
 }
 
-fn locked<T>(what: &Mutex<T>) -> MutexGuard<'_, T> {
-    what.lock().unwrap_or_else(PoisonError::into_inner)
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Dns {
@@ -124,15 +124,15 @@ impl Dns {
     ///
     /// Returns an error if the thread cannot be started.
     pub(crate) fn new() -> io::Result<Self> {
-        let (names, told) = watch::channel(Arc::default());
-        let files = MOST.min(fd_quota::limit() / PART);
-        let source = Source::new(told, Share::new(files, PART_OF_ONE));
-        Ok(Self { thread: Apart::start()?, names, source })
+        let (names, receiver) = watch::channel(Arc::default());
+        let fd_quota = MAX_FDS.min(fd_quota::raise_fd_limit() / FD_LIMIT_DIVISOR);
+        let source = ServerState::new(receiver, FdQuota::new(fd_quota, CLIENT_SHARE_DIVISOR));
+        Ok(Self { thread: WorkerThread::start()?, names, source })
     }
 
     /// Replaces the DNS records and upstream configuration.
-    pub(crate) fn know(&self, mut names: Names) {
-        names.zones.follow(&self.names.borrow().zones);
+    pub(crate) fn update(&self, mut names: DnsConfig) {
+        names.zones.inherit_removed_names(&self.names.borrow().zones);
         self.names.send_replace(Arc::new(names));
     }
 
@@ -151,25 +151,25 @@ impl Dns {
     }
 
     /// Returns whether no queries are in flight.
-    pub(crate) fn is_quiet(&self) -> bool {
-        self.source.files.is_whole()
+    pub(crate) fn is_idle(&self) -> bool {
+        self.source.fd_quota.is_unused()
     }
 }
 
 /// Serves queries on a UDP socket. Local names are answered inline and in order, and forwarded
 /// queries run concurrently. Cancel safe: no received query is left unhandled at an await point.
-async fn serve_udp(socket: UdpSocket, source: Source) {
-    let late = Arc::new(LateReplies::new(socket));
+async fn serve_udp(socket: UdpSocket, source: ServerState) {
+    let late = Arc::new(DeferredReplies::new(socket));
     loop {
-        let come = late.socket.readable().await;
-        match come.and_then(|()| source.answer_some(&late)) {
+        let ready = late.socket.readable().await;
+        match ready.and_then(|()| source.handle_batch(&late)) {
             // Let TCP connections, other sockets and forwarded queries make progress.
             Ok(true) => tokio::task::yield_now().await,
             Ok(false) => {}
             Err(error) => {
                 // Errors caused by a client are transient, but others would cause a busy loop.
                 tracing::debug!(%error, "cannot receive DNS queries");
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RECV_RETRY_INTERVAL).await;
             }
         }
     }
@@ -178,23 +178,23 @@ async fn serve_udp(socket: UdpSocket, source: Source) {
 /// Handles one UDP query synchronously, so that it is not lost during a handover to another
 /// process. Returns `None` if the query is forwarded or ignored.
 fn answer_datagram(
-    late: &Arc<LateReplies>,
+    late: &Arc<DeferredReplies>,
     query: &[u8],
     client: SocketAddr,
-    source: &Source,
-    names: &Arc<Names>,
+    source: &ServerState,
+    names: &Arc<DnsConfig>,
 ) -> Option<Vec<u8>> {
     match answer::answer(&names.zones, client.ip(), query, true) {
         Answer::Response(response) => Some(response),
         Answer::Ignore => None,
         Answer::Forward => {
-            let Some(own) = source.files.take(client.ip(), 1) else {
+            let Some(own) = source.fd_quota.try_acquire(client.ip(), 1) else {
                 return answer::server_failure(query);
             };
             let (source, names, late) = (source.clone(), Arc::clone(names), Arc::clone(late));
             let query = query.to_vec();
             tokio::spawn(async move {
-                let _own = own;
+                let _permit = own;
                 if let Some(response) = forward(&source, &names, client, &query, true).await {
                     late.send(client, response).await;
                 }
@@ -204,17 +204,17 @@ fn answer_datagram(
     }
 }
 
-async fn serve_tcp(listener: TcpListener, source: Source) {
+async fn serve_tcp(listener: TcpListener, source: ServerState) {
     loop {
         let Ok((stream, client)) = listener.accept().await else {
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
             continue;
         };
         // One descriptor for the client and one for the upstream resolver.
-        let Some(own) = source.files.take(client.ip(), 2) else { continue };
-        let served = serve_stream(stream, client, source.clone(), TCP_IDLE);
+        let Some(own) = source.fd_quota.try_acquire(client.ip(), 2) else { continue };
+        let served = serve_stream(stream, client, source.clone(), TCP_IDLE_TIMEOUT);
         tokio::spawn(async move {
-            let _own = own;
+            let _permit = own;
             served.await;
         });
     }
@@ -224,7 +224,7 @@ async fn serve_tcp(listener: TcpListener, source: Source) {
 async fn serve_stream(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     client: SocketAddr,
-    source: Source,
+    source: ServerState,
     idle: Duration,
 ) {
     loop {
@@ -249,7 +249,7 @@ async fn serve_stream(
 }
 
 /// Returns the response to a TCP query, or `None` if the message is not a query.
-async fn respond(source: &Source, client: SocketAddr, query: &[u8]) -> Option<Vec<u8>> {
+async fn respond(source: &ServerState, client: SocketAddr, query: &[u8]) -> Option<Vec<u8>> {
     let names = source.names.borrow().clone();
     match answer::answer(&names.zones, client.ip(), query, false) {
         Answer::Response(response) => Some(response),
@@ -260,22 +260,22 @@ async fn respond(source: &Source, client: SocketAddr, query: &[u8]) -> Option<Ve
 
 /// Forwards a query to the client's configured resolvers, or to the host's by default.
 async fn forward(
-    source: &Source,
-    names: &Names,
+    source: &ServerState,
+    names: &DnsConfig,
     client: SocketAddr,
     query: &[u8],
     datagram: bool,
 ) -> Option<Vec<u8>> {
     // For a client without external connectivity, this returns only internal resolvers.
     let own = names.zones.resolvers(client.ip());
-    if own.is_empty() && !names.zones.has_way_out(client.ip()) {
+    if own.is_empty() && !names.zones.has_external_access(client.ip()) {
         return answer::no_such_name(query);
     }
     let servers = match own {
         [] => source.forwarder.host_servers(&names.resolv_conf),
         own => own.iter().map(|address| (*address, 53).into()).collect(),
     };
-    match source.forwarder.ask(query, datagram, servers).await {
+    match source.forwarder.resolve(query, datagram, servers).await {
         Some(response) => Some(response),
         None => answer::server_failure(query),
     }
@@ -292,9 +292,9 @@ mod tests {
         testing::message(number, MessageType::Query, &format!("n{number}.example.com."))
     }
 
-    fn source(names: Names) -> Source {
-        let (_, told) = watch::channel(Arc::new(names));
-        Source::new(told, Share::new(20, 2))
+    fn source(names: DnsConfig) -> ServerState {
+        let (_, receiver) = watch::channel(Arc::new(names));
+        ServerState::new(receiver, FdQuota::new(20, 2))
     }
 
     #[tokio::test]
@@ -302,11 +302,15 @@ mod tests {
         // The buffer is too small for a whole response.
         let (mut client, server) = tokio::io::duplex(8);
         let (client_at, idle) = (([10, 1, 0, 9], 1).into(), Duration::from_millis(50));
-        let served = tokio::spawn(serve_stream(server, client_at, source(Names::default()), idle));
+        let served =
+            tokio::spawn(serve_stream(server, client_at, source(DnsConfig::default()), idle));
         let question = question(1);
         client.write_u16(question.len() as u16).await.unwrap();
         client.write_all(&question).await.unwrap();
-        timeout(Duration::from_secs(20), served).await.expect("the client should be disconnected").unwrap();
+        timeout(Duration::from_secs(20), served)
+            .await
+            .expect("the client should be disconnected")
+            .unwrap();
     }
 
     /// The test blocks the only thread of the main runtime.
@@ -327,8 +331,8 @@ mod tests {
     async fn limits_inflight_queries_per_client() {
         // Binding port 53 requires root.
         let Ok(silent) = UdpSocket::bind("127.7.7.7:53").await else { return };
-        let folder = tempfile::tempdir().unwrap();
-        let resolv_conf = folder.path().join("resolv.conf");
+        let dir = tempfile::tempdir().unwrap();
+        let resolv_conf = dir.path().join("resolv.conf");
         std::fs::write(&resolv_conf, "nameserver 127.7.7.7\n").unwrap();
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = socket.local_addr().unwrap();
@@ -342,9 +346,12 @@ mod tests {
             internal: false,
         };
         let desired = Desired { networks: vec![loopback], ..Desired::default() };
-        let served = tokio::spawn(serve_udp(socket, source(Names::of(&desired, &resolv_conf))));
+        let served = tokio::spawn(serve_udp(
+            socket,
+            source(DnsConfig::from_desired(&desired, &resolv_conf)),
+        ));
 
-        let patience = Duration::from_secs(1);
+        let wait = Duration::from_secs(1);
         let greedy = UdpSocket::bind("127.0.0.2:0").await.unwrap();
         let mut buffer = [0; 512];
         let mut refused = 0;
@@ -353,7 +360,7 @@ mod tests {
             for number in 0..50 {
                 let _ = greedy.send_to(&question(number), address).await;
             }
-            while let Ok(received) = timeout(patience / 4, greedy.recv_from(&mut buffer)).await {
+            while let Ok(received) = timeout(wait / 4, greedy.recv_from(&mut buffer)).await {
                 let Ok((length, _)) = received else { continue };
                 let response = Message::from_vec(&buffer[..length]).unwrap();
                 assert_eq!(response.metadata.response_code, ResponseCode::ServFail);
@@ -361,14 +368,17 @@ mod tests {
             }
         }
         assert_eq!(refused, 40);
-        let mut asked = 0;
-        while timeout(patience / 4, silent.recv_from(&mut buffer)).await.is_ok() {
-            asked += 1;
+        let mut forwarded = 0;
+        while timeout(wait / 4, silent.recv_from(&mut buffer)).await.is_ok() {
+            forwarded += 1;
         }
-        assert_eq!(asked, 10);
+        assert_eq!(forwarded, 10);
         let other = UdpSocket::bind("127.0.0.3:0").await.unwrap();
         other.send_to(&question(99), address).await.unwrap();
-        timeout(patience, silent.recv_from(&mut buffer)).await.expect("the query should be forwarded").unwrap();
+        timeout(wait, silent.recv_from(&mut buffer))
+            .await
+            .expect("the query should be forwarded")
+            .unwrap();
         served.abort();
     }
 }

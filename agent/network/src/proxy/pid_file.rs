@@ -12,13 +12,13 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use shoal_files::atomic;
 use tokio::time::{sleep, timeout};
 
-use super::OWN_PROGRAM;
+use super::SELF_EXE;
 
 const FILE: &str = "processes";
 /// How long to wait for a killed process to exit.
-const PATIENCE: Duration = Duration::from_secs(5);
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
-const PAUSE: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A proxy process. The start time guards against PID reuse.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,18 +32,18 @@ pub(super) struct Process {
 
 /// Returns an identity for the running executable, from its file metadata. A replaced file counts
 /// as a new version regardless of its content.
-pub(super) fn own_version() -> io::Result<String> {
-    let file = fs::metadata(OWN_PROGRAM)?;
+pub(super) fn executable_version() -> io::Result<String> {
+    let file = fs::metadata(SELF_EXE)?;
     let (changed, part) = (file.mtime(), file.mtime_nsec());
     Ok(format!("{:x}.{:x}.{changed:x}.{part:x}.{:x}", file.dev(), file.ino(), file.size()))
 }
 
 impl Process {
     /// Identifies a running process.
-    pub(super) fn of(pid: u32, version: &str) -> io::Result<Self> {
+    pub(super) fn from_pid(pid: u32, version: &str) -> io::Result<Self> {
         let pid = i32::try_from(pid).ok().and_then(Pid::from_raw);
         let pid = pid.ok_or(io::ErrorKind::InvalidInput)?;
-        let start = start(pid).ok_or(io::ErrorKind::NotFound)?;
+        let start = start_time(pid).ok_or(io::ErrorKind::NotFound)?;
         Ok(Self { pid, start, version: version.to_owned() })
     }
 
@@ -53,27 +53,27 @@ impl Process {
         Some(Self { pid, start: words.next()?.parse().ok()?, version: words.next()?.to_owned() })
     }
 
-    fn text(&self) -> String {
+    fn to_line(&self) -> String {
         format!("{} {} {}\n", self.pid.as_raw_nonzero(), self.start, self.version)
     }
 
     /// Opens a pidfd for the process. Returns `None` if it has exited.
-    fn handle(&self) -> Option<OwnedFd> {
+    fn pidfd(&self) -> Option<OwnedFd> {
         let handle = pidfd_open(self.pid, PidfdFlags::empty()).ok()?;
         // Check the start time after opening the pidfd, to avoid a race with PID reuse.
-        (start(self.pid) == Some(self.start)).then_some(handle)
+        (start_time(self.pid) == Some(self.start)).then_some(handle)
     }
 
     /// Kills the process, if it is running, and waits for it to exit.
-    pub(super) async fn end(&self) {
-        let Some(handle) = self.handle() else { return };
+    pub(super) async fn kill(&self) {
+        let Some(handle) = self.pidfd() else { return };
         let killed = pidfd_send_signal(&handle, Signal::KILL);
-        let ended = async {
-            while self.handle().is_some() {
-                sleep(PAUSE).await;
+        let exited = async {
+            while self.pidfd().is_some() {
+                sleep(POLL_INTERVAL).await;
             }
         };
-        if timeout(PATIENCE, ended).await.is_err() {
+        if timeout(KILL_TIMEOUT, exited).await.is_err() {
             let pid = self.pid.as_raw_nonzero();
             tracing::warn!(pid, error = ?killed.err(), "proxy process did not exit after SIGKILL");
         }
@@ -81,7 +81,7 @@ impl Process {
 }
 
 /// Returns a process's start time (proc_pid_stat(5)), or `None` if it has exited or is a zombie.
-fn start(pid: Pid) -> Option<u64> {
+fn start_time(pid: Pid) -> Option<u64> {
     let text = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero())).ok()?;
     // The command name, in parentheses, may itself contain spaces and parentheses.
     let mut fields = text.rsplit_once(')')?.1.split_ascii_whitespace();
@@ -94,19 +94,19 @@ fn start(pid: Pid) -> Option<u64> {
 pub(super) fn list(dir: &Path) -> Vec<Process> {
     let text = fs::read_to_string(dir.join(FILE)).unwrap_or_default();
     let all = text.lines().filter_map(Process::parse);
-    all.filter(|process| process.handle().is_some()).collect()
+    all.filter(|process| process.pidfd().is_some()).collect()
 }
 
 pub(super) fn add(dir: &Path, process: &Process) -> io::Result<()> {
     let all = list(dir);
-    let text: String = all.iter().chain([process]).map(Process::text).collect();
+    let text: String = all.iter().chain([process]).map(Process::to_line).collect();
     atomic::replace_unsynced(&dir.join(FILE), text)
 }
 
 /// Kills all recorded processes.
-pub(super) async fn end_all(dir: &Path) {
+pub(super) async fn kill_all(dir: &Path) {
     for process in list(dir) {
-        process.end().await;
+        process.kill().await;
     }
 }
 
@@ -118,14 +118,14 @@ mod tests {
     async fn ignores_reused_pid() {
         let dir = tempfile::tempdir().unwrap();
         let mut child = std::process::Command::new("sleep").arg("1000").spawn().unwrap();
-        let process = Process::of(child.id(), "v1").unwrap();
+        let process = Process::from_pid(child.id(), "v1").unwrap();
         let other = Process { start: process.start + 1, ..process.clone() };
         add(dir.path(), &other).unwrap();
         assert!(list(dir.path()).is_empty(), "the PID belongs to another process");
-        other.end().await;
+        other.kill().await;
         add(dir.path(), &process).unwrap();
         assert_eq!(list(dir.path()), [process]);
-        end_all(dir.path()).await;
+        kill_all(dir.path()).await;
         assert!(list(dir.path()).is_empty(), "a zombie counts as exited");
         assert!(!child.wait().unwrap().success());
     }

@@ -14,17 +14,17 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use super::config::{Fronts, Role};
-use super::protocol::{self, FINISH, FRONTS, HAND_OVER, NAMES, OK, SOCKET};
-use super::published_ports::Published;
+use super::config::{Listeners, Role};
+use super::protocol::{self, DRAIN, HAND_OVER, OK, SET_DNS, SET_LISTENERS, SOCKET};
+use super::published_ports::PublishedPorts;
 use super::sockets::{SocketId, id};
 use super::{NAME, privileges};
 use crate::proxy::dns::Dns;
 
 /// Interval between checks for whether anything is left to serve, while no agent is connected.
-const LOOK: Duration = Duration::from_secs(10);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval between checks for whether all clients have disconnected.
-const PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs the proxy and exits if this process was started as the proxy, and returns otherwise. Must
 /// be called first in `main`. `confine` applies a seccomp profile in Docker's format.
@@ -32,12 +32,12 @@ pub fn run_if_proxy(confine: fn(&str) -> io::Result<()>) {
     if std::env::args_os().next().is_none_or(|name| name != NAME) {
         return;
     }
-    let ended = prepare(confine).and_then(run);
-    if let Err(error) = &ended {
+    let result = prepare(confine).and_then(run);
+    if let Err(error) = &result {
         // The parent agent logs stderr, if it is still running.
         let _ = writeln!(io::stderr(), "{error}");
     }
-    std::process::exit(ended.is_err().into())
+    std::process::exit(result.is_err().into())
 }
 
 /// Detaches from the agent, drops privileges and returns the control socket.
@@ -55,7 +55,7 @@ fn prepare(confine: fn(&str) -> io::Result<()>) -> io::Result<StdUnixListener> {
     // Detach from the agent's terminal and its signals. The process is not a session leader yet.
     let _ = rustix::process::setsid();
     rustix::thread::set_name(c"shoal-proxy")?;
-    privileges::leave(confine)?;
+    privileges::drop_privileges(confine)?;
     Ok(agents)
 }
 
@@ -68,63 +68,63 @@ fn run(agents: StdUnixListener) -> io::Result<()> {
 /// Serves until an agent requests a drain, or until there is neither an agent nor anything to
 /// serve.
 async fn serve(agents: UnixListener) -> io::Result<()> {
-    let mut served = Served::new()?;
+    let mut served = Server::new()?;
     loop {
-        match timeout(LOOK, agents.accept()).await {
+        match timeout(IDLE_CHECK_INTERVAL, agents.accept()).await {
             Ok(Ok((mut agent, _))) => {
-                if served.follow(&mut agent).await.is_ok() {
+                if served.handle_agent(&mut agent).await.is_ok() {
                     break;
                 }
                 // The agent disconnected, possibly in the middle of an update.
-                served.handed.clear();
+                served.unassigned.clear();
             }
-            Ok(Err(_)) => sleep(PAUSE).await,
-            Err(_) if served.is_over() => return Ok(()),
+            Ok(Err(_)) => sleep(POLL_INTERVAL).await,
+            Err(_) if served.is_unused() => return Ok(()),
             Err(_) => {}
         }
     }
     drop(agents);
-    served.finish().await;
+    served.drain().await;
     Ok(())
 }
 
-struct Served {
+struct Server {
     dns: Dns,
-    ports: Published,
+    ports: PublishedPorts,
     /// Received sockets that have not been assigned a role yet.
-    handed: BTreeMap<SocketId, OwnedFd>,
-    listening: BTreeMap<SocketId, Listening>,
-    leads_elsewhere: bool,
+    unassigned: BTreeMap<SocketId, OwnedFd>,
+    listening: BTreeMap<SocketId, ActiveListener>,
+    has_remote_backends: bool,
     devices: String,
 }
 
-struct Listening {
+struct ActiveListener {
     /// A duplicate of the socket, for handover to the next process.
     socket: OwnedFd,
     is_port: bool,
     task: JoinHandle<()>,
 }
 
-impl Served {
+impl Server {
     fn new() -> io::Result<Self> {
         Ok(Self {
             dns: Dns::new()?,
-            ports: Published::new(),
-            handed: BTreeMap::new(),
+            ports: PublishedPorts::new(),
+            unassigned: BTreeMap::new(),
             listening: BTreeMap::new(),
-            leads_elsewhere: false,
+            has_remote_backends: false,
             devices: String::new(),
         })
     }
 
     /// Handles an agent's requests until it requests a drain. Returns an error if the agent
     /// disconnects or sends an invalid frame.
-    async fn follow(&mut self, agent: &mut UnixStream) -> io::Result<()> {
+    async fn handle_agent(&mut self, agent: &mut UnixStream) -> io::Result<()> {
         loop {
             let frame = protocol::receive(agent).await?;
             match (frame.kind, frame.socket) {
                 (SOCKET, Some(socket)) => {
-                    self.handed.insert(id(&socket)?, socket);
+                    self.unassigned.insert(id(&socket)?, socket);
                     continue;
                 }
                 (HAND_OVER, _) => {
@@ -132,10 +132,10 @@ impl Served {
                         protocol::send_socket(agent, &listening.socket).await?;
                     }
                 }
-                (NAMES, _) => self.dns.know(serde_json::from_slice(&frame.payload)?),
-                (FRONTS, _) => self.listen(serde_json::from_slice(&frame.payload)?).await?,
-                (FINISH, _) => {
-                    self.listen_no_more().await;
+                (SET_DNS, _) => self.dns.update(serde_json::from_slice(&frame.payload)?),
+                (SET_LISTENERS, _) => self.listen(serde_json::from_slice(&frame.payload)?).await?,
+                (DRAIN, _) => {
+                    self.stop_listening().await;
                     // The agent may not wait for the response.
                     let _ = protocol::send(agent, OK, &[]).await;
                     return Ok(());
@@ -147,29 +147,29 @@ impl Served {
     }
 
     /// Starts serving the configured sockets and closes all others.
-    async fn listen(&mut self, fronts: Fronts) -> io::Result<()> {
-        let Fronts { sockets, leads_elsewhere, devices } = fronts;
-        (self.leads_elsewhere, self.devices) = (leads_elsewhere, devices);
+    async fn listen(&mut self, listeners: Listeners) -> io::Result<()> {
+        let Listeners { sockets, leads_elsewhere, devices } = listeners;
+        (self.has_remote_backends, self.devices) = (leads_elsewhere, devices);
         self.close_others(&sockets).await;
-        let choice = |(id, role): (&SocketId, &Role)| match role {
-            Role::Names => None,
-            Role::Port(choice) => Some((*id, Arc::new(choice.clone()))),
+        let backends = |(id, role): (&SocketId, &Role)| match role {
+            Role::Dns => None,
+            Role::Port(backends) => Some((*id, Arc::new(backends.clone()))),
         };
-        self.ports.lead(sockets.iter().filter_map(choice).collect());
+        self.ports.set_targets(sockets.iter().filter_map(backends).collect());
         for (id, role) in sockets {
             if self.listening.contains_key(&id) {
                 continue;
             }
-            let socket = self.handed.remove(&id).ok_or(io::ErrorKind::InvalidData)?;
+            let socket = self.unassigned.remove(&id).ok_or(io::ErrorKind::InvalidData)?;
             let own = socket.try_clone()?;
-            let is_port = role != Role::Names;
+            let is_port = role != Role::Dns;
             let task = match is_port {
                 true => self.ports.serve(id, own)?,
                 false => self.dns.serve(own)?,
             };
-            self.listening.insert(id, Listening { socket, is_port, task });
+            self.listening.insert(id, ActiveListener { socket, is_port, task });
         }
-        self.handed.clear();
+        self.unassigned.clear();
         Ok(())
     }
 
@@ -187,19 +187,19 @@ impl Served {
 
     /// Returns whether there are neither local containers nor remote backends. None can appear
     /// without an agent.
-    fn is_over(&self) -> bool {
+    fn is_unused(&self) -> bool {
         let is_own = |name: &CStr| name.to_bytes().starts_with(self.devices.as_bytes());
-        let is_told = !self.devices.is_empty();
+        let is_configured = !self.devices.is_empty();
         // If the interfaces cannot be listed, assume that containers exist.
         let has_containers =
             || if_nameindex().map_or(true, |all| all.iter().any(|one| is_own(one.name())));
-        !(self.leads_elsewhere || is_told && has_containers())
+        !(self.has_remote_backends || is_configured && has_containers())
     }
 
     /// Stops accepting, so that the new process gets all traffic on the shared sockets. DNS queries
     /// already received are handled first, because this process may exit immediately.
-    async fn listen_no_more(&mut self) {
-        self.ports.finish();
+    async fn stop_listening(&mut self) {
+        self.ports.drain();
         for listening in std::mem::take(&mut self.listening).into_values() {
             if !listening.is_port {
                 listening.task.abort();
@@ -209,9 +209,9 @@ impl Served {
     }
 
     /// Waits until all queries and connections have finished.
-    async fn finish(self) {
-        while !self.dns.is_quiet() || !self.ports.is_quiet() {
-            sleep(PAUSE).await;
+    async fn drain(self) {
+        while !self.dns.is_idle() || !self.ports.is_idle() {
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -224,7 +224,7 @@ mod tests {
 
     use super::*;
     use crate::proxy::config::encoded;
-    use crate::proxy::published_ports::Choice;
+    use crate::proxy::published_ports::Backends;
 
     /// Starts a proxy task and returns a control connection to it.
     async fn start() -> (UnixStream, JoinHandle<io::Result<()>>, tempfile::TempDir) {
@@ -234,7 +234,7 @@ mod tests {
         (UnixStream::connect(path).await.unwrap(), served, dir)
     }
 
-    async fn ask(agent: &mut UnixStream, kind: u8, payload: &[u8]) -> Vec<OwnedFd> {
+    async fn request(agent: &mut UnixStream, kind: u8, payload: &[u8]) -> Vec<OwnedFd> {
         protocol::send(agent, kind, payload).await.unwrap();
         let mut sockets = Vec::new();
         loop {
@@ -248,9 +248,10 @@ mod tests {
 
     async fn listen(agent: &mut UnixStream, socket: &OwnedFd, to: SocketAddr) {
         protocol::send_socket(agent, socket).await.unwrap();
-        let choice = Choice { endpoints: vec![to], ..Choice::default() };
-        let sockets = BTreeMap::from([(id(socket).unwrap(), Role::Port(choice))]);
-        ask(agent, FRONTS, &encoded(&Fronts { sockets, ..Fronts::default() })).await;
+        let backends = Backends { endpoints: vec![to], ..Backends::default() };
+        let sockets = BTreeMap::from([(id(socket).unwrap(), Role::Port(backends))]);
+        request(agent, SET_LISTENERS, &encoded(&Listeners { sockets, ..Listeners::default() }))
+            .await;
     }
 
     #[tokio::test]
@@ -266,10 +267,10 @@ mod tests {
         let mut client = connect().await.unwrap();
         let (mut server, _) = endpoint.accept().await.unwrap();
 
-        let sockets = ask(&mut agent, HAND_OVER, &[]).await;
+        let sockets = request(&mut agent, HAND_OVER, &[]).await;
         let (mut next_agent, next, _next_dir) = start().await;
         listen(&mut next_agent, &sockets[0], to).await;
-        ask(&mut agent, FINISH, &[]).await;
+        request(&mut agent, DRAIN, &[]).await;
         let mut second = connect().await.unwrap();
         let (mut second_server, _) = endpoint.accept().await.unwrap();
         for (client, server) in [(&mut client, &mut server), (&mut second, &mut second_server)] {
@@ -278,12 +279,16 @@ mod tests {
         }
         assert!(!served.is_finished(), "a client connection is still open");
         drop((client, server));
-        timeout(Duration::from_secs(20), served).await.expect("the old proxy should exit").unwrap().unwrap();
+        timeout(Duration::from_secs(20), served)
+            .await
+            .expect("the old proxy should exit")
+            .unwrap()
+            .unwrap();
         assert!(!next.is_finished());
 
         // The socket is closed by the time of the response.
         drop(sockets);
-        ask(&mut next_agent, FRONTS, &encoded(&Fronts::default())).await;
+        request(&mut next_agent, SET_LISTENERS, &encoded(&Listeners::default())).await;
         assert!(TcpStream::connect(address).is_err());
         next.abort();
     }

@@ -1,7 +1,7 @@
 //! Control protocol between the agent and the proxy, over a Unix socket.
 //!
 //! As in the shim protocol, a frame is a type byte, a four-byte length and a payload. Each
-//! listening socket is passed in its own frame (`SCM_RIGHTS`). [`HAND_OVER`], [`FINISH`] and their
+//! listening socket is passed in its own frame (`SCM_RIGHTS`). [`HAND_OVER`], [`DRAIN`] and their
 //! responses are stable across versions. Other frames are exchanged only between identical
 //! binaries.
 
@@ -23,15 +23,15 @@ pub(super) const SOCKET: u8 = b'S';
 /// Request for all listening sockets. They are sent before the response.
 pub(super) const HAND_OVER: u8 = b'H';
 /// Request to stop listening and to exit once all client connections have closed.
-pub(super) const FINISH: u8 = b'F';
+pub(super) const DRAIN: u8 = b'F';
 /// Payload: [`crate::proxy::dns::Names`].
-pub(super) const NAMES: u8 = b'N';
-/// Payload: [`super::config::Fronts`].
-pub(super) const FRONTS: u8 = b'P';
+pub(super) const SET_DNS: u8 = b'N';
+/// Payload: [`super::config::Listeners`].
+pub(super) const SET_LISTENERS: u8 = b'P';
 
-const HEAD: usize = 5;
+const HEADER_LEN: usize = 5;
 /// Maximum payload size in bytes, well above any cluster's DNS configuration.
-const MOST: u32 = 256 << 20;
+const MAX_PAYLOAD_LEN: u32 = 256 << 20;
 
 #[derive(Debug)]
 pub(super) struct Frame {
@@ -40,7 +40,7 @@ pub(super) struct Frame {
     pub(super) socket: Option<OwnedFd>,
 }
 
-fn head(kind: u8, length: u32) -> [u8; HEAD] {
+fn head(kind: u8, length: u32) -> [u8; HEADER_LEN] {
     let [a, b, c, d] = length.to_le_bytes();
     [kind, a, b, c, d]
 }
@@ -63,7 +63,7 @@ pub(super) async fn send_socket(stream: &UnixStream, socket: impl AsFd) -> io::R
         Ok(sendmsg(stream, &[IoSlice::new(&head)], &mut control, SendFlags::NOSIGNAL)?)
     };
     match stream.async_io(Interest::WRITABLE, send).await? {
-        HEAD => Ok(()),
+        HEADER_LEN => Ok(()),
         _ => Err(ErrorKind::WriteZero.into()),
     }
 }
@@ -74,7 +74,7 @@ pub(super) async fn receive(stream: &mut UnixStream) -> io::Result<Frame> {
     let (head, socket) = shared.async_io(Interest::READABLE, || receive_head(shared)).await?;
     let [kind, length @ ..] = head;
     let length = u32::from_le_bytes(length);
-    if length > MOST {
+    if length > MAX_PAYLOAD_LEN {
         return Err(ErrorKind::InvalidData.into());
     }
     let mut payload = vec![0; length as usize];
@@ -82,8 +82,8 @@ pub(super) async fn receive(stream: &mut UnixStream) -> io::Result<Frame> {
     Ok(Frame { kind, payload, socket })
 }
 
-fn receive_head(stream: &UnixStream) -> io::Result<([u8; HEAD], Option<OwnedFd>)> {
-    let mut head = [0; HEAD];
+fn receive_head(stream: &UnixStream) -> io::Result<([u8; HEADER_LEN], Option<OwnedFd>)> {
+    let mut head = [0; HEADER_LEN];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let mut parts = [IoSliceMut::new(&mut head)];
@@ -94,7 +94,7 @@ fn receive_head(stream: &UnixStream) -> io::Result<([u8; HEAD], Option<OwnedFd>)
     });
     match received.bytes {
         0 => Err(ErrorKind::UnexpectedEof.into()),
-        HEAD => Ok((head, socket)),
+        HEADER_LEN => Ok((head, socket)),
         _ => Err(ErrorKind::InvalidData.into()),
     }
 }
@@ -112,16 +112,16 @@ mod tests {
         let sockets = [(); 3].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
         let large = vec![7; 1 << 20];
         let sent = async {
-            send(&mut one, NAMES, b"first").await.unwrap();
+            send(&mut one, SET_DNS, b"first").await.unwrap();
             for socket in &sockets {
                 send_socket(&one, socket).await.unwrap();
             }
-            send(&mut one, FRONTS, &large).await.unwrap();
+            send(&mut one, SET_LISTENERS, &large).await.unwrap();
             drop(one);
         };
         let received = async {
             let first = receive(&mut other).await.unwrap();
-            assert_eq!((first.kind, first.payload.as_slice()), (NAMES, &b"first"[..]));
+            assert_eq!((first.kind, first.payload.as_slice()), (SET_DNS, &b"first"[..]));
             for socket in &sockets {
                 let frame = receive(&mut other).await.unwrap();
                 assert_eq!(frame.kind, SOCKET);
@@ -136,7 +136,7 @@ mod tests {
 
     #[tokio::test]
     async fn rejects_malformed_frames() {
-        for bytes in [&[NAMES, 0xff, 0xff, 0xff, 0xff][..], &[NAMES, 1]] {
+        for bytes in [&[SET_DNS, 0xff, 0xff, 0xff, 0xff][..], &[SET_DNS, 1]] {
             let (mut one, mut other) = UnixStream::pair().unwrap();
             one.write_all(bytes).await.unwrap();
             assert_eq!(receive(&mut other).await.unwrap_err().kind(), ErrorKind::InvalidData);

@@ -9,13 +9,15 @@ const VERSION_AND_COMMAND: u8 = 0x21;
 const TCP4: u8 = 0x11;
 const TCP6: u8 = 0x21;
 
-/// Encodes the header for a connection from `client` to the local address `own`.
-pub(super) fn header(client: SocketAddr, own: SocketAddr) -> Vec<u8> {
-    let (family, addresses) = match (client.ip().to_canonical(), own.ip().to_canonical()) {
-        (IpAddr::V4(client), IpAddr::V4(own)) => (TCP4, [client.octets(), own.octets()].concat()),
-        (client, own) => (TCP6, [wide(client).octets(), wide(own).octets()].concat()),
+/// Encodes the header for a connection from `client` to the local address `local`.
+pub(super) fn header(client: SocketAddr, local: SocketAddr) -> Vec<u8> {
+    let (family, addresses) = match (client.ip().to_canonical(), local.ip().to_canonical()) {
+        (IpAddr::V4(client), IpAddr::V4(local)) => {
+            (TCP4, [client.octets(), local.octets()].concat())
+        }
+        (client, local) => (TCP6, [to_ipv6(client).octets(), to_ipv6(local).octets()].concat()),
     };
-    let ports = [client.port().to_be_bytes(), own.port().to_be_bytes()].concat();
+    let ports = [client.port().to_be_bytes(), local.port().to_be_bytes()].concat();
     let length: u16 = if family == TCP4 { 12 } else { 36 };
     let mut header = SIGNATURE.to_vec();
     header.extend([VERSION_AND_COMMAND, family]);
@@ -25,7 +27,7 @@ pub(super) fn header(client: SocketAddr, own: SocketAddr) -> Vec<u8> {
     header
 }
 
-fn wide(address: IpAddr) -> Ipv6Addr {
+fn to_ipv6(address: IpAddr) -> Ipv6Addr {
     match address {
         IpAddr::V4(address) => address.to_ipv6_mapped(),
         IpAddr::V6(address) => address,
@@ -36,8 +38,8 @@ fn wide(address: IpAddr) -> Ipv6Addr {
 mod tests {
     use super::*;
 
-    fn of(client: &str, own: &str) -> Vec<u8> {
-        header(client.parse().unwrap(), own.parse().unwrap())
+    fn encode(client: &str, local: &str) -> Vec<u8> {
+        header(client.parse().unwrap(), local.parse().unwrap())
     }
 
     const SIGNATURE: &[u8] =
@@ -45,7 +47,7 @@ mod tests {
 
     #[test]
     fn encodes_ipv4_as_tcp4() {
-        let header = of("192.0.2.7:50000", "198.51.100.1:443");
+        let header = encode("192.0.2.7:50000", "198.51.100.1:443");
         let (signature, rest) = header.split_at(12);
         assert_eq!(signature, SIGNATURE);
         assert_eq!(
@@ -56,7 +58,7 @@ mod tests {
 
     #[test]
     fn encodes_ipv6_as_tcp6() {
-        let header = of("[2001:db8::7]:50000", "[2001:db8::1]:443");
+        let header = encode("[2001:db8::7]:50000", "[2001:db8::1]:443");
         let (signature, rest) = header.split_at(12);
         assert_eq!(signature, SIGNATURE);
         let address = |last: u8| [0x20, 0x01, 0x0d, 0xb8, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, last];
@@ -68,7 +70,7 @@ mod tests {
     /// IPv4 clients of a dual-stack socket have IPv4-mapped addresses.
     #[test]
     fn encodes_ipv4_mapped_as_tcp4() {
-        let mapped = of("[::ffff:192.0.2.7]:50000", "[::ffff:198.51.100.1]:443");
-        assert_eq!(mapped, of("192.0.2.7:50000", "198.51.100.1:443"));
+        let mapped = encode("[::ffff:192.0.2.7]:50000", "[::ffff:198.51.100.1]:443");
+        assert_eq!(mapped, encode("192.0.2.7:50000", "198.51.100.1:443"));
     }
 }

@@ -11,8 +11,8 @@ use nix::sys::socket::sockopt::SetStruct;
 
 /// Offsets of the last four source address bytes in the IP header (RFC 791, section 3.1; RFC 8200,
 /// section 3).
-const SENDER: i32 = 12;
-const SENDER6: i32 = 20;
+const SOURCE_OFFSET_V4: i32 = 12;
+const SOURCE_OFFSET_V6: i32 = 20;
 
 #[derive(Clone, Copy)]
 struct Steering;
@@ -27,9 +27,10 @@ nix::setsockopt_impl!(
 
 /// Attaches the steering program to a bound socket's group. Packets go to the sockets with indices
 /// `1..=count`.
-pub(super) fn by_sender(socket: impl AsFd, address: SocketAddr, count: u8) -> io::Result<()> {
+pub(super) fn steer_by_source(socket: impl AsFd, address: SocketAddr, count: u8) -> io::Result<()> {
     let step = |code: u32, k: u32| sock_filter { code: code as u16, jt: 0, jf: 0, k };
-    let sender = libc::SKF_NET_OFF + if address.is_ipv4() { SENDER } else { SENDER6 };
+    let sender =
+        libc::SKF_NET_OFF + if address.is_ipv4() { SOURCE_OFFSET_V4 } else { SOURCE_OFFSET_V6 };
     let mut steps = [
         step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, sender as u32),
         step(libc::BPF_ALU | libc::BPF_MOD | libc::BPF_K, count.into()),

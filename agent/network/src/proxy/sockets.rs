@@ -17,20 +17,20 @@ use rustix::net::sockopt::{
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, getsockname, listen, socket_with};
 
 use crate::model::DNS_PORT;
-use crate::model::desired::{OwnPort, Protocol};
+use crate::model::desired::{HostPort, Protocol};
 
 /// Listen backlog. The kernel caps it at somaxconn.
 const BACKLOG: i32 = 4096;
 /// Number of fallback DNS ports to try. A port that the kernel picks as free for TCP may still be
 /// in use for UDP.
-const TRIES: usize = 100;
+const MAX_PORT_ATTEMPTS: usize = 100;
 
 /// A socket's inode number, which identifies it across processes.
 pub(super) type SocketId = u64;
 
 /// Protocol and address of a listening socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Place {
+pub(crate) struct ListenAddr {
     protocol: Protocol,
     address: SocketAddr,
     /// Whether this is a dual-stack wildcard socket.
@@ -39,7 +39,7 @@ pub(crate) struct Place {
     queue: u8,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for ListenAddr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.address, self.protocol)
     }
@@ -72,15 +72,15 @@ pub(super) fn id(socket: impl AsFd) -> io::Result<SocketId> {
     Ok(rustix::fs::fstat(socket)?.st_ino)
 }
 
-impl Place {
-    pub(super) fn at(protocol: Protocol, address: impl Into<SocketAddr>) -> Self {
+impl ListenAddr {
+    pub(super) fn new(protocol: Protocol, address: impl Into<SocketAddr>) -> Self {
         Self { protocol, address: address.into(), is_dual: false, queue: 0 }
     }
 
     /// Returns the keys of all DNS sockets at `address`.
-    pub(super) fn for_names(address: SocketAddr) -> impl Iterator<Item = Self> {
-        let queue = move |queue| Self { queue, ..Self::at(Protocol::Udp, address) };
-        (0..queues::COUNT).map(queue).chain([Self::at(Protocol::Tcp, address)])
+    pub(super) fn for_dns(address: SocketAddr) -> impl Iterator<Item = Self> {
+        let queue = move |queue| Self { queue, ..Self::new(Protocol::Udp, address) };
+        (0..queues::COUNT).map(queue).chain([Self::new(Protocol::Tcp, address)])
     }
 
     /// Returns whether the protocol and port match, regardless of the IP address.
@@ -89,12 +89,12 @@ impl Place {
     }
 
     /// Returns the protocol, port and host address.
-    pub(super) fn port(self) -> OwnPort {
+    pub(super) fn port(self) -> HostPort {
         let at = (!self.is_dual).then(|| self.address.ip());
         (self.protocol, self.address.port(), at)
     }
 
-    fn of(socket: &OwnedFd) -> io::Result<Self> {
+    fn from_socket(socket: &OwnedFd) -> io::Result<Self> {
         let protocol = match socket_type(socket)? {
             SocketType::STREAM => Protocol::Tcp,
             SocketType::DGRAM => Protocol::Udp,
@@ -105,7 +105,7 @@ impl Place {
         Ok(Self { protocol, address, is_dual, queue: 0 })
     }
 
-    fn prepare_for_names(self, socket: &OwnedFd) -> rustix::io::Result<()> {
+    fn set_freebind(self, socket: &OwnedFd) -> rustix::io::Result<()> {
         match self.address {
             SocketAddr::V4(_) => set_ip_freebind(socket, true),
             SocketAddr::V6(_) => set_ipv6_freebind(socket, true),
@@ -142,35 +142,36 @@ impl Place {
 
 /// All open listening sockets.
 #[derive(Default)]
-pub(super) struct Sockets(BTreeMap<Place, Socket>);
+pub(super) struct Sockets(BTreeMap<ListenAddr, Socket>);
 
 impl Sockets {
     /// Adopts the sockets handed over by a previous agent's proxy. Unrecognized descriptors are
     /// closed.
-    pub(super) fn take_over(left: Vec<OwnedFd>) -> Self {
-        let known = |file: OwnedFd| Some((Place::of(&file).ok()?, Socket::new(file).ok()?));
+    pub(super) fn adopt(inherited: Vec<OwnedFd>) -> Self {
+        let known =
+            |file: OwnedFd| Some((ListenAddr::from_socket(&file).ok()?, Socket::new(file).ok()?));
         let mut sockets = Self::default();
-        for (mut place, socket) in left.into_iter().filter_map(known) {
-            while sockets.has(&place) {
-                place.queue += 1;
+        for (mut listen_addr, socket) in inherited.into_iter().filter_map(known) {
+            while sockets.has(&listen_addr) {
+                listen_addr.queue += 1;
             }
-            sockets.0.insert(place, socket);
+            sockets.0.insert(listen_addr, socket);
         }
         sockets
     }
 
-    pub(super) fn all(&self) -> impl Iterator<Item = (&Place, &Socket)> {
+    pub(super) fn all(&self) -> impl Iterator<Item = (&ListenAddr, &Socket)> {
         self.0.iter()
     }
 
-    pub(super) fn has(&self, place: &Place) -> bool {
-        self.0.contains_key(place)
+    pub(super) fn has(&self, listen_addr: &ListenAddr) -> bool {
+        self.0.contains_key(listen_addr)
     }
 
     /// Closes the sockets that `is_used` rejects. Returns whether any were closed.
-    pub(super) fn retain(&mut self, is_used: impl Fn(&Place) -> bool) -> bool {
+    pub(super) fn retain(&mut self, is_used: impl Fn(&ListenAddr) -> bool) -> bool {
         let before = self.0.len();
-        self.0.retain(|place, _| is_used(place));
+        self.0.retain(|listen_addr, _| is_used(listen_addr));
         self.0.len() < before
     }
 
@@ -180,13 +181,13 @@ impl Sockets {
         protocol: Protocol,
         address: Option<IpAddr>,
         port: u16,
-    ) -> io::Result<Place> {
+    ) -> io::Result<ListenAddr> {
         if let Some(address) = address {
-            let place = Place::at(protocol, (address, port));
-            return self.open(place, || place.listen(|_| Ok(()))).map(|()| place);
+            let listen_addr = ListenAddr::new(protocol, (address, port));
+            return self.open(listen_addr, || listen_addr.listen(|_| Ok(()))).map(|()| listen_addr);
         }
-        let six = Place::at(protocol, (Ipv6Addr::UNSPECIFIED, port));
-        let both = Place { is_dual: true, ..six };
+        let v6 = ListenAddr::new(protocol, (Ipv6Addr::UNSPECIFIED, port));
+        let both = ListenAddr { is_dual: true, ..v6 };
         match self.open(both, || both.listen(|_| Ok(()))) {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => Err(error),
             // The host has no IPv6.
@@ -201,11 +202,11 @@ impl Sockets {
     /// Falls back to another port if the default is in use. A container on the host network could
     /// otherwise intercept DNS queries by binding the port first, on a future gateway address or on
     /// the wildcard address.
-    pub(super) fn listen_for_names(&mut self, gateway: IpAddr) -> io::Result<u16> {
-        if let Some(port) = self.port_for_names(gateway) {
+    pub(super) fn listen_dns(&mut self, gateway: IpAddr) -> io::Result<u16> {
+        if let Some(port) = self.dns_port(gateway) {
             return Ok(port);
         }
-        match self.open_for_names(gateway, DNS_PORT) {
+        match self.open_dns(gateway, DNS_PORT) {
             Err(error)
                 if matches!(
                     error.kind(),
@@ -213,40 +214,44 @@ impl Sockets {
                 ) =>
             {
                 // Prefer a privileged port, which local users cannot bind.
-                let mut others = (DNS_PORT + 1..).take(TRIES).chain([0; TRIES]);
-                let free = others.find_map(|port| self.open_for_names(gateway, port).ok());
+                let mut others =
+                    (DNS_PORT + 1..).take(MAX_PORT_ATTEMPTS).chain([0; MAX_PORT_ATTEMPTS]);
+                let free = others.find_map(|port| self.open_dns(gateway, port).ok());
                 free.ok_or(error)
             }
             opened => opened,
         }
     }
 
-    fn port_for_names(&self, gateway: IpAddr) -> Option<u16> {
-        let first = Place::at(Protocol::Udp, (gateway, 0));
-        let last = Place { queue: u8::MAX, ..Place::at(Protocol::Udp, (gateway, u16::MAX)) };
-        let mut there = self.0.range(first..=last).map(|(place, _)| place);
+    fn dns_port(&self, gateway: IpAddr) -> Option<u16> {
+        let first = ListenAddr::new(Protocol::Udp, (gateway, 0));
+        let last =
+            ListenAddr { queue: u8::MAX, ..ListenAddr::new(Protocol::Udp, (gateway, u16::MAX)) };
+        let mut candidates = self.0.range(first..=last).map(|(listen_addr, _)| listen_addr);
         // Only DNS uses several sockets per address.
-        there.find(|place| place.queue > 0).map(|place| place.address.port())
+        candidates
+            .find(|listen_addr| listen_addr.queue > 0)
+            .map(|listen_addr| listen_addr.address.port())
     }
 
     /// Opens all DNS sockets of a gateway, or none on error. Port 0 selects a free port.
-    fn open_for_names(&mut self, gateway: IpAddr, port: u16) -> io::Result<u16> {
-        let place = Place::at(Protocol::Tcp, (gateway, port));
-        let stream = place.listen(|socket| place.prepare_for_names(socket))?;
+    fn open_dns(&mut self, gateway: IpAddr, port: u16) -> io::Result<u16> {
+        let listen_addr = ListenAddr::new(Protocol::Tcp, (gateway, port));
+        let stream = listen_addr.listen(|socket| listen_addr.set_freebind(socket))?;
         let address = SocketAddr::try_from(getsockname(&stream)?)?;
-        let queues = queues::open(Place::at(Protocol::Udp, address))?;
-        let all = Place::for_names(address).zip(queues.into_iter().chain([stream]));
+        let queues = queues::open(ListenAddr::new(Protocol::Udp, address))?;
+        let all = ListenAddr::for_dns(address).zip(queues.into_iter().chain([stream]));
         self.0.extend(all);
         Ok(address.port())
     }
 
     fn open(
         &mut self,
-        place: Place,
+        listen_addr: ListenAddr,
         listen: impl FnOnce() -> io::Result<Socket>,
     ) -> io::Result<()> {
-        if !self.has(&place) {
-            self.0.insert(place, listen()?);
+        if !self.has(&listen_addr) {
+            self.0.insert(listen_addr, listen()?);
         }
         Ok(())
     }
@@ -265,7 +270,7 @@ mod tests {
 
     #[test]
     fn listens_on_one_or_both_families() {
-        let any = |four: bool| match four {
+        let any = |v4: bool| match v4 {
             true => IpAddr::from(Ipv4Addr::UNSPECIFIED),
             false => Ipv6Addr::UNSPECIFIED.into(),
         };
@@ -296,35 +301,43 @@ mod tests {
         let connections = TcpListener::bind((other, DNS_PORT)).unwrap();
         let mut sockets = Sockets::default();
         for gateway in [one, other] {
-            let port = sockets.listen_for_names(gateway).unwrap();
+            let port = sockets.listen_dns(gateway).unwrap();
             assert!(port != DNS_PORT && port < 1024, "expected another privileged port: {port}");
-            assert!(Place::for_names((gateway, port).into()).all(|place| sockets.has(&place)));
+            assert!(
+                ListenAddr::for_dns((gateway, port).into())
+                    .all(|listen_addr| sockets.has(&listen_addr))
+            );
             TcpStream::connect((gateway, port)).unwrap();
         }
         // The fallback port is kept for as long as its sockets are open.
         drop((datagrams, connections));
-        assert_ne!(sockets.listen_for_names(one).unwrap(), DNS_PORT);
+        assert_ne!(sockets.listen_dns(one).unwrap(), DNS_PORT);
         sockets.retain(|_| false);
-        assert_eq!(sockets.listen_for_names(one).unwrap(), DNS_PORT);
+        assert_eq!(sockets.listen_dns(one).unwrap(), DNS_PORT);
     }
 
     #[test]
     fn adopted_sockets_keep_their_addresses() {
         let port = free();
         let mut sockets = Sockets::default();
-        let place = sockets.listen(Protocol::Tcp, None, port).unwrap();
+        let listen_addr = sockets.listen(Protocol::Tcp, None, port).unwrap();
         let gateway = IpAddr::from([127, 9, 9, 9]);
-        let for_names = sockets.listen_for_names(gateway).unwrap();
-        let left = sockets.all().map(|(_, socket)| socket.as_fd().try_clone_to_owned().unwrap());
-        let mut taken = Sockets::take_over(left.collect());
-        let all = |sockets: &Sockets| -> Vec<(Place, SocketId)> {
-            sockets.all().map(|(place, socket)| (*place, socket.id())).collect()
+        let dns_port = sockets.listen_dns(gateway).unwrap();
+        let inherited =
+            sockets.all().map(|(_, socket)| socket.as_fd().try_clone_to_owned().unwrap());
+        let mut taken = Sockets::adopt(inherited.collect());
+        let all = |sockets: &Sockets| -> Vec<(ListenAddr, SocketId)> {
+            sockets.all().map(|(listen_addr, socket)| (*listen_addr, socket.id())).collect()
         };
         assert_eq!(all(&taken), all(&sockets));
         drop(sockets);
-        assert_eq!(taken.listen(Protocol::Tcp, None, port).unwrap(), place, "the socket should be reused");
-        assert_eq!(taken.listen_for_names(gateway).unwrap(), for_names);
-        taken.retain(|place| place.address.ip() == gateway);
+        assert_eq!(
+            taken.listen(Protocol::Tcp, None, port).unwrap(),
+            listen_addr,
+            "the socket should be reused"
+        );
+        assert_eq!(taken.listen_dns(gateway).unwrap(), dns_port);
+        taken.retain(|listen_addr| listen_addr.address.ip() == gateway);
         assert!(TcpStream::connect(("127.0.0.1", port)).is_err());
     }
 }

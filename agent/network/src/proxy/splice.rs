@@ -18,53 +18,55 @@ use tokio::net::tcp::WriteHalf;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use super::published_ports::{Files, PortFiles};
+use super::published_ports::{PortPermit, PortQuota};
 
 /// Default pipe capacity in bytes (pipe(7)).
-const PIPE: usize = 65_536;
+const PIPE_CAPACITY: usize = 65_536;
 /// How long an idle pipe is kept, so that request-response traffic does not create one per message.
-const KEPT: Duration = Duration::from_secs(1);
+const PIPE_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Buffer size in bytes for copying when no pipe is available.
-const BUFFER: usize = 16_384;
+const COPY_BUFFER_SIZE: usize = 16_384;
 /// Idle timeout for a half-closed connection, whose other side may never close. Matches
 /// nf_conntrack_tcp_timeout_fin_wait, which applies to DNAT connections.
-pub(super) const HALF_CLOSED: Duration = Duration::from_secs(120);
+pub(super) const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Forwards data in both directions until both sides have sent EOF and each EOF has been
 /// propagated.
 ///
 /// # Errors
 ///
-/// Returns an error if either side fails, or if a half-closed connection is idle for `patience`.
-/// Both directions are then abandoned, but data that `other` sent before closing is still
-/// delivered.
-pub(super) async fn both_ways(
+/// Returns an error if either side fails, or if a half-closed connection is idle for
+/// `idle_timeout`. Both directions are then abandoned, but data that `other` sent before closing is
+/// still delivered.
+pub(super) async fn forward_bidirectional(
     one: &mut TcpStream,
     other: &mut TcpStream,
-    files: &PortFiles,
-    patience: Duration,
+    files: &PortQuota,
+    idle_timeout: Duration,
 ) -> io::Result<()> {
     let (mut from_one, to_one) = one.split();
     let (from_other, to_other) = other.split();
-    let news = News::default();
+    let activity = Activity::default();
     let both = async {
-        let mut back = pin!(one_way(from_other.as_ref(), to_one, files, &news));
+        let mut downstream =
+            pin!(forward_and_shutdown(from_other.as_ref(), to_one, files, &activity));
         let sent = {
-            let mut there = pin!(one_way(from_one.as_ref(), to_other, files, &news));
+            let mut upstream =
+                pin!(forward_and_shutdown(from_one.as_ref(), to_other, files, &activity));
             tokio::select! {
-                sent = &mut there => sent,
-                received = &mut back => return if received.is_ok() { there.await } else { received },
+                sent = &mut upstream => sent,
+                received = &mut downstream => return if received.is_ok() { upstream.await } else { received },
             }
         };
         match sent.as_ref().map_err(io::Error::kind) {
-            Ok(()) => back.await,
+            Ok(()) => downstream.await,
             // The backend closed, but its last response may be in flight. Drain the client, because
             // closing a socket with unread data sends a reset.
             Err(ErrorKind::ConnectionAborted | ErrorKind::BrokenPipe) => {
-                let mut nowhere = tokio::io::sink();
+                let mut sink = tokio::io::sink();
                 tokio::select! {
-                    received = back => received.and(sent),
-                    Err(error) = tokio::io::copy(&mut from_one, &mut nowhere) => Err(error),
+                    received = downstream => received.and(sent),
+                    Err(error) = tokio::io::copy(&mut from_one, &mut sink) => Err(error),
                 }
             }
             Err(_) => sent,
@@ -73,42 +75,42 @@ pub(super) async fn both_ways(
     tokio::select! {
         biased;
         done = both => done,
-        () = news.given_up(patience) => Err(ErrorKind::TimedOut.into()),
+        () = activity.timed_out(idle_timeout) => Err(ErrorKind::TimedOut.into()),
     }
 }
 
 /// Activity of a connection, for the half-close timeout.
 #[derive(Default)]
-struct News {
+struct Activity {
     /// Number of completed transfers.
-    moves: AtomicU64,
-    one_has_ended: Notify,
+    transfers: AtomicU64,
+    half_closed: Notify,
 }
 
-impl News {
-    async fn given_up(&self, patience: Duration) {
-        self.one_has_ended.notified().await;
+impl Activity {
+    async fn timed_out(&self, idle_timeout: Duration) {
+        self.half_closed.notified().await;
         loop {
-            let before = self.moves.load(Relaxed);
-            tokio::time::sleep(patience).await;
-            if self.moves.load(Relaxed) == before {
+            let before = self.transfers.load(Relaxed);
+            tokio::time::sleep(idle_timeout).await;
+            if self.transfers.load(Relaxed) == before {
                 return;
             }
         }
     }
 }
 
-async fn one_way(
+async fn forward_and_shutdown(
     source: &TcpStream,
     mut to: WriteHalf<'_>,
-    files: &PortFiles,
-    news: &News,
+    files: &PortQuota,
+    activity: &Activity,
 ) -> io::Result<()> {
-    let passed = pass_on(source, &mut to, files, news).await;
-    news.one_has_ended.notify_one();
+    let passed = forward(source, &mut to, files, activity).await;
+    activity.half_closed.notify_one();
     // An aborted connection means that the container exited.
     if passed.as_ref().err().is_none_or(|error| error.kind() == ErrorKind::ConnectionAborted) {
-        until_sent(to.as_ref()).await?;
+        wait_until_sent(to.as_ref()).await?;
     }
     passed?;
     match to.shutdown().await {
@@ -119,20 +121,20 @@ async fn one_way(
 }
 
 /// Forwards data until the source reaches EOF.
-async fn pass_on(
+async fn forward(
     source: &TcpStream,
     to: &mut WriteHalf<'_>,
-    files: &PortFiles,
-    news: &News,
+    files: &PortQuota,
+    activity: &Activity,
 ) -> io::Result<()> {
     loop {
         source.readable().await?;
         let state = match Pipe::new(files) {
-            Some(pipe) => pipe.carry(source, to.as_ref(), news).await?,
+            Some(pipe) => pipe.transfer(source, to.as_ref(), activity).await?,
             // Out of file descriptors: fall back to copying.
-            None => copy(source, to, news).await?,
+            None => copy(source, to, activity).await?,
         };
-        if state == Source::Ended {
+        if state == SourceState::Eof {
             return Ok(());
         }
     }
@@ -140,33 +142,33 @@ async fn pass_on(
 
 /// Waits until the socket has no unsent data or has failed. A closed socket discards unsent data
 /// when more input arrives.
-async fn until_sent(socket: &TcpStream) -> io::Result<()> {
+async fn wait_until_sent(socket: &TcpStream) -> io::Result<()> {
     // With this setting, the socket is writable only when all data is sent (`tcp_notsent_lowat` in
     // the kernel's ip-sysctl).
     SockRef::from(socket).set_tcp_notsent_lowat(1)?;
     let ready = || poll(&mut [PollFd::new(socket, PollFlags::OUT)], Some(&Timespec::default()));
-    let ask = || match retry_on_intr(ready)? {
+    let check = || match retry_on_intr(ready)? {
         0 => Err(ErrorKind::WouldBlock.into()),
         _ => Ok(()),
     };
-    socket.async_io(Interest::WRITABLE, ask).await
+    socket.async_io(Interest::WRITABLE, check).await
 }
 
 /// State of the source after its available data has been forwarded.
 #[derive(Debug, PartialEq, Eq)]
-enum Source {
-    Quiet,
-    Ended,
+enum SourceState {
+    Idle,
+    Eof,
 }
 
 struct Pipe {
     inlet: OwnedFd,
     outlet: OwnedFd,
-    _files: Files,
+    _files: PortPermit,
 }
 
 impl Pipe {
-    fn new(files: &PortFiles) -> Option<Self> {
+    fn new(files: &PortQuota) -> Option<Self> {
         let files = files.take(2)?;
         let (outlet, inlet) = unistd::pipe2(OFlag::O_CLOEXEC | OFlag::O_NONBLOCK).ok()?;
         Some(Self { inlet, outlet, _files: files })
@@ -174,29 +176,36 @@ impl Pipe {
 
     /// Splices until the source reaches EOF or goes idle. The pipe is filled only when empty and
     /// drained only when not, so only the sockets can block.
-    async fn carry(&self, from: &TcpStream, to: &TcpStream, news: &News) -> io::Result<Source> {
+    async fn transfer(
+        &self,
+        from: &TcpStream,
+        to: &TcpStream,
+        activity: &Activity,
+    ) -> io::Result<SourceState> {
         loop {
             let fill = from.async_io(Interest::READABLE, || self.fill(from));
-            let Ok(filled) = timeout(KEPT, fill).await else { return Ok(Source::Quiet) };
+            let Ok(filled) = timeout(PIPE_IDLE_TIMEOUT, fill).await else {
+                return Ok(SourceState::Idle);
+            };
             let mut left = filled?;
             if left == 0 {
-                return Ok(Source::Ended);
+                return Ok(SourceState::Eof);
             }
             while left > 0 {
                 let empty = move || splice(&self.outlet, to, left);
-                let gone = to.async_io(Interest::WRITABLE, empty).await?;
-                if gone == 0 {
+                let written = to.async_io(Interest::WRITABLE, empty).await?;
+                if written == 0 {
                     return Err(ErrorKind::WriteZero.into());
                 }
-                left -= gone;
-                news.moves.fetch_add(1, Relaxed);
+                left -= written;
+                activity.transfers.fetch_add(1, Relaxed);
             }
         }
     }
 
     /// Moves data from the socket into the pipe. Returns 0 at EOF.
     fn fill(&self, from: &TcpStream) -> io::Result<usize> {
-        match splice(from, &self.inlet, PIPE) {
+        match splice(from, &self.inlet, PIPE_CAPACITY) {
             Ok(0) => {}
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}
             filled => return filled,
@@ -216,18 +225,22 @@ fn splice(from: impl AsFd, to: impl AsFd, length: usize) -> io::Result<usize> {
 }
 
 /// Copies at most one buffer of available data.
-async fn copy(from: &TcpStream, to: &mut WriteHalf<'_>, news: &News) -> io::Result<Source> {
-    let mut buffer = vec![0; BUFFER];
+async fn copy(
+    from: &TcpStream,
+    to: &mut WriteHalf<'_>,
+    activity: &Activity,
+) -> io::Result<SourceState> {
+    let mut buffer = vec![0; COPY_BUFFER_SIZE];
     match from.try_read(&mut buffer) {
-        Ok(0) => return Ok(Source::Ended),
+        Ok(0) => return Ok(SourceState::Eof),
         Ok(length) => {
             to.write_all(&buffer[..length]).await?;
-            news.moves.fetch_add(1, Relaxed);
+            activity.transfers.fetch_add(1, Relaxed);
         }
         Err(error) if error.kind() == ErrorKind::WouldBlock => {}
         Err(error) => return Err(error),
     }
-    Ok(Source::Quiet)
+    Ok(SourceState::Idle)
 }
 
 #[cfg(test)]

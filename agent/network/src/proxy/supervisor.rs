@@ -9,60 +9,62 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::Setup;
+use super::ProxyOptions;
 use super::config::Config;
-use super::control_conn::Link;
+use super::control_conn::ControlConn;
 
 /// Time after which an unresponsive proxy is considered hung. On a busy host it may not be
 /// scheduled for seconds.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay before restarting a proxy that exited right after it started.
-const PAUSE: Duration = Duration::from_millis(500);
+const RESTART_DELAY: Duration = Duration::from_millis(500);
 
-pub(super) struct Keeper {
-    setup: Setup,
+pub(super) struct Supervisor {
+    setup: ProxyOptions,
     version: String,
     config: watch::Receiver<Arc<Config>>,
     /// Generation of the last configuration that the proxy applied.
     done: watch::Sender<u64>,
-    link: Option<Link>,
+    conn: Option<ControlConn>,
     /// A proxy of another version, which keeps serving until its replacement is ready.
-    former: Option<Link>,
+    outdated: Option<ControlConn>,
 }
 
-async fn in_time<T>(work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    timeout(PATIENCE, work).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+async fn with_timeout<T>(work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    timeout(RESPONSE_TIMEOUT, work).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
-async fn ended(link: Option<&Link>) {
-    match link {
-        Some(link) => link.ended().await,
+async fn wait_for_exit(conn: Option<&ControlConn>) {
+    match conn {
+        Some(conn) => conn.closed().await,
         None => std::future::pending().await,
     }
 }
 
-impl Keeper {
+impl Supervisor {
     /// Creates the supervisor and adopts the previous agent's proxy, if any. Also returns that
     /// proxy's listening sockets.
-    pub(super) async fn find(
-        setup: Setup,
+    pub(super) async fn adopt(
+        setup: ProxyOptions,
         config: watch::Receiver<Arc<Config>>,
         done: watch::Sender<u64>,
         version: String,
     ) -> (Self, Vec<OwnedFd>) {
-        let mut keeper = Self { setup, version, config, done, link: None, former: None };
-        let Ok(mut found) = Link::find(&keeper.setup.dir) else { return (keeper, Vec::new()) };
-        match in_time(found.take_sockets()).await {
+        let mut supervisor = Self { setup, version, config, done, conn: None, outdated: None };
+        let Ok(mut found) = ControlConn::find(&supervisor.setup.dir) else {
+            return (supervisor, Vec::new());
+        };
+        match with_timeout(found.take_sockets()).await {
             Ok(sockets) => {
-                let is_ours = found.is_of(&keeper.version);
-                let place = if is_ours { &mut keeper.link } else { &mut keeper.former };
-                *place = Some(found);
-                (keeper, sockets)
+                let is_ours = found.has_version(&supervisor.version);
+                let slot = if is_ours { &mut supervisor.conn } else { &mut supervisor.outdated };
+                *slot = Some(found);
+                (supervisor, sockets)
             }
             Err(error) => {
                 tracing::warn!(%error, "proxy is not responding; replacing it");
-                found.end().await;
-                (keeper, Vec::new())
+                found.kill().await;
+                (supervisor, Vec::new())
             }
         }
     }
@@ -71,14 +73,14 @@ impl Keeper {
     pub(super) async fn run(mut self) {
         loop {
             let config = Arc::clone(&self.config.borrow_and_update());
-            if config.number > 0 {
-                if let Err(error) = self.bring_about(&config).await {
+            if config.generation > 0 {
+                if let Err(error) = self.apply(&config).await {
                     tracing::error!(%error, "cannot start or configure the proxy; container DNS and published ports \
                          on loopback are unavailable");
                     self.replace().await;
                     continue;
                 }
-                self.done.send_replace(config.number);
+                self.done.send_replace(config.generation);
             }
             // Do not keep sockets open that the next configuration removes.
             drop(config);
@@ -86,7 +88,7 @@ impl Keeper {
                 changed = self.config.changed() => if changed.is_err() {
                     return;
                 },
-                () = ended(self.link.as_ref()) => {
+                () = wait_for_exit(self.conn.as_ref()) => {
                     tracing::warn!("proxy exited; restarting it");
                     self.replace().await;
                 }
@@ -94,41 +96,41 @@ impl Keeper {
         }
     }
 
-    async fn bring_about(&mut self, config: &Config) -> io::Result<()> {
+    async fn apply(&mut self, config: &Config) -> io::Result<()> {
         if config.sockets.is_empty() {
-            for link in [self.link.take(), self.former.take()].into_iter().flatten() {
-                finish(link).await;
+            for conn in [self.conn.take(), self.outdated.take()].into_iter().flatten() {
+                drain(conn).await;
             }
             return Ok(());
         }
-        let link = match &mut self.link {
-            Some(link) => link,
-            None => self.link.insert(Link::start(&self.setup, &self.version)?),
+        let conn = match &mut self.conn {
+            Some(conn) => conn,
+            None => self.conn.insert(ControlConn::start(&self.setup, &self.version)?),
         };
-        in_time(link.tell(config)).await?;
-        if let Some(former) = self.former.take() {
-            finish(former).await;
+        with_timeout(conn.send_config(config)).await?;
+        if let Some(outdated) = self.outdated.take() {
+            drain(outdated).await;
         }
         Ok(())
     }
 
     /// Kills the proxy so that it can be restarted, and backs off if it had only just started.
     async fn replace(&mut self) {
-        let link = self.link.take();
-        let is_old = link.as_ref().is_some_and(|link| link.age() > PAUSE);
-        if let Some(link) = link {
+        let conn = self.conn.take();
+        let is_old = conn.as_ref().is_some_and(|conn| conn.age() > RESTART_DELAY);
+        if let Some(conn) = conn {
             // The process may be hung rather than dead.
-            link.end().await;
+            conn.kill().await;
         }
         if !is_old {
-            sleep(PAUSE).await;
+            sleep(RESTART_DELAY).await;
         }
     }
 }
 
-async fn finish(mut link: Link) {
-    if let Err(error) = in_time(link.finish()).await {
+async fn drain(mut conn: ControlConn) {
+    if let Err(error) = with_timeout(conn.drain()).await {
         tracing::warn!(%error, "proxy did not acknowledge the drain request; killing it");
-        link.end().await;
+        conn.kill().await;
     }
 }

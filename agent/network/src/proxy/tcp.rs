@@ -9,37 +9,37 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-use super::published_ports::{Choice, PortFiles, Targets};
+use super::published_ports::{Backends, PortQuota, Targets};
 use super::{proxy_protocol, splice};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay after an accept error, such as running out of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Idle time before the first TCP keepalive probe.
-const QUIET: Duration = Duration::from_secs(60);
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 /// Interval between TCP keepalive probes.
-const ASK_EVERY: Duration = Duration::from_secs(15);
-const ASK_TIMES: u32 = 4;
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
+const KEEPALIVE_PROBES: u32 = 4;
 
 pub(super) async fn serve(
     listener: TcpListener,
     targets: watch::Receiver<Targets>,
-    files: PortFiles,
+    files: PortQuota,
 ) {
-    let mut turn: usize = 0;
+    let mut counter: usize = 0;
     loop {
         let Ok(client) = listener.accept().await else {
-            tokio::time::sleep(ACCEPT_PAUSE).await;
+            tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
             continue;
         };
         // One descriptor for the client and one for the backend. Over quota, close the connection.
         let Some(own) = files.take(2) else { continue };
-        turn = turn.wrapping_add(1);
-        let choice = targets.borrow().get(&files.key).cloned().unwrap_or_default();
+        counter = counter.wrapping_add(1);
+        let backends = targets.borrow().get(&files.key).cloned().unwrap_or_default();
         let files = files.clone();
         tokio::spawn(async move {
-            let _own = own;
-            forward(client, choice, turn, files).await;
+            let _permit = own;
+            forward(client, backends, counter, files).await;
         });
     }
 }
@@ -48,16 +48,16 @@ pub(super) async fn serve(
 /// EOF would look like an empty response.
 async fn forward(
     (mut client, address): (TcpStream, SocketAddr),
-    choice: Arc<Choice>,
-    turn: usize,
-    files: PortFiles,
+    backends: Arc<Backends>,
+    counter: usize,
+    files: PortQuota,
 ) {
-    let header = match (choice.proxy_protocol, client.local_addr()) {
+    let header = match (backends.proxy_protocol, client.local_addr()) {
         (false, _) => Vec::new(),
         (true, Ok(own)) => proxy_protocol::header(address, own),
         (true, Err(_)) => return,
     };
-    for target in choice.order(address.ip().to_canonical(), turn) {
+    for target in backends.order(address.ip().to_canonical(), counter) {
         let connect = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(target));
         let Ok(Ok(mut server)) = connect.await else { continue };
         for side in [&client, &server] {
@@ -70,7 +70,13 @@ async fn forward(
             continue;
         }
         // An error on either side closes both, so there is nothing to report.
-        let _ = splice::both_ways(&mut client, &mut server, &files, splice::HALF_CLOSED).await;
+        let _ = splice::forward_bidirectional(
+            &mut client,
+            &mut server,
+            &files,
+            splice::HALF_CLOSE_TIMEOUT,
+        )
+        .await;
         return;
     }
     // If this fails, the connection is closed normally.
@@ -79,9 +85,9 @@ async fn forward(
 
 /// Enables TCP keepalive, so that connections to dead hosts are eventually closed.
 fn keep_alive(side: &TcpStream) -> rustix::io::Result<()> {
-    sockopt::set_tcp_keepidle(side, QUIET)?;
-    sockopt::set_tcp_keepintvl(side, ASK_EVERY)?;
-    sockopt::set_tcp_keepcnt(side, ASK_TIMES)?;
+    sockopt::set_tcp_keepidle(side, KEEPALIVE_IDLE)?;
+    sockopt::set_tcp_keepintvl(side, KEEPALIVE_INTERVAL)?;
+    sockopt::set_tcp_keepcnt(side, KEEPALIVE_PROBES)?;
     sockopt::set_socket_keepalive(side, true)
 }
 
@@ -97,15 +103,15 @@ mod tests {
         TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap()
     }
 
-    fn leading_to(files: &PortFiles, endpoint: &TcpListener, proxy_protocol: bool) -> Targets {
+    fn targets_for(files: &PortQuota, endpoint: &TcpListener, proxy_protocol: bool) -> Targets {
         let endpoints = vec![endpoint.local_addr().unwrap()];
-        let choice = Choice { endpoints, sticky: false, proxy_protocol };
-        Targets::from([(files.key, choice.into())])
+        let backends = Backends { endpoints, sticky: false, proxy_protocol };
+        Targets::from([(files.key, backends.into())])
     }
 
     /// Counts the sockets with this local or remote port that have a keepalive timer (type 2 in
     /// proc_net_tcp.txt).
-    fn kept_alive(port: u16) -> usize {
+    fn count_keepalive_sockets(port: u16) -> usize {
         let table = std::fs::read_to_string("/proc/self/net/tcp").unwrap();
         let is_its = |line: &&str| line.contains(&format!(":{port:04X} "));
         let timer =
@@ -117,15 +123,18 @@ mod tests {
     async fn enables_keepalive_on_both_sides() {
         let (endpoint, listener) = (listen().await, listen().await);
         let (own, to) = (listener.local_addr().unwrap(), endpoint.local_addr().unwrap());
-        let files = PortFiles::of_one(100);
-        let (_targets, targets) = watch::channel(leading_to(&files, &endpoint, false));
+        let files = PortQuota::with_capacity(100);
+        let (_targets, targets) = watch::channel(targets_for(&files, &endpoint, false));
         let served = tokio::spawn(serve(listener, targets, files));
         let mut client = TcpStream::connect(own).await.unwrap();
         client.write_all(b"a").await.unwrap();
         let (mut server, _) = endpoint.accept().await.unwrap();
         assert_eq!(server.read_u8().await.unwrap(), b'a');
         // Only the proxy's sockets use keepalive.
-        assert_eq!((kept_alive(own.port()), kept_alive(to.port())), (1, 1));
+        assert_eq!(
+            (count_keepalive_sockets(own.port()), count_keepalive_sockets(to.port())),
+            (1, 1)
+        );
         served.abort();
     }
 
@@ -134,7 +143,7 @@ mod tests {
         let listener = listen().await;
         let own = listener.local_addr().unwrap();
         let (_targets, targets) = watch::channel(Targets::new());
-        let served = tokio::spawn(serve(listener, targets, PortFiles::of_one(100)));
+        let served = tokio::spawn(serve(listener, targets, PortQuota::with_capacity(100)));
         let mut client = TcpStream::connect(own).await.unwrap();
         let error = client.read_u8().await.unwrap_err();
         assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset);
@@ -147,8 +156,8 @@ mod tests {
             let endpoint = listen().await;
             let listener = listen().await;
             let own = listener.local_addr().unwrap();
-            let files = PortFiles::of_one(100);
-            let targets = leading_to(&files, &endpoint, proxy_protocol);
+            let files = PortQuota::with_capacity(100);
+            let targets = targets_for(&files, &endpoint, proxy_protocol);
             let (_targets, targets) = watch::channel(targets);
             let served = tokio::spawn(serve(listener, targets, files));
 
@@ -173,10 +182,10 @@ mod tests {
         let endpoint = listen().await;
         let listener = listen().await;
         let own = listener.local_addr().unwrap();
-        let files = PortFiles::of_one(4);
-        let (_targets, targets) = watch::channel(leading_to(&files, &endpoint, false));
+        let files = PortQuota::with_capacity(4);
+        let (_targets, targets) = watch::channel(targets_for(&files, &endpoint, false));
         let served = tokio::spawn(serve(listener, targets, files));
-        let patience = Duration::from_secs(10);
+        let timeout = Duration::from_secs(10);
         // An idle connection releases the descriptors of its pipes.
         let enter = async || loop {
             let mut client = TcpStream::connect(own).await.unwrap();
@@ -187,10 +196,12 @@ mod tests {
                 return (client, server);
             }
         };
-        let enter = async || tokio::time::timeout(patience, enter()).await.expect("a connection should be accepted");
+        let enter = async || {
+            tokio::time::timeout(timeout, enter()).await.expect("a connection should be accepted")
+        };
         let mut held = vec![enter().await, enter().await];
         let mut refused = TcpStream::connect(own).await.unwrap();
-        let end = tokio::time::timeout(patience, refused.read(&mut [0])).await;
+        let end = tokio::time::timeout(timeout, refused.read(&mut [0])).await;
         assert!(matches!(end.expect("the excess connection should be closed"), Ok(0) | Err(_)));
         // Forwarding works even without descriptors for pipes.
         for (client, server) in &mut held {

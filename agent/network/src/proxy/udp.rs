@@ -9,13 +9,13 @@ use std::time::Duration;
 use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, watch};
 
-use super::published_ports::{PortFiles, Targets, told_to_finish};
-use super::udp_socket::{Datagrams, Own};
+use super::published_ports::{PortQuota, Targets, wait_for_drain};
+use super::udp_socket::{DatagramSocket, LocalAddr};
 
 /// Idle timeout of a flow. Matches nf_conntrack_udp_timeout_stream.
-const IDLE: Duration = Duration::from_secs(120);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Grace period for pending replies after a handover or the removal of a backend.
-const LAST_ANSWERS: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of concurrent flows. Packets from further clients are dropped.
 const MAX_FLOWS: usize = 4096;
 /// Maximum number of queued packets per flow.
@@ -28,36 +28,36 @@ struct Flow {
 
 /// Serves a UDP port. Once draining starts, only replies are relayed, for a short grace period.
 pub(super) async fn serve(
-    socket: Datagrams,
+    socket: DatagramSocket,
     targets: watch::Receiver<Targets>,
-    files: PortFiles,
-    mut finishing: watch::Receiver<bool>,
+    files: PortQuota,
+    mut draining: watch::Receiver<bool>,
 ) {
     let socket = Arc::new(socket);
     // A client may send from one port to several of the host's addresses.
-    let mut flows: HashMap<(SocketAddr, Own), Flow> = HashMap::new();
-    let mut turn: usize = 0;
+    let mut flows: HashMap<(SocketAddr, LocalAddr), Flow> = HashMap::new();
+    let mut counter: usize = 0;
     let mut buffer = vec![0; 65_536];
     loop {
         let received = tokio::select! {
             received = socket.receive(&mut buffer) => received,
-            () = told_to_finish(&mut finishing) => {
-                return tokio::time::sleep(LAST_ANSWERS).await;
+            () = wait_for_drain(&mut draining) => {
+                return tokio::time::sleep(DRAIN_TIMEOUT).await;
             }
         };
-        let Ok((length, client, own)) = received else { continue };
+        let Ok((length, client, local)) = received else { continue };
         let packet = buffer[..length].to_vec();
-        let choice = targets.borrow().get(&files.key).cloned().unwrap_or_default();
-        if let Some(flow) = flows.get(&(client, own))
+        let backends = targets.borrow().get(&files.key).cloned().unwrap_or_default();
+        if let Some(flow) = flows.get(&(client, local))
             && !flow.packets.is_closed()
-            && choice.contains(flow.target)
+            && backends.contains(flow.target)
         {
             // Drop the packet if the flow's queue is full.
             let _ = flow.packets.try_send(packet);
             continue;
         }
-        turn = turn.wrapping_add(1);
-        let order = choice.order(client.ip().to_canonical(), turn);
+        counter = counter.wrapping_add(1);
+        let order = backends.order(client.ip().to_canonical(), counter);
         let Some(target) = order.first().copied() else { continue };
         if flows.len() >= MAX_FLOWS {
             flows.retain(|_, flow| !flow.packets.is_closed());
@@ -65,34 +65,34 @@ pub(super) async fn serve(
         if flows.len() >= MAX_FLOWS {
             continue;
         }
-        let Some(own_file) = files.take(1) else { continue };
+        let Some(permit) = files.take(1) else { continue };
         let (packets, receiver) = mpsc::channel(BACKLOG);
         let _ = packets.try_send(packet);
         // This also closes any previous flow to a removed backend.
-        flows.insert((client, own), Flow { target, packets });
-        let flow = flow(Arc::clone(&socket), (client, own), target, receiver);
+        flows.insert((client, local), Flow { target, packets });
+        let flow = relay(Arc::clone(&socket), (client, local), target, receiver);
         let (mut targets, key) = (targets.clone(), files.key);
         // Close the flow when the backend is removed, so that its address's next owner cannot
         // reply.
-        let gone = async move {
+        let removed = async move {
             let has_left = |all: &Targets| !all.get(&key).is_some_and(|one| one.contains(target));
             drop(targets.wait_for(has_left).await);
-            tokio::time::sleep(LAST_ANSWERS).await;
+            tokio::time::sleep(DRAIN_TIMEOUT).await;
         };
         tokio::spawn(async move {
-            let _own = own_file;
+            let _permit = permit;
             tokio::select! {
                 () = flow => {}
-                () = gone => {}
+                () = removed => {}
             }
         });
     }
 }
 
 /// Relays one flow until it is idle or the backend refuses a packet.
-async fn flow(
-    outside: Arc<Datagrams>,
-    (client, own): (SocketAddr, Own),
+async fn relay(
+    outside: Arc<DatagramSocket>,
+    (client, local): (SocketAddr, LocalAddr),
     target: SocketAddr,
     mut packets: mpsc::Receiver<Vec<u8>>,
 ) {
@@ -102,14 +102,14 @@ async fn flow(
     }
     let mut buffer = vec![0; 65_536];
     loop {
-        let step = tokio::time::timeout(IDLE, async {
+        let step = tokio::time::timeout(IDLE_TIMEOUT, async {
             tokio::select! {
                 packet = packets.recv() => match packet {
                     Some(packet) => inside.send(&packet).await.map(drop),
                     None => Err(io::Error::from(io::ErrorKind::BrokenPipe)),
                 },
                 received = inside.recv(&mut buffer) => match received {
-                    Ok(length) => outside.send(&buffer[..length], client, own).await,
+                    Ok(length) => outside.send(&buffer[..length], client, local).await,
                     Err(error) => Err(error),
                 },
             }

@@ -17,14 +17,14 @@ use nix::sys::socket::{
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
-pub(super) struct Datagrams {
+pub(super) struct DatagramSocket {
     socket: UdpSocket,
 }
 
 /// The local address that a datagram was sent to. `None` if the socket is bound to a specific
 /// address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub(super) struct Own(Option<PacketInfo>);
+pub(super) struct LocalAddr(Option<PacketInfo>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum PacketInfo {
@@ -32,7 +32,7 @@ enum PacketInfo {
     V6(in6_pktinfo),
 }
 
-impl Datagrams {
+impl DatagramSocket {
     pub(super) fn new(socket: std::net::UdpSocket) -> io::Result<Self> {
         let socket = UdpSocket::from_std(socket)?;
         match socket.local_addr()? {
@@ -44,32 +44,41 @@ impl Datagrams {
     }
 
     /// Receives a datagram and returns its length, its sender and the local address.
-    pub(super) async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr, Own)> {
+    pub(super) async fn receive(
+        &self,
+        buffer: &mut [u8],
+    ) -> io::Result<(usize, SocketAddr, LocalAddr)> {
         self.socket.async_io(Interest::READABLE, || self.try_receive(buffer)).await
     }
 
-    fn try_receive(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr, Own)> {
-        let mut room = nix::cmsg_space!(in6_pktinfo);
+    fn try_receive(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr, LocalAddr)> {
+        let mut control = nix::cmsg_space!(in6_pktinfo);
         let mut parts = [IoSliceMut::new(buffer)];
         let socket = self.socket.as_raw_fd();
         let received =
-            recvmsg::<SockaddrStorage>(socket, &mut parts, Some(&mut room), MsgFlags::empty())?;
-        let own = received.cmsgs()?.find_map(|message| match message {
+            recvmsg::<SockaddrStorage>(socket, &mut parts, Some(&mut control), MsgFlags::empty())?;
+        let local = received.cmsgs()?.find_map(|message| match message {
             ControlMessageOwned::Ipv4PacketInfo(info) => Some(PacketInfo::V4(info)),
             ControlMessageOwned::Ipv6PacketInfo(info) => Some(PacketInfo::V6(info)),
             _ => None,
         });
-        let client = received.address.as_ref().and_then(sender);
-        let client = client.filter(|client| can_be_answered(client.ip(), own));
-        let client = client.ok_or_else(|| io::Error::other("datagram has no valid source address"))?;
-        Ok((received.bytes, client, Own(own.map(PacketInfo::to_send))))
+        let client = received.address.as_ref().and_then(to_socket_addr);
+        let client = client.filter(|client| is_valid_source(client.ip(), local));
+        let client =
+            client.ok_or_else(|| io::Error::other("datagram has no valid source address"))?;
+        Ok((received.bytes, client, LocalAddr(local.map(PacketInfo::to_send))))
     }
 
-    /// Sends a datagram to `client` from the local address `own`.
-    pub(super) async fn send(&self, packet: &[u8], client: SocketAddr, own: Own) -> io::Result<()> {
+    /// Sends a datagram to `client` from the local address `local`.
+    pub(super) async fn send(
+        &self,
+        packet: &[u8],
+        client: SocketAddr,
+        local: LocalAddr,
+    ) -> io::Result<()> {
         let to = SockaddrStorage::from(client);
         let send = || {
-            let message = own.0.as_ref().map(|own| match own {
+            let message = local.0.as_ref().map(|local| match local {
                 PacketInfo::V4(info) => ControlMessage::Ipv4PacketInfo(info),
                 PacketInfo::V6(info) => ControlMessage::Ipv6PacketInfo(info),
             });
@@ -79,7 +88,7 @@ impl Datagrams {
         };
         match self.socket.async_io(Interest::WRITABLE, send).await {
             // The request went to a broadcast or multicast address, which is not a valid source.
-            Err(error) if error.kind() == io::ErrorKind::InvalidInput && own.0.is_some() => {
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput && local.0.is_some() => {
                 self.socket.send_to(packet, client).await.map(drop)
             }
             sent => sent.map(drop),
@@ -89,8 +98,8 @@ impl Datagrams {
 
 /// Rejects sources whose replies would reach the host's loopback: the unspecified address, and
 /// IPv4-mapped addresses such as `::ffff:127.0.0.1` in an IPv6 packet.
-fn can_be_answered(client: IpAddr, own: Option<PacketInfo>) -> bool {
-    let came_by_ipv6 = match own {
+fn is_valid_source(client: IpAddr, local: Option<PacketInfo>) -> bool {
+    let came_by_ipv6 = match local {
         Some(PacketInfo::V6(info)) => IpAddr::from(info.ipi6_addr.s6_addr).to_canonical().is_ipv6(),
         Some(PacketInfo::V4(_)) => false,
         None => client.is_ipv6(),
@@ -100,11 +109,9 @@ fn can_be_answered(client: IpAddr, own: Option<PacketInfo>) -> bool {
 }
 
 /// Converts a raw sender address to a socket address.
-pub(crate) fn sender(address: &SockaddrStorage) -> Option<SocketAddr> {
-    let four = address.as_sockaddr_in().map(|four: &SockaddrIn| SocketAddr::V4((*four).into()));
-    four.or_else(|| {
-        address.as_sockaddr_in6().map(|six: &SockaddrIn6| SocketAddr::V6((*six).into()))
-    })
+pub(crate) fn to_socket_addr(address: &SockaddrStorage) -> Option<SocketAddr> {
+    let v4 = address.as_sockaddr_in().map(|v4: &SockaddrIn| SocketAddr::V4((*v4).into()));
+    v4.or_else(|| address.as_sockaddr_in6().map(|v6: &SockaddrIn6| SocketAddr::V6((*v6).into())))
 }
 
 impl PacketInfo {
@@ -118,8 +125,8 @@ impl PacketInfo {
                 info.ipi_addr.s_addr = Ipv4Addr::UNSPECIFIED.into();
             }
             Self::V6(info) => {
-                let is_of_the_link = info.ipi6_addr.s6_addr[..2] == [0xfe, 0x80];
-                if !is_of_the_link {
+                let is_link_local = info.ipi6_addr.s6_addr[..2] == [0xfe, 0x80];
+                if !is_link_local {
                     info.ipi6_ifindex = 0;
                 }
             }
@@ -139,7 +146,7 @@ mod tests {
             let ipi6_addr = nix::libc::in6_addr { s6_addr };
             Some(PacketInfo::V6(in6_pktinfo { ipi6_addr, ipi6_ifindex: 0 }))
         };
-        for (client, own, expected) in [
+        for (client, local, expected) in [
             ("192.0.2.2", None, true),
             ("::ffff:192.0.2.2", to("::ffff:192.0.2.1"), true),
             ("fd00::2", to("fd00::1"), true),
@@ -149,13 +156,13 @@ mod tests {
             ("::ffff:127.0.0.1", to("fd00::1"), false),
             ("::ffff:127.0.0.1", None, false),
         ] {
-            assert_eq!(can_be_answered(client.parse().unwrap(), own), expected, "{client}");
+            assert_eq!(is_valid_source(client.parse().unwrap(), local), expected, "{client}");
         }
     }
 
     #[tokio::test]
     async fn replies_from_request_destination() {
-        for (all, asked) in [
+        for (all, target) in [
             ("0.0.0.0", "127.0.0.7"),
             ("[::]", "127.0.0.7"),
             ("[::]", "[::1]"),
@@ -163,17 +170,17 @@ mod tests {
         ] {
             let server = std::net::UdpSocket::bind(format!("{all}:0")).unwrap();
             server.set_nonblocking(true).unwrap();
-            let server = Datagrams::new(server).unwrap();
+            let server = DatagramSocket::new(server).unwrap();
             let port = server.socket.local_addr().unwrap().port();
-            let any = if asked.starts_with('[') { "[::]:0" } else { "0.0.0.0:0" };
+            let any = if target.starts_with('[') { "[::]:0" } else { "0.0.0.0:0" };
             let client = UdpSocket::bind(any).await.unwrap();
-            client.send_to(b"who", format!("{asked}:{port}")).await.unwrap();
+            client.send_to(b"who", format!("{target}:{port}")).await.unwrap();
             let mut buffer = [0; 16];
-            let (length, from, own) = server.receive(&mut buffer).await.unwrap();
+            let (length, from, local) = server.receive(&mut buffer).await.unwrap();
             assert_eq!(&buffer[..length], b"who");
-            server.send(b"me", from, own).await.unwrap();
+            server.send(b"me", from, local).await.unwrap();
             let (_, answering) = client.recv_from(&mut buffer).await.unwrap();
-            assert_eq!(answering, format!("{asked}:{port}").parse().unwrap(), "bound to {all}");
+            assert_eq!(answering, format!("{target}:{port}").parse().unwrap(), "bound to {all}");
         }
     }
 }

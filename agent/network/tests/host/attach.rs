@@ -8,19 +8,19 @@ use shoal_network::{AttachRequest, Desired, FirewallKind, InterfaceSettings};
 
 use crate::fixture::{self, network};
 
-pub(crate) fn the_first_packet_is_not_lost() {
+pub(crate) fn first_packet_is_not_lost() {
     const ROUNDS: u8 = 20;
-    const AT_ONCE: u8 = 8;
+    const CONCURRENCY: u8 = 8;
     let dir = tempfile::tempdir().unwrap();
     let server = UdpSocket::bind("0.0.0.0:7000").unwrap();
     fixture::block_on(async {
         let engine = fixture::engine(FirewallKind::Nftables, dir.path()).await;
         engine.apply(&Desired { networks: vec![network()], ..Desired::default() }).await.unwrap();
         let attach_and_send = async |address: Ipv4Addr| {
-            let (go, gone) = channel();
+            let (go, go_rx) = channel();
             let container = fixture::namespace(move || {
                 let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
-                for () in gone {
+                for () in go_rx {
                     socket.send_to(b"first", (network().gateway, 7000)).unwrap();
                 }
             });
@@ -32,9 +32,9 @@ pub(crate) fn the_first_packet_is_not_lost() {
             go.send(()).unwrap();
         };
         for round in 1..=ROUNDS {
-            let addresses = (1..=AT_ONCE).map(|one| Ipv4Addr::new(10, 64, round, one));
+            let addresses = (1..=CONCURRENCY).map(|one| Ipv4Addr::new(10, 64, round, one));
             join_all(addresses.map(&attach_and_send)).await;
-            for _ in 0..AT_ONCE {
+            for _ in 0..CONCURRENCY {
                 assert!(fixture::receive(&server).is_ok(), "a packet was lost in round {round}");
             }
         }
@@ -42,7 +42,7 @@ pub(crate) fn the_first_packet_is_not_lost() {
     });
 }
 
-pub(crate) fn none_comes_before_its_networks_rules() {
+pub(crate) fn attach_waits_for_network_rules() {
     let dir = tempfile::tempdir().unwrap();
     fixture::block_on(async {
         let engine = fixture::engine(FirewallKind::Nftables, dir.path()).await;
@@ -53,7 +53,10 @@ pub(crate) fn none_comes_before_its_networks_rules() {
         let mut attached =
             Box::pin(fixture::attach(&engine, "one", &container, Ipv4Addr::new(10, 64, 0, 9)));
         let early = tokio::time::timeout(std::time::Duration::from_secs(1), &mut attached).await;
-        assert!(early.is_err(), "the interface was attached before the firewall rules were applied");
+        assert!(
+            early.is_err(),
+            "the interface was attached before the firewall rules were applied"
+        );
         engine.apply(&desired).await.unwrap();
         attached.await;
         engine.detach("one").await.unwrap();

@@ -16,7 +16,7 @@ const GREEDY: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 9);
 const HONEST: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 10);
 const TABLE: &str = "/proc/sys/net/netfilter/nf_conntrack";
 
-fn number(name: &str) -> usize {
+fn conntrack_sysctl(name: &str) -> usize {
     fs::read_to_string(format!("{TABLE}_{name}")).unwrap().trim().parse().unwrap()
 }
 
@@ -32,7 +32,7 @@ fn flood(count: usize) {
     }
 }
 
-pub(crate) fn who_has_most_connections_gets_no_new_ones_while_others_do() {
+pub(crate) fn conntrack_limit_throttles_only_heaviest_container() {
     let _outside = neighbour("up0", "192.0.2");
     for kind in FIREWALLS {
         let dir = tempfile::tempdir().unwrap();
@@ -43,12 +43,12 @@ pub(crate) fn who_has_most_connections_gets_no_new_ones_while_others_do() {
                 .await
                 .unwrap();
             fs::write(format!("{TABLE}_udp_timeout"), "30").unwrap();
-            let (ask, asked) = channel();
-            let (tell, told) = channel();
+            let (flood_tx, flood_rx) = channel();
+            let (done_tx, done_rx) = channel();
             let greedy = namespace(move || {
-                for count in asked {
+                for count in flood_rx {
                     flood(count);
-                    tell.send(()).unwrap();
+                    done_tx.send(()).unwrap();
                 }
             });
             let honest = idle();
@@ -56,11 +56,15 @@ pub(crate) fn who_has_most_connections_gets_no_new_ones_while_others_do() {
             attach(&engine, "honest", &honest, HONEST).await;
             let outside = OUTSIDE.to_string();
             assert!(reaches(&greedy, &outside) && reaches(&honest, &outside));
-            ask.send(number("max") / 8 * 7).unwrap();
-            tokio::task::spawn_blocking(move || told.recv().unwrap()).await.unwrap();
+            flood_tx.send(conntrack_sysctl("max") / 8 * 7).unwrap();
+            tokio::task::spawn_blocking(move || done_rx.recv().unwrap()).await.unwrap();
             let both = || [reaches(&greedy, &outside), reaches(&honest, &outside)];
-            until(&format!("{kind}: the flooding container is throttled"), both, |both| *both == [false, true]).await;
-            until(&format!("{kind}: the throttle is lifted"), both, |both| *both == [true; 2]).await;
+            until(&format!("{kind}: the flooding container is throttled"), both, |both| {
+                *both == [false, true]
+            })
+            .await;
+            until(&format!("{kind}: the throttle is lifted"), both, |both| *both == [true; 2])
+                .await;
             engine.detach("greedy").await.unwrap();
             engine.detach("honest").await.unwrap();
             engine.remove_all().await.unwrap();

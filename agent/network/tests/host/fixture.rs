@@ -64,18 +64,21 @@ pub(crate) fn run_in(namespace: &Path, program: &str, args: &[&str]) {
 /// Runs `work` on a thread in a new network namespace. Returns the namespace path, which is valid
 /// until the thread exits.
 pub(crate) fn namespace(work: impl FnOnce() + Send + 'static) -> PathBuf {
-    let (tell, told) = channel();
+    let (tx, rx) = channel();
     thread::spawn(move || {
         unshare(CloneFlags::CLONE_NEWNET).unwrap();
         let own = fs::read_link("/proc/thread-self").unwrap();
-        tell.send(Path::new("/proc").join(own).join("ns/net")).unwrap();
+        tx.send(Path::new("/proc").join(own).join("ns/net")).unwrap();
         work();
     });
-    told.recv().unwrap()
+    rx.recv().unwrap()
 }
 
 /// Runs `work` in the network namespace `host`.
-pub(crate) fn on<T: Send + 'static>(host: &Path, work: impl FnOnce() -> T + Send + 'static) -> T {
+pub(crate) fn in_namespace<T: Send + 'static>(
+    host: &Path,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
     let host = fs::File::open(host).unwrap();
     let work = move || {
         setns(host, CloneFlags::CLONE_NEWNET).unwrap();
@@ -97,9 +100,11 @@ pub(crate) fn receive(socket: &UdpSocket) -> io::Result<(Vec<u8>, SocketAddr)> {
     }
 }
 
-/// Builds an IPv4 packet that carries UDP (RFC 791). `place` holds the flags and fragment offset.
-pub(crate) fn packet(from: Ipv4Addr, to: Ipv4Addr, place: [u8; 2], data: &[u8]) -> Vec<u8> {
-    let head = [0x45, 0, 0, 20 + data.len() as u8, 0, 7, place[0], place[1], 64, 17, 0, 0];
+/// Builds an IPv4 packet that carries UDP (RFC 791). `flags_offset` holds the flags and fragment
+/// offset.
+pub(crate) fn packet(from: Ipv4Addr, to: Ipv4Addr, flags_offset: [u8; 2], data: &[u8]) -> Vec<u8> {
+    let head =
+        [0x45, 0, 0, 20 + data.len() as u8, 0, 7, flags_offset[0], flags_offset[1], 64, 17, 0, 0];
     let mut header = [&head[..], &from.octets(), &to.octets()].concat();
     let words = header.as_chunks().0.iter().map(|word| u32::from(u16::from_be_bytes(*word)));
     let sum: u32 = words.sum();
@@ -121,11 +126,11 @@ pub(crate) fn idle() -> PathBuf {
 pub(crate) fn neighbour(device: &str, subnet: &str) -> PathBuf {
     let other = idle();
     let peer = other.to_str().unwrap();
-    let (own, its) = (format!("{subnet}.1"), format!("{subnet}.2/24"));
+    let (own, peer_address) = (format!("{subnet}.1"), format!("{subnet}.2/24"));
     run("ip", &["link", "add", device, "type", "veth", "peer", "name", "up0", "netns", peer]);
     run("ip", &["address", "add", &format!("{own}/24"), "dev", device]);
     run("ip", &["link", "set", device, "up"]);
-    run_in(&other, "ip", &["address", "add", &its, "dev", "up0"]);
+    run_in(&other, "ip", &["address", "add", &peer_address, "dev", "up0"]);
     run_in(&other, "ip", &["link", "set", "up0", "up"]);
     run_in(&other, "ip", &["route", "add", "default", "via", &own]);
     // The kernel detects the carrier asynchronously.
@@ -148,15 +153,15 @@ pub(crate) fn block_on<T>(work: impl Future<Output = T>) -> T {
     runtime.block_on(work)
 }
 
-/// Polls `look` until its result satisfies `holds`, and returns that result.
+/// Polls `probe` until its result satisfies `holds`, and returns that result.
 pub(crate) async fn until<T: std::fmt::Debug>(
     what: &str,
-    look: impl Fn() -> T,
+    probe: impl Fn() -> T,
     holds: impl Fn(&T) -> bool,
 ) -> T {
     let begin = Instant::now();
     loop {
-        let seen = look();
+        let seen = probe();
         if holds(&seen) {
             return seen;
         }

@@ -21,14 +21,15 @@ const FORWARDING: &str = "/proc/sys/net/ipv4/ip_forward";
 sockopt_impl!(IpOptions, SetOnly, libc::IPPROTO_IP, libc::IP_OPTIONS, u32);
 
 pub(crate) fn desired() -> Desired {
-    let place = Attachment { network: "net".to_owned(), address: ADDRESS, aliases: Vec::new() };
+    let attachment =
+        Attachment { network: "net".to_owned(), address: ADDRESS, aliases: Vec::new() };
     let container = Container {
         id: "one".to_owned(),
         names: vec!["one".to_owned()],
         service: String::new(),
         dns: Vec::new(),
         links: Default::default(),
-        attachments: vec![place],
+        attachments: vec![attachment],
     };
     Desired { networks: vec![network()], containers: vec![container], ..Desired::default() }
 }
@@ -46,7 +47,7 @@ async fn with_container(
     (engine, container)
 }
 
-pub(crate) fn strangers_get_no_further_than_before() {
+pub(crate) fn does_not_forward_external_traffic() {
     let outside = neighbour("up0", "192.0.2");
     let behind = neighbour("up1", "198.51.100");
     for kind in FIREWALLS {
@@ -77,7 +78,7 @@ pub(crate) fn strangers_get_no_further_than_before() {
     }
 }
 
-pub(crate) fn no_neighbour_sends_as_a_container() {
+pub(crate) fn neighbor_cannot_spoof_container_address() {
     let outside = neighbour("up0", "192.0.2");
     fixture::run_in(&outside, "ip", &["address", "add", "10.64.0.7/32", "dev", "up0"]);
     for device in ["all", "up0"] {
@@ -89,8 +90,10 @@ pub(crate) fn no_neighbour_sends_as_a_container() {
             let (engine, container) = with_container(kind, dir.path()).await;
             let answers = || reaches(&container, "192.0.2.2");
             until("ARP entries are resolved", answers, |answers| *answers).await;
-            let server = fixture::on(&container, || UdpSocket::bind((ADDRESS, 7000)).unwrap());
-            let forger = fixture::on(&outside, || UdpSocket::bind("10.64.0.7:0").unwrap());
+            let server =
+                fixture::in_namespace(&container, || UdpSocket::bind((ADDRESS, 7000)).unwrap());
+            let forger =
+                fixture::in_namespace(&outside, || UdpSocket::bind("10.64.0.7:0").unwrap());
             forger.send_to(b"forged", (ADDRESS, 7000)).unwrap();
             UdpSocket::bind("0.0.0.0:0").unwrap().send_to(b"node's", (ADDRESS, 7000)).unwrap();
             assert_eq!(fixture::receive(&server).unwrap().0, b"node's", "{kind}");
@@ -100,51 +103,57 @@ pub(crate) fn no_neighbour_sends_as_a_container() {
     }
 }
 
-pub(crate) fn nobody_stays_on_a_network_that_has_gone() {
+pub(crate) fn removing_network_disconnects_containers() {
     let dir = tempfile::tempdir().unwrap();
     fixture::block_on(async {
         let (engine, container) = with_container(FirewallKind::Nftables, dir.path()).await;
         assert!(reaches(&container, "10.64.0.1"));
         let next = Network { id: "next".to_owned(), ..network() };
         engine.apply(&Desired { networks: vec![next], ..Desired::default() }).await.unwrap();
-        assert!(!reaches(&container, "10.64.0.1"), "the container reaches a new network with the same subnet");
+        assert!(
+            !reaches(&container, "10.64.0.1"),
+            "the container reaches a new network with the same subnet"
+        );
         engine.detach("one").await.unwrap();
         engine.remove_all().await.unwrap();
     });
 }
 
-pub(crate) fn who_has_the_overlays_port_reads_nothing() {
+pub(crate) fn overlay_port_squatter_receives_nothing() {
     let other = neighbour("up0", "192.0.2");
-    let (own, peer) = (Ipv4Addr::new(192, 0, 2, 1), Ipv4Addr::new(192, 0, 2, 2));
-    let peers = [(peer, Peer { port: 2377, is_silent: false })].into();
-    let overlay = Overlay { own, peers, routes: Default::default() };
+    let (local_addr, peer) = (Ipv4Addr::new(192, 0, 2, 1), Ipv4Addr::new(192, 0, 2, 2));
+    let peers = [(peer, Peer { port: 2377, is_unresponsive: false })].into();
+    let overlay = Overlay { local_addr, peers, routes: Default::default() };
     let desired = Desired { overlay: Some(overlay), ..desired() };
     for kind in FIREWALLS {
         let dir = tempfile::tempdir().unwrap();
         fixture::block_on(async {
-            let login = || UdpSocket::bind("0.0.0.0:2377");
-            let login = until("the port is free", login, Result::is_ok).await.unwrap();
+            let squatter = || UdpSocket::bind("0.0.0.0:2377");
+            let squatter = until("the port is free", squatter, Result::is_ok).await.unwrap();
             let engine = fixture::engine(kind, dir.path()).await;
             assert!(engine.apply(&desired).await.unwrap().overlay.is_some(), "{kind}");
-            let node = fixture::on(&other, || UdpSocket::bind("0.0.0.0:0").unwrap());
-            node.send_to(b"secret", (own, 2377)).unwrap();
-            assert!(reaches(&other, "192.0.2.1"), "the ping sent after the datagram should succeed");
-            login.set_nonblocking(true).unwrap();
-            assert!(login.recv(&mut [0; 8]).is_err(), "{kind}");
-            drop(login);
+            let node = fixture::in_namespace(&other, || UdpSocket::bind("0.0.0.0:0").unwrap());
+            node.send_to(b"secret", (local_addr, 2377)).unwrap();
+            assert!(
+                reaches(&other, "192.0.2.1"),
+                "the ping sent after the datagram should succeed"
+            );
+            squatter.set_nonblocking(true).unwrap();
+            assert!(squatter.recv(&mut [0; 8]).is_err(), "{kind}");
+            drop(squatter);
             let rules = || run("sh", &["-c", "nft list ruleset; iptables-save -t filter"]);
-            let is_heard = |rules: &String| {
+            let accepts_peers = |rules: &String| {
                 rules.contains("@peers accept") || rules.contains("NODES -s 192.0.2.2")
             };
-            until(&format!("{kind}: peer traffic is accepted"), rules, is_heard).await;
+            until(&format!("{kind}: peer traffic is accepted"), rules, accepts_peers).await;
             engine.remove_all().await.unwrap();
         });
     }
 }
 
 /// Builds a datagram for the container, encapsulated in VXLAN as by a peer (RFC 7348).
-fn wrapped(from: Ipv4Addr, port: u16) -> Vec<u8> {
-    wrapped_by(PEER, 0x0800, &fixture::packet(from, ADDRESS, [0, 0], &datagram(port)))
+fn encapsulate(from: Ipv4Addr, port: u16) -> Vec<u8> {
+    encapsulate_from(PEER, 0x0800, &fixture::packet(from, ADDRESS, [0, 0], &datagram(port)))
 }
 
 /// Builds an empty UDP datagram without a checksum.
@@ -153,7 +162,7 @@ fn datagram(port: u16) -> Vec<u8> {
 }
 
 /// Encapsulates a packet with the given `EtherType` as if `node` had sent it.
-fn wrapped_by(node: Ipv4Addr, kind: u16, packet: &[u8]) -> Vec<u8> {
+fn encapsulate_from(node: Ipv4Addr, kind: u16, packet: &[u8]) -> Vec<u8> {
     let [own, peer] = [NODE, node].map(hardware_address);
     [&[8, 0, 0, 0, 0, 9, 0x49, 0][..], &own, &peer, &kind.to_be_bytes(), packet].concat()
 }
@@ -162,12 +171,12 @@ const NODE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 const PEER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 2);
 const THIRD: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 3);
 /// Address of a container on `PEER`.
-const ELSEWHERE: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 77);
+const REMOTE_CONTAINER: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 77);
 
 /// Returns a desired state with one peer and a port published to the container's UDP port 53.
 fn with_peer() -> Desired {
-    let peers = [(PEER, Peer { port: 2377, is_silent: false })].into();
-    let overlay = Overlay { own: NODE, peers, routes: [(ELSEWHERE, PEER)].into() };
+    let peers = [(PEER, Peer { port: 2377, is_unresponsive: false })].into();
+    let overlay = Overlay { local_addr: NODE, peers, routes: [(REMOTE_CONTAINER, PEER)].into() };
     let port = PublishedPort {
         protocol: Protocol::Udp,
         target: 53,
@@ -183,46 +192,47 @@ fn with_peer() -> Desired {
     desired
 }
 
-pub(crate) fn other_nodes_let_in_no_more_than_is_meant() {
+pub(crate) fn overlay_accepts_only_permitted_traffic() {
     let other = neighbour("up0", "192.0.2");
-    let (desired, stranger) = (with_peer(), Ipv4Addr::new(10, 99, 0, 7));
+    let (desired, external) = (with_peer(), Ipv4Addr::new(10, 99, 0, 7));
     for kind in FIREWALLS {
         let dir = tempfile::tempdir().unwrap();
         fixture::block_on(async {
             let (engine, container) = with_container(kind, dir.path()).await;
             engine.apply(&desired).await.unwrap();
-            let open =
-                |port| fixture::on(&container, move || UdpSocket::bind((ADDRESS, port)).unwrap());
+            let open = |port| {
+                fixture::in_namespace(&container, move || UdpSocket::bind((ADDRESS, port)).unwrap())
+            };
             let (published, private) = (open(53), open(5432));
-            let node = fixture::on(&other, || UdpSocket::bind("0.0.0.0:0").unwrap());
-            for (from, port) in [(stranger, 5432), (stranger, 53)] {
-                node.send_to(&wrapped(from, port), (NODE, 2377)).unwrap();
+            let node = fixture::in_namespace(&other, || UdpSocket::bind("0.0.0.0:0").unwrap());
+            for (from, port) in [(external, 5432), (external, 53)] {
+                node.send_to(&encapsulate(from, port), (NODE, 2377)).unwrap();
             }
-            assert_eq!(fixture::receive(&published).unwrap().1.ip(), stranger, "{kind}");
+            assert_eq!(fixture::receive(&published).unwrap().1.ip(), external, "{kind}");
             // Mimic a remote container that uses checksum offload to rewrite a datagram's
             // destination to the overlay port.
-            let forger = fixture::on(&other, || UdpSocket::bind("0.0.0.0:0").unwrap());
+            let forger = fixture::in_namespace(&other, || UdpSocket::bind("0.0.0.0:0").unwrap());
             setsockopt(&forger, IpOptions, &u32::from_ne_bytes([1, 1, 1, 0])).unwrap();
-            forger.send_to(&wrapped(PEER, 5432), (NODE, 2377)).unwrap();
-            for from in [ELSEWHERE, PEER] {
-                node.send_to(&wrapped(from, 5432), (NODE, 2377)).unwrap();
+            forger.send_to(&encapsulate(PEER, 5432), (NODE, 2377)).unwrap();
+            for from in [REMOTE_CONTAINER, PEER] {
+                node.send_to(&encapsulate(from, 5432), (NODE, 2377)).unwrap();
                 assert_eq!(fixture::receive(&private).unwrap().1.ip(), from, "{kind}");
             }
 
             // When a network is added to this node, its routes are installed before its firewall
             // rules.
-            let way = format!(
-                "ip route add {stranger} $(ip -o route get {ELSEWHERE} | grep -o 'via [^ ]* dev [^ ]*') onlink"
+            let add_route = format!(
+                "ip route add {external} $(ip -o route get {REMOTE_CONTAINER} | grep -o 'via [^ ]* dev [^ ]*') onlink"
             );
-            run("sh", &["-c", &way]);
-            let there = fixture::on(&other, || UdpSocket::bind((PEER, 2377)).unwrap());
-            for to in [stranger, ELSEWHERE] {
+            run("sh", &["-c", &add_route]);
+            let there = fixture::in_namespace(&other, || UdpSocket::bind((PEER, 2377)).unwrap());
+            for to in [external, REMOTE_CONTAINER] {
                 private.send_to(&[], (to, 80)).unwrap();
             }
             let inner =
                 std::iter::repeat_with(|| fixture::receive(&there).unwrap().0[38..42].to_vec());
             let mut inner = inner.filter(|to| to[0] == 10);
-            assert_eq!(inner.next().unwrap(), ELSEWHERE.octets(), "{kind}");
+            assert_eq!(inner.next().unwrap(), REMOTE_CONTAINER.octets(), "{kind}");
             engine.detach("one").await.unwrap();
             engine.remove_all().await.unwrap();
         });
@@ -230,7 +240,7 @@ pub(crate) fn other_nodes_let_in_no_more_than_is_meant() {
 }
 
 /// A peer's flows can outlive the local containers that opened them.
-pub(crate) fn no_other_network_comes_to_a_port_that_the_proxy_alone_leads_to() {
+pub(crate) fn proxy_only_port_rejects_other_networks() {
     let other = neighbour("up0", "192.0.2");
     for (kind, is_loopback) in FIREWALLS.into_iter().zip([true, false]) {
         let mut desired = with_peer();
@@ -241,10 +251,11 @@ pub(crate) fn no_other_network_comes_to_a_port_that_the_proxy_alone_leads_to() {
         fixture::block_on(async {
             let (engine, container) = with_container(kind, dir.path()).await;
             engine.apply(&desired).await.unwrap();
-            let served = fixture::on(&container, || UdpSocket::bind((ADDRESS, 53)).unwrap());
-            let node = fixture::on(&other, || UdpSocket::bind("0.0.0.0:0").unwrap());
+            let served =
+                fixture::in_namespace(&container, || UdpSocket::bind((ADDRESS, 53)).unwrap());
+            let node = fixture::in_namespace(&other, || UdpSocket::bind("0.0.0.0:0").unwrap());
             for from in [Ipv4Addr::new(10, 99, 0, 7), PEER] {
-                node.send_to(&wrapped(from, 53), (NODE, 2377)).unwrap();
+                node.send_to(&encapsulate(from, 53), (NODE, 2377)).unwrap();
             }
             assert_eq!(fixture::receive(&served).unwrap().1.ip(), PEER, "{kind}");
             engine.detach("one").await.unwrap();
@@ -254,14 +265,14 @@ pub(crate) fn no_other_network_comes_to_a_port_that_the_proxy_alone_leads_to() {
 }
 
 /// An unresponsive node's proxy may still forward to an address that has since been reassigned.
-pub(crate) fn a_silent_node_reaches_no_other_service_at_an_endpoints_address() {
+pub(crate) fn unresponsive_node_cannot_reach_reassigned_address() {
     let other = neighbour("up0", "192.0.2");
     let last = Ipv4Addr::new(10, 64, 0, 78);
-    let state = |is_silent, id: &str| {
+    let state = |is_unresponsive, id: &str| {
         let mut desired = with_peer();
         let Overlay { peers, routes, .. } = desired.overlay.as_mut().unwrap();
         peers.insert(THIRD, peers[&PEER]);
-        peers.insert(PEER, Peer { port: 2377, is_silent });
+        peers.insert(PEER, Peer { port: 2377, is_unresponsive });
         routes.insert(last, THIRD);
         id.clone_into(&mut desired.containers[0].service);
         let addresses = [(network().id, ADDRESS)].into();
@@ -272,12 +283,14 @@ pub(crate) fn a_silent_node_reaches_no_other_service_at_an_endpoints_address() {
     for (kind, first) in FIREWALLS.into_iter().zip([7000, 7100]) {
         let dir = tempfile::tempdir().unwrap();
         let (container, node) =
-            (idle(), fixture::on(&other, || UdpSocket::bind("0.0.0.0:0").unwrap()));
-        let is_let_in = |port| {
-            let served = fixture::on(&container, move || UdpSocket::bind((ADDRESS, port)).unwrap());
+            (idle(), fixture::in_namespace(&other, || UdpSocket::bind("0.0.0.0:0").unwrap()));
+        let is_accepted = |port| {
+            let served = fixture::in_namespace(&container, move || {
+                UdpSocket::bind((ADDRESS, port)).unwrap()
+            });
             let packet = |from| fixture::packet(from, ADDRESS, [0, 0], &datagram(port));
-            for (by, from) in [(PEER, PEER), (PEER, ELSEWHERE), (THIRD, last)] {
-                node.send_to(&wrapped_by(by, 0x0800, &packet(from)), (NODE, 2377)).unwrap();
+            for (by, from) in [(PEER, PEER), (PEER, REMOTE_CONTAINER), (THIRD, last)] {
+                node.send_to(&encapsulate_from(by, 0x0800, &packet(from)), (NODE, 2377)).unwrap();
             }
             fixture::receive(&served).unwrap().1.ip() != last
         };
@@ -286,16 +299,16 @@ pub(crate) fn a_silent_node_reaches_no_other_service_at_an_endpoints_address() {
             engine.apply(&state(false, "names")).await.unwrap();
             attach(&engine, "one", &container, ADDRESS).await;
             engine.apply(&state(true, "names")).await.unwrap();
-            assert!(is_let_in(first), "{kind}");
+            assert!(is_accepted(first), "{kind}");
             engine.apply(&state(true, "next")).await.unwrap();
-            assert!(!is_let_in(first + 1), "{kind}");
+            assert!(!is_accepted(first + 1), "{kind}");
         });
         fixture::block_on(async {
             let engine = fixture::engine(kind, dir.path()).await;
             engine.apply(&state(true, "next")).await.unwrap();
-            assert!(!is_let_in(first + 2), "{kind}, after an engine restart");
+            assert!(!is_accepted(first + 2), "{kind}, after an engine restart");
             engine.apply(&state(false, "next")).await.unwrap();
-            assert!(is_let_in(first + 3), "{kind}");
+            assert!(is_accepted(first + 3), "{kind}");
             engine.detach("one").await.unwrap();
             engine.remove_all().await.unwrap();
         });
@@ -303,7 +316,7 @@ pub(crate) fn a_silent_node_reaches_no_other_service_at_an_endpoints_address() {
 }
 
 /// A stopped container's sockets may stay open in another container.
-pub(crate) fn no_flow_is_left_of_what_a_container_sends_at_its_end() {
+pub(crate) fn detach_flushes_late_flows() {
     let _outside = neighbour("up0", "192.0.2");
     let dir = tempfile::tempdir().unwrap();
     let flows = || {
@@ -312,8 +325,8 @@ pub(crate) fn no_flow_is_left_of_what_a_container_sends_at_its_end() {
     };
     fixture::block_on(async {
         let (engine, container) = with_container(FirewallKind::Nftables, dir.path()).await;
-        engine.settled();
-        let socket = fixture::on(&container, || UdpSocket::bind("0.0.0.0:5353").unwrap());
+        engine.finish_recovery();
+        let socket = fixture::in_namespace(&container, || UdpSocket::bind("0.0.0.0:5353").unwrap());
         assert!(reaches(&container, "192.0.2.2"));
         // The managers remove the container while it is still running.
         engine.apply(&Desired { containers: Vec::new(), ..desired() }).await.unwrap();
@@ -328,7 +341,7 @@ pub(crate) fn no_flow_is_left_of_what_a_container_sends_at_its_end() {
     });
 }
 
-pub(crate) fn flows_end_with_a_container_that_the_next_engine_is_not_told_of() {
+pub(crate) fn restart_flushes_flows_of_removed_container() {
     let _outside = neighbour("up0", "192.0.2");
     let dir = tempfile::tempdir().unwrap();
     let has_flow = || {
@@ -357,19 +370,19 @@ pub(crate) fn flows_end_with_a_container_that_the_next_engine_is_not_told_of() {
 
 /// A peer could open a flow with the spoofed source address of a target host or of this host. Its
 /// replies on that flow would then bypass the firewall.
-pub(crate) fn no_node_chooses_whom_it_answers() {
+pub(crate) fn peer_cannot_forge_flows() {
     let other = neighbour("up0", "192.0.2");
     let private = neighbour("up1", "198.51.100");
     let (hidden, client) = (Ipv4Addr::new(198, 51, 100, 2), Ipv4Addr::new(10, 99, 0, 7));
     let dual = Network { subnet6: Some("fd00:64::/64".parse().unwrap()), ..network() };
     let desired = Desired { networks: vec![dual.clone()], ..with_peer() };
     let four = |node, from, to| {
-        wrapped_by(node, 0x0800, &fixture::packet(from, to, [0, 0], &datagram(53)))
+        encapsulate_from(node, 0x0800, &fixture::packet(from, to, [0, 0], &datagram(53)))
     };
     let six = |from, to| {
-        let [from, to] = [from, to].map(|one| dual.second(one).unwrap().octets());
+        let [from, to] = [from, to].map(|one| dual.ipv6_for(one).unwrap().octets());
         let header = [0x60, 0, 0, 0, 0, 8, 17, 64];
-        wrapped_by(PEER, 0x86dd, &[&header[..], &from, &to, &datagram(53)].concat())
+        encapsulate_from(PEER, 0x86dd, &[&header[..], &from, &to, &datagram(53)].concat())
     };
     for kind in FIREWALLS {
         let dir = tempfile::tempdir().unwrap();
@@ -380,14 +393,15 @@ pub(crate) fn no_node_chooses_whom_it_answers() {
             let request =
                 AttachRequest { network: dual.clone(), address: ADDRESS, mtu: None, settings };
             engine.attach("one", &container, &[request]).await.unwrap();
-            let served = fixture::on(&container, || UdpSocket::bind((ADDRESS, 53)).unwrap());
-            let node = fixture::on(&other, || UdpSocket::bind("0.0.0.0:0").unwrap());
+            let served =
+                fixture::in_namespace(&container, || UdpSocket::bind((ADDRESS, 53)).unwrap());
+            let node = fixture::in_namespace(&other, || UdpSocket::bind("0.0.0.0:0").unwrap());
             for packet in [
                 four(Ipv4Addr::UNSPECIFIED, Ipv4Addr::new(198, 51, 100, 3), ADDRESS),
-                four(PEER, PEER, ELSEWHERE),
+                four(PEER, PEER, REMOTE_CONTAINER),
                 six(dual.gateway, ADDRESS),
                 // These two packets are legitimate.
-                six(ELSEWHERE, ADDRESS),
+                six(REMOTE_CONTAINER, ADDRESS),
                 four(PEER, client, ADDRESS),
             ] {
                 node.send_to(&packet, (NODE, 2377)).unwrap();
@@ -403,10 +417,11 @@ pub(crate) fn no_node_chooses_whom_it_answers() {
             assert_eq!(flows.len(), 2, "{kind}: {flows:#?}");
 
             // Nor can the peer forge a reply from the container to which it opened the flow.
-            let target = fixture::on(&private, move || UdpSocket::bind((hidden, 1)).unwrap());
-            let answer = fixture::packet(ADDRESS, hidden, [0, 0], &[0, 53, 0, 1, 0, 8, 0, 0]);
-            let ask = four(PEER, hidden, ADDRESS);
-            for packet in [&ask, &wrapped_by(PEER, 0x0800, &answer), &ask] {
+            let target =
+                fixture::in_namespace(&private, move || UdpSocket::bind((hidden, 1)).unwrap());
+            let reply = fixture::packet(ADDRESS, hidden, [0, 0], &[0, 53, 0, 1, 0, 8, 0, 0]);
+            let query = four(PEER, hidden, ADDRESS);
+            for packet in [&query, &encapsulate_from(PEER, 0x0800, &reply), &query] {
                 node.send_to(packet, (NODE, 2377)).unwrap();
             }
             (0..2).for_each(|_| drop(fixture::receive(&served).unwrap()));
@@ -426,19 +441,20 @@ pub(crate) fn no_node_chooses_whom_it_answers() {
 
 /// A container on the peer may have the same node-local address, and would receive ICMP errors that
 /// quote these packets.
-pub(crate) fn no_address_of_the_nodes_own_network_goes_to_another() {
+pub(crate) fn node_local_addresses_are_masqueraded_to_peers() {
     let other = neighbour("up0", "192.0.2");
     let (subnet, gateway) = ("10.207.0.0/16".parse().unwrap(), Ipv4Addr::new(10, 207, 0, 1));
-    let own = Network { id: Network::OWN.to_owned(), subnet, gateway, ..network() };
+    let own = Network { id: Network::LOCAL_ID.to_owned(), subnet, gateway, ..network() };
     let address = Ipv4Addr::new(10, 207, 0, 2);
     let mut desired = with_peer();
     desired.networks.push(own.clone());
     desired.containers[0].service.clear();
     desired.containers[0].attachments[0] =
         Attachment { network: own.id.clone(), address, aliases: Vec::new() };
-    let addresses = [(network().id, ELSEWHERE)].into();
-    let way_out = Some(network().id);
-    desired.services[0].endpoints = vec![Endpoint { addresses, way_out, ..Endpoint::default() }];
+    let addresses = [(network().id, REMOTE_CONTAINER)].into();
+    let default_network = Some(network().id);
+    desired.services[0].endpoints =
+        vec![Endpoint { addresses, default_network, ..Endpoint::default() }];
     for kind in FIREWALLS {
         let dir = tempfile::tempdir().unwrap();
         fixture::block_on(async {
@@ -447,8 +463,9 @@ pub(crate) fn no_address_of_the_nodes_own_network_goes_to_another() {
             let settings = InterfaceSettings::default();
             let request = AttachRequest { network: own.clone(), address, mtu: None, settings };
             engine.attach("one", &container, &[request]).await.unwrap();
-            let node = fixture::on(&other, || UdpSocket::bind((PEER, 2377)).unwrap());
-            let client = fixture::on(&container, || UdpSocket::bind("0.0.0.0:700").unwrap());
+            let node = fixture::in_namespace(&other, || UdpSocket::bind((PEER, 2377)).unwrap());
+            let client =
+                fixture::in_namespace(&container, || UdpSocket::bind("0.0.0.0:700").unwrap());
             client.send_to(b"question", (gateway, 5300)).unwrap();
             let mut all = std::iter::repeat_with(|| fixture::receive(&node).unwrap().0);
             let frame = all.find(|frame| frame.ends_with(b"question")).unwrap();
@@ -458,9 +475,13 @@ pub(crate) fn no_address_of_the_nodes_own_network_goes_to_another() {
             assert!(packet[12..16] == NODE.octets() && port >= 32768, "{kind}: {packet:?}");
 
             let [high, low] = port.to_be_bytes();
-            let answer =
-                fixture::packet(ELSEWHERE, NODE, [0, 0], &[0, 53, high, low, 0, 9, 0, 0, b'a']);
-            node.send_to(&wrapped_by(PEER, 0x0800, &answer), (NODE, 2377)).unwrap();
+            let reply = fixture::packet(
+                REMOTE_CONTAINER,
+                NODE,
+                [0, 0],
+                &[0, 53, high, low, 0, 9, 0, 0, b'a'],
+            );
+            node.send_to(&encapsulate_from(PEER, 0x0800, &reply), (NODE, 2377)).unwrap();
             assert_eq!(fixture::receive(&client).unwrap().0, b"a", "{kind}");
             engine.detach("one").await.unwrap();
             engine.remove_all().await.unwrap();
@@ -470,42 +491,47 @@ pub(crate) fn no_address_of_the_nodes_own_network_goes_to_another() {
 
 /// A remote container's flows must survive the removal of a local container with the same
 /// node-local address.
-pub(crate) fn flows_from_other_nodes_end_with_their_own_containers() {
+pub(crate) fn remote_flows_are_flushed_with_remote_container() {
     let other = neighbour("up0", "192.0.2");
     let dir = tempfile::tempdir().unwrap();
     let (subnet, gateway) = ("10.207.0.0/16".parse().unwrap(), Ipv4Addr::new(10, 207, 0, 1));
     let twin = Ipv4Addr::new(10, 207, 0, 2);
     let mut desired = with_peer();
-    desired.networks.push(Network { id: Network::OWN.to_owned(), subnet, gateway, ..network() });
+    desired.networks.push(Network {
+        id: Network::LOCAL_ID.to_owned(),
+        subnet,
+        gateway,
+        ..network()
+    });
     let mut second = Container { id: "twin".to_owned(), ..desired.containers[0].clone() };
-    second.attachments[0].network = Network::OWN.to_owned();
+    second.attachments[0].network = Network::LOCAL_ID.to_owned();
     second.attachments[0].address = twin;
     desired.containers.push(second);
     fixture::block_on(async {
         let (engine, container) = with_container(FirewallKind::Nftables, dir.path()).await;
         engine.apply(&desired).await.unwrap();
-        let served = fixture::on(&container, || UdpSocket::bind((ADDRESS, 53)).unwrap());
-        let node = fixture::on(&other, || UdpSocket::bind("0.0.0.0:0").unwrap());
-        for from in [ELSEWHERE, twin] {
-            node.send_to(&wrapped(from, 53), (NODE, 2377)).unwrap();
+        let served = fixture::in_namespace(&container, || UdpSocket::bind((ADDRESS, 53)).unwrap());
+        let node = fixture::in_namespace(&other, || UdpSocket::bind("0.0.0.0:0").unwrap());
+        for from in [REMOTE_CONTAINER, twin] {
+            node.send_to(&encapsulate(from, 53), (NODE, 2377)).unwrap();
             fixture::receive(&served).unwrap();
         }
         // The local container releases the duplicate address and takes over the remote container's
         // address.
         desired.containers[1].attachments[0].network = network().id;
-        desired.containers[1].attachments[0].address = ELSEWHERE;
+        desired.containers[1].attachments[0].address = REMOTE_CONTAINER;
         desired.overlay.as_mut().unwrap().routes.clear();
         engine.apply(&desired).await.unwrap();
         let flows = fs::read_to_string("/proc/thread-self/net/nf_conntrack").unwrap();
         let is_known = |from| flows.contains(&format!("src={from} "));
-        assert_eq!([ELSEWHERE, twin].map(is_known), [false, true], "{flows}");
+        assert_eq!([REMOTE_CONTAINER, twin].map(is_known), [false, true], "{flows}");
         engine.detach("one").await.unwrap();
         engine.remove_all().await.unwrap();
     });
 }
 
 /// Returns the host's routing rules, routes, IPv4 addresses and forwarding setting.
-fn ways() -> BTreeSet<String> {
+fn routing_state() -> BTreeSet<String> {
     let all = [
         run("ip", &["rule"]),
         run("ip", &["route", "show", "table", "all"]),
@@ -517,7 +543,7 @@ fn ways() -> BTreeSet<String> {
     lines.map(|line| line.trim().to_owned()).collect()
 }
 
-pub(crate) fn what_somebody_takes_away_is_made_anew() {
+pub(crate) fn restores_deleted_routes_and_rules() {
     let _outside = neighbour("up0", "192.0.2");
     for kind in FIREWALLS {
         let dir = tempfile::tempdir().unwrap();
@@ -525,37 +551,42 @@ pub(crate) fn what_somebody_takes_away_is_made_anew() {
             let (engine, container) = with_container(kind, dir.path()).await;
             // All peers but the first advertise invalid addresses: multicast, broadcast, subnet
             // broadcast and this host's own address.
-            let everywhere =
+            let peer_addresses =
                 ["192.0.2.2", "224.0.0.1", "255.255.255.255", "192.0.2.255", "10.64.0.1"]
                     .map(|node| node.parse::<Ipv4Addr>().unwrap());
             let overlay = Overlay {
-                own: Ipv4Addr::new(192, 0, 2, 1),
-                peers: everywhere.map(|node| (node, Peer { port: 2377, is_silent: false })).into(),
-                routes: (77..).map(|last| Ipv4Addr::new(10, 64, 0, last)).zip(everywhere).collect(),
+                local_addr: Ipv4Addr::new(192, 0, 2, 1),
+                peers: peer_addresses
+                    .map(|node| (node, Peer { port: 2377, is_unresponsive: false }))
+                    .into(),
+                routes: (77..)
+                    .map(|last| Ipv4Addr::new(10, 64, 0, last))
+                    .zip(peer_addresses)
+                    .collect(),
             };
             let desired = Desired { overlay: Some(overlay), ..desired() };
             let report = engine.apply(&desired).await.unwrap();
             assert!(report.overlay.is_none(), "{:?}", report.overlay);
-            let before = ways();
+            let before = routing_state();
             let has = |words: &str| before.iter().any(|line| line.contains(words));
             assert!(has("10.64.0.77 via") && has("fwmark 0x5a100001"), "{before:#?}");
             // Delete the configuration, as an operator or a starting systemd-networkd might.
             let rules = "ip rule | sed -n 's/^\\(5[0-9]*\\):.*/\\1/p' | while read -r one; do ip rule del pref $one; done";
-            for harm in [
+            for command in [
                 rules,
                 "ip route flush table main proto static",
                 "ip route flush table main",
                 "ip route flush table all proto static; ip address flush scope global to 10.64.0.1",
                 "echo 0 >/proc/sys/net/ipv4/ip_forward",
             ] {
-                run("sh", &["-c", harm]);
-                if harm.ends_with("main") {
+                run("sh", &["-c", command]);
+                if command.ends_with("main") {
                     run("ip", &["route", "add", "192.0.2.0/24", "dev", "up0", "src", "192.0.2.1"]);
                 }
-                let lost = || before.difference(&ways()).cloned().collect::<Vec<_>>();
+                let lost = || before.difference(&routing_state()).cloned().collect::<Vec<_>>();
                 let is_ours = |line: &String| !line.starts_with("192.0.2.0/24");
-                let whole = |lost: &Vec<String>| !lost.iter().any(is_ours);
-                until(&format!("{kind}: {harm}"), lost, whole).await;
+                let is_restored = |lost: &Vec<String>| !lost.iter().any(is_ours);
+                until(&format!("{kind}: {command}"), lost, is_restored).await;
             }
             assert!(reaches(&container, "192.0.2.2"), "{kind}");
             engine.detach("one").await.unwrap();
@@ -570,7 +601,7 @@ pub(crate) fn what_somebody_takes_away_is_made_anew() {
     }
 }
 
-pub(crate) fn a_host_is_as_it_was() {
+pub(crate) fn remove_all_restores_host_settings() {
     let _outside = neighbour("up0", "192.0.2");
     let settings = || {
         run(
@@ -586,12 +617,12 @@ pub(crate) fn a_host_is_as_it_was() {
         fs::write(FORWARDING, "0").unwrap();
         // Forwarding can be enabled on one interface while it is disabled globally.
         fs::write("/proc/sys/net/ipv4/conf/up0/forwarding", "1").unwrap();
-        let before = (ways(), settings());
+        let before = (routing_state(), settings());
         fixture::block_on(async {
             let (engine, _container) = with_container(kind, dir.path()).await;
             engine.detach("one").await.unwrap();
             engine.remove_all().await.unwrap();
         });
-        assert_eq!((ways(), settings()), before, "{kind}");
+        assert_eq!((routing_state(), settings()), before, "{kind}");
     }
 }

@@ -13,12 +13,12 @@ const NODE: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1);
 const OUTSIDE: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 2);
 const ECHO: u8 = 128;
 /// MLD and neighbor discovery message types, which conntrack does not track.
-const OF_A_LINK: [u8; 8] = [130, 131, 132, 133, 134, 135, 136, 143];
+const LINK_LOCAL_TYPES: [u8; 8] = [130, 131, 132, 133, 134, 135, 136, 143];
 const MARK: &[u8] = b"the container's.";
 
 fn raw(host: &Path, protocol: Protocol) -> UdpSocket {
     let open = move || rustix::net::socket(AddressFamily::INET6, SocketType::RAW, Some(protocol));
-    fixture::on(host, open).unwrap().into()
+    fixture::in_namespace(host, open).unwrap().into()
 }
 
 /// Builds a "port unreachable" error for an external datagram to the node, hidden behind an
@@ -34,7 +34,7 @@ fn hidden_error(from: Ipv6Addr, ports: [u16; 2]) -> Vec<u8> {
     [&[58, 2][..], &[0; 14], &error].concat()
 }
 
-pub(crate) fn none_leaves_for_a_link_or_about_anothers_flow() {
+pub(crate) fn drops_link_local_and_forged_icmpv6() {
     let outside = neighbour("up0", "192.0.2");
     fixture::run("ip", &["address", "add", &format!("{NODE}/64"), "dev", "up0", "nodad"]);
     let address = format!("{OUTSIDE}/64");
@@ -53,21 +53,24 @@ pub(crate) fn none_leaves_for_a_link_or_about_anothers_flow() {
             engine.attach("one", &container, &[request]).await.unwrap();
             assert!(reaches(&container, &OUTSIDE.to_string()), "{kind}");
             let host = UdpSocket::bind((NODE, 7777)).unwrap();
-            let client = fixture::on(&outside, || UdpSocket::bind((OUTSIDE, 0)).unwrap());
+            let client = fixture::in_namespace(&outside, || UdpSocket::bind((OUTSIDE, 0)).unwrap());
             client.send_to(&[], (NODE, 7777)).unwrap();
             let port = fixture::receive(&host).unwrap().1.port();
 
             let [hidden, plain] = [ipproto::AH, ipproto::ICMPV6].map(|one| raw(&outside, one));
-            let error = hidden_error(dual.second(OWN).unwrap(), [port, 7777]);
+            let error = hidden_error(dual.ipv6_for(OWN).unwrap(), [port, 7777]);
             raw(&container, ipproto::AH).send_to(&error, (OUTSIDE, 0)).unwrap();
             let own = raw(&container, ipproto::ICMPV6);
-            for first in OF_A_LINK.into_iter().chain([ECHO]) {
+            for first in LINK_LOCAL_TYPES.into_iter().chain([ECHO]) {
                 own.send_to(&[&[first][..], &[0; 7], MARK].concat(), (OUTSIDE, 0)).unwrap();
             }
             let mut messages = std::iter::repeat_with(|| fixture::receive(&plain).unwrap().0);
             assert_eq!(messages.find(|one| one.ends_with(MARK)).unwrap()[0], ECHO, "{kind}");
             hidden.set_nonblocking(true).unwrap();
-            assert!(hidden.recv(&mut [0]).is_err(), "{kind}: the forged ICMPv6 error was forwarded");
+            assert!(
+                hidden.recv(&mut [0]).is_err(),
+                "{kind}: the forged ICMPv6 error was forwarded"
+            );
             // Packets behind an Authentication Header must not create conntrack entries either.
             let datagram = [&[17, 2][..], &[0; 14], &[0, 1, 0x1e, 0x62, 0, 8, 0, 0]].concat();
             std::fs::write("/proc/sys/net/netfilter/nf_conntrack_checksum", "0").unwrap();

@@ -19,14 +19,14 @@ use crate::fixture::{self, FIREWALLS, namespace, network, run, run_in};
 const SERVICES: u32 = 500;
 const ENDPOINTS: u32 = 5;
 /// Sampling stride: every nth service is tested.
-const SAMPLE: usize = 25;
+const SAMPLE_STRIDE: usize = 25;
 /// Number of connections to one service in the distribution check.
-const MANY: usize = 3000;
+const CONNECTIONS: usize = 3000;
 /// Allowed deviation from an even share of connections, in percent.
 const TOLERANCE: usize = 2;
 const PORT: u16 = 80;
 const FIRST_PUBLISHED: u16 = 20_000;
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 const NODE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 const CLIENT: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 2);
 
@@ -40,7 +40,7 @@ fn endpoint(slot: u32, address: Ipv4Addr) -> Endpoint {
         slot: u64::from(slot) + 1,
         local: true,
         addresses: BTreeMap::from([("net".to_owned(), address)]),
-        way_out: None,
+        default_network: None,
     }
 }
 
@@ -82,33 +82,33 @@ fn serve() {
 }
 
 /// Opens `count` sequential connections and counts the responses from each endpoint.
-fn ask(to: SocketAddr, count: usize) -> BTreeMap<Ipv4Addr, usize> {
-    let mut answers = BTreeMap::new();
+fn count_responses(to: SocketAddr, count: usize) -> BTreeMap<Ipv4Addr, usize> {
+    let mut responses = BTreeMap::new();
     for _ in 0..count {
-        let mut stream = TcpStream::connect_timeout(&to, PATIENCE).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).unwrap();
-        *answers.entry(answer.parse().unwrap()).or_default() += 1;
+        let mut stream = TcpStream::connect_timeout(&to, TIMEOUT).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).unwrap();
+        *responses.entry(response.parse().unwrap()).or_default() += 1;
     }
-    answers
+    responses
 }
 
 /// Target address, number of connections, and channel for the result.
-type Question = (SocketAddr, usize, Sender<BTreeMap<Ipv4Addr, usize>>);
+type ProbeRequest = (SocketAddr, usize, Sender<BTreeMap<Ipv4Addr, usize>>);
 
 /// Test clients on the node and on an external host.
 struct Clients {
-    outside: Sender<Question>,
+    outside: Sender<ProbeRequest>,
 }
 
 impl Clients {
     /// Starts the external client in a namespace connected by a veth pair.
     fn start() -> Self {
-        let (outside, questions): (_, Receiver<Question>) = channel();
+        let (outside, requests): (_, Receiver<ProbeRequest>) = channel();
         let namespace = namespace(move || {
-            for (to, count, tell) in questions {
-                tell.send(ask(to, count)).unwrap();
+            for (to, count, tx) in requests {
+                tx.send(count_responses(to, count)).unwrap();
             }
         });
         let peer = namespace.to_str().unwrap();
@@ -121,25 +121,25 @@ impl Clients {
     }
 
     fn by_published_port(&self, service: &Service, count: usize) -> BTreeMap<Ipv4Addr, usize> {
-        let (tell, told) = channel();
+        let (tx, rx) = channel();
         let to = (NODE, service.ports[0].published).into();
-        self.outside.send((to, count, tell)).unwrap();
-        told.recv().unwrap()
+        self.outside.send((to, count, tx)).unwrap();
+        rx.recv().unwrap()
     }
 
     /// Connects to the service's VIP from the node itself.
-    fn by_address(&self, service: &Service, count: usize) -> BTreeMap<Ipv4Addr, usize> {
-        ask((service.vips["net"], PORT).into(), count)
+    fn by_vip(&self, service: &Service, count: usize) -> BTreeMap<Ipv4Addr, usize> {
+        count_responses((service.vips["net"], PORT).into(), count)
     }
 }
 
 /// Attaches one namespace that stands in for all tested endpoints and assigns it their addresses.
-async fn place(engine: &Engine, namespace: &Path, own: &[Ipv4Addr]) {
+async fn attach_endpoints(engine: &Engine, namespace: &Path, own: &[Ipv4Addr]) {
     let settings = InterfaceSettings { is_router: true, ..InterfaceSettings::default() };
     let request = AttachRequest { network: network(), address: own[0], mtu: None, settings };
     engine.attach("all", namespace, &[request]).await.unwrap();
-    let way = run("ip", &["-o", "route", "get", &own[0].to_string()]);
-    let mut words = way.split_whitespace().skip_while(|word| *word != "dev");
+    let route = run("ip", &["-o", "route", "get", &own[0].to_string()]);
+    let mut words = route.split_whitespace().skip_while(|word| *word != "dev");
     let device = words.nth(1).unwrap();
     for address in &own[1..] {
         let address = format!("{address}/32");
@@ -148,12 +148,12 @@ async fn place(engine: &Engine, namespace: &Path, own: &[Ipv4Addr]) {
     }
 }
 
-fn assert_alike(what: &str, answers: &BTreeMap<Ipv4Addr, usize>, endpoints: &[Ipv4Addr]) {
-    println!("{what}: {:?}", answers.values().collect::<Vec<_>>());
-    assert!(answers.keys().eq(endpoints), "{what}: got {answers:?}, expected {endpoints:?}");
-    let part = MANY / endpoints.len();
-    let is_alike = |count: &usize| count.abs_diff(part) * 100 <= part * TOLERANCE;
-    assert!(answers.values().all(is_alike), "{what}: {answers:?}");
+fn assert_balanced(what: &str, responses: &BTreeMap<Ipv4Addr, usize>, endpoints: &[Ipv4Addr]) {
+    println!("{what}: {:?}", responses.values().collect::<Vec<_>>());
+    assert!(responses.keys().eq(endpoints), "{what}: got {responses:?}, expected {endpoints:?}");
+    let share = CONNECTIONS / endpoints.len();
+    let is_balanced = |count: &usize| count.abs_diff(share) * 100 <= share * TOLERANCE;
+    assert!(responses.values().all(is_balanced), "{what}: {responses:?}");
 }
 
 async fn check(kind: FirewallKind, clients: &Clients, containers: &Path) {
@@ -168,27 +168,27 @@ async fn check(kind: FirewallKind, clients: &Clients, containers: &Path) {
     let report = engine.apply(&desired).await.unwrap();
     assert!(report.ports.is_empty(), "{report:?}");
     println!("{kind}: {SERVICES} services after {:.2} s", begin.elapsed().as_secs_f64());
-    let sample: Vec<usize> = (0..desired.services.len()).step_by(SAMPLE).collect();
+    let sample: Vec<usize> = (0..desired.services.len()).step_by(SAMPLE_STRIDE).collect();
     // An extra address that no service uses yet.
     let spare = address(SERVICES * (ENDPOINTS + 1));
-    let asked = sample.iter().flat_map(|number| addresses(&desired.services[*number]));
-    let asked: Vec<Ipv4Addr> = asked.chain([spare]).collect();
-    place(&engine, containers, &asked).await;
+    let sampled = sample.iter().flat_map(|number| addresses(&desired.services[*number]));
+    let sampled: Vec<Ipv4Addr> = sampled.chain([spare]).collect();
+    attach_endpoints(&engine, containers, &sampled).await;
 
     for number in &sample {
         let service = &desired.services[*number];
         let twice: BTreeMap<Ipv4Addr, usize> =
             addresses(service).into_iter().map(|address| (address, 2)).collect();
         let count = addresses(service).len() * 2;
-        assert_eq!(clients.by_address(service, count), twice, "{kind}: {}", service.name);
+        assert_eq!(clients.by_vip(service, count), twice, "{kind}: {}", service.name);
         assert_eq!(clients.by_published_port(service, count), twice, "{kind}: {}", service.name);
     }
 
     let service = &desired.services[sample[sample.len() / 2]];
-    let by_address = clients.by_address(service, MANY);
-    assert_alike(&format!("{kind}, by VIP"), &by_address, &addresses(service));
-    let by_port = clients.by_published_port(service, MANY);
-    assert_alike(&format!("{kind}, by published port"), &by_port, &addresses(service));
+    let by_address = clients.by_vip(service, CONNECTIONS);
+    assert_balanced(&format!("{kind}, by VIP"), &by_address, &addresses(service));
+    let by_port = clients.by_published_port(service, CONNECTIONS);
+    assert_balanced(&format!("{kind}, by published port"), &by_port, &addresses(service));
 
     // Replace one endpoint.
     let last = *sample.last().unwrap();
@@ -200,13 +200,13 @@ async fn check(kind: FirewallKind, clients: &Clients, containers: &Path) {
     let mut expected = addresses(service);
     expected.sort_unstable();
     let count = expected.len();
-    for answers in [clients.by_address(service, count), clients.by_published_port(service, count)] {
-        assert!(answers.keys().eq(&expected), "{kind}: got {answers:?}, expected {expected:?}");
+    for responses in [clients.by_vip(service, count), clients.by_published_port(service, count)] {
+        assert!(responses.keys().eq(&expected), "{kind}: got {responses:?}, expected {expected:?}");
     }
     engine.remove_all().await.unwrap();
 }
 
-pub(crate) fn services_lead_to_their_endpoints_alike() {
+pub(crate) fn services_balance_evenly_across_endpoints() {
     let clients = Clients::start();
     let containers = namespace(serve);
     for kind in FIREWALLS {

@@ -12,7 +12,7 @@ use shoal_network::{Container, Desired, Endpoint, PortMode, Protocol, PublishedP
 use crate::fixture::{self, FIREWALLS, attach, idle, neighbour, network, run_in, until};
 
 pub(crate) const SERVER: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 9);
-pub(crate) const THIEF: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 10);
+pub(crate) const ATTACKER: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 10);
 pub(crate) const NODE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 /// ICMP "destination unreachable" codes.
 const PORT_UNREACHABLE: u8 = 3;
@@ -33,7 +33,7 @@ pub(crate) fn publishing(ports: &[u16]) -> Desired {
         slot: 1,
         local: true,
         addresses: [("net".to_owned(), SERVER)].into(),
-        way_out: None,
+        default_network: None,
     };
     let service = Service {
         id: "sip".to_owned(),
@@ -42,31 +42,31 @@ pub(crate) fn publishing(ports: &[u16]) -> Desired {
         ..Service::default()
     };
     let mut desired = Desired { services: vec![service], ..crate::host_protection::desired() };
-    let mut thief = Container { id: "thief".to_owned(), ..desired.containers[0].clone() };
-    thief.attachments[0].address = THIEF;
-    desired.containers.push(thief);
+    let mut attacker = Container { id: "thief".to_owned(), ..desired.containers[0].clone() };
+    attacker.attachments[0].address = ATTACKER;
+    desired.containers.push(attacker);
     desired
 }
 
 fn socket(host: &Path, port: u16) -> UdpSocket {
-    fixture::on(host, move || UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).unwrap())
+    fixture::in_namespace(host, move || UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).unwrap())
 }
 
-pub(crate) fn raw(host: &Path, protocol: rustix::net::Protocol) -> UdpSocket {
+pub(crate) fn raw_socket(host: &Path, protocol: rustix::net::Protocol) -> UdpSocket {
     let open = move || rustix::net::socket(AddressFamily::INET, SocketType::RAW, Some(protocol));
-    fixture::on(host, open).unwrap().into()
+    fixture::in_namespace(host, open).unwrap().into()
 }
 
 /// Sends a datagram from `port` in the container and returns the source address that the external
 /// client sees.
-fn seen(client: &UdpSocket, container: &Path, port: u16) -> SocketAddr {
+fn observed_source(client: &UdpSocket, container: &Path, port: u16) -> SocketAddr {
     socket(container, port)
         .send_to(&[], ("192.0.2.2", client.local_addr().unwrap().port()))
         .unwrap();
     fixture::receive(client).unwrap().1
 }
 
-pub(crate) fn no_container_leaves_by_a_port_that_another_serves_at() {
+pub(crate) fn masquerade_avoids_published_and_reserved_ports() {
     let outside = neighbour("up0", "192.0.2");
     fs::write("/proc/sys/net/ipv4/ip_local_reserved_ports", "41641,65000-65535").unwrap();
     for kind in FIREWALLS {
@@ -74,35 +74,49 @@ pub(crate) fn no_container_leaves_by_a_port_that_another_serves_at() {
         fixture::block_on(async {
             let engine = fixture::engine(kind, dir.path()).await;
             engine.apply(&publishing(&[5060, 33_000])).await.unwrap();
-            engine.settled();
-            let (server, thief, client) = (idle(), idle(), socket(&outside, 0));
+            engine.finish_recovery();
+            let (server, attacker, client) = (idle(), idle(), socket(&outside, 0));
             attach(&engine, "server", &server, SERVER).await;
-            attach(&engine, "thief", &thief, THIEF).await;
+            attach(&engine, "thief", &attacker, ATTACKER).await;
             for port in [53, 5060, 33_000, 41_641, 65_100] {
-                let left_by = seen(&client, &thief, port).port();
-                assert!((41_642..65_000).contains(&left_by), "{kind}: {port} as {left_by}");
+                let source = observed_source(&client, &attacker, port).port();
+                assert!((41_642..65_000).contains(&source), "{kind}: {port} as {source}");
             }
-            assert_eq!(seen(&client, &server, 5060), (NODE, 5060).into(), "{kind}: the server should keep its published source port");
+            assert_eq!(
+                observed_source(&client, &server, 5060),
+                (NODE, 5060).into(),
+                "{kind}: the server should keep its published source port"
+            );
 
             // Publish a port that another container already uses as its masqueraded source port.
             let client = socket(&outside, 0);
-            assert_eq!(seen(&client, &thief, 50_000).port(), 50_000, "{kind}");
+            assert_eq!(observed_source(&client, &attacker, 50_000).port(), 50_000, "{kind}");
             engine.apply(&publishing(&[50_000])).await.unwrap();
             let served = socket(&server, 50_000);
             served.set_nonblocking(true).unwrap();
-            let comes = || client.send_to(&[], (NODE, 50_000)).and_then(|_| served.recv(&mut []));
-            until(&format!("{kind}: the server receives the datagram"), comes, Result::is_ok).await.unwrap();
+            let send_and_receive =
+                || client.send_to(&[], (NODE, 50_000)).and_then(|_| served.recv(&mut []));
+            until(
+                &format!("{kind}: the server receives the datagram"),
+                send_and_receive,
+                Result::is_ok,
+            )
+            .await
+            .unwrap();
 
             // The server sends from a port before that port is published.
-            assert_ne!(seen(&client, &server, 5061).port(), 5061, "{kind}");
+            assert_ne!(observed_source(&client, &server, 5061).port(), 5061, "{kind}");
             engine.apply(&publishing(&[5061])).await.unwrap();
-            let left_by = || seen(&client, &server, 5061).port();
-            until(&format!("{kind}: the server sends from its published port"), left_by, |port| *port == 5061).await;
+            let source = || observed_source(&client, &server, 5061).port();
+            until(&format!("{kind}: the server sends from its published port"), source, |port| {
+                *port == 5061
+            })
+            .await;
 
             // GRE has no ports.
-            let peer = raw(&outside, ipproto::GRE);
-            raw(&thief, ipproto::GRE).send_to(&[0; 4], "192.0.2.2:0").unwrap();
-            seen(&client, &thief, 0);
+            let peer = raw_socket(&outside, ipproto::GRE);
+            raw_socket(&attacker, ipproto::GRE).send_to(&[0; 4], "192.0.2.2:0").unwrap();
+            observed_source(&client, &attacker, 0);
             peer.set_nonblocking(true).unwrap();
             assert!(peer.recv(&mut []).is_err(), "{kind}");
             for one in ["server", "thief"] {
@@ -115,7 +129,7 @@ pub(crate) fn no_container_leaves_by_a_port_that_another_serves_at() {
 
 /// The kernel remaps a colliding flow to an arbitrary source port. The test forces the choice with
 /// an SNAT rule.
-pub(crate) fn no_program_of_the_nodes_is_moved_to_a_published_port() {
+pub(crate) fn host_flow_is_not_remapped_to_published_port() {
     let outside = neighbour("up0", "192.0.2");
     let moves = "table ip moves { chain out { type nat hook postrouting priority 99; udp sport 7001 snat to :5060; }; }";
     fixture::run("nft", &[moves]);
@@ -129,16 +143,21 @@ pub(crate) fn no_program_of_the_nodes_is_moved_to_a_published_port() {
             let to = ("192.0.2.2", client.local_addr().unwrap().port());
             UdpSocket::bind((network().gateway, 0)).unwrap().send_to(&[], to).unwrap();
             let seen_as = fixture::receive(&client).unwrap().1.ip();
-            assert_eq!(seen_as, network().gateway, "{kind}: host traffic should not be masqueraded");
+            assert_eq!(
+                seen_as,
+                network().gateway,
+                "{kind}: host traffic should not be masqueraded"
+            );
 
-            let (thief, served) = (UdpSocket::bind((NODE, 7001)).unwrap(), socket(&server, 5060));
-            let _ = thief.send_to(&[], to);
+            let (attacker, served) =
+                (UdpSocket::bind((NODE, 7001)).unwrap(), socket(&server, 5060));
+            let _ = attacker.send_to(&[], to);
             for client in [client, socket(&outside, 0)] {
                 client.send_to(&[], (NODE, 5060)).unwrap();
             }
             fixture::receive(&served).unwrap();
-            thief.set_nonblocking(true).unwrap();
-            assert!(thief.recv(&mut []).is_err(), "{kind}");
+            attacker.set_nonblocking(true).unwrap();
+            assert!(attacker.recv(&mut []).is_err(), "{kind}");
             engine.detach("server").await.unwrap();
             engine.remove_all().await.unwrap();
         });
@@ -146,7 +165,7 @@ pub(crate) fn no_program_of_the_nodes_is_moved_to_a_published_port() {
 }
 
 /// Causes collisions by sending from one source port to both a service's VIP and its endpoint.
-pub(crate) fn flows_of_a_program_that_meet_stay_among_the_high_ports() {
+pub(crate) fn colliding_host_flows_use_ephemeral_ports() {
     let vip = Ipv4Addr::new(10, 64, 0, 2);
     let mut desired = publishing(&[]);
     desired.services[0].vips.insert(network().id, vip);
@@ -174,46 +193,50 @@ pub(crate) fn flows_of_a_program_that_meet_stay_among_the_high_ports() {
     }
 }
 
-pub(crate) fn nothing_is_answered_to_the_next_with_an_address() {
+pub(crate) fn replies_do_not_reach_next_address_owner() {
     let outside = neighbour("up0", "192.0.2");
     let dir = tempfile::tempdir().unwrap();
     fixture::block_on(async {
         let engine = fixture::engine(FIREWALLS[0], dir.path()).await;
         engine.apply(&publishing(&[])).await.unwrap();
-        engine.settled();
+        engine.finish_recovery();
         let (first, client) = (idle(), socket(&outside, 0));
         attach(&engine, "one", &first, SERVER).await;
-        let left_by = seen(&client, &first, 5432);
+        let source = observed_source(&client, &first, 5432);
         let mut next = publishing(&[]);
         next.containers[0].id = "next".to_owned();
         engine.apply(&next).await.unwrap();
-        let host = UdpSocket::bind(left_by).unwrap();
-        client.send_to(&[], left_by).unwrap();
+        let host = UdpSocket::bind(source).unwrap();
+        client.send_to(&[], source).unwrap();
         fixture::receive(&host).expect("the host should receive on the port again");
         engine.detach("one").await.unwrap();
         engine.remove_all().await.unwrap();
     });
 }
 
-pub(crate) fn no_flow_of_a_published_port_outlives_either_end() {
+pub(crate) fn published_port_flow_is_flushed_with_either_endpoint() {
     let outside = neighbour("up0", "192.0.2");
     let dir = tempfile::tempdir().unwrap();
     fixture::block_on(async {
         let engine = fixture::engine(FIREWALLS[0], dir.path()).await;
         let mut desired = publishing(&[7000]);
         engine.apply(&desired).await.unwrap();
-        engine.settled();
+        engine.finish_recovery();
         let (server, first) = (idle(), idle());
         attach(&engine, "one", &server, SERVER).await;
-        attach(&engine, "thief", &first, THIEF).await;
-        let (served, asking) = (socket(&server, 7000), socket(&first, 5432));
-        asking.send_to(&[], (NODE, 7000)).unwrap();
+        attach(&engine, "thief", &first, ATTACKER).await;
+        let (served, requester) = (socket(&server, 7000), socket(&first, 5432));
+        requester.send_to(&[], (NODE, 7000)).unwrap();
         let client = fixture::receive(&served).unwrap().1;
         desired.containers[1].id = "next".to_owned();
         engine.apply(&desired).await.unwrap();
         served.send_to(&[], client).unwrap();
         // The firewall only allows such direct traffic within one network.
-        assert_eq!(fixture::receive(&asking).unwrap().1.ip(), SERVER, "the packet should no longer match the old flow");
+        assert_eq!(
+            fixture::receive(&requester).unwrap().1.ip(),
+            SERVER,
+            "the packet should no longer match the old flow"
+        );
 
         // Reassign the server's address to an endpoint that publishes no ports. The external client
         // must not reach it.
@@ -223,8 +246,11 @@ pub(crate) fn no_flow_of_a_published_port_outlives_either_end() {
         (desired.containers[0].id, desired.services[0].ports) = ("last".to_owned(), Vec::new());
         engine.apply(&desired).await.unwrap();
         client.send_to(b"client's", (NODE, 7000)).unwrap();
-        assert!(fixture::reaches(&outside, "192.0.2.1"), "the node should be reachable after the datagram was sent");
-        asking.send_to(b"neighbour's", (SERVER, 7000)).unwrap();
+        assert!(
+            fixture::reaches(&outside, "192.0.2.1"),
+            "the node should be reachable after the datagram was sent"
+        );
+        requester.send_to(b"neighbour's", (SERVER, 7000)).unwrap();
         assert_eq!(fixture::receive(&served).unwrap().0, b"neighbour's");
         for one in ["one", "thief"] {
             engine.detach(one).await.unwrap();
@@ -235,7 +261,7 @@ pub(crate) fn no_flow_of_a_published_port_outlives_either_end() {
 
 /// Checksum offload could rewrite the destination port of an encapsulated packet to the overlay
 /// port.
-pub(crate) fn nothing_wrapped_leaves_for_any_port() {
+pub(crate) fn encapsulated_egress_is_dropped_on_any_port() {
     let outside = neighbour("up0", "192.0.2");
     let node = socket(&outside, 9);
     for kind in FIREWALLS {
@@ -243,11 +269,11 @@ pub(crate) fn nothing_wrapped_leaves_for_any_port() {
         fixture::block_on(async {
             let engine = fixture::engine(kind, dir.path()).await;
             engine.apply(&publishing(&[])).await.unwrap();
-            let thief = idle();
-            attach(&engine, "thief", &thief, THIEF).await;
-            let (wrapped, other) = ([8, 0, 0, 0, 0, 9, 0x49, 0], [8, 0, 0, 0, 0, 9, 0x48, 0]);
-            let sender = socket(&thief, 0);
-            for packet in [other, wrapped, other] {
+            let attacker = idle();
+            attach(&engine, "thief", &attacker, ATTACKER).await;
+            let (encapsulated, other) = ([8, 0, 0, 0, 0, 9, 0x49, 0], [8, 0, 0, 0, 0, 9, 0x48, 0]);
+            let sender = socket(&attacker, 0);
+            for packet in [other, encapsulated, other] {
                 sender.send_to(&packet, "192.0.2.2:9").unwrap();
             }
             for _ in 0..2 {
@@ -260,7 +286,7 @@ pub(crate) fn nothing_wrapped_leaves_for_any_port() {
 }
 
 /// Builds an ICMP "destination unreachable" message (RFC 792) for a datagram from `from` to `to`.
-fn error_about(code: u8, from: SocketAddrV4, to: SocketAddrV4) -> Vec<u8> {
+fn icmp_unreachable(code: u8, from: SocketAddrV4, to: SocketAddrV4) -> Vec<u8> {
     let mut error = vec![3, code, 0, 0, 0, 0, 2, 88, 0x45, 0, 0, 28, 0, 0, 0, 0, 64, 17, 0, 0];
     error.extend([from, to].iter().flat_map(|end| end.ip().octets()));
     error.extend([from.port(), to.port(), 8, 0].iter().flat_map(|field| field.to_be_bytes()));
@@ -269,7 +295,7 @@ fn error_about(code: u8, from: SocketAddrV4, to: SocketAddrV4) -> Vec<u8> {
     error
 }
 
-pub(crate) fn a_container_tells_of_errors_of_its_own_alone() {
+pub(crate) fn container_sends_icmp_errors_only_for_own_flows() {
     let outside = neighbour("up0", "192.0.2");
     for kind in FIREWALLS {
         let dir = tempfile::tempdir().unwrap();
@@ -286,12 +312,17 @@ pub(crate) fn a_container_tells_of_errors_of_its_own_alone() {
             let host = UdpSocket::bind((NODE, 7777)).unwrap();
             others.send(&[]).unwrap();
             let SocketAddr::V4(client) = fixture::receive(&host).unwrap().1 else { panic!("IPv6") };
-            let error = error_about(PORT_UNREACHABLE, client, SocketAddrV4::new(NODE, 7777));
-            raw(&server, ipproto::ICMP).send_to(&error, client).unwrap();
+            let error = icmp_unreachable(PORT_UNREACHABLE, client, SocketAddrV4::new(NODE, 7777));
+            raw_socket(&server, ipproto::ICMP).send_to(&error, client).unwrap();
             // Nothing listens on the published port, so the container sends a legitimate ICMP
             // error.
             let is_refused = || own.send(&[]).is_err();
-            until(&format!("{kind}: the ICMP error for the container's own flow arrives"), is_refused, |is| *is).await;
+            until(
+                &format!("{kind}: the ICMP error for the container's own flow arrives"),
+                is_refused,
+                |is| *is,
+            )
+            .await;
             assert!(others.take_error().unwrap().is_none(), "{kind}");
             engine.detach("server").await.unwrap();
             engine.remove_all().await.unwrap();
@@ -299,7 +330,7 @@ pub(crate) fn a_container_tells_of_errors_of_its_own_alone() {
     }
 }
 
-pub(crate) fn no_container_has_others_send_small_pieces_to_its_node() {
+pub(crate) fn container_cannot_lower_path_mtu_to_node() {
     let outside = neighbour("up0", "192.0.2");
     let dir = tempfile::tempdir().unwrap();
     fixture::block_on(async {
@@ -312,14 +343,17 @@ pub(crate) fn no_container_has_others_send_small_pieces_to_its_node() {
         client.send(&[]).unwrap();
         let SocketAddr::V4(from) = fixture::receive(&served).unwrap().1 else { panic!("IPv6") };
         for code in [FRAGMENTATION_NEEDED, PORT_UNREACHABLE] {
-            let error = error_about(code, from, SocketAddrV4::new(SERVER, 5060));
-            raw(&server, ipproto::ICMP).send_to(&error, from).unwrap();
+            let error = icmp_unreachable(code, from, SocketAddrV4::new(SERVER, 5060));
+            raw_socket(&server, ipproto::ICMP).send_to(&error, from).unwrap();
         }
-        let told = || client.take_error().unwrap().map(|error| error.kind());
-        until("the port unreachable error arrives", told, |kind| *kind == Some(ErrorKind::ConnectionRefused))
-            .await;
-        let way = fixture::on(&outside, || fixture::run("ip", &["route", "get", "192.0.2.1"]));
-        assert!(!way.contains("mtu"), "{way}");
+        let socket_error = || client.take_error().unwrap().map(|error| error.kind());
+        until("the port unreachable error arrives", socket_error, |kind| {
+            *kind == Some(ErrorKind::ConnectionRefused)
+        })
+        .await;
+        let route =
+            fixture::in_namespace(&outside, || fixture::run("ip", &["route", "get", "192.0.2.1"]));
+        assert!(!route.contains("mtu"), "{route}");
         engine.detach("server").await.unwrap();
         engine.remove_all().await.unwrap();
     });
@@ -327,29 +361,29 @@ pub(crate) fn no_container_has_others_send_small_pieces_to_its_node() {
 
 /// The kernel accepts source address 0.0.0.0 unchecked, for DHCP. The address belongs to no
 /// network, and replies to it go to the host's loopback interface.
-pub(crate) fn no_container_sends_from_no_address() {
+pub(crate) fn container_cannot_send_from_unspecified_address() {
     for kind in FIREWALLS {
         let dir = tempfile::tempdir().unwrap();
         fixture::block_on(async {
             let engine = fixture::engine(kind, dir.path()).await;
             engine.apply(&publishing(&[])).await.unwrap();
-            let thief = idle();
-            attach(&engine, "thief", &thief, THIEF).await;
+            let attacker = idle();
+            attach(&engine, "thief", &attacker, ATTACKER).await;
             let host = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 67)).unwrap();
-            let asks = "busybox udhcpc -i eth0 -n -t 1 -T 1 -s /bin/true || true";
-            run_in(&thief, "sh", &["-c", asks]);
-            socket(&thief, 0).send_to(&[], (network().gateway, 67)).unwrap();
+            let dhcp_request = "busybox udhcpc -i eth0 -n -t 1 -T 1 -s /bin/true || true";
+            run_in(&attacker, "sh", &["-c", dhcp_request]);
+            socket(&attacker, 0).send_to(&[], (network().gateway, 67)).unwrap();
             let first = fixture::receive(&host).unwrap().1.ip();
-            assert_eq!(first, THIEF, "{kind}");
+            assert_eq!(first, ATTACKER, "{kind}");
 
             // The container also cannot act as a DHCP server for a host that broadcasts on every
             // interface.
-            let (server, client) = (socket(&thief, 67), UdpSocket::bind("0.0.0.0:68").unwrap());
-            let asks = format!(
-                "set -- $(ip route get {THIEF}); busybox udhcpc -i $3 -n -t 1 -T 1 -s /bin/true || true"
+            let (server, client) = (socket(&attacker, 67), UdpSocket::bind("0.0.0.0:68").unwrap());
+            let dhcp_request = format!(
+                "set -- $(ip route get {ATTACKER}); busybox udhcpc -i $3 -n -t 1 -T 1 -s /bin/true || true"
             );
-            fixture::run("sh", &["-c", &asks]);
-            host.send_to(b"to it", (THIEF, 67)).unwrap();
+            fixture::run("sh", &["-c", &dhcp_request]);
+            host.send_to(b"to it", (ATTACKER, 67)).unwrap();
             assert_eq!(fixture::receive(&server).unwrap().0, b"to it", "{kind}");
             for port in [68, 67] {
                 server.send_to(&[], (network().gateway, port)).unwrap();
@@ -363,31 +397,33 @@ pub(crate) fn no_container_sends_from_no_address() {
     }
 }
 
-pub(crate) fn datagrams_follow_a_port_that_is_another_services() {
+pub(crate) fn udp_flows_follow_reassigned_port() {
     let outside = neighbour("up0", "192.0.2");
     let dir = tempfile::tempdir().unwrap();
     fixture::block_on(async {
         let engine = fixture::engine(FIREWALLS[0], dir.path()).await;
         let mut desired = publishing(&[7000]);
         let mut second = Service { id: "next".to_owned(), ..desired.services[0].clone() };
-        second.endpoints[0].addresses.insert("net".to_owned(), THIEF);
+        second.endpoints[0].addresses.insert("net".to_owned(), ATTACKER);
         // Use a target port that differs from the published port for both services.
         desired.services[0].ports[0].target = 7;
         second.ports.clear();
         desired.services.push(second);
         engine.apply(&desired).await.unwrap();
-        engine.settled();
+        engine.finish_recovery();
         let (first, next) = (idle(), idle());
         attach(&engine, "one", &first, SERVER).await;
-        attach(&engine, "thief", &next, THIEF).await;
+        attach(&engine, "thief", &next, ATTACKER).await;
         let (before, after, client) = (socket(&first, 7), socket(&next, 7), socket(&outside, 0));
         client.send_to(&[], (NODE, 7000)).unwrap();
         fixture::receive(&before).unwrap();
         desired.services[1].ports = std::mem::take(&mut desired.services[0].ports);
         engine.apply(&desired).await.unwrap();
         after.set_nonblocking(true).unwrap();
-        let ask = || client.send_to(&[], (NODE, 7000)).is_ok() && after.recv(&mut [0]).is_ok();
-        until("the second service receives the datagram", ask, |is_asked| *is_asked).await;
+        let send_and_receive =
+            || client.send_to(&[], (NODE, 7000)).is_ok() && after.recv(&mut [0]).is_ok();
+        until("the second service receives the datagram", send_and_receive, |received| *received)
+            .await;
 
         // A client that sent to the port before it was published must still be forwarded by DNAT
         // with its source preserved, not through the proxy.
@@ -411,10 +447,10 @@ pub(crate) fn datagrams_follow_a_port_that_is_another_services() {
 
 /// Otherwise an attacker who spoofs a client's SYN could connect to that client's port from the
 /// node's published port.
-pub(crate) fn no_answer_begins_a_connection() {
+pub(crate) fn syn_in_reply_direction_is_dropped() {
     let outside = neighbour("up0", "192.0.2");
-    let begin = |host: &Path, port: u16, to: SocketAddrV4| {
-        fixture::on(host, move || {
+    let send_syn = |host: &Path, port: u16, to: SocketAddrV4| {
+        fixture::in_namespace(host, move || {
             let socket =
                 rustix::net::socket(AddressFamily::INET, SocketType::STREAM, None).unwrap();
             rustix::io::ioctl_fionbio(&socket, true).unwrap();
@@ -432,15 +468,18 @@ pub(crate) fn no_answer_begins_a_connection() {
             engine.apply(&desired).await.unwrap();
             let server = idle();
             attach(&engine, "one", &server, SERVER).await;
-            let deaf = "table ip t { chain c { type filter hook input priority 0; ip protocol tcp drop; }; }";
-            run_in(&server, "nft", &[deaf]);
-            let _client = begin(&outside, port, SocketAddrV4::new(NODE, 443));
+            let drop_tcp = "table ip t { chain c { type filter hook input priority 0; ip protocol tcp drop; }; }";
+            run_in(&server, "nft", &[drop_tcp]);
+            let _client = send_syn(&outside, port, SocketAddrV4::new(NODE, 443));
             let flows = || fs::read_to_string("/proc/thread-self/net/nf_conntrack").unwrap();
-            until("the flow appears in the conntrack table", flows, |all| all.contains(&format!("sport={port} "))).await;
-            let heard = raw(&outside, ipproto::TCP);
+            until("the flow appears in the conntrack table", flows, |all| {
+                all.contains(&format!("sport={port} "))
+            })
+            .await;
+            let capture = raw_socket(&outside, ipproto::TCP);
             let at = |port| SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 2), port);
-            let _both = (begin(&server, 443, at(port)), begin(&server, 0, at(9)));
-            assert_eq!(fixture::receive(&heard).unwrap().0[22..24], [0, 9], "{kind}");
+            let _both = (send_syn(&server, 443, at(port)), send_syn(&server, 0, at(9)));
+            assert_eq!(fixture::receive(&capture).unwrap().0[22..24], [0, 9], "{kind}");
             engine.detach("one").await.unwrap();
             engine.remove_all().await.unwrap();
         });

@@ -9,7 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use shoal_network::{
-    Desired, Endpoint, Network, PortMode, Protocol, PublishedPort, Service, TakenPort,
+    Desired, Endpoint, Network, PortConflict, PortMode, Protocol, PublishedPort, Service,
 };
 
 use crate::fixture::{self, FIREWALLS, attach, namespace, neighbour, network, run, run_in, until};
@@ -24,17 +24,17 @@ fn serve(listener: TcpListener, word: &str, times: usize) {
     }
 }
 
-fn ask(from: &Path, port: u16) -> String {
+fn fetch(from: &Path, port: u16) -> String {
     let mut client = Command::new("nsenter");
     client.arg(format!("--net={}", from.display()));
-    answer(client.args(["busybox", "nc", "-w", "1", "192.0.2.1", &port.to_string()]))
+    stdout_of(client.args(["busybox", "nc", "-w", "1", "192.0.2.1", &port.to_string()]))
 }
 
-fn ask_by_loopback(port: u16) -> String {
-    answer(Command::new("busybox").args(["nc", "-w", "1", "127.0.0.1", &port.to_string()]))
+fn fetch_via_loopback(port: u16) -> String {
+    stdout_of(Command::new("busybox").args(["nc", "-w", "1", "127.0.0.1", &port.to_string()]))
 }
 
-fn answer(client: &mut Command) -> String {
+fn stdout_of(client: &mut Command) -> String {
     String::from_utf8(client.stdin(Stdio::null()).output().unwrap().stdout).unwrap()
 }
 
@@ -56,7 +56,7 @@ fn desired(ports: Vec<PublishedPort>) -> Desired {
         slot: 1,
         local: true,
         addresses: [("net".to_owned(), ADDRESS)].into(),
-        way_out: None,
+        default_network: None,
     };
     let service = Service {
         id: "web".to_owned(),
@@ -69,7 +69,7 @@ fn desired(ports: Vec<PublishedPort>) -> Desired {
     Desired { networks: vec![network()], services: vec![service], ..Desired::default() }
 }
 
-pub(crate) fn a_program_keeps_its_port_as_long_as_it_runs() {
+pub(crate) fn host_process_keeps_its_bound_port() {
     let outside = neighbour("up0", "192.0.2");
     for kind in FIREWALLS {
         let dir = tempfile::tempdir().unwrap();
@@ -84,21 +84,30 @@ pub(crate) fn a_program_keeps_its_port_as_long_as_it_runs() {
             let desired = desired(vec![published(8080), published(8081)]);
             engine.apply(&desired).await.unwrap();
             attach(&engine, "one", &container, ADDRESS).await;
-            assert_eq!(ask(&outside, 8080), "program", "{kind}");
+            assert_eq!(fetch(&outside, 8080), "program", "{kind}");
             assert_eq!(
-                ask(&outside, 8081),
+                fetch(&outside, 8081),
                 "container",
                 "{kind}: the host process only bound loopback"
             );
-            let told: Vec<TakenPort> = engine.taken_ports().borrow().clone();
-            let told: Vec<(u16, bool)> = told.iter().map(|one| (one.port, one.loopback)).collect();
-            assert_eq!(told, [(8080, false), (8081, true)], "{kind}");
+            let conflicts: Vec<PortConflict> = engine.port_conflicts().borrow().clone();
+            let conflicts: Vec<(u16, bool)> =
+                conflicts.iter().map(|one| (one.port, one.loopback)).collect();
+            assert_eq!(conflicts, [(8080, false), (8081, true)], "{kind}");
             // The host listener closes after this client.
-            assert_eq!(ask(&outside, 8080), "program", "{kind}");
-            let answer = || ask(&outside, 8080);
-            until(&format!("{kind}: the released port forwards to the container"), answer, |answer| answer == "container").await;
-            let taken = || engine.taken_ports().borrow().len();
-            until(&format!("{kind}: only the loopback conflict remains"), taken, |count| *count == 1).await;
+            assert_eq!(fetch(&outside, 8080), "program", "{kind}");
+            let response = || fetch(&outside, 8080);
+            until(
+                &format!("{kind}: the released port forwards to the container"),
+                response,
+                |response| response == "container",
+            )
+            .await;
+            let taken = || engine.port_conflicts().borrow().len();
+            until(&format!("{kind}: only the loopback conflict remains"), taken, |count| {
+                *count == 1
+            })
+            .await;
             engine.detach("one").await.unwrap();
             engine.remove_all().await.unwrap();
         });
@@ -106,7 +115,7 @@ pub(crate) fn a_program_keeps_its_port_as_long_as_it_runs() {
     }
 }
 
-pub(crate) fn a_port_that_moves_is_open_at_once() {
+pub(crate) fn rebound_port_is_reachable_immediately() {
     let loopback = Some(IpAddr::from(Ipv4Addr::LOCALHOST));
     let all_of_ipv4 = Some(IpAddr::from(Ipv4Addr::UNSPECIFIED));
     let port = |mode, host_ip| PublishedPort { mode, host_ip, ..published(8080) };
@@ -130,10 +139,17 @@ pub(crate) fn a_port_that_moves_is_open_at_once() {
                     let report = engine.apply(&desired(vec![moved])).await.unwrap();
                     assert!(report.ports.is_empty(), "{kind}, {mode:?}, {host_ip:?}: {report:?}");
                     engine.release_ports("next").await;
-                    assert_eq!(ask_by_loopback(8080), "container", "{kind}, {mode:?}, {host_ip:?}");
+                    assert_eq!(
+                        fetch_via_loopback(8080),
+                        "container",
+                        "{kind}, {mode:?}, {host_ip:?}"
+                    );
                 }
                 engine.apply(&desired(Vec::new())).await.unwrap();
-                assert!(TcpListener::bind((Ipv4Addr::UNSPECIFIED, 8080)).is_ok(), "the port was not released");
+                assert!(
+                    TcpListener::bind((Ipv4Addr::UNSPECIFIED, 8080)).is_ok(),
+                    "the port was not released"
+                );
                 engine.release_ports("task").await;
             }
             // A standalone container claims the port on one address and then exits.
@@ -141,7 +157,7 @@ pub(crate) fn a_port_that_moves_is_open_at_once() {
             let everywhere = desired(vec![port(PortMode::Ingress, None)]);
             assert_eq!(engine.apply(&everywhere).await.unwrap().ports.len(), 1);
             engine.release_ports("single").await;
-            assert_eq!(ask_by_loopback(8080), "container", "{kind}");
+            assert_eq!(fetch_via_loopback(8080), "container", "{kind}");
             engine.detach("task").await.unwrap();
             engine.remove_all().await.unwrap();
         });
@@ -149,23 +165,23 @@ pub(crate) fn a_port_that_moves_is_open_at_once() {
 }
 
 /// Opens a TCP connection, or sends a UDP datagram and waits for a reply.
-fn knock(protocol: Protocol, to: SocketAddr) -> io::Result<()> {
-    const PATIENCE: Duration = Duration::from_secs(2);
+fn probe(protocol: Protocol, to: SocketAddr) -> io::Result<()> {
+    const TIMEOUT: Duration = Duration::from_secs(2);
     if protocol == Protocol::Tcp {
-        return TcpStream::connect_timeout(&to, PATIENCE).map(drop);
+        return TcpStream::connect_timeout(&to, TIMEOUT).map(drop);
     }
     let any = if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
     let socket = UdpSocket::bind(any)?;
-    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
     socket.connect(to)?;
     socket.send(b"who")?;
     socket.recv(&mut [0; 8]).map(drop)
 }
 
 /// Probes `port` on every address and protocol, and lists the probes that were not refused.
-fn open(outside: &Path, port: u16) -> Vec<String> {
+fn unrefused_probes(outside: &Path, port: u16) -> Vec<String> {
     let own = Path::new("/proc/self/ns/net");
-    let asked = [
+    let targets = [
         (outside, "192.0.2.1"),
         (outside, "2001:db8::1"),
         (own, "192.0.2.1"),
@@ -174,19 +190,20 @@ fn open(outside: &Path, port: u16) -> Vec<String> {
         (own, "::1"),
     ];
     let mut open = Vec::new();
-    for (from, address) in asked {
+    for (from, address) in targets {
         for protocol in [Protocol::Tcp, Protocol::Udp] {
             let to = SocketAddr::new(address.parse().unwrap(), port);
-            let answer = fixture::on(from, move || knock(protocol, to));
-            if !matches!(&answer, Err(error) if error.kind() == io::ErrorKind::ConnectionRefused) {
-                open.push(format!("{to}/{protocol} from {}: {answer:?}", from.display()));
+            let response = fixture::in_namespace(from, move || probe(protocol, to));
+            if !matches!(&response, Err(error) if error.kind() == io::ErrorKind::ConnectionRefused)
+            {
+                open.push(format!("{to}/{protocol} from {}: {response:?}", from.display()));
             }
         }
     }
     open
 }
 
-pub(crate) fn a_port_that_leads_nowhere_refuses_at_once() {
+pub(crate) fn port_without_endpoints_refuses_connections() {
     let outside = neighbour("up0", "192.0.2");
     run("ip", &["address", "add", "2001:db8::1/64", "dev", "up0", "nodad"]);
     run_in(&outside, "ip", &["address", "add", "2001:db8::2/64", "dev", "up0", "nodad"]);
@@ -214,7 +231,7 @@ pub(crate) fn a_port_that_leads_nowhere_refuses_at_once() {
             engine.claim_ports("next", &next).await.unwrap();
             engine.apply(&desired).await.unwrap();
             for port in [8080, 9090] {
-                assert_eq!(open(&outside, port), Vec::<String>::new(), "{kind}");
+                assert_eq!(unrefused_probes(&outside, port), Vec::<String>::new(), "{kind}");
             }
             // The container never starts, and a host process binds the port.
             engine.release_ports("next").await;
@@ -226,7 +243,7 @@ pub(crate) fn a_port_that_leads_nowhere_refuses_at_once() {
     }
 }
 
-pub(crate) fn what_is_open_goes_on_when_its_port_leads_nowhere() {
+pub(crate) fn established_connection_survives_endpoint_removal() {
     for kind in FIREWALLS {
         let dir = tempfile::tempdir().unwrap();
         let container = namespace(|| {
@@ -240,15 +257,15 @@ pub(crate) fn what_is_open_goes_on_when_its_port_leads_nowhere() {
             engine.apply(&desired).await.unwrap();
             attach(&engine, "task", &container, ADDRESS).await;
             let mut client = TcpStream::connect((Ipv4Addr::LOCALHOST, 8080)).unwrap();
-            let mut says = |word: &[u8; 4]| {
-                let mut answer = [0; 4];
-                client.write_all(word).and_then(|()| client.read_exact(&mut answer)).unwrap();
-                assert_eq!(&answer, word, "{kind}");
+            let mut assert_echo = |word: &[u8; 4]| {
+                let mut response = [0; 4];
+                client.write_all(word).and_then(|()| client.read_exact(&mut response)).unwrap();
+                assert_eq!(&response, word, "{kind}");
             };
-            says(b"one ");
+            assert_echo(b"one ");
             desired.services[0].endpoints.clear();
             engine.apply(&desired).await.unwrap();
-            says(b"more");
+            assert_echo(b"more");
             let error = TcpStream::connect((Ipv4Addr::LOCALHOST, 8080)).unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused, "{kind}");
             engine.detach("task").await.unwrap();
@@ -259,12 +276,12 @@ pub(crate) fn what_is_open_goes_on_when_its_port_leads_nowhere() {
 
 /// Connects to `to` from namespace `from` and returns the client and server streams.
 fn connect(from: &Path, to: &'static str, listener: &TcpListener) -> (TcpStream, TcpStream) {
-    let client = fixture::on(from, move || TcpStream::connect(to).unwrap());
+    let client = fixture::in_namespace(from, move || TcpStream::connect(to).unwrap());
     client.set_nonblocking(true).unwrap();
     (client, listener.accept().unwrap().0)
 }
 
-fn is_over(mut client: &TcpStream) -> bool {
+fn is_closed(mut client: &TcpStream) -> bool {
     client
         .read(&mut [0])
         .map_or_else(|error| error.kind() != io::ErrorKind::WouldBlock, |read| read == 0)
@@ -275,39 +292,41 @@ fn with_container(ports: &[u16]) -> Desired {
     Desired { services, ..crate::host_protection::desired() }
 }
 
-pub(crate) fn the_nodes_connections_end_with_their_container() {
+pub(crate) fn host_connections_close_on_container_removal() {
     for kind in FIREWALLS {
         let (dir, container) = (tempfile::tempdir().unwrap(), fixture::idle());
-        let listener = fixture::on(&container, || TcpListener::bind("0.0.0.0:80").unwrap());
+        let listener =
+            fixture::in_namespace(&container, || TcpListener::bind("0.0.0.0:80").unwrap());
         fixture::block_on(async {
             let engine = fixture::engine(kind, dir.path()).await;
             engine.apply(&with_container(&[8080])).await.unwrap();
-            engine.settled();
+            engine.finish_recovery();
             attach(&engine, "task", &container, ADDRESS).await;
-            let ways = ["127.0.0.1:8080", "10.64.0.9:80", "[::ffff:10.64.0.9]:80"];
-            let open = ways.map(|to| connect(Path::new("/proc/self/ns/net"), to, &listener));
+            let addresses = ["127.0.0.1:8080", "10.64.0.9:80", "[::ffff:10.64.0.9]:80"];
+            let open = addresses.map(|to| connect(Path::new("/proc/self/ns/net"), to, &listener));
             engine.detach("task").await.unwrap();
             engine
                 .apply(&Desired { networks: vec![network()], ..Desired::default() })
                 .await
                 .unwrap();
             for (client, _) in &open {
-                until("the connection is closed", || is_over(client), |is| *is).await;
+                until("the connection is closed", || is_closed(client), |is| *is).await;
             }
             engine.remove_all().await.unwrap();
         });
     }
 }
 
-pub(crate) fn connections_end_with_their_port() {
+pub(crate) fn connections_close_when_port_is_unpublished() {
     let outside = neighbour("up0", "192.0.2");
     for kind in FIREWALLS {
         let (dir, container) = (tempfile::tempdir().unwrap(), fixture::idle());
-        let listener = fixture::on(&container, || TcpListener::bind("0.0.0.0:80").unwrap());
+        let listener =
+            fixture::in_namespace(&container, || TcpListener::bind("0.0.0.0:80").unwrap());
         fixture::block_on(async {
             let engine = fixture::engine(kind, dir.path()).await;
             engine.apply(&with_container(&[8080, 9090])).await.unwrap();
-            engine.settled();
+            engine.finish_recovery();
             attach(&engine, "task", &container, ADDRESS).await;
             let (lost, _server) = connect(&outside, "192.0.2.1:8080", &listener);
             let (mut kept, mut server) = connect(&outside, "192.0.2.1:9090", &listener);

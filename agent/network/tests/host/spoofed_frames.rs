@@ -22,12 +22,12 @@ sockopt_impl!(VnetHeader, SetOnly, libc::SOL_PACKET, libc::PACKET_VNET_HDR, bool
 
 /// Sends a packet with the given `EtherType` to a MAC address.
 fn send(host: &Path, link: &'static str, kind: u16, packet: &[u8], to: [u8; 6]) {
-    send_unfinished(host, link, (kind, packet), to, None);
+    send_with_offload(host, link, (kind, packet), to, None);
 }
 
 /// Sends a raw frame. `checksum` is the packet offset at which to request checksum offload
 /// (`struct virtio_net_hdr`).
-fn send_unfinished(
+fn send_with_offload(
     host: &Path,
     link: &'static str,
     (kind, packet): (u16, &[u8]),
@@ -37,7 +37,7 @@ fn send_unfinished(
     let [low, high] = checksum.map_or(0, |at| 14 + at).to_le_bytes();
     let header = [u8::from(checksum.is_some()), 0, 0, 0, 0, 0, low, high, 0, 0];
     let frame = [&header[..], &to, &[2, 0, 0, 0, 0, 1], &kind.to_be_bytes(), packet].concat();
-    fixture::on(host, move || {
+    fixture::in_namespace(host, move || {
         let mut own = getifaddrs().unwrap().filter(|one| one.interface_name == link);
         let link = own.find_map(|one| one.address?.as_link_addr().copied()).unwrap();
         let socket = rustix::net::socket(AddressFamily::PACKET, SocketType::RAW, None).unwrap();
@@ -47,7 +47,7 @@ fn send_unfinished(
 }
 
 /// Returns the MAC address of the host interface that routes to `address`.
-fn end_towards(address: Ipv4Addr) -> [u8; 6] {
+fn host_mac_for(address: Ipv4Addr) -> [u8; 6] {
     let route = run("ip", &["route", "get", &address.to_string()]);
     let device = route.split_whitespace().skip_while(|word| *word != "dev").nth(1).unwrap();
     let mut own = getifaddrs().unwrap().filter(|one| one.interface_name == device);
@@ -56,16 +56,16 @@ fn end_towards(address: Ipv4Addr) -> [u8; 6] {
 
 /// Builds one of the two fragments of a 16-byte datagram from the neighbor to the node's port 7000.
 fn fragment(is_first: bool, text: [u8; 8]) -> Vec<u8> {
-    let (place, data) = match is_first {
+    let (flags_offset, data) = match is_first {
         true => ([0x20, 0], [[0, 1, 0x1b, 0x58, 0, 24, 0, 0], text].concat()),
         false => ([0, 2], text.to_vec()),
     };
-    fixture::packet(OUTSIDE, NODE, place, &data)
+    fixture::packet(OUTSIDE, NODE, flags_offset, &data)
 }
 
 /// Builds an IPv6 packet with an unknown hop-by-hop option that triggers an ICMP error to the
 /// sender (RFC 8200, section 4.2).
-fn with_strange_option(from: Ipv6Addr, to: Ipv6Addr) -> Vec<u8> {
+fn with_unknown_option(from: Ipv6Addr, to: Ipv6Addr) -> Vec<u8> {
     let options = [59, 0, 0x9e, 4, 0, 0, 0, 0];
     [&[0x60, 0, 0, 0, 0, 8, 0, 64][..], &from.octets(), &to.octets(), &options].concat()
 }
@@ -86,10 +86,10 @@ fn counter(file: &str, name: &str) -> u32 {
     line.trim().parse().unwrap()
 }
 
-pub(crate) fn nothing_under_another_address_gets_to_the_hosts_protocols() {
+pub(crate) fn spoofed_packets_do_not_reach_host_stack() {
     let outside = neighbour("up0", "192.0.2");
     let dual = Network { subnet6: Some("fd00:64::/64".parse().unwrap()), ..network() };
-    let (own, gateway) = (dual.second(OWN).unwrap(), dual.second(dual.gateway).unwrap());
+    let (own, gateway) = (dual.ipv6_for(OWN).unwrap(), dual.ipv6_for(dual.gateway).unwrap());
     for kind in FIREWALLS {
         let dir = tempfile::tempdir().unwrap();
         fixture::block_on(async {
@@ -101,12 +101,12 @@ pub(crate) fn nothing_under_another_address_gets_to_the_hosts_protocols() {
             let request =
                 AttachRequest { network: dual.clone(), address: OWN, mtu: None, settings };
             engine.attach("one", &container, &[request]).await.unwrap();
-            let (veth, uplink) = (end_towards(OWN), end_towards(OUTSIDE));
-            let are_in = || assert!(reaches(&container, &gateway.to_string()), "{kind}");
+            let (veth, uplink) = (host_mac_for(OWN), host_mac_for(OUTSIDE));
+            let wait_for_delivery = || assert!(reaches(&container, &gateway.to_string()), "{kind}");
 
             let host = UdpSocket::bind((NODE, 7000)).unwrap();
             send(&container, "eth0", 0x0800, &fragment(true, *b"forged, "), veth);
-            are_in();
+            wait_for_delivery();
             send(&outside, "up0", 0x0800, &fragment(true, *b"honest, "), uplink);
             send(&outside, "up0", 0x0800, &fragment(false, *b"and more"), uplink);
             assert_eq!(fixture::receive(&host).unwrap().0, b"honest, and more", "{kind}");
@@ -114,8 +114,8 @@ pub(crate) fn nothing_under_another_address_gets_to_the_hosts_protocols() {
             let errors = || counter("/proc/thread-self/net/snmp6", "Ip6InHdrErrors");
             let before = errors();
             for (from, seen) in [("fd00:64::77".parse().unwrap(), 0), (own, 1)] {
-                send(&container, "eth0", 0x86dd, &with_strange_option(from, gateway), veth);
-                are_in();
+                send(&container, "eth0", 0x86dd, &with_unknown_option(from, gateway), veth);
+                wait_for_delivery();
                 assert_eq!((errors() - before).min(1), seen, "{kind}: from {from}");
             }
             engine.detach("one").await.unwrap();
@@ -124,7 +124,7 @@ pub(crate) fn nothing_under_another_address_gets_to_the_hosts_protocols() {
     }
 }
 
-pub(crate) fn no_checksum_is_put_where_a_container_says() {
+pub(crate) fn drops_forged_checksum_offload() {
     let _outside = neighbour("up0", "192.0.2");
     let dir = tempfile::tempdir().unwrap();
     fixture::block_on(async {
@@ -138,13 +138,15 @@ pub(crate) fn no_checksum_is_put_where_a_container_says() {
             engine.attach("one", &container, &[request]).await.unwrap();
             if !is_router {
                 // Send packets with IP options, with and without a payload.
-                let raw =
-                    crate::port_shadowing::raw(Path::new("/proc/thread-self/ns/net"), ipproto::UDP);
+                let raw = crate::port_shadowing::raw_socket(
+                    Path::new("/proc/thread-self/ns/net"),
+                    ipproto::UDP,
+                );
                 for data in [&[0, 1, 0x1b, 0x58, 0, 9, 0, 0, b'o'][..], &[]] {
-                    send(&container, "eth0", 0x0800, &with_options(data), end_towards(OWN));
+                    send(&container, "eth0", 0x0800, &with_options(data), host_mac_for(OWN));
                 }
                 let plain = fixture::packet(OWN, NODE, [0, 0], &[0, 1, 0, 9, 0, 8, 0, 0]);
-                send(&container, "eth0", 0x0800, &plain, end_towards(OWN));
+                send(&container, "eth0", 0x0800, &plain, host_mac_for(OWN));
                 assert_eq!(fixture::receive(&raw).unwrap().0[0], 0x45);
             }
             // Send one packet with checksum offload aimed at the destination port, then a normal
@@ -152,7 +154,13 @@ pub(crate) fn no_checksum_is_put_where_a_container_says() {
             for (text, checksum) in [(b'u', Some(22)), (b'w', None)] {
                 let packet =
                     fixture::packet(OWN, NODE, [0, 0], &[0, 1, 0x1b, 0x58, 0, 9, 0, 0, text]);
-                send_unfinished(&container, "eth0", (0x0800, &packet), end_towards(OWN), checksum);
+                send_with_offload(
+                    &container,
+                    "eth0",
+                    (0x0800, &packet),
+                    host_mac_for(OWN),
+                    checksum,
+                );
             }
             assert_eq!(fixture::receive(&host).unwrap().0, first, "is_router: {is_router}");
             if is_router {
@@ -165,10 +173,10 @@ pub(crate) fn no_checksum_is_put_where_a_container_says() {
 }
 
 /// Packets that a container forwards have no owning socket, like packets that the kernel segments.
-pub(crate) fn nor_in_ipv6_that_has_no_socket() {
+pub(crate) fn drops_forged_checksum_offload_in_forwarded_ipv6() {
     let _outside = neighbour("up0", "192.0.2");
     let dual = Network { subnet6: Some("fd00:64::/64".parse().unwrap()), ..network() };
-    let (own, gateway) = (dual.second(OWN).unwrap(), dual.second(dual.gateway).unwrap());
+    let (own, gateway) = (dual.ipv6_for(OWN).unwrap(), dual.ipv6_for(dual.gateway).unwrap());
     let dir = tempfile::tempdir().unwrap();
     fixture::block_on(async {
         let engine = fixture::engine(FIREWALLS[0], dir.path()).await;
@@ -178,7 +186,7 @@ pub(crate) fn nor_in_ipv6_that_has_no_socket() {
         let request = AttachRequest { network: dual.clone(), address: OWN, mtu: None, settings };
         engine.attach("one", &container, &[request]).await.unwrap();
         assert!(reaches(&container, &gateway.to_string()) && reaches(&container, "192.0.2.1"));
-        fixture::on(&container, || {
+        fixture::in_namespace(&container, || {
             for (name, value) in [
                 ("ipv4/conf/all/forwarding", "1"),
                 ("ipv4/conf/all/accept_local", "1"),
@@ -197,9 +205,9 @@ pub(crate) fn nor_in_ipv6_that_has_no_socket() {
         ] {
             fixture::run_in(&container, "ip", &command.split(' ').collect::<Vec<_>>());
         }
-        let pass_on = |packet: (u16, Vec<u8>), checksum| {
+        let forward = |packet: (u16, Vec<u8>), checksum| {
             let router = [2, 0, 0, 0, 0, 2];
-            send_unfinished(&container, "in", (packet.0, &packet.1), router, checksum);
+            send_with_offload(&container, "in", (packet.0, &packet.1), router, checksum);
         };
         let datagram = |text| [0, 1, 0x1b, 0x58, 0, 9, 0, 1, text];
         let four = |text| (0x0800, fixture::packet(OWN, NODE, [0, 0], &datagram(text)));
@@ -211,12 +219,14 @@ pub(crate) fn nor_in_ipv6_that_has_no_socket() {
             )
         };
         let host = UdpSocket::bind("[::]:7000").unwrap();
-        pass_on(four(b'4'), Some(26));
+        forward(four(b'4'), Some(26));
         assert_eq!(fixture::receive(&host).unwrap().0, b"4");
-        pass_on(six(60, &[17, 0, 1, 4, 0, 0, 0, 0], b'o'), Some(48));
-        pass_on(six(17, &[], b'p'), Some(40));
-        fixture::on(&container, move || UdpSocket::bind("[::]:0")?.send_to(b"6", (gateway, 7000)))
-            .unwrap();
+        forward(six(60, &[17, 0, 1, 4, 0, 0, 0, 0], b'o'), Some(48));
+        forward(six(17, &[], b'p'), Some(40));
+        fixture::in_namespace(&container, move || {
+            UdpSocket::bind("[::]:0")?.send_to(b"6", (gateway, 7000))
+        })
+        .unwrap();
         assert_eq!(fixture::receive(&host).unwrap().0, b"6");
         // A TCP reset from the kernel has no socket either, and must still pass.
         let refused = TcpStream::connect_timeout(&(own, 9).into(), Duration::from_secs(20));
@@ -227,7 +237,7 @@ pub(crate) fn nor_in_ipv6_that_has_no_socket() {
 }
 
 /// A running container with NET_ADMIN can bring its end of the veth pair up as soon as it appears.
-pub(crate) fn a_link_carries_nothing_before_it_is_filtered() {
+pub(crate) fn filter_is_installed_before_link_is_up() {
     let dir = tempfile::tempdir().unwrap();
     fixture::block_on(async {
         let engine = fixture::engine(FIREWALLS[0], dir.path()).await;

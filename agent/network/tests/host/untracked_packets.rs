@@ -7,7 +7,7 @@ use rustix::net::ipproto;
 use shoal_network::Protocol;
 
 use crate::fixture::{self, FIREWALLS, attach, idle, neighbour, run_in};
-use crate::port_shadowing::{NODE, SERVER, THIEF, publishing, raw};
+use crate::port_shadowing::{ATTACKER, NODE, SERVER, publishing, raw_socket};
 
 const OUTSIDE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 2);
 const FIN: u8 = 1;
@@ -17,17 +17,17 @@ const PSH: u8 = 8;
 const ACK: u8 = 16;
 
 /// A raw socket for TCP segments, in a namespace where the kernel's own resets are suppressed.
-struct Wire {
+struct RawTcpSocket {
     socket: UdpSocket,
     from: Ipv4Addr,
     to: Ipv4Addr,
 }
 
-impl Wire {
+impl RawTcpSocket {
     fn new(host: &Path, from: Ipv4Addr, to: Ipv4Addr) -> Self {
         let quiet = "table ip quiet { chain out { type filter hook output priority 0; tcp window 0 drop; }; }";
         run_in(host, "nft", &[quiet]);
-        Self { socket: raw(host, ipproto::TCP), from, to }
+        Self { socket: raw_socket(host, ipproto::TCP), from, to }
     }
 
     /// Sends a TCP segment (RFC 9293, section 3.1). Both sides use initial sequence number 0.
@@ -42,13 +42,13 @@ impl Wire {
 }
 
 /// Returns the TCP flags of the next received segment.
-fn flags(socket: &UdpSocket) -> u8 {
+fn receive_flags(socket: &UdpSocket) -> u8 {
     fixture::receive(socket).unwrap().0[33]
 }
 
 /// The remote server may have a matching connection with a removed container, or with the host from
 /// before the rules were applied.
-pub(crate) fn no_container_goes_on_with_a_connection_that_it_has_not_begun() {
+pub(crate) fn container_cannot_hijack_untracked_connection() {
     let outside = neighbour("up0", "192.0.2");
     for (kind, port) in FIREWALLS.into_iter().zip(40_000..) {
         let dir = tempfile::tempdir().unwrap();
@@ -56,36 +56,46 @@ pub(crate) fn no_container_goes_on_with_a_connection_that_it_has_not_begun() {
             let engine = fixture::engine(kind, dir.path()).await;
             let mut desired = publishing(&[33_000]);
             desired.services[0].ports[0].protocol = Protocol::Tcp;
-            desired.services[0].endpoints[0].addresses.insert("net".to_owned(), THIEF);
+            desired.services[0].endpoints[0].addresses.insert("net".to_owned(), ATTACKER);
             engine.apply(&desired).await.unwrap();
-            let thief = idle();
-            attach(&engine, "thief", &thief, THIEF).await;
-            let (thief, server) =
-                (Wire::new(&thief, THIEF, OUTSIDE), Wire::new(&outside, OUTSIDE, NODE));
-            thief.send([port, 80], ACK);
-            thief.send([port, 81], FIN | ACK);
-            thief.send([port, 82], SYN);
-            assert_eq!(flags(&server.socket), SYN, "{kind}");
-            assert_eq!(flags(&thief.socket), RST, "{kind}: expected a reset so that a legitimate sender does not hang");
+            let attacker = idle();
+            attach(&engine, "thief", &attacker, ATTACKER).await;
+            let (attacker, server) = (
+                RawTcpSocket::new(&attacker, ATTACKER, OUTSIDE),
+                RawTcpSocket::new(&outside, OUTSIDE, NODE),
+            );
+            attacker.send([port, 80], ACK);
+            attacker.send([port, 81], FIN | ACK);
+            attacker.send([port, 82], SYN);
+            assert_eq!(receive_flags(&server.socket), SYN, "{kind}");
+            assert_eq!(
+                receive_flags(&attacker.socket),
+                RST,
+                "{kind}: expected a reset so that a legitimate sender does not hang"
+            );
 
             // A legitimate client needs the bare ACK to reset a half-open connection (RFC 9293,
             // section 3.5.1).
             server.send([82, port], PSH | ACK);
             server.send([82, port], ACK);
-            assert_eq!(flags(&thief.socket), ACK, "{kind}");
-            thief.send([port, 82], RST);
-            assert_eq!(flags(&server.socket), RST, "{kind}");
-            thief.send([port, 82], ACK);
-            thief.send([port, 83], SYN);
-            assert_eq!(flags(&server.socket), SYN, "{kind}");
+            assert_eq!(receive_flags(&attacker.socket), ACK, "{kind}");
+            attacker.send([port, 82], RST);
+            assert_eq!(receive_flags(&server.socket), RST, "{kind}");
+            attacker.send([port, 82], ACK);
+            attacker.send([port, 83], SYN);
+            assert_eq!(receive_flags(&server.socket), SYN, "{kind}");
 
             // The final ACK of a handshake may also carry FIN.
             server.send([83, port], SYN | ACK);
-            thief.send([port, 83], FIN | ACK);
-            assert_eq!(flags(&server.socket), FIN | ACK, "{kind}");
+            attacker.send([port, 83], FIN | ACK);
+            assert_eq!(receive_flags(&server.socket), FIN | ACK, "{kind}");
 
             server.send([84, 33_000], ACK);
-            assert_eq!(flags(&server.socket), RST, "{kind}: expected a reset from the published port");
+            assert_eq!(
+                receive_flags(&server.socket),
+                RST,
+                "{kind}: expected a reset from the published port"
+            );
             engine.detach("thief").await.unwrap();
             engine.remove_all().await.unwrap();
         });
@@ -93,7 +103,7 @@ pub(crate) fn no_container_goes_on_with_a_connection_that_it_has_not_begun() {
 }
 
 /// Invalid packets bypass DNAT, and the proxy would forward them with the node's source address.
-pub(crate) fn no_invalid_packet_comes_to_a_published_port_of_the_nodes() {
+pub(crate) fn invalid_packets_to_published_ports_are_dropped() {
     let outside = neighbour("up0", "192.0.2");
     for kind in FIREWALLS {
         let dir = tempfile::tempdir().unwrap();
@@ -104,12 +114,13 @@ pub(crate) fn no_invalid_packet_comes_to_a_published_port_of_the_nodes() {
             engine.apply(&desired).await.unwrap();
             attach(&engine, "server", &idle(), SERVER).await;
             let here = Path::new("/proc/thread-self/ns/net");
-            let [segments, datagrams] = [ipproto::TCP, ipproto::UDP].map(|one| raw(here, one));
-            let client = Wire::new(&outside, OUTSIDE, NODE);
+            let [segments, datagrams] =
+                [ipproto::TCP, ipproto::UDP].map(|one| raw_socket(here, one));
+            let client = RawTcpSocket::new(&outside, OUTSIDE, NODE);
             for port in [80, 81] {
                 client.send([1, port.into()], SYN | FIN);
                 let too_short = [0, 1, 0, port, 0, 9, 0, 0];
-                raw(&outside, ipproto::UDP).send_to(&too_short, (NODE, 0)).unwrap();
+                raw_socket(&outside, ipproto::UDP).send_to(&too_short, (NODE, 0)).unwrap();
             }
             for socket in [segments, datagrams] {
                 assert_eq!(fixture::receive(&socket).unwrap().0[23], 81, "{kind}");

@@ -8,18 +8,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::rootfs::upperdir_lock::{self, Mounted};
+use crate::rootfs::upperdir_lock::{self, UpperdirLock};
 use crate::sys::Process;
 
 /// How long a container start waits for active copies.
-const PATIENCE: Duration = Duration::from_secs(10);
-const PAUSE: Duration = Duration::from_millis(5);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A layer's device and inode. The next task attempt may use the same layer under another path.
 type Layer = (u64, u64);
 
 #[derive(Default)]
-pub(crate) struct Copies(Mutex<Vec<(Layer, Weak<Copier>)>>);
+pub(crate) struct ActiveCopies(Mutex<Vec<(Layer, Weak<Copier>)>>);
 
 /// A helper process, tracked for as long as its owner holds it.
 #[derive(Debug)]
@@ -27,16 +27,16 @@ pub(super) struct Copier {
     process: Process,
     /// The mount claim. It is held for the whole copy, because the helper does not report when it
     /// has mounted the files.
-    claim: Mutex<Option<Mounted>>,
+    claim: Mutex<Option<UpperdirLock>>,
 }
 
-impl Copies {
+impl ActiveCopies {
     /// Tracks a helper process until the returned handle is dropped.
     pub(super) fn add(
         &self,
         layer: &Path,
         process: Process,
-        claim: Option<Mounted>,
+        claim: Option<UpperdirLock>,
     ) -> io::Result<Arc<Copier>> {
         let layer = identify(layer)?;
         let copier = Arc::new(Copier { process, claim: Mutex::new(claim) });
@@ -47,19 +47,19 @@ impl Copies {
     }
 
     /// Waits until the layer is no longer mounted, and terminates its helpers on timeout.
-    pub(crate) fn make_way(&self, layer: &Path) -> io::Result<()> {
-        let deadline = Instant::now() + PATIENCE;
+    pub(crate) fn wait_until_free(&self, layer: &Path) -> io::Result<()> {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while !upperdir_lock::is_free(layer)? {
             if Instant::now() >= deadline {
-                return self.end(layer);
+                return self.terminate(layer);
             }
-            thread::sleep(PAUSE);
+            thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }
 
     /// Sends SIGTERM to the helpers that use the layer.
-    pub(crate) fn end(&self, layer: &Path) -> io::Result<()> {
+    pub(crate) fn terminate(&self, layer: &Path) -> io::Result<()> {
         let layer = identify(layer)?;
         let copies = locked(&self.0);
         let of_layer = copies.iter().filter(|(of, _)| *of == layer);

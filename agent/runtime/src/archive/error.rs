@@ -13,13 +13,13 @@ pub enum ArchiveError {
     Missing(String),
     /// The destination directory does not exist.
     #[error("directory {0} does not exist in the container")]
-    MissingFolder(String),
+    MissingDir(String),
     /// A directory was expected, but the path is another type of file.
     #[error("{0} is not a directory in the container")]
-    NotAFolder(String),
+    NotADir(String),
     /// The archive would replace a directory with a non-directory.
     #[error("{0} is a directory in the container")]
-    Folder(String),
+    Dir(String),
     /// A file cannot be read or created.
     #[error("{path}: {reason}")]
     File {
@@ -36,10 +36,10 @@ pub enum ArchiveError {
     Unreachable(String),
     /// The copy was aborted because the container was started or removed.
     #[error("the copy is incomplete because the container was started or removed")]
-    Overtaken,
+    Aborted,
     /// The helper process failed without reporting an error.
     #[error("the copy helper process failed: {0}")]
-    Ended(String),
+    HelperFailed(String),
 }
 
 impl ArchiveError {

@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use shoal_files::Folder;
-use shoal_fuzz::archives::{beside_a_victim, target};
+use shoal_files::SafeDir;
+use shoal_fuzz::archives::{assert_no_escape, target};
 
-use super::View;
+use super::PathResolver;
 use super::unpack::unpack;
 
 #[test]
@@ -13,11 +13,11 @@ fn fuzz_copies_into_containers() {
     if !rustix::process::geteuid().is_root() {
         return;
     }
-    shoal_fuzz::fuzz(&target(shoal_fuzz::test!("fuzz_copies_into_containers")), |bytes| {
+    shoal_fuzz::fuzz(&target(shoal_fuzz::test!()), |bytes| {
         let copy = |(path, keep_owners): (&str, bool)| {
-            beside_a_victim(|root| {
+            assert_no_escape(|root| {
                 unpack(
-                    &View::of(Folder::at(root).unwrap()),
+                    &PathResolver::new(SafeDir::from_path(root).unwrap()),
                     Path::new(path),
                     keep_owners,
                     false,

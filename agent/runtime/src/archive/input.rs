@@ -10,17 +10,17 @@ use crate::sys;
 
 /// A stdin reader that fails after SIGTERM, so that the helper can remove partial files.
 pub(super) struct Input {
-    told: OwnedFd,
+    sigterm: OwnedFd,
 }
 
 impl Input {
     pub(super) fn new() -> io::Result<Self> {
-        Ok(Self { told: sys::signal_fd(&[libc::SIGTERM])? })
+        Ok(Self { sigterm: sys::signal_fd(&[libc::SIGTERM])? })
     }
 
     /// Returns whether SIGTERM has been received.
-    pub(super) fn is_over(&self) -> bool {
-        let mut fds = [PollFd::new(self.told.as_fd(), PollFlags::POLLIN)];
+    pub(super) fn is_terminated(&self) -> bool {
+        let mut fds = [PollFd::new(self.sigterm.as_fd(), PollFlags::POLLIN)];
         poll(&mut fds, PollTimeout::ZERO).is_ok_and(|ready| ready > 0)
     }
 }
@@ -28,14 +28,14 @@ impl Input {
 impl Read for &Input {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let stdin = io::stdin();
-        let both = [self.told.as_fd(), stdin.as_fd()];
+        let both = [self.sigterm.as_fd(), stdin.as_fd()];
         let mut fds = both.map(|fd| PollFd::new(fd, PollFlags::POLLIN));
         while let Err(error) = poll(&mut fds, PollTimeout::NONE) {
             if error != Errno::EINTR {
                 return Err(error.into());
             }
         }
-        if self.is_over() {
+        if self.is_terminated() {
             return Err(io::Error::other("interrupted by SIGTERM"));
         }
         Ok(nix::unistd::read(&stdin, buffer)?)

@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FileType, OFlags, fstat, readlinkat};
 use shoal_files::{Packer, Source, Walk, kind, regular};
 
-use super::{ArchiveError, View};
+use super::{ArchiveError, PathResolver};
 
 /// Writes an archive of `path`. A path that ends in `/.` selects only the directory's contents.
 pub(super) fn pack(
-    root: &View,
+    root: &PathResolver,
     path: &Path,
     follow: bool,
     output: impl Write,
@@ -25,10 +25,10 @@ pub(super) fn pack(
         io::ErrorKind::NotFound => ArchiveError::Missing(path.display().to_string()),
         _ => failed(error),
     })?;
-    let found = fstat(&top).map_err(|error| failed(error.into()))?;
-    let is_folder = kind(&found) == FileType::Directory;
-    if contents && !is_folder {
-        return Err(ArchiveError::NotAFolder(path.display().to_string()));
+    let stat = fstat(&top).map_err(|error| failed(error.into()))?;
+    let is_dir = kind(&stat) == FileType::Directory;
+    if contents && !is_dir {
+        return Err(ArchiveError::NotADir(path.display().to_string()));
     }
     let name = match path.file_name() {
         _ if contents => PathBuf::new(),
@@ -37,34 +37,34 @@ pub(super) fn pack(
     };
     let mut packer = Packer::new(io::BufWriter::with_capacity(256 << 10, output));
     if !contents {
-        let source = match kind(&found) {
+        let source = match kind(&stat) {
             FileType::RegularFile => {
                 let file =
                     root.open(path, OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | how);
                 file.and_then(regular).map(Source::file)
             }
-            FileType::Directory => root.folder(path).map(Source::Folder),
-            FileType::Symlink => link(&top).map(Source::Link),
+            FileType::Directory => root.dir(path).map(Source::Dir),
+            FileType::Symlink => link(&top).map(Source::Symlink),
             _ => Ok(Source::Special),
         };
         let source = source.map_err(&failed)?;
-        let found = source.look(&found).map_err(&failed)?;
-        packer.add(&name, &found, source).map_err(&failed)?;
+        let stat = source.stat(&stat).map_err(&failed)?;
+        packer.add(&name, &stat, source).map_err(&failed)?;
     }
-    if is_folder {
-        let (folder, bound) = root.top(path).map_err(&failed)?;
-        let mut walk = Walk::new(&folder);
+    if is_dir {
+        let (dir, bound) = root.open_walk_root(path).map_err(&failed)?;
+        let mut walk = Walk::new(&dir);
         while let Some(entry) = walk.next().map_err(&failed)? {
             // A direct open is safe because the mounts are `nodev`. Reopening through /proc would
             // use the container's /proc.
-            let added = Source::of(&entry).and_then(|source| {
-                let found = source.look(&entry.found)?;
+            let added = Source::from_entry(&entry).and_then(|source| {
+                let stat = source.stat(&entry.stat)?;
                 match (&bound, &source) {
-                    (Some(bound), Source::Folder(folder)) => bound.check(folder)?,
+                    (Some(bound), Source::Dir(dir)) => bound.check(dir)?,
                     (Some(bound), Source::File(file)) => bound.check(file)?,
                     _ => {}
                 }
-                packer.add(&name.join(&entry.path), &found, source)
+                packer.add(&name.join(&entry.path), &stat, source)
             });
             added.map_err(ArchiveError::file(&path.join(&entry.path)))?;
         }

@@ -12,33 +12,31 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 use shoal_files::archive::{Archive, Entry, Kind};
-use shoal_files::{Folder, device, kind, split};
+use shoal_files::{SafeDir, device, kind, split};
 
-use super::{ArchiveError, View};
+use super::{ArchiveError, PathResolver};
 
 /// The name prefix of incomplete files, which is followed by the helper's PID.
-const UNFINISHED: &str = ".shoal-copying-";
+const TEMP_PREFIX: &str = ".shoal-copying-";
 
 /// Extracts an archive into `path` if it is a directory, and otherwise under that name.
 pub(super) fn unpack(
-    root: &View,
+    root: &PathResolver,
     path: &Path,
     keep_owners: bool,
-    must_be_folder: bool,
+    must_be_dir: bool,
     input: impl Read,
 ) -> Result<(), ArchiveError> {
     let mut archive = Archive::new(io::BufReader::with_capacity(256 << 10, input));
-    let mut target = Target::find(root, path, must_be_folder)?;
-    let open = (
-        PathBuf::from("/"),
-        Rc::new(root.folder(Path::new("/")).map_err(ArchiveError::file(path))?),
-    );
-    let mut unpacker = Unpacker { root, keep_owners, folders: Vec::new(), open };
+    let mut target = Target::find(root, path, must_be_dir)?;
+    let open =
+        (PathBuf::from("/"), Rc::new(root.dir(Path::new("/")).map_err(ArchiveError::file(path))?));
+    let mut unpacker = Unpacker { root, keep_owners, dirs: Vec::new(), open };
     while let Some(entry) =
         archive.next().map_err(|error| ArchiveError::Archive(error.to_string()))?
     {
-        let own = parts(entry.name());
-        if own.as_os_str().is_empty() {
+        let relative = sanitize(entry.name());
+        if relative.as_os_str().is_empty() {
             // This is the archive's root entry. An existing destination directory is left
             // unchanged.
             if let Target::Under(path) = &target
@@ -49,41 +47,42 @@ pub(super) fn unpack(
             }
             continue;
         }
-        let first = (entry.kind == Kind::HardLink).then(|| target.place(&parts(entry.target())));
-        unpacker.add(&target.place(&own), first, entry, &mut archive)?;
+        let first =
+            (entry.kind == Kind::HardLink).then(|| target.destination(&sanitize(entry.target())));
+        unpacker.add(&target.destination(&relative), first, entry, &mut archive)?;
     }
-    unpacker.leave(None)?;
+    unpacker.finish_dirs(None)?;
     // Drain trailing data so that the sender does not get a broken pipe.
     let _ = archive.drain();
     Ok(())
 }
 
 /// Creates a file under a temporary name and renames it into place, so that an interrupted copy
-/// leaves the old file intact. `make` returns whether it created anything.
+/// leaves the old file intact. `create` returns whether it created anything.
 fn replace(
-    folder: &Folder,
+    dir: &SafeDir,
     name: &OsStr,
-    make: impl FnOnce(&OsStr) -> io::Result<bool>,
+    create: impl FnOnce(&OsStr) -> io::Result<bool>,
 ) -> io::Result<()> {
-    let beside = format!("{UNFINISHED}{}", std::process::id());
-    let remove = || unlinkat(folder, beside.as_str(), AtFlags::empty());
+    let temp_name = format!("{TEMP_PREFIX}{}", std::process::id());
+    let remove = || unlinkat(dir, temp_name.as_str(), AtFlags::empty());
     // Remove any leftover of a killed helper with the same PID.
     match remove() {
         Ok(()) | Err(Errno::NOENT) => {}
         Err(error) => return Err(error.into()),
     }
-    let put = make(OsStr::new(&beside)).and_then(|is_made| match is_made {
-        true => Ok(renameat(folder, beside.as_str(), folder, name)?),
+    let result = create(OsStr::new(&temp_name)).and_then(|is_created| match is_created {
+        true => Ok(renameat(dir, temp_name.as_str(), dir, name)?),
         false => Ok(()),
     });
     // The temporary name remains after an error, or if both names are hard links to one file
     // (rename(2)).
     let _ = remove();
-    put
+    result
 }
 
 /// Strips root, `.` and `..` components from an archive path.
-fn parts(path: &Path) -> PathBuf {
+fn sanitize(path: &Path) -> PathBuf {
     path.components().filter(|part| matches!(part, Component::Normal(_))).collect()
 }
 
@@ -97,55 +96,55 @@ enum Target {
 
 impl Target {
     /// Resolves the destination, following symlinks as a normal write would.
-    fn find(root: &View, path: &Path, must_be_folder: bool) -> Result<Self, ArchiveError> {
-        let place = root.place(path).map_err(ArchiveError::file(path))?;
-        let missing = |path: &Path| ArchiveError::MissingFolder(path.display().to_string());
-        match split(&place) {
+    fn find(root: &PathResolver, path: &Path, must_be_dir: bool) -> Result<Self, ArchiveError> {
+        let resolved = root.canonicalize(path).map_err(ArchiveError::file(path))?;
+        let missing = |path: &Path| ArchiveError::MissingDir(path.display().to_string());
+        match split(&resolved) {
             // Keep the unresolved path so that its symlinks still cannot reach mounts inside it.
-            _ if root.folder(&place).is_ok() => Ok(Self::Into(Path::new("/").join(path))),
-            _ if must_be_folder => Err(missing(&Path::new("/").join(path))),
-            (parent, _) if root.folder(parent).is_err() => Err(missing(parent)),
-            _ => Ok(Self::Under(place)),
+            _ if root.dir(&resolved).is_ok() => Ok(Self::Into(Path::new("/").join(path))),
+            _ if must_be_dir => Err(missing(&Path::new("/").join(path))),
+            (parent, _) if root.dir(parent).is_err() => Err(missing(parent)),
+            _ => Ok(Self::Under(resolved)),
         }
     }
 
-    fn place(&self, own: &Path) -> PathBuf {
+    fn destination(&self, relative: &Path) -> PathBuf {
         match self {
-            Self::Into(folder) => folder.join(own),
-            Self::Under(path) => path.components().chain(own.components().skip(1)).collect(),
+            Self::Into(dir) => dir.join(relative),
+            Self::Under(path) => path.components().chain(relative.components().skip(1)).collect(),
         }
     }
 }
 
 /// A directory that is being extracted. Its mode and times are set once the archive moves past it.
-struct Begun {
+struct PendingDir {
     path: PathBuf,
     /// The device and inode, to detect a swap for a symlink or another directory.
     identity: (u64, u64),
     entry: Entry,
 }
 
-impl Begun {
-    fn check(&self, folder: &Folder) -> io::Result<()> {
-        match identity(folder)? == self.identity {
+impl PendingDir {
+    fn check(&self, dir: &SafeDir) -> io::Result<()> {
+        match identity(dir)? == self.identity {
             true => Ok(()),
             false => Err(io::Error::other("the directory was replaced during the copy")),
         }
     }
 }
 
-fn identity(folder: &Folder) -> io::Result<(u64, u64)> {
-    let found = folder.stat()?;
+fn identity(dir: &SafeDir) -> io::Result<(u64, u64)> {
+    let found = dir.stat()?;
     Ok((found.st_dev, found.st_ino))
 }
 
 struct Unpacker<'a> {
-    root: &'a View,
+    root: &'a PathResolver,
     keep_owners: bool,
     /// The stack of unfinished directories, outermost first.
-    folders: Vec<Begun>,
+    dirs: Vec<PendingDir>,
     /// The most recently used directory.
-    open: (PathBuf, Rc<Folder>),
+    open: (PathBuf, Rc<SafeDir>),
 }
 
 impl Unpacker<'_> {
@@ -159,74 +158,77 @@ impl Unpacker<'_> {
         mut entry: Entry,
         archive: &mut Archive<impl BufRead>,
     ) -> Result<(), ArchiveError> {
-        self.leave(Some(path))?;
+        self.finish_dirs(Some(path))?;
         let failed = ArchiveError::file(path);
-        let is_folder = entry.kind == Kind::Directory;
+        let is_dir = entry.kind == Kind::Directory;
         let (parent, name) = split(path);
-        let folder = self.folder(parent)?;
-        match folder.look(name) {
+        let dir = self.dir(parent)?;
+        match dir.lstat(name) {
             // Never replace a directory with a file, or a file with a directory.
             Ok(found) if kind(&found) == FileType::Directory => {
-                if !is_folder {
-                    return Err(ArchiveError::Folder(path.display().to_string()));
+                if !is_dir {
+                    return Err(ArchiveError::Dir(path.display().to_string()));
                 }
             }
-            Ok(_) if is_folder => return Err(ArchiveError::NotAFolder(path.display().to_string())),
+            Ok(_) if is_dir => return Err(ArchiveError::NotADir(path.display().to_string())),
             Ok(_) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(failed(error)),
         }
-        if is_folder {
-            match mkdirat(&*folder, name, Mode::RWXU) {
+        if is_dir {
+            match mkdirat(&*dir, name, Mode::RWXU) {
                 Ok(()) | Err(Errno::EXIST) => {}
                 Err(error) => return Err(failed(error.into())),
             }
-            let made = folder.plain(Path::new(name)).and_then(|made| identity(&made));
-            let identity = made.map_err(failed)?;
+            let created =
+                dir.open_dir_nofollow(Path::new(name)).and_then(|created| identity(&created));
+            let identity = created.map_err(failed)?;
             // Drop these fields: directories get no xattrs, and each pending entry could hold 1
             // MiB.
             (entry.xattrs, entry.path, entry.link) = Default::default();
-            self.folders.push(Begun { path: path.to_owned(), identity, entry });
+            self.dirs.push(PendingDir { path: path.to_owned(), identity, entry });
             return Ok(());
         }
-        let make = |beside: &OsStr| match &first {
+        let create = |temp_name: &OsStr| match &first {
             Some(first) => {
                 let (first, first_name) = split(first);
-                let first = self.root.folder(first)?;
-                linkat(first, first_name, &*folder, beside, AtFlags::empty())?;
+                let first = self.root.dir(first)?;
+                linkat(first, first_name, &*dir, temp_name, AtFlags::empty())?;
                 Ok(true)
             }
-            None => self.make(&folder, beside, &entry, archive),
+            None => self.create_entry(&dir, temp_name, &entry, archive),
         };
-        replace(&folder, name, make).map_err(failed)
+        replace(&dir, name, create).map_err(failed)
     }
 
     /// Creates a non-directory entry. Returns false if it was skipped.
-    fn make(
+    fn create_entry(
         &self,
-        folder: &Folder,
+        dir: &SafeDir,
         name: &OsStr,
         entry: &Entry,
         archive: &mut Archive<impl BufRead>,
     ) -> io::Result<bool> {
         let special = match entry.kind {
             Kind::Symlink => {
-                symlinkat(entry.target(), folder, name)?;
-                return self.mark(folder, name, (FileType::Symlink, 0), entry).map(|()| true);
+                symlinkat(entry.target(), dir, name)?;
+                return self
+                    .set_special_metadata(dir, name, (FileType::Symlink, 0), entry)
+                    .map(|()| true);
             }
             Kind::Fifo => FileType::Fifo,
             Kind::CharDevice => FileType::CharacterDevice,
             Kind::BlockDevice => FileType::BlockDevice,
             _ => {
-                let file = folder.create(name)?;
-                archive.fill(entry, &file)?;
-                return self.finish_one(&file, entry).map(|()| true);
+                let file = dir.create(name)?;
+                archive.write_file(entry, &file)?;
+                return self.set_metadata(&file, entry).map(|()| true);
             }
         };
         let device = makedev(entry.device.0, entry.device.1);
         let device = if special == FileType::Fifo { 0 } else { device::inert(special, device) };
-        match mknodat(folder, name, special, Mode::from_raw_mode(entry.mode), device) {
-            Ok(()) => self.mark(folder, name, (special, device), entry).map(|()| true),
+        match mknodat(dir, name, special, Mode::from_raw_mode(entry.mode), device) {
+            Ok(()) => self.set_special_metadata(dir, name, (special, device), entry).map(|()| true),
             // Devices cannot be created in a user namespace. Docker skips them too.
             Err(Errno::PERM) if special != FileType::Fifo => Ok(false),
             Err(error) => Err(error.into()),
@@ -235,40 +237,40 @@ impl Unpacker<'_> {
 
     /// Opens a directory, creating it and its parents if necessary. Archives may omit directory
     /// entries.
-    fn folder(&mut self, path: &Path) -> Result<Rc<Folder>, ArchiveError> {
+    fn dir(&mut self, path: &Path) -> Result<Rc<SafeDir>, ArchiveError> {
         if self.open.0 == path {
             return Ok(self.open.1.clone());
         }
         let failed = ArchiveError::file(path);
-        let folder = match self.root.folder(path) {
+        let dir = match self.root.dir(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound && path.parent().is_some() => {
                 let (parent, name) = split(path);
-                let parent = self.folder(parent)?;
-                let made = mkdirat(&*parent, name, Mode::from_raw_mode(0o755));
-                made.map_err(|error| failed(error.into()))?;
-                self.root.folder(path)
+                let parent = self.dir(parent)?;
+                let created = mkdirat(&*parent, name, Mode::from_raw_mode(0o755));
+                created.map_err(|error| failed(error.into()))?;
+                self.root.dir(path)
             }
             found => found,
         };
-        let folder = folder.map_err(&failed)?;
-        if let Some(begun) = self.folders.last().filter(|begun| begun.path == path) {
-            begun.check(&folder).map_err(failed)?;
+        let dir = dir.map_err(&failed)?;
+        if let Some(pending) = self.dirs.last().filter(|pending| pending.path == path) {
+            pending.check(&dir).map_err(failed)?;
         }
-        self.open = (path.to_owned(), Rc::new(folder));
+        self.open = (path.to_owned(), Rc::new(dir));
         Ok(self.open.1.clone())
     }
 
     /// Finalizes the pending directories that do not contain `next`.
-    fn leave(&mut self, next: Option<&Path>) -> Result<(), ArchiveError> {
-        let is_left = |begun: &mut Begun| {
-            next.is_none_or(|next| next == begun.path || !next.starts_with(&begun.path))
+    fn finish_dirs(&mut self, next: Option<&Path>) -> Result<(), ArchiveError> {
+        let is_left = |pending: &mut PendingDir| {
+            next.is_none_or(|next| next == pending.path || !next.starts_with(&pending.path))
         };
-        while let Some(begun) = self.folders.pop_if(is_left) {
-            let finished = self.root.folder(&begun.path).and_then(|made| {
-                begun.check(&made)?;
-                self.finish_one(made, &begun.entry)
+        while let Some(pending) = self.dirs.pop_if(is_left) {
+            let finished = self.root.dir(&pending.path).and_then(|created| {
+                pending.check(&created)?;
+                self.set_metadata(created, &pending.entry)
             });
-            finished.map_err(ArchiveError::file(&begun.path))?;
+            finished.map_err(ArchiveError::file(&pending.path))?;
         }
         Ok(())
     }
@@ -281,51 +283,52 @@ impl Unpacker<'_> {
     /// Returns whether a file may keep its setuid and setgid bits and capabilities. As with cp(1),
     /// they are dropped if the owner changes. Unless owners are preserved, they are also dropped on
     /// mounts, where local users could run the file.
-    fn may_raise(&self, made: impl AsFd, entry: &Entry) -> io::Result<bool> {
-        Ok(self.keep_owners || (entry.uid == 0 && self.root.is_own(made)?))
+    fn may_keep_privileges(&self, created: impl AsFd, entry: &Entry) -> io::Result<bool> {
+        Ok(self.keep_owners || (entry.uid == 0 && self.root.is_on_rootfs(created)?))
     }
 
     /// Sets the owner, mode, xattrs and times of an open file.
-    fn finish_one(&self, made: impl AsFd, entry: &Entry) -> io::Result<()> {
+    fn set_metadata(&self, created: impl AsFd, entry: &Entry) -> io::Result<()> {
         if let Some((uid, gid)) = self.owner(entry) {
-            fchown(&made, Some(uid), Some(gid))?;
+            fchown(&created, Some(uid), Some(gid))?;
         }
-        let may_raise = self.may_raise(&made, entry)?;
+        let keep_privileges = self.may_keep_privileges(&created, entry)?;
         let mut mode = Mode::from_raw_mode(entry.mode);
         // On a directory, these bits only control the ownership of new files.
         if entry.kind != Kind::Directory {
-            if !may_raise {
+            if !keep_privileges {
                 mode -= Mode::SUID | Mode::SGID;
             } else if !self.keep_owners && entry.gid != 0 {
                 mode -= Mode::SGID;
             }
         }
         // Set the mode after the owner, because chown clears the setuid bit.
-        fchmod(&made, mode)?;
-        attributes(entry, &made, may_raise)?;
-        Ok(futimens(made, &entry.times())?)
+        fchmod(&created, mode)?;
+        set_xattrs(entry, &created, keep_privileges)?;
+        Ok(futimens(created, &entry.times())?)
     }
 
     /// Sets the owner and times of a symlink, FIFO or device.
-    fn mark(
+    fn set_special_metadata(
         &self,
-        folder: &Folder,
+        dir: &SafeDir,
         name: &OsStr,
-        made: (FileType, Dev),
+        created: (FileType, Dev),
         entry: &Entry,
     ) -> io::Result<()> {
         if let Some(owner) = self.owner(entry) {
-            folder.give(name, made, owner)?;
+            dir.chown_special(name, created, owner)?;
         }
-        Ok(utimensat(folder, name, &entry.times(), AtFlags::SYMLINK_NOFOLLOW)?)
+        Ok(utimensat(dir, name, &entry.times(), AtFlags::SYMLINK_NOFOLLOW)?)
     }
 }
 
 /// Sets `user.*` xattrs and, if allowed, file capabilities. Other xattrs are specific to the source
 /// system.
-fn attributes(entry: &Entry, file: impl AsFd, may_raise: bool) -> io::Result<()> {
+fn set_xattrs(entry: &Entry, file: impl AsFd, keep_privileges: bool) -> io::Result<()> {
     for (name, value) in &entry.xattrs {
-        let is_kept = name.starts_with(b"user.") || (may_raise && name == b"security.capability");
+        let is_kept =
+            name.starts_with(b"user.") || (keep_privileges && name == b"security.capability");
         if !is_kept {
             continue;
         }
@@ -348,13 +351,13 @@ mod tests {
     use super::*;
 
     /// A reader that runs a callback between the two halves of an archive.
-    struct Meddled<'a, F>(&'a [u8], Option<F>, &'a [u8]);
+    struct InterruptedReader<'a, F>(&'a [u8], Option<F>, &'a [u8]);
 
-    impl<F: FnOnce()> Read for Meddled<'_, F> {
+    impl<F: FnOnce()> Read for InterruptedReader<'_, F> {
         fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
             if self.0.is_empty() {
-                if let Some(meddle) = self.1.take() {
-                    meddle();
+                if let Some(callback) = self.1.take() {
+                    callback();
                 }
                 self.0 = std::mem::take(&mut self.2);
             }
@@ -377,14 +380,14 @@ mod tests {
             archive.append_data(&mut header, path, io::empty()).unwrap();
         }
         let archive = archive.into_inner().unwrap();
-        let root = View::of(Folder::at(dir.path()).unwrap());
+        let root = PathResolver::new(SafeDir::from_path(dir.path()).unwrap());
         // Swap both before and after the file entry.
         for length in [512, 1024] {
             let swap = || {
                 fs::rename(at("home"), at(&format!("own{length}"))).unwrap();
                 symlink("etc", at("home")).unwrap();
             };
-            let archive = Meddled(&archive[..length], Some(swap), &archive[length..]);
+            let archive = InterruptedReader(&archive[..length], Some(swap), &archive[length..]);
             let error = unpack(&root, Path::new("/"), false, true, archive).unwrap_err();
             assert!(error.to_string().contains("directory was replaced"), "{error}");
             assert_eq!(fs::metadata(at("etc")).unwrap().permissions().mode() & 0o7777, 0o711);
@@ -409,8 +412,10 @@ mod tests {
             header.set_mode(0o777);
             archive.append_data(&mut header, path, io::empty()).unwrap();
         }
-        let (root, archive) =
-            (View::of(Folder::at(dir.path()).unwrap()), archive.into_inner().unwrap());
+        let (root, archive) = (
+            PathResolver::new(SafeDir::from_path(dir.path()).unwrap()),
+            archive.into_inner().unwrap(),
+        );
         unpack(&root, Path::new("/"), false, true, &archive[..]).unwrap();
         assert_eq!(fs::metadata(at("etc")).unwrap().permissions().mode() & 0o7777, 0o711);
         let mut value = [0; VALUE.len()];
@@ -421,7 +426,7 @@ mod tests {
     #[test]
     fn truncated_copy_keeps_existing_file() {
         let dir = tempfile::tempdir().unwrap();
-        let root = View::of(Folder::at(dir.path()).unwrap());
+        let root = PathResolver::new(SafeDir::from_path(dir.path()).unwrap());
         fs::write(dir.path().join("file"), "as it was").unwrap();
         let mut archive = tar::Builder::new(Vec::new());
         let mut header = Header::new_gnu();

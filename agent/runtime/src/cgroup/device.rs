@@ -16,7 +16,7 @@ pub(super) fn restrict(
     limits: Option<&LinuxResources>,
 ) -> Result<(), RuntimeError> {
     let Some(rules) = limits.and_then(|limits| limits.devices().as_ref()) else { return Ok(()) };
-    if !hierarchy.rules_devices {
+    if !hierarchy.controls_devices {
         return Ok(());
     }
     if hierarchy.v2 {

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use oci_spec::runtime::{LinuxBlockIo, LinuxResources};
 
-use super::{Hierarchy, offers, write};
+use super::{Hierarchy, has_controller, write};
 use crate::error::RuntimeError;
 
 pub(super) fn set(
@@ -15,16 +15,20 @@ pub(super) fn set(
 ) -> Result<(), RuntimeError> {
     let Some(limits) = limits else { return Ok(()) };
     if hierarchy.v2 {
-        return if hierarchy.in_charge { v2(hierarchy, path, limits) } else { Ok(()) };
+        return if hierarchy.enforces_limits { v2(hierarchy, path, limits) } else { Ok(()) };
     }
     hierarchy.controllers.iter().try_for_each(|controller| v1(controller, path, limits))
 }
 
 /// Returns whether a v2 cgroup has `controller`. If the kernel lacks it, only a warning is logged,
 /// as in Docker. If it was not delegated, this fails.
-fn has(hierarchy: &Hierarchy, path: &Path, controller: &str) -> Result<bool, RuntimeError> {
-    let has = offers(path, controller);
-    if !has && offers(&hierarchy.mount, controller) {
+fn check_controller(
+    hierarchy: &Hierarchy,
+    path: &Path,
+    controller: &str,
+) -> Result<bool, RuntimeError> {
+    let has = has_controller(path, controller);
+    if !has && has_controller(&hierarchy.mount, controller) {
         return Err(RuntimeError::Invalid(format!(
             "cannot set {controller} limits on {}: an ancestor cgroup has processes of its own \
              and cannot delegate controllers (cgroups(7))",
@@ -104,8 +108,8 @@ fn v1(controller: &str, path: &Path, limits: &LinuxResources) -> Result<(), Runt
 fn v1_reserve(path: &Path, bytes: i64) -> Result<(), RuntimeError> {
     let file = "memory.soft_limit_in_bytes";
     write(path, file, bytes)?;
-    let kept = std::fs::read_to_string(path.join(file)).unwrap_or_default();
-    if bytes > 0 && kept.trim().parse().is_ok_and(|kept: i64| kept > bytes) {
+    let actual = std::fs::read_to_string(path.join(file)).unwrap_or_default();
+    if bytes > 0 && actual.trim().parse().is_ok_and(|actual: i64| actual > bytes) {
         tracing::warn!(cgroup = %path.display(), "this kernel supports memory reservations only with cgroup v2");
     }
     Ok(())
@@ -114,13 +118,13 @@ fn v1_reserve(path: &Path, bytes: i64) -> Result<(), RuntimeError> {
 fn v1_block_io(path: &Path, block_io: &LinuxBlockIo) -> Result<(), RuntimeError> {
     // The file name depends on the kernel's I/O scheduler.
     if let Some(weight) = block_io.weight()
-        && let Some(file) = weigher(path, &["blkio.bfq.weight", "blkio.weight"])
+        && let Some(file) = weight_file(path, &["blkio.bfq.weight", "blkio.weight"])
     {
         write(path, file, weight)?;
     }
     for one in block_io.weight_device().iter().flatten() {
         let files = ["blkio.bfq.weight_device", "blkio.weight_device"];
-        let Some(file) = weigher(path, &files) else { break };
+        let Some(file) = weight_file(path, &files) else { break };
         let weight = one.weight().unwrap_or_default();
         write(path, file, format!("{}:{} {weight}", one.major(), one.minor()))?;
     }
@@ -138,7 +142,7 @@ fn v1_block_io(path: &Path, block_io: &LinuxBlockIo) -> Result<(), RuntimeError>
 }
 
 /// Returns the first weight file that exists. As in Docker, missing support only causes a warning.
-fn weigher<'a>(path: &Path, files: &[&'a str]) -> Option<&'a str> {
+fn weight_file<'a>(path: &Path, files: &[&'a str]) -> Option<&'a str> {
     let found = files.iter().copied().find(|file| path.join(file).exists());
     if found.is_none() {
         tracing::warn!(cgroup = %path.display(), "the kernel does not support block I/O weights");
@@ -147,7 +151,7 @@ fn weigher<'a>(path: &Path, files: &[&'a str]) -> Option<&'a str> {
 }
 
 fn v2(hierarchy: &Hierarchy, path: &Path, limits: &LinuxResources) -> Result<(), RuntimeError> {
-    let has = |controller| has(hierarchy, path, controller);
+    let has = |controller| check_controller(hierarchy, path, controller);
     let memory = limits.memory().as_ref();
     let memory = memory.filter(|one| one.limit().is_some() || one.reservation().is_some());
     if let Some(memory) = memory
@@ -222,7 +226,7 @@ fn v2_weight(weight: u16) -> u64 {
 fn v2_block_io(path: &Path, block_io: &LinuxBlockIo) -> Result<(), RuntimeError> {
     let files = ["io.bfq.weight", "io.weight"];
     if let Some(weight) = block_io.weight()
-        && let Some(file) = weigher(path, &files)
+        && let Some(file) = weight_file(path, &files)
     {
         match file {
             "io.weight" => write(path, file, format!("default {}", v2_weight(weight)))?,
@@ -230,7 +234,7 @@ fn v2_block_io(path: &Path, block_io: &LinuxBlockIo) -> Result<(), RuntimeError>
         }
     }
     for one in block_io.weight_device().iter().flatten() {
-        let Some(file) = weigher(path, &files) else { break };
+        let Some(file) = weight_file(path, &files) else { break };
         let weight = one.weight().unwrap_or_default();
         let weight = if file == "io.weight" { v2_weight(weight) } else { weight.into() };
         write(path, file, format!("{}:{} {weight}", one.major(), one.minor()))?;

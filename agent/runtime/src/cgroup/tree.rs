@@ -13,11 +13,11 @@ use crate::sys::Process;
 /// Returns the cgroup and its descendants, parents first.
 pub(super) fn groups(path: &Path) -> Vec<PathBuf> {
     let mut groups = vec![path.to_owned()];
-    let mut looked_at = 0;
-    while let Some(group) = groups.get(looked_at) {
+    let mut visited = 0;
+    while let Some(group) = groups.get(visited) {
         let below = children(group);
         groups.extend(below);
-        looked_at += 1;
+        visited += 1;
     }
     groups
 }
@@ -28,8 +28,8 @@ fn children(group: &Path) -> Vec<PathBuf> {
         return Vec::new();
     }
     let entries = fs::read_dir(group).into_iter().flatten().flatten();
-    let folders = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
-    folders.map(|entry| entry.path()).collect()
+    let dirs = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+    dirs.map(|entry| entry.path()).collect()
 }
 
 pub(super) fn processes(path: &Path) -> Vec<Pid> {
@@ -44,10 +44,11 @@ pub(super) fn processes(path: &Path) -> Vec<Pid> {
 /// Kills all processes in a container's cgroups, including frozen processes. `paths` has one entry
 /// per hierarchy.
 pub(crate) fn kill(paths: &[&Path]) -> io::Result<()> {
-    let having = |name: &str| paths.iter().map(|path| path.join(name)).find(|file| file.exists());
-    let freezer = having("freezer.state");
-    let killed = match having("cgroup.kill") {
-        Some(file) => fine_without(
+    let find_file =
+        |name: &str| paths.iter().map(|path| path.join(name)).find(|file| file.exists());
+    let freezer = find_file("freezer.state");
+    let killed = match find_file("cgroup.kill") {
+        Some(file) => ignore_missing(
             fs::File::options().write(true).open(file).and_then(|mut file| file.write_all(b"1")),
         ),
         None => {
@@ -96,16 +97,16 @@ pub(super) fn kill_all(path: &Path) -> io::Result<()> {
 pub(super) fn remove(path: &Path) -> io::Result<()> {
     match fs::remove_dir(path) {
         Err(error) if error.kind() == ErrorKind::ResourceBusy => {}
-        other => return fine_without(other),
+        other => return ignore_missing(other),
     }
     for group in groups(path).iter().rev() {
-        fine_without(fs::remove_dir(group))?;
+        ignore_missing(fs::remove_dir(group))?;
     }
     Ok(())
 }
 
 /// Ignores errors for a missing cgroup. A cgroup that is removed after lookup yields `ENODEV`.
-fn fine_without(done: io::Result<()>) -> io::Result<()> {
+fn ignore_missing(done: io::Result<()>) -> io::Result<()> {
     match done {
         Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENODEV)) => Ok(()),
         other => other,

@@ -46,7 +46,7 @@ pub(super) fn read(paths: &[(Hierarchy, PathBuf)]) -> Usage {
     let mut usage = Usage::default();
     for (hierarchy, path) in paths {
         if hierarchy.v2 {
-            if hierarchy.in_charge {
+            if hierarchy.enforces_limits {
                 v2(path, &mut usage);
             }
             continue;
@@ -101,8 +101,8 @@ fn v1(controller: &str, path: &Path, usage: &mut Usage) {
                 };
                 let count = count.parse().unwrap_or(0);
                 match kind {
-                    "Read" => of(usage, device).read += count,
-                    "Write" => of(usage, device).written += count,
+                    "Read" => device_entry(usage, device).read += count,
+                    "Write" => device_entry(usage, device).written += count,
                     _ => {}
                 }
             }
@@ -111,7 +111,7 @@ fn v1(controller: &str, path: &Path, usage: &mut Usage) {
     }
 }
 
-fn of<'a>(usage: &'a mut Usage, device: &str) -> &'a mut DeviceUsage {
+fn device_entry<'a>(usage: &'a mut Usage, device: &str) -> &'a mut DeviceUsage {
     let index = match usage.devices.iter().position(|one| one.device == device) {
         Some(index) => index,
         None => {
@@ -137,8 +137,8 @@ fn v2(path: &Path, usage: &mut Usage) {
         for (name, count) in counts.split(' ').filter_map(|part| part.split_once('=')) {
             let count = count.parse().unwrap_or(0);
             match name {
-                "rbytes" => of(usage, device).read += count,
-                "wbytes" => of(usage, device).written += count,
+                "rbytes" => device_entry(usage, device).read += count,
+                "wbytes" => device_entry(usage, device).written += count,
                 _ => {}
             }
         }

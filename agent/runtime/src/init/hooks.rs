@@ -17,9 +17,9 @@ use crate::error::{Context, SetupError};
 use crate::sys;
 
 /// Timeout for a hook that does not specify one.
-const PATIENCE: Duration = Duration::from_secs(10);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum bytes of a failed hook's stderr to report.
-const MOST_WORDS: u64 = 1024;
+const MAX_STDERR_BYTES: u64 = 1024;
 
 fn hooks(spec: &Spec) -> &[Hook] {
     let hooks = spec.hooks().as_ref().and_then(|hooks| hooks.create_container().as_ref());
@@ -76,11 +76,11 @@ fn run_one(hook: &Hook, state: &str) -> Result<(), SetupError> {
         // A hook may close its stdin without reading it.
         let _ = stdin.write_all(state.as_bytes());
     }
-    let patience = hook.timeout().and_then(|seconds| u64::try_from(seconds).ok());
-    let patience = patience.map_or(PATIENCE, Duration::from_secs);
+    let limit = hook.timeout().and_then(|seconds| u64::try_from(seconds).ok());
+    let limit = limit.map_or(DEFAULT_TIMEOUT, Duration::from_secs);
     let handle = sys::Process::find(child.id() as libc::pid_t)?;
     let mut ended = [PollFd::new(handle.as_fd(), PollFlags::POLLIN)];
-    let timeout = PollTimeout::try_from(patience).unwrap_or(PollTimeout::MAX);
+    let timeout = PollTimeout::try_from(limit).unwrap_or(PollTimeout::MAX);
     let in_time = poll(&mut ended, timeout).map_err(std::io::Error::from)? > 0;
     if !in_time {
         // The hook may have just exited.
@@ -93,10 +93,10 @@ fn run_one(hook: &Hook, state: &str) -> Result<(), SetupError> {
     if status.success() {
         return Ok(());
     }
-    let mut words = String::new();
+    let mut output = String::new();
     if let Some(stderr) = child.stderr.take() {
         // Use whatever output could be read.
-        let _ = stderr.take(MOST_WORDS).read_to_string(&mut words);
+        let _ = stderr.take(MAX_STDERR_BYTES).read_to_string(&mut output);
     }
-    Err(SetupError::HookFailed { status, stderr: words.trim().to_owned() })
+    Err(SetupError::HookFailed { status, stderr: output.trim().to_owned() })
 }

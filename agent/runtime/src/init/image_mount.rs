@@ -10,12 +10,12 @@ use oci_spec::runtime::Mount;
 
 use super::idmap;
 use super::mount_options::Options;
-use super::mounts::{mount_layers, mount_overlay, open_part};
+use super::mounts::{mount_layers, mount_overlay, open_subpath};
 use crate::init_config::Rootfs;
 use crate::spec::{LAYERS, UPPER, WORK};
 use crate::sys::{clone_mount, clone_opened};
 
-pub(super) fn is_one(entry: &Mount) -> bool {
+pub(super) fn is_image_mount(entry: &Mount) -> bool {
     entry.typ().as_deref() == Some("overlay")
 }
 
@@ -27,7 +27,7 @@ pub(super) fn tree(
     mapped: &Path,
     user: Option<BorrowedFd<'_>>,
 ) -> io::Result<OwnedFd> {
-    let options = Options::of(entry);
+    let options = Options::from_mount(entry);
     let layers = options.data.iter().find_map(|option| option.strip_prefix(LAYERS));
     let layers = layers.into_iter().flat_map(|layers| layers.split(':'));
     let mut layers: Vec<PathBuf> = layers.map(PathBuf::from).collect();
@@ -50,10 +50,10 @@ pub(super) fn tree(
         }
     };
     mounted.map_err(io::Error::other)?;
-    let tree = match &options.part {
+    let tree = match &options.subpath {
         None => clone_mount(at, false),
         Some(part) => {
-            open_part(at, part, &options).and_then(|part| clone_opened(part.as_fd(), false))
+            open_subpath(at, part, &options).and_then(|part| clone_opened(part.as_fd(), false))
         }
     };
     umount2(at, MntFlags::MNT_DETACH)?;

@@ -8,16 +8,16 @@ use std::path::Path;
 use nix::mount::{MsFlags, mount};
 use rustix::fs::OFlags;
 
-use super::mounts::{by_fd, is_folder};
-use super::nested_mounts::{Nesting, is_kernels};
+use super::mounts::{by_fd, is_dir};
+use super::nested_mounts::{MountTracker, is_kernel_path};
 use crate::error::{Context, SetupError};
 use crate::init_config::Plan;
-use crate::rootfs::root_dir::{NULL, Root};
+use crate::rootfs::root_dir::{DEV_NULL, Root};
 use crate::sys::{attach_mount, clone_opened, restrict_mount};
 
 /// Applies the spec's masked paths, read-only paths and read-only root. Must run after all setup
 /// that writes.
-pub(super) fn protect(root: &Root, nesting: &Nesting, plan: &Plan) -> Result<(), SetupError> {
+pub(super) fn protect(root: &Root, nesting: &MountTracker, plan: &Plan) -> Result<(), SetupError> {
     let Some(linux) = plan.spec.linux() else { return Ok(()) };
     let find = |path: &String| find(root, nesting, Path::new(path));
     for path in linux.readonly_paths().iter().flatten() {
@@ -28,10 +28,10 @@ pub(super) fn protect(root: &Root, nesting: &Nesting, plan: &Plan) -> Result<(),
     if let Some(paths) = linux.masked_paths().as_ref().filter(|paths| !paths.is_empty()) {
         // Verify that this is the real null device, because the image or a volume could replace it
         // (CVE-2025-31133).
-        let null = root.find_device("/dev/null", NULL)?;
+        let null = root.find_device("/dev/null", DEV_NULL)?;
         for path in paths {
             find(path)
-                .and_then(|target| target.map_or(Ok(()), |target| cover(&target, &null)))
+                .and_then(|target| target.map_or(Ok(()), |target| mask(&target, &null)))
                 .with_context(|| format!("mask {path}"))?;
         }
     }
@@ -44,9 +44,9 @@ pub(super) fn protect(root: &Root, nesting: &Nesting, plan: &Plan) -> Result<(),
 
 /// Opens a path, or returns `None` if this kernel has no such file. Symlinks are rejected so that
 /// they cannot fake its absence.
-fn find(root: &Root, nesting: &Nesting, place: &Path) -> io::Result<Option<OwnedFd>> {
-    let (outer, rest) = nesting.within(root, place)?;
-    match outer.open_plain(&rest, OFlags::PATH) {
+fn find(root: &Root, nesting: &MountTracker, resolved: &Path) -> io::Result<Option<OwnedFd>> {
+    let (outer, rest) = nesting.within(root, resolved)?;
+    match outer.open_no_symlinks(&rest, OFlags::PATH) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         other => other.map(Some),
     }
@@ -60,31 +60,32 @@ fn read_only(target: &OwnedFd) -> io::Result<()> {
 
 /// Masks the part of a volume or bind mount that another mount would cover if the container were
 /// running.
-pub(crate) fn hide(root: &Root, nesting: &Nesting, path: &Path) -> io::Result<()> {
+pub(crate) fn hide(root: &Root, nesting: &MountTracker, path: &Path) -> io::Result<()> {
     // At runtime this path is on one of the container's kernel filesystems, regardless of symlinks
     // in the image.
-    if is_kernels(path) && !nesting.is_mounted(path) {
+    if is_kernel_path(path) && !nesting.is_mounted(path) {
         return Ok(());
     }
-    let leads_nowhere = |error: &io::Error| {
+    let is_missing = |error: &io::Error| {
         error.kind() == io::ErrorKind::NotFound
             || matches!(error.raw_os_error(), Some(libc::ENOTDIR | libc::ELOOP))
     };
-    let found = nesting.find_place(root, path).and_then(|place| match nesting.is_mounted(&place) {
-        true => find(root, nesting, &place),
-        false => Ok(None),
-    });
+    let found =
+        nesting.resolve(root, path).and_then(|resolved| match nesting.is_mounted(&resolved) {
+            true => find(root, nesting, &resolved),
+            false => Ok(None),
+        });
     let target = match found {
         Ok(Some(target)) => target,
-        Err(error) if !leads_nowhere(&error) => return Err(error),
+        Err(error) if !is_missing(&error) => return Err(error),
         Ok(None) | Err(_) => return Ok(()),
     };
     let flags = OFlags::PATH | OFlags::CLOEXEC;
-    cover(&target, &rustix::fs::open("/dev/null", flags, rustix::fs::Mode::empty())?)
+    mask(&target, &rustix::fs::open("/dev/null", flags, rustix::fs::Mode::empty())?)
 }
 
-fn cover(target: &OwnedFd, null: &OwnedFd) -> io::Result<()> {
-    if is_folder(target)? {
+fn mask(target: &OwnedFd, null: &OwnedFd) -> io::Result<()> {
+    if is_dir(target)? {
         let (kind, size) = (Some("tmpfs"), Some("size=0k"));
         return Ok(mount(kind, &by_fd(target), kind, MsFlags::MS_RDONLY, size)?);
     }

@@ -7,7 +7,7 @@ use oci_spec::runtime::Mount;
 use rustix::fs::ResolveFlags;
 
 use super::propagation;
-use crate::spec::{NO_LINKS, PART, PLAIN_SOURCE, TOP_ALONE};
+use crate::spec::{NO_SYMLINKS, NON_RECURSIVE_READ_ONLY, PLAIN_SOURCE, SUBPATH_PREFIX};
 
 /// The parsed options of one mount.
 pub(super) struct Options {
@@ -16,18 +16,18 @@ pub(super) struct Options {
     /// Whether to use an ID-mapped mount in a user namespace.
     pub(super) map_owners: bool,
     /// Whether symlinks in the source path are rejected.
-    pub(super) is_plain: bool,
+    pub(super) no_symlinks: bool,
     /// The subpath of the source to mount.
-    pub(super) part: Option<PathBuf>,
+    pub(super) subpath: Option<PathBuf>,
     /// The kinds of symlinks to reject in the subpath.
     pub(super) refused_links: ResolveFlags,
     /// Whether restrictions apply only to the top mount and not to submounts.
-    pub(super) top_alone: bool,
+    pub(super) top_only: bool,
     pub(super) data: Vec<String>,
 }
 
 impl Options {
-    pub(super) fn of(entry: &Mount) -> Self {
+    pub(super) fn from_mount(entry: &Mount) -> Self {
         Self::parse(entry.options().iter().flatten().map(String::as_str))
     }
 
@@ -41,10 +41,10 @@ impl Options {
             flags: MsFlags::empty(),
             propagation: None,
             map_owners: false,
-            is_plain: false,
-            part: None,
+            no_symlinks: false,
+            subpath: None,
             refused_links: ResolveFlags::NO_MAGICLINKS,
-            top_alone: false,
+            top_only: false,
             data: Vec::new(),
         };
         for option in options {
@@ -67,20 +67,20 @@ impl Options {
                     parsed.map_owners = true;
                     continue;
                 }
-                NO_LINKS => {
+                NO_SYMLINKS => {
                     parsed.refused_links = ResolveFlags::NO_SYMLINKS;
                     continue;
                 }
                 PLAIN_SOURCE => {
-                    parsed.is_plain = true;
+                    parsed.no_symlinks = true;
                     continue;
                 }
-                TOP_ALONE => {
-                    parsed.top_alone = true;
+                NON_RECURSIVE_READ_ONLY => {
+                    parsed.top_only = true;
                     continue;
                 }
-                _ if option.starts_with(PART) => {
-                    parsed.part = option.strip_prefix(PART).map(PathBuf::from);
+                _ if option.starts_with(SUBPATH_PREFIX) => {
+                    parsed.subpath = option.strip_prefix(SUBPATH_PREFIX).map(PathBuf::from);
                     continue;
                 }
                 _ => match propagation::parse(option) {

@@ -6,7 +6,7 @@
 //!
 //! Rootfs directories can still be moved concurrently, along with their mounts, by a container that
 //! holds a descriptor from an earlier run. Each mount is therefore kept open, and paths inside it
-//! are opened relative to it ([`Nesting`]).
+//! are opened relative to it ([`MountTracker`]).
 
 use std::ffi::OsStr;
 use std::io;
@@ -21,22 +21,24 @@ use nix::unistd::symlinkat;
 use oci_spec::runtime::{LinuxDevice, LinuxDeviceType, Mount};
 use rustix::fs::{OFlags, ResolveFlags};
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
-use shoal_files::Folder;
 use shoal_files::MountEntry;
-use shoal_files::traced_path::open_plain;
+use shoal_files::SafeDir;
+use shoal_files::traced_path::open_no_symlinks;
 
 use super::mount_options::Options;
-use super::nested_mounts::{Nesting, Place, inside_procfs, is_kernels, linked_by_the_image};
+use super::nested_mounts::{
+    MountPoint, MountTracker, image_symlink_error, inside_procfs_error, is_kernel_path,
+};
 use super::{hooks, idmap, image_mount, propagation, shared_memory, shared_procfs};
 use crate::error::{Context, SetupError};
 use crate::init_config::{IdRange, Plan, Rootfs};
-use crate::launch::namespace_fds::Joined;
+use crate::launch::namespace_fds::SharedNamespaces;
 use crate::rootfs::root_dir::{Root, is_procfs};
 use crate::spec::is_shared_memory;
 use crate::sys::{attach_mount, clone_mount, clone_opened, map_owners, restrict_mount};
 
 /// The target of the /etc/mtab symlink.
-pub(crate) const MOUNTS: &str = "/proc/mounts";
+pub(crate) const MTAB_TARGET: &str = "/proc/mounts";
 const NONE: Option<&str> = None;
 const NO_MODE: Mode = Mode::empty();
 /// The files in /proc that may be mounted over, as lxcfs does. Any other mount there could
@@ -57,9 +59,9 @@ pub(super) fn set_up(
     dir: &Path,
     plan: &Plan,
     user: Option<BorrowedFd<'_>>,
-    joined: Joined,
-) -> Result<(Root, Nesting), SetupError> {
-    let say = |entry: &Mount, error: io::Error| {
+    joined: SharedNamespaces,
+) -> Result<(Root, MountTracker), SetupError> {
+    let context = |entry: &Mount, error: io::Error| {
         let target = entry.destination().display();
         let operation = match entry.source() {
             Some(source) => format!("mount {} at {target}", source.display()),
@@ -71,7 +73,7 @@ pub(super) fn set_up(
     // Clone the sources before making mounts private, because `rslave` and `rshared` need host
     // propagation.
     let trees = entries().map(|entry| {
-        let options = Options::of(entry);
+        let options = Options::from_mount(entry);
         let copy = || {
             if let (Some(source), Some(wanted)) = (entry.source(), options.propagation) {
                 propagation::check(source, wanted)?;
@@ -80,11 +82,13 @@ pub(super) fn set_up(
         };
         let is_procfs = entry.typ().as_deref() == Some("proc");
         let tree = match (&joined.shared_memory, &joined.processes, &joined.pids) {
-            (Some(mounts), ..) if is_shared_memory(entry) => Some(shared_memory::of(mounts)),
-            (_, Some(mounts), Some(pids)) if is_procfs => Some(shared_procfs::of(mounts, pids)),
+            (Some(mounts), ..) if is_shared_memory(entry) => Some(shared_memory::clone_shm(mounts)),
+            (_, Some(mounts), Some(pids)) if is_procfs => {
+                Some(shared_procfs::clone_procfs(mounts, pids))
+            }
             _ => options.is_bind(entry).then(copy),
         };
-        tree.transpose().map_err(|error| say(entry, error))
+        tree.transpose().map_err(|error| context(entry, error))
     });
     let mut trees: Vec<Option<OwnedFd>> = trees.collect::<Result<_, _>>()?;
     drop(joined);
@@ -92,29 +96,29 @@ pub(super) fn set_up(
         .context("make mounts private")?;
     let at = dir.join("rootfs");
     for ((number, entry), tree) in entries().enumerate().zip(&mut trees) {
-        if image_mount::is_one(entry) {
+        if image_mount::is_image_mount(entry) {
             let mapped = dir.join(format!("image-{number}"));
             let image = image_mount::tree(entry, &at, &mapped, user);
-            *tree = Some(image.map_err(|error| say(entry, error))?);
+            *tree = Some(image.map_err(|error| context(entry, error))?);
         }
     }
     let root = mount_root(&at, &plan.rootfs, &dir.join("layers"), plan.ids.zip(user))?;
-    make_marks(&root).context("create /.dockerenv and /etc/mtab")?;
-    let mut nesting = Nesting::of(entries().map(|entry| entry.destination().clone()));
+    create_marker_files(&root).context("create /.dockerenv and /etc/mtab")?;
+    let mut nesting = MountTracker::new(entries().map(|entry| entry.destination().clone()));
     for (entry, tree) in entries().zip(trees) {
         let mounted = match tree {
             Some(tree) => attach(&root, &mut nesting, entry, &tree, user),
             None => mount_new(&root, &mut nesting, entry, plan, dir),
         };
-        mounted.map_err(|error| say(entry, error))?;
+        mounted.map_err(|error| context(entry, error))?;
     }
     if nesting.has_shared {
-        check_later_places(&root, &nesting, plan)?;
+        check_deferred_mounts(&root, &nesting, plan)?;
     }
-    make_devices(&root, &nesting).context("populate /dev")?;
+    create_default_devices(&root, &nesting).context("populate /dev")?;
     let linux = plan.spec.linux().as_ref();
     for device in linux.and_then(|linux| linux.devices().as_ref()).into_iter().flatten() {
-        make_device(&root, &nesting, device, plan.ids)
+        create_device(&root, &nesting, device, plan.ids)
             .with_context(|| format!("create device {}", device.path().display()))?;
     }
     hooks::run(dir, &plan.spec)?;
@@ -123,15 +127,23 @@ pub(super) fn set_up(
 
 /// Checks that masked paths, read-only paths and the console are not on a shared mount. A symlink
 /// in the image may have put one there.
-fn check_later_places(root: &Root, nesting: &Nesting, plan: &Plan) -> Result<(), SetupError> {
+fn check_deferred_mounts(
+    root: &Root,
+    nesting: &MountTracker,
+    plan: &Plan,
+) -> Result<(), SetupError> {
     let linux = plan.spec.linux().iter();
     let paths = linux.flat_map(|linux| linux.masked_paths().iter().chain(linux.readonly_paths()));
     let console = plan.terminal.then_some("/dev/console");
     for path in paths.flatten().map(String::as_str).chain(console) {
         // Check the nearest existing ancestor, because the path may be created later.
         let checked = nesting.within(root, Path::new(path)).and_then(|(outer, rest)| {
-            let mut nearest = rest.ancestors().flat_map(|way| outer.open_plain(way, OFlags::PATH));
-            nearest.next().map_or(Ok(()), |place| propagation::check_place(place.as_fd()))
+            let mut nearest = rest
+                .ancestors()
+                .flat_map(|ancestor| outer.open_no_symlinks(ancestor, OFlags::PATH));
+            nearest
+                .next()
+                .map_or(Ok(()), |resolved| propagation::check_not_shared(resolved.as_fd()))
         });
         checked.with_context(|| format!("mount at {path}"))?;
     }
@@ -149,7 +161,7 @@ pub(crate) fn mount_root(
     match users {
         Some((ids, user)) => {
             let mapped = idmap::map_layers(rootfs, mapped, user)?;
-            idmap::make_as(ids)?;
+            idmap::set_fs_ids(ids)?;
             mount_overlay(at, &mapped)?;
         }
         None => mount_overlay(at, rootfs)?,
@@ -171,17 +183,13 @@ pub(crate) fn mount_overlay(root: &Path, rootfs: &Rootfs) -> Result<(), SetupErr
     mount_layers(root, lower, &writable)
 }
 
-/// Mounts an overlay of `lower`, topmost first. It is read-only unless `further` adds an upper
+/// Mounts an overlay of `lower`, topmost first. It is read-only unless `extra` adds an upper
 /// directory. Options are limited to one page, so layer paths are relative to their common parent.
-pub(crate) fn mount_layers(
-    root: &Path,
-    lower: &[PathBuf],
-    further: &str,
-) -> Result<(), SetupError> {
-    let common = common_folder(lower);
+pub(crate) fn mount_layers(root: &Path, lower: &[PathBuf], extra: &str) -> Result<(), SetupError> {
+    let common = common_dir(lower);
     let names = lower.iter().map(|layer| layer.strip_prefix(&common).unwrap_or(layer));
     let names: Vec<String> = names.map(|name| name.display().to_string()).collect();
-    let options = format!("lowerdir={}{further}", names.join(":"));
+    let options = format!("lowerdir={}{extra}", names.join(":"));
     let page = 4096;
     if options.len() >= page {
         return Err(SetupError::TooManyLayers(lower.len()));
@@ -192,9 +200,9 @@ pub(crate) fn mount_layers(
     std::env::set_current_dir("/").with_context(|| format!("leave {}", common.display()))
 }
 
-pub(super) fn common_folder(paths: &[PathBuf]) -> PathBuf {
+pub(super) fn common_dir(paths: &[PathBuf]) -> PathBuf {
     let first = paths.first().and_then(|path| path.parent()).unwrap_or(Path::new("/"));
-    let shared = |folder: &&Path| paths.iter().all(|path| path.starts_with(folder));
+    let shared = |dir: &&Path| paths.iter().all(|path| path.starts_with(dir));
     first.ancestors().find(shared).unwrap_or(Path::new("/")).to_owned()
 }
 
@@ -206,40 +214,44 @@ pub(super) fn by_fd(fd: &impl AsRawFd) -> PathBuf {
 /// Returns a detached clone of a bind mount's source.
 fn clone_source(entry: &Mount) -> io::Result<OwnedFd> {
     let source = entry.source().as_deref().ok_or(io::ErrorKind::InvalidInput)?;
-    let options = Options::of(entry);
+    let options = Options::from_mount(entry);
     let is_recursive = options.flags.contains(MsFlags::MS_REC);
-    let opened = match &options.part {
-        None if options.is_plain => open_plain(source)?,
+    let opened = match &options.subpath {
+        None if options.no_symlinks => open_no_symlinks(source)?,
         None => return clone_mount(source, is_recursive),
-        Some(part) => open_part(source, part, &options)?,
+        Some(subpath) => open_subpath(source, subpath, &options)?,
     };
     clone_opened(opened.as_fd(), is_recursive)
 }
 
-/// Opens the subpath `part` beneath `source`. Another container could have placed a symlink to the
-/// host in it.
-pub(super) fn open_part(source: &Path, part: &Path, options: &Options) -> io::Result<OwnedFd> {
+/// Opens the subpath `subpath` beneath `source`. Another container could have placed a symlink to
+/// the host in it.
+pub(super) fn open_subpath(
+    source: &Path,
+    subpath: &Path,
+    options: &Options,
+) -> io::Result<OwnedFd> {
     let resolve = ResolveFlags::BENEATH | options.refused_links;
-    let opened = match options.is_plain {
-        true => shoal_files::resolve(open_plain(source)?, part, OFlags::PATH, resolve),
-        false => Folder::at(source)?.resolve(part, OFlags::PATH, resolve),
+    let opened = match options.no_symlinks {
+        true => shoal_files::resolve(open_no_symlinks(source)?, subpath, OFlags::PATH, resolve),
+        false => SafeDir::from_path(source)?.resolve(subpath, OFlags::PATH, resolve),
     };
     opened.map_err(|error| match error.raw_os_error() {
         Some(libc::ELOOP) if options.refused_links == ResolveFlags::NO_SYMLINKS => {
-            io::Error::other(format!("subpath {} now contains a symlink", part.display()))
+            io::Error::other(format!("subpath {} now contains a symlink", subpath.display()))
         }
         Some(libc::EXDEV | libc::ELOOP) => {
-            io::Error::other(format!("subpath {} leads out of the mount source", part.display()))
+            io::Error::other(format!("subpath {} leads out of the mount source", subpath.display()))
         }
         Some(libc::ENOENT | libc::ENOTDIR) => io::Error::other(format!(
             "subpath {} does not exist in the mount source",
-            part.display()
+            subpath.display()
         )),
         _ => error,
     })
 }
 
-pub(super) fn is_folder(opened: &OwnedFd) -> io::Result<bool> {
+pub(super) fn is_dir(opened: &OwnedFd) -> io::Result<bool> {
     Ok(fstat(opened)?.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFDIR.bits())
 }
 
@@ -247,67 +259,67 @@ pub(super) fn is_folder(opened: &OwnedFd) -> io::Result<bool> {
 /// mounts, and is returned so that the caller can make it read-only afterwards.
 pub(crate) fn bind(
     root: &Root,
-    nesting: &mut Nesting,
+    nesting: &mut MountTracker,
     entry: &Mount,
     user: Option<BorrowedFd<'_>>,
 ) -> io::Result<Option<OwnedFd>> {
     if entry.typ().as_deref() != Some("tmpfs") {
         return attach(root, nesting, entry, &clone_source(entry)?, user).map(|()| None);
     }
-    let (target, place) = place(root, nesting, entry.destination(), false)?;
+    let (target, resolved) = open_mount_point(root, nesting, entry.destination(), false)?;
     let context = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
     fsconfig_create(&context)?;
     let tree = fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::empty())?;
     attach_mount(tree.as_fd(), target.as_fd())?;
-    nesting.add_own(entry.destination(), place, tree.try_clone()?, false);
+    nesting.add_new_fs(entry.destination(), resolved, tree.try_clone()?, false);
     Ok(Some(tree))
 }
 
 fn attach(
     root: &Root,
-    nesting: &mut Nesting,
+    nesting: &mut MountTracker,
     entry: &Mount,
     tree: &OwnedFd,
     user: Option<BorrowedFd<'_>>,
 ) -> io::Result<()> {
-    let options = Options::of(entry);
-    let is_folder = is_folder(tree)?;
-    let (target, place) = place(root, nesting, entry.destination(), !is_folder)?;
+    let options = Options::from_mount(entry);
+    let is_directory = is_dir(tree)?;
+    let (target, resolved) = open_mount_point(root, nesting, entry.destination(), !is_directory)?;
     check_target(entry.destination(), &target, is_procfs(tree.as_fd())?)?;
     if let Some(user) = user.filter(|_| options.map_owners) {
         map_owners(tree.as_fd(), user)?;
     }
     attach_mount(tree.as_fd(), target.as_fd())?;
-    if is_folder {
+    if is_directory {
         // ID-mapped mounts are volumes, which have no host submounts.
         let has_mounts = options.flags.contains(MsFlags::MS_REC) && !options.map_owners;
-        nesting.add(entry.destination(), place, tree, has_mounts)?;
+        nesting.add(entry.destination(), resolved, tree, has_mounts)?;
     }
     let propagation = options.propagation.unwrap_or(MsFlags::MS_PRIVATE | MsFlags::MS_REC);
     mount(NONE, &by_fd(tree), NONE, propagation, NONE)?;
     // Without MS_REC, submounts keep their propagation from the host.
-    let is_apart =
+    let is_isolated =
         propagation.contains(MsFlags::MS_REC) && !propagation.contains(MsFlags::MS_SHARED);
-    nesting.has_shared |= !is_apart;
+    nesting.has_shared |= !is_isolated;
     let restrictions = options.flags - MsFlags::MS_BIND - MsFlags::MS_REC;
     if !restrictions.is_empty() {
-        let is_recursive = options.flags.contains(MsFlags::MS_REC) && !options.top_alone;
+        let is_recursive = options.flags.contains(MsFlags::MS_REC) && !options.top_only;
         restrict_mount(tree.as_fd(), restrictions, is_recursive)?;
     }
     Ok(())
 }
 
-/// Mounts a new filesystem. It is first mounted at the trusted host directory `aside`, so that the
-/// opened descriptor is certain to be that mount.
+/// Mounts a new filesystem. It is first mounted at the trusted host directory `scratch`, so that
+/// the opened descriptor is certain to be that mount.
 fn mount_new(
     root: &Root,
-    nesting: &mut Nesting,
+    nesting: &mut MountTracker,
     entry: &Mount,
     plan: &Plan,
-    aside: &Path,
+    scratch: &Path,
 ) -> io::Result<()> {
     let kind = entry.typ().as_deref().unwrap_or_default();
-    let options = Options::of(entry);
+    let options = Options::from_mount(entry);
     let mut data = options.data;
     if kind == "tmpfs" && !data.iter().any(|option| option.starts_with("mode=")) {
         // As in runc, a tmpfs inherits the mode of the directory it covers.
@@ -317,20 +329,20 @@ fn mount_new(
             Err(error) => return Err(error),
         }
     }
-    let (target, place) = place(root, nesting, entry.destination(), false)?;
+    let (target, resolved) = open_mount_point(root, nesting, entry.destination(), false)?;
     check_target(entry.destination(), &target, kind == "proc")?;
-    if !is_folder(&target)? {
+    if !is_dir(&target)? {
         return Err(Errno::ENOTDIR.into());
     }
     let data = (!data.is_empty()).then(|| data.join(","));
     let source = entry.source().as_deref().unwrap_or(Path::new(kind));
     match kind {
-        "cgroup" => mount_cgroups(aside, plan, options.flags)?,
-        _ => mount(Some(source), aside, Some(kind), options.flags, data.as_deref())?,
+        "cgroup" => mount_cgroups(scratch, plan, options.flags)?,
+        _ => mount(Some(source), scratch, Some(kind), options.flags, data.as_deref())?,
     }
-    let tree = Root::at(aside)?.as_fd().try_clone_to_owned()?;
+    let tree = Root::at(scratch)?.as_fd().try_clone_to_owned()?;
     attach_mount(tree.as_fd(), target.as_fd())?;
-    nesting.add_own(entry.destination(), place, tree, kind == "cgroup");
+    nesting.add_new_fs(entry.destination(), resolved, tree, kind == "cgroup");
     Ok(())
 }
 
@@ -344,56 +356,63 @@ fn check_target(path: &Path, target: &OwnedFd, brings_procfs: bool) -> io::Resul
     }
     let replaceable = REPLACEABLE.iter().any(|own| path == Path::new(own));
     match is_procfs(target.as_fd())? && !replaceable {
-        true => Err(inside_procfs()),
+        true => Err(inside_procfs_error()),
         false => Ok(()),
     }
 }
 
 /// Opens an existing mount target.
 fn open_existing(root: &Root, path: &Path) -> io::Result<OwnedFd> {
-    match is_kernels(path) {
-        true => root.open_plain(path, OFlags::PATH).map_err(|error| match error.raw_os_error() {
-            Some(libc::ELOOP) => linked_by_the_image(),
-            _ => error,
-        }),
+    match is_kernel_path(path) {
+        true => {
+            root.open_no_symlinks(path, OFlags::PATH).map_err(|error| match error.raw_os_error() {
+                Some(libc::ELOOP) => image_symlink_error(),
+                _ => error,
+            })
+        }
         false => root.open(path, OFlags::PATH),
     }
 }
 
 /// Resolves and opens a mount point. Returns its descriptor and its symlink-free path.
-fn place(
+fn open_mount_point(
     root: &Root,
-    nesting: &mut Nesting,
+    nesting: &mut MountTracker,
     path: &Path,
     is_file: bool,
 ) -> io::Result<(OwnedFd, PathBuf)> {
-    let open = |nesting: &Nesting, place: &Place| match place.is_link {
+    let open = |nesting: &MountTracker, resolved: &MountPoint| match resolved.is_link {
         true => {
-            let (outer, rest) = nesting.within(root, &place.path)?;
-            outer.open_plain(&rest, OFlags::PATH | OFlags::NOFOLLOW)
+            let (outer, rest) = nesting.within(root, &resolved.path)?;
+            outer.open_no_symlinks(&rest, OFlags::PATH | OFlags::NOFOLLOW)
         }
-        false => open_target(root, nesting, &place.path, is_file),
+        false => open_target(root, nesting, &resolved.path, is_file),
     };
-    let (target, place) = nesting.take_place(root, path, is_file, open)?;
+    let (target, resolved) = nesting.claim_mount_point(root, path, is_file, open)?;
     if nesting.has_shared {
-        propagation::check_place(target.as_fd())?;
+        propagation::check_not_shared(target.as_fd())?;
     }
-    Ok((target, place))
+    Ok((target, resolved))
 }
 
 /// Opens a resolved mount point, creating it and its parents if necessary.
-fn open_target(root: &Root, nesting: &Nesting, place: &Path, is_file: bool) -> io::Result<OwnedFd> {
-    let (root, path) = nesting.way_to(root, place)?;
-    let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
-        return root.open_plain(&path, OFlags::PATH);
+fn open_target(
+    root: &Root,
+    nesting: &MountTracker,
+    resolved: &Path,
+    is_file: bool,
+) -> io::Result<OwnedFd> {
+    let (root, path) = nesting.within_for_create(root, resolved)?;
+    let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else {
+        return root.open_no_symlinks(&path, OFlags::PATH);
     };
     let linked = |error: io::Error| match error.raw_os_error() {
-        Some(libc::ELOOP) => linked_by_the_image(),
+        Some(libc::ELOOP) => image_symlink_error(),
         _ => error,
     };
-    let folder = root.make_folder(folder).map_err(linked)?;
+    let dir = root.create_dir_all(dir).map_err(linked)?;
     let plain = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
-    let within = Folder::from(folder.try_clone()?);
+    let within = SafeDir::from(dir.try_clone()?);
     let open = || within.resolve(Path::new(name), OFlags::PATH, plain).map_err(linked);
     match open() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -402,13 +421,13 @@ fn open_target(root: &Root, nesting: &Nesting, place: &Path, is_file: bool) -> i
     let make = || match is_file {
         true => {
             let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
-            openat(&folder, name, flags, Mode::from_bits_truncate(0o644)).map(drop)
+            openat(&dir, name, flags, Mode::from_bits_truncate(0o644)).map(drop)
         }
-        false => mkdirat(&folder, name, Mode::from_bits_truncate(0o755)),
+        false => mkdirat(&dir, name, Mode::from_bits_truncate(0o755)),
     };
-    match root.make(&folder, make)? {
+    match root.create_in(&dir, make)? {
         Ok(()) | Err(Errno::EEXIST) => open(),
-        Err(error) => Err(root.refusal(error)),
+        Err(error) => Err(root.creation_error(error)),
     }
 }
 
@@ -416,7 +435,7 @@ fn open_target(root: &Root, nesting: &Nesting, place: &Path, is_file: bool) -> i
 fn mount_cgroups(at: &Path, plan: &Plan, flags: MsFlags) -> io::Result<()> {
     // In the host cgroup namespace, mounting changes global options such as `nsdelegate`, so reuse
     // the current options (cgroups(7)).
-    let hosts = if plan.cgroup_namespace { None } else { MountEntry::of_kind("cgroup2")? };
+    let hosts = if plan.cgroup_namespace { None } else { MountEntry::find_by_fs_type("cgroup2")? };
     let unified = hosts.map(|mount| unified_options(&mount.options)).unwrap_or_default();
     if plan.cgroup_v1.is_empty() {
         return Ok(mount(Some("cgroup"), at, Some("cgroup2"), flags, Some(&*unified))?);
@@ -446,23 +465,23 @@ fn unified_options(options: &str) -> String {
 
 /// Creates /.dockerenv and /etc/mtab in the rootfs, as Docker does, unless the image already has
 /// them.
-fn make_marks(root: &Root) -> io::Result<()> {
-    let there_or = |made: nix::Result<()>| match made {
+fn create_marker_files(root: &Root) -> io::Result<()> {
+    let ignore_exists = |created: nix::Result<()>| match created {
         Ok(()) | Err(Errno::EEXIST) => Ok(()),
         Err(error) => Err(io::Error::from(error)),
     };
     let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
     let mode = Mode::from_bits_truncate(0o755);
-    there_or(openat(root.as_fd(), ".dockerenv", flags, mode).map(drop))?;
-    let folder = root.make_folder(Path::new("/etc"))?;
-    there_or(symlinkat(MOUNTS, &folder, "mtab"))
+    ignore_exists(openat(root.as_fd(), ".dockerenv", flags, mode).map(drop))?;
+    let dir = root.create_dir_all(Path::new("/etc"))?;
+    ignore_exists(symlinkat(MTAB_TARGET, &dir, "mtab"))
 }
 
 /// Creates the default devices and symlinks (runtime-spec, config-linux.md, "Default Devices").
 /// /dev is a private tmpfs unless the spec mounts something else there.
-fn make_devices(root: &Root, nesting: &Nesting) -> io::Result<()> {
+fn create_default_devices(root: &Root, nesting: &MountTracker) -> io::Result<()> {
     let (root, rest) = nesting.within(root, Path::new("/dev"))?;
-    let dev = root.open_plain(&rest, OFlags::PATH | OFlags::DIRECTORY)?;
+    let dev = root.open_no_symlinks(&rest, OFlags::PATH | OFlags::DIRECTORY)?;
     for (name, major, minor) in [
         ("null", 1, 3),
         ("zero", 1, 5),
@@ -472,7 +491,9 @@ fn make_devices(root: &Root, nesting: &Nesting) -> io::Result<()> {
         ("tty", 5, 0),
     ] {
         let mode = Mode::from_bits_truncate(0o666);
-        root.make(&dev, || make_node(&dev, name, SFlag::S_IFCHR, mode, makedev(major, minor)))??;
+        root.create_in(&dev, || {
+            create_node(&dev, name, SFlag::S_IFCHR, mode, makedev(major, minor))
+        })??;
     }
     for (name, target) in [
         ("fd", "/proc/self/fd"),
@@ -481,7 +502,7 @@ fn make_devices(root: &Root, nesting: &Nesting) -> io::Result<()> {
         ("stderr", "/proc/self/fd/2"),
         ("ptmx", "pts/ptmx"),
     ] {
-        match root.make(&dev, || symlinkat(target, &dev, name))? {
+        match root.create_in(&dev, || symlinkat(target, &dev, name))? {
             Ok(()) | Err(Errno::EEXIST) => {}
             Err(error) => return Err(error.into()),
         }
@@ -490,53 +511,53 @@ fn make_devices(root: &Root, nesting: &Nesting) -> io::Result<()> {
 }
 
 /// Creates the node for a host device. An existing file, such as /dev/null, is kept.
-fn make_device(
+fn create_device(
     root: &Root,
-    nesting: &Nesting,
+    nesting: &MountTracker,
     device: &LinuxDevice,
     ids: Option<IdRange>,
 ) -> io::Result<()> {
     let path = device.path();
-    let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
+    let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(io::Error::from(io::ErrorKind::InvalidInput));
     };
-    let (outer, folder) = nesting.way_to(root, &nesting.find_place(root, folder)?)?;
-    let folder = outer.make_folder(&folder)?;
+    let (outer, dir) = nesting.within_for_create(root, &nesting.resolve(root, dir)?)?;
+    let dir = outer.create_dir_all(&dir)?;
     let kind = match device.typ() {
         LinuxDeviceType::B => SFlag::S_IFBLK,
         _ => SFlag::S_IFCHR,
     };
     let mode = Mode::from_bits_truncate(device.file_mode().unwrap_or(0o600) & 0o777);
     let number = makedev(device.major() as u64, device.minor() as u64);
-    if !root.make(&folder, || make_node(&folder, name, kind, mode, number))?? {
+    if !root.create_in(&dir, || create_node(&dir, name, kind, mode, number))?? {
         return Ok(());
     }
-    let made =
-        openat(&folder, name, OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, NO_MODE)?;
-    let found = fstat(&made)?;
-    if found.st_mode & SFlag::S_IFMT.bits() != kind.bits() || found.st_rdev != number {
+    let created =
+        openat(&dir, name, OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, NO_MODE)?;
+    let stat = fstat(&created)?;
+    if stat.st_mode & SFlag::S_IFMT.bits() != kind.bits() || stat.st_rdev != number {
         return Err(io::Error::other("the device node was replaced by another container"));
     }
     let owner = (device.uid().unwrap_or(0), device.gid().unwrap_or(0));
-    let (uid, gid) = ids.map_or(owner, |ids| ids.outside(owner));
-    let itself = nix::fcntl::AtFlags::AT_EMPTY_PATH;
-    Ok(nix::unistd::fchownat(&made, "", Some(uid.into()), Some(gid.into()), itself)?)
+    let (uid, gid) = ids.map_or(owner, |ids| ids.to_host(owner));
+    let empty_path = nix::fcntl::AtFlags::AT_EMPTY_PATH;
+    Ok(nix::unistd::fchownat(&created, "", Some(uid.into()), Some(gid.into()), empty_path)?)
 }
 
 /// Creates a device node with exactly `mode`. Returns false if the name exists. A later chmod by
 /// name would be unsafe, because the directory may be a shared volume where an attacker can swap in
 /// a symlink.
-fn make_node(
-    folder: &OwnedFd,
+fn create_node(
+    dir: &OwnedFd,
     name: impl AsRef<OsStr>,
     kind: SFlag,
     mode: Mode,
     number: u64,
 ) -> io::Result<bool> {
     let before = umask(NO_MODE);
-    let made = mknodat(folder, name.as_ref(), kind, mode, number);
+    let created = mknodat(dir, name.as_ref(), kind, mode, number);
     umask(before);
-    match made {
+    match created {
         Ok(()) => Ok(true),
         Err(Errno::EEXIST) => Ok(false),
         Err(error) => Err(error.into()),
@@ -557,7 +578,11 @@ pub(super) fn switch_root(root: &Root) -> Result<(), SetupError> {
 
 /// Bind-mounts the terminal at /dev/console by descriptor, because its path could have been
 /// replaced (CVE-2025-52565).
-pub(super) fn show_console(root: &Root, nesting: &Nesting, terminal: &OwnedFd) -> io::Result<()> {
+pub(super) fn mount_console(
+    root: &Root,
+    nesting: &MountTracker,
+    terminal: &OwnedFd,
+) -> io::Result<()> {
     let target = open_target(root, nesting, Path::new("/dev/console"), true)?;
     attach_mount(clone_opened(terminal.as_fd(), false)?.as_fd(), target.as_fd())
 }

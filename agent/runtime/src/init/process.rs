@@ -22,7 +22,7 @@ use super::terminal;
 use super::user::{self, Identity};
 use crate::error::{Context, SetupError};
 use crate::init_config::{ExecRequest, Plan};
-use crate::rootfs::root_dir::{NULL, Procfs, Root, Trusted};
+use crate::rootfs::root_dir::{DEV_NULL, Procfs, Root, TrustScope};
 use crate::security::seccomp::Program;
 use crate::sys::{self, Forked, Successor};
 
@@ -59,21 +59,21 @@ pub(crate) struct Prepared {
 /// A container process with CAP_SYS_PTRACE can take over any process it can see (ptrace(2), "Ptrace
 /// access mode checking"). The command is therefore prepared outside and forked into the namespace
 /// only after it has dropped its privileges.
-pub(crate) struct Crossing {
+pub(crate) struct PidNsEntry {
     pub(crate) command: Successor,
     /// Whether the standard streams are a terminal.
     pub(crate) terminal: bool,
 }
 
-impl Crossing {
+impl PidNsEntry {
     /// Forks into the PID namespace. Returns in the child, and the parent exits.
-    fn cross(&self) -> std::io::Result<()> {
+    fn enter(&self) -> std::io::Result<()> {
         if let Forked::Parent(_) = self.command.fork()? {
             sys::exit_now(0);
         }
         nix::unistd::setsid()?;
         if self.terminal {
-            terminal::control()?;
+            terminal::set_controlling()?;
         }
         // The parent-death signal is not inherited across fork.
         sys::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL as _)
@@ -82,7 +82,7 @@ impl Crossing {
 
 /// Sets the OOM score adjustment, and the AppArmor profile and SELinux label for the next exec.
 /// `own` is a procfs that contains this process.
-pub(crate) fn announce(plan: &Plan, own: &Procfs) -> Result<(), SetupError> {
+pub(crate) fn set_process_attrs(plan: &Plan, own: &Procfs) -> Result<(), SetupError> {
     let process = plan.spec.process().as_ref();
     // Always write the score, so that containers do not inherit the agent's OOM protection.
     let adjust = process.and_then(|process| process.oom_score_adj());
@@ -124,25 +124,25 @@ pub(crate) fn prepare(root: &Root, plan: &Plan) -> Result<Prepared, SetupError> 
     let args = process.args().clone().unwrap_or_default();
     let env = process.env().clone().unwrap_or_default();
     let cwd = process.cwd().clone();
-    if let Some((root, way)) = root.own_way(&cwd) {
+    if let Some((root, relative)) = root.resolve_trusted(&cwd) {
         // Any error is reported later, when changing into the directory.
-        let _ = root.make_folder(&way);
+        let _ = root.create_dir_all(&relative);
     }
     build(root, plan, process, args, env, cwd, &plan.user, plan.init)
 }
 
 /// The default terminal type, as in Docker.
-const TERMINAL: &str = "TERM=xterm";
+const DEFAULT_TERM: &str = "TERM=xterm";
 
 /// Merges an exec's environment over the container's. A name without `=` unsets the variable. The
 /// default `TERM` depends on whether the exec has a terminal.
 fn exec_env(mut env: Vec<String>, had_terminal: bool, request: &ExecRequest) -> Vec<String> {
     let name = |entry: &str| entry.split('=').next().unwrap_or_default().to_owned();
     if had_terminal && !request.terminal {
-        env.retain(|entry| entry != TERMINAL);
+        env.retain(|entry| entry != DEFAULT_TERM);
     }
     if request.terminal && env.iter().all(|entry| name(entry) != "TERM") {
-        env.push(TERMINAL.to_owned());
+        env.push(DEFAULT_TERM.to_owned());
     }
     for entry in &request.env {
         env.retain(|own| name(own) != name(entry));
@@ -160,11 +160,15 @@ pub(crate) fn prepare_exec(
     request: &ExecRequest,
     given: Option<(u64, u64)>,
 ) -> Result<Prepared, SetupError> {
-    let mut root = Root::own().context("open the root")?;
-    let is_given = fstat(&root).is_ok_and(|found| Some((found.st_dev, found.st_ino)) == given);
+    let mut root = Root::current().context("open the root")?;
+    let is_original = fstat(&root).is_ok_and(|found| Some((found.st_dev, found.st_ino)) == given);
     if let Some(ids) = plan.ids {
-        super::idmap::make_as(ids)?;
-        root = root.trusting(if is_given { Trusted::Image } else { Trusted::Nothing });
+        super::idmap::set_fs_ids(ids)?;
+        root = root.with_trust_scope(if is_original {
+            TrustScope::Image
+        } else {
+            TrustScope::Nothing
+        });
     }
     let process = plan.spec.process().as_ref().ok_or(SetupError::NoProcess)?;
     let own = process.env().clone().unwrap_or_default();
@@ -218,7 +222,7 @@ fn build(
     if limits.clone().all(|limit| limit.typ() != PosixRlimitType::RlimitSigpending) {
         default_pending().context("set the limit of pending signals")?;
     }
-    own_streams(root, plan.ids.map_or(identity.uid, |ids| ids.outside((identity.uid, 0)).0))?;
+    chown_stdio(root, plan.ids.map_or(identity.uid, |ids| ids.to_host((identity.uid, 0)).0))?;
     Ok(Prepared {
         args,
         env,
@@ -250,9 +254,9 @@ fn default_pending() -> std::io::Result<()> {
 /// Chowns the stdio pipes and terminal to `uid` so that /dev/stdout can be reopened. Replaces the
 /// host's /dev/null with the container's, because its permissions could be changed through
 /// /proc/self/fd.
-pub(super) fn own_streams(root: &Root, uid: u32) -> Result<(), SetupError> {
+pub(super) fn chown_stdio(root: &Root, uid: u32) -> Result<(), SetupError> {
     type Replace = fn(&OwnedFd) -> nix::Result<()>;
-    let say = |error: nix::Error| {
+    let context = |error: nix::Error| {
         SetupError::during(format!("chown the standard streams to user {uid}"), error)
     };
     let (input, output, errors) = (std::io::stdin(), std::io::stdout(), std::io::stderr());
@@ -262,13 +266,13 @@ pub(super) fn own_streams(root: &Root, uid: u32) -> Result<(), SetupError> {
         (errors.as_fd(), |null| dup2_stderr(null)),
     ];
     for (stream, replace) in streams {
-        let found = nix::sys::stat::fstat(stream).map_err(say)?;
+        let found = nix::sys::stat::fstat(stream).map_err(context)?;
         match found.st_mode & libc::S_IFMT {
             libc::S_IFIFO => {
-                nix::unistd::fchown(stream, Some(Uid::from_raw(uid)), None).map_err(say)?;
+                nix::unistd::fchown(stream, Some(Uid::from_raw(uid)), None).map_err(context)?;
             }
-            libc::S_IFCHR if found.st_rdev == nix::sys::stat::makedev(NULL.0, NULL.1) => {
-                replace(&nothing(root).map_err(say)?).map_err(say)?;
+            libc::S_IFCHR if found.st_rdev == nix::sys::stat::makedev(DEV_NULL.0, DEV_NULL.1) => {
+                replace(&open_null(root).map_err(context)?).map_err(context)?;
             }
             libc::S_IFCHR if nix::sys::stat::major(found.st_rdev) == super::terminal::MAJOR => {
                 // As in runc, tolerate a read-only /dev.
@@ -281,8 +285,8 @@ pub(super) fn own_streams(root: &Root, uid: u32) -> Result<(), SetupError> {
 }
 
 /// Opens the container's /dev/null, or an empty pipe if the container has removed it.
-fn nothing(root: &Root) -> nix::Result<OwnedFd> {
-    match root.open_device("/dev/null", NULL) {
+fn open_null(root: &Root) -> nix::Result<OwnedFd> {
+    match root.open_device("/dev/null", DEV_NULL) {
         Ok(null) => Ok(null),
         Err(_) => nix::unistd::pipe2(nix::fcntl::OFlag::O_CLOEXEC).map(|(read, _)| read),
     }
@@ -300,10 +304,10 @@ impl Prepared {
     }
 
     /// Drops privileges and execs the command, first forking into another PID namespace if
-    /// `crossing` is set. Returns only on failure.
-    pub(crate) fn exec(self, crossing: Option<&Crossing>) -> ExecFailure {
+    /// `pid_ns_entry` is set. Returns only on failure.
+    pub(crate) fn exec(self, pid_ns_entry: Option<&PidNsEntry>) -> ExecFailure {
         let name = excerpt(&self.args[0]);
-        self.become_command(crossing).unwrap_or_else(|failure| match failure {
+        self.become_command(pid_ns_entry).unwrap_or_else(|failure| match failure {
             Failure::NotFound => ExecFailure {
                 code: NOT_FOUND,
                 message: match name.contains('/') {
@@ -311,23 +315,23 @@ impl Prepared {
                     false => format!("exec: {name:?}: executable file not found in $PATH"),
                 },
             },
-            Failure::Denied(why) => {
-                let message = format!("exec: {name:?}: {why}");
+            Failure::Denied(reason) => {
+                let message = format!("exec: {name:?}: {reason}");
                 ExecFailure { code: NOT_EXECUTABLE, message }
             }
         })
     }
 
-    fn become_command(self, crossing: Option<&Crossing>) -> Result<ExecFailure, Failure> {
+    fn become_command(self, pid_ns_entry: Option<&PidNsEntry>) -> Result<ExecFailure, Failure> {
         let denied = |what: &str| {
             let what = what.to_owned();
             move |error: Errno| Failure::Denied(format!("{what}: {}", error.desc()))
         };
         let root =
-            Root::own().map_err(|error| Failure::Denied(format!("open the root: {error}")))?;
-        let own_way = root.own_way(&self.cwd);
-        if let Some((root, way)) = &own_way {
-            self.enter_cwd(root, way)?;
+            Root::current().map_err(|error| Failure::Denied(format!("open the root: {error}")))?;
+        let image_cwd = root.resolve_trusted(&self.cwd);
+        if let Some((root, relative)) = &image_cwd {
+            self.enter_cwd(root, relative)?;
         }
         for capability in
             (0..=self.last_capability).filter(|n| self.capabilities & (1u64 << n) == 0)
@@ -344,7 +348,7 @@ impl Prepared {
         };
         // Open the file before seccomp can forbid it. When forking into another PID namespace, the
         // child must open its own.
-        let opened = if crossing.is_none() { current().map_err(confine)? } else { None };
+        let opened = if pid_ns_entry.is_none() { current().map_err(confine)? } else { None };
         let identity = &self.identity;
         let (uid, gid) = (Uid::from_raw(identity.uid), Gid::from_raw(identity.gid));
         let groups: Vec<Gid> = identity.groups.iter().map(|gid| Gid::from_raw(*gid)).collect();
@@ -367,10 +371,10 @@ impl Prepared {
                 .map_err(|error| Failure::Denied(format!("set capabilities: {error}")))
         };
         set_capabilities(in_use, before)?;
-        if own_way.is_none() {
+        if image_cwd.is_none() {
             self.enter_cwd(&root, &self.cwd)?;
         }
-        let program = self.find()?;
+        let program = self.find_executable()?;
         set_capabilities(before, before)?;
         if self.no_new_privileges {
             sys::prctl(libc::PR_SET_NO_NEW_PRIVS, 1).map_err(|e| Failure::Denied(e.to_string()))?;
@@ -390,13 +394,13 @@ impl Prepared {
         if before != in_use {
             set_capabilities(in_use, kept)?;
         }
-        if let Some(crossing) = crossing {
-            crossing.cross().map_err(|error| {
+        if let Some(pid_ns_entry) = pid_ns_entry {
+            pid_ns_entry.enter().map_err(|error| {
                 Failure::Denied(format!("enter the container's PID namespace: {error}"))
             })?;
         }
         if self.init {
-            let opened = if crossing.is_some() { current().map_err(confine)? } else { opened };
+            let opened = if pid_ns_entry.is_some() { current().map_err(confine)? } else { opened };
             // The init process has the command's privileges and seccomp filter. It never execs, so
             // change its profile now, or the container could not signal it.
             if let Some(mut attribute) = opened {
@@ -404,7 +408,7 @@ impl Prepared {
                     .write_all(format!("changeprofile {}", self.apparmor).as_bytes())
                     .map_err(confine)?;
             }
-            super::reaper::fork_command(crossing.is_some());
+            super::reaper::fork_command(pid_ns_entry.is_some());
         }
         sys::reset_signals();
         match nix::unistd::execve(&program, &args, &env) {
@@ -417,30 +421,33 @@ impl Prepared {
         }
     }
 
-    fn enter_cwd(&self, root: &Root, way: &Path) -> Result<(), Failure> {
+    fn enter_cwd(&self, root: &Root, relative: &Path) -> Result<(), Failure> {
         let cwd = if self.cwd.as_os_str().is_empty() { Path::new("/") } else { &self.cwd };
         let enter = || {
             if cwd.is_relative() {
                 return Err(std::io::Error::other("it is not an absolute path"));
             }
-            nix::unistd::fchdir(root.open(way, OFlags::PATH | OFlags::DIRECTORY)?)?;
+            nix::unistd::fchdir(root.open(relative, OFlags::PATH | OFlags::DIRECTORY)?)?;
             // getcwd fails if the directory is outside the root.
             std::env::current_dir().map(drop)
         };
         enter().map_err(|error| {
-            let why = match error.raw_os_error() {
+            let reason = match error.raw_os_error() {
                 Some(libc::ELOOP) => {
                     "a symlink leads out of the container or forms a loop".to_owned()
                 }
                 Some(libc::ENOENT) => "no such directory in the container".to_owned(),
                 _ => error.to_string(),
             };
-            Failure::Denied(format!("working directory {}: {why}", excerpt(&cwd.to_string_lossy())))
+            Failure::Denied(format!(
+                "working directory {}: {reason}",
+                excerpt(&cwd.to_string_lossy())
+            ))
         })
     }
 
     /// Finds the executable. A name without a slash is looked up in the container's PATH.
-    fn find(&self) -> Result<CString, Failure> {
+    fn find_executable(&self) -> Result<CString, Failure> {
         let name = &self.args[0];
         let c_string = |path: &Path| {
             use std::os::unix::ffi::OsStrExt as _;
@@ -455,8 +462,8 @@ impl Prepared {
         }
         let path = self.env.iter().rev().find_map(|entry| entry.strip_prefix("PATH="));
         let mut failure = Failure::NotFound;
-        for folder in path.unwrap_or(DEFAULT_PATH).split(':').filter(|folder| !folder.is_empty()) {
-            let candidate = Path::new(folder).join(name);
+        for dir in path.unwrap_or(DEFAULT_PATH).split(':').filter(|dir| !dir.is_empty()) {
+            let candidate = Path::new(dir).join(name);
             match executable(&candidate) {
                 Ok(()) => return c_string(&candidate),
                 Err(Failure::NotFound) => {}

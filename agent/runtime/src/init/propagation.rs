@@ -28,30 +28,30 @@ pub(super) fn parse(option: &str) -> Option<MsFlags> {
 
 /// Checks that the host mount containing `source` supports the requested propagation, which would
 /// otherwise silently have no effect.
-pub(super) fn check(source: &Path, wanted: MsFlags) -> io::Result<()> {
-    let (fields, lack) = if wanted.contains(MsFlags::MS_SHARED) {
+pub(super) fn check(source: &Path, requested: MsFlags) -> io::Result<()> {
+    let (fields, required) = if requested.contains(MsFlags::MS_SHARED) {
         (&["shared:"][..], "a shared mount")
-    } else if wanted.contains(MsFlags::MS_SLAVE) {
+    } else if requested.contains(MsFlags::MS_SLAVE) {
         (&["shared:", "master:"][..], "a shared or slave mount")
     } else {
         return Ok(());
     };
     let opened = File::options().read(true).custom_flags(libc::O_PATH).open(source)?;
-    let own = mount_of(opened.as_fd())?;
-    if own.as_ref().is_some_and(|own| has_field(own, fields)) {
+    let entry = mount_of(opened.as_fd())?;
+    if entry.as_ref().is_some_and(|entry| has_field(entry, fields)) {
         return Ok(());
     }
-    let point = own.as_ref().map_or(Path::new("/"), |own| &own.place).display();
+    let point = entry.as_ref().map_or(Path::new("/"), |entry| &entry.mount_point).display();
     Err(io::Error::other(format!(
-        "the source is on {point}, which is not {lack}; try `mount --make-rshared {point}` on \
+        "the source is on {point}, which is not {required}; try `mount --make-rshared {point}` on \
          the host"
     )))
 }
 
 /// Rejects a mount point on a shared mount, because the new mount would propagate to the host and
 /// stay there.
-pub(super) fn check_place(place: BorrowedFd<'_>) -> io::Result<()> {
-    match mount_of(place)?.is_some_and(|own| has_field(&own, &["shared:"])) {
+pub(super) fn check_not_shared(target: BorrowedFd<'_>) -> io::Result<()> {
+    match mount_of(target)?.is_some_and(|entry| has_field(&entry, &["shared:"])) {
         true => Err(io::Error::other(
             "the target is within a shared mount and would propagate to the host; use rslave for \
              the enclosing mount",
@@ -61,9 +61,9 @@ pub(super) fn check_place(place: BorrowedFd<'_>) -> io::Result<()> {
 }
 
 fn mount_of(opened: BorrowedFd<'_>) -> io::Result<Option<MountEntry>> {
-    MountEntry::of_id(statx(opened, c"", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID)?.stx_mnt_id)
+    MountEntry::find_by_id(statx(opened, c"", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID)?.stx_mnt_id)
 }
 
-fn has_field(mount: &MountEntry, beginnings: &[&str]) -> bool {
-    mount.propagation.iter().any(|field| beginnings.iter().any(|kind| field.starts_with(kind)))
+fn has_field(mount: &MountEntry, prefixes: &[&str]) -> bool {
+    mount.propagation.iter().any(|field| prefixes.iter().any(|kind| field.starts_with(kind)))
 }

@@ -6,14 +6,14 @@ use rustix::thread::{CapabilitySet, capability_is_in_bounding_set};
 use crate::sys::{self, Forked};
 
 /// Forks and returns in the child, while the parent becomes init. If the fork fails, returns in the
-/// caller. `is_visitor` means that the PID namespace belongs to another container with unknown
+/// caller. `shares_pid_ns` means that the PID namespace belongs to another container with unknown
 /// privileges.
-pub(super) fn fork_command(is_visitor: bool) {
+pub(super) fn fork_command(shares_pid_ns: bool) {
     let Ok(Forked::Parent(command)) = sys::fork() else { return };
     // Close the pipes to the shim so that it notices the exec. Privileges are already dropped, so
     // become dumpable where that is safe, which makes /proc/1/fd/1 usable.
-    let is_open = libc::c_ulong::from(!is_visitor && !gives_libraries_away());
-    if sys::close_from(3).and_then(|()| sys::prctl(libc::PR_SET_DUMPABLE, is_open)).is_err() {
+    let dumpable = libc::c_ulong::from(!shares_pid_ns && !exposes_host_libraries());
+    if sys::close_from(3).and_then(|()| sys::prctl(libc::PR_SET_DUMPABLE, dumpable)).is_err() {
         sys::exit_now(1);
     }
     forward_and_reap(command)
@@ -23,8 +23,8 @@ pub(super) fn fork_command(is_visitor: bool) {
 /// (CVE-2019-5736). This needs `CHECKPOINT_RESTORE` and affects libraries from
 /// `/etc/ld.so.preload`, which are not copied. A container with `SYS_ADMIN` already controls the
 /// host.
-fn gives_libraries_away() -> bool {
-    let has = |right| capability_is_in_bounding_set(right).unwrap_or(false);
+fn exposes_host_libraries() -> bool {
+    let has = |capability| capability_is_in_bounding_set(capability).unwrap_or(false);
     has(CapabilitySet::CHECKPOINT_RESTORE) && !has(CapabilitySet::SYS_ADMIN)
 }
 

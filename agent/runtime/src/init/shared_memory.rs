@@ -15,12 +15,15 @@ use crate::sys;
 /// Returns a detached clone of /dev/shm from the given mount namespace, without following symlinks.
 /// /proc/PID/root is not used, because the container controls it and could plant a symlink to a
 /// host directory.
-pub(super) fn of(namespace: &File) -> io::Result<OwnedFd> {
-    within(namespace, find)
+pub(super) fn clone_shm(namespace: &File) -> io::Result<OwnedFd> {
+    in_mount_namespace(namespace, find)
 }
 
 /// Runs `find` inside another mount namespace.
-pub(super) fn within<T>(namespace: &File, find: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+pub(super) fn in_mount_namespace<T>(
+    namespace: &File,
+    find: impl FnOnce() -> io::Result<T>,
+) -> io::Result<T> {
     let own = File::open("/proc/self/ns/mnt")?;
     setns(namespace, CloneFlags::CLONE_NEWNS)?;
     let found = find();
@@ -30,17 +33,17 @@ pub(super) fn within<T>(namespace: &File, find: impl FnOnce() -> io::Result<T>) 
 
 fn find() -> io::Result<OwnedFd> {
     let flags = OFlags::PATH | OFlags::DIRECTORY;
-    let found = Root::own()?.open_plain(Path::new("/dev/shm"), flags)?;
+    let found = Root::current()?.open_no_symlinks(Path::new("/dev/shm"), flags)?;
     if rustix::fs::fstatfs(&found)?.f_type != libc::TMPFS_MAGIC {
-        let why = "cannot share IPC: the other container's /dev/shm is not a tmpfs";
-        return Err(io::Error::other(why));
+        let message = "cannot share IPC: the other container's /dev/shm is not a tmpfs";
+        return Err(io::Error::other(message));
     }
     let tree = match sys::clone_opened(found.as_fd(), false) {
         // EINVAL means that /dev/shm has locked submounts.
         Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {
-            let why = "cannot share IPC: the other container has a mount in its /dev/shm, which would \
+            let message = "cannot share IPC: the other container has a mount in its /dev/shm, which would \
                  also be exposed";
-            return Err(io::Error::other(why));
+            return Err(io::Error::other(message));
         }
         tree => tree?,
     };

@@ -1,6 +1,6 @@
 //! Clones the /proc of a container whose PID namespace is shared. A new procfs can be mounted only
 //! from inside that namespace, which a privileged process must not enter (see
-//! [`super::process::Crossing`]).
+//! [`super::process::PidNsEntry`]).
 
 use std::fs::File;
 use std::io;
@@ -11,25 +11,26 @@ use nix::fcntl::AtFlags;
 use nix::sys::stat::fstatat;
 use rustix::fs::OFlags;
 
-use super::shared_memory::within;
+use super::shared_memory::in_mount_namespace;
 use crate::rootfs::root_dir::{Root, is_procfs};
 use crate::sys;
 
 /// Returns a detached clone of /proc from the container with mount namespace `mounts` and PID
 /// namespace `pids`.
-pub(super) fn of(mounts: &File, pids: &File) -> io::Result<OwnedFd> {
+pub(super) fn clone_procfs(mounts: &File, pids: &File) -> io::Result<OwnedFd> {
     let processes = rustix::fs::fstat(pids)?.st_ino;
-    within(mounts, || find(processes))
+    in_mount_namespace(mounts, || find(processes))
 }
 
 fn find(processes: u64) -> io::Result<OwnedFd> {
-    let found = Root::own()?.open_plain(Path::new("/proc"), OFlags::PATH | OFlags::DIRECTORY)?;
+    let found =
+        Root::current()?.open_no_symlinks(Path::new("/proc"), OFlags::PATH | OFlags::DIRECTORY)?;
     // The container may have the host's procfs there, or none at all.
     let first = fstatat(&found, "1/ns/pid", AtFlags::empty());
     if !is_procfs(found.as_fd())? || !first.is_ok_and(|first| first.st_ino == processes) {
-        let why = "cannot share the PID namespace: the other container's /proc is not the procfs of \
+        let message = "cannot share the PID namespace: the other container's /proc is not the procfs of \
              that namespace";
-        return Err(io::Error::other(why));
+        return Err(io::Error::other(message));
     }
     match sys::clone_opened(found.as_fd(), false) {
         // Locked submounts cannot be omitted, so clone recursively (mount_namespaces(7)).

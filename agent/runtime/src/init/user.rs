@@ -9,7 +9,7 @@ use crate::rootfs::root_dir::Root;
 
 /// The largest accepted UID or GID, as in Docker. The kernel treats 4294967295 as "unchanged"
 /// (setresuid(2), setgroups(2)), which would leave the process running as root.
-const HIGHEST_ID: u32 = i32::MAX as u32;
+const MAX_ID: u32 = i32::MAX as u32;
 
 /// The user and groups that a process runs as.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,9 +36,9 @@ pub(crate) fn resolve(
         Ok(text) => Ok(text),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
         Err(error) => {
-            let why = why_ignored(&error)
+            let reason = ignore_reason(&error)
                 .ok_or_else(|| SetupError::during(format!("read {path}"), error))?;
-            ignored.push((path, why));
+            ignored.push((path, reason));
             Ok::<_, SetupError>(String::new())
         }
     };
@@ -50,7 +50,7 @@ pub(crate) fn resolve(
 /// Returns the reason to treat an unreadable file as empty, so that a container cannot block execs
 /// by replacing it. Returns `None` for host failures, which must not silently put the user in group
 /// 0.
-fn why_ignored(error: &io::Error) -> Option<&'static str> {
+fn ignore_reason(error: &io::Error) -> Option<&'static str> {
     match error.raw_os_error() {
         Some(libc::EIO | libc::EMFILE | libc::ENFILE | libc::ENOMEM | libc::ESTALE) => None,
         _ if error.kind() == io::ErrorKind::OutOfMemory => None,
@@ -68,7 +68,7 @@ fn resolve_in(
     text: &str,
     additional: &[String],
 ) -> Result<Identity, UserError> {
-    let (user, wanted_group) = match text.split_once(':') {
+    let (user, requested_group) = match text.split_once(':') {
         // An empty group means no group, as in `-u 1000:$GROUP` with GROUP unset.
         Some((user, "")) => (user, None),
         Some((user, group)) => (user, Some(group)),
@@ -77,7 +77,7 @@ fn resolve_in(
     let user = if user.is_empty() { "0" } else { user };
     let number = user.parse::<u32>().ok();
     let mut accounts = passwd.lines().filter_map(account);
-    let found = accounts.find(|(name, uid, ..)| is_wanted(user, number, name, *uid));
+    let found = accounts.find(|(name, uid, ..)| matches_account(user, number, name, *uid));
     let (name, uid, gid, home) = match (found, number) {
         (Some(found), _) => found,
         (None, Some(uid)) => ("", uid, 0, "/"),
@@ -85,21 +85,21 @@ fn resolve_in(
             return Err(UserError::UnknownUser(user.to_owned()));
         }
     };
-    let gid = match wanted_group {
-        Some(wanted) => group_id(group, wanted)?,
+    let gid = match requested_group {
+        Some(requested) => group_id(group, requested)?,
         None => gid,
     };
     let mut groups = vec![gid];
-    if wanted_group.is_none() && !name.is_empty() {
+    if requested_group.is_none() && !name.is_empty() {
         groups.extend(member_of(group, name));
     }
-    for wanted in additional {
-        groups.push(group_id(group, wanted)?);
+    for requested in additional {
+        groups.push(group_id(group, requested)?);
     }
     groups.sort_unstable();
     groups.dedup();
-    if let Some(id) = groups.iter().chain([&uid, &gid]).find(|id| **id > HIGHEST_ID) {
-        return Err(UserError::IdOutOfRange { id: *id, user: text.to_owned(), max: HIGHEST_ID });
+    if let Some(id) = groups.iter().chain([&uid, &gid]).find(|id| **id > MAX_ID) {
+        return Err(UserError::IdOutOfRange { id: *id, user: text.to_owned(), max: MAX_ID });
     }
     let home = if home.is_empty() { "/" } else { home }.to_owned();
     Ok(Identity { uid, gid, groups, home })
@@ -116,19 +116,19 @@ fn account(line: &str) -> Option<(&str, u32, u32, &str)> {
 
 /// Matches an account by ID or name. A number never matches a name, or the image could map it to
 /// root (CVE-2016-3697).
-fn is_wanted(wanted: &str, number: Option<u32>, name: &str, id: u32) -> bool {
-    number.map_or(name == wanted, |number| number == id)
+fn matches_account(requested: &str, number: Option<u32>, name: &str, id: u32) -> bool {
+    number.map_or(name == requested, |number| number == id)
 }
 
-fn group_id(file: &str, wanted: &str) -> Result<u32, UserError> {
-    if let Ok(number) = wanted.parse() {
+fn group_id(file: &str, requested: &str) -> Result<u32, UserError> {
+    if let Ok(number) = requested.parse() {
         return Ok(number);
     }
     let named = file.lines().find_map(|line| {
         let mut fields = line.split(':');
-        (fields.next()? == wanted).then(|| fields.nth(1)?.parse().ok()).flatten()
+        (fields.next()? == requested).then(|| fields.nth(1)?.parse().ok()).flatten()
     });
-    named.ok_or_else(|| UserError::UnknownGroup(wanted.to_owned()))
+    named.ok_or_else(|| UserError::UnknownGroup(requested.to_owned()))
 }
 
 fn member_of(file: &str, user: &str) -> Vec<u32> {
@@ -177,17 +177,18 @@ mod tests {
         for text in [&none, "2147483648", &both, "user", "member", "1:none", "web"] {
             let refused = resolve_in(&passwd, &group, text, &[]);
             assert!(
-                refused.is_err_and(|why| why.to_string().contains("the maximum is 2147483647")),
+                refused
+                    .is_err_and(|reason| reason.to_string().contains("the maximum is 2147483647")),
                 "{text}"
             );
         }
         assert!(resolve_in(PASSWD, GROUP, "1", &[none]).is_err());
-        assert_eq!(resolve_in(PASSWD, GROUP, "2147483647", &[]).unwrap().uid, HIGHEST_ID);
+        assert_eq!(resolve_in(PASSWD, GROUP, "2147483647", &[]).unwrap().uid, MAX_ID);
     }
 
     #[test]
     fn host_read_errors_are_not_ignored() {
-        let is_ignored = |errno| why_ignored(&io::Error::from_raw_os_error(errno)).is_some();
+        let is_ignored = |errno| ignore_reason(&io::Error::from_raw_os_error(errno)).is_some();
         assert_eq!([libc::EIO, libc::EMFILE, libc::ENOTDIR].map(is_ignored), [false, false, true]);
     }
 

@@ -22,7 +22,7 @@ use crate::sys::{self, Forked};
 /// Message byte for init's lock request and the shim's response.
 pub(crate) const LOCK: u8 = b'L';
 /// Sent instead of an errno if user namespaces are unsupported or disabled.
-const NONE: i32 = -1;
+const UNSUPPORTED: i32 = -1;
 
 /// Locks the mounts. Init calls this after mounting everything. Does nothing if the host has no
 /// user namespaces.
@@ -42,40 +42,43 @@ pub(crate) fn lock(shim: &UnixStream) -> io::Result<()> {
 
 /// Handles init's lock request in the shim. The shim forks the helper, because a child of init
 /// would count as a container process.
-pub(crate) fn answer(mut to: &UnixStream, init: BorrowedFd<'_>) -> io::Result<()> {
-    let (mut here, mut there) = UnixStream::pair()?;
+pub(crate) fn handle_request(mut to: &UnixStream, init: BorrowedFd<'_>) -> io::Result<()> {
+    let (mut parent_end, mut child_end) = UnixStream::pair()?;
     let child = match sys::fork()? {
         Forked::Child => {
-            drop(here);
+            drop(parent_end);
             let copied = setns(init, CloneFlags::CLONE_NEWNS)
                 .map(|()| unshare(CloneFlags::CLONE_NEWUSER | CloneFlags::CLONE_NEWNS));
             let code = match copied {
                 Ok(Ok(())) => 0,
-                Ok(Err(Errno::EINVAL | Errno::EPERM)) => NONE,
+                Ok(Err(Errno::EINVAL | Errno::EPERM)) => UNSUPPORTED,
                 Ok(Err(error)) | Err(error) => error as i32,
             };
             // Keep the namespace alive until the shim has opened it.
-            let _ = there.write_all(&code.to_ne_bytes()).and_then(|()| there.read(&mut [0]));
+            let _ =
+                child_end.write_all(&code.to_ne_bytes()).and_then(|()| child_end.read(&mut [0]));
             sys::exit_now(0)
         }
         Forked::Parent(pid) => pid,
     };
-    drop(there);
+    drop(child_end);
     let mut code = [0; 4];
-    let answered = here.read_exact(&mut code).and_then(|()| match i32::from_ne_bytes(code) {
+    let result = parent_end.read_exact(&mut code).and_then(|()| match i32::from_ne_bytes(code) {
         0 => sys::send_descriptor(to, LOCK, File::open(format!("/proc/{child}/ns/mnt"))?.as_fd()),
         // Skip locking only if user namespaces are disabled. A container could have exhausted the
         // limit on purpose.
-        code if code == NONE || code == libc::ENOSPC && allows_none() => to.write_all(&[LOCK]),
+        code if code == UNSUPPORTED || code == libc::ENOSPC && userns_disabled() => {
+            to.write_all(&[LOCK])
+        }
         code => Err(io::Error::from_raw_os_error(code)),
     });
-    drop(here);
+    drop(parent_end);
     sys::wait(child)?;
-    answered
+    result
 }
 
 /// Returns whether user namespaces are unsupported or disabled on this host.
-pub(crate) fn allows_none() -> bool {
+pub(crate) fn userns_disabled() -> bool {
     !Path::new("/proc/self/ns/user").exists()
-        || std::fs::read("/proc/sys/user/max_user_namespaces").is_ok_and(|most| most == b"0\n")
+        || std::fs::read("/proc/sys/user/max_user_namespaces").is_ok_and(|limit| limit == b"0\n")
 }

@@ -16,7 +16,7 @@ const END: u8 = b'.';
 
 /// The namespaces that a container shares with other containers.
 #[derive(Debug, Default)]
-pub(crate) struct Joined {
+pub(crate) struct SharedNamespaces {
     /// Namespaces that are joined first: network, IPC, UTS and cgroup.
     pub(crate) entered: Vec<File>,
     /// The PID namespace in which the command is created.
@@ -27,7 +27,7 @@ pub(crate) struct Joined {
     pub(crate) shared_memory: Option<File>,
 }
 
-impl Joined {
+impl SharedNamespaces {
     pub(crate) fn send(&self, mut shim: &UnixStream) -> io::Result<()> {
         for (kind, namespaces) in [
             (ENTERED, self.entered.as_slice()),
@@ -71,6 +71,6 @@ mod tests {
         let (agent, shim) = UnixStream::pair().unwrap();
         sys::send_descriptor(&agent, ENTERED, File::open("/").unwrap().as_fd()).unwrap();
         drop(agent);
-        Joined::receive(&shim).unwrap_err();
+        SharedNamespaces::receive(&shim).unwrap_err();
     }
 }

@@ -181,7 +181,7 @@ mod tests {
 
     #[test]
     fn settings_round_trip() {
-        let said = Settings {
+        let sent = Settings {
             dir: "/run/box".into(),
             log: "/var/log".into(),
             log_size: 20,
@@ -195,8 +195,8 @@ mod tests {
             layer: "/layers/box".into(),
             tasks: ["/sys/cpu/tasks", "/sys/pids/tasks"].map(PathBuf::from).into(),
         };
-        let heard = Settings::decode(&said.encode()).unwrap();
-        assert_eq!(heard.encode(), said.encode());
-        assert_eq!((heard.log_files, heard.tasks.len(), heard.streams), (3, 2, said.streams));
+        let decoded = Settings::decode(&sent.encode()).unwrap();
+        assert_eq!(decoded.encode(), sent.encode());
+        assert_eq!((decoded.log_files, decoded.tasks.len(), decoded.streams), (3, 2, sent.streams));
     }
 }

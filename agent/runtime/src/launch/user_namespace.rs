@@ -34,28 +34,29 @@ pub(crate) fn owned(namespaces: u64) -> u64 {
 }
 
 /// Creates a user namespace mapped to `range`, and inside it the `namespaces` (`CLONE_*` flags).
-pub(crate) fn make(range: IdRange, namespaces: u64) -> Result<UserNamespace, SetupError> {
-    let say = |error: std::io::Error| SetupError::during("cannot create a user namespace", error);
-    let (mut here, there) = UnixStream::pair().map_err(say)?;
-    let owners = [IdRange::OWNERS, range].map(any);
-    let child = match sys::fork().map_err(say)? {
+pub(crate) fn create(range: IdRange, namespaces: u64) -> Result<UserNamespace, SetupError> {
+    let describe =
+        |error: std::io::Error| SetupError::during("cannot create a user namespace", error);
+    let (mut parent_end, child_end) = UnixStream::pair().map_err(describe)?;
+    let owners = [IdRange::NAMESPACE_OWNERS, range].map(random_uid);
+    let child = match sys::fork().map_err(describe)? {
         Forked::Child => {
-            drop(here);
-            be_in_it(there, owners, namespaces)
+            drop(parent_end);
+            run_child(child_end, owners, namespaces)
         }
         Forked::Parent(pid) => pid,
     };
-    drop(there);
-    let made = collect(&mut here, child, range, namespaces);
+    drop(child_end);
+    let result = collect(&mut parent_end, child, range, namespaces);
     // The child is waiting to be killed or has already exited.
     let _ = sys::send_signal(child, libc::SIGKILL);
     let _ = sys::wait(child);
-    made
+    result
 }
 
 /// Runs in the child. After each step, sends the parent 0 on success or the errno.
-fn be_in_it(mut parent: UnixStream, [owner, spare]: [u32; 2], namespaces: u64) -> ! {
-    let tell = |parent: &mut UnixStream, done: nix::Result<()>| {
+fn run_child(mut parent: UnixStream, [owner, spare]: [u32; 2], namespaces: u64) -> ! {
+    let report = |parent: &mut UnixStream, done: nix::Result<()>| {
         let code = done.map_or_else(|error| error as i32, |()| 0);
         if parent.write_all(&code.to_ne_bytes()).is_err() || code != 0 {
             sys::exit_now(1);
@@ -66,13 +67,13 @@ fn be_in_it(mut parent: UnixStream, [owner, spare]: [u32; 2], namespaces: u64) -
         Err(nix::Error::EINVAL) => become_owner(spare),
         owned => owned,
     };
-    tell(&mut parent, owned.and_then(|()| unshare(CloneFlags::CLONE_NEWUSER)));
+    report(&mut parent, owned.and_then(|()| unshare(CloneFlags::CLONE_NEWUSER)));
     let mut word = [0];
     if parent.read_exact(&mut word).is_err() {
         sys::exit_now(1);
     }
     let flags = CloneFlags::from_bits_truncate(namespaces as i32);
-    tell(&mut parent, unshare(flags));
+    report(&mut parent, unshare(flags));
     // Keep the namespaces alive until the parent has opened them.
     let _ = parent.read_exact(&mut word);
     sys::exit_now(0)
@@ -85,7 +86,7 @@ fn be_in_it(mut parent: UnixStream, [owner, spare]: [u32; 2], namespaces: u64) -
 /// (user_namespaces(7)). Inotify instances, message queues and pending signals are also charged to
 /// that UID. Root in a container without a user namespace can assume any UID and could find this
 /// one by brute force.
-fn any(range: IdRange) -> u32 {
+fn random_uid(range: IdRange) -> u32 {
     let random = RandomState::new().build_hasher().finish();
     range.uid + (random % u64::from(range.count)) as u32
 }
@@ -105,21 +106,21 @@ fn collect(
     range: IdRange,
     namespaces: u64,
 ) -> Result<UserNamespace, SetupError> {
-    let hear = |child: &mut UnixStream, what: &'static str| {
+    let read_status = |child: &mut UnixStream, context: &'static str| {
         let mut code = [0; 4];
-        child.read_exact(&mut code).context(what)?;
+        child.read_exact(&mut code).context(context)?;
         match i32::from_ne_bytes(code) {
             0 => Ok(()),
-            code => Err(SetupError::during(what, std::io::Error::from_raw_os_error(code))),
+            code => Err(SetupError::during(context, std::io::Error::from_raw_os_error(code))),
         }
     };
-    hear(child, "cannot create a user namespace")?;
+    read_status(child, "cannot create a user namespace")?;
     for (file, first) in [("uid_map", range.uid), ("gid_map", range.gid)] {
         fs::write(format!("/proc/{pid}/{file}"), format!("0 {first} {}\n", range.count))
             .with_context(|| format!("cannot set the {file} of a user namespace"))?;
     }
     child.write_all(&[1]).context("cannot create a user namespace")?;
-    hear(child, "cannot create namespaces in a user namespace")?;
+    read_status(child, "cannot create namespaces in a user namespace")?;
     let open = |name: &str| {
         let path = format!("/proc/{pid}/ns/{name}");
         File::open(&path).with_context(|| format!("cannot open {path}"))

@@ -3,7 +3,7 @@
 /// Maximum line length in bytes. Longer lines are split.
 pub(crate) const MAX_LINE: usize = 1 << 20;
 /// Maximum buffer capacity to retain, which keeps the shim's memory use low.
-const KEPT: usize = 16 << 10;
+const MAX_RETAINED_CAPACITY: usize = 16 << 10;
 
 /// A line splitter for one stream.
 #[derive(Default)]
@@ -15,26 +15,26 @@ pub(crate) struct Lines {
 impl Lines {
     /// Appends `bytes` and calls `each` for every completed line.
     pub(crate) fn add(&mut self, bytes: &[u8], mut each: impl FnMut(&[u8])) {
-        for piece in bytes.split_inclusive(|byte| *byte == b'\n') {
-            let ends = usize::from(piece.ends_with(b"\n"));
-            if ends > 0 && self.partial.is_empty() && piece.len() <= MAX_LINE {
-                each(piece);
+        for chunk in bytes.split_inclusive(|byte| *byte == b'\n') {
+            let ends = usize::from(chunk.ends_with(b"\n"));
+            if ends > 0 && self.partial.is_empty() && chunk.len() <= MAX_LINE {
+                each(chunk);
                 continue;
             }
-            self.partial.extend_from_slice(piece);
+            self.partial.extend_from_slice(chunk);
             while self.partial.len() - ends > MAX_LINE {
                 let end = character_start(&self.partial, MAX_LINE);
                 each(&self.partial[..end]);
                 self.partial.drain(..end);
             }
             if ends > 0 {
-                self.end(&mut each);
+                self.flush(&mut each);
             }
         }
     }
 
     /// Flushes the buffered line, even if it has no newline.
-    pub(crate) fn end(&mut self, mut each: impl FnMut(&[u8])) {
+    pub(crate) fn flush(&mut self, mut each: impl FnMut(&[u8])) {
         if !self.partial.is_empty() {
             each(&self.partial);
         }
@@ -45,7 +45,7 @@ impl Lines {
 /// Clears a buffer and releases its memory if it has grown large.
 pub(super) fn shrink(buffer: &mut Vec<u8>) {
     buffer.clear();
-    if buffer.capacity() > KEPT {
+    if buffer.capacity() > MAX_RETAINED_CAPACITY {
         *buffer = Vec::new();
         crate::sys::trim_heap();
     }

@@ -7,13 +7,13 @@ use std::time::{Duration, SystemTime};
 
 use serde::Deserialize;
 
-use super::rotated_files::{self, End, LogFile, Next};
+use super::rotated_files::{self, LogFile, Next, Position};
 use super::time;
 
 /// The placeholder for lines that were deleted before they were read.
 const MISSED: &[u8] = b"(lines are missing here: the log was rotated before they could be read)";
 /// Interval for polling a followed log.
-const POLL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// One line of a log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,12 +59,12 @@ struct Line {
 pub struct LogReader {
     path: PathBuf,
     query: LogQuery,
-    ahead: VecDeque<LogEntry>,
+    buffered: VecDeque<LogEntry>,
     current: Option<LogFile>,
     /// The file to switch to once the current, already rotated file is exhausted.
     next: Option<Next>,
     /// The position at which to stop.
-    end: Option<End>,
+    end: Option<Position>,
 }
 
 impl LogReader {
@@ -78,7 +78,7 @@ impl LogReader {
         let mut reader = Self {
             path: path.to_owned(),
             query,
-            ahead: VecDeque::new(),
+            buffered: VecDeque::new(),
             current: LogFile::oldest(path)?,
             next: None,
             end: rotated_files::end(path)?,
@@ -91,7 +91,7 @@ impl LogReader {
                     last.pop_front();
                 }
             }
-            reader.ahead = last;
+            reader.buffered = last;
         }
         if !until_now {
             reader.end = None;
@@ -106,13 +106,13 @@ impl LogReader {
     /// Fails if the log cannot be read.
     pub fn next_ready(&mut self) -> io::Result<Option<LogEntry>> {
         loop {
-            if let Some(entry) = self.ahead.pop_front() {
+            if let Some(entry) = self.buffered.pop_front() {
                 return Ok(Some(entry));
             }
             if let Some(entry) = self.read_current()? {
                 return Ok(Some(entry));
             }
-            if self.is_at_end() || !self.go_on()? {
+            if self.is_at_end() || !self.advance()? {
                 return Ok(None);
             }
         }
@@ -128,19 +128,19 @@ impl LogReader {
             if let Some(entry) = self.next_ready()? {
                 return Ok(entry);
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Returns whether the log was removed before this reader reached its end.
     #[must_use]
-    pub fn is_cut_short(&self) -> bool {
+    pub fn was_removed_early(&self) -> bool {
         self.current.is_some() && !self.is_at_end() && !self.path.parent().is_some_and(Path::exists)
     }
 
     /// Returns whether the most recent lines were dropped because the disk is full.
     #[must_use]
-    pub fn lacks_its_end(&self) -> bool {
+    pub fn has_dropped_tail(&self) -> bool {
         self.query.until.is_none() && super::loss_mark(&self.path).exists()
     }
 
@@ -150,7 +150,7 @@ impl LogReader {
     }
 
     /// Advances to the next file. Returns false if there is none.
-    fn go_on(&mut self) -> io::Result<bool> {
+    fn advance(&mut self) -> io::Result<bool> {
         if let Some(Next { file, missed }) = self.next.take() {
             self.current = Some(file);
             if missed {
@@ -162,8 +162,8 @@ impl LogReader {
                 let time = before.unwrap_or_else(SystemTime::now);
                 let line = MISSED.to_vec();
                 let note = LogEntry { time, stderr: true, line, unfinished: false, after: None };
-                self.ahead.push_back(note);
-                self.ahead.extend(next);
+                self.buffered.push_back(note);
+                self.buffered.extend(next);
             }
             return Ok(true);
         }
@@ -183,9 +183,9 @@ impl LogReader {
         {
             // Skip corrupt lines so that the rest of the log stays readable.
             let Some(entry) = parse(&line) else { continue };
-            let wanted = self.query.since.is_none_or(|since| entry.time >= since)
+            let in_range = self.query.since.is_none_or(|since| entry.time >= since)
                 && self.query.until.is_none_or(|until| entry.time <= until);
-            if wanted {
+            if in_range {
                 return Ok(Some(entry));
             }
         }

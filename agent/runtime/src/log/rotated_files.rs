@@ -16,10 +16,10 @@ use super::rotated;
 const MAX_AGE: u32 = 1000;
 /// Maximum number of consecutive missing rotation numbers to skip. Gaps appear briefly during a
 /// rotation.
-const MOST_HOLES: u32 = 3;
+const MAX_GAPS: u32 = 3;
 /// Maximum number of scans while files are being renamed.
-const TRIES: u32 = 200;
-const PAUSE: Duration = Duration::from_millis(1);
+const MAX_ATTEMPTS: u32 = 200;
+const RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
 /// An open log file, locked against deletion.
 pub(super) struct LogFile {
@@ -37,21 +37,21 @@ pub(super) struct Next {
 
 /// A position in the log.
 #[derive(Clone, Copy)]
-pub(super) struct End {
+pub(super) struct Position {
     inode: u64,
     position: u64,
 }
 
 /// Lists the log files as `(rotation number, inode)`, newest first.
 fn files(path: &Path) -> io::Result<Vec<(u32, u64)>> {
-    let (mut found, mut holes) = (Vec::new(), 0);
+    let (mut found, mut gaps) = (Vec::new(), 0);
     for age in 0..MAX_AGE {
         match fs::metadata(rotated(path, age)) {
             Ok(file) => {
-                holes = 0;
+                gaps = 0;
                 found.push((age, file.ino()));
             }
-            Err(error) if error.kind() == ErrorKind::NotFound && holes < MOST_HOLES => holes += 1,
+            Err(error) if error.kind() == ErrorKind::NotFound && gaps < MAX_GAPS => gaps += 1,
             Err(error) if error.kind() == ErrorKind::NotFound => break,
             Err(error) => return Err(error),
         }
@@ -60,10 +60,10 @@ fn files(path: &Path) -> io::Result<Vec<(u32, u64)>> {
 }
 
 /// Returns the current end of the log, or `None` if it does not exist yet.
-pub(super) fn end(path: &Path) -> io::Result<Option<End>> {
-    for age in 0..=MOST_HOLES {
+pub(super) fn end(path: &Path) -> io::Result<Option<Position>> {
+    for age in 0..=MAX_GAPS {
         match fs::metadata(rotated(path, age)) {
-            Ok(file) => return Ok(Some(End { inode: file.ino(), position: file.len() })),
+            Ok(file) => return Ok(Some(Position { inode: file.ino(), position: file.len() })),
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => return Err(error),
         }
@@ -71,14 +71,14 @@ pub(super) fn end(path: &Path) -> io::Result<Option<End>> {
     Ok(None)
 }
 
-/// Retries `look` until it gives a definite result, so that a rotation is never mistaken for the
+/// Retries `scan` until it gives a definite result, so that a rotation is never mistaken for the
 /// end of the log.
-fn certainly<T>(look: impl Fn() -> io::Result<Option<T>>) -> io::Result<T> {
-    for _ in 0..TRIES {
-        if let Some(found) = look()? {
+fn retry_until_stable<T>(scan: impl Fn() -> io::Result<Option<T>>) -> io::Result<T> {
+    for _ in 0..MAX_ATTEMPTS {
+        if let Some(found) = scan()? {
             return Ok(found);
         }
-        thread::sleep(PAUSE);
+        thread::sleep(RETRY_INTERVAL);
     }
     Err(io::Error::new(ErrorKind::ResourceBusy, "the log files are being rotated; try again"))
 }
@@ -96,13 +96,13 @@ impl LogFile {
             Err(TryLockError::Error(error)) => return Err(error),
         }
         let metadata = file.metadata()?;
-        let is_it = metadata.ino() == inode && metadata.nlink() > 0;
-        Ok(is_it.then(|| Self { reader: BufReader::new(file), inode, position: 0 }))
+        let is_same = metadata.ino() == inode && metadata.nlink() > 0;
+        Ok(is_same.then(|| Self { reader: BufReader::new(file), inode, position: 0 }))
     }
 
     /// Opens the oldest file, or returns `None` if the log does not exist yet.
     pub(super) fn oldest(path: &Path) -> io::Result<Option<Self>> {
-        certainly(|| match files(path)?.pop() {
+        retry_until_stable(|| match files(path)?.pop() {
             Some((age, inode)) => Ok(Self::open(&rotated(path, age), inode)?.map(Some)),
             None => Ok(Some(None)),
         })
@@ -110,7 +110,7 @@ impl LogFile {
 
     /// Opens the next newer file, or returns `None` if this is the newest.
     pub(super) fn next(&self, path: &Path) -> io::Result<Option<Next>> {
-        certainly(|| {
+        retry_until_stable(|| {
             // Both the scan and renames move toward higher numbers, so a file may be seen twice but
             // is never missed.
             let files = files(path)?;
@@ -145,7 +145,7 @@ impl LogFile {
         Ok(None)
     }
 
-    pub(super) fn is_at(&self, end: End) -> bool {
+    pub(super) fn is_at(&self, end: Position) -> bool {
         self.inode == end.inode && self.position >= end.position
     }
 }

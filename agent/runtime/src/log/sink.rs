@@ -42,28 +42,28 @@ impl Sink {
 
     pub(crate) fn write(&mut self, stream: Stream, bytes: &[u8]) {
         let Self { file, journal, lines } = self;
-        lines[stream as usize].add(bytes, keep(file, journal, stream));
+        lines[stream as usize].add(bytes, line_writer(file, journal, stream));
     }
 
     /// Writes the unterminated last line of a stream.
     pub(crate) fn flush_partial(&mut self, stream: Stream) {
         let Self { file, journal, lines } = self;
-        lines[stream as usize].end(keep(file, journal, stream));
+        lines[stream as usize].flush(line_writer(file, journal, stream));
     }
 
-    /// Returns whether the caller should stop reading output. See [`Writer::is_held`].
-    pub(crate) fn is_held(&self) -> bool {
-        self.file.as_ref().is_some_and(Writer::is_held)
+    /// Returns whether the caller should stop reading output. See [`Writer::is_blocked`].
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.file.as_ref().is_some_and(Writer::is_blocked)
     }
 
-    pub(crate) fn try_to_go_on(&mut self) {
+    pub(crate) fn try_unblock(&mut self) {
         if let Some(file) = &mut self.file {
-            file.try_to_go_on();
+            file.try_unblock();
         }
     }
 }
 
-fn keep<'a>(
+fn line_writer<'a>(
     file: &'a mut Option<Writer>,
     journal: &'a mut Option<Journal>,
     stream: Stream,
@@ -102,7 +102,7 @@ impl Journal {
 
     fn send(&mut self, stream: Stream, line: &[u8]) {
         let line = line.strip_suffix(b"\n").unwrap_or(line);
-        line.chunks(MAX_ENTRY).for_each(|piece| self.send_entry(stream, piece));
+        line.chunks(MAX_ENTRY).for_each(|chunk| self.send_entry(stream, chunk));
     }
 
     fn send_entry(&mut self, stream: Stream, line: &[u8]) {

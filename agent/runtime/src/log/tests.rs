@@ -94,9 +94,9 @@ fn a_follower_gets_every_line_whatever_the_rotation() {
         let mut reader = LogReader::open(&path, LogQuery::default()).unwrap();
         let write = std::thread::spawn(move || {
             for number in 0..20_000 {
-                while writer.is_held() {
+                while writer.is_blocked() {
                     std::thread::sleep(Duration::from_millis(1));
-                    writer.try_to_go_on();
+                    writer.try_unblock();
                 }
                 writer.write(Stream::Stdout, format!("line {number}\n").as_bytes());
             }
@@ -129,13 +129,13 @@ fn stalled_reader_gets_gap_marker() {
     assert_eq!(lines(&mut reader), ["first"]);
     assert!(is_log_read(&path));
     let begun = Instant::now();
-    while !writer.is_held() {
+    while !writer.is_blocked() {
         writer.write(Stream::Stdout, b"on and on\n");
     }
-    while writer.is_held() {
+    while writer.is_blocked() {
         assert!(begun.elapsed() < Duration::from_secs(20), "the writer is still blocked");
         std::thread::sleep(Duration::from_millis(50));
-        writer.try_to_go_on();
+        writer.try_unblock();
     }
     writer.write(Stream::Stdout, b"last\n");
     let read: Vec<_> = std::iter::from_fn(|| reader.next_ready().unwrap()).collect();
@@ -176,6 +176,6 @@ fn reader_detects_removed_log() {
         let mut reader = LogReader::open(&path, query).unwrap();
         drop(dir);
         assert_eq!(lines(&mut reader).len() < count, is_cut_short);
-        assert_eq!(reader.is_cut_short(), is_cut_short);
+        assert_eq!(reader.was_removed_early(), is_cut_short);
     }
 }

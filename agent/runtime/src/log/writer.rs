@@ -12,11 +12,11 @@ use super::{loss_mark, rotated};
 
 /// Maximum bytes kept beyond the configured log size for slow readers. At least one extra file is
 /// allowed.
-const BACKLOG: u64 = 64 << 20;
+const MAX_BACKLOG_BYTES: u64 = 64 << 20;
 /// Maximum number of extra files kept for slow readers. Every rotation renames all of them.
-const MOST_BACKLOG: u64 = 64;
+const MAX_BACKLOG_FILES: u64 = 64;
 /// How long a stalled reader may block rotation.
-const READERS_PATIENCE: Duration = Duration::from_secs(10);
+const READER_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stream {
@@ -42,11 +42,11 @@ pub(crate) struct Writer {
     /// The number of log files, including the active file.
     files: u32,
     /// The time since which a reader has been blocking rotation.
-    held_since: Option<Instant>,
+    blocked_since: Option<Instant>,
     entry: Vec<u8>,
     dropped: u64,
     /// Whether the previous run dropped lines that have not been reported in the log yet.
-    is_loss_before: bool,
+    has_prior_loss: bool,
     /// The position in stdout and stderr, each as `[complete lines, bytes of the next line]`.
     written: [[u64; 2]; 2],
     /// Whether the next entry must record its stream position because earlier entries may be
@@ -66,33 +66,33 @@ impl Writer {
             max_size,
             max_files: max_files.max(1),
             files: 1 + older as u32,
-            held_since: None,
+            blocked_since: None,
             entry: Vec::new(),
             dropped: 0,
-            is_loss_before: loss_mark(path).exists(),
+            has_prior_loss: loss_mark(path).exists(),
             written: Default::default(),
             is_after_break: false,
         };
-        writer.tell_losses(&super::time::format(SystemTime::now()));
+        writer.report_losses(&super::time::format(SystemTime::now()));
         Ok(writer)
     }
 
     /// Returns whether a slow reader is blocking rotation, in which case the caller should stop
     /// reading output.
-    pub(crate) fn is_held(&self) -> bool {
-        self.held_since.is_some()
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.blocked_since.is_some()
     }
 
     /// Retries a blocked rotation, which succeeds once the reader has advanced or timed out.
-    pub(crate) fn try_to_go_on(&mut self) {
-        if self.is_held() {
+    pub(crate) fn try_unblock(&mut self) {
+        if self.is_blocked() {
             self.rotate();
         }
     }
 
     /// Appends a line, including its newline if it has one.
     pub(crate) fn append(&mut self, stream: Stream, line: &[u8], now: &str) {
-        if !self.tell_losses(now) || !self.put(stream, line, now) {
+        if !self.report_losses(now) || !self.write_entry(stream, line, now) {
             if self.dropped == 0 {
                 // An empty marker file needs no data blocks. If even that fails, the loss cannot be
                 // flagged.
@@ -109,12 +109,13 @@ impl Writer {
     }
 
     /// Logs any unreported dropped lines. Returns false if that failed.
-    fn tell_losses(&mut self, now: &str) -> bool {
-        if !self.is_loss_before && self.dropped == 0 {
+    fn report_losses(&mut self, now: &str) -> bool {
+        if !self.has_prior_loss && self.dropped == 0 {
             return true;
         }
-        self.is_loss_before = self.is_loss_before && !self.tell_loss("the previous run's last", now);
-        if self.is_loss_before || self.dropped > 0 && !self.tell_loss(self.dropped, now) {
+        self.has_prior_loss =
+            self.has_prior_loss && !self.report_loss("the previous run's last", now);
+        if self.has_prior_loss || self.dropped > 0 && !self.report_loss(self.dropped, now) {
             return false;
         }
         self.dropped = 0;
@@ -123,15 +124,15 @@ impl Writer {
     }
 
     /// Logs that the lines described by `which` were dropped. Returns whether that succeeded.
-    fn tell_loss(&mut self, which: impl Display, now: &str) -> bool {
+    fn report_loss(&mut self, which: impl Display, now: &str) -> bool {
         let note = format!("{which} log lines were lost: no space on the disk\n");
-        let is_told = self.put(Stream::Stderr, note.as_bytes(), now);
+        let is_written = self.write_entry(Stream::Stderr, note.as_bytes(), now);
         self.is_after_break = true;
-        is_told
+        is_written
     }
 
     /// Writes one entry and returns whether it was written completely.
-    fn put(&mut self, stream: Stream, line: &[u8], now: &str) -> bool {
+    fn write_entry(&mut self, stream: Stream, line: &[u8], now: &str) -> bool {
         self.entry.clear();
         self.entry.extend_from_slice(b"{\"log\":\"");
         escape(line, &mut self.entry);
@@ -172,16 +173,16 @@ impl Writer {
     /// Starts a new file and deletes the excess old files. A file that is being read is kept, along
     /// with all newer files. If the backlog is full, the current file keeps growing instead.
     fn rotate(&mut self) {
-        let waited = self.held_since.is_some_and(|since| since.elapsed() >= READERS_PATIENCE);
+        let waited = self.blocked_since.is_some_and(|since| since.elapsed() >= READER_TIMEOUT);
         while self.files >= self.max_files && delete(&rotated(&self.path, self.files - 1), waited) {
             self.files -= 1;
         }
-        let backlog = (BACKLOG / self.max_size.max(1)).clamp(1, MOST_BACKLOG);
+        let backlog = (MAX_BACKLOG_BYTES / self.max_size.max(1)).clamp(1, MAX_BACKLOG_FILES);
         if u64::from(self.files) >= u64::from(self.max_files) + backlog {
-            self.held_since.get_or_insert_with(Instant::now);
+            self.blocked_since.get_or_insert_with(Instant::now);
             return;
         }
-        self.held_since = None;
+        self.blocked_since = None;
         for age in (0..self.files).rev() {
             // If the rename fails, the file is overwritten or keeps growing. That is better than
             // failing the container.
@@ -195,11 +196,11 @@ impl Writer {
 }
 
 /// Deletes a log file and returns whether its slot is free. A file that is being read is kept
-/// unless `anyway` is set.
-fn delete(path: &Path, anyway: bool) -> bool {
+/// unless `force` is set.
+fn delete(path: &Path, force: bool) -> bool {
     let Ok(file) = File::open(path) else { return true };
     // Hold the lock until the file is deleted so that no reader can start on it.
-    if !anyway && file.try_lock().is_err() {
+    if !force && file.try_lock().is_err() {
         return false;
     }
     // If deletion fails, the next rename overwrites the file.

@@ -10,48 +10,52 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FileType, Stat};
-use shoal_files::{Folder, Memory, Walk, kind, split};
+use shoal_files::{MemoryBudget, SafeDir, Walk, kind, split};
 
-use crate::init::mounts::MOUNTS;
-use crate::init::nested_mounts::link;
+use crate::init::mounts::MTAB_TARGET;
+use crate::init::nested_mounts::read_link;
 use crate::init_config::Rootfs;
 
 /// Maximum total size of the listed paths in bytes, about 300,000 changes.
-const MOST: usize = 32 << 20;
+const MAX_DIFF_BYTES: usize = 32 << 20;
 
 /// Returns the paths that a container has added (`A`), changed (`C`) or deleted (`D`), sorted by
 /// path.
 ///
 /// # Errors
 ///
-/// Fails if a directory is unreadable, there are too many changes, or `is_wanted` returns false.
-pub fn diff(rootfs: &Rootfs, is_wanted: &dyn Fn() -> bool) -> io::Result<Vec<(char, PathBuf)>> {
-    let mut changes = changes(rootfs, MOST, is_wanted).map_err(|error| match error.kind() {
-        io::ErrorKind::FileTooLarge => {
-            io::Error::other("the container has changed more files than can be listed")
-        }
-        _ => error,
-    })?;
+/// Fails if a directory is unreadable, there are too many changes, or `should_continue` returns
+/// false.
+pub fn diff(
+    rootfs: &Rootfs,
+    should_continue: &dyn Fn() -> bool,
+) -> io::Result<Vec<(char, PathBuf)>> {
+    let mut changes =
+        changes(rootfs, MAX_DIFF_BYTES, should_continue).map_err(|error| match error.kind() {
+            io::ErrorKind::FileTooLarge => {
+                io::Error::other("the container has changed more files than can be listed")
+            }
+            _ => error,
+        })?;
     changes.sort_by(|a, b| a.1.cmp(&b.1));
-    let given = mount_points(rootfs)?;
-    let is_given = |path: &Path| given.iter().any(|own| path == Path::new("/").join(own));
+    let stubs = mount_points(rootfs)?;
+    let is_stub = |path: &Path| stubs.iter().any(|own| path == Path::new("/").join(own));
     let (ours, mut changes): (Vec<_>, Vec<_>) =
-        changes.into_iter().partition(|(letter, path)| *letter == 'A' && is_given(path));
+        changes.into_iter().partition(|(letter, path)| *letter == 'A' && is_stub(path));
     // Omit directories that changed only because the runtime created mount points in them.
     let Rootfs::Overlay { lower, upper, .. } = rootfs;
-    let (upper, mut image) = (Folder::at(upper)?, Image::open(lower)?);
-    let rights = |found: Stat| (found.st_mode, found.st_uid, found.st_gid);
+    let (upper, mut image) = (SafeDir::from_path(upper)?, Image::open(lower)?);
+    let permissions = |stat: Stat| (stat.st_mode, stat.st_uid, stat.st_gid);
     for (_, path) in ours {
-        for folder in path.ancestors().skip(1) {
-            let within = folder.strip_prefix("/").unwrap_or(folder);
-            let own = upper.plain(within).and_then(|own| own.stat()).ok();
-            if own.map(rights) != image.look(within).map(rights) {
+        for dir in path.ancestors().skip(1) {
+            let within = dir.strip_prefix("/").unwrap_or(dir);
+            let own = upper.open_dir_nofollow(within).and_then(|own| own.stat()).ok();
+            if own.map(permissions) != image.lookup(within).map(permissions) {
                 continue;
             }
-            let has_more =
-                changes.iter().any(|(_, other)| other != folder && other.starts_with(folder));
+            let has_more = changes.iter().any(|(_, other)| other != dir && other.starts_with(dir));
             if !has_more {
-                changes.retain(|(letter, other)| *letter != 'C' || other != folder);
+                changes.retain(|(letter, other)| *letter != 'C' || other != dir);
             }
         }
     }
@@ -74,150 +78,154 @@ const MTAB: &str = "etc/mtab";
 /// Fails if the layers cannot be opened.
 pub fn mount_points(rootfs: &Rootfs) -> io::Result<Vec<&'static str>> {
     let Rootfs::Overlay { lower, upper, .. } = rootfs;
-    let (folder, name) = split(Path::new(MTAB));
-    let target = Folder::at(upper)?.plain(folder).ok().and_then(|folder| link(folder, name));
-    let is_given = target.is_some_and(|target| target == Path::new(MOUNTS))
-        && Image::open(lower)?.look(Path::new(MTAB)).is_none();
-    Ok(MOUNT_POINTS.into_iter().filter(|path| *path != MTAB || is_given).collect())
+    let (dir, name) = split(Path::new(MTAB));
+    let target =
+        SafeDir::from_path(upper)?.open_dir_nofollow(dir).ok().and_then(|dir| read_link(dir, name));
+    let is_stub = target.is_some_and(|target| target == Path::new(MTAB_TARGET))
+        && Image::open(lower)?.lookup(Path::new(MTAB)).is_none();
+    Ok(MOUNT_POINTS.into_iter().filter(|path| *path != MTAB || is_stub).collect())
 }
 
 fn changes(
     rootfs: &Rootfs,
-    most: usize,
-    is_wanted: &dyn Fn() -> bool,
+    max_bytes: usize,
+    should_continue: &dyn Fn() -> bool,
 ) -> io::Result<Vec<(char, PathBuf)>> {
     let Rootfs::Overlay { lower, upper, .. } = rootfs;
-    let upper = Folder::at(upper)?;
+    let upper = SafeDir::from_path(upper)?;
     let mut image = Image::open(lower)?;
     let mut changes = Vec::new();
-    let mut memory = Memory::new(most);
+    let mut memory = MemoryBudget::new(max_bytes);
     let mut walk = Walk::new(&upper);
     // The current opaque directory, which replaces a whole subtree of the image.
-    let mut anew: Option<PathBuf> = None;
+    let mut opaque_dir: Option<PathBuf> = None;
     while let Some(entry) = walk.next()? {
-        if !is_wanted() {
+        if !should_continue() {
             return Err(io::Error::other("the diff was cancelled"));
         }
-        let letter = match is_whiteout(&entry.found) {
+        let letter = match is_whiteout(&entry.stat) {
             true => 'D',
-            false if image.look(&entry.path).is_some() => 'C',
+            false if image.lookup(&entry.path).is_some() => 'C',
             false => 'A',
         };
         if letter == 'C'
-            && kind(&entry.found) == FileType::Directory
-            && let Ok(own) = entry.folder.plain(Path::new(&entry.name))
+            && kind(&entry.stat) == FileType::Directory
+            && let Ok(own) = entry.dir.open_dir_nofollow(Path::new(&entry.name))
         {
-            let is_within = anew.as_ref().is_some_and(|anew| entry.path.starts_with(anew));
+            let is_within =
+                opaque_dir.as_ref().is_some_and(|opaque_dir| entry.path.starts_with(opaque_dir));
             if is_within || is_opaque(&own) {
                 if !is_within {
-                    anew = Some(entry.path.clone());
+                    opaque_dir = Some(entry.path.clone());
                 }
-                for name in image.lacking(&entry.path, &own, &mut memory)? {
+                for name in image.missing_from(&entry.path, &own, &mut memory)? {
                     changes.push(('D', Path::new("/").join(&entry.path).join(name)));
                 }
             }
         }
-        memory.take::<(char, PathBuf)>(&entry.path)?;
+        memory.reserve::<(char, PathBuf)>(&entry.path)?;
         changes.push((letter, Path::new("/").join(entry.path)));
     }
     Ok(changes)
 }
 
 /// Returns whether the file is an overlayfs whiteout: a 0:0 character device.
-fn is_whiteout(found: &Stat) -> bool {
-    kind(found) == FileType::CharacterDevice && found.st_rdev == 0
+fn is_whiteout(stat: &Stat) -> bool {
+    kind(stat) == FileType::CharacterDevice && stat.st_rdev == 0
 }
 
 /// Returns whether a directory hides its lower layers (overlayfs.rst, "whiteouts and opaque
 /// directories").
-fn is_opaque(folder: &Folder) -> bool {
+fn is_opaque(dir: &SafeDir) -> bool {
     let mut value = [0];
-    rustix::fs::fgetxattr(folder, "trusted.overlay.opaque", &mut value[..]).is_ok()
-        && value == *b"y"
+    rustix::fs::fgetxattr(dir, "trusted.overlay.opaque", &mut value[..]).is_ok() && value == *b"y"
 }
 
 /// A merged view of a container's lower layers.
 struct Image {
-    layers: Vec<Folder>,
+    layers: Vec<SafeDir>,
     /// The most recently requested directory, opened in each layer that provides it.
-    open: (PathBuf, Vec<Folder>),
+    open: (PathBuf, Vec<SafeDir>),
     /// The indexes of the visible layers at the root and at each component of that directory's
     /// path.
-    seen: Vec<Vec<usize>>,
+    visible: Vec<Vec<usize>>,
 }
 
 impl Image {
     fn open(layers: &[PathBuf]) -> io::Result<Self> {
         let layers =
-            layers.iter().map(|layer| Folder::at(layer)).collect::<io::Result<Vec<_>>>()?;
-        let top =
-            layers.iter().map(|layer| layer.plain(Path::new(""))).collect::<Result<_, _>>()?;
-        let seen = vec![(0..layers.len()).collect()];
-        Ok(Self { layers, open: (PathBuf::new(), top), seen })
+            layers.iter().map(|layer| SafeDir::from_path(layer)).collect::<io::Result<Vec<_>>>()?;
+        let top = layers
+            .iter()
+            .map(|layer| layer.open_dir_nofollow(Path::new("")))
+            .collect::<Result<_, _>>()?;
+        let visible = vec![(0..layers.len()).collect()];
+        Ok(Self { layers, open: (PathBuf::new(), top), visible })
     }
 
     /// Opens a directory in each layer that provides it, topmost first.
-    fn folders(&mut self, path: &Path) -> &[Folder] {
+    fn dirs(&mut self, path: &Path) -> &[SafeDir] {
         if self.open.0 != path {
             let common = path.iter().zip(&self.open.0).take_while(|(a, b)| a == b).count();
-            self.seen.truncate(common + 1);
+            self.visible.truncate(common + 1);
             let mut inner: PathBuf = path.iter().take(common).collect();
             for name in path.iter().skip(common) {
                 inner.push(name);
-                self.seen.push(self.seen_at(&inner));
+                self.visible.push(self.visible_layers(&inner));
             }
-            let seen = self.seen.last().into_iter().flatten();
-            let there = seen.filter_map(|layer| self.layers[*layer].plain(path).ok());
-            self.open = (path.to_owned(), there.collect());
+            let visible = self.visible.last().into_iter().flatten();
+            let opened =
+                visible.filter_map(|layer| self.layers[*layer].open_dir_nofollow(path).ok());
+            self.open = (path.to_owned(), opened.collect());
         }
         &self.open.1
     }
 
     /// Returns the parent's layers that contain the directory, up to the first layer that hides the
     /// rest.
-    fn seen_at(&self, path: &Path) -> Vec<usize> {
-        let mut seen = Vec::new();
-        for &layer in self.seen.last().into_iter().flatten() {
-            match self.layers[layer].plain(path) {
+    fn visible_layers(&self, path: &Path) -> Vec<usize> {
+        let mut visible = Vec::new();
+        for &layer in self.visible.last().into_iter().flatten() {
+            match self.layers[layer].open_dir_nofollow(path) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(_) => break,
-                Ok(folder) => {
-                    seen.push(layer);
-                    if is_opaque(&folder) {
+                Ok(dir) => {
+                    visible.push(layer);
+                    if is_opaque(&dir) {
                         break;
                     }
                 }
             }
         }
-        seen
+        visible
     }
 
-    fn look(&mut self, path: &Path) -> Option<Stat> {
-        let (folder, name): (&Path, &OsStr) = split(path);
-        let found = self.folders(folder).iter().find_map(|folder| folder.look(name).ok());
-        found.filter(|found| !is_whiteout(found))
+    fn lookup(&mut self, path: &Path) -> Option<Stat> {
+        let (dir, name): (&Path, &OsStr) = split(path);
+        let stat = self.dirs(dir).iter().find_map(|dir| dir.lstat(name).ok());
+        stat.filter(|stat| !is_whiteout(stat))
     }
 
     /// Returns the names in the image's directory `path` that the container's directory `own`
     /// lacks.
-    fn lacking(
+    fn missing_from(
         &mut self,
         path: &Path,
-        own: &Folder,
-        memory: &mut Memory,
+        own: &SafeDir,
+        memory: &mut MemoryBudget,
     ) -> io::Result<Vec<OsString>> {
         let mut known = BTreeMap::new();
-        for folder in self.folders(path) {
-            let mut walk = Walk::new(folder);
+        for dir in self.dirs(path) {
+            let mut walk = Walk::new(dir);
             while let Some(entry) = walk.next()? {
-                walk.leave();
+                walk.skip_dir();
                 if let Entry::Vacant(new) = known.entry(entry.name) {
-                    memory.take::<(char, PathBuf)>(&path.join(new.key()))?;
-                    new.insert(!is_whiteout(&entry.found));
+                    memory.reserve::<(char, PathBuf)>(&path.join(new.key()))?;
+                    new.insert(!is_whiteout(&entry.stat));
                 }
             }
         }
-        known.retain(|name, is_there| *is_there && own.look(name).is_err());
+        known.retain(|name, exists| *exists && own.lstat(name).is_err());
         Ok(known.into_keys().collect())
     }
 }
@@ -262,8 +270,8 @@ mod tests {
         }
         let dir = tempfile::tempdir().unwrap();
         let rootfs = rootfs(dir.path());
-        for folder in ["lower/etc/app/sub", "upper/etc/app/sub"] {
-            fs::create_dir_all(dir.path().join(folder)).unwrap();
+        for directory in ["lower/etc/app/sub", "upper/etc/app/sub"] {
+            fs::create_dir_all(dir.path().join(directory)).unwrap();
         }
         for file in ["lower/etc/app/old", "lower/etc/app/sub/old", "upper/etc/app/new"] {
             fs::write(dir.path().join(file), "").unwrap();
@@ -274,9 +282,9 @@ mod tests {
             assert_eq!(diff(&rootfs, &|| true).unwrap(), expected);
         };
         changes(&[('C', "/etc"), ('C', "/etc/app"), ('A', "/etc/app/new"), ('C', "/etc/app/sub")]);
-        let anew = fs::File::open(dir.path().join("upper/etc/app")).unwrap();
+        let opaque_dir = fs::File::open(dir.path().join("upper/etc/app")).unwrap();
         let flags = rustix::fs::XattrFlags::empty();
-        rustix::fs::fsetxattr(&anew, "trusted.overlay.opaque", b"y", flags).unwrap();
+        rustix::fs::fsetxattr(&opaque_dir, "trusted.overlay.opaque", b"y", flags).unwrap();
         changes(&[
             ('C', "/etc"),
             ('C', "/etc/app"),
@@ -315,10 +323,10 @@ mod tests {
         assert_eq!(error.kind(), io::ErrorKind::FileTooLarge);
         // Exceed PATH_MAX by creating each directory relative to its parent.
         let name = "a".repeat(200);
-        let mut folder = Folder::at(&dir.path().join("upper")).unwrap();
+        let mut directory = SafeDir::from_path(&dir.path().join("upper")).unwrap();
         for _ in 0..25 {
-            rustix::fs::mkdirat(&folder, &name, rustix::fs::Mode::RWXU).unwrap();
-            folder = folder.plain(Path::new(&name)).unwrap();
+            rustix::fs::mkdirat(&directory, &name, rustix::fs::Mode::RWXU).unwrap();
+            directory = directory.open_dir_nofollow(Path::new(&name)).unwrap();
         }
         assert!(diff(&rootfs, &|| true).unwrap_err().to_string().contains("deeper"));
     }

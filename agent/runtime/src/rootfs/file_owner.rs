@@ -7,7 +7,7 @@ use crate::error::{Context, SetupError};
 use crate::init::user::resolve;
 use crate::init_config::Rootfs;
 use crate::rootfs::root_dir::Root;
-use crate::rootfs::volume_populate::{Image, apart};
+use crate::rootfs::volume_populate::{Image, on_dedicated_thread};
 
 /// Resolves `user[:group]` to a UID and GID for a container that is not running. `at` is any
 /// directory to use as a temporary mount point.
@@ -18,7 +18,7 @@ pub(crate) fn owner(rootfs: &Rootfs, text: &str, at: &Path) -> Result<(u32, u32)
         (_, Some((Ok(user), Ok(group)))) => return Ok((user, group)),
         _ => {}
     }
-    apart(|| {
+    on_dedicated_thread(|| {
         let _image = Image::mount(rootfs, at)?;
         let root = Root::at(at).context("open the image")?;
         let found = resolve(&root, &[], text, &[])?;

@@ -10,25 +10,25 @@ use std::path::{Component, Path, PathBuf};
 
 use rustix::fs::{AtFlags, OFlags, ResolveFlags, StatxFlags, statx};
 use rustix::io::Errno;
-use shoal_files::Folder;
-use shoal_files::writable_dirs::Written;
+use shoal_files::SafeDir;
+use shoal_files::writable_dirs::WritableDirs;
 
-use crate::init::nested_mounts::{MOST_LINKS, link};
+use crate::init::nested_mounts::{MAX_SYMLINKS, read_link};
 use crate::rootfs::root_dir::is_procfs;
 
-pub(crate) struct View {
-    root: Folder,
+pub(crate) struct PathResolver {
+    root: SafeDir,
     /// Mount points, each with the subtrees that containers could write to.
-    written: Vec<(PathBuf, Written)>,
+    writable: Vec<(PathBuf, WritableDirs)>,
 }
 
 /// A followed symlink and the ID of the mount that its target must stay in.
-pub(crate) struct Bound {
+pub(crate) struct MountBoundary {
     link: PathBuf,
     mount: u64,
 }
 
-impl Bound {
+impl MountBoundary {
     /// Checks that `reached` is on the same mount as the symlink.
     ///
     /// # Errors
@@ -46,55 +46,56 @@ impl Bound {
     }
 }
 
-impl View {
-    pub(crate) fn of(root: Folder) -> Self {
-        Self { root, written: Vec::new() }
+impl PathResolver {
+    pub(crate) fn new(root: SafeDir) -> Self {
+        Self { root, writable: Vec::new() }
     }
 
     /// Sets the container-writable subtrees of the mounts at the given targets.
-    pub(crate) fn with_written(self, written: Vec<(PathBuf, Written)>) -> Self {
-        let placed = |(target, parts): (PathBuf, _)| (self.place(&target).unwrap_or(target), parts);
-        Self { written: written.into_iter().map(placed).collect(), root: self.root }
+    pub(crate) fn with_writable(self, writable: Vec<(PathBuf, WritableDirs)>) -> Self {
+        let placed =
+            |(target, parts): (PathBuf, _)| (self.canonicalize(&target).unwrap_or(target), parts);
+        Self { writable: writable.into_iter().map(placed).collect(), root: self.root }
     }
 
     /// Returns the symlink-free equivalent of `path`, or `None` unless all of its symlinks are in
     /// the container's rootfs.
-    pub(crate) fn own_way(&self, path: &Path) -> Option<PathBuf> {
-        match self.plain(path, OFlags::PATH) {
+    pub(crate) fn resolve_in_rootfs(&self, path: &Path) -> Option<PathBuf> {
+        match self.open_no_symlinks(path, OFlags::PATH) {
             Err(error) if error.raw_os_error() == Some(libc::ELOOP) => {}
             _ => return Some(path.to_owned()),
         }
-        let (place, bound) = self.resolve(path).ok()?;
-        bound.is_none().then_some(place)
+        let (resolved, bound) = self.resolve(path).ok()?;
+        bound.is_none().then_some(resolved)
     }
 
     /// Opens `path` as the container's processes would resolve it.
     ///
     /// # Errors
     ///
-    /// Returns an error if [`Self::place`] fails or the file cannot be opened.
+    /// Returns an error if [`Self::canonicalize`] fails or the file cannot be opened.
     pub(crate) fn open(&self, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
-        match self.plain(path, flags) {
+        match self.open_no_symlinks(path, flags) {
             Err(error) if error.raw_os_error() == Some(libc::ELOOP) => {}
             opened => return opened,
         }
         let text = path.as_os_str().as_encoded_bytes();
         let follows = !flags.contains(OFlags::NOFOLLOW) || text.ends_with(b"/");
-        let place = match (path.parent(), path.file_name()) {
-            (Some(folder), Some(name)) if !follows => self.place(folder)?.join(name),
-            _ => self.place(path)?,
+        let resolved = match (path.parent(), path.file_name()) {
+            (Some(dir), Some(name)) if !follows => self.canonicalize(dir)?.join(name),
+            _ => self.canonicalize(path)?,
         };
-        self.plain(&place, flags)
+        self.open_no_symlinks(&resolved, flags)
     }
 
     /// Returns whether `opened` is on the container's rootfs rather than on another mount.
-    pub(crate) fn is_own(&self, opened: impl AsFd) -> io::Result<bool> {
+    pub(crate) fn is_on_rootfs(&self, opened: impl AsFd) -> io::Result<bool> {
         Ok(mount_of(opened)? == mount_of(&self.root)?)
     }
 
     /// Opens a directory with [`Self::open`].
-    pub(crate) fn folder(&self, path: &Path) -> io::Result<Folder> {
-        self.open(path, OFlags::RDONLY | OFlags::DIRECTORY).map(Folder::from)
+    pub(crate) fn dir(&self, path: &Path) -> io::Result<SafeDir> {
+        self.open(path, OFlags::RDONLY | OFlags::DIRECTORY).map(SafeDir::from)
     }
 
     /// Resolves all symlinks in `path`. Trailing components need not exist.
@@ -103,50 +104,55 @@ impl View {
     ///
     /// Returns `ELOOP` for too many symlinks or a symlink that leaves /proc, and a descriptive
     /// error for a symlink that leaves another mount.
-    pub(crate) fn place(&self, path: &Path) -> io::Result<PathBuf> {
-        self.resolve(path).map(|(place, _)| place)
+    pub(crate) fn canonicalize(&self, path: &Path) -> io::Result<PathBuf> {
+        self.resolve(path).map(|(resolved, _)| resolved)
     }
 
     /// Opens a directory for traversal. If it was reached through a symlink in a mount, also
     /// returns the boundary that the traversal must not cross.
-    pub(crate) fn top(&self, path: &Path) -> io::Result<(Folder, Option<Bound>)> {
+    pub(crate) fn open_walk_root(
+        &self,
+        path: &Path,
+    ) -> io::Result<(SafeDir, Option<MountBoundary>)> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY;
-        match self.plain(path, flags) {
+        match self.open_no_symlinks(path, flags) {
             Err(error) if error.raw_os_error() == Some(libc::ELOOP) => {}
             opened => return Ok((opened?.into(), None)),
         }
-        let (place, bound) = self.resolve(path)?;
-        Ok((self.plain(&place, flags)?.into(), bound))
+        let (resolved, bound) = self.resolve(path)?;
+        Ok((self.open_no_symlinks(&resolved, flags)?.into(), bound))
     }
 
-    fn resolve(&self, path: &Path) -> io::Result<(PathBuf, Option<Bound>)> {
-        let (mut here, mut followed) = (PathBuf::from("/"), Vec::new());
-        self.walk(path, &mut here, &mut followed)?;
-        let nearest = here.ancestors().find_map(|way| self.plain(way, OFlags::PATH).ok());
+    fn resolve(&self, path: &Path) -> io::Result<(PathBuf, Option<MountBoundary>)> {
+        let (mut current, mut followed) = (PathBuf::from("/"), Vec::new());
+        self.walk(path, &mut current, &mut followed)?;
+        let nearest = current
+            .ancestors()
+            .find_map(|ancestor| self.open_no_symlinks(ancestor, OFlags::PATH).ok());
         let (nearest, mut last) = (nearest.ok_or(Errno::NOENT)?, None);
-        for (folder, link) in followed {
-            let bound = Bound { link, mount: mount_of(&folder)? };
+        for (dir, link) in followed {
+            let bound = MountBoundary { link, mount: mount_of(&dir)? };
             if bound.mount == mount_of(&self.root)? {
                 continue;
             }
             match bound.check(&nearest) {
-                Err(_) if is_procfs(folder.as_fd())? => return Err(Errno::LOOP.into()),
+                Err(_) if is_procfs(dir.as_fd())? => return Err(Errno::LOOP.into()),
                 checked => checked?,
             }
-            self.check_part(&bound.link, &here)?;
+            self.check_subtree(&bound.link, &current)?;
             last = Some(bound);
         }
-        Ok((here, last))
+        Ok((current, last))
     }
 
     /// Checks that a symlink's target on the same mount stays within the container-writable
     /// subtree.
-    fn check_part(&self, link: &Path, place: &Path) -> io::Result<()> {
-        let around = self.written.iter().filter_map(|(mount, parts)| {
-            Some((link.strip_prefix(mount).ok()?, place.strip_prefix(mount).ok()?, parts))
+    fn check_subtree(&self, link: &Path, resolved: &Path) -> io::Result<()> {
+        let around = self.writable.iter().filter_map(|(mount, parts)| {
+            Some((link.strip_prefix(mount).ok()?, resolved.strip_prefix(mount).ok()?, parts))
         });
         match around.min_by_key(|(link, ..)| link.as_os_str().len()) {
-            Some((from, to, parts)) if !parts.lets_lead(from, to) => {
+            Some((from, to, parts)) if !parts.allows_symlink(from, to) => {
                 Err(io::Error::other(format!(
                     "symlink {} points outside the directory that a container could write to; if \
                      you created the symlink, specify its target directly",
@@ -157,28 +163,28 @@ impl View {
         }
     }
 
-    /// Resolves `path` from `here`, recording each symlink's parent directory and path in
+    /// Resolves `path` from `current`, recording each symlink's parent directory and path in
     /// `followed`.
     fn walk(
         &self,
         path: &Path,
-        here: &mut PathBuf,
+        current: &mut PathBuf,
         followed: &mut Vec<(OwnedFd, PathBuf)>,
     ) -> io::Result<()> {
         for part in path.components() {
             match part {
-                Component::RootDir => *here = "/".into(),
-                Component::ParentDir => drop(here.pop()),
+                Component::RootDir => *current = "/".into(),
+                Component::ParentDir => drop(current.pop()),
                 Component::CurDir | Component::Prefix(_) => {}
                 Component::Normal(name) => {
-                    let folder = self.plain(here, OFlags::PATH).ok();
-                    let found = folder.and_then(|folder| Some((link(&folder, name)?, folder)));
+                    let dir = self.open_no_symlinks(current, OFlags::PATH).ok();
+                    let found = dir.and_then(|dir| Some((read_link(&dir, name)?, dir)));
                     match found {
-                        None => here.push(name),
-                        Some(_) if followed.len() == MOST_LINKS => return Err(Errno::LOOP.into()),
-                        Some((target, folder)) => {
-                            followed.push((folder, here.join(name)));
-                            self.walk(&target, here, followed)?;
+                        None => current.push(name),
+                        Some(_) if followed.len() == MAX_SYMLINKS => return Err(Errno::LOOP.into()),
+                        Some((target, dir)) => {
+                            followed.push((dir, current.join(name)));
+                            self.walk(&target, current, followed)?;
                         }
                     }
                 }
@@ -187,7 +193,7 @@ impl View {
         Ok(())
     }
 
-    fn plain(&self, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
+    fn open_no_symlinks(&self, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
         self.root.resolve(path, flags, ResolveFlags::IN_ROOT | ResolveFlags::NO_SYMLINKS)
     }
 }

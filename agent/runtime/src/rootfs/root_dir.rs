@@ -1,7 +1,7 @@
 //! Race-free access to paths in a container's rootfs.
 //!
 //! An attacker who controls the image, a volume or a container process can change a path while it
-//! is being resolved (TOCTOU). Each path is therefore resolved once ([`Folder`]) and then used
+//! is being resolved (TOCTOU). Each path is therefore resolved once ([`SafeDir`]) and then used
 //! through its file descriptor.
 
 use std::fs::File;
@@ -14,32 +14,32 @@ use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::{FileStat, Mode, SFlag, fstat, makedev, mkdirat};
 use rustix::fs::{OFlags, ResolveFlags};
-use shoal_files::Folder;
+use shoal_files::SafeDir;
 
 use crate::init_config::IdRange;
-use crate::rootfs::path_resolver::View;
+use crate::rootfs::path_resolver::PathResolver;
 use crate::sys;
 
 /// Maximum size in bytes of a container-controlled file, such as /etc/passwd, that the runtime
 /// reads.
-const MOST_READ: u64 = 16 << 20;
+const MAX_READ_SIZE: u64 = 16 << 20;
 
 /// Capabilities that bypass file permissions: CAP_CHOWN, CAP_DAC_OVERRIDE, CAP_DAC_READ_SEARCH,
 /// CAP_FOWNER and CAP_FSETID.
-const OVER_FILES: u64 = 0b1_1111;
+const FILE_OVERRIDE_CAPS: u64 = 0b1_1111;
 
 pub(crate) struct Root {
-    folder: Folder,
+    dir: SafeDir,
     /// ID mapping, if the container has a user namespace.
     users: Option<IdRange>,
     /// Restrictions on path resolution, in addition to confinement to the rootfs.
-    refused: ResolveFlags,
-    trusted: Trusted,
+    restrictions: ResolveFlags,
+    trusted: TrustScope,
 }
 
 /// The files for which [`Root::read`] may use capabilities that bypass file permissions.
 #[derive(Clone, Copy)]
-pub(crate) enum Trusted {
+pub(crate) enum TrustScope {
     All,
     /// Only files on the rootfs mount itself.
     Image,
@@ -53,9 +53,9 @@ pub(crate) enum Trusted {
     "the path does not exist in the host directory, and the container's root user (host UID {0}) \
      is not permitted to create it; create it on the host first"
 )]
-pub(crate) struct NotMade(u32);
+pub(crate) struct CreateDenied(u32);
 
-impl NotMade {
+impl CreateDenied {
     pub(crate) fn is(error: &io::Error) -> bool {
         error.get_ref().is_some_and(<dyn std::error::Error + Send + Sync>::is::<Self>)
     }
@@ -63,111 +63,112 @@ impl NotMade {
 
 impl Root {
     /// Opens the root directory of the current process.
-    pub(crate) fn own() -> io::Result<Self> {
+    pub(crate) fn current() -> io::Result<Self> {
         Self::at(Path::new("/"))
     }
 
     /// Opens a host directory as a rootfs.
-    pub(crate) fn at(folder: &Path) -> io::Result<Self> {
-        Folder::at(folder).map(|folder| Self {
-            folder,
+    pub(crate) fn at(dir: &Path) -> io::Result<Self> {
+        SafeDir::from_path(dir).map(|dir| Self {
+            dir,
             users: None,
-            refused: ResolveFlags::empty(),
-            trusted: Trusted::All,
+            restrictions: ResolveFlags::empty(),
+            trusted: TrustScope::All,
         })
     }
 
-    /// Sets the container's ID mapping, so that [`Self::make`] creates files with the permissions
-    /// of the container's root user.
+    /// Sets the container's ID mapping, so that [`Self::create_in`] creates files with the
+    /// permissions of the container's root user.
     pub(crate) fn with_users(self, users: Option<IdRange>) -> Self {
         Self { users, ..self }
     }
 
     /// Sets additional restrictions on path resolution.
-    pub(crate) fn refusing(self, refused: ResolveFlags) -> Self {
-        Self { refused, ..self }
+    pub(crate) fn with_restrictions(self, restrictions: ResolveFlags) -> Self {
+        Self { restrictions, ..self }
     }
 
     /// Limits privileged reads to `trusted`, for a container that may have mounted host directories
     /// elsewhere.
-    pub(crate) fn trusting(self, trusted: Trusted) -> Self {
+    pub(crate) fn with_trust_scope(self, trusted: TrustScope) -> Self {
         Self { trusted, ..self }
     }
 
     fn try_clone(&self) -> io::Result<Self> {
-        Ok(Self { folder: self.as_fd().try_clone_to_owned()?.into(), ..*self })
+        Ok(Self { dir: self.as_fd().try_clone_to_owned()?.into(), ..*self })
     }
 
     /// Resolves `path` for access with more privileges than the container has. Returns a root that
     /// rejects symlinks and the resolved path. Returns `None` if the path crosses a symlink inside
     /// a mount, which another container may have planted.
-    pub(crate) fn own_way(&self, path: &Path) -> Option<(Self, PathBuf)> {
-        let way = View::of(self.try_clone().ok()?.folder).own_way(path)?;
-        Some((self.try_clone().ok()?.refusing(ResolveFlags::NO_SYMLINKS), way))
+    pub(crate) fn resolve_trusted(&self, path: &Path) -> Option<(Self, PathBuf)> {
+        let resolved = PathResolver::new(self.try_clone().ok()?.dir).resolve_in_rootfs(path)?;
+        Some((self.try_clone().ok()?.with_restrictions(ResolveFlags::NO_SYMLINKS), resolved))
     }
 
     /// Returns a root for the mount `tree`, with the same ID mapping.
-    pub(crate) fn of_mount(&self, tree: impl AsFd) -> io::Result<Self> {
+    pub(crate) fn for_mount(&self, tree: impl AsFd) -> io::Result<Self> {
         let path = format!("/proc/self/fd/{}", tree.as_fd().as_raw_fd());
         Ok(Self::at(Path::new(&path))?.with_users(self.users))
     }
 
     /// Opens `path`, resolving it as a process in the container would.
     pub(crate) fn open(&self, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
-        self.folder.resolve(
+        self.dir.resolve(
             path,
             flags,
-            ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS | self.refused,
+            ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS | self.restrictions,
         )
     }
 
     /// Opens `path` without following symlinks. A symlink in any component fails with ELOOP.
-    pub(crate) fn open_plain(&self, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
-        self.folder.resolve(path, flags, ResolveFlags::IN_ROOT | ResolveFlags::NO_SYMLINKS)
+    pub(crate) fn open_no_symlinks(&self, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
+        self.dir.resolve(path, flags, ResolveFlags::IN_ROOT | ResolveFlags::NO_SYMLINKS)
     }
 
-    /// Runs `make` to create an entry in `folder`. If the directory or an ancestor has an owner
+    /// Runs `create` to create an entry in `dir`. If the directory or an ancestor has an owner
     /// outside the container's ID range, it is accessed with only the permissions of the
     /// container's root user. The image controls what is created and, through symlinks, where.
-    pub(crate) fn make<T>(&self, folder: &OwnedFd, make: impl FnOnce() -> T) -> io::Result<T> {
-        let Some(users) = self.users else { return Ok(make()) };
-        let is_own = |found: &FileStat| users.has((found.st_uid, found.st_gid));
-        let open = |folder: &OwnedFd, name: &str| {
-            openat(folder, name, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())
+    pub(crate) fn create_in<T>(&self, dir: &OwnedFd, create: impl FnOnce() -> T) -> io::Result<T> {
+        let Some(users) = self.users else { return Ok(create()) };
+        let is_own = |found: &FileStat| users.contains((found.st_uid, found.st_gid));
+        let open = |dir: &OwnedFd, name: &str| {
+            openat(dir, name, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())
         };
-        let place = |found: &FileStat| (found.st_dev, found.st_ino);
-        let (mut here, mut top) = (folder.try_clone()?, place(&fstat(self)?));
+        let file_id = |found: &FileStat| (found.st_dev, found.st_ino);
+        let (mut here, mut top) = (dir.try_clone()?, file_id(&fstat(self)?));
         loop {
             let found = fstat(&here)?;
             if !is_own(&found) {
-                without_rights(|| open(&here, "."))?.map_err(|error| self.refusal(error))?;
+                without_file_caps(|| open(&here, "."))?
+                    .map_err(|error| self.creation_error(error))?;
             }
-            if place(&found) == top {
+            if file_id(&found) == top {
                 break;
             }
             here = open(&here, "..")?;
             // The directory was moved out of the rootfs concurrently, and the walk has reached the
             // real root.
-            if place(&fstat(&here)?) == place(&found) {
-                top = place(&found);
+            if file_id(&fstat(&here)?) == file_id(&found) {
+                top = file_id(&found);
             }
         }
-        if is_own(&fstat(folder)?) { Ok(make()) } else { without_rights(make) }
+        if is_own(&fstat(dir)?) { Ok(create()) } else { without_file_caps(create) }
     }
 
     /// Converts a failure to create a path into an I/O error, explaining EACCES in a user
     /// namespace.
-    pub(crate) fn refusal(&self, error: Errno) -> io::Error {
+    pub(crate) fn creation_error(&self, error: Errno) -> io::Error {
         match (error, self.users) {
             (Errno::EACCES, Some(users)) => {
-                io::Error::new(io::ErrorKind::PermissionDenied, NotMade(users.uid))
+                io::Error::new(io::ErrorKind::PermissionDenied, CreateDenied(users.uid))
             }
             _ => error.into(),
         }
     }
 
     /// Opens a directory, creating it and its parents if they are missing.
-    pub(crate) fn make_folder(&self, path: &Path) -> io::Result<OwnedFd> {
+    pub(crate) fn create_dir_all(&self, path: &Path) -> io::Result<OwnedFd> {
         match self.open(path, OFlags::PATH | OFlags::DIRECTORY) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             other => return other,
@@ -177,9 +178,9 @@ impl Root {
         for part in path.components().filter(|part| matches!(part, Component::Normal(_))) {
             walked.push(part);
             let mode = Mode::from_bits_truncate(0o755);
-            match self.make(&current, || mkdirat(&current, part.as_os_str(), mode))? {
+            match self.create_in(&current, || mkdirat(&current, part.as_os_str(), mode))? {
                 Ok(()) | Err(Errno::EEXIST) => {}
-                Err(error) => return Err(self.refusal(error)),
+                Err(error) => return Err(self.creation_error(error)),
             }
             current = self.open(&walked, OFlags::PATH | OFlags::DIRECTORY)?;
         }
@@ -195,23 +196,23 @@ impl Root {
     pub(crate) fn read(&self, path: &str, mounts: &[&Path]) -> io::Result<String> {
         let path = Path::new(path);
         let own = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS | ResolveFlags::NO_XDEV;
-        let (folder, name) = shoal_files::split(path);
-        let open = |flags| match (mounts.contains(&path), mounts.contains(&folder)) {
-            (true, _) => self.open_plain(path, flags),
+        let (dir, name) = shoal_files::split(path);
+        let open = |flags| match (mounts.contains(&path), mounts.contains(&dir)) {
+            (true, _) => self.open_no_symlinks(path, flags),
             (false, true) => {
-                let folder = self.folder.plain(folder.strip_prefix("/").unwrap_or(folder))?;
-                match folder.stat()?.st_mode & libc::S_IXOTH {
+                let dir = self.dir.open_dir_nofollow(dir.strip_prefix("/").unwrap_or(dir))?;
+                match dir.stat()?.st_mode & libc::S_IXOTH {
                     0 => Err(io::ErrorKind::PermissionDenied.into()),
                     // A symlink could point into an inaccessible directory.
-                    _ => folder.resolve(Path::new(name), flags, own | ResolveFlags::NO_SYMLINKS),
+                    _ => dir.resolve(Path::new(name), flags, own | ResolveFlags::NO_SYMLINKS),
                 }
             }
-            (false, false) => self.folder.resolve(path, flags, own),
+            (false, false) => self.dir.resolve(path, flags, own),
         };
-        let is_mounted = mounts.contains(&folder) || mounts.contains(&path);
+        let is_mounted = mounts.contains(&dir) || mounts.contains(&path);
         let open = |flags| match (self.trusted, is_mounted) {
-            (Trusted::All, _) | (Trusted::Image, false) => open(flags),
-            _ => without_rights(|| open(flags))?,
+            (TrustScope::All, _) | (TrustScope::Image, false) => open(flags),
+            _ => without_file_caps(|| open(flags))?,
         };
         // The image could put a device here, and opening a device can have side effects.
         if !File::from(open(OFlags::PATH)?).metadata()?.is_file() {
@@ -220,14 +221,14 @@ impl Root {
         // O_NONBLOCK prevents a hang if the file was replaced with a FIFO after the check.
         let file = File::from(open(OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY)?);
         let found = file.metadata()?;
-        if !found.is_file() || found.len() > MOST_READ {
+        if !found.is_file() || found.len() > MAX_READ_SIZE {
             return Err(io::ErrorKind::InvalidData.into());
         }
         if is_mounted && found.mode() & libc::S_IROTH == 0 {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
         let mut text = Vec::new();
-        file.take(MOST_READ).read_to_end(&mut text)?;
+        file.take(MAX_READ_SIZE).read_to_end(&mut text)?;
         // Names in these files may use any encoding.
         Ok(String::from_utf8_lossy(&text).into_owned())
     }
@@ -235,20 +236,20 @@ impl Root {
     /// Verifies that `path` is the character device with the given major and minor numbers. Uses
     /// O_PATH, because opening an unknown file could block or have side effects.
     pub(crate) fn find_device(&self, path: &str, number: (u64, u64)) -> io::Result<OwnedFd> {
-        let found = self.open_plain(Path::new(path), OFlags::PATH);
+        let found = self.open_no_symlinks(Path::new(path), OFlags::PATH);
         found.and_then(|found| check_device(found, number)).map_err(wrong_device(path))
     }
 
     /// Verifies the character device at `path` and opens it for reading and writing.
     pub(crate) fn open_device(&self, path: &str, number: (u64, u64)) -> io::Result<OwnedFd> {
         self.find_device(path, number)?;
-        let opened = self.open_plain(Path::new(path), OFlags::RDWR | OFlags::NOCTTY);
+        let opened = self.open_no_symlinks(Path::new(path), OFlags::RDWR | OFlags::NOCTTY);
         opened.and_then(|opened| check_device(opened, number)).map_err(wrong_device(path))
     }
 
     /// Opens the container's /proc and verifies that it is a procfs mount.
     pub(crate) fn procfs(&self) -> io::Result<Procfs> {
-        let found = self.folder.plain(Path::new("proc"))?;
+        let found = self.dir.open_dir_nofollow(Path::new("proc"))?;
         match is_procfs(found.as_fd())? {
             true => Ok(Procfs(found)),
             false => Err(io::Error::other("the container's /proc is not a procfs mount")),
@@ -257,9 +258,9 @@ impl Root {
 }
 
 /// Runs `work` without the capabilities that bypass file permissions.
-fn without_rights<T>(work: impl FnOnce() -> T) -> io::Result<T> {
+fn without_file_caps<T>(work: impl FnOnce() -> T) -> io::Result<T> {
     let permitted = sys::permitted_capabilities()?;
-    sys::set_capabilities(permitted & !OVER_FILES, permitted, 0)?;
+    sys::set_capabilities(permitted & !FILE_OVERRIDE_CAPS, permitted, 0)?;
     let done = work();
     sys::set_capabilities(permitted, permitted, 0)?;
     Ok(done)
@@ -267,21 +268,21 @@ fn without_rights<T>(work: impl FnOnce() -> T) -> io::Result<T> {
 
 impl AsFd for Root {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.folder.as_fd()
+        self.dir.as_fd()
     }
 }
 
 /// Major and minor device numbers of /dev/null.
-pub(crate) const NULL: (u64, u64) = (1, 3);
+pub(crate) const DEV_NULL: (u64, u64) = (1, 3);
 
 fn wrong_device(path: &str) -> impl FnOnce(io::Error) -> io::Error {
     move |error| io::Error::other(format!("cannot open {path} in the container: {error}"))
 }
 
 fn check_device(found: OwnedFd, (major, minor): (u64, u64)) -> io::Result<OwnedFd> {
-    let about = fstat(&found)?;
-    let is_character = about.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFCHR.bits();
-    match is_character && about.st_rdev == makedev(major, minor) {
+    let stat = fstat(&found)?;
+    let is_character = stat.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFCHR.bits();
+    match is_character && stat.st_rdev == makedev(major, minor) {
         true => Ok(found),
         false => Err(io::Error::other("not the expected character device")),
     }
@@ -289,7 +290,7 @@ fn check_device(found: OwnedFd, (major, minor): (u64, u64)) -> io::Result<OwnedF
 
 /// A container's procfs. Lookups fail if they cross a mount point, so writes cannot be redirected
 /// to another file.
-pub(crate) struct Procfs(Folder);
+pub(crate) struct Procfs(SafeDir);
 
 pub(crate) fn is_procfs(opened: BorrowedFd<'_>) -> io::Result<bool> {
     Ok(rustix::fs::fstatfs(opened)?.f_type == rustix::fs::PROC_SUPER_MAGIC)

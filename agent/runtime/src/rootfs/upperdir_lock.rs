@@ -12,22 +12,22 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
-use shoal_files::Folder;
+use shoal_files::SafeDir;
 
 use crate::init_config::Rootfs;
 
 /// Interval for polling a locked layer.
-const PAUSE: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A guard that marks the layer as mounted until this process and its forked children have dropped
 /// it.
 #[derive(Debug)]
-pub(crate) struct Mounted {
-    _lock: Folder,
+pub(crate) struct UpperdirLock {
+    _lock: SafeDir,
 }
 
 /// Returns the container's upper directory.
-pub(crate) fn of(rootfs: &Rootfs) -> &Path {
+pub(crate) fn upper_dir(rootfs: &Rootfs) -> &Path {
     let Rootfs::Overlay { upper, .. } = rootfs;
     upper
 }
@@ -36,38 +36,38 @@ pub(crate) fn of(rootfs: &Rootfs) -> &Path {
 ///
 /// # Errors
 ///
-/// Returns [`io::ErrorKind::TimedOut`] if it is still in use after `patience`.
-pub(crate) fn claim(layer: &Path, patience: Duration) -> io::Result<Mounted> {
-    let folder = Folder::at(layer)?;
-    let deadline = Instant::now() + patience;
+/// Returns [`io::ErrorKind::TimedOut`] if it is still in use after `timeout`.
+pub(crate) fn claim(layer: &Path, timeout: Duration) -> io::Result<UpperdirLock> {
+    let dir = SafeDir::from_path(layer)?;
+    let deadline = Instant::now() + timeout;
     // Downgrading a flock is not atomic, so retry if another process gets in between.
-    while !take(&folder, FlockOperation::NonBlockingLockExclusive)?
-        || !take(&folder, FlockOperation::NonBlockingLockShared)?
+    while !try_lock(&dir, FlockOperation::NonBlockingLockExclusive)?
+        || !try_lock(&dir, FlockOperation::NonBlockingLockShared)?
     {
         if Instant::now() >= deadline {
             return Err(io::ErrorKind::TimedOut.into());
         }
-        thread::sleep(PAUSE);
+        thread::sleep(POLL_INTERVAL);
     }
-    Ok(Mounted { _lock: folder })
+    Ok(UpperdirLock { _lock: dir })
 }
 
 /// Takes a shared lock in order to use an existing mount. The caller must then check that the mount
 /// still exists.
-pub(crate) fn share(layer: &Path) -> io::Result<Mounted> {
-    let folder = Folder::at(layer)?;
+pub(crate) fn share(layer: &Path) -> io::Result<UpperdirLock> {
+    let dir = SafeDir::from_path(layer)?;
     // Blocking is fine, because exclusive locks are held only briefly.
-    flock(&folder, FlockOperation::LockShared)?;
-    Ok(Mounted { _lock: folder })
+    flock(&dir, FlockOperation::LockShared)?;
+    Ok(UpperdirLock { _lock: dir })
 }
 
 /// Returns whether the layer is not mounted.
 pub(crate) fn is_free(layer: &Path) -> io::Result<bool> {
-    take(&Folder::at(layer)?, FlockOperation::NonBlockingLockExclusive)
+    try_lock(&SafeDir::from_path(layer)?, FlockOperation::NonBlockingLockExclusive)
 }
 
-fn take(folder: &Folder, how: FlockOperation) -> io::Result<bool> {
-    match flock(folder, how) {
+fn try_lock(dir: &SafeDir, how: FlockOperation) -> io::Result<bool> {
+    match flock(dir, how) {
         Ok(()) => Ok(true),
         Err(Errno::WOULDBLOCK) => Ok(false),
         Err(error) => Err(error.into()),
@@ -86,19 +86,23 @@ mod tests {
         let layer = layer.path();
         let claim_now = || claim(layer, Duration::ZERO);
         let mounted = claim_now().unwrap();
-        let seen = share(layer).unwrap();
+        let shared = share(layer).unwrap();
         let refused = claim_now().unwrap_err();
         assert_eq!(refused.kind(), io::ErrorKind::TimedOut);
         drop(mounted);
         assert!(!is_free(layer).unwrap() && claim_now().is_err(), "the shared lock is still held");
-        drop(seen);
+        drop(shared);
         assert!(is_free(layer).unwrap());
         let holders = AtomicUsize::new(0);
         thread::scope(|scope| {
             for _ in 0..8 {
                 scope.spawn(|| {
                     let mounted = claim(layer, Duration::from_secs(20)).unwrap();
-                    assert_eq!(holders.fetch_add(1, Ordering::SeqCst), 0, "two threads hold the claim");
+                    assert_eq!(
+                        holders.fetch_add(1, Ordering::SeqCst),
+                        0,
+                        "two threads hold the claim"
+                    );
                     thread::yield_now();
                     holders.fetch_sub(1, Ordering::SeqCst);
                     drop(mounted);

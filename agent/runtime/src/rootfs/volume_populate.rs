@@ -23,24 +23,24 @@ use std::time::Duration;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 use rustix::fs::{Dir, FlockOperation, flock};
-use shoal_files::Folder;
-use shoal_files::free_space::Room;
+use shoal_files::SafeDir;
+use shoal_files::free_space::FreeSpaceGuard;
 
 use crate::error::{Context, SetupError};
 use crate::init::mounts::mount_layers;
 use crate::init_config::Rootfs;
-use crate::rootfs::upperdir_lock::{self, Mounted};
+use crate::rootfs::upperdir_lock::{self, UpperdirLock};
 use crate::sys::restrict_mount;
 use copy::copy;
 use staging::Staging;
 
 /// When to populate a volume from the image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Filling {
+pub enum PopulateMode {
     /// Populate the volume if it is empty. Used for new containers.
-    New,
+    IfEmpty,
     /// Populate the volume only if an earlier attempt was interrupted.
-    Begun,
+    IfInterrupted,
     /// Never copy from the image.
     Never,
 }
@@ -52,11 +52,11 @@ pub struct VolumeFiles {
     pub files: PathBuf,
     /// The volume's metadata directory, accessible only to the agent. It records population
     /// progress and is locked meanwhile.
-    pub notes: PathBuf,
+    pub state_dir: PathBuf,
     /// The mount point in the container.
     pub target: PathBuf,
     /// When to populate the volume.
-    pub filling: Filling,
+    pub populate: PopulateMode,
     /// Whether only containers can access the volume. If not, setuid and setgid bits, file
     /// capabilities and devices are not copied.
     pub is_private: bool,
@@ -74,21 +74,21 @@ enum Step<'a> {
 }
 
 /// How long to wait for file copies that have the container's layer mounted.
-const LAYER_PATIENCE: Duration = Duration::from_secs(10);
+const LAYER_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl<'a> Step<'a> {
-    fn next(volume: &'a VolumeFiles, files: &'a Folder, remove: Remove) -> io::Result<Self> {
-        let is_begun = staging::is_begun(&volume.notes);
-        match Staging::find(&volume.notes, files)? {
-            Some(staging) if staging.is_whole() => return Ok(Self::Finish(staging)),
+    fn next(volume: &'a VolumeFiles, files: &'a SafeDir, remove: Remove) -> io::Result<Self> {
+        let is_begun = staging::is_in_progress(&volume.state_dir);
+        match Staging::find(&volume.state_dir, files)? {
+            Some(staging) if staging.is_complete() => return Ok(Self::Finish(staging)),
             // A partial copy may be from another image.
             Some(staging) => staging.remove(remove)?,
             None => {}
         }
-        let is_wanted = match volume.filling {
-            Filling::New => true,
-            Filling::Begun => is_begun,
-            Filling::Never => false,
+        let is_wanted = match volume.populate {
+            PopulateMode::IfEmpty => true,
+            PopulateMode::IfInterrupted => is_begun,
+            PopulateMode::Never => false,
         };
         Ok(if is_wanted && is_empty(files)? { Self::Copy } else { Self::Nothing })
     }
@@ -97,13 +97,14 @@ impl<'a> Step<'a> {
 impl VolumeFiles {
     /// Returns whether the volume may need to be populated.
     fn is_due(&self) -> io::Result<bool> {
-        let is_new = self.filling == Filling::New;
-        Ok(staging::is_begun(&self.notes) || is_new && is_empty(&Folder::at(&self.files)?)?)
+        let is_new = self.populate == PopulateMode::IfEmpty;
+        Ok(staging::is_in_progress(&self.state_dir)
+            || is_new && is_empty(&SafeDir::from_path(&self.files)?)?)
     }
 }
 
-fn is_empty(folder: &Folder) -> io::Result<bool> {
-    for entry in Dir::read_from(folder)? {
+fn is_empty(dir: &SafeDir) -> io::Result<bool> {
+    for entry in Dir::read_from(dir)? {
         if !matches!(entry?.file_name().to_bytes(), b"." | b"..") {
             return Ok(false);
         }
@@ -113,13 +114,13 @@ fn is_empty(folder: &Folder) -> io::Result<bool> {
 
 /// Populates `volumes` from the container's image. `at` is any directory on which to mount the
 /// image in a private mount namespace.
-pub(crate) fn fill(
+pub(crate) fn populate_volumes(
     rootfs: &Rootfs,
     volumes: &[VolumeFiles],
     at: &Path,
     remove: Remove,
 ) -> Result<(), SetupError> {
-    let say = |volume: &VolumeFiles| {
+    let describe = |volume: &VolumeFiles| {
         let path = volume.files.clone();
         move |error: io::Error| match error.raw_os_error() {
             Some(libc::ELOOP | libc::ENOENT | libc::ENOTDIR) => SetupError::VolumeModified(path),
@@ -131,7 +132,7 @@ pub(crate) fn fill(
     };
     let mut due = Vec::new();
     for volume in volumes {
-        if volume.is_due().map_err(say(volume))? {
+        if volume.is_due().map_err(describe(volume))? {
             due.push(volume);
         }
     }
@@ -140,17 +141,17 @@ pub(crate) fn fill(
     }
     // Lock the volumes so that concurrently created containers see them fully populated. Locking in
     // sorted order prevents deadlocks.
-    let notes: BTreeSet<&Path> = due.iter().map(|volume| volume.notes.as_path()).collect();
-    let locks = notes
+    let state_dir: BTreeSet<&Path> = due.iter().map(|volume| volume.state_dir.as_path()).collect();
+    let locks = state_dir
         .into_iter()
-        .map(|notes| lock(notes).with_context(|| format!("lock {}", notes.display())));
+        .map(|state_dir| lock(state_dir).with_context(|| format!("lock {}", state_dir.display())));
     let _locks = locks.collect::<Result<Vec<_>, _>>()?;
-    apart(|| {
-        let (mut image, mut room) = (None, Room::lenient());
+    on_dedicated_thread(|| {
+        let (mut image, mut space) = (None, FreeSpaceGuard::lenient());
         for volume in due {
-            let files = Folder::at(&volume.files).map_err(say(volume))?;
+            let files = SafeDir::from_path(&volume.files).map_err(describe(volume))?;
             // Another container may have populated the volume before the lock was acquired.
-            let copied = match Step::next(volume, &files, remove).map_err(say(volume))? {
+            let copied = match Step::next(volume, &files, remove).map_err(describe(volume))? {
                 Step::Nothing => None,
                 Step::Finish(staging) => Some(staging),
                 Step::Copy => {
@@ -159,12 +160,12 @@ pub(crate) fn fill(
                         None => Image::mount(rootfs, at)?,
                     };
                     let image = image.insert(mounted);
-                    copy_whole(&image.root, volume, &files, remove, &mut room)
-                        .map_err(say(volume))?
+                    stage_copy(&image.root, volume, &files, remove, &mut space)
+                        .map_err(describe(volume))?
                 }
             };
             if let Some(staging) = copied {
-                staging.finish(remove).map_err(say(volume))?;
+                staging.finish(remove).map_err(describe(volume))?;
             }
         }
         Ok(())
@@ -172,7 +173,7 @@ pub(crate) fn fill(
 }
 
 /// Runs `work` on a dedicated thread, so that it can unshare its mount namespace.
-pub(crate) fn apart<T: Send>(
+pub(crate) fn on_dedicated_thread<T: Send>(
     work: impl FnOnce() -> Result<T, SetupError> + Send,
 ) -> Result<T, SetupError> {
     thread::scope(|scope| {
@@ -182,36 +183,36 @@ pub(crate) fn apart<T: Send>(
     })
 }
 
-fn lock(notes: &Path) -> io::Result<Folder> {
-    let folder = Folder::at(notes)?;
-    flock(&folder, FlockOperation::LockExclusive)?;
-    Ok(folder)
+fn lock(state_dir: &Path) -> io::Result<SafeDir> {
+    let dir = SafeDir::from_path(state_dir)?;
+    flock(&dir, FlockOperation::LockExclusive)?;
+    Ok(dir)
 }
 
 /// A container's filesystem, mounted read-only in this thread's mount namespace.
 pub(crate) struct Image {
-    root: Folder,
+    root: SafeDir,
     at: PathBuf,
-    _mounted: Mounted,
+    _mounted: UpperdirLock,
 }
 
 impl Image {
-    /// Mounts the filesystem. Must be called on a dedicated thread (see [`apart`]).
+    /// Mounts the filesystem. Must be called on a dedicated thread (see [`on_dedicated_thread`]).
     pub(crate) fn mount(rootfs: &Rootfs, at: &Path) -> Result<Self, SetupError> {
         let none = None::<&str>;
-        let say = |error: nix::Error| SetupError::during("mount the image", error);
-        unshare(CloneFlags::CLONE_NEWNS).map_err(say)?;
-        mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).map_err(say)?;
+        let describe = |error: nix::Error| SetupError::during("mount the image", error);
+        unshare(CloneFlags::CLONE_NEWNS).map_err(describe)?;
+        mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).map_err(describe)?;
         // Create files with exactly the requested mode. After unshare, the umask is private to this
         // thread.
         nix::sys::stat::umask(nix::sys::stat::Mode::empty());
         let Rootfs::Overlay { lower, upper, .. } = rootfs;
-        let mounted = upperdir_lock::claim(upper, LAYER_PATIENCE)
+        let mounted = upperdir_lock::claim(upper, LAYER_TIMEOUT)
             .with_context(|| format!("lock {}", upper.display()))?;
         let layers: Vec<PathBuf> = std::iter::once(upper).chain(lower).cloned().collect();
         mount_layers(at, &layers, "")?;
         let open = || -> io::Result<_> {
-            let root = Folder::at(at)?;
+            let root = SafeDir::from_path(at)?;
             // Device nodes in the image must not open host devices.
             restrict_mount(root.as_fd(), MsFlags::MS_NODEV, false)?;
             Ok(root)
@@ -231,14 +232,14 @@ impl Drop for Image {
 
 /// Copies the image's files to a staging directory in the volume. Returns `None` if there are no
 /// files to move.
-fn copy_whole<'a>(
-    image: &Folder,
+fn stage_copy<'a>(
+    image: &SafeDir,
     volume: &'a VolumeFiles,
-    files: &'a Folder,
+    files: &'a SafeDir,
     remove: Remove,
-    room: &mut Room,
+    space: &mut FreeSpaceGuard,
 ) -> io::Result<Option<Staging<'a>>> {
-    let from = match image.folder(&volume.target) {
+    let from = match image.open_dir(&volume.target) {
         Ok(from) => from,
         Err(error) => match error.raw_os_error() {
             // The image has no directory at the mount point.
@@ -247,16 +248,16 @@ fn copy_whole<'a>(
         },
     };
     // Enforce the free space reserve only on the agent's own disk.
-    let is_agents = files.stat()?.st_dev == rustix::fs::stat(&volume.notes)?.st_dev;
-    let room = is_agents.then_some(room);
+    let is_agent_disk = files.stat()?.st_dev == rustix::fs::stat(&volume.state_dir)?.st_dev;
+    let space = is_agent_disk.then_some(space);
     // An empty directory, typical for databases, needs only its owner and mode. Skip staging, which
     // requires an fsync.
     if is_empty(&from)? {
-        return copy(&from, files, volume.is_private, room).map(|_| None);
+        return copy(&from, files, volume.is_private, space).map(|_| None);
     }
-    let mut staging = Staging::make(&volume.notes, files)?;
-    let copied = staging.files().and_then(|to| copy(&from, &to, volume.is_private, room));
-    match copied.and_then(|names| staging.mark_whole(names)) {
+    let mut staging = Staging::create(&volume.state_dir, files)?;
+    let copied = staging.files().and_then(|to| copy(&from, &to, volume.is_private, space));
+    match copied.and_then(|names| staging.mark_complete(names)) {
         Ok(()) => Ok(Some(staging)),
         Err(error) => {
             // Report the original error rather than a cleanup error.
@@ -281,19 +282,19 @@ mod tests {
     /// An image with a `data` directory, and an empty volume.
     struct Fixture {
         dir: tempfile::TempDir,
-        image: Folder,
-        files: Folder,
+        image: SafeDir,
+        files: SafeDir,
     }
 
     impl Fixture {
         fn new() -> Self {
             let dir = tempfile::tempdir().unwrap();
-            for folder in ["image/data/sub", "volume", "notes"] {
-                fs::create_dir_all(dir.path().join(folder)).unwrap();
+            for directory in ["image/data/sub", "volume", "notes"] {
+                fs::create_dir_all(dir.path().join(directory)).unwrap();
             }
             fs::write(dir.path().join("image/data/sub/late"), "image").unwrap();
             fs::write(dir.path().join("image/data/early"), "image").unwrap();
-            let open = |name: &str| Folder::at(&dir.path().join(name)).unwrap();
+            let open = |name: &str| SafeDir::from_path(&dir.path().join(name)).unwrap();
             let (image, files) = (open("image"), open("volume"));
             Self { dir, image, files }
         }
@@ -302,9 +303,9 @@ mod tests {
             self.dir.path().join(path)
         }
 
-        fn volume(&self, filling: Filling) -> VolumeFiles {
-            let (files, notes) = (self.path("volume"), self.path("notes"));
-            VolumeFiles { files, notes, target: "/data".into(), filling, is_private: true }
+        fn volume(&self, populate: PopulateMode) -> VolumeFiles {
+            let (files, state_dir) = (self.path("volume"), self.path("notes"));
+            VolumeFiles { files, state_dir, target: "/data".into(), populate, is_private: true }
         }
 
         fn names(&self) -> Vec<String> {
@@ -317,7 +318,7 @@ mod tests {
 
         /// Starts a copy and abandons it as a crash would. Returns the staging directory.
         fn interrupt(&self) -> PathBuf {
-            drop(Staging::make(&self.path("notes"), &self.files).unwrap());
+            drop(Staging::create(&self.path("notes"), &self.files).unwrap());
             self.path("volume").join(self.names().remove(0))
         }
     }
@@ -326,19 +327,24 @@ mod tests {
     fn failed_copy_cleans_up_and_keeps_other_files() {
         let fixture = Fixture::new();
         // Exceed PATH_MAX by creating each directory relative to its parent.
-        let mut folder = Folder::at(&fixture.path("image/data")).unwrap();
+        let mut dir = SafeDir::from_path(&fixture.path("image/data")).unwrap();
         let name = "z".repeat(200);
         for _ in 0..25 {
-            mkdirat(&folder, &name, rustix::fs::Mode::RWXU).unwrap();
-            folder = folder.plain(Path::new(&name)).unwrap();
+            mkdirat(&dir, &name, rustix::fs::Mode::RWXU).unwrap();
+            dir = dir.open_dir_nofollow(Path::new(&name)).unwrap();
         }
         fs::write(fixture.path("volume/other"), "own").unwrap();
-        let volume = fixture.volume(Filling::New);
-        let error =
-            copy_whole(&fixture.image, &volume, &fixture.files, REMOVE, &mut Room::lenient());
+        let volume = fixture.volume(PopulateMode::IfEmpty);
+        let error = stage_copy(
+            &fixture.image,
+            &volume,
+            &fixture.files,
+            REMOVE,
+            &mut FreeSpaceGuard::lenient(),
+        );
         assert!(error.unwrap_err().to_string().contains("deeper"));
         assert_eq!(fixture.names(), ["other"]);
-        assert!(!staging::is_begun(&volume.notes));
+        assert!(!staging::is_in_progress(&volume.state_dir));
     }
 
     /// Covers a crash at each stage of population.
@@ -347,8 +353,9 @@ mod tests {
         let fixture = Fixture::new();
         let mode = fs::Permissions::from_mode(0o700);
         fs::set_permissions(fixture.path("image/data/sub"), mode).unwrap();
-        let [new, begun, never] = [Filling::New, Filling::Begun, Filling::Never];
-        let [new, begun, never] = [new, begun, never].map(|filling| fixture.volume(filling));
+        let [new, begun, never] =
+            [PopulateMode::IfEmpty, PopulateMode::IfInterrupted, PopulateMode::Never];
+        let [new, begun, never] = [new, begun, never].map(|populate| fixture.volume(populate));
         let next = |volume| Step::next(volume, &fixture.files, REMOVE).unwrap();
 
         // A crash while copying from another image.
@@ -362,9 +369,15 @@ mod tests {
 
         // A crash during the move, after which some files are already in use.
         drop(
-            copy_whole(&fixture.image, &new, &fixture.files, REMOVE, &mut Room::lenient())
-                .unwrap()
-                .unwrap(),
+            stage_copy(
+                &fixture.image,
+                &new,
+                &fixture.files,
+                REMOVE,
+                &mut FreeSpaceGuard::lenient(),
+            )
+            .unwrap()
+            .unwrap(),
         );
         fs::write(fixture.path("volume/early"), "changed").unwrap();
         let Step::Finish(staging) = next(&never) else {
@@ -382,9 +395,10 @@ mod tests {
     #[test]
     fn user_files_are_not_mistaken_for_staging() {
         let fixture = Fixture::new();
-        let [new, begun, never] = [Filling::New, Filling::Begun, Filling::Never];
-        let volumes = [new, begun, never].map(|filling| fixture.volume(filling));
-        let look = |what: &str| {
+        let [new, begun, never] =
+            [PopulateMode::IfEmpty, PopulateMode::IfInterrupted, PopulateMode::Never];
+        let volumes = [new, begun, never].map(|populate| fixture.volume(populate));
+        let check = |what: &str| {
             for volume in &volumes {
                 let next = Step::next(volume, &fixture.files, REMOVE).unwrap();
                 assert!(matches!(next, Step::Nothing), "{what}: {next:?}");
@@ -394,7 +408,7 @@ mod tests {
         for name in names {
             fs::create_dir_all(fixture.path("volume").join(name).join("files/db")).unwrap();
         }
-        look("similar names");
+        check("similar names");
         assert_eq!(fixture.names(), names);
         for name in names {
             fs::remove_dir_all(fixture.path("volume").join(name)).unwrap();
@@ -406,25 +420,30 @@ mod tests {
         fs::write(fixture.path("volume/db/files/row"), "kept").unwrap();
         fs::rename(&staging, fixture.path("volume/own")).unwrap();
         fs::rename(fixture.path("volume/db"), &staging).unwrap();
-        look("swapped directory");
+        check("swapped directory");
         assert_eq!(fs::read_to_string(staging.join("files/row")).unwrap(), "kept");
     }
 
     #[test]
     fn moving_files_back_cannot_block_population() {
         let fixture = Fixture::new();
-        let volume = fixture.volume(Filling::New);
-        let staging =
-            copy_whole(&fixture.image, &volume, &fixture.files, REMOVE, &mut Room::lenient())
-                .unwrap()
-                .unwrap();
-        let folder = fixture.path("volume").join(fixture.names().remove(0)).join("files");
+        let volume = fixture.volume(PopulateMode::IfEmpty);
+        let staging = stage_copy(
+            &fixture.image,
+            &volume,
+            &fixture.files,
+            REMOVE,
+            &mut FreeSpaceGuard::lenient(),
+        )
+        .unwrap()
+        .unwrap();
+        let dir = fixture.path("volume").join(fixture.names().remove(0)).join("files");
         let is_over = AtomicBool::new(false);
         let finished = thread::scope(|scope| {
             scope.spawn(|| {
                 while !is_over.load(Ordering::Relaxed) {
                     for name in ["early", "sub"] {
-                        let _ = fs::rename(fixture.path("volume").join(name), folder.join(name));
+                        let _ = fs::rename(fixture.path("volume").join(name), dir.join(name));
                     }
                 }
             });
@@ -434,8 +453,8 @@ mod tests {
         });
         // The outcome depends on which thread wins the race.
         if let Err(error) = finished {
-            let words = error.to_string();
-            assert!(words.contains("as fast as") || words.contains("not empty"), "{words}");
+            let message = error.to_string();
+            assert!(message.contains("as fast as") || message.contains("not empty"), "{message}");
         }
     }
 }

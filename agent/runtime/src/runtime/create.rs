@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 
 use rustix::thread::CapabilitySet;
 
-use super::{Runtime, is_plain, parent_file};
+use super::{Runtime, is_safe_name, parent_file};
 use crate::cgroup::{CgroupMode, Group};
 use crate::error::RuntimeError;
 use crate::init_config::Plan;
-use crate::launch::namespace_fds::Joined;
+use crate::launch::namespace_fds::SharedNamespaces;
 use crate::launch::settings::{Settings, StreamSettings};
 use crate::request::{
     ContainerState, CreateRequest, Created, Namespace, NamespaceFile, Namespaces, Seccomp,
@@ -24,7 +24,7 @@ use crate::security::seccomp::{self, Program};
 use crate::sys;
 
 /// Time to wait for another container to start before joining its PID namespace.
-const START_PATIENCE: Duration = Duration::from_secs(5);
+const START_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Runtime {
     /// Creates a container without starting its command. Its network namespace exists on return but
@@ -34,7 +34,7 @@ impl Runtime {
     ///
     /// Returns an error if any setup step fails. The partially created container is removed.
     pub fn create(&self, id: &str, request: CreateRequest) -> Result<Created, RuntimeError> {
-        if !is_plain(id) {
+        if !is_safe_name(id) {
             return Err(RuntimeError::Invalid(format!("invalid container ID {id:?}")));
         }
         crate::protect_emulators();
@@ -47,7 +47,7 @@ impl Runtime {
         }
         let created = self.create_in(&dir, id, request);
         if created.is_err()
-            && let Err(error) = self.remove_traces(id)
+            && let Err(error) = self.remove_state(id)
         {
             tracing::warn!(container.id = id, %error, "cannot clean up after failed container creation");
         }
@@ -70,28 +70,29 @@ impl Runtime {
             fs::write(&path, parent).map_err(RuntimeError::io("write", &path))?;
         }
         let group = self.shared.cgroups.create(id, parent, limits)?;
-        let joined = self.joined(&request)?;
+        let joined = self.open_joined_namespaces(&request)?;
         let settings = Self::settings(dir, &group, &request);
         crate::init::hooks::write_bundle(dir, &request.spec)?;
         let plan = self.plan(request)?;
         let path = Plan::path(dir);
-        let text = serde_json::to_vec(&plan)
-            .map_err(|error| RuntimeError::Invalid(format!("cannot serialize container configuration: {error}")))?;
+        let text = serde_json::to_vec(&plan).map_err(|error| {
+            RuntimeError::Invalid(format!("cannot serialize container configuration: {error}"))
+        })?;
         fs::write(&path, text).map_err(RuntimeError::io("write", &path))?;
-        self.make_way(&settings.layer)?;
+        self.drain_copies(&settings.layer)?;
         let pid = self.shared.spawner.run(&settings, &joined)?;
         Ok(Created { pid, netns: self.namespace(id, "net")? })
     }
 
     fn settings(dir: &Path, group: &Group, request: &CreateRequest) -> Settings {
         let Namespaces { network, pid, ipc, uts, .. } = &request.namespaces;
-        let made = [
+        let clone_flags = [
             (network, libc::CLONE_NEWNET),
             (ipc, libc::CLONE_NEWIPC),
             (uts, libc::CLONE_NEWUTS),
             (pid, libc::CLONE_NEWPID),
         ];
-        let own = made.iter().filter(|(namespace, _)| **namespace == Namespace::Private);
+        let own = clone_flags.iter().filter(|(namespace, _)| **namespace == Namespace::Private);
         let log = &request.log;
         Settings {
             dir: dir.to_owned(),
@@ -107,7 +108,7 @@ impl Runtime {
             namespaces: own.fold(libc::CLONE_NEWNS as u64, |set, (_, flag)| set | *flag as u64),
             oom_file: group.oom_file().unwrap_or_default(),
             cgroup: group.v2().unwrap_or_default(),
-            layer: upperdir_lock::of(&request.rootfs).to_owned(),
+            layer: upperdir_lock::upper_dir(&request.rootfs).to_owned(),
             tasks: group.tasks_files(),
             ids: request.namespaces.user,
         }
@@ -116,7 +117,7 @@ impl Runtime {
     /// Waits for container `id` to start, since a container that joins it may be started
     /// concurrently.
     fn wait_for_start(&self, id: &str) -> Result<(), RuntimeError> {
-        let deadline = Instant::now() + START_PATIENCE;
+        let deadline = Instant::now() + START_TIMEOUT;
         while matches!(self.state_of_other(id)?, ContainerState::Created { .. })
             && Instant::now() < deadline
         {
@@ -135,26 +136,29 @@ impl Runtime {
     }
 
     /// Opens the namespaces of other containers that the new container joins.
-    fn joined(&self, request: &CreateRequest) -> Result<Joined, RuntimeError> {
+    fn open_joined_namespaces(
+        &self,
+        request: &CreateRequest,
+    ) -> Result<SharedNamespaces, RuntimeError> {
         let Namespaces { network, pid, ipc, uts, cgroup, user } = &request.namespaces;
-        if let Namespace::Of(other) = pid {
-            check_visitor(request.capabilities)?;
+        if let Namespace::Container(other) = pid {
+            check_pid_namespace_join(request.capabilities)?;
             self.wait_for_start(other)?;
         }
         let open = |shared: &Namespace, kind| match shared {
-            Namespace::Of(other) => self.namespace(other, kind).map(|opened| Some(opened.0)),
+            Namespace::Container(other) => self.namespace(other, kind).map(|opened| Some(opened.0)),
             Namespace::Private | Namespace::Host => Ok(None),
         };
         let (pids, network) = (open(pid, "pid")?, open(network, "net")?);
         if let (Some(network), None) = (&network, user) {
-            check_owner_of_network(network, request.capabilities)?;
+            check_network_owner(network, request.capabilities)?;
         }
         let mounts = |shared: &Namespace| match shared {
-            Namespace::Of(other) => self.mounts_to_share(other).map(Some),
+            Namespace::Container(other) => self.mounts_to_share(other).map(Some),
             Namespace::Private | Namespace::Host => Ok(None),
         };
         let entered = [network, open(ipc, "ipc")?, open(uts, "uts")?, open(cgroup, "cgroup")?];
-        Ok(Joined {
+        Ok(SharedNamespaces {
             entered: entered.into_iter().flatten().collect(),
             pids,
             processes: mounts(pid)?,
@@ -170,22 +174,25 @@ impl Runtime {
         let plan = Plan::read(&self.dir(id))?;
         let may_mount =
             CapabilitySet::from_bits_retain(plan.capabilities).contains(CapabilitySet::SYS_ADMIN);
-        let is_as_given = || {
+        let is_trusted = || {
             // A user namespace created by the runtime is a direct child of the host's user
             // namespace.
-            Ok(sys::is_of_own_users(&mounts)?
+            Ok(sys::is_in_own_userns(&mounts)?
                 || plan.ids.is_some()
                     && !may_mount
-                    && sys::is_of_own_users(&sys::owner_of(&mounts)?)?)
+                    && sys::is_in_own_userns(&sys::owner_of(&mounts)?)?)
         };
-        match is_as_given() {
+        match is_trusted() {
             Ok(true) => Ok(mounts),
             Ok(false) => Err(RuntimeError::Invalid(
                 "cannot join a container that can mount in a user namespace: it could substitute \
                  arbitrary files for /proc or /dev/shm"
                     .to_owned(),
             )),
-            Err(source) => Err(RuntimeError::System { what: "determine the owner of the mount namespace", source }),
+            Err(source) => Err(RuntimeError::System {
+                what: "determine the owner of the mount namespace",
+                source,
+            }),
         }
     }
 
@@ -208,11 +215,11 @@ impl Runtime {
                 Err(RuntimeError::State { id: id.to_owned(), state: "not running" })
             }
         };
-        let (pid, is_being_made) = init()?;
+        let (pid, is_created) = init()?;
         let path = PathBuf::from(format!("/proc/{pid}/ns/{kind}"));
         let opened = sys::namespace_of(pid, kind).map_err(RuntimeError::io("open", &path));
         // Check the state again to guard against PID reuse.
-        match init()? == (pid, is_being_made) {
+        match init()? == (pid, is_created) {
             true => opened.map(NamespaceFile),
             false => Err(RuntimeError::State { id: id.to_owned(), state: "still starting" }),
         }
@@ -270,10 +277,10 @@ impl Runtime {
 /// (`/etc/ld.so.preload`). The capability allows opening them for writing through
 /// /proc/PID/map_files (CVE-2019-5736). Containers with SYS_PTRACE or SYS_ADMIN are exempt because
 /// they can already take over the host.
-fn check_visitor(capabilities: u64) -> Result<(), RuntimeError> {
-    let rights = CapabilitySet::from_bits_retain(capabilities);
-    let has_host = rights.intersects(CapabilitySet::SYS_ADMIN | CapabilitySet::SYS_PTRACE);
-    match rights.contains(CapabilitySet::CHECKPOINT_RESTORE) && !has_host {
+fn check_pid_namespace_join(capabilities: u64) -> Result<(), RuntimeError> {
+    let caps = CapabilitySet::from_bits_retain(capabilities);
+    let is_privileged = caps.intersects(CapabilitySet::SYS_ADMIN | CapabilitySet::SYS_PTRACE);
+    match caps.contains(CapabilitySet::CHECKPOINT_RESTORE) && !is_privileged {
         true => Err(RuntimeError::Invalid(
             "cannot combine CHECKPOINT_RESTORE with another container's PID namespace: it would \
              allow writing to host libraries; drop the capability or use a private PID namespace"
@@ -286,11 +293,13 @@ fn check_visitor(capabilities: u64) -> Result<(), RuntimeError> {
 /// Rejects joining a network namespace owned by another user namespace, unless the container has
 /// NET_ADMIN. An outside process with the UID of the namespace's creator has all capabilities in it
 /// (user_namespaces(7)), and a container's root user can switch to any UID.
-fn check_owner_of_network(network: &fs::File, capabilities: u64) -> Result<(), RuntimeError> {
+fn check_network_owner(network: &fs::File, capabilities: u64) -> Result<(), RuntimeError> {
     let what = "determine the owner of the network namespace";
-    let is_hosts = sys::is_of_own_users(network);
-    let is_hosts = is_hosts.map_err(|source| RuntimeError::System { what, source })?;
-    match is_hosts || CapabilitySet::from_bits_retain(capabilities).contains(CapabilitySet::NET_ADMIN) {
+    let is_host_owned = sys::is_in_own_userns(network);
+    let is_host_owned = is_host_owned.map_err(|source| RuntimeError::System { what, source })?;
+    match is_host_owned
+        || CapabilitySet::from_bits_retain(capabilities).contains(CapabilitySet::NET_ADMIN)
+    {
         true => Ok(()),
         false => Err(RuntimeError::Invalid(
             "cannot join the network of a container in a user namespace: this container would \
@@ -303,7 +312,7 @@ fn check_owner_of_network(network: &fs::File, capabilities: u64) -> Result<(), R
 /// Checks that `parent` names a cgroup below the hierarchy root, without path traversal.
 fn check_parent(parent: &str) -> Result<(), RuntimeError> {
     let mut parts = parent.trim_matches('/').split('/');
-    match parts.all(is_plain) {
+    match parts.all(is_safe_name) {
         true => Ok(()),
         false => Err(RuntimeError::Invalid(format!("invalid cgroup parent {parent:?}"))),
     }

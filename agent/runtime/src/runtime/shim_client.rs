@@ -10,7 +10,7 @@ use crate::error::RuntimeError;
 use crate::exec::ExecProcess;
 use crate::init_config::{ExecRequest, ExecResult};
 use crate::shim_protocol::{self, Request};
-use crate::shim_spawner::PATIENCE;
+use crate::shim_spawner::SETUP_TIMEOUT;
 use crate::sys::{self, Process};
 
 impl Runtime {
@@ -35,7 +35,7 @@ impl Runtime {
     /// # Errors
     ///
     /// Returns an error if the container does not exist or has exited.
-    pub async fn attach_awaited(
+    pub async fn attach_lossless(
         &self,
         id: &str,
         with_input: bool,
@@ -70,8 +70,9 @@ impl Runtime {
         id: &str,
         request: ExecRequest,
     ) -> Result<(ExecProcess, ConsoleReader, ConsoleWriter), RuntimeError> {
-        let payload = serde_json::to_vec(&request)
-            .map_err(|error| RuntimeError::Invalid(format!("cannot serialize exec request: {error}")))?;
+        let payload = serde_json::to_vec(&request).map_err(|error| {
+            RuntimeError::Invalid(format!("cannot serialize exec request: {error}"))
+        })?;
         let this = self.clone();
         let name = id.to_owned();
         let opened = blocking(move || {
@@ -87,8 +88,10 @@ impl Runtime {
         let (connection, pid, handle) = opened.await?;
         let (reader, writer) = console::split(connection)
             .map_err(|source| RuntimeError::Shim { id: id.to_owned(), source })?;
-        let pid = pid.parse().map_err(|_| RuntimeError::Setup(format!("shim returned an invalid exec PID: {pid}")))?;
-        Ok((ExecProcess::new(Process::handed_over(pid, handle)), reader, writer))
+        let pid = pid.parse().map_err(|_| {
+            RuntimeError::Setup(format!("shim returned an invalid exec PID: {pid}"))
+        })?;
+        Ok((ExecProcess::new(Process::from_pidfd(pid, handle)), reader, writer))
     }
 
     /// Sends a request and returns the connection, ready for streaming, with the response payload.
@@ -99,16 +102,16 @@ impl Runtime {
         payload: &[u8],
     ) -> Result<(UnixStream, String), RuntimeError> {
         self.check_exists(id)?;
-        let ask = || {
+        let send_request = || {
             let mut stream = shim_protocol::connect(&self.dir(id))?;
-            stream.set_read_timeout(Some(PATIENCE))?;
+            stream.set_read_timeout(Some(SETUP_TIMEOUT))?;
             io::Write::write_all(&mut stream, &shim_protocol::frame(request.byte(), payload))?;
-            let answer = shim_protocol::read_frame(&mut stream)?;
-            Ok((stream, answer))
+            let response = shim_protocol::read_frame(&mut stream)?;
+            Ok((stream, response))
         };
-        let (stream, (kind, answer)) =
-            ask().map_err(|source| RuntimeError::Shim { id: id.to_owned(), source })?;
-        let text = String::from_utf8_lossy(&answer).into_owned();
+        let (stream, (kind, response)) =
+            send_request().map_err(|source| RuntimeError::Shim { id: id.to_owned(), source })?;
+        let text = String::from_utf8_lossy(&response).into_owned();
         match kind {
             shim_protocol::OK => Ok((stream, text)),
             shim_protocol::FAILED => Err(RuntimeError::Setup(text)),
@@ -122,13 +125,15 @@ impl Runtime {
     ///
     /// Returns an error if the container is not running or the process cannot be created.
     pub fn exec(&self, id: &str, request: &ExecRequest) -> Result<ExecResult, RuntimeError> {
-        let payload = serde_json::to_vec(request)
-            .map_err(|error| RuntimeError::Invalid(format!("cannot serialize exec request: {error}")))?;
+        let payload = serde_json::to_vec(request).map_err(|error| {
+            RuntimeError::Invalid(format!("cannot serialize exec request: {error}"))
+        })?;
         let limit = Duration::from_millis(request.timeout_ms);
-        let patience = (!limit.is_zero()).then(|| limit.saturating_add(PATIENCE));
-        match self.request_within(id, Request::Exec, &payload, patience)? {
-            (shim_protocol::OK, text) => serde_json::from_str(&text)
-                .map_err(|error| RuntimeError::Setup(format!("invalid exec response from shim: {error}"))),
+        let timeout = (!limit.is_zero()).then(|| limit.saturating_add(SETUP_TIMEOUT));
+        match self.request_with_timeout(id, Request::Exec, &payload, timeout)? {
+            (shim_protocol::OK, text) => serde_json::from_str(&text).map_err(|error| {
+                RuntimeError::Setup(format!("invalid exec response from shim: {error}"))
+            }),
             (_, message) => Err(RuntimeError::Setup(message)),
         }
     }
@@ -139,27 +144,27 @@ impl Runtime {
         request: Request,
         payload: &[u8],
     ) -> Result<(u8, String), RuntimeError> {
-        self.request_within(id, request, payload, Some(PATIENCE))
+        self.request_with_timeout(id, request, payload, Some(SETUP_TIMEOUT))
     }
 
-    /// Sends a request to the shim and waits up to `patience` for the response, or indefinitely if
+    /// Sends a request to the shim and waits up to `timeout` for the response, or indefinitely if
     /// it is `None`.
-    pub(super) fn request_within(
+    pub(super) fn request_with_timeout(
         &self,
         id: &str,
         request: Request,
         payload: &[u8],
-        patience: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> Result<(u8, String), RuntimeError> {
         self.check_exists(id)?;
-        let ask = || {
+        let send_request = || {
             let mut stream = shim_protocol::connect(&self.dir(id))?;
-            stream.set_read_timeout(patience)?;
+            stream.set_read_timeout(timeout)?;
             io::Write::write_all(&mut stream, &shim_protocol::frame(request.byte(), payload))?;
             shim_protocol::read_frame(&mut stream)
         };
         let (kind, payload) =
-            ask().map_err(|source| RuntimeError::Shim { id: id.to_owned(), source })?;
+            send_request().map_err(|source| RuntimeError::Shim { id: id.to_owned(), source })?;
         Ok((kind, String::from_utf8_lossy(&payload).into_owned()))
     }
 }

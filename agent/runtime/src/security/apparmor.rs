@@ -16,8 +16,8 @@ const PARSERS: [&str; 2] = ["/usr/sbin/apparmor_parser", "/sbin/apparmor_parser"
 const LOADED: &str = "/sys/kernel/security/apparmor/profiles";
 
 /// Returns the name of the profile for a container, or an empty string if it is unconfined.
-pub(crate) fn profile(wanted: AppArmor) -> String {
-    match wanted {
+pub(crate) fn profile(requested: AppArmor) -> String {
+    match requested {
         AppArmor::Default if is_default_loaded() => NAME.to_owned(),
         AppArmor::Default | AppArmor::Unconfined => String::new(),
         AppArmor::Profile(name) => name,
@@ -36,11 +36,11 @@ pub(crate) fn is_default_loaded() -> bool {
         match load() {
             Ok(()) => true,
             Err(error) => {
-                let there = fs::read_to_string(LOADED).unwrap_or_default();
-                let there = there.lines().any(|line| line.split(' ').next() == Some(NAME));
-                let instead = if there { "the previously loaded profile confines" } else { "no profile confines" };
+                let loaded = fs::read_to_string(LOADED).unwrap_or_default();
+                let loaded = loaded.lines().any(|line| line.split(' ').next() == Some(NAME));
+                let instead = if loaded { "the previously loaded profile confines" } else { "no profile confines" };
                 tracing::warn!(%error, "cannot load the default AppArmor profile; {instead} containers");
-                there
+                loaded
             }
         }
     })
@@ -55,17 +55,17 @@ fn load() -> io::Result<()> {
         io::Error::other("apparmor_parser not found; install the apparmor package")
     })?;
     // The label looks like "shoal-agent (enforce)" or "unconfined".
-    let own = fs::read_to_string("/proc/self/attr/current").unwrap_or_default();
-    let own = own.trim_end_matches(['\n', '\0']);
-    let own = own.rsplit_once(" (").map_or(own, |(label, _mode)| label);
-    let own = if own.is_empty() { "unconfined" } else { own };
+    let current = fs::read_to_string("/proc/self/attr/current").unwrap_or_default();
+    let current = current.trim_end_matches(['\n', '\0']);
+    let current = current.rsplit_once(" (").map_or(current, |(label, _mode)| label);
+    let current = if current.is_empty() { "unconfined" } else { current };
     // Skip the cache, whose directory may be read-only.
     let mut command = Command::new(parser);
     command.args(["--replace", "--skip-cache"]).stdin(Stdio::piped());
     let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
     if let Some(mut input) = child.stdin.take() {
         // If the parser stops reading, its stderr explains why.
-        let _ = input.write_all(text(own).as_bytes());
+        let _ = input.write_all(render_profile(current).as_bytes());
     }
     let output = child.wait_with_output()?;
     match output.status.success() {
@@ -76,7 +76,7 @@ fn load() -> io::Result<()> {
 
 /// Renders the profile for an agent with the given label. Pins ABI 3.0, because in later ABIs
 /// `network` excludes Unix sockets.
-fn text(agent: &str) -> String {
+fn render_profile(agent: &str) -> String {
     let abi = "abi/3.0";
     let known = Path::new("/etc/apparmor.d").join(abi).exists();
     let head = if known { format!("abi <{abi}>,\n") } else { String::new() };
@@ -98,7 +98,7 @@ mod tests {
             command.args(["--skip-kernel-load", "--skip-cache", "--stdout"]);
             let command = command.stdin(Stdio::piped()).stdout(Stdio::piped());
             let mut child = command.spawn().unwrap();
-            child.stdin.take().unwrap().write_all(text(agent).as_bytes()).unwrap();
+            child.stdin.take().unwrap().write_all(render_profile(agent).as_bytes()).unwrap();
             let output = child.wait_with_output().unwrap();
             assert!(output.status.success() && !output.stdout.is_empty(), "{agent}");
         }

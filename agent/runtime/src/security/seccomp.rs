@@ -15,7 +15,7 @@ use rustix::thread::CapabilitySet;
 use serde::{Deserialize, Serialize};
 
 use crate::error::RuntimeError;
-use crate::sys::{self, Filter};
+use crate::sys::{self, SockFilter};
 
 /// The default profile. It allows the same system calls under the same conditions as Docker's
 /// default profile (github.com/moby/profiles, seccomp, as of 2026-05-06).
@@ -47,18 +47,20 @@ enum ProfileError {
     Argument(u32),
     #[error("SCMP_ACT_NOTIFY is not supported")]
     Notify,
-    #[error("unsupported flag {0:?}; valid values: SECCOMP_FILTER_FLAG_LOG, \
-         SECCOMP_FILTER_FLAG_SPEC_ALLOW")]
+    #[error(
+        "unsupported flag {0:?}; valid values: SECCOMP_FILTER_FLAG_LOG, \
+         SECCOMP_FILTER_FLAG_SPEC_ALLOW"
+    )]
     Flag(String),
-    #[error("the filter needs {length} instructions, but the kernel limit is {most}")]
-    Length { length: usize, most: usize },
+    #[error("the filter needs {length} instructions, but the kernel limit is {max}")]
+    Length { length: usize, max: usize },
 }
 
 impl Program {
     /// Installs the filter in the current process. This cannot be undone.
     pub(crate) fn load(&self) -> std::io::Result<()> {
-        let filters: Vec<Filter> =
-            self.code.iter().map(|&(code, jt, jf, k)| Filter { code, jt, jf, k }).collect();
+        let filters: Vec<SockFilter> =
+            self.code.iter().map(|&(code, jt, jf, k)| SockFilter { code, jt, jf, k }).collect();
         sys::load_seccomp(&filters, self.flags)
     }
 }
@@ -69,8 +71,8 @@ pub(crate) fn default_program(capabilities: u64) -> Result<Option<Program>, Runt
     let mut program = program(DEFAULT, capabilities)?;
     if let Some(program) = &mut program {
         let guard =
-            prefilter::guard(Abi::NATIVE.family(), CapabilitySet::from_bits_retain(capabilities));
-        program.code.splice(..0, guard.iter().map(|one| (one.code, one.jt, one.jf, one.k)));
+            prefilter::build(Abi::NATIVE.family(), CapabilitySet::from_bits_retain(capabilities));
+        program.code.splice(..0, guard.iter().map(|insn| (insn.code, insn.jt, insn.jf, insn.k)));
     }
     Ok(program)
 }
@@ -78,8 +80,9 @@ pub(crate) fn default_program(capabilities: u64) -> Result<Option<Program>, Runt
 /// Compiles a profile in Docker's JSON format. Returns `None` for an empty profile, which disables
 /// filtering.
 pub(crate) fn program(text: &str, capabilities: u64) -> Result<Option<Program>, RuntimeError> {
-    let host = Host { native: Abi::NATIVE, kernel: kernel(), capabilities };
-    read(text, &host).map_err(|error| RuntimeError::Invalid(format!("invalid seccomp profile: {error}")))
+    let host = Host { native: Abi::NATIVE, kernel: kernel_version(), capabilities };
+    read(text, &host)
+        .map_err(|error| RuntimeError::Invalid(format!("invalid seccomp profile: {error}")))
 }
 
 fn read(text: &str, host: &Host) -> Result<Option<Program>, ProfileError> {
@@ -109,7 +112,7 @@ fn flags(names: Option<&[String]>) -> Result<u32, ProfileError> {
 }
 
 /// Returns the major and minor version of the running kernel.
-fn kernel() -> (u32, u32) {
+fn kernel_version() -> (u32, u32) {
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(|part| part.parse().ok());
     let mut next = || numbers.next().flatten().unwrap_or(0);

@@ -13,10 +13,10 @@ use crate::shim_protocol::{self, stream};
 
 /// Maximum bytes of queued output. Beyond this, the container's output is not read until the client
 /// catches up.
-const QUEUE: usize = 256 << 10;
+const MAX_QUEUE_BYTES: usize = 256 << 10;
 /// A client that reads none of its pending output for this long is disconnected. This bounds how
 /// long it can block the container.
-const STALLED: Duration = Duration::from_secs(10);
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A message from an attached client.
 pub(super) enum Message {
@@ -34,23 +34,23 @@ pub(super) struct Client {
     /// Bytes of an incomplete incoming frame.
     partial: Vec<u8>,
     /// Whether the client supplies stdin.
-    pub(super) brings_input: bool,
+    pub(super) has_stdin: bool,
     /// Whether the client must receive all output. It is never disconnected for being slow.
-    pub(super) is_awaited: bool,
+    pub(super) is_lossless: bool,
     waits_since: Option<Instant>,
     gone: bool,
 }
 
 impl Client {
-    pub(super) fn new(connection: UnixStream, brings_input: bool) -> io::Result<Self> {
+    pub(super) fn new(connection: UnixStream, has_stdin: bool) -> io::Result<Self> {
         connection.set_nonblocking(true)?;
         Ok(Self {
             connection,
             sent: 0,
             queue: Vec::new(),
             partial: Vec::new(),
-            brings_input,
-            is_awaited: false,
+            has_stdin,
+            is_lossless: false,
             waits_since: None,
             gone: false,
         })
@@ -70,13 +70,13 @@ impl Client {
 
     /// Returns whether the output queue is full.
     pub(super) fn is_full(&self) -> bool {
-        self.queue.len() - self.sent >= QUEUE
+        self.queue.len() - self.sent >= MAX_QUEUE_BYTES
     }
 
     /// Returns the time left before the client counts as stalled.
-    pub(super) fn patience(&self, now: Instant) -> Duration {
+    pub(super) fn time_until_stalled(&self, now: Instant) -> Duration {
         let waited = self.waits_since.map_or(Duration::ZERO, |since| now - since);
-        STALLED.saturating_sub(waited)
+        STALL_TIMEOUT.saturating_sub(waited)
     }
 
     pub(super) fn send(&mut self, kind: u8, payload: &[u8]) {
@@ -101,7 +101,7 @@ impl Client {
         }
         if self.has_output() {
             self.waits_since.get_or_insert_with(Instant::now);
-            if self.sent > QUEUE / 4 {
+            if self.sent > MAX_QUEUE_BYTES / 4 {
                 self.queue.drain(..self.sent);
                 self.sent = 0;
             }
@@ -115,15 +115,16 @@ impl Client {
 
     /// Enlarges the socket's send buffer so that the client can read `bytes` more after the shim
     /// exits.
-    pub(super) fn make_room(&mut self, bytes: usize) {
+    pub(super) fn grow_send_buffer(&mut self, bytes: usize) {
         // On failure, the shim waits for the client instead.
-        let _ = setsockopt(&self.connection, SndBufForce, &(2 * (QUEUE + bytes)));
+        let _ = setsockopt(&self.connection, SndBufForce, &(2 * (MAX_QUEUE_BYTES + bytes)));
         self.flush();
     }
 
     /// Disconnects the client if it has been stalled for too long.
-    pub(super) fn check(&mut self, now: Instant) {
-        if !self.is_awaited && self.waits_since.is_some() && self.patience(now).is_zero() {
+    pub(super) fn disconnect_if_stalled(&mut self, now: Instant) {
+        if !self.is_lossless && self.waits_since.is_some() && self.time_until_stalled(now).is_zero()
+        {
             self.gone = true;
         }
     }

@@ -13,22 +13,22 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sched::{CloneFlags, setns};
 
 use super::client::Client;
-use super::exec_status::{self, PATIENCE, read_until};
+use super::exec_status::{self, EXEC_TIMEOUT, read_until};
 use super::stdio_relay::{Relay, Streams, Token};
 use super::{Pipes, Settings, StreamSettings, exit_status, make_pipe, wait_for};
 use crate::error::{Context, SetupError};
-use crate::init::process::{self, Crossing, ExecFailure, NOT_EXECUTABLE};
+use crate::init::process::{self, ExecFailure, NOT_EXECUTABLE, PidNsEntry};
 use crate::init::{enter_user_namespace, terminal};
 use crate::init_config::{ExecMode, ExecRequest, ExecResult, Plan};
 use crate::launch::signals::wait_for_signals;
 use crate::rootfs::root_dir::{Procfs, Root};
 use crate::shim_protocol;
-use crate::sys::{self, End, Forked, Process, Successor};
+use crate::sys::{self, Forked, Process, Successor, Termination};
 
 /// Maximum bytes of collected output, which must fit in one JSON frame.
 const MAX_COLLECTED: usize = 128 << 10;
 /// Maximum pipe capacity in bytes (pipe(7), fs.pipe-max-size).
-const LARGEST_PIPE: usize = 1 << 20;
+const MAX_PIPE_SIZE: usize = 1 << 20;
 
 /// The container's namespaces that this process joins while it starts the command.
 const ENTERED: CloneFlags = CloneFlags::CLONE_NEWNS
@@ -77,7 +77,7 @@ impl From<SetupError> for Failure {
 }
 
 /// An exec whose command has not called `execve` yet.
-struct Starting {
+struct PendingExec {
     /// Intermediate process that prepares the environment and forks the command.
     helper: Process,
     command: Successor,
@@ -86,7 +86,7 @@ struct Starting {
     failure: OwnedFd,
 }
 
-impl Starting {
+impl PendingExec {
     /// Waits for the helper to exit. Returns the command's process, or `None` if the helper failed
     /// before forking it.
     fn command(&self) -> Result<Option<Process>, SetupError> {
@@ -98,26 +98,26 @@ impl Starting {
     }
 
     /// Kills the helper and, if it has been forked, the command.
-    fn end(&self) {
+    fn abort(&self) {
         let _ = self.helper.signal(libc::SIGKILL);
         if let Ok(Some(command)) = self.command() {
             kill(&command);
-            let _ = sys::wait_among_all(command.pid());
+            let _ = sys::wait_reaping_others(command.pid());
         }
     }
 }
 
 /// A running exec process and its streams.
-struct Running {
+struct RunningExec {
     process: Process,
     streams: Streams,
     /// A signalfd for SIGCHLD.
     signals: OwnedFd,
 }
 
-/// Reaps terminated children, like [`sys::wait_among_all`]. Returns the command's status if it was
-/// among them.
-fn reap(command: &Process, signals: &OwnedFd) -> Option<End> {
+/// Reaps terminated children, like [`sys::wait_reaping_others`]. Returns the command's status if it
+/// was among them.
+fn reap(command: &Process, signals: &OwnedFd) -> Option<Termination> {
     wait_for_signals(signals);
     let mut ended = std::iter::from_fn(|| sys::reap().ok().flatten());
     ended.find(|(pid, _)| *pid == command.pid()).map(|(_, end)| end)
@@ -134,12 +134,12 @@ fn exec(
     let limit = (request.timeout_ms > 0).then(|| Duration::from_millis(request.timeout_ms));
     let until = limit.and_then(|limit| begun.checked_add(limit));
     let plan = Plan::read(&settings.dir)?;
-    let own = Root::own().and_then(|host| host.procfs()).map_err(SetupError::Io)?;
+    let own = Root::current().and_then(|host| host.procfs()).map_err(SetupError::Io)?;
     let container = enter(settings, init, &plan)?;
     let starting = start(&container, &plan, &request, own)?;
     // An empty report means success, because the pipe is close-on-exec.
-    let Some(failed) = read_until(&starting.failure, until.unwrap_or(begun + PATIENCE)) else {
-        starting.end();
+    let Some(failed) = read_until(&starting.failure, until.unwrap_or(begun + EXEC_TIMEOUT)) else {
+        starting.abort();
         if request.mode == ExecMode::Collect && until.is_some() {
             let exit_code = 128 + libc::SIGKILL;
             return Ok(Some(ExecResult { exit_code, output: Vec::new(), timed_out: true }));
@@ -151,7 +151,7 @@ fn exec(
         if let Some(command) = command {
             // The command exits on its own unless the report was forged.
             kill(&command);
-            let _ = sys::wait_among_all(command.pid());
+            let _ = sys::wait_reaping_others(command.pid());
         }
         if request.mode == ExecMode::Collect {
             let (exit_code, output) = (i32::from(code), message.into_bytes());
@@ -165,7 +165,7 @@ fn exec(
     // The shim blocks SIGCHLD, so an earlier signal is still pending.
     let signals =
         sys::signal_fd(&[libc::SIGCHLD]).context("cannot create a signalfd for SIGCHLD")?;
-    let running = Running { process, streams: starting.streams, signals };
+    let running = RunningExec { process, streams: starting.streams, signals };
     match request.mode {
         ExecMode::Collect => collect(running, &request, until).map(Some).map_err(Failure::from),
         ExecMode::Attach | ExecMode::Detach => {
@@ -189,39 +189,40 @@ fn exec(
             // parent is the host's init.
             let parent = Process::find(nix::unistd::getppid().as_raw());
             let _ = parent.map(|parent| setns(&parent, ENTERED));
-            carry(running, &request, client)?;
+            relay_streams(running, &request, client)?;
             Ok(None)
         }
     }
 }
 
 fn start(
-    container: &Entered,
+    container: &ContainerHandles,
     plan: &Plan,
     request: &ExecRequest,
     own: Procfs,
-) -> Result<Starting, SetupError> {
+) -> Result<PendingExec, SetupError> {
     let (failure, failure_in) = make_pipe()?;
     let settings =
         StreamSettings { terminal: request.terminal, stdin: request.stdin, stdin_once: true };
     let Pipes { inner, mut outer } = Pipes::new(settings)?;
     let terminal = match request.terminal {
         true => {
-            let root = Root::own().context("cannot open the rootfs")?;
+            let root = Root::current().context("cannot open the rootfs")?;
             Some(terminal::open(&root, request.size)?)
         }
         false => None,
     };
     let cgroup = container.cgroup.as_ref().map(AsFd::as_fd);
-    let say = |error: std::io::Error| SetupError::during("cannot fork the exec process", error);
-    let command = Successor::expect().map_err(say)?;
-    let Forked::Parent(helper) = sys::clone3(0, cgroup).map_err(say)? else {
+    let fork_error =
+        |error: std::io::Error| SetupError::during("cannot fork the exec process", error);
+    let command = Successor::new().map_err(fork_error)?;
+    let Forked::Parent(helper) = sys::clone3(0, cgroup).map_err(fork_error)? else {
         drop((outer, failure));
-        let crossing = Crossing { command, terminal: terminal.is_some() };
+        let crossing = PidNsEntry { command, terminal: terminal.is_some() };
         match terminal {
             Some(terminal) => {
                 drop(inner);
-                if let Err(error) = terminal::take_over(&terminal.slave) {
+                if let Err(error) = terminal::attach_stdio(&terminal.slave) {
                     fail(
                         failure_in,
                         &ExecFailure { code: NOT_EXECUTABLE, message: error.to_string() },
@@ -229,16 +230,16 @@ fn start(
                 }
                 drop(terminal.master);
             }
-            None => inner.take_over(),
+            None => inner.install(),
         }
         let prepare = || -> Result<_, SetupError> {
             // Start a new session. The command inherits this process group and could signal all of
             // it from any PID namespace.
             nix::unistd::setsid().context("cannot create a session")?;
-            process::announce(plan, &own)?;
-            container.leave_the_host(&failure_in)?;
+            process::set_process_attrs(plan, &own)?;
+            container.drop_host_access(&failure_in)?;
             let prepared = process::prepare_exec(plan, request, container.root)?;
-            container.enter_for_good()?;
+            container.enter_pid_and_user_ns()?;
             Ok(prepared)
         };
         let failed = match prepare() {
@@ -254,8 +255,8 @@ fn start(
         outer.output[0] = Some(master);
         outer.peer = Some(terminal.slave);
     }
-    let helper = Process::find(helper).map_err(say)?;
-    Ok(Starting { helper, command, streams: outer, failure })
+    let helper = Process::find(helper).map_err(fork_error)?;
+    Ok(PendingExec { helper, command, streams: outer, failure })
 }
 
 fn fail(report: OwnedFd, failure: &ExecFailure) -> ! {
@@ -266,7 +267,7 @@ fn fail(report: OwnedFd, failure: &ExecFailure) -> ! {
 }
 
 /// Handles for the namespaces and cgroup that only the command joins.
-struct Entered {
+struct ContainerHandles {
     /// The container's cgroup namespace.
     cgroups: fs::File,
     pids: fs::File,
@@ -280,7 +281,7 @@ struct Entered {
 /// Joins the container's v1 cgroups and its UTS, IPC, network and mount namespaces, and opens the
 /// rest. Uses namespace files, because a pidfd has no namespaces once init's main thread has
 /// exited.
-fn enter(settings: &Settings, init: &Process, plan: &Plan) -> Result<Entered, SetupError> {
+fn enter(settings: &Settings, init: &Process, plan: &Plan) -> Result<ContainerHandles, SetupError> {
     settings.enter_v1_groups()?;
     let cgroup = settings.open_cgroup_of(init.pid())?;
     let root = rustix::fs::stat(settings.dir.join(super::BARE_ROOT)).ok();
@@ -288,11 +289,12 @@ fn enter(settings: &Settings, init: &Process, plan: &Plan) -> Result<Entered, Se
     let enter = || {
         let open = |kind| sys::namespace_of(init.pid(), kind);
         let users = plan.ids.map(|_| open("user")).transpose()?;
-        let entered = Entered { cgroups: open("cgroup")?, pids: open("pid")?, users, cgroup, root };
+        let entered =
+            ContainerHandles { cgroups: open("cgroup")?, pids: open("pid")?, users, cgroup, root };
         let mounts = open("mnt")?;
         // An unprivileged user could have arranged these mounts to control the command's identity
         // and binary.
-        if plan.ids.is_none() && !sys::is_of_own_users(&mounts)? {
+        if plan.ids.is_none() && !sys::is_in_own_userns(&mounts)? {
             return Err(std::io::Error::other(
                 "the container's PID 1 has moved to a mount namespace in a nested user \
                  namespace; run the container with --init",
@@ -307,10 +309,10 @@ fn enter(settings: &Settings, init: &Process, plan: &Plan) -> Result<Entered, Se
     enter().context("cannot enter the container")
 }
 
-impl Entered {
+impl ContainerHandles {
     /// Enters the cgroup namespace, which hides the shim's cgroup, and closes all host descriptors
     /// before any container path is resolved (CVE-2024-21626).
-    fn leave_the_host(&self, report: &OwnedFd) -> Result<(), SetupError> {
+    fn drop_host_access(&self, report: &OwnedFd) -> Result<(), SetupError> {
         setns(&self.cgroups, CloneFlags::CLONE_NEWCGROUP)
             .context("cannot enter the container's cgroup namespace")?;
         let users = self.users.as_ref().unwrap_or(&self.pids);
@@ -320,7 +322,7 @@ impl Entered {
 
     /// Enters the PID namespace for future children, then the user namespace, which drops all
     /// privileges beyond the container's.
-    fn enter_for_good(&self) -> Result<(), SetupError> {
+    fn enter_pid_and_user_ns(&self) -> Result<(), SetupError> {
         setns(&self.pids, CloneFlags::CLONE_NEWPID)
             .context("cannot enter the container's pid namespace")?;
         self.users.as_ref().map_or(Ok(()), |users| enter_user_namespace(users.as_fd()))
@@ -335,18 +337,18 @@ fn kill(command: &Process) {
 
 /// Collects output until the command exits. Does not wait for its background processes.
 fn collect(
-    running: Running,
+    running: RunningExec,
     request: &ExecRequest,
     until: Option<Instant>,
 ) -> Result<ExecResult, SetupError> {
-    let room = request.max_output.min(MAX_COLLECTED);
+    let capacity = request.max_output.min(MAX_COLLECTED);
     let mut output = running.streams.output;
     for pipe in output.iter().flatten() {
         // Use non-blocking reads, because the container can also read the pipe and consume the data
         // after `poll`.
         fcntl(pipe, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
     }
-    let mut kept = Vec::new();
+    let mut collected = Vec::new();
     let mut timed_out = false;
     let end = loop {
         let left = until.map(|until| until.saturating_duration_since(Instant::now()));
@@ -373,7 +375,7 @@ fn collect(
         let ended = ready.iter().any(|(token, _)| *token == Token::Signals);
         for (token, _) in &ready {
             if let Token::Output(index) = token {
-                take(&mut output[*index], &mut kept, room);
+                read_into(&mut output[*index], &mut collected, capacity);
             }
         }
         if ended && let Some(end) = reap(&running.process, &running.signals) {
@@ -384,14 +386,14 @@ fn collect(
     // open.
     for fd in &mut output {
         // Bound the loop, because they may also keep writing.
-        for _ in 0..LARGEST_PIPE / 4096 {
+        for _ in 0..MAX_PIPE_SIZE / 4096 {
             if !fd.as_ref().is_some_and(is_ready) {
                 break;
             }
-            take(fd, &mut kept, room);
+            read_into(fd, &mut collected, capacity);
         }
     }
-    Ok(ExecResult { exit_code: end.code(), output: kept, timed_out })
+    Ok(ExecResult { exit_code: end.code(), output: collected, timed_out })
 }
 
 fn is_ready(fd: &OwnedFd) -> bool {
@@ -399,22 +401,22 @@ fn is_ready(fd: &OwnedFd) -> bool {
     poll(&mut fds, PollTimeout::ZERO).is_ok_and(|count| count > 0)
 }
 
-fn take(fd: &mut Option<OwnedFd>, kept: &mut Vec<u8>, room: usize) {
+fn read_into(fd: &mut Option<OwnedFd>, collected: &mut Vec<u8>, capacity: usize) {
     let Some(open) = fd else { return };
     let mut buffer = [0u8; 4096];
     match nix::unistd::read(&*open, &mut buffer) {
         Err(Errno::EAGAIN | Errno::EINTR) => {}
         Ok(0) | Err(_) => *fd = None,
         Ok(count) => {
-            let room = room.saturating_sub(kept.len());
-            kept.extend_from_slice(&buffer[..count.min(room)]);
+            let capacity = capacity.saturating_sub(collected.len());
+            collected.extend_from_slice(&buffer[..count.min(capacity)]);
         }
     }
 }
 
 /// Relays the streams until the command exits, whether or not a client is attached.
-fn carry(
-    running: Running,
+fn relay_streams(
+    running: RunningExec,
     request: &ExecRequest,
     client: Option<UnixStream>,
 ) -> Result<(), SetupError> {
@@ -428,8 +430,8 @@ fn carry(
     loop {
         let mut fds = vec![PollFd::new(running.signals.as_fd(), PollFlags::POLLIN)];
         let mut tokens = vec![Token::Signals];
-        let patience = relay.register(&mut fds, &mut tokens);
-        let ready = wait_for(&mut fds, &tokens, patience);
+        let timeout = relay.register(&mut fds, &mut tokens);
+        let ready = wait_for(&mut fds, &tokens, timeout);
         drop(fds);
         relay.handle(&ready);
         if ready.iter().any(|(token, _)| *token == Token::Signals)

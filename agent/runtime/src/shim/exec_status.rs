@@ -12,15 +12,15 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use crate::init::process::{ExecFailure, NOT_EXECUTABLE, NOT_FOUND};
 
 /// Default timeout for a new process to call `execve`.
-pub(super) const PATIENCE: Duration = Duration::from_secs(20);
+pub(super) const EXEC_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum report size in bytes, larger than any legitimate report.
-const LONGEST: usize = 8 << 10;
+const MAX_REPORT_BYTES: usize = 8 << 10;
 
 /// Reads until EOF or the size limit. Returns `None` if the deadline passes first.
 pub(super) fn read_until(report: impl AsFd, until: Instant) -> Option<Vec<u8>> {
     let mut text = Vec::new();
     let mut buffer = [0; 1024];
-    while text.len() < LONGEST {
+    while text.len() < MAX_REPORT_BYTES {
         if !is_readable(&report, until) {
             return None;
         }
@@ -43,7 +43,10 @@ pub(super) fn failure(report: &[u8]) -> Option<ExecFailure> {
             let message = String::from_utf8_lossy(message);
             (code, message.replace(char::is_control, " "))
         }
-        _ => (NOT_EXECUTABLE, "invalid exec status: another process in the container may have forged it".to_owned()),
+        _ => (
+            NOT_EXECUTABLE,
+            "invalid exec status: another process in the container may have forged it".to_owned(),
+        ),
     };
     Some(ExecFailure { code, message })
 }
@@ -85,16 +88,16 @@ mod tests {
     #[test]
     fn read_is_bounded_in_time_and_size() {
         let soon = || Instant::now() + Duration::from_millis(20);
-        let (here, mut there) = UnixStream::pair().unwrap();
-        there.write_all(b"why").unwrap();
-        assert_eq!(read_until(&here, soon()), None, "an open socket must time out");
-        drop(there);
-        let (here, mut there) = UnixStream::pair().unwrap();
-        there.write_all(&[b'x'; LONGEST * 2]).unwrap();
-        assert_eq!(read_until(&here, soon()).unwrap().len(), LONGEST);
-        drop(there);
-        let (here, there) = UnixStream::pair().unwrap();
-        drop(there);
-        assert_eq!(read_until(&here, soon()), Some(Vec::new()));
+        let (reader, mut writer) = UnixStream::pair().unwrap();
+        writer.write_all(b"why").unwrap();
+        assert_eq!(read_until(&reader, soon()), None, "an open socket must time out");
+        drop(writer);
+        let (reader, mut writer) = UnixStream::pair().unwrap();
+        writer.write_all(&[b'x'; MAX_REPORT_BYTES * 2]).unwrap();
+        assert_eq!(read_until(&reader, soon()).unwrap().len(), MAX_REPORT_BYTES);
+        drop(writer);
+        let (reader, writer) = UnixStream::pair().unwrap();
+        drop(writer);
+        assert_eq!(read_until(&reader, soon()), Some(Vec::new()));
     }
 }

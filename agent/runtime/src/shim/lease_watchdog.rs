@@ -19,14 +19,14 @@ use crate::sys::{self, Forked};
 
 /// The shim's handle to the watchdog. Dropping it blocks until all container processes have been
 /// killed.
-pub(super) struct Keeper(UnixStream);
+pub(super) struct LeaseWatchdog(UnixStream);
 
-impl Keeper {
+impl LeaseWatchdog {
     pub(super) fn start(settings: &Settings) -> io::Result<Self> {
-        let (line, other) = UnixStream::pair()?;
+        let (socket, other) = UnixStream::pair()?;
         let timer = TimerFd::new(ClockId::CLOCK_BOOTTIME, TimerFlags::TFD_CLOEXEC)?;
         match sys::fork()? {
-            Forked::Parent(_) => Ok(Self(line)),
+            Forked::Parent(_) => Ok(Self(socket)),
             Forked::Child => {
                 sys::set_name(c"shoal-lease");
                 sys::set_command_line(&format!("shoal-lease {}", settings.dir.display()));
@@ -47,7 +47,7 @@ impl Keeper {
     }
 }
 
-impl Drop for Keeper {
+impl Drop for LeaseWatchdog {
     fn drop(&mut self) {
         // The watchdog never writes, so the read returns when it exits.
         let _ = self.0.shutdown(Shutdown::Write).and_then(|()| self.0.read(&mut [0]));
@@ -55,9 +55,9 @@ impl Drop for Keeper {
 }
 
 /// Waits until the latest deadline passes or the shim closes the socket.
-fn wait(mut line: &UnixStream, timer: &TimerFd) -> io::Result<()> {
+fn wait(mut socket: &UnixStream, timer: &TimerFd) -> io::Result<()> {
     loop {
-        let mut fds = [timer.as_fd(), line.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
+        let mut fds = [timer.as_fd(), socket.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
         match poll(&mut fds, PollTimeout::NONE) {
             Err(nix::Error::EINTR) => continue,
             polled => polled?,
@@ -66,7 +66,7 @@ fn wait(mut line: &UnixStream, timer: &TimerFd) -> io::Result<()> {
             return Ok(());
         }
         let mut millis = [0; 8];
-        line.read_exact(&mut millis)?;
+        socket.read_exact(&mut millis)?;
         // A value of zero would disarm the timer.
         let until = Duration::from_millis(u64::from_le_bytes(millis).max(1));
         let until = Expiration::OneShot(TimeSpec::from_duration(until));

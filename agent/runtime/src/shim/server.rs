@@ -9,7 +9,7 @@ use nix::poll::{PollFd, PollFlags};
 
 use super::client::Client;
 use super::exec_status::{self, is_readable, read_until};
-use super::lease_watchdog::Keeper;
+use super::lease_watchdog::LeaseWatchdog;
 use super::stdio_relay::Token;
 use super::{Shim, exec, nanos};
 use crate::shim_protocol::{self, Request};
@@ -17,21 +17,21 @@ use crate::sys::{self, Forked};
 
 /// Timeout for writing a response, which fits in the socket buffer, and for init to exit after
 /// reporting a failure.
-const PATIENCE: Duration = Duration::from_secs(1);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of connections waiting for the exit. Further wait requests are rejected.
 const MAX_WAITING: usize = 1000;
 /// Maximum number of connections with incomplete requests. At the limit, no new connections are
 /// accepted.
-const MAX_ASKING: usize = 100;
+const MAX_PARTIAL_REQUESTS: usize = 100;
 
 /// A connection whose request is incomplete. It never blocks the shim and has no timeout, because
 /// the agent may not be scheduled for seconds on a busy host.
-pub(super) struct Asking {
+pub(super) struct PartialRequest {
     connection: UnixStream,
     received: Vec<u8>,
 }
 
-impl Asking {
+impl PartialRequest {
     /// Reads the available bytes and returns whether the request is complete.
     fn read(&mut self) -> io::Result<bool> {
         let mut buffer = [0; 4096];
@@ -52,52 +52,52 @@ impl Asking {
 
 impl Shim<'_> {
     pub(super) fn register<'a>(&'a self, fds: &mut Vec<PollFd<'a>>, tokens: &mut Vec<Token>) {
-        if self.asking.len() < MAX_ASKING {
+        if self.partial_requests.len() < MAX_PARTIAL_REQUESTS {
             fds.push(PollFd::new(self.listener.as_fd(), PollFlags::POLLIN));
             tokens.push(Token::Listener);
         }
-        for (index, asking) in self.asking.iter().enumerate() {
-            fds.push(PollFd::new(asking.connection.as_fd(), PollFlags::POLLIN));
-            tokens.push(Token::Asking(index));
+        for (index, partial) in self.partial_requests.iter().enumerate() {
+            fds.push(PollFd::new(partial.connection.as_fd(), PollFlags::POLLIN));
+            tokens.push(Token::Request(index));
         }
     }
 
     pub(super) fn accept(&mut self) {
         let Ok((connection, _)) = self.listener.accept() else { return };
         if connection.set_nonblocking(true).is_ok() {
-            self.listen_to(Asking { connection, received: Vec::new() });
+            self.advance_request(PartialRequest { connection, received: Vec::new() });
         }
     }
 
     /// Continues reading the partial requests whose connections are ready.
-    pub(super) fn hear(&mut self, ready: &[(Token, PollFlags)]) {
+    pub(super) fn read_requests(&mut self, ready: &[(Token, PollFlags)]) {
         // Iterate in reverse so that removals do not shift the remaining indexes.
         for (token, _) in ready.iter().rev() {
-            if let Token::Asking(index) = token {
-                let asking = self.asking.remove(*index);
-                self.listen_to(asking);
+            if let Token::Request(index) = token {
+                let partial = self.partial_requests.remove(*index);
+                self.advance_request(partial);
             }
         }
     }
 
-    fn listen_to(&mut self, mut asking: Asking) {
-        match asking.read() {
+    fn advance_request(&mut self, mut partial: PartialRequest) {
+        match partial.read() {
             Ok(true) => {}
-            Ok(false) => return self.asking.push(asking),
+            Ok(false) => return self.partial_requests.push(partial),
             // The client disconnected or sent a malformed request.
             Err(_) => return,
         }
-        let Asking { connection, received } = asking;
+        let PartialRequest { connection, received } = partial;
         if let Ok(Some((request, payload))) = shim_protocol::parse_request(&received)
             && connection.set_nonblocking(false).is_ok()
-            && connection.set_write_timeout(Some(PATIENCE)).is_ok()
+            && connection.set_write_timeout(Some(REPLY_TIMEOUT)).is_ok()
         {
-            self.answer(connection, request, payload);
+            self.handle_request(connection, request, payload);
         }
     }
 
-    fn answer(&mut self, mut connection: UnixStream, request: Request, payload: &[u8]) {
-        let answer = match request {
+    fn handle_request(&mut self, mut connection: UnixStream, request: Request, payload: &[u8]) {
+        let response = match request {
             Request::State => Ok(self.state()),
             Request::Start => self.start(),
             Request::Signal => self.signal(payload),
@@ -105,12 +105,15 @@ impl Shim<'_> {
             Request::Wait if self.waiting.len() < MAX_WAITING => {
                 return self.waiting.push(connection);
             }
-            Request::Wait => Err((shim_protocol::FAILED, "too many clients are waiting for the container".to_owned())),
+            Request::Wait => Err((
+                shim_protocol::FAILED,
+                "too many clients are waiting for the container".to_owned(),
+            )),
             Request::Exec => return self.exec(connection, payload),
             Request::Attach => return self.attach(connection, payload),
         };
         // Ignore errors: the client may have disconnected.
-        let _ = match answer {
+        let _ = match response {
             Ok(text) => shim_protocol::reply(&mut connection, shim_protocol::OK, text.as_bytes()),
             Err((kind, text)) => shim_protocol::reply(&mut connection, kind, text.as_bytes()),
         };
@@ -125,21 +128,22 @@ impl Shim<'_> {
         if self.started.is_some() {
             return Err((shim_protocol::FAILED, "the container is already running".to_owned()));
         }
-        let gone =
-            |error: std::io::Error| (shim_protocol::FAILED, format!("the container's init process has exited: {error}"));
-        self.tell_init().map_err(gone)?;
-        self.words = None;
-        let report = read_until(&self.outcome, Instant::now() + exec_status::PATIENCE);
-        self.follow_init().map_err(gone)?;
+        let init_exited = |error: std::io::Error| {
+            (shim_protocol::FAILED, format!("the container's init process has exited: {error}"))
+        };
+        self.send_start().map_err(init_exited)?;
+        self.start_pipe = None;
+        let report = read_until(&self.outcome, Instant::now() + exec_status::EXEC_TIMEOUT);
+        self.follow_init().map_err(init_exited)?;
         let Some(report) = report else {
             let _ = self.init.signal(libc::SIGKILL);
-            let why = "timed out starting the container: processes in its shared PID namespace may \
+            let message = "timed out starting the container: processes in its shared PID namespace may \
                  have stopped it";
-            return Err((shim_protocol::FAILED, why.to_owned()));
+            return Err((shim_protocol::FAILED, message.to_owned()));
         };
         if let Some(failed) = exec_status::failure(&report) {
             // Init exits on its own unless the report was forged.
-            if !is_readable(&self.init, Instant::now() + PATIENCE) {
+            if !is_readable(&self.init, Instant::now() + REPLY_TIMEOUT) {
                 let _ = self.init.signal(libc::SIGKILL);
             }
             return Err((failed.code, failed.message));
@@ -156,10 +160,9 @@ impl Shim<'_> {
             let _ = kill.write_all(b"1");
         }
         // Use the raw number, so that real-time signals work too.
-        self.init
-            .signal(number.into())
-            .map(|()| String::new())
-            .map_err(|error| (shim_protocol::FAILED, format!("cannot send signal {number}: {error}")))
+        self.init.signal(number.into()).map(|()| String::new()).map_err(|error| {
+            (shim_protocol::FAILED, format!("cannot send signal {number}: {error}"))
+        })
     }
 
     fn set_lease(&mut self, payload: &[u8]) -> Result<String, (u8, String)> {
@@ -167,11 +170,12 @@ impl Shim<'_> {
             return Err((shim_protocol::FAILED, "invalid lease request: missing time".to_owned()));
         };
         // Restart the watchdog if the previous one was killed.
-        if self.keeper.as_mut().is_none_or(|keeper| keeper.set(millis).is_err()) {
-            let failed =
-                |error| (shim_protocol::FAILED, format!("cannot start the lease watchdog: {error}"));
-            let keeper = Keeper::start(self.settings).map_err(failed)?;
-            self.keeper.insert(keeper).set(millis).map_err(failed)?;
+        if self.watchdog.as_mut().is_none_or(|keeper| keeper.set(millis).is_err()) {
+            let failed = |error| {
+                (shim_protocol::FAILED, format!("cannot start the lease watchdog: {error}"))
+            };
+            let keeper = LeaseWatchdog::start(self.settings).map_err(failed)?;
+            self.watchdog.insert(keeper).set(millis).map_err(failed)?;
         }
         Ok(String::new())
     }
@@ -182,7 +186,7 @@ impl Shim<'_> {
             return;
         }
         if let Ok(mut client) = Client::new(connection, brings_input) {
-            client.is_awaited = payload.get(1) == Some(&1);
+            client.is_lossless = payload.get(1) == Some(&1);
             self.relay.attach(client);
         }
     }

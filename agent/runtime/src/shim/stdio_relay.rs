@@ -21,9 +21,9 @@ const INPUT_LIMIT: usize = 256 << 10;
 /// pipes could write forever.
 const DRAIN_LIMIT: usize = 4 << 20;
 /// Poll interval in milliseconds while the log is full and held by a reader.
-const LOG_PATIENCE: u8 = 10;
+const LOG_POLL_INTERVAL_MS: u8 = 10;
 /// Timeout for delivering the final output to clients.
-const FLUSH_PATIENCE: Duration = Duration::from_secs(10);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The shim's ends of a process's standard streams.
 pub(super) struct Streams {
@@ -57,7 +57,7 @@ pub(super) enum Token {
     Output(usize),
     Input,
     Client(usize),
-    Asking(usize),
+    Request(usize),
 }
 
 impl Relay {
@@ -112,7 +112,7 @@ impl Relay {
             fds.push(PollFd::new(fd, flags));
             tokens.push(token);
         };
-        let log_is_full = self.sink.as_ref().is_some_and(Sink::is_held);
+        let log_is_full = self.sink.as_ref().is_some_and(Sink::is_blocked);
         let held_back = log_is_full || self.clients.iter().any(Client::is_full);
         for (index, output) in self.streams.output.iter().enumerate() {
             if let Some(output) = output
@@ -137,23 +137,27 @@ impl Relay {
             add(client.fd(), flags, Token::Client(index));
         }
         if log_is_full {
-            return PollTimeout::from(LOG_PATIENCE);
+            return PollTimeout::from(LOG_POLL_INTERVAL_MS);
         }
         if self.follows_client.is_some() {
             return PollTimeout::NONE;
         }
         let now = Instant::now();
         let waiting =
-            self.clients.iter().filter(|client| client.has_output() && !client.is_awaited);
-        waiting.map(|client| client.patience(now)).min().map_or(PollTimeout::NONE, |patience| {
-            PollTimeout::try_from(patience + Duration::from_millis(1)).unwrap_or(PollTimeout::MAX)
-        })
+            self.clients.iter().filter(|client| client.has_output() && !client.is_lossless);
+        waiting.map(|client| client.time_until_stalled(now)).min().map_or(
+            PollTimeout::NONE,
+            |timeout| {
+                PollTimeout::try_from(timeout + Duration::from_millis(1))
+                    .unwrap_or(PollTimeout::MAX)
+            },
+        )
     }
 
     /// Handles the descriptors that `poll` reported as ready.
     pub(super) fn handle(&mut self, ready: &[(Token, PollFlags)]) {
         if let Some(sink) = &mut self.sink {
-            sink.try_to_go_on();
+            sink.try_unblock();
         }
         for (token, flags) in ready {
             match *token {
@@ -166,20 +170,20 @@ impl Relay {
                     if flags.intersects(PollFlags::POLLIN | PollFlags::POLLHUP | PollFlags::POLLERR)
                     {
                         let messages = self.clients[index].read();
-                        messages.into_iter().for_each(|message| self.hear(message));
+                        messages.into_iter().for_each(|message| self.handle_message(message));
                     }
                 }
-                Token::Listener | Token::Signals | Token::Asking(_) => {}
+                Token::Listener | Token::Signals | Token::Request(_) => {}
             }
         }
         let now = Instant::now();
         let (mut input_ended, mut left) = (false, false);
         self.clients.retain_mut(|client| {
             if self.follows_client.is_none() {
-                client.check(now);
+                client.disconnect_if_stalled(now);
             }
             left |= client.is_gone();
-            input_ended |= client.is_gone() && client.brings_input;
+            input_ended |= client.is_gone() && client.has_stdin;
             !client.is_gone()
         });
         if input_ended && self.input_once {
@@ -206,7 +210,7 @@ impl Relay {
         }
     }
 
-    fn hear(&mut self, message: Message) {
+    fn handle_message(&mut self, message: Message) {
         match message {
             Message::Input(bytes) if self.streams.input.is_some() => self.pending.extend(bytes),
             // Stdin is closed, so discard the input.
@@ -277,11 +281,11 @@ impl Relay {
     /// Drains the output of the exited process and sends its exit status to the clients.
     pub(super) fn finish(&mut self, exit: &ExitStatus) {
         // Enlarge the client buffers so that a slow reader does not delay the exit notification.
-        self.clients.iter_mut().for_each(|client| client.make_room(DRAIN_LIMIT));
+        self.clients.iter_mut().for_each(|client| client.grow_send_buffer(DRAIN_LIMIT));
         let mut drained = 0;
         for index in 0..2 {
             while drained < DRAIN_LIMIT {
-                self.wait_for_room();
+                self.wait_for_capacity();
                 match self.read_output(index) {
                     0 => break,
                     count => drained += count,
@@ -297,7 +301,7 @@ impl Relay {
         self.wait_until(|client| !client.has_output());
     }
 
-    fn wait_for_room(&mut self) {
+    fn wait_for_capacity(&mut self) {
         if self.clients.iter().any(Client::is_full) {
             self.wait_until(|client| !client.is_full());
         }
@@ -305,10 +309,10 @@ impl Relay {
 
     /// Flushes clients until each satisfies `done` or disconnects, or the flush timeout expires.
     fn wait_until(&mut self, done: impl Fn(&Client) -> bool) {
-        let deadline = Instant::now() + FLUSH_PATIENCE;
+        let deadline = Instant::now() + FLUSH_TIMEOUT;
         loop {
             let left = match self.follows_client {
-                Some(_) => FLUSH_PATIENCE,
+                Some(_) => FLUSH_TIMEOUT,
                 None => deadline.saturating_duration_since(Instant::now()),
             };
             let left @ 1.. = left.as_millis() else { return };

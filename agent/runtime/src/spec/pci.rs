@@ -10,27 +10,30 @@ use super::entries;
 
 /// Returns the canonical paths of all PCI resource files. The result is cached until the device
 /// list changes.
-pub(super) fn insides() -> io::Result<Vec<String>> {
-    static KNOWN: Mutex<(Vec<PathBuf>, Vec<String>)> = Mutex::new((Vec::new(), Vec::new()));
+pub(super) fn resource_files() -> io::Result<Vec<String>> {
+    static CACHE: Mutex<(Vec<PathBuf>, Vec<String>)> = Mutex::new((Vec::new(), Vec::new()));
     let devices = entries(Path::new("/sys/bus/pci/devices"))?;
-    let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut known = CACHE.lock().unwrap_or_else(PoisonError::into_inner);
     if known.0 != devices {
-        let files =
-            devices.iter().map(|device| insides_of(device)).collect::<io::Result<Vec<_>>>()?;
+        let files = devices
+            .iter()
+            .map(|device| device_resource_files(device))
+            .collect::<io::Result<Vec<_>>>()?;
         *known = (devices, files.concat());
     }
     Ok(known.1.clone())
 }
 
-fn insides_of(device: &Path) -> io::Result<Vec<String>> {
-    let is_inside = |file: &PathBuf| {
+fn device_resource_files(device: &Path) -> io::Result<Vec<String>> {
+    let is_resource = |file: &PathBuf| {
         let name = file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         // Match `resource0` and `resource0_wc`, but not the `resource` listing or
         // `resource0_resize`.
         let number = name.strip_prefix("resource").map(|rest| rest.trim_end_matches("_wc"));
         matches!(name, "rom" | "vpd") || number.is_some_and(|number| number.parse::<u8>().is_ok())
     };
-    let files = entries(&device.canonicalize().unwrap_or_default())?.into_iter().filter(is_inside);
+    let files =
+        entries(&device.canonicalize().unwrap_or_default())?.into_iter().filter(is_resource);
     Ok(files.filter_map(|file| file.into_os_string().into_string().ok()).collect())
 }
 
@@ -44,7 +47,7 @@ mod tests {
         for name in ["resource", "resource0", "resource0_resize", "resource2_wc", "rom", "vendor"] {
             std::fs::write(device.path().join(name), "").unwrap();
         }
-        let found = insides_of(device.path()).unwrap();
+        let found = device_resource_files(device.path()).unwrap();
         let names: Vec<_> = found.iter().filter_map(|path| path.rsplit('/').next()).collect();
         assert_eq!(names, ["resource0", "resource2_wc", "rom"]);
     }

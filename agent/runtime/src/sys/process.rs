@@ -21,7 +21,7 @@ pub(crate) fn namespace_of(pid: impl Display, kind: &str) -> io::Result<File> {
 }
 
 /// Returns whether `namespace` is owned by this process's user namespace (ioctl_ns(2)).
-pub(crate) fn is_of_own_users(namespace: &File) -> io::Result<bool> {
+pub(crate) fn is_in_own_userns(namespace: &File) -> io::Result<bool> {
     let own = match fs::metadata("/proc/self/ns/user") {
         // The kernel may be built without user namespaces.
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(true),
@@ -78,11 +78,11 @@ pub(crate) struct Successor(&'static AtomicI32);
 
 impl Successor {
     /// Maps the shared memory. Call it before forking the intermediate child.
-    pub(crate) fn expect() -> io::Result<Self> {
-        let (size, rights) = (size_of::<AtomicI32>(), libc::PROT_READ | libc::PROT_WRITE);
+    pub(crate) fn new() -> io::Result<Self> {
+        let (size, protection) = (size_of::<AtomicI32>(), libc::PROT_READ | libc::PROT_WRITE);
         let kind = libc::MAP_SHARED | libc::MAP_ANONYMOUS;
         // SAFETY: creates a new anonymous mapping at an address chosen by the kernel.
-        let memory = unsafe { libc::mmap(std::ptr::null_mut(), size, rights, kind, -1, 0) };
+        let memory = unsafe { libc::mmap(std::ptr::null_mut(), size, protection, kind, -1, 0) };
         if memory == libc::MAP_FAILED {
             return Err(io::Error::last_os_error());
         }
@@ -110,7 +110,8 @@ impl Successor {
         let flags = libc::CLONE_PARENT | libc::CLONE_PARENT_SETTID | libc::SIGCHLD;
         let (no_stack, number) = (std::ptr::null::<u8>(), self.0.as_ptr());
         let none = std::ptr::null::<u8>();
-        // SAFETY: no memory is shared with the child, and the process is single-threaded, as for `fork`.
+        // SAFETY: no memory is shared with the child, and the process is single-threaded, as for
+        // `fork`.
         let pid = check(unsafe {
             libc::syscall(libc::SYS_clone, libc::c_long::from(flags), no_stack, number, none, none)
         })?;
@@ -169,7 +170,7 @@ impl Process {
     }
 
     /// Wraps a pidfd received from another process.
-    pub(crate) fn handed_over(pid: libc::pid_t, handle: OwnedFd) -> Self {
+    pub(crate) fn from_pidfd(pid: libc::pid_t, handle: OwnedFd) -> Self {
         Self { pid, handle }
     }
 
@@ -201,10 +202,10 @@ impl Process {
 
     fn send(&self, number: libc::c_int, flags: libc::c_uint) -> io::Result<()> {
         let handle = self.handle.as_raw_fd();
-        let about = std::ptr::null::<libc::siginfo_t>();
+        let info = std::ptr::null::<libc::siginfo_t>();
         // SAFETY: with a null `siginfo_t` the kernel reads no memory, and it rejects invalid
         // signals.
-        check(unsafe { libc::syscall(libc::SYS_pidfd_send_signal, handle, number, about, flags) })?;
+        check(unsafe { libc::syscall(libc::SYS_pidfd_send_signal, handle, number, info, flags) })?;
         Ok(())
     }
 }
@@ -225,13 +226,13 @@ pub(crate) fn send_signal(pid: libc::pid_t, number: libc::c_int) -> io::Result<(
 
 /// How a process terminated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum Termination {
     Exited(i32),
     /// The process was killed by this signal.
     Killed(i32),
 }
 
-impl End {
+impl Termination {
     /// Returns the shell-style exit code, which is 128 plus the signal number if killed.
     pub(crate) fn code(self) -> i32 {
         match self {
@@ -249,7 +250,7 @@ impl End {
 }
 
 /// Waits for a child to terminate and reaps it.
-pub(crate) fn wait(pid: libc::pid_t) -> io::Result<End> {
+pub(crate) fn wait(pid: libc::pid_t) -> io::Result<Termination> {
     match wait_for(pid, 0)? {
         Some((_, end)) => Ok(end),
         None => Err(io::Error::from_raw_os_error(libc::ECHILD)),
@@ -259,7 +260,7 @@ pub(crate) fn wait(pid: libc::pid_t) -> io::Result<End> {
 /// Waits for `pid`, reaping all other children that terminate in the meantime. A container process
 /// can make its parent trace its threads (ptrace(2), `PTRACE_TRACEME`), and then cannot exit until
 /// they are reaped.
-pub(crate) fn wait_among_all(pid: libc::pid_t) -> io::Result<End> {
+pub(crate) fn wait_reaping_others(pid: libc::pid_t) -> io::Result<Termination> {
     loop {
         if let Some((_, end)) = wait_for(-1, 0)?.filter(|(ended, _)| *ended == pid) {
             return Ok(end);
@@ -269,13 +270,16 @@ pub(crate) fn wait_among_all(pid: libc::pid_t) -> io::Result<End> {
 
 /// Reaps one terminated child without blocking. Returns `None` if all children are running, or
 /// `ECHILD` if there are none.
-pub(crate) fn reap() -> io::Result<Option<(libc::pid_t, End)>> {
+pub(crate) fn reap() -> io::Result<Option<(libc::pid_t, Termination)>> {
     wait_for(-1, libc::WNOHANG)
 }
 
 /// Calls `waitpid` directly, because `nix` returns `EINVAL` after reaping a process killed by a
 /// real-time signal.
-fn wait_for(pid: libc::pid_t, flags: libc::c_int) -> io::Result<Option<(libc::pid_t, End)>> {
+fn wait_for(
+    pid: libc::pid_t,
+    flags: libc::c_int,
+) -> io::Result<Option<(libc::pid_t, Termination)>> {
     loop {
         let mut status = 0;
         // SAFETY: the kernel writes only the `status` integer.
@@ -286,10 +290,10 @@ fn wait_for(pid: libc::pid_t, flags: libc::c_int) -> io::Result<Option<(libc::pi
             Ok(pid) => {
                 let pid = pid as libc::pid_t;
                 if libc::WIFEXITED(status) {
-                    return Ok(Some((pid, End::Exited(libc::WEXITSTATUS(status)))));
+                    return Ok(Some((pid, Termination::Exited(libc::WEXITSTATUS(status)))));
                 }
                 if libc::WIFSIGNALED(status) {
-                    return Ok(Some((pid, End::Killed(libc::WTERMSIG(status)))));
+                    return Ok(Some((pid, Termination::Killed(libc::WTERMSIG(status)))));
                 }
                 // A traced child stopped. Keep waiting.
             }
@@ -303,13 +307,13 @@ mod tests {
 
     #[test]
     #[allow(clippy::zombie_processes)] // the function under test reaps the child
-    fn a_killed_child_is_reaped_with_its_signal_though_that_has_no_name() {
+    fn reaps_child_killed_by_realtime_signal() {
         for signal in [libc::SIGTERM, libc::SIGRTMIN() + 3, libc::SIGRTMAX()] {
             let child = std::process::Command::new("sleep").arg("1000").spawn().unwrap();
             let process = Process::child(child.id() as libc::pid_t).unwrap();
             process.signal(signal).unwrap();
             let end = wait(process.pid()).unwrap();
-            assert_eq!((end, end.code()), (End::Killed(signal), 128 + signal));
+            assert_eq!((end, end.code()), (Termination::Killed(signal), 128 + signal));
             assert!(process.signal(signal).is_err(), "signaling a reaped process must fail");
         }
     }

@@ -7,7 +7,7 @@ use shoal_runtime::{AppArmor, CreateRequest, ExecRequest, Seccomp};
 
 use super::fixture::Fixture;
 
-pub(super) fn its_default_profile_holds(fixture: &Fixture) {
+pub(super) fn default_profile_is_enforced(fixture: &Fixture) {
     let enabled = fs::read_to_string("/sys/module/apparmor/parameters/enabled");
     if !enabled.is_ok_and(|text| text.starts_with('Y')) {
         return println!("SKIPPED: the kernel has no AppArmor");

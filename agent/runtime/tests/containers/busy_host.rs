@@ -16,7 +16,7 @@ use super::fixture::{Fixture, shims_in};
 /// An encoded wait request with an empty payload.
 const WAIT: &[u8] = b"W\0\0\0\0";
 
-pub(super) fn a_request_may_come_slowly_and_holds_nobody_up(fixture: &Fixture) {
+pub(super) fn slow_request_does_not_block_other_clients(fixture: &Fixture) {
     fixture.start("box", fixture.request("box", &["sleep", "1000"], |_| {}));
     let mut slow = UnixStream::connect(fixture.dir.path().join("run/box/shim.sock")).unwrap();
     slow.write_all(&WAIT[..2]).unwrap();
@@ -25,13 +25,13 @@ pub(super) fn a_request_may_come_slowly_and_holds_nobody_up(fixture: &Fixture) {
     assert!(matches!(state, ContainerState::Running { .. }), "{state:?}");
     slow.write_all(&WAIT[2..]).unwrap();
     fixture.runtime.signal("box", Signal::SIGKILL as i32).unwrap();
-    let mut answer = Vec::new();
-    slow.read_to_end(&mut answer).unwrap();
-    assert_eq!(answer.first(), Some(&0), "{answer:?}");
+    let mut response = Vec::new();
+    slow.read_to_end(&mut response).unwrap();
+    assert_eq!(response.first(), Some(&0), "{response:?}");
     assert_eq!(fixture.wait("box").code, 137);
 }
 
-pub(super) fn a_connection_that_is_cut_is_no_end(fixture: &Fixture) {
+pub(super) fn dropped_shim_connection_is_not_an_exit(fixture: &Fixture) {
     fixture.start("box", fixture.request("box", &["sh", "-c", "exit 7"], |_| {}));
     assert_eq!(fixture.wait("box").code, 7);
     let run = fixture.dir.path().join("run");
@@ -59,7 +59,7 @@ pub(super) fn a_connection_that_is_cut_is_no_end(fixture: &Fixture) {
     shim.join().unwrap();
 }
 
-pub(super) fn a_shim_that_hangs_is_no_hindrance_to_an_end(fixture: &Fixture) {
+pub(super) fn hung_shim_does_not_block_kill(fixture: &Fixture) {
     fixture.start("box", fixture.request("box", &["sleep", "1000"], |_| {}));
     let [shim] = shims_in(fixture.dir.path())[..] else { panic!("expected exactly one shim") };
     kill(Pid::from_raw(shim as i32), Signal::SIGSTOP).unwrap();
@@ -67,11 +67,15 @@ pub(super) fn a_shim_that_hangs_is_no_hindrance_to_an_end(fixture: &Fixture) {
     let ended = fixture.tokio.block_on(async {
         tokio::time::timeout(Duration::from_secs(5), fixture.runtime.wait("box")).await
     });
-    assert_eq!(ended.expect("wait should return").unwrap(), None, "the exit status should be unknown");
+    assert_eq!(
+        ended.expect("wait should return").unwrap(),
+        None,
+        "the exit status should be unknown"
+    );
     assert!(shims_in(fixture.dir.path()).is_empty());
 }
 
-pub(super) fn a_kill_that_the_removal_overtakes_has_worked(fixture: &Fixture) {
+pub(super) fn kill_racing_with_delete_succeeds(fixture: &Fixture) {
     let runtime = &fixture.runtime;
     for _ in 0..20 {
         fixture.start("box", fixture.request("box", &["sleep", "1000"], |_| {}));

@@ -14,7 +14,7 @@ use super::fixture::{Fixture, cgroups_named, until};
 
 /// Creates nested cgroups and moves the container's processes into them, as systemd or a container
 /// engine would.
-pub(super) fn a_container_may_have_groups_of_its_own(fixture: &Fixture) {
+pub(super) fn supports_nested_cgroups(fixture: &Fixture) {
     let line = "sleep 600 & sleep 600 & wait";
     fixture.start("nest", fixture.request("nest", &["sh", "-c", line], |_| {}));
     until("the container is running", || fixture.runtime.processes("nest").len() == 3);
@@ -22,19 +22,19 @@ pub(super) fn a_container_may_have_groups_of_its_own(fixture: &Fixture) {
     for top in cgroups_named(&fixture.parent) {
         let group = top.join("nest");
         let (service, deeper) = (group.join("system.slice/web"), group.join("init.scope/deeper"));
-        for folder in [&service, &deeper] {
-            fs::create_dir_all(folder).unwrap();
+        for dir in [&service, &deeper] {
+            fs::create_dir_all(dir).unwrap();
             for file in ["cpuset.cpus", "cpuset.mems"] {
                 if group.join("tasks").exists() && group.join(file).exists() {
                     let value = fs::read(group.join(file)).unwrap();
-                    fs::write(folder.parent().unwrap().join(file), &value).unwrap();
-                    fs::write(folder.join(file), &value).unwrap();
+                    fs::write(dir.parent().unwrap().join(file), &value).unwrap();
+                    fs::write(dir.join(file), &value).unwrap();
                 }
             }
         }
         for (index, process) in processes.iter().enumerate() {
-            let folder = if index == 0 { &deeper } else { &service };
-            fs::write(folder.join("cgroup.procs"), process.to_string()).unwrap();
+            let dir = if index == 0 { &deeper } else { &service };
+            fs::write(dir.join("cgroup.procs"), process.to_string()).unwrap();
         }
         let frozen = service.join("freezer.state");
         if frozen.exists() {
@@ -46,13 +46,17 @@ pub(super) fn a_container_may_have_groups_of_its_own(fixture: &Fixture) {
             fs::write(group.join("cgroup.subtree_control"), format!("+{controller}")).unwrap();
         }
     }
-    assert_eq!(fixture.runtime.processes("nest"), processes, "processes in nested cgroups should be listed");
+    assert_eq!(
+        fixture.runtime.processes("nest"),
+        processes,
+        "processes in nested cgroups should be listed"
+    );
     let request = ExecRequest { args: vec!["true".to_owned()], ..ExecRequest::default() };
     let exec = fixture.runtime.exec("nest", &request).unwrap();
     assert_eq!(exec.exit_code, 0, "{}", String::from_utf8_lossy(&exec.output));
-    let begun = Instant::now();
+    let start = Instant::now();
     fixture.runtime.delete("nest").unwrap();
-    assert!(begun.elapsed() < Duration::from_secs(4), "{:?}", begun.elapsed());
+    assert!(start.elapsed() < Duration::from_secs(4), "{:?}", start.elapsed());
     let left: Vec<PathBuf> =
         cgroups_named(&fixture.parent).iter().map(|top| top.join("nest")).collect();
     assert!(left.iter().all(|group| !group.exists()), "{left:?}");
@@ -61,7 +65,7 @@ pub(super) fn a_container_may_have_groups_of_its_own(fixture: &Fixture) {
 /// A v2 cgroup that contains processes cannot delegate controllers (cgroups(7), "no internal
 /// processes"). Limits then cannot be set, but device filtering needs no controller and must still
 /// work.
-pub(super) fn one_without_controllers_keeps_devices_apart(fixture: &Fixture) {
+pub(super) fn device_rules_apply_without_controllers(fixture: &Fixture) {
     if fixture.runtime.cgroup_mode() != CgroupMode::V2 {
         return;
     }
@@ -102,16 +106,16 @@ pub(super) fn one_without_controllers_keeps_devices_apart(fixture: &Fixture) {
     assert!(error.contains("processes of its own"), "{error}");
 }
 
-pub(super) fn memory_may_be_swapped_out_as_in_docker(fixture: &Fixture) {
+pub(super) fn swap_limit_matches_docker(fixture: &Fixture) {
     const LIMIT: i64 = 64 << 20;
-    for (id, asked, together) in
+    for (id, requested, total) in
         [("usual", 0, 2 * LIMIT), ("none", LIMIT, LIMIT), ("more", 3 * LIMIT, 3 * LIMIT)]
     {
         fixture.start(
             id,
             fixture.request(id, &["sleep", "1000"], |options| {
                 options.memory_limit = LIMIT;
-                options.memory_swap = asked;
+                options.memory_swap = requested;
             }),
         );
         let read = |file: &str| {
@@ -125,13 +129,13 @@ pub(super) fn memory_may_be_swapped_out_as_in_docker(fixture: &Fixture) {
             CgroupMode::V1 | CgroupMode::Hybrid => read("memory.memsw.limit_in_bytes"),
         };
         // The file is missing on kernels without swap support.
-        assert!(set.is_none_or(|set| set == together), "{id}: {set:?}");
+        assert!(set.is_none_or(|set| set == total), "{id}: {set:?}");
     }
 }
 
 /// The kernel limits PTYs per host and pending signals per user, and the container's root user
 /// shares its UID with host root.
-pub(super) fn what_the_host_has_once_is_shared_out(fixture: &Fixture) {
+pub(super) fn limits_ptys_and_pending_signals(fixture: &Fixture) {
     let (code, output) =
         fixture.sh("grep devpts /proc/mounts; grep 'pending signals' /proc/self/limits", |_| {});
     assert!(code == 0 && output.contains("max=512"), "{output}");

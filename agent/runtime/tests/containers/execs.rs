@@ -17,7 +17,7 @@ use super::path_escapes::exec;
 use super::read_all;
 
 /// Starts an attached exec of a shell command in the container "box".
-fn begin(
+fn start_exec(
     fixture: &Fixture,
     line: &str,
     change: fn(&mut ExecRequest),
@@ -32,13 +32,13 @@ fn begin(
 }
 
 /// Counts the exec processes, identified by "500" in their command line.
-fn executed(fixture: &Fixture) -> usize {
+fn exec_process_count(fixture: &Fixture) -> usize {
     let processes = fixture.runtime.processes("box").into_iter();
     let lines = processes.filter_map(|pid| fs::read_to_string(format!("/proc/{pid}/cmdline")).ok());
     lines.filter(|line| line.contains("500")).count()
 }
 
-pub(super) fn an_exec_hangs_up_with_its_client(fixture: &Fixture) {
+pub(super) fn exec_gets_sighup_on_client_disconnect(fixture: &Fixture) {
     fixture.start("box", fixture.request("box", &["sleep", "1000"], |_| {}));
     type Change = fn(&mut ExecRequest);
     let cases: [(&str, Change); 3] = [
@@ -48,55 +48,55 @@ pub(super) fn an_exec_hangs_up_with_its_client(fixture: &Fixture) {
         ("sleep 500; true", |request| request.terminal = true),
     ];
     for (line, change) in cases {
-        let client = begin(fixture, line, change);
-        until("the process is running", || executed(fixture) == 2);
+        let client = start_exec(fixture, line, change);
+        until("the process is running", || exec_process_count(fixture) == 2);
         drop(client);
-        until("the exec has exited", || executed(fixture) == 0);
+        until("the exec has exited", || exec_process_count(fixture) == 0);
     }
     // An exec can handle or ignore SIGHUP.
     let marker = |name: &str| fixture.dir.path().join("layers/box/upper/tmp").join(name).exists();
     let line = "trap 'touch /tmp/told; exit' HUP; touch /tmp/one; while :; do sleep 0.05; done";
-    let client = begin(fixture, line, |_| {});
+    let client = start_exec(fixture, line, |_| {});
     until("the trap is installed", || marker("one"));
     drop(client);
     until("the exec receives SIGHUP", || marker("told"));
     let line = "trap '' HUP; touch /tmp/two; exec sleep 500";
-    let (stubborn, reader, writer) = begin(fixture, line, |_| {});
+    let (stubborn, reader, writer) = start_exec(fixture, line, |_| {});
     until("the trap is installed", || marker("two"));
     drop((reader, writer));
     // An explicit detach leaves the exec running.
     let (left, reader, mut writer) =
-        begin(fixture, "sleep 500; true", |request| request.terminal = true);
+        start_exec(fixture, "sleep 500; true", |request| request.terminal = true);
     fixture.tokio.block_on(writer.send(&ConsoleInput::Detach)).unwrap();
     drop((reader, writer));
-    until("both execs are still running", || executed(fixture) == 3);
+    until("both execs are still running", || exec_process_count(fixture) == 3);
     for process in [left, stubborn] {
         process.signal(Signal::SIGTERM as i32).unwrap();
     }
-    until("both execs have exited", || executed(fixture) == 0);
+    until("both execs have exited", || exec_process_count(fixture) == 0);
 }
 
-pub(super) fn an_exec_gets_signals(fixture: &Fixture) {
+pub(super) fn exec_receives_signals(fixture: &Fixture) {
     fixture.start("box", fixture.request("box", &["sleep", "1000"], |_| {}));
     // Unread stdin must not block signal delivery.
     let (process, reader, mut writer) =
-        begin(fixture, "sleep 500; true", |request| request.stdin = true);
+        start_exec(fixture, "sleep 500; true", |request| request.stdin = true);
     let flood = ConsoleInput::Data(vec![b'x'; 2 << 20]);
     let flood = fixture.tokio.spawn(async move { writer.send(&flood).await });
-    until("the process is running", || executed(fixture) == 2);
+    until("the process is running", || exec_process_count(fixture) == 2);
     process.signal(Signal::SIGINT as i32).unwrap();
     let (_, _, code) = fixture.tokio.block_on(read_all(reader));
-    assert_eq!((code, executed(fixture)), (130, 0));
+    assert_eq!((code, exec_process_count(fixture)), (130, 0));
     flood.abort();
     assert!(process.signal(Signal::SIGINT as i32).is_err(), "the exec has exited");
 }
 
-pub(super) fn an_exec_holds_nothing_of_its_container(fixture: &Fixture) {
+pub(super) fn exec_does_not_hold_container_stdin_open(fixture: &Fixture) {
     let mut request = fixture.request("box", &["cat"], |_| {});
     request.streams = Streams { stdin: true, stdin_once: true, terminal: false };
     fixture.start("box", request);
     let (reader, mut writer) = fixture.tokio.block_on(fixture.runtime.attach("box", true)).unwrap();
-    let _exec = begin(fixture, "sleep 500", |_| {});
+    let _exec = start_exec(fixture, "sleep 500", |_| {});
     let (output, _, code) = fixture
         .tokio
         .block_on(async {
@@ -108,10 +108,10 @@ pub(super) fn an_exec_holds_nothing_of_its_container(fixture: &Fixture) {
     assert_eq!((output.as_str(), code), ("all", 0));
 }
 
-pub(super) fn an_exec_waits_for_its_client(fixture: &Fixture) {
+pub(super) fn exec_output_waits_for_slow_client(fixture: &Fixture) {
     fixture.start("box", fixture.request("box", &["sleep", "1000"], |_| {}));
     let (_process, reader, _writer) =
-        begin(fixture, "head -c 3000000 /dev/zero | tr '\\0' x", |_| {});
+        start_exec(fixture, "head -c 3000000 /dev/zero | tr '\\0' x", |_| {});
     // Longer than the timeout for a slow client attached to a container.
     std::thread::sleep(Duration::from_secs(11));
     let (output, _, code) = fixture.tokio.block_on(read_all(reader));
@@ -119,11 +119,11 @@ pub(super) fn an_exec_waits_for_its_client(fixture: &Fixture) {
 }
 
 /// Shell command that inflates /etc/passwd to make user lookups slow.
-const LONG: &str = "yes u:x:5:5::/:/bin/sh | head -c 15000000 >>/etc/passwd";
+const INFLATE_PASSWD: &str = "yes u:x:5:5::/:/bin/sh | head -c 15000000 >>/etc/passwd";
 
 /// The timeout also covers the setup before the command is executed.
-pub(super) fn an_execs_time_is_limited_from_its_beginning(fixture: &Fixture) {
-    let line = format!("{LONG}; touch /tmp/ready; exec sleep 1000");
+pub(super) fn exec_timeout_includes_setup(fixture: &Fixture) {
+    let line = format!("{INFLATE_PASSWD}; touch /tmp/ready; exec sleep 1000");
     fixture.start("box", fixture.request("box", &["sh", "-c", &line], |_| {}));
     let marker = |name: &str| fixture.dir.path().join("layers/box/upper/tmp").join(name).exists();
     until("the container is ready", || marker("ready"));
@@ -140,16 +140,16 @@ pub(super) fn an_execs_time_is_limited_from_its_beginning(fixture: &Fixture) {
 /// A container process with SYS_PTRACE can take over any process it sees. An exec or container that
 /// joins its PID namespace must therefore never have more capabilities than the container, even
 /// briefly.
-pub(super) fn who_comes_has_no_more_rights_than_the_container(fixture: &Fixture) {
+pub(super) fn joining_process_never_has_extra_capabilities(fixture: &Fixture) {
     // a80425fb is the default capability set.
     let line = format!(
-        "{LONG}; while :; do grep -h CapPrm /proc/[0-9]*/status 2>/dev/null | \
+        "{INFLATE_PASSWD}; while :; do grep -h CapPrm /proc/[0-9]*/status 2>/dev/null | \
          grep -v 00000000a80425fb; echo >>/tmp/looks; done"
     );
     fixture.start("box", fixture.request("box", &["sh", "-c", &line], |_| {}));
-    let looks = fixture.dir.path().join("layers/box/upper/tmp/looks");
-    let looks = || fs::metadata(&looks).map_or(0, |found| found.len());
-    until("the capability scan has started", || looks() > 0);
+    let scans = fixture.dir.path().join("layers/box/upper/tmp/looks");
+    let scans = || fs::metadata(&scans).map_or(0, |found| found.len());
+    until("the capability scan has started", || scans() > 0);
     let request = ExecRequest {
         args: vec!["true".to_owned()],
         // An unknown user forces a read of the whole passwd file.
@@ -160,10 +160,10 @@ pub(super) fn who_comes_has_no_more_rights_than_the_container(fixture: &Fixture)
         assert_eq!(fixture.runtime.exec("box", &request).unwrap().exit_code, 0);
     }
     let mut request = fixture.request("next", &["true"], |_| {});
-    request.namespaces.pid = Namespace::Of("box".to_owned());
+    request.namespaces.pid = Namespace::Container("box".to_owned());
     fixture.runtime.create("next", request).unwrap();
-    let before = looks();
-    until("a full scan has run since the second container was created", || looks() > before + 1);
+    let before = scans();
+    until("a full scan has run since the second container was created", || scans() > before + 1);
     fixture.runtime.start("next").unwrap();
     assert_eq!(fixture.wait("next").code, 0);
     // Non-root processes have no capabilities, which is acceptable.
@@ -174,7 +174,7 @@ pub(super) fn who_comes_has_no_more_rights_than_the_container(fixture: &Fixture)
 
 /// Finds an exec process that is still in setup and writes a forged message to its status pipe, as
 /// a container with CAP_SYS_PTRACE could. Returns whether the write succeeded.
-fn speak_for_an_exec(dir: &Path, words: &[u8]) -> bool {
+fn forge_exec_status(dir: &Path, message: &[u8]) -> bool {
     let parent = |pid: i32| {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse::<i32>().ok()
@@ -195,25 +195,26 @@ fn speak_for_an_exec(dir: &Path, words: &[u8]) -> bool {
         let target = fs::read_link(path).unwrap_or_default();
         number.is_some_and(|number| number > 2) && target.to_string_lossy().starts_with("pipe:")
     });
-    let said = reports.filter(|path| {
+    let written = reports.filter(|path| {
         let report = fs::OpenOptions::new().write(true).open(path);
-        report.and_then(|mut report| report.write_all(words)).is_ok()
+        report.and_then(|mut report| report.write_all(message)).is_ok()
     });
-    let said = said.count() > 0;
+    let written = written.count() > 0;
     let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
-    said
+    written
 }
 
 /// Otherwise a container could choose which host process receives the exec client's signals.
-pub(super) fn nobody_in_the_container_says_which_process_an_exec_is(fixture: &Fixture) {
-    let line = format!("{LONG}; touch /tmp/ready; exec sleep 1000");
+pub(super) fn container_cannot_forge_exec_pid(fixture: &Fixture) {
+    let line = format!("{INFLATE_PASSWD}; touch /tmp/ready; exec sleep 1000");
     fixture.start("box", fixture.request("box", &["sh", "-c", &line], |_| {}));
     let ready = fixture.dir.path().join("layers/box/upper/tmp/ready");
     until("the container is ready", || ready.exists());
     let dir = fixture.dir.path();
     let mut failures = Vec::new();
     std::thread::scope(|scope| {
-        let intruder = scope.spawn(|| until("the forged status is written", || speak_for_an_exec(dir, b"\x001")));
+        let intruder = scope
+            .spawn(|| until("the forged status is written", || forge_exec_status(dir, b"\x001")));
         while !intruder.is_finished() {
             let request = ExecRequest {
                 args: vec!["true".to_owned()],
@@ -222,7 +223,9 @@ pub(super) fn nobody_in_the_container_says_which_process_an_exec_is(fixture: &Fi
                 ..ExecRequest::default()
             };
             match fixture.tokio.block_on(fixture.runtime.exec_attached("box", request)) {
-                Ok((process, ..)) => assert_ne!(process.pid(), 1, "the forged host PID 1 was accepted"),
+                Ok((process, ..)) => {
+                    assert_ne!(process.pid(), 1, "the forged host PID 1 was accepted")
+                }
                 Err(error) => failures.push(error),
             }
         }
@@ -232,17 +235,17 @@ pub(super) fn nobody_in_the_container_says_which_process_an_exec_is(fixture: &Fi
 
 /// A container that joins another container's PID namespace still supports a terminal, exit codes
 /// and execs.
-pub(super) fn a_container_among_anothers_processes_is_whole(fixture: &Fixture) {
+pub(super) fn shared_pid_namespace_supports_tty_and_exec(fixture: &Fixture) {
     fixture.start("first", fixture.request("first", &["sleep", "1000"], |_| {}));
     for init in [false, true] {
         let line = "ps; exec sleep 1000";
         let mut request = fixture.request("box", &["sh", "-c", line], |_| {});
-        request.namespaces.pid = Namespace::Of("first".to_owned());
+        request.namespaces.pid = Namespace::Container("first".to_owned());
         request.streams.terminal = true;
         request.init = init;
-        let made = fixture.runtime.create("box", request).unwrap().pid;
+        let setup_pid = fixture.runtime.create("box", request).unwrap().pid;
         let pid = fixture.runtime.start("box").unwrap();
-        assert_ne!(pid, made, "the setup process should stay outside the PID namespace");
+        assert_ne!(pid, setup_pid, "the setup process should stay outside the PID namespace");
         let ContainerState::Running { pid: found, .. } = fixture.runtime.state("box").unwrap()
         else {
             panic!("the process is running");
@@ -269,21 +272,21 @@ pub(super) fn a_container_among_anothers_processes_is_whole(fixture: &Fixture) {
 
 /// A container's first process has all capabilities until it executes its command, and an `--init`
 /// process keeps host libraries mapped for its whole life.
-pub(super) fn nobody_comes_among_processes_that_have_the_hosts_rights_or_files(fixture: &Fixture) {
+pub(super) fn rejects_pid_namespace_join_that_exposes_host(fixture: &Fixture) {
     let mut first = fixture.request("first", &["sleep", "1000"], |_| {});
     first.init = true;
     fixture.runtime.create("first", first).unwrap();
-    let visit = |right: &str| {
+    let join_with = |capability: &str| {
         let mut request = fixture.request("box", &["true"], |_| {});
-        request.namespaces.pid = Namespace::Of("first".to_owned());
+        request.namespaces.pid = Namespace::Container("first".to_owned());
         request.capabilities =
-            shoal_runtime::security::capability::set(&[right.to_owned()], &[]).unwrap();
+            shoal_runtime::security::capability::set(&[capability.to_owned()], &[]).unwrap();
         fixture.runtime.create("box", request).map(drop).map_err(|error| error.to_string())
     };
-    assert_eq!(visit("SYS_PTRACE").unwrap_err(), "container first is not running");
+    assert_eq!(join_with("SYS_PTRACE").unwrap_err(), "container first is not running");
     fixture.runtime.start("first").unwrap();
-    assert!(visit("CHECKPOINT_RESTORE").unwrap_err().contains("host libraries"));
-    visit("SYS_PTRACE").unwrap();
+    assert!(join_with("CHECKPOINT_RESTORE").unwrap_err().contains("host libraries"));
+    join_with("SYS_PTRACE").unwrap();
     for id in ["box", "first"] {
         fixture.runtime.delete(id).unwrap();
     }

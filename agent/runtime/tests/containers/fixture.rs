@@ -13,23 +13,23 @@ use shoal_runtime::{
 use super::BUSYBOX;
 
 pub(super) struct Fixture {
-    pub(super) dir: Folder,
+    pub(super) dir: FixtureDir,
     pub(super) runtime: Runtime,
     pub(super) tokio: LazyLock<tokio::runtime::Runtime>,
     pub(super) parent: String,
 }
 
 /// The fixture's directory, either temporary or inherited from the parent process.
-pub(super) enum Folder {
-    Own(tempfile::TempDir),
-    Given(PathBuf),
+pub(super) enum FixtureDir {
+    Temporary(tempfile::TempDir),
+    Inherited(PathBuf),
 }
 
-impl Folder {
+impl FixtureDir {
     pub(super) fn path(&self) -> &Path {
         match self {
-            Self::Own(dir) => dir.path(),
-            Self::Given(path) => path,
+            Self::Temporary(dir) => dir.path(),
+            Self::Inherited(path) => path,
         }
     }
 }
@@ -37,16 +37,16 @@ impl Folder {
 impl Fixture {
     pub(super) fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        make_image(&dir.path().join("image"));
+        create_image(&dir.path().join("image"));
         let parent = format!("shoal-test-{}", std::process::id());
-        Self::with(Folder::Own(dir), parent)
+        Self::with(FixtureDir::Temporary(dir), parent)
     }
 
     pub(super) fn at(dir: &Path, parent: &str) -> Self {
-        Self::with(Folder::Given(dir.to_owned()), parent.to_owned())
+        Self::with(FixtureDir::Inherited(dir.to_owned()), parent.to_owned())
     }
 
-    pub(super) fn with(dir: Folder, parent: String) -> Self {
+    pub(super) fn with(dir: FixtureDir, parent: String) -> Self {
         let runtime = open(dir.path(), &parent);
         Self { dir, runtime, tokio: LazyLock::new(tokio_runtime), parent }
     }
@@ -151,9 +151,9 @@ pub(super) fn tokio_runtime() -> tokio::runtime::Runtime {
     builder.worker_threads(2).enable_all().build().unwrap()
 }
 
-pub(super) fn make_image(root: &Path) {
-    for folder in ["bin", "etc", "tmp", "usr/bin"] {
-        fs::create_dir_all(root.join(folder)).unwrap();
+pub(super) fn create_image(root: &Path) {
+    for dir in ["bin", "etc", "tmp", "usr/bin"] {
+        fs::create_dir_all(root.join(dir)).unwrap();
     }
     fs::copy(BUSYBOX, root.join("bin/busybox")).unwrap();
     for name in [

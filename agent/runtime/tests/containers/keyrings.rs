@@ -8,12 +8,12 @@ use super::fixture::{Fixture, until};
 use super::path_escapes::exec;
 
 /// Keys on one container's session keyring must not be visible to another container.
-pub(super) fn each_container_has_its_own(fixture: &Fixture) {
+pub(super) fn each_container_has_own_keyring(fixture: &Fixture) {
     // Call KEYCTL_GET_KEYRING_ID on KEY_SPEC_SESSION_KEYRING, using the host's perl.
     let call = format!("print syscall({}, 0, -3, 0)", libc::SYS_keyctl);
-    let look = format!("chroot /host perl -e '{call}'; echo");
+    let print_keyring = format!("chroot /host perl -e '{call}'; echo");
     let keyrings = ["one", "two"].map(|id| {
-        let line = format!("{look}; sleep 1000");
+        let line = format!("{print_keyring}; sleep 1000");
         let mut request = fixture.request(id, &["sh", "-c", &line], |options| {
             let host = spec::mount("bind", Path::new("/"), Path::new("/host"), &["rbind", "ro"]);
             options.mounts = vec![host.unwrap()];
@@ -21,10 +21,14 @@ pub(super) fn each_container_has_its_own(fixture: &Fixture) {
         request.seccomp = Seccomp::Unconfined;
         fixture.start(id, request);
         until("the keyring ID is printed", || !fixture.output(id).trim().is_empty());
-        let own = fixture.output(id);
-        assert!(own.trim().parse::<u32>().is_ok(), "{own}");
-        assert_eq!(exec(fixture, id, "", &look).1, own, "an exec should share its container's keyring");
-        own
+        let keyring = fixture.output(id);
+        assert!(keyring.trim().parse::<u32>().is_ok(), "{keyring}");
+        assert_eq!(
+            exec(fixture, id, "", &print_keyring).1,
+            keyring,
+            "an exec should share its container's keyring"
+        );
+        keyring
     });
     assert_ne!(keyrings[0], keyrings[1]);
 }

@@ -33,16 +33,16 @@ use shoal_runtime::{
 
 fn main() -> ExitCode {
     shoal_runtime::run_if_shim();
-    if let Some(code) = setup_failures::run_if_asked() {
+    if let Some(code) = setup_failures::run_if_requested() {
         return code;
     }
     // Filter like `cargo test`: arguments select tests by substring, and --skip excludes them.
-    let (mut wanted, mut skipped) = (Vec::new(), Vec::new());
+    let (mut filters, mut skipped) = (Vec::new(), Vec::new());
     let mut args = std::env::args().skip(1);
     while let Some(arg) = args.next() {
         match arg.as_str() {
             "--skip" => skipped.extend(args.next()),
-            other if !other.starts_with('-') => wanted.push(arg),
+            other if !other.starts_with('-') => filters.push(arg),
             _ => {}
         }
     }
@@ -54,12 +54,12 @@ fn main() -> ExitCode {
         }
         return ExitCode::SUCCESS;
     }
-    if let Some(lack) = lacks() {
+    if let Some(missing) = missing_requirement() {
         if std::env::var_os("SHOAL_REQUIRE_PRIVILEGED").is_some() {
-            eprintln!("containers: {lack}");
+            eprintln!("containers: {missing}");
             return ExitCode::FAILURE;
         }
-        println!("SKIPPED: {lack}");
+        println!("SKIPPED: {missing}");
         return ExitCode::SUCCESS;
     }
     let mut failed = 0;
@@ -67,7 +67,7 @@ fn main() -> ExitCode {
         .iter()
         .filter(|(name, _)| {
             let fits = |word: &String| name == word || (!has("--exact") && name.contains(&**word));
-            wanted.is_empty() || wanted.iter().any(fits)
+            filters.is_empty() || filters.iter().any(fits)
         })
         .filter(|(name, _)| !skipped.iter().any(|skipped| name.contains(skipped.as_str())))
         .collect();
@@ -87,7 +87,7 @@ fn main() -> ExitCode {
     if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn lacks() -> Option<&'static str> {
+fn missing_requirement() -> Option<&'static str> {
     if !nix::unistd::geteuid().is_root() {
         return Some("root");
     }
@@ -97,181 +97,88 @@ fn lacks() -> Option<&'static str> {
 type Test = fn(&Fixture);
 
 const BUSYBOX: &str = "/bin/busybox";
-const TESTS: &[(&str, Test)] = &[
-    ("a_container_is_alone", a_container_is_alone),
-    ("covers_outlive_their_container", covers_outlive_their_container),
-    ("exit_codes_and_signals", exit_codes_and_signals),
-    (
-        "a_lease_that_is_not_renewed_ends_its_container",
-        a_lease_that_is_not_renewed_ends_its_container,
-    ),
-    ("commands_that_cannot_run", commands_that_cannot_run),
-    ("output_is_logged", output_is_logged),
-    ("privileges_are_what_docker_gives", privileges_are_what_docker_gives),
-    (
-        "seccomp::programs_of_both_widths_are_filtered",
-        seccomp::programs_of_both_widths_are_filtered,
-    ),
-    ("what_tells_of_the_host_is_hidden", what_tells_of_the_host_is_hidden),
-    ("apparmor::its_default_profile_holds", apparmor::its_default_profile_holds),
-    ("limits_hold", limits_hold),
-    ("exec_runs_inside", exec_runs_inside),
-    ("a_new_agent_finds_its_containers", a_new_agent_finds_its_containers),
-    ("a_killed_shim_takes_its_container_along", a_killed_shim_takes_its_container_along),
-    ("init_forwards_and_reaps", init_forwards_and_reaps),
-    ("links_in_an_image_lead_nowhere", links_in_an_image_lead_nowhere),
-    ("a_failed_create_leaves_nothing", a_failed_create_leaves_nothing),
-    ("a_shim_sleeps_and_holds_only_its_own", a_shim_sleeps_and_holds_only_its_own),
-    ("streams_are_carried_both_ways", streams_are_carried_both_ways),
-    ("a_terminal_is_a_terminal", a_terminal_is_a_terminal),
-    ("execs_have_streams_and_terminals", execs_have_streams_and_terminals),
-    (
-        "a_reader_that_hangs_holds_nothing_up_for_long",
-        a_reader_that_hangs_holds_nothing_up_for_long,
-    ),
-    ("paused_processes_stand_still", paused_processes_stand_still),
-    ("namespaces_are_shared_where_asked", namespaces_are_shared_where_asked),
-    ("many_at_once", many_at_once),
-    ("execs::an_exec_hangs_up_with_its_client", execs::an_exec_hangs_up_with_its_client),
-    ("execs::an_exec_gets_signals", execs::an_exec_gets_signals),
-    (
-        "execs::an_exec_holds_nothing_of_its_container",
-        execs::an_exec_holds_nothing_of_its_container,
-    ),
-    ("execs::an_exec_waits_for_its_client", execs::an_exec_waits_for_its_client),
-    (
-        "cgroups::a_container_may_have_groups_of_its_own",
-        cgroups::a_container_may_have_groups_of_its_own,
-    ),
-    (
-        "cgroups::one_without_controllers_keeps_devices_apart",
-        cgroups::one_without_controllers_keeps_devices_apart,
-    ),
-    (
-        "cgroups::memory_may_be_swapped_out_as_in_docker",
-        cgroups::memory_may_be_swapped_out_as_in_docker,
-    ),
-    (
-        "busy_host::a_request_may_come_slowly_and_holds_nobody_up",
-        busy_host::a_request_may_come_slowly_and_holds_nobody_up,
-    ),
-    (
-        "busy_host::a_connection_that_is_cut_is_no_end",
-        busy_host::a_connection_that_is_cut_is_no_end,
-    ),
-    (
-        "busy_host::a_kill_that_the_removal_overtakes_has_worked",
-        busy_host::a_kill_that_the_removal_overtakes_has_worked,
-    ),
-    (
-        "busy_host::a_shim_that_hangs_is_no_hindrance_to_an_end",
-        busy_host::a_shim_that_hangs_is_no_hindrance_to_an_end,
-    ),
-    (
-        "writable_layer::what_is_being_started_is_copied_by_its_own_view",
-        writable_layer::what_is_being_started_is_copied_by_its_own_view,
-    ),
-    (
-        "writable_layer::a_start_waits_for_copies_but_not_for_ever",
-        writable_layer::a_start_waits_for_copies_but_not_for_ever,
-    ),
-    ("keyrings::each_container_has_its_own", keyrings::each_container_has_its_own),
-    ("signals::those_without_a_name_end_as_others", signals::those_without_a_name_end_as_others),
-    (
-        "signals::those_without_a_name_reach_the_command",
-        signals::those_without_a_name_reach_the_command,
-    ),
-    ("user_namespace::root_is_nobody_outside", user_namespace::root_is_nobody_outside),
-    ("user_namespace::nobody_can_guess_its_owner", user_namespace::nobody_can_guess_its_owner),
-    ("user_namespace::rights_end_at_it", user_namespace::rights_end_at_it),
-    (
-        "user_namespace::nothing_is_made_for_it_by_the_hosts_rights",
-        user_namespace::nothing_is_made_for_it_by_the_hosts_rights,
-    ),
-    (
-        "user_namespace::a_terminal_comes_whatever_others_have_sent",
-        user_namespace::a_terminal_comes_whatever_others_have_sent,
-    ),
-    (
-        "cgroups::what_the_host_has_once_is_shared_out",
-        cgroups::what_the_host_has_once_is_shared_out,
-    ),
-    ("user_namespace::a_volume_is_its_users", user_namespace::a_volume_is_its_users),
-    ("user_namespace::execs_are_inside_too", user_namespace::execs_are_inside_too),
-    (
-        "path_escapes::no_descriptor_of_the_host_is_a_working_directory",
-        path_escapes::no_descriptor_of_the_host_is_a_working_directory,
-    ),
-    (
-        "path_escapes::only_a_containers_own_folder_is_made",
-        path_escapes::only_a_containers_own_folder_is_made,
-    ),
-    ("path_escapes::what_is_open_is_the_containers", path_escapes::what_is_open_is_the_containers),
-    (
-        "path_escapes::the_runtimes_program_stays_as_it_is",
-        path_escapes::the_runtimes_program_stays_as_it_is,
-    ),
-    (
-        "path_escapes::the_kernels_folders_are_reached_by_no_link",
-        path_escapes::the_kernels_folders_are_reached_by_no_link,
-    ),
-    ("path_escapes::nothing_is_mounted_over_procfs", path_escapes::nothing_is_mounted_over_procfs),
-    (
-        "path_escapes::the_hosts_files_keep_their_rights",
-        path_escapes::the_hosts_files_keep_their_rights,
-    ),
-    (
-        "path_escapes::files_are_hidden_by_the_null_device_alone",
-        path_escapes::files_are_hidden_by_the_null_device_alone,
-    ),
-    (
-        "path_escapes::the_console_is_reached_by_no_link",
-        path_escapes::the_console_is_reached_by_no_link,
-    ),
-    ("path_escapes::execs_are_held_up_by_no_file", path_escapes::execs_are_held_up_by_no_file),
-    ("path_escapes::mounts_propagate_as_asked", path_escapes::mounts_propagate_as_asked),
-    ("path_escapes::tunnels_can_be_made", path_escapes::tunnels_can_be_made),
-    ("path_escapes::what_can_be_opened_can_be_made", path_escapes::what_can_be_opened_can_be_made),
-    (
-        "path_escapes::devices_in_a_volume_lead_to_no_file_of_the_hosts",
-        path_escapes::devices_in_a_volume_lead_to_no_file_of_the_hosts,
-    ),
-    (
-        "path_escapes::shared_memory_is_found_without_its_processes",
-        path_escapes::shared_memory_is_found_without_its_processes,
-    ),
-    (
-        "path_escapes::no_device_opens_for_what_copies_files",
-        path_escapes::no_device_opens_for_what_copies_files,
-    ),
-    (
-        "execs::an_execs_time_is_limited_from_its_beginning",
-        execs::an_execs_time_is_limited_from_its_beginning,
-    ),
-    (
-        "execs::who_comes_has_no_more_rights_than_the_container",
-        execs::who_comes_has_no_more_rights_than_the_container,
-    ),
-    (
-        "execs::nobody_in_the_container_says_which_process_an_exec_is",
-        execs::nobody_in_the_container_says_which_process_an_exec_is,
-    ),
-    (
-        "execs::a_container_among_anothers_processes_is_whole",
-        execs::a_container_among_anothers_processes_is_whole,
-    ),
-    (
-        "execs::nobody_comes_among_processes_that_have_the_hosts_rights_or_files",
-        execs::nobody_comes_among_processes_that_have_the_hosts_rights_or_files,
-    ),
-    (
-        "none_starts_while_user_namespaces_are_used_up",
-        setup_failures::none_starts_while_user_namespaces_are_used_up,
-    ),
-    ("every_failing_step_leaves_nothing", setup_failures::every_failing_step_leaves_nothing),
+
+/// Pairs each test function with its name.
+macro_rules! named {
+    ($($test:path),* $(,)?) => { &[$((stringify!($test), $test)),*] };
+}
+
+const TESTS: &[(&str, Test)] = named![
+    container_is_isolated,
+    protective_mounts_outlive_container,
+    exit_codes_and_signals,
+    expired_lease_kills_container,
+    commands_that_cannot_run,
+    output_is_logged,
+    default_privileges_match_docker,
+    seccomp::filters_32_and_64_bit_binaries,
+    host_information_is_masked,
+    apparmor::default_profile_is_enforced,
+    limits_hold,
+    exec_runs_inside,
+    a_new_agent_finds_its_containers,
+    killing_shim_kills_container,
+    init_forwards_and_reaps,
+    image_symlinks_cannot_escape_rootfs,
+    a_failed_create_leaves_nothing,
+    idle_shim_sleeps_and_leaks_no_fds,
+    attach_forwards_input_and_output,
+    tty_is_allocated_and_sized,
+    execs_have_streams_and_terminals,
+    stalled_reader_does_not_hang_container,
+    pause_freezes_processes,
+    joins_requested_namespaces,
+    many_at_once,
+    execs::exec_gets_sighup_on_client_disconnect,
+    execs::exec_receives_signals,
+    execs::exec_does_not_hold_container_stdin_open,
+    execs::exec_output_waits_for_slow_client,
+    cgroups::supports_nested_cgroups,
+    cgroups::device_rules_apply_without_controllers,
+    cgroups::swap_limit_matches_docker,
+    busy_host::slow_request_does_not_block_other_clients,
+    busy_host::dropped_shim_connection_is_not_an_exit,
+    busy_host::kill_racing_with_delete_succeeds,
+    busy_host::hung_shim_does_not_block_kill,
+    writable_layer::copy_from_created_container_uses_its_mounts,
+    writable_layer::start_cancels_stalled_copy,
+    keyrings::each_container_has_own_keyring,
+    signals::realtime_signal_sets_exit_code,
+    signals::init_forwards_realtime_signals,
+    user_namespace::root_is_unprivileged_on_host,
+    user_namespace::namespace_owner_is_random,
+    user_namespace::capabilities_are_confined_to_namespace,
+    user_namespace::mount_points_are_created_without_host_privileges,
+    user_namespace::tty_works_despite_inflight_fd_limit,
+    cgroups::limits_ptys_and_pending_signals,
+    user_namespace::volumes_are_id_mapped,
+    user_namespace::exec_joins_user_namespace,
+    path_escapes::rejects_host_fd_as_workdir,
+    path_escapes::workdir_is_created_for_container_but_not_exec,
+    path_escapes::no_host_fds_leak_into_container,
+    path_escapes::runtime_binary_cannot_be_modified,
+    path_escapes::rejects_symlinked_proc_sys_and_dev,
+    path_escapes::nothing_is_mounted_over_procfs,
+    path_escapes::cannot_chmod_global_procfs_files,
+    path_escapes::rejects_fake_dev_null,
+    path_escapes::rejects_symlinked_console,
+    path_escapes::exec_does_not_block_on_special_files,
+    path_escapes::honors_mount_propagation,
+    path_escapes::tun_device_is_allowed,
+    path_escapes::mknod_is_limited_to_allowed_devices,
+    path_escapes::device_creation_resists_symlink_race,
+    path_escapes::shared_shm_ignores_chroot,
+    path_escapes::archive_process_cannot_open_devices,
+    execs::exec_timeout_includes_setup,
+    execs::joining_process_never_has_extra_capabilities,
+    execs::container_cannot_forge_exec_pid,
+    execs::shared_pid_namespace_supports_tty_and_exec,
+    execs::rejects_pid_namespace_join_that_exposes_host,
+    setup_failures::create_fails_when_user_namespaces_are_exhausted,
+    setup_failures::every_failing_step_leaves_nothing,
 ];
 
-fn a_container_is_alone(fixture: &Fixture) {
+fn container_is_isolated(fixture: &Fixture) {
     let (code, output) = fixture.sh(
         "echo pid $$; hostname; ls /proc | head -1; ls /sys/class/net; cat /proc/1/cgroup; touch /tmp/x && echo wrote; cat /proc/self/mountinfo",
         |_| {},
@@ -300,14 +207,14 @@ fn a_container_is_alone(fixture: &Fixture) {
 
 /// Simulates another container that was passed a descriptor for /proc. Linux 6.1 detaches unlocked
 /// mounts on teardown; newer kernels may not.
-fn covers_outlive_their_container(fixture: &Fixture) {
+fn protective_mounts_outlive_container(fixture: &Fixture) {
     let request = fixture.request("giver", &["sleep", "1000"], |_| {});
     let pid = fixture.runtime.create("giver", request).unwrap().pid;
     let procfs = fs::File::open(format!("/proc/{pid}/root/proc")).unwrap();
     let mut unmount = std::process::Command::new("nsenter");
     unmount.args(["-t", &pid.to_string(), "-m", "/bin/busybox", "umount", "/proc/sys"]);
-    let said = String::from_utf8(unmount.output().unwrap().stderr).unwrap();
-    assert!(said.contains("Invalid argument"), "the mount is not locked: {said}");
+    let stderr = String::from_utf8(unmount.output().unwrap().stderr).unwrap();
+    assert!(stderr.contains("Invalid argument"), "the mount is not locked: {stderr}");
     fixture.runtime.delete("giver").unwrap();
     let path = format!(
         "/proc/self/fd/{}/sys/kernel/core_pattern",
@@ -331,7 +238,7 @@ fn exit_codes_and_signals(fixture: &Fixture) {
 }
 
 fn commands_that_cannot_run(fixture: &Fixture) {
-    for (args, code, words) in [
+    for (args, code, expected) in [
         (&["nothing"][..], 127, "executable file not found in $PATH"),
         (&["/bin/nothing"], 127, "no such file"),
         (&["/bin/plain"], 126, "not executable"),
@@ -341,7 +248,7 @@ fn commands_that_cannot_run(fixture: &Fixture) {
         match fixture.runtime.start("bad") {
             Err(RuntimeError::Exec { code: found, message }) => {
                 assert_eq!(found, code, "{message}");
-                assert!(message.contains(words), "{message}");
+                assert!(message.contains(expected), "{message}");
             }
             other => panic!("{args:?}: {other:?}"),
         }
@@ -359,7 +266,7 @@ fn output_is_logged(fixture: &Fixture) {
     assert!(fs::metadata(fixture.log("sh")).unwrap().len() <= 1 << 20);
 }
 
-fn privileges_are_what_docker_gives(fixture: &Fixture) {
+fn default_privileges_match_docker(fixture: &Fixture) {
     let (_, output) = fixture.sh("cat /proc/self/status; mount -t tmpfs x /tmp; cat /proc/kcore | head -c 1; echo x > /proc/sys/kernel/hostname", |_| {});
     assert!(output.contains("CapEff:\t00000000a80425fb"), "{output}");
     assert!(output.contains("CapBnd:\t00000000a80425fb"), "{output}");
@@ -392,8 +299,8 @@ fn privileges_are_what_docker_gives(fixture: &Fixture) {
     assert!(output.contains("NoNewPrivs:\t1"), "{output}");
 }
 
-fn what_tells_of_the_host_is_hidden(fixture: &Fixture) {
-    let kept = [
+fn host_information_is_masked(fixture: &Fixture) {
+    let masked = [
         "/proc/interrupts",
         "/proc/keys",
         "/proc/pagetypeinfo",
@@ -408,9 +315,9 @@ fn what_tells_of_the_host_is_hidden(fixture: &Fixture) {
         "/sys/kernel/slab",
     ];
     let line =
-        format!("for path in {}; do ls -A $path; cat $path; done 2>/dev/null", kept.join(" "));
+        format!("for path in {}; do ls -A $path; cat $path; done 2>/dev/null", masked.join(" "));
     let (_, output) = fixture.sh(&line, |_| {});
-    let files: Vec<&str> = output.lines().filter(|line| !kept.contains(line)).collect();
+    let files: Vec<&str> = output.lines().filter(|line| !masked.contains(line)).collect();
     assert!(files.is_empty(), "{output}");
     let (_, output) = fixture.sh("find /sys/devices -type f -name 'resource[0-9]'", |_| {});
     assert_eq!(output, "", "device memory should be masked");
@@ -474,7 +381,7 @@ fn a_new_agent_finds_its_containers(fixture: &Fixture) {
     assert!(third.list().unwrap().is_empty());
 }
 
-fn a_killed_shim_takes_its_container_along(fixture: &Fixture) {
+fn killing_shim_kills_container(fixture: &Fixture) {
     let request = fixture.request("orphan", &["sleep", "1000"], |_| {});
     let pid = fixture.runtime.create("orphan", request).unwrap().pid;
     fixture.runtime.start("orphan").unwrap();
@@ -486,7 +393,7 @@ fn a_killed_shim_takes_its_container_along(fixture: &Fixture) {
     fixture.runtime.delete("orphan").unwrap();
 }
 
-fn a_lease_that_is_not_renewed_ends_its_container(fixture: &Fixture) {
+fn expired_lease_kills_container(fixture: &Fixture) {
     let request = fixture.request("leased", &["sleep", "1000"], |_| {});
     fixture.runtime.create("leased", request).unwrap();
     let lease = |millis| {
@@ -535,7 +442,7 @@ fn init_forwards_and_reaps(fixture: &Fixture) {
     assert!(fixture.output("tini").contains("told"));
 }
 
-fn links_in_an_image_lead_nowhere(fixture: &Fixture) {
+fn image_symlinks_cannot_escape_rootfs(fixture: &Fixture) {
     let victim = fixture.dir.path().join("victim");
     fs::create_dir(&victim).unwrap();
     let image = fixture.dir.path().join("image");
@@ -584,7 +491,7 @@ fn a_failed_create_leaves_nothing(fixture: &Fixture) {
     );
 }
 
-fn a_shim_sleeps_and_holds_only_its_own(fixture: &Fixture) {
+fn idle_shim_sleeps_and_leaks_no_fds(fixture: &Fixture) {
     // Open a descriptor without CLOEXEC, so that child processes inherit it.
     let leaked = fs::File::create(fixture.dir.path().join("leaked")).unwrap();
     nix::fcntl::fcntl(&leaked, nix::fcntl::FcntlArg::F_SETFD(nix::fcntl::FdFlag::empty())).unwrap();
@@ -610,7 +517,10 @@ fn a_shim_sleeps_and_holds_only_its_own(fixture: &Fixture) {
             ];
             // The shim keeps the container's rootfs open for exports.
             let is_root = target == "/" && !entry.path().join("proc/self").exists();
-            assert!(is_root || own.iter().any(|kind| target.contains(kind)), "unexpected open file in the shim: {target}");
+            assert!(
+                is_root || own.iter().any(|kind| target.contains(kind)),
+                "unexpected open file in the shim: {target}"
+            );
         }
     }
 }
@@ -630,7 +540,7 @@ async fn read_all(mut reader: ConsoleReader) -> (String, String, i32) {
     }
 }
 
-fn streams_are_carried_both_ways(fixture: &Fixture) {
+fn attach_forwards_input_and_output(fixture: &Fixture) {
     let mut request = fixture.request("cat", &["sh", "-c", "cat; echo done >&2; exit 4"], |_| {});
     request.streams = Streams { stdin: true, stdin_once: true, terminal: false };
     fixture.runtime.create("cat", request).unwrap();
@@ -651,7 +561,7 @@ fn streams_are_carried_both_ways(fixture: &Fixture) {
     fixture.runtime.delete("cat").unwrap();
 }
 
-fn a_terminal_is_a_terminal(fixture: &Fixture) {
+fn tty_is_allocated_and_sized(fixture: &Fixture) {
     let line = "stty size; test -t 0 && test -t 1 && echo yes; readlink /proc/self/fd/0; \
                 ls /dev/console; read answer; echo got $answer; exit 3";
     let mut request = fixture.request("tty", &["sh", "-c", line], |_| {});
@@ -731,18 +641,22 @@ fn execs_have_streams_and_terminals(fixture: &Fixture) {
     assert!(closed.timed_out && closed.exit_code == 137);
 }
 
-fn a_reader_that_hangs_holds_nothing_up_for_long(fixture: &Fixture) {
+fn stalled_reader_does_not_hang_container(fixture: &Fixture) {
     let line = "head -c 3000000 /dev/zero | tr '\\0' x; echo; echo end >&2";
     let request = fixture.request("loud", &["sh", "-c", line], |_| {});
     fixture.runtime.create("loud", request).unwrap();
     let (reader, writer) = fixture.tokio.block_on(fixture.runtime.attach("loud", false)).unwrap();
     fixture.runtime.start("loud").unwrap();
-    assert_eq!(fixture.wait("loud").code, 0, "the container should exit despite the stalled reader");
+    assert_eq!(
+        fixture.wait("loud").code,
+        0,
+        "the container should exit despite the stalled reader"
+    );
     assert!(fixture.output("loud").contains("end"), "the log should be complete");
     drop((reader, writer));
 }
 
-fn paused_processes_stand_still(fixture: &Fixture) {
+fn pause_freezes_processes(fixture: &Fixture) {
     let line = "while true; do echo tick; sleep 0.01; done";
     fixture.start("clock", fixture.request("clock", &["sh", "-c", line], |_| {}));
     until("the container produces output", || fixture.output("clock").contains("tick"));
@@ -757,19 +671,19 @@ fn paused_processes_stand_still(fixture: &Fixture) {
     fixture.runtime.delete("clock").unwrap();
 }
 
-/// Polls `look` until its value stops changing, and returns the value.
-fn until_stable(look: impl Fn() -> usize) -> usize {
-    let mut last = look();
+/// Polls `probe` until its value stops changing, and returns the value.
+fn until_stable(probe: impl Fn() -> usize) -> usize {
+    let mut last = probe();
     loop {
         std::thread::sleep(Duration::from_millis(50));
-        match look() {
+        match probe() {
             now if now == last => return now,
             now => last = now,
         }
     }
 }
 
-fn namespaces_are_shared_where_asked(fixture: &Fixture) {
+fn joins_requested_namespaces(fixture: &Fixture) {
     fixture.start("first", fixture.request("first", &["sleep", "1000"], |_| {}));
     let link = |pid: &str, kind: &str| {
         fs::read_link(format!("/proc/{pid}/ns/{kind}")).unwrap().to_string_lossy().into_owned()
@@ -779,10 +693,16 @@ fn namespaces_are_shared_where_asked(fixture: &Fixture) {
     };
     let first = pid.to_string();
     let line = "for kind in net pid ipc uts cgroup mnt; do readlink /proc/self/ns/$kind; done";
-    let of = || Namespace::Of("first".to_owned());
+    let joined = || Namespace::Container("first".to_owned());
     let (code, output) = fixture.sh(line, |request| {
-        request.namespaces =
-            Namespaces { network: of(), pid: of(), ipc: of(), uts: of(), cgroup: of(), user: None };
+        request.namespaces = Namespaces {
+            network: joined(),
+            pid: joined(),
+            ipc: joined(),
+            uts: joined(),
+            cgroup: joined(),
+            user: None,
+        };
         request.spec.set_hostname(None);
     });
     assert_eq!(code, 0, "{output}");

@@ -39,15 +39,15 @@ pub(super) fn exec(fixture: &Fixture, id: &str, cwd: &str, line: &str) -> (i32, 
 }
 
 /// Returns the error message of a container that is expected to fail to be created or started.
-fn refusal(fixture: &Fixture, request: CreateRequest) -> String {
-    let made = fixture.runtime.create("refused", request);
-    let error = made.and_then(|_| fixture.runtime.start("refused"));
+fn start_error(fixture: &Fixture, request: CreateRequest) -> String {
+    let created = fixture.runtime.create("refused", request);
+    let error = created.and_then(|_| fixture.runtime.start("refused"));
     let _ = fixture.runtime.delete("refused");
     error.expect_err("the container should be rejected").to_string()
 }
 
 /// CVE-2024-21626: the working directory refers to a leaked host file descriptor.
-pub(super) fn no_descriptor_of_the_host_is_a_working_directory(fixture: &Fixture) {
+pub(super) fn rejects_host_fd_as_workdir(fixture: &Fixture) {
     let line = format!("cat {}", secret(fixture));
     let image = fixture.dir.path().join("image");
     for number in 3..40 {
@@ -61,7 +61,7 @@ pub(super) fn no_descriptor_of_the_host_is_a_working_directory(fixture: &Fixture
             let request = fixture.request("refused", &["sh", "-c", &line], |options| {
                 options.cwd = cwd.clone().into();
             });
-            assert!(refusal(fixture, request).contains("working directory"));
+            assert!(start_error(fixture, request).contains("working directory"));
         }
     }
     // In the host's PID namespace, /proc/1/root is the host's root directory.
@@ -72,7 +72,7 @@ pub(super) fn no_descriptor_of_the_host_is_a_working_directory(fixture: &Fixture
     assert!(code == 126 && !output.contains(SECRET), "{code} {output}");
 }
 
-pub(super) fn only_a_containers_own_folder_is_made(fixture: &Fixture) {
+pub(super) fn workdir_is_created_for_container_but_not_exec(fixture: &Fixture) {
     let request = fixture.request("box", &["sh", "-c", "pwd; sleep 60"], |options| {
         options.cwd = "/new/folder".into();
         options.read_only = true;
@@ -89,7 +89,7 @@ pub(super) fn only_a_containers_own_folder_is_made(fixture: &Fixture) {
 }
 
 /// Checks that neither a created container's init nor an exec process holds a host file open.
-pub(super) fn what_is_open_is_the_containers(fixture: &Fixture) {
+pub(super) fn no_host_fds_leak_into_container(fixture: &Fixture) {
     let created = fixture.runtime.create("box", fixture.request("box", &["sleep", "1000"], |_| {}));
     let pid = created.unwrap().pid;
     for entry in fs::read_dir(format!("/proc/{pid}/fd")).unwrap().flatten() {
@@ -99,18 +99,18 @@ pub(super) fn what_is_open_is_the_containers(fixture: &Fixture) {
     }
     fixture.runtime.start("box").unwrap();
     // A container could use its stdin to change the mode of the host's /dev/null.
-    let rights = || fs::metadata("/dev/null").unwrap().mode() & 0o7777;
-    let before = rights();
+    let mode = || fs::metadata("/dev/null").unwrap().mode() & 0o7777;
+    let before = mode();
     exec(fixture, "box", "", "busybox chmod 1666 /proc/self/fd/0");
     fixture.sh("busybox chmod 1666 /proc/self/fd/0 /proc/kcore", |_| {});
-    let after = rights();
+    let after = mode();
     fs::set_permissions("/dev/null", fs::Permissions::from_mode(before)).unwrap();
     assert_eq!(after, before, "the host's /dev/null has changed");
 }
 
 /// CVE-2019-5736 and related attacks: a container can reach the runtime binary as /proc/1/exe but
 /// must not be able to modify it.
-pub(super) fn the_runtimes_program_stays_as_it_is(fixture: &Fixture) {
+pub(super) fn runtime_binary_cannot_be_modified(fixture: &Fixture) {
     let line = "busybox chmod 0 /proc/1/exe; (: > /proc/1/exe); echo done; sleep 1000";
     let mut request = fixture.request("box", &["sh", "-c", line], |_| {});
     request.init = true;
@@ -132,22 +132,22 @@ pub(super) fn the_runtimes_program_stays_as_it_is(fixture: &Fixture) {
 }
 
 /// CVE-2019-19921, CVE-2023-27561: symlinks in the image redirect the /proc, /sys or /dev mount.
-pub(super) fn the_kernels_folders_are_reached_by_no_link(fixture: &Fixture) {
+pub(super) fn rejects_symlinked_proc_sys_and_dev(fixture: &Fixture) {
     let image = fixture.dir.path().join("image");
     fs::create_dir(image.join("elsewhere")).unwrap();
     for name in ["proc", "sys", "dev"] {
         symlink("/elsewhere", image.join(name)).unwrap();
-        let words = refusal(fixture, fixture.request(name, &["true"], |_| {}));
-        assert!(words.contains(&format!("/{name}")) && words.contains("link"), "{words}");
+        let message = start_error(fixture, fixture.request(name, &["true"], |_| {}));
+        assert!(message.contains(&format!("/{name}")) && message.contains("link"), "{message}");
         fs::remove_file(image.join(name)).unwrap();
     }
 }
 
 /// CVE-2019-16884: a mount over /proc makes the runtime's writes there ineffective.
 pub(super) fn nothing_is_mounted_over_procfs(fixture: &Fixture) {
-    let folder = fixture.dir.path().join("folder");
-    fs::create_dir(&folder).unwrap();
-    let file = folder.join("file");
+    let dir = fixture.dir.path().join("folder");
+    fs::create_dir(&dir).unwrap();
+    let file = dir.join("file");
     fs::write(&file, "replaced").unwrap();
     symlink("/proc/sys", fixture.dir.path().join("image/innocent")).unwrap();
     let with = |kind: &str, source: &Path, target: &str| {
@@ -157,8 +157,8 @@ pub(super) fn nothing_is_mounted_over_procfs(fixture: &Fixture) {
     };
     for target in ["/proc", "/proc/self/attr", "/proc/sys", "/innocent"] {
         for kind in ["bind", "tmpfs"] {
-            let words = refusal(fixture, with(kind, &folder, target));
-            assert!(words.contains(target), "{words}");
+            let message = start_error(fixture, with(kind, &dir, target));
+            assert!(message.contains(target), "{message}");
         }
     }
     // Overriding resource information files (lxcfs) and bind-mounting the host's procfs are
@@ -172,7 +172,7 @@ pub(super) fn nothing_is_mounted_over_procfs(fixture: &Fixture) {
 }
 
 /// CVE-2025-31133: paths are masked with a fake /dev/null from an image or volume.
-pub(super) fn files_are_hidden_by_the_null_device_alone(fixture: &Fixture) {
+pub(super) fn rejects_fake_dev_null(fixture: &Fixture) {
     let volume = fixture.dir.path().join("volume");
     fs::create_dir(&volume).unwrap();
     let request = || {
@@ -180,20 +180,20 @@ pub(super) fn files_are_hidden_by_the_null_device_alone(fixture: &Fixture) {
         fixture.request("refused", &["cat", "/proc/kcore"], |options| options.mounts.push(mount))
     };
     symlink("/proc/sys/kernel/core_pattern", volume.join("null")).unwrap();
-    assert!(refusal(fixture, request()).contains("/dev/null"));
+    assert!(start_error(fixture, request()).contains("/dev/null"));
     fs::remove_file(volume.join("null")).unwrap();
     fs::write(volume.join("null"), "writable").unwrap();
-    assert!(refusal(fixture, request()).contains("/dev/null"));
+    assert!(start_error(fixture, request()).contains("/dev/null"));
 }
 
 /// CVE-2025-52565: a symlink in a volume must not redirect the /dev/console mount.
-pub(super) fn the_console_is_reached_by_no_link(fixture: &Fixture) {
+pub(super) fn rejects_symlinked_console(fixture: &Fixture) {
     let volume = fixture.dir.path().join("volume");
     fs::create_dir(&volume).unwrap();
     let request = || {
         let own = spec::mount("bind", &volume, Path::new("/dev"), &["rw"]).unwrap();
-        let (kind, place) = ("devpts", Path::new("/dev/pts"));
-        let terminals = spec::mount(kind, Path::new(kind), place, &["newinstance"]).unwrap();
+        let (kind, target) = ("devpts", Path::new("/dev/pts"));
+        let terminals = spec::mount(kind, Path::new(kind), target, &["newinstance"]).unwrap();
         let line = "grep ' /dev/console ' /proc/self/mountinfo";
         let mut request = fixture.request("refused", &["sh", "-c", line], |options| {
             options.mounts = vec![own, terminals];
@@ -202,8 +202,8 @@ pub(super) fn the_console_is_reached_by_no_link(fixture: &Fixture) {
         request
     };
     symlink("../proc/sysrq-trigger", volume.join("console")).unwrap();
-    let words = refusal(fixture, request());
-    assert!(words.contains("/dev/console") && words.contains("link"), "{words}");
+    let message = start_error(fixture, request());
+    assert!(message.contains("/dev/console") && message.contains("link"), "{message}");
     fs::remove_file(volume.join("console")).unwrap();
     fixture.start("refused", request());
     assert_eq!(fixture.wait("refused").code, 0);
@@ -212,7 +212,7 @@ pub(super) fn the_console_is_reached_by_no_link(fixture: &Fixture) {
 }
 
 /// Exec reads files that the container may have replaced with FIFOs or endless devices.
-pub(super) fn execs_are_held_up_by_no_file(fixture: &Fixture) {
+pub(super) fn exec_does_not_block_on_special_files(fixture: &Fixture) {
     fixture.start("box", fixture.request("box", &["sleep", "1000"], |_| {}));
     let line = "cd /etc; rm passwd group; busybox mkfifo passwd; busybox ln -s /dev/zero group; \
                 rm /dev/null; busybox mkfifo /dev/null; echo made";
@@ -220,10 +220,10 @@ pub(super) fn execs_are_held_up_by_no_file(fixture: &Fixture) {
     assert_eq!(exec(fixture, "box", "", "cat; echo ended"), (0, "ended\n".to_owned()));
 }
 
-pub(super) fn mounts_propagate_as_asked(fixture: &Fixture) {
+pub(super) fn honors_mount_propagation(fixture: &Fixture) {
     let shared = fixture.dir.path().join("shared");
-    for folder in ["private", "slave", "shared"] {
-        fs::create_dir_all(shared.join(folder)).unwrap();
+    for dir in ["private", "slave", "shared"] {
+        fs::create_dir_all(shared.join(dir)).unwrap();
     }
     let none = None::<&str>;
     let tmpfs = |at: &Path| mount(Some("t"), at, Some("tmpfs"), MsFlags::empty(), none).unwrap();
@@ -284,7 +284,7 @@ pub(super) fn mounts_propagate_as_asked(fixture: &Fixture) {
 }
 
 /// As in Docker, any container may create /dev/net/tun, but using it requires CAP_NET_ADMIN.
-pub(super) fn tunnels_can_be_made(fixture: &Fixture) {
+pub(super) fn tun_device_is_allowed(fixture: &Fixture) {
     let line =
         "busybox mkdir -p /dev/net && mknod /dev/net/tun c 10 200 && : < /dev/net/tun; echo $?";
     if !Path::new("/sys/class/misc/tun").exists() {
@@ -295,10 +295,10 @@ pub(super) fn tunnels_can_be_made(fixture: &Fixture) {
 
 /// mknod is limited to allowed devices, because a local user on the host could open a device node
 /// in the container's files.
-pub(super) fn what_can_be_opened_can_be_made(fixture: &Fixture) {
+pub(super) fn mknod_is_limited_to_allowed_devices(fixture: &Fixture) {
     let line = "mknod /tmp/null c 1 3 && : >/tmp/null && echo null; mknod /tmp/disk b 7 0 && echo disk; \
                 mknod /tmp/log c 1 11 && echo log";
-    let made = |id: &str, rules: &[&str]| {
+    let created = |id: &str, rules: &[&str]| {
         let request = fixture.request(id, &["sh", "-c", line], |options| {
             options.device_rules = rules.iter().map(|&rule| rule.to_owned()).collect();
         });
@@ -306,17 +306,17 @@ pub(super) fn what_can_be_opened_can_be_made(fixture: &Fixture) {
         fixture.wait(id);
         fixture.runtime.delete(id).unwrap();
         let output = fixture.output(id);
-        let is_told = |word: &&str| output.lines().any(|line| line == *word);
-        ["null", "disk", "log"].into_iter().filter(is_told).collect::<Vec<_>>()
+        let was_printed = |word: &&str| output.lines().any(|line| line == *word);
+        ["null", "disk", "log"].into_iter().filter(was_printed).collect::<Vec<_>>()
     };
-    assert_eq!(made("makes", &[]), ["null"]);
+    assert_eq!(created("makes", &[]), ["null"]);
     // A read-only device rule also permits creating the node.
-    assert_eq!(made("reads", &["b 7:* r"]), ["null", "disk"]);
+    assert_eq!(created("reads", &["b 7:* r"]), ["null", "disk"]);
 }
 
 /// Another container that shares the volume races to replace new device nodes with symlinks to a
 /// host file.
-pub(super) fn devices_in_a_volume_lead_to_no_file_of_the_hosts(fixture: &Fixture) {
+pub(super) fn device_creation_resists_symlink_race(fixture: &Fixture) {
     secret(fixture);
     let secret = fixture.dir.path().join("secret");
     fs::set_permissions(&secret, fs::Permissions::from_mode(0o600)).unwrap();
@@ -335,11 +335,11 @@ pub(super) fn devices_in_a_volume_lead_to_no_file_of_the_hosts(fixture: &Fixture
     let devices: Vec<Device> = devices.collect();
     for _ in 0..10 {
         (0..devices.len()).for_each(|number| symlink(&secret, link(number)).unwrap());
-        let over = AtomicBool::new(false);
+        let finished = AtomicBool::new(false);
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 let mut next = 0;
-                while next < devices.len() && !over.load(Ordering::Relaxed) {
+                while next < devices.len() && !finished.load(Ordering::Relaxed) {
                     let found = fs::symlink_metadata(device(next));
                     if found.is_ok_and(|found| found.file_type().is_char_device()) {
                         fs::rename(link(next), device(next)).unwrap();
@@ -354,19 +354,19 @@ pub(super) fn devices_in_a_volume_lead_to_no_file_of_the_hosts(fixture: &Fixture
             });
             // Creation may succeed or fail.
             let _ = fixture.runtime.create("box", request);
-            over.store(true, Ordering::Relaxed);
+            finished.store(true, Ordering::Relaxed);
         });
         let _ = fixture.runtime.delete("box");
         for entry in fs::read_dir(&volume).unwrap().flatten() {
             fs::remove_file(entry.path()).unwrap();
         }
     }
-    let rights = fs::metadata(&secret).unwrap().mode() & 0o777;
-    assert_eq!(rights, 0o600, "the mode of the host file changed");
+    let mode = fs::metadata(&secret).unwrap().mode() & 0o777;
+    assert_eq!(mode, 0o600, "the mode of the host file changed");
 }
 
 /// A container process can chroot, so /dev/shm must not be resolved through its root directory.
-pub(super) fn shared_memory_is_found_without_its_processes(fixture: &Fixture) {
+pub(super) fn shared_shm_ignores_chroot(fixture: &Fixture) {
     let host = fixture.dir.path().join("host");
     fs::create_dir(&host).unwrap();
     let line = format!(
@@ -379,7 +379,7 @@ pub(super) fn shared_memory_is_found_without_its_processes(fixture: &Fixture) {
     let root = || fs::read_link(format!("/proc/{pid}/root")).unwrap();
     until("the process has called chroot", || root().ends_with("r"));
     let (code, output) = fixture.sh("ls /dev/shm; touch /dev/shm/marker", |request| {
-        request.namespaces.ipc = Namespace::Of("first".to_owned());
+        request.namespaces.ipc = Namespace::Container("first".to_owned());
     });
     assert_eq!((code, output.as_str()), (0, "own\n"));
     assert_eq!(exec(fixture, "first", "", "ls /dev/shm").1, "marker\nown\n");
@@ -388,7 +388,7 @@ pub(super) fn shared_memory_is_found_without_its_processes(fixture: &Fixture) {
 
 /// The archive process is not subject to the container's device rules, and a file can be swapped
 /// for a device during a copy.
-pub(super) fn no_device_opens_for_what_copies_files(fixture: &Fixture) {
+pub(super) fn archive_process_cannot_open_devices(fixture: &Fixture) {
     let request = fixture.request("box", &["sleep", "1000"], |_| {});
     let rootfs = request.rootfs.clone();
     fixture.start("box", request);
@@ -396,7 +396,7 @@ pub(super) fn no_device_opens_for_what_copies_files(fixture: &Fixture) {
     let archive = Archive::Pack { path: "/".into(), follow: false };
     // The archive process blocks because its output is never read.
     let stopped = || Err("it runs".to_owned());
-    let origins = shoal_runtime::Origins::default();
+    let origins = shoal_runtime::MountSources::default();
     let started = fixture.runtime.archive("box", &rootfs, stopped, &archive, &origins);
     let _process = fixture.tokio.block_on(started).unwrap();
     let own = format!("PPid:\t{}\n", std::process::id());
@@ -407,7 +407,9 @@ pub(super) fn no_device_opens_for_what_copies_files(fixture: &Fixture) {
         })
     };
     let device = || find().unwrap().join("root/tmp/device");
-    until("the archive process has entered the container", || find().is_some() && device().exists());
+    until("the archive process has entered the container", || {
+        find().is_some() && device().exists()
+    });
     // The process briefly uses the container's unrestricted mounts before it reads any file.
     let is_denied = |error: std::io::Error| error.kind() == std::io::ErrorKind::PermissionDenied;
     until("opening the device is denied", || fs::File::open(device()).is_err_and(is_denied));
@@ -415,7 +417,7 @@ pub(super) fn no_device_opens_for_what_copies_files(fixture: &Fixture) {
 
 /// Procfs entries other than process directories are global, so `chmod` in a container would affect
 /// the host.
-pub(super) fn the_hosts_files_keep_their_rights(fixture: &Fixture) {
+pub(super) fn cannot_chmod_global_procfs_files(fixture: &Fixture) {
     fixture.start("box", fixture.request("box", &["sleep", "1000"], |_| {}));
     // Set each file's current mode, so that nothing changes even if chmod succeeds.
     let line = "for f in /proc/[!0-9]*; do [ -L $f ] || { chmod $(stat -c %a $f) $f 2>/dev/null && \

@@ -12,7 +12,7 @@ use super::BUSYBOX;
 use super::fixture::{Fixture, cgroups_named, open, shims_in, until};
 
 /// Argument that makes this binary run a single container and exit.
-const ONE: &str = "--one-container";
+const ONE_CONTAINER_FLAG: &str = "--one-container";
 const ID: &str = "one";
 const TRACE: &str = "trace";
 
@@ -59,9 +59,10 @@ const CALLS: &[&str] = &[
     "ioctl",
 ];
 
-/// Creates, starts and deletes one container if this process was started with [`ONE`].
-pub(super) fn run_if_asked() -> Option<ExitCode> {
-    let mut args = std::env::args().skip_while(|arg| arg != ONE).skip(1);
+/// Creates, starts and deletes one container if this process was started with
+/// [`ONE_CONTAINER_FLAG`].
+pub(super) fn run_if_requested() -> Option<ExitCode> {
+    let mut args = std::env::args().skip_while(|arg| arg != ONE_CONTAINER_FLAG).skip(1);
     let (dir, parent, kind) = (args.next()?, args.next()?, args.next()?);
     let fixture = Fixture::at(Path::new(&dir), &parent);
     let mut request = fixture.request(ID, &["true"], |_| {});
@@ -78,8 +79,8 @@ pub(super) fn run_if_asked() -> Option<ExitCode> {
         linux.set_readonly_paths(Some(vec!["/proc/sys".to_owned()]));
         request.spec.set_linux(Some(linux));
     }
-    let made = fixture.runtime.create(ID, request).and_then(|_| fixture.runtime.start(ID));
-    let code = match made {
+    let started = fixture.runtime.create(ID, request).and_then(|_| fixture.runtime.start(ID));
+    let code = match started {
         Ok(_) => 0,
         Err(error) => {
             println!("error: {error}");
@@ -103,15 +104,15 @@ fn lacks_strace() -> bool {
 
 /// Another container could exhaust the user namespace limit to keep the next container's mounts
 /// from being locked.
-pub(super) fn none_starts_while_user_namespaces_are_used_up(fixture: &Fixture) {
+pub(super) fn create_fails_when_user_namespaces_are_exhausted(fixture: &Fixture) {
     if lacks_strace() {
         return;
     }
     // In the host's cgroup namespace, the first unshare call is the one that locks the mounts.
     let output = traced(fixture, "hosts-cgroups", "unshare", "ENOSPC", 1);
     open(fixture.dir.path(), &parent(fixture)).close();
-    let words = String::from_utf8_lossy(&output.stdout);
-    assert!(words.contains("lock the mounts: No space left"), "{output:?}");
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(text.contains("lock the mounts: No space left"), "{output:?}");
 }
 
 pub(super) fn every_failing_step_leaves_nothing(fixture: &Fixture) {
@@ -123,7 +124,7 @@ pub(super) fn every_failing_step_leaves_nothing(fixture: &Fixture) {
     for kind in ["plain", "remapped"] {
         for call in CALLS {
             for nth in 1.. {
-                if !fails(fixture, kind, call, nth) {
+                if !inject_failure(fixture, kind, call, nth) {
                     break;
                 }
                 steps += 1;
@@ -151,26 +152,31 @@ fn traced(fixture: &Fixture, kind: &str, call: &str, error: &str, nth: u32) -> O
         .args(["-e", &format!("trace={call}")])
         .args(["-e", &format!("inject={call}:error={error}:when={nth}")])
         .arg(std::env::current_exe().unwrap())
-        .args([OsStr::new(ONE), dir.as_os_str(), OsStr::new(&parent(fixture)), OsStr::new(kind)])
+        .args([
+            OsStr::new(ONE_CONTAINER_FLAG),
+            dir.as_os_str(),
+            OsStr::new(&parent(fixture)),
+            OsStr::new(kind),
+        ])
         .output()
         .unwrap()
 }
 
 /// Injects one failure and checks for leftovers. Returns whether any process reached the `nth`
 /// invocation of `call`.
-fn fails(fixture: &Fixture, kind: &str, call: &str, nth: u32) -> bool {
+fn inject_failure(fixture: &Fixture, kind: &str, call: &str, nth: u32) -> bool {
     let (dir, parent) = (fixture.dir.path(), parent(fixture));
     let output = traced(fixture, kind, call, "EIO", nth);
     let traced = fs::read_to_string(dir.join(TRACE)).unwrap_or_default();
-    let words = String::from_utf8_lossy(&output.stdout).into_owned()
+    let text = String::from_utf8_lossy(&output.stdout).into_owned()
         + &String::from_utf8_lossy(&output.stderr);
-    let step = format!("{kind}: {call} {nth}: {words}");
+    let step = format!("{kind}: {call} {nth}: {text}");
     // The traced binary itself failed to start, so no setup was attempted.
     let nothing_ran = output.status.code().is_none_or(|code| code == 1);
     let injected = traced.contains("(INJECTED)");
     assert!(injected || output.status.success(), "{step}");
     if output.status.code() == Some(3) {
-        assert!(words.len() > "error: \n".len(), "the error message is empty: {step}");
+        assert!(text.len() > "error: \n".len(), "the error message is empty: {step}");
     }
     let what = format!("nothing is left after {step}");
     let run = dir.join("run").join(ID);

@@ -6,7 +6,7 @@ use shoal_runtime::Namespace;
 use super::fixture::{Fixture, until};
 use super::path_escapes::exec;
 
-pub(super) fn those_without_a_name_end_as_others(fixture: &Fixture) {
+pub(super) fn realtime_signal_sets_exit_code(fixture: &Fixture) {
     // Use the host's PID namespace, because PID 1 ignores signals that it has no handler for.
     let mut request = fixture.request("box", &["sleep", "1000"], |_| {});
     request.namespaces.pid = Namespace::Host;
@@ -17,7 +17,7 @@ pub(super) fn those_without_a_name_end_as_others(fixture: &Fixture) {
     assert_eq!((exit.code, exit.signal), (165, Some(37)));
 }
 
-pub(super) fn those_without_a_name_reach_the_command(fixture: &Fixture) {
+pub(super) fn init_forwards_realtime_signals(fixture: &Fixture) {
     // The init process must also survive another process being killed by a real-time signal.
     let line = "trap 'echo told; exit 5' 37; sh -c 'sh -c \"kill -35 \\$\\$\" & sleep 0.1'; \
                 echo up; while :; do sleep 0.05; done";

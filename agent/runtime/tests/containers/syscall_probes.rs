@@ -12,34 +12,34 @@ use nix::libc;
 const EPERM: i32 = libc::EPERM;
 const ENOSYS: i32 = libc::ENOSYS;
 /// Marks a call that the filter allows: it succeeds, or the kernel rejects its arguments.
-const REACHED: i32 = 0;
+const ALLOWED: i32 = 0;
 
 const CALLS: [(&str, u32, u32, i32, i32); 13] = [
     // Name, 64-bit number, 32-bit number, first argument, expected errno.
-    ("getppid", 110, 64, 0, REACHED),
-    ("vmsplice", 278, 316, 99, REACHED),
-    ("io_pgetevents", 333, 385, 0, REACHED),
-    ("socket-inet", 41, 359, libc::AF_INET, REACHED),
+    ("getppid", 110, 64, 0, ALLOWED),
+    ("vmsplice", 278, 316, 99, ALLOWED),
+    ("io_pgetevents", 333, 385, 0, ALLOWED),
+    ("socket-inet", 41, 359, libc::AF_INET, ALLOWED),
     ("socket-vsock", 41, 359, libc::AF_VSOCK, EPERM),
     ("socket-alg", 41, 359, libc::AF_ALG, EPERM),
     ("mbind", 237, 274, 0, EPERM),
     ("get_mempolicy", 239, 275, 0, EPERM),
     ("unshare", 272, 310, libc::CLONE_NEWUSER, EPERM),
-    ("personality-32", 135, 136, 8, REACHED),
+    ("personality-32", 135, 136, 8, ALLOWED),
     ("personality-odd", 135, 136, 4, EPERM),
     ("clone3", 435, 435, 0, ENOSYS),
     ("newer", 468, 468, 0, ENOSYS),
 ];
 
 /// Shell script that runs every test binary and prints its exit code.
-pub(super) const ALL: &str = "cd /calls; for call in *; do ./$call; echo $call $?; done";
+pub(super) const RUN_ALL_SCRIPT: &str = "cd /calls; for call in *; do ./$call; echo $call $?; done";
 
 /// Writes the test binaries into the rootfs at `root`.
 pub(super) fn write(root: &Path) {
     fs::create_dir_all(root.join("calls")).unwrap();
     for (name, wide, narrow, argument, _) in CALLS {
         for (bits, program) in
-            [(64, wide_program(wide, argument)), (32, narrow_program(narrow, argument))]
+            [(64, program_64bit(wide, argument)), (32, program_32bit(narrow, argument))]
         {
             let path = root.join(format!("calls/{name}-{bits}bit"));
             fs::write(&path, program).unwrap();
@@ -48,7 +48,7 @@ pub(super) fn write(root: &Path) {
     }
 }
 
-/// Checks the output of [`ALL`] against the expected errnos.
+/// Checks the output of [`RUN_ALL_SCRIPT`] against the expected errnos.
 pub(super) fn check(output: &str) {
     let expected = CALLS
         .map(|(name, .., errno)| [64, 32].map(|bits| (format!("{name}-{bits}bit"), errno)))
@@ -64,11 +64,11 @@ pub(super) fn check(output: &str) {
         // Exit code 126 means the kernel cannot execute the binary. Codes above 128 mean a signal
         // killed it.
         let filtered = [EPERM, ENOSYS, 126].contains(&code) || (129..160).contains(&code);
-        assert!(if errno == REACHED { !filtered } else { code == errno }, "{name}: {code}");
+        assert!(if errno == ALLOWED { !filtered } else { code == errno }, "{name}: {code}");
     }
 }
 
-fn wide_program(number: u32, argument: i32) -> Vec<u8> {
+fn program_64bit(number: u32, argument: i32) -> Vec<u8> {
     let mut code = vec![0xb8]; // mov eax, number
     code.extend(number.to_le_bytes());
     code.push(0xbf); // mov edi, argument
@@ -80,7 +80,7 @@ fn wide_program(number: u32, argument: i32) -> Vec<u8> {
     elf(&code, true)
 }
 
-fn narrow_program(number: u32, argument: i32) -> Vec<u8> {
+fn program_32bit(number: u32, argument: i32) -> Vec<u8> {
     let mut code = vec![0xb8]; // mov eax, number
     code.extend(number.to_le_bytes());
     code.push(0xbb); // mov ebx, argument

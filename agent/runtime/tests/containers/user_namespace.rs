@@ -20,7 +20,7 @@ fn remapped(request: &mut CreateRequest) {
     request.namespaces = Namespaces { user: Some(IDS), ..Namespaces::default() };
 }
 
-pub(super) fn root_is_nobody_outside(fixture: &Fixture) {
+pub(super) fn root_is_unprivileged_on_host(fixture: &Fixture) {
     let (code, output) = fixture.sh(
         "id -u; cat /proc/self/uid_map /proc/self/gid_map; touch /made && ls -ln /made; \
          cat /proc/self/status; hostname; ls /sys/class/net; ls -ln /dev/null /tmp; \
@@ -37,14 +37,14 @@ pub(super) fn root_is_nobody_outside(fixture: &Fixture) {
     let owned = output.lines().filter(|line| line.contains("    1 0        0  ")).count();
     assert!(owned >= 2, "container root should own the files it creates: {output}");
     // Files are stored with container IDs, so the layer also works without a user namespace.
-    let made = fixture.dir.path().join("layers/sh/upper/made");
-    assert_eq!(fs::metadata(made).unwrap().uid(), 0);
+    let created = fixture.dir.path().join("layers/sh/upper/made");
+    assert_eq!(fs::metadata(created).unwrap().uid(), 0);
 }
 
 /// A process in the parent namespace with the owner's UID has all capabilities in the user
 /// namespace, and can exhaust the limits charged to that UID.
 #[allow(unsafe_code)]
-pub(super) fn nobody_can_guess_its_owner(fixture: &Fixture) {
+pub(super) fn namespace_owner_is_random(fixture: &Fixture) {
     let owners = ["box", "other"].map(|id| {
         let mut request = fixture.request(id, &["sleep", "1000"], |_| {});
         remapped(&mut request);
@@ -54,9 +54,12 @@ pub(super) fn nobody_can_guess_its_owner(fixture: &Fixture) {
         let mut owner: libc::uid_t = 0;
         // SAFETY: NS_GET_OWNER_UID (ioctl_ns(2)) writes one uid_t to `owner`.
         let done = unsafe { libc::ioctl(namespace.as_raw_fd(), 0xb704, &raw mut owner) };
-        let IdRange { uid: first, count, .. } = IdRange::OWNERS;
+        let IdRange { uid: first, count, .. } = IdRange::NAMESPACE_OWNERS;
         assert!(done == 0 && (first..first + count).contains(&owner), "{owner}");
-        assert!(!(IDS.uid..IDS.uid + IDS.count).contains(&owner), "owner {owner} is mapped into the container");
+        assert!(
+            !(IDS.uid..IDS.uid + IDS.count).contains(&owner),
+            "owner {owner} is mapped into the container"
+        );
         owner
     });
     // Fails by chance once in 16 million runs.
@@ -66,7 +69,7 @@ pub(super) fn nobody_can_guess_its_owner(fixture: &Fixture) {
 /// The kernel limits in-flight file descriptors per user, and another container could exhaust that
 /// limit.
 #[allow(unsafe_code)]
-pub(super) fn a_terminal_comes_whatever_others_have_sent(fixture: &Fixture) {
+pub(super) fn tty_works_despite_inflight_fd_limit(fixture: &Fixture) {
     let others = thread::spawn(|| {
         // SAFETY: all arguments are integers. The raw system call affects only this thread
         // (setresuid(2), "Notes").
@@ -95,7 +98,7 @@ pub(super) fn a_terminal_comes_whatever_others_have_sent(fixture: &Fixture) {
     assert_eq!((code, output.trim_end()), (0, "there"));
 }
 
-pub(super) fn rights_end_at_it(fixture: &Fixture) {
+pub(super) fn capabilities_are_confined_to_namespace(fixture: &Fixture) {
     // Bind-mount a file owned by host root without ID mapping.
     let secret = fixture.dir.path().join("secret");
     fs::write(&secret, "of the host's root").unwrap();
@@ -127,7 +130,7 @@ pub(super) fn rights_end_at_it(fixture: &Fixture) {
     }
 }
 
-pub(super) fn nothing_is_made_for_it_by_the_hosts_rights(fixture: &Fixture) {
+pub(super) fn mount_points_are_created_without_host_privileges(fixture: &Fixture) {
     let (host, other) = (fixture.dir.path().join("hosts"), fixture.dir.path().join("other"));
     fs::create_dir(&host).unwrap();
     fs::create_dir(&other).unwrap();
@@ -154,12 +157,12 @@ pub(super) fn nothing_is_made_for_it_by_the_hosts_rights(fixture: &Fixture) {
     // Directories are created if the container's root user could create them itself.
     chown(&host, Some(IDS.uid), Some(IDS.gid)).unwrap();
     attempt("/data/place", "/data/cwd").unwrap();
-    for made in ["place", "cwd"] {
-        assert_eq!(fs::metadata(host.join(made)).unwrap().uid(), IDS.uid, "{made}");
+    for created in ["place", "cwd"] {
+        assert_eq!(fs::metadata(host.join(created)).unwrap().uid(), IDS.uid, "{created}");
     }
 }
 
-pub(super) fn a_volume_is_its_users(fixture: &Fixture) {
+pub(super) fn volumes_are_id_mapped(fixture: &Fixture) {
     let volume = fixture.dir.path().join("volume");
     fs::create_dir(&volume).unwrap();
     chown(&volume, Some(33), Some(34)).unwrap();
@@ -177,7 +180,7 @@ pub(super) fn a_volume_is_its_users(fixture: &Fixture) {
     assert_eq!(fs::metadata(volume.join("x")).unwrap().uid(), 33);
 }
 
-pub(super) fn execs_are_inside_too(fixture: &Fixture) {
+pub(super) fn exec_joins_user_namespace(fixture: &Fixture) {
     let mut request = fixture.request("long", &["sleep", "1000"], |_| {});
     remapped(&mut request);
     request.streams.terminal = true;

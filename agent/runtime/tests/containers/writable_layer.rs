@@ -6,10 +6,10 @@ use shoal_runtime::{Archive, ArchiveError, StoppedFiles};
 
 use super::fixture::Fixture;
 
-const OWN: [&str; 3] = ["sh", "-c", "rm /etc/group && cat /etc/passwd"];
+const COMMAND: [&str; 3] = ["sh", "-c", "rm /etc/group && cat /etc/passwd"];
 
-pub(super) fn what_is_being_started_is_copied_by_its_own_view(fixture: &Fixture) {
-    let request = fixture.request("box", &OWN, |_| {});
+pub(super) fn copy_from_created_container_uses_its_mounts(fixture: &Fixture) {
+    let request = fixture.request("box", &COMMAND, |_| {});
     let rootfs = request.rootfs.clone();
     fixture.runtime.create("box", request).unwrap();
     // Copy files between container creation and start.
@@ -17,13 +17,13 @@ pub(super) fn what_is_being_started_is_copied_by_its_own_view(fixture: &Fixture)
     let stopped = || Err("its layer is mounted already".to_owned());
     let mut copied = String::new();
     fixture.tokio.block_on(async {
-        let origins = shoal_runtime::Origins::default();
+        let origins = shoal_runtime::MountSources::default();
         let packed = fixture.runtime.archive("box", &rootfs, stopped, &archive, &origins).await;
         let mut packed = packed.unwrap();
         drop(packed.input());
         let mut output = std::fs::File::from(packed.output().unwrap().into_owned_fd().unwrap());
         output.read_to_string(&mut copied).unwrap();
-        packed.end().await.unwrap();
+        packed.wait().await.unwrap();
     });
     assert!(copied.contains("/root:/bin/sh"), "{copied}");
     fixture.runtime.start("box").unwrap();
@@ -31,10 +31,10 @@ pub(super) fn what_is_being_started_is_copied_by_its_own_view(fixture: &Fixture)
 }
 
 /// A client starts copying into a stopped container and then stalls.
-pub(super) fn a_start_waits_for_copies_but_not_for_ever(fixture: &Fixture) {
-    let request = fixture.request("box", &OWN, |_| {});
+pub(super) fn start_cancels_stalled_copy(fixture: &Fixture) {
+    let request = fixture.request("box", &COMMAND, |_| {});
     let rootfs = request.rootfs.clone();
-    let archive = Archive::Unpack { path: "/tmp".into(), keep_owners: false, must_be_folder: true };
+    let archive = Archive::Unpack { path: "/tmp".into(), keep_owners: false, must_be_dir: true };
     let files = || {
         Ok::<_, std::convert::Infallible>(StoppedFiles {
             rootfs: rootfs.clone(),
@@ -45,7 +45,7 @@ pub(super) fn a_start_waits_for_copies_but_not_for_ever(fixture: &Fixture) {
         })
     };
     fixture.tokio.block_on(async {
-        let origins = shoal_runtime::Origins::default();
+        let origins = shoal_runtime::MountSources::default();
         let mut first =
             fixture.runtime.archive("box", &rootfs, files, &archive, &origins).await.unwrap();
         let _input = first.input();
@@ -55,7 +55,7 @@ pub(super) fn a_start_waits_for_copies_but_not_for_ever(fixture: &Fixture) {
             runtime.start("box")
         });
         started.await.unwrap().unwrap();
-        assert_eq!(first.end().await, Err(ArchiveError::Overtaken));
+        assert_eq!(first.wait().await, Err(ArchiveError::Aborted));
     });
     assert_eq!(fixture.wait("box").code, 0, "{}", fixture.output("box"));
 }

@@ -5,8 +5,8 @@ use shoal_proto::v1::builds_server::Builds;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Streaming};
 
-use super::{Reply, ResponseStream, input, process_of, reply, reply_stream};
-use crate::engine::build::Commands;
+use super::{Reply, ResponseStream, client_pid, input, reply, reply_stream};
+use crate::engine::build::CommandRunner;
 use crate::engine::node::Node;
 use crate::engine::ops::BuildOps;
 
@@ -17,7 +17,7 @@ pub(crate) struct BuildsApi {
 }
 
 impl BuildsApi {
-    pub(crate) fn new(node: Node, commands: Commands, stop: CancellationToken) -> Self {
+    pub(crate) fn new(node: Node, commands: CommandRunner, stop: CancellationToken) -> Self {
         Self { ops: BuildOps::new(node, commands, stop) }
     }
 }
@@ -30,7 +30,7 @@ impl Builds for BuildsApi {
         &self,
         request: Request<Streaming<v1::BuildRequest>>,
     ) -> Reply<Self::BuildStream> {
-        let process = process_of(&request);
+        let process = client_pid(&request);
         reply_stream(self.ops.build(input(request), process).await)
     }
 

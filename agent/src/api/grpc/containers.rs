@@ -6,7 +6,7 @@ use tonic::{Request, Streaming};
 
 use super::{Reply, ResponseStream, caller_of, input, reply, reply_stream};
 use crate::engine::ops::{ContainerOps, disk_usage};
-use crate::engine::standalone::Singles;
+use crate::engine::standalone::StandaloneContainers;
 
 /// Serves [`ContainerOps`] over gRPC.
 pub(crate) struct ContainersApi {
@@ -14,8 +14,8 @@ pub(crate) struct ContainersApi {
 }
 
 impl ContainersApi {
-    pub(crate) fn new(singles: Singles) -> Self {
-        Self { ops: ContainerOps::new(singles) }
+    pub(crate) fn new(standalone: StandaloneContainers) -> Self {
+        Self { ops: ContainerOps::new(standalone) }
     }
 }
 

@@ -4,9 +4,9 @@ use shoal_proto::v1;
 use shoal_proto::v1::images_server::Images;
 use tonic::{Request, Streaming};
 
-use super::{Reply, ResponseStream, caller_of, input, process_of, reply, reply_stream};
+use super::{Reply, ResponseStream, caller_of, client_pid, input, reply, reply_stream};
 use crate::engine::ops::ImageOps;
-use crate::engine::standalone::Singles;
+use crate::engine::standalone::StandaloneContainers;
 
 /// Serves [`ImageOps`] over gRPC.
 #[derive(Clone)]
@@ -15,8 +15,8 @@ pub(crate) struct ImagesApi {
 }
 
 impl ImagesApi {
-    pub(crate) fn new(singles: Singles) -> Self {
-        Self { ops: ImageOps::new(singles) }
+    pub(crate) fn new(standalone: StandaloneContainers) -> Self {
+        Self { ops: ImageOps::new(standalone) }
     }
 }
 
@@ -59,7 +59,7 @@ impl Images for ImagesApi {
         request: Request<Streaming<v1::ImportImageRequest>>,
     ) -> Reply<v1::ImportImageResponse> {
         let caller = caller_of(&request);
-        let process = process_of(&request);
+        let process = client_pid(&request);
         reply(self.ops.import_image(input(request), caller, process).await)
     }
 
@@ -112,7 +112,7 @@ impl Images for ImagesApi {
         request: Request<Streaming<v1::ArchivePart>>,
     ) -> Reply<v1::LoadImagesResponse> {
         let caller = caller_of(&request);
-        let process = process_of(&request);
+        let process = client_pid(&request);
         reply(self.ops.load_images(input(request), caller, process).await)
     }
 

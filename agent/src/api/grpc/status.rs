@@ -11,7 +11,7 @@ use tonic::Status;
 
 use crate::engine::node::VolumeError;
 use crate::engine::ops::OpError;
-use crate::engine::standalone::SingleError;
+use crate::engine::standalone::StandaloneError;
 
 impl From<OpError> for Status {
     fn from(error: OpError) -> Self {
@@ -35,7 +35,8 @@ impl From<OpError> for Status {
             OpError::Paused => {
                 Self::failed_precondition(message).with_object(Paused, "container", "")
             }
-            // A client that follows a log retries on UNAVAILABLE, which is futile after a disk error.
+            // A client that follows a log retries on UNAVAILABLE, which is futile after a disk
+            // error.
             OpError::LogRead { error } if error.kind() == ErrorKind::ResourceBusy => {
                 Self::unavailable(error.to_string())
             }
@@ -55,23 +56,23 @@ impl From<OpError> for Status {
     }
 }
 
-fn container(error: &SingleError, message: String) -> Status {
+fn container(error: &StandaloneError, message: String) -> Status {
     match error {
-        SingleError::Missing(name) => {
+        StandaloneError::Missing(name) => {
             Status::not_found(message).with_object(NotFound, "container", name)
         }
-        SingleError::ImageNotFound { name, .. } => {
+        StandaloneError::ImageNotFound { name, .. } => {
             Status::unknown(message).with_object(NotFound, "image", name)
         }
-        SingleError::NameInUse { name, .. } => {
+        StandaloneError::NameInUse { name, .. } => {
             Status::failed_precondition(message).with_object(NameInUse, "container", name)
         }
-        SingleError::NotRunning(name) => {
+        StandaloneError::NotRunning(name) => {
             Status::failed_precondition(message).with_object(NotRunning, "container", name)
         }
-        SingleError::Invalid(_) | SingleError::Mode(_) => Status::invalid_argument(message),
-        SingleError::Conflict(_) => Status::failed_precondition(message),
-        SingleError::Failed(_) => Status::unknown(message),
+        StandaloneError::Invalid(_) | StandaloneError::Mode(_) => Status::invalid_argument(message),
+        StandaloneError::Conflict(_) => Status::failed_precondition(message),
+        StandaloneError::Failed(_) => Status::unknown(message),
     }
 }
 
@@ -84,9 +85,9 @@ fn volume(error: &VolumeError, message: String) -> Status {
         VolumeError::InUse { name, .. } => {
             Status::failed_precondition(message).with_object(InUse, "volume", name)
         }
-        VolumeError::Differs(_)
+        VolumeError::OptionsDiffer(_)
         | VolumeError::HasFiles { .. }
-        | VolumeError::Held { .. }
+        | VolumeError::DirInUse { .. }
         | VolumeError::Changed(_) => Status::failed_precondition(message),
         VolumeError::Files { .. } | VolumeError::Mount { .. } => Status::unknown(message),
     }
@@ -94,10 +95,10 @@ fn volume(error: &VolumeError, message: String) -> Status {
 
 fn image(error: &ImageError, message: String) -> Status {
     match error {
-        ImageError::NotHere(name) => {
+        ImageError::NotFound(name) => {
             Status::not_found(message).with_object(NotFound, "image", name)
         }
-        ImageError::Instruction(_) | ImageError::NewName(_) | ImageError::Load(_) => {
+        ImageError::Instruction(_) | ImageError::TagRequired(_) | ImageError::Load(_) => {
             Status::invalid_argument(message)
         }
         ImageError::InUse { image, .. } => {
@@ -110,7 +111,7 @@ fn image(error: &ImageError, message: String) -> Status {
 
 fn build(error: &BuildError, message: String) -> Status {
     match error {
-        BuildError::NotHeld(_) => Status::failed_precondition(message),
+        BuildError::ContextNotLocal(_) => Status::failed_precondition(message),
         BuildError::Dockerfile(_) | BuildError::Request(_) => Status::invalid_argument(message),
         BuildError::Stopped => Status::cancelled(message),
         BuildError::Step(_)
@@ -123,14 +124,14 @@ fn build(error: &BuildError, message: String) -> Status {
 
 fn archive(error: &ArchiveError, message: String) -> Status {
     match error {
-        ArchiveError::Missing(_) | ArchiveError::MissingFolder(_) => Status::not_found(message),
-        ArchiveError::NotAFolder(_) | ArchiveError::Folder(_) | ArchiveError::Archive(_) => {
+        ArchiveError::Missing(_) | ArchiveError::MissingDir(_) => Status::not_found(message),
+        ArchiveError::NotADir(_) | ArchiveError::Dir(_) | ArchiveError::Archive(_) => {
             Status::invalid_argument(message)
         }
-        ArchiveError::Overtaken => Status::aborted(message),
-        ArchiveError::File { .. } | ArchiveError::Unreachable(_) | ArchiveError::Ended(_) => {
-            Status::unknown(message)
-        }
+        ArchiveError::Aborted => Status::aborted(message),
+        ArchiveError::File { .. }
+        | ArchiveError::Unreachable(_)
+        | ArchiveError::HelperFailed(_) => Status::unknown(message),
     }
 }
 
@@ -142,15 +143,15 @@ mod tests {
     fn errors_carry_their_reason_and_object() {
         let name = || "web".to_owned();
         let cases: [(OpError, _, _); 5] = [
-            (SingleError::Missing(name()).into(), NotFound, "container"),
-            (SingleError::NotRunning(name()).into(), NotRunning, "container"),
+            (StandaloneError::Missing(name()).into(), NotFound, "container"),
+            (StandaloneError::NotRunning(name()).into(), NotRunning, "container"),
             (
-                SingleError::NameInUse { name: name(), message: String::new() }.into(),
+                StandaloneError::NameInUse { name: name(), message: String::new() }.into(),
                 NameInUse,
                 "container",
             ),
             (VolumeError::InUse { name: name(), users: Vec::new() }.into(), InUse, "volume"),
-            (ImageError::NotHere(name()).into(), NotFound, "image"),
+            (ImageError::NotFound(name()).into(), NotFound, "image"),
         ];
         for (error, reason, kind) in cases {
             let info = Status::from(error).error_info().unwrap();

@@ -6,19 +6,19 @@ use shoal_proto::v1::{UnlockRequest, UnlockResponse};
 use tokio::sync::{mpsc, oneshot};
 use tonic::{Request, Response, Status};
 
-use crate::cluster::role::{OwnRole, Role};
+use crate::cluster::role::{Role, RoleHandle};
 
 /// An unlock key and a channel for the result.
-pub(crate) type Attempt = (UnlockKey, oneshot::Sender<Result<(), String>>);
+pub(crate) type UnlockAttempt = (UnlockKey, oneshot::Sender<Result<(), String>>);
 
 /// The gRPC service that accepts unlock keys.
 pub(crate) struct LockApi {
-    role: OwnRole,
-    attempts: mpsc::Sender<Attempt>,
+    role: RoleHandle,
+    attempts: mpsc::Sender<UnlockAttempt>,
 }
 
 impl LockApi {
-    pub(crate) fn new(role: OwnRole, attempts: mpsc::Sender<Attempt>) -> Self {
+    pub(crate) fn new(role: RoleHandle, attempts: mpsc::Sender<UnlockAttempt>) -> Self {
         Self { role, attempts }
     }
 }
@@ -34,15 +34,15 @@ impl lock_server::Lock for LockApi {
             .key
             .parse()
             .map_err(|error| Status::invalid_argument(format!("{error}")))?;
-        if !matches!(self.role.now().await, Role::Locked) {
+        if !matches!(self.role.current().await, Role::Locked) {
             return Err(Status::failed_precondition("this node is not locked"));
         }
-        let (reply, answer) = oneshot::channel();
+        let (reply, result) = oneshot::channel();
         let stopping = || Status::unavailable("the agent is stopping");
         self.attempts.send((key, reply)).await.map_err(|_| stopping())?;
-        match answer.await.map_err(|_| stopping())? {
+        match result.await.map_err(|_| stopping())? {
             Ok(()) => Ok(Response::new(UnlockResponse {})),
-            Err(why) => Err(Status::permission_denied(why)),
+            Err(reason) => Err(Status::permission_denied(reason)),
         }
     }
 }

@@ -6,7 +6,7 @@ use tonic::Request;
 
 use super::{Reply, caller_of, reply};
 use crate::engine::ops::VolumeOps;
-use crate::engine::standalone::Singles;
+use crate::engine::standalone::StandaloneContainers;
 
 /// Serves [`VolumeOps`] over gRPC.
 #[derive(Clone)]
@@ -15,8 +15,8 @@ pub(crate) struct VolumesApi {
 }
 
 impl VolumesApi {
-    pub(crate) fn new(singles: Singles) -> Self {
-        Self { ops: VolumeOps::new(singles) }
+    pub(crate) fn new(standalone: StandaloneContainers) -> Self {
+        Self { ops: VolumeOps::new(standalone) }
     }
 }
 

@@ -18,7 +18,7 @@ use shoal_proto::v1::{ContainerStatsRequest, ErrorReason, TaskState};
 use shoal_proto::{NodeId, StatusExt};
 use shoal_rpc::auth::Principal;
 use shoal_rpc::dial::{node_endpoint, root_cause};
-use shoal_rpc::limit::decode::checked_answer;
+use shoal_rpc::limit::decode::checked_response;
 use shoal_rpc::method::TargetField;
 use tokio::sync::watch;
 use tokio_stream::StreamExt;
@@ -28,49 +28,49 @@ use tonic::service::Routes;
 use tower::{Service, ServiceExt};
 
 use crate::cluster::managers::Managers;
-use crate::cluster::role::{OwnRole, Role, Running};
-use crate::engine::standalone::{SingleError, Singles};
+use crate::cluster::role::{Role, RoleHandle, RunningManager};
+use crate::engine::standalone::{StandaloneContainers, StandaloneError};
 
 /// Size of the gRPC message prefix: a compression flag and a length (gRPC over HTTP/2,
 /// "Length-Prefixed-Message").
-const PREFIX: usize = 5;
+const PREFIX_LEN: usize = 5;
 /// Request header that restricts the lookup to local containers. Used when copying a container's
 /// mounts, because paths reported by another node would be applied to this host.
-const ONLY_HERE: &str = "shoal-only-here";
+const LOCAL_ONLY_HEADER: &str = "shoal-only-here";
 /// Maximum size in bytes of a request's first message, which is buffered. The rest is streamed.
-const MAX_FIRST: usize = 4 << 20;
+const MAX_FIRST_MESSAGE_LEN: usize = 4 << 20;
 /// How long to wait for the replacement of a restarted task.
-const RESTART: Duration = Duration::from_secs(30);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Routes container requests to the right node. Clones share state.
 #[derive(Clone)]
-pub(crate) struct Reach {
-    own: Routes,
-    singles: Singles,
-    role: OwnRole,
+pub(crate) struct ContainerRouter {
+    local: Routes,
+    standalone: StandaloneContainers,
+    role: RoleHandle,
     managers: Managers,
     credentials: watch::Receiver<Option<Credentials>>,
 }
 
 /// Partial view of a request: its first field, which may be repeated.
 #[derive(Clone, PartialEq, Message)]
-struct Names {
+struct ContainerNames {
     #[prost(string, repeated, tag = "1")]
     names: Vec<String>,
 }
 
 /// Partial view of the first message of a streaming request.
 #[derive(Clone, PartialEq, Message)]
-struct Begin {
+struct StreamStart {
     #[prost(message, optional, tag = "1")]
-    header: Option<Names>,
+    header: Option<ContainerNames>,
 }
 
 /// Returns the container names in the target field of `message`.
 fn target_names(field: TargetField, message: &[u8]) -> Result<Vec<String>, prost::DecodeError> {
     Ok(match field {
-        TargetField::Single | TargetField::Repeated => Names::decode(message)?.names,
-        TargetField::Header => Begin::decode(message)?.header.unwrap_or_default().names,
+        TargetField::Single | TargetField::Repeated => ContainerNames::decode(message)?.names,
+        TargetField::Header => StreamStart::decode(message)?.header.unwrap_or_default().names,
     })
 }
 
@@ -82,8 +82,10 @@ fn with_targets(
     ids: Vec<String>,
 ) -> Result<Vec<u8>, prost::DecodeError> {
     let more = match field {
-        TargetField::Single => Names { names: ids }.encode_to_vec(),
-        TargetField::Header => Begin { header: Some(Names { names: ids }) }.encode_to_vec(),
+        TargetField::Single => ContainerNames { names: ids }.encode_to_vec(),
+        TargetField::Header => {
+            StreamStart { header: Some(ContainerNames { names: ids }) }.encode_to_vec()
+        }
         TargetField::Repeated => {
             let request = ContainerStatsRequest::decode(message)?;
             return Ok(ContainerStatsRequest { containers: ids, ..request }.encode_to_vec());
@@ -93,7 +95,7 @@ fn with_targets(
 }
 
 /// A task that a container name resolved to.
-struct Found {
+struct ResolvedTask {
     task: Task,
     node_id: NodeId,
     /// Name of the task's node.
@@ -102,20 +104,20 @@ struct Found {
     address: Option<String>,
 }
 
-impl Reach {
+impl ContainerRouter {
     pub(crate) fn new(
-        own: Routes,
-        singles: Singles,
-        role: OwnRole,
+        local: Routes,
+        standalone: StandaloneContainers,
+        role: RoleHandle,
         managers: Managers,
         credentials: watch::Receiver<Option<Credentials>>,
     ) -> Self {
-        Self { own, singles, role, managers, credentials }
+        Self { local, standalone, role, managers, credentials }
     }
 
-    pub(super) async fn here(&self, request: Request<Body>) -> Response<Body> {
-        match self.own.clone().oneshot(request).await {
-            Ok(answer) => answer,
+    pub(super) async fn serve_local(&self, request: Request<Body>) -> Response<Body> {
+        match self.local.clone().oneshot(request).await {
+            Ok(response) => response,
             Err(never) => match never {},
         }
     }
@@ -129,22 +131,22 @@ impl Reach {
     ) -> Result<Response<Body>, Status> {
         let (head, body) = request.into_parts();
         let mut rest = axum::body::Body::new(body).into_data_stream();
-        let (message, more) = first(&mut rest).await?;
+        let (message, more) = read_first_message(&mut rest).await?;
         let names = target_names(field, &message);
-        let wrong = |error: prost::DecodeError| Status::invalid_argument(error.to_string());
-        let mut names = names.map_err(wrong)?;
-        let role = self.role.now().await;
+        let invalid = |error: prost::DecodeError| Status::invalid_argument(error.to_string());
+        let mut names = names.map_err(invalid)?;
+        let role = self.role.current().await;
         let found = match &role {
             Role::Manager(manager) => self.find_all(&manager.store(), &mut names)?,
             Role::Worker if method != "WaitContainer" => {
-                self.check_here(&names)?;
+                self.check_local(&names)?;
                 None
             }
             // A wait request may name a container that was already removed.
             Role::Worker | Role::Locked | Role::Unknown => None,
         };
-        if let Some(Found { task, node, address: Some(_), .. }) = &found
-            && head.headers.contains_key(ONLY_HERE)
+        if let Some(ResolvedTask { task, node, address: Some(_), .. }) = &found
+            && head.headers.contains_key(LOCAL_ONLY_HEADER)
         {
             return Err(Status::failed_precondition(format!(
                 "{}.{} is on node {node}, so its mounts are not available here; \"ctl run --like \
@@ -153,31 +155,36 @@ impl Reach {
             )));
         }
         let message = match &found {
-            Some(_) => with_targets(field, &message, names).map_err(wrong)?,
+            Some(_) => with_targets(field, &message, names).map_err(invalid)?,
             None => message.to_vec(),
         };
         let begin = [Ok(prefixed(&message)), Ok(more)];
         let body = axum::body::Body::from_stream(tokio_stream::iter(begin).chain(rest));
         let request = Request::from_parts(head, Body::new(body));
-        let answer = match found.as_ref().and_then(|found| Some((found, found.address.clone()?))) {
-            Some((found, address)) => self.there(found, &address, request).await?,
-            None => self.here(request).await,
+        let response = match found.as_ref().and_then(|found| Some((found, found.address.clone()?)))
+        {
+            Some((found, address)) => self.forward_to_task(found, &address, request).await?,
+            None => self.serve_local(request).await,
         };
         // A status in the response headers indicates an error.
-        let is_done = !answer.headers().contains_key("grpc-status");
+        let is_done = !response.headers().contains_key("grpc-status");
         if let (Role::Manager(manager), Some(found)) = (role, found)
             && method == "RestartContainer"
             && is_done
         {
-            until_back(&manager, &found.task).await;
+            wait_for_replacement(&manager, &found.task).await;
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Replaces task names with IDs and returns the first task, or `None` if no name refers to a
     /// task. Fails unless all containers are on one node.
-    fn find_all(&self, store: &Store, names: &mut [String]) -> Result<Option<Found>, Status> {
-        let mut first: Option<Found> = None;
+    fn find_all(
+        &self,
+        store: &Store,
+        names: &mut [String],
+    ) -> Result<Option<ResolvedTask>, Status> {
+        let mut first: Option<ResolvedTask> = None;
         let mut nodes = BTreeSet::new();
         for name in names {
             let found = self.find(store, name)?;
@@ -196,9 +203,9 @@ impl Reach {
     }
 
     /// Checks that all containers are local, because a worker cannot look up others.
-    fn check_here(&self, names: &[String]) -> Result<(), Status> {
+    fn check_local(&self, names: &[String]) -> Result<(), Status> {
         for name in names {
-            if let Err(SingleError::Missing(name)) = self.singles.target(name) {
+            if let Err(StandaloneError::Missing(name)) = self.standalone.target(name) {
                 let managers = self.managers.addresses().join(", ");
                 return Err(Status::not_found(format!(
                     "no such container on this node: {name}; for containers on other nodes, run \
@@ -210,21 +217,23 @@ impl Reach {
         Ok(())
     }
 
-    fn find(&self, store: &Store, name: &str) -> Result<Option<Found>, Status> {
+    fn find(&self, store: &Store, name: &str) -> Result<Option<ResolvedTask>, Status> {
         let name = name.trim_start_matches('/');
-        if self.singles.called(name).is_some() {
+        if self.standalone.find_exact(name).is_some() {
             return Ok(None);
         }
         let task = match lookup::container(store, name) {
             Ok(task) => task,
-            Err(error @ LookupError::Missing { .. }) if lookup::is_services_name(store, name) => {
+            Err(error @ LookupError::Missing { .. }) if lookup::is_service_name(store, name) => {
                 return Err(Status::not_found(error.to_string()).with_object(
                     ErrorReason::NotFound,
                     "container",
                     name,
                 ));
             }
-            Err(LookupError::Missing { .. }) if self.singles.find(name).is_ok() => return Ok(None),
+            Err(LookupError::Missing { .. }) if self.standalone.find(name).is_ok() => {
+                return Ok(None);
+            }
             // Try the name as an ID prefix.
             Err(LookupError::Missing { .. }) => match lookup::task(store, name) {
                 Ok(task) => task,
@@ -233,30 +242,30 @@ impl Reach {
             Err(error) => return Err(Status::invalid_argument(error.to_string())),
         };
         let Some(node) = task.node.and_then(|id| store.node(id)) else {
-            let said = [&task.status.error, &task.status.message];
-            let said = said.into_iter().find(|words| !words.is_empty()).cloned();
+            let reason = [&task.status.error, &task.status.message];
+            let reason = reason.into_iter().find(|words| !words.is_empty()).cloned();
             return Err(Status::failed_precondition(format!(
                 "{}.{} has no container yet: {}",
                 task.service_name,
                 task.slot,
-                said.unwrap_or_default()
+                reason.unwrap_or_default()
             )));
         };
-        Ok(Some(Found {
-            address: (node.id != self.singles.node().id).then(|| node.status.address.clone()),
+        Ok(Some(ResolvedTask {
+            address: (node.id != self.standalone.node().id).then(|| node.status.address.clone()),
             node: node.spec.name.clone(),
             node_id: node.id,
             task: (**task).clone(),
         }))
     }
 
-    async fn there(
+    async fn forward_to_task(
         &self,
-        found: &Found,
+        found: &ResolvedTask,
         address: &str,
         request: Request<Body>,
     ) -> Result<Response<Body>, Status> {
-        let Found { node, task, .. } = found;
+        let ResolvedTask { node, task, .. } = found;
         let unreachable = |error: tonic::transport::Error| {
             Status::unavailable(format!(
                 "{}.{} is on node {node}, which can't be reached at {address}: {}",
@@ -265,21 +274,21 @@ impl Reach {
                 root_cause(&error)
             ))
         };
-        self.pass_on(address, found.node_id, request, unreachable).await
+        self.forward(address, found.node_id, request, unreachable).await
     }
 
     /// Returns whether `id` is this node's ID.
-    pub(crate) fn is_here(&self, id: &str) -> bool {
-        id.parse::<NodeId>() == Ok(self.singles.node().id)
+    pub(crate) fn is_local(&self, id: &str) -> bool {
+        id.parse::<NodeId>() == Ok(self.standalone.node().id)
     }
 
     /// Forwards a request to the node with the given ID.
-    pub(crate) async fn to_node(
+    pub(crate) async fn forward_to_node(
         &self,
         id: &str,
         request: Request<Body>,
     ) -> Result<Response<Body>, Status> {
-        let Role::Manager(manager) = self.role.now().await else {
+        let Role::Manager(manager) = self.role.current().await else {
             let managers = self.managers.addresses().join(", ");
             return Err(Status::failed_precondition(format!(
                 "only managers can access other nodes: run this command on a manager ({managers})"
@@ -296,13 +305,13 @@ impl Reach {
         })?;
         let (name, address) = (&node.spec.name, &node.status.address);
         let unreachable = |error: tonic::transport::Error| {
-            let why = root_cause(&error);
-            Status::unavailable(format!("node {name} can't be reached at {address}: {why}"))
+            let cause = root_cause(&error);
+            Status::unavailable(format!("node {name} can't be reached at {address}: {cause}"))
         };
-        self.pass_on(address, node.id, request, unreachable).await
+        self.forward(address, node.id, request, unreachable).await
     }
 
-    async fn pass_on(
+    async fn forward(
         &self,
         address: &str,
         node: NodeId,
@@ -320,13 +329,13 @@ impl Reach {
         let path = head.uri.path().to_owned();
         head.uri = path.parse().map_err(|_| Status::invalid_argument("the request has no path"))?;
         let channel = ServiceExt::<Request<Body>>::ready(&mut channel).await;
-        let answer = channel.map_err(&unreachable)?.call(Request::from_parts(head, body)).await;
-        Ok(answer.map_err(&unreachable)?.map(|body| checked_answer(&path, Body::new(body))))
+        let response = channel.map_err(&unreachable)?.call(Request::from_parts(head, body)).await;
+        Ok(response.map_err(&unreachable)?.map(|body| checked_response(&path, Body::new(body))))
     }
 }
 
 /// Waits until the slot's replacement task is running or has terminated.
-async fn until_back(manager: &Running, before: &Task) {
+async fn wait_for_replacement(manager: &RunningManager, before: &Task) {
     let is_next = |task: &Task| {
         task.slot == before.slot
             && task.id != before.id
@@ -336,7 +345,7 @@ async fn until_back(manager: &Running, before: &Task) {
     };
     let is_back = |store: &Store| store.service_tasks(before.service).any(|task| is_next(task));
     // On timeout, the task's status shows what it is waiting for.
-    let _ = tokio::time::timeout(RESTART, manager.until(is_back)).await;
+    let _ = tokio::time::timeout(RESTART_TIMEOUT, manager.wait_until(is_back)).await;
 }
 
 fn prefixed(message: &[u8]) -> Bytes {
@@ -345,17 +354,17 @@ fn prefixed(message: &[u8]) -> Bytes {
 }
 
 /// Reads the first gRPC message. Also returns any bytes read beyond it.
-async fn first(body: &mut BodyDataStream) -> Result<(Bytes, Bytes), Status> {
+async fn read_first_message(body: &mut BodyDataStream) -> Result<(Bytes, Bytes), Status> {
     let mut read = BytesMut::new();
     loop {
-        if let Some(prefix) = read.first_chunk::<PREFIX>() {
+        if let Some(prefix) = read.first_chunk::<PREFIX_LEN>() {
             let [compressed, length @ ..] = *prefix;
             let length = u32::from_be_bytes(length) as usize;
-            if compressed != 0 || length > MAX_FIRST {
+            if compressed != 0 || length > MAX_FIRST_MESSAGE_LEN {
                 return Err(Status::invalid_argument("the request's first message is too large"));
             }
-            if read.len() >= PREFIX + length {
-                read.advance(PREFIX);
+            if read.len() >= PREFIX_LEN + length {
+                read.advance(PREFIX_LEN);
                 let message = read.split_to(length).freeze();
                 return Ok((message, read.freeze()));
             }
@@ -382,24 +391,24 @@ mod tests {
         let message = kill.encode_to_vec();
         assert_eq!(target_names(TargetField::Single, &message).unwrap(), ["web"]);
         let id = || vec!["id".to_owned()];
-        let led = with_targets(TargetField::Single, &message, id()).unwrap();
-        let led = KillContainerRequest::decode(&*led).unwrap();
-        assert_eq!(led, KillContainerRequest { container: "id".to_owned(), ..kill });
+        let rewritten = with_targets(TargetField::Single, &message, id()).unwrap();
+        let rewritten = KillContainerRequest::decode(&*rewritten).unwrap();
+        assert_eq!(rewritten, KillContainerRequest { container: "id".to_owned(), ..kill });
 
         let header = AttachHeader { container: "web".to_owned(), stdin: true, start: true };
         let message = AttachRequest { part: Some(Part::Header(header.clone())) }.encode_to_vec();
         assert_eq!(target_names(TargetField::Header, &message).unwrap(), ["web"]);
-        let led = with_targets(TargetField::Header, &message, id()).unwrap();
-        let led = AttachRequest::decode(&*led).unwrap();
+        let rewritten = with_targets(TargetField::Header, &message, id()).unwrap();
+        let rewritten = AttachRequest::decode(&*rewritten).unwrap();
         let header = AttachHeader { container: "id".to_owned(), ..header };
-        assert_eq!(led.part, Some(Part::Header(header)));
+        assert_eq!(rewritten.part, Some(Part::Header(header)));
 
         let containers = vec!["a".to_owned(), "b".to_owned()];
         let stats = ContainerStatsRequest { containers: containers.clone(), stream: true };
         let message = stats.encode_to_vec();
         assert_eq!(target_names(TargetField::Repeated, &message).unwrap(), containers);
-        let led = with_targets(TargetField::Repeated, &message, id()).unwrap();
-        let led = ContainerStatsRequest::decode(&*led).unwrap();
-        assert_eq!(led, ContainerStatsRequest { containers: id(), stream: true });
+        let rewritten = with_targets(TargetField::Repeated, &message, id()).unwrap();
+        let rewritten = ContainerStatsRequest::decode(&*rewritten).unwrap();
+        assert_eq!(rewritten, ContainerStatsRequest { containers: id(), stream: true });
     }
 }

@@ -9,26 +9,26 @@ use tonic::body::Body;
 use tower::ServiceExt;
 
 use crate::cluster::managers::Managers;
-use crate::cluster::role::{OwnRole, Role};
+use crate::cluster::role::{Role, RoleHandle};
 
 /// Routes control requests according to the node's role. Clones share state.
 #[derive(Clone)]
 pub(crate) struct Control {
-    role: OwnRole,
+    role: RoleHandle,
     managers: Managers,
     /// This node's name.
     node: String,
 }
 
 impl Control {
-    pub(crate) fn new(role: OwnRole, managers: Managers, node: String) -> Self {
+    pub(crate) fn new(role: RoleHandle, managers: Managers, node: String) -> Self {
         Self { role, managers, node }
     }
 
     pub(super) async fn serve(self, request: Request<Body>) -> Response<Body> {
-        match self.role.now().await {
+        match self.role.current().await {
             Role::Manager(running) => match running.control.clone().oneshot(request).await {
-                Ok(answer) => answer,
+                Ok(response) => response,
                 Err(never) => match never {},
             },
             Role::Worker | Role::Unknown if self.managers.is_removed() => refuse(
@@ -39,12 +39,15 @@ impl Control {
             ),
             Role::Worker | Role::Unknown => {
                 let managers = self.managers.addresses().join(", ");
-                refuse(ErrorReason::NotManager, format!(
-                    "this node is a worker: run this command on a manager ({managers}), or run \
+                refuse(
+                    ErrorReason::NotManager,
+                    format!(
+                        "this node is a worker: run this command on a manager ({managers}), or run \
                      \"ctl node promote {}\" there to make it a manager; only local images and \
                      standalone containers can be managed here",
-                    self.node
-                ))
+                        self.node
+                    ),
+                )
             }
             Role::Locked => refuse(
                 ErrorReason::ManagerLocked,

@@ -11,63 +11,70 @@ use shoal_core::settings::{CERTIFICATE_VALIDITY, Settings};
 use shoal_manager::backup::Backup;
 use shoal_manager::ca::{ClusterCa, RootCa};
 use shoal_manager::keys;
-use shoal_manager::raft::Begin;
-use shoal_manager::{Founder, Founding};
+use shoal_manager::raft::BootstrapMode;
+use shoal_manager::{Bootstrap, BootstrapNode};
 use shoal_proto::NodeId;
 use shoal_proto::v1::NodeRole;
 
-use super::NodeFolder;
+use super::NodeDir;
 use crate::config::Config;
 use crate::host;
 use crate::host::identity::{Identity, random_bits};
 
 /// Raft ID of a new cluster's first manager.
-const FIRST: NonZeroU64 = NonZeroU64::MIN;
+const FIRST_RAFT_ID: NonZeroU64 = NonZeroU64::MIN;
 
 /// Creates a new single-node cluster.
-pub(super) fn found(
+pub(super) fn create_cluster(
     config: &Config,
-    folder: &NodeFolder,
+    dir: &NodeDir,
     identity: &Identity,
     address: &str,
 ) -> anyhow::Result<()> {
     let now = SystemTime::now();
-    let ca = match &config.root {
-        None => ClusterCa::open_or_create(&folder.ca_dir(), &identity.cluster, now)?,
+    let ca = match &config.root_ca {
+        None => ClusterCa::open_or_create(&dir.ca_dir(), &identity.cluster, now)?,
         Some((cert, key)) => {
             let read = |path: &Path| {
                 std::fs::read_to_string(path)
                     .with_context(|| format!("can't read {}", path.display()))
             };
             let root = RootCa { cert_pem: read(cert)?, key_pem: read(key)? };
-            ClusterCa::adopt(&folder.ca_dir(), root, &identity.cluster, now)?
+            ClusterCa::adopt(&dir.ca_dir(), root, &identity.cluster, now)?
         }
     };
-    settle(folder, &ca, identity.node, &[address.to_owned()], CERTIFICATE_VALIDITY, FIRST)
+    write_manager_state(
+        dir,
+        &ca,
+        identity.node,
+        &[address.to_owned()],
+        CERTIFICATE_VALIDITY,
+        FIRST_RAFT_ID,
+    )
 }
 
 /// Writes the state of a cluster's first manager. The certificate is written last.
-fn settle(
-    folder: &NodeFolder,
+fn write_manager_state(
+    dir: &NodeDir,
     ca: &ClusterCa,
     node: NodeId,
     managers: &[String],
     validity: Duration,
     raft_id: NonZeroU64,
 ) -> anyhow::Result<()> {
-    folder.become_manager(raft_id)?;
-    folder.keep_managers(managers)?;
-    let key = keys::load_or_create(folder.path(), None)?;
+    dir.become_manager(raft_id)?;
+    dir.save_managers(managers)?;
+    let key = keys::load_or_create(dir.path(), None)?;
     let now = SystemTime::now();
     let certificate = ca.issue(node, NodeRole::Manager, validity, now)?;
-    Ok(certificate.store(folder.path(), Some(&key))?)
+    Ok(certificate.store(dir.path(), Some(&key))?)
 }
 
 /// Creates a single-manager cluster from a backup. Workers reconnect if this host has the address
 /// of a former manager.
 pub(super) fn restore(
     config: &Config,
-    folder: &NodeFolder,
+    dir: &NodeDir,
     file: &Path,
     address: &str,
 ) -> anyhow::Result<Identity> {
@@ -78,11 +85,11 @@ pub(super) fn restore(
         node: NodeId::from_random(random_bits()?),
         cluster: backup.ca.cluster().to_owned(),
     };
-    let validity = Settings::of(&backup.store).certificate_validity;
+    let validity = Settings::from_store(&backup.store).certificate_validity;
     // Use a random Raft ID, because managers of the old cluster may come back and contact this one.
     let raft_id = raft_id(random_bits()?);
-    settle(folder, &backup.ca, identity.node, &[address.to_owned()], validity, raft_id)?;
-    folder.write_bytes("restore", &bytes)?;
+    write_manager_state(dir, &backup.ca, identity.node, &[address.to_owned()], validity, raft_id)?;
+    dir.write_bytes("restore", &bytes)?;
     identity.save(&config.data_dir)?;
     Ok(identity)
 }
@@ -90,45 +97,56 @@ pub(super) fn restore(
 /// Returns the bootstrap or restore that still has to be committed, if any.
 pub(super) fn pending(
     config: &Config,
-    folder: &NodeFolder,
+    dir: &NodeDir,
     identity: &Identity,
     address: &str,
     raft_id: NonZeroU64,
-) -> anyhow::Result<Option<(Begin, Founding)>> {
-    let founder = founder(config, identity, address, raft_id);
-    let file = folder.restore_file();
+) -> anyhow::Result<Option<(BootstrapMode, Bootstrap)>> {
+    let node = founder(config, identity, address, raft_id);
+    let file = dir.restore_file();
     if file.exists() {
         let bytes = std::fs::read(&file);
         let bytes = bytes.with_context(|| format!("can't read {}", file.display()))?;
         let backup = Backup::open(&bytes, config.unlock_key.as_ref())
             .with_context(|| format!("can't restore {}", file.display()))?;
-        let founding = Founding { founder, ca: None, alone: true };
-        return Ok(Some((Begin::Restore(Box::new(backup.store)), founding)));
+        let bootstrap = Bootstrap { node, ca: None, force_new_cluster: true };
+        return Ok(Some((BootstrapMode::Restore(Box::new(backup.store)), bootstrap)));
     }
-    if folder.ca_dir().exists() {
+    if dir.ca_dir().exists() {
         let now = SystemTime::now();
-        let ca = ClusterCa::open_or_create(&folder.ca_dir(), &identity.cluster, now)?;
-        return Ok(Some((Begin::Found, Founding { founder, ca: Some(ca), alone: false })));
+        let ca = ClusterCa::open_or_create(&dir.ca_dir(), &identity.cluster, now)?;
+        return Ok(Some((
+            BootstrapMode::New,
+            Bootstrap { node, ca: Some(ca), force_new_cluster: false },
+        )));
     }
     Ok(None)
 }
 
 /// Prepares to continue as the only manager (`--force-new-cluster`).
-pub(super) fn alone(
+pub(super) fn force_new_cluster(
     config: &Config,
     identity: &Identity,
     address: &str,
     raft_id: NonZeroU64,
-    folder: &NodeFolder,
-) -> anyhow::Result<(Begin, Option<Founding>)> {
+    dir: &NodeDir,
+) -> anyhow::Result<(BootstrapMode, Option<Bootstrap>)> {
     // The marker lets an interrupted attempt resume even without the flag.
-    folder.go_alone()?;
-    let founder = founder(config, identity, address, raft_id);
-    Ok((Begin::Alone, Some(Founding { founder, ca: None, alone: true })))
+    dir.begin_force_new_cluster()?;
+    let node = founder(config, identity, address, raft_id);
+    Ok((
+        BootstrapMode::ForceNewCluster,
+        Some(Bootstrap { node, ca: None, force_new_cluster: true }),
+    ))
 }
 
-fn founder(config: &Config, identity: &Identity, address: &str, raft_id: NonZeroU64) -> Founder {
-    Founder {
+fn founder(
+    config: &Config,
+    identity: &Identity,
+    address: &str,
+    raft_id: NonZeroU64,
+) -> BootstrapNode {
+    BootstrapNode {
         node: identity.node,
         name: config.name.clone().unwrap_or_else(host::name),
         address: address.to_owned(),

@@ -14,7 +14,7 @@ use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 use shoal_manager::ca::{JoinToken, NodeCertificate, NodeKey, manager_client};
 use shoal_manager::keys;
 use shoal_manager::raft::DataKey;
-use shoal_proto::PROTOCOL;
+use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::node_ca_client::NodeCaClient;
 use shoal_proto::v1::{GetRootRequest, IssueCertificateRequest, NodeRole};
@@ -23,47 +23,47 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Uri};
 
-use super::NodeFolder;
+use super::NodeDir;
 use crate::cluster::is_removed;
 use crate::config::Config;
 use crate::host;
 use crate::host::identity::Identity;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Tries the managers in order until one admits this node.
 pub(super) async fn join(
     config: &Config,
-    folder: &NodeFolder,
+    dir: &NodeDir,
     addresses: &[String],
     token: &str,
     own_address: &str,
 ) -> anyhow::Result<Identity> {
     let token: JoinToken = token.parse()?;
     let name = config.name.clone().unwrap_or_else(host::name);
-    let mut refusals = Vec::new();
+    let mut errors = Vec::new();
     for address in addresses {
-        match ask(address, &name, own_address, &token).await {
+        match join_via(address, &name, own_address, &token).await {
             Ok(issued) => {
                 let identity = Identity {
                     node: issued.certificate.identity().node,
                     cluster: issued.certificate.identity().cluster.clone(),
                 };
-                issued.keep(folder, None)?;
-                folder.keep_managers(addresses)?;
+                issued.save(dir, None)?;
+                dir.save_managers(addresses)?;
                 // Write the identity last, so that an interrupted join has no effect.
                 identity.save(&config.data_dir)?;
                 tracing::info!(node.id = %identity.node, cluster = identity.cluster, "joined");
                 return Ok(identity);
             }
-            Err(error) => refusals.push(format!("{address}: {error:#}")),
+            Err(error) => errors.push(format!("{address}: {error:#}")),
         }
     }
-    bail!("can't join the cluster: {}", refusals.join("; "))
+    bail!("can't join the cluster: {}", errors.join("; "))
 }
 
 /// A certificate issued by a manager.
-pub(super) struct Issued {
+pub(super) struct IssuedCertificate {
     pub(super) certificate: NodeCertificate,
     /// Raft ID, if the node is a manager.
     pub(super) raft_id: Option<NonZeroU64>,
@@ -74,34 +74,35 @@ pub(super) struct Issued {
 /// The managers report that this node was removed from the cluster.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(super) struct Removed(String);
+pub(super) struct RemovedError(String);
 
-impl Issued {
+impl IssuedCertificate {
     /// Saves the certificate and the state for its role, removing state from the previous role.
     /// `key` is the existing data key of a manager whose Raft ID changed.
-    pub(super) fn keep(&self, folder: &NodeFolder, key: Option<&DataKey>) -> anyhow::Result<()> {
+    pub(super) fn save(&self, dir: &NodeDir, key: Option<&DataKey>) -> anyhow::Result<()> {
         let Some(raft_id) = self.raft_id else {
-            self.certificate.store(folder.path(), None)?;
-            return folder.leave_managers();
+            self.certificate.store(dir.path(), None)?;
+            return dir.remove_manager_state();
         };
-        folder.become_manager(raft_id)?;
+        dir.become_manager(raft_id)?;
         let key = match key {
             Some(key) => key.clone(),
-            None => keys::load_or_create(folder.path(), None)?,
+            None => keys::load_or_create(dir.path(), None)?,
         };
-        Ok(self.certificate.store(folder.path(), Some(&key))?)
+        Ok(self.certificate.store(dir.path(), Some(&key))?)
     }
 }
 
-async fn ask(
+async fn join_via(
     address: &str,
     name: &str,
     own_address: &str,
     token: &JoinToken,
-) -> anyhow::Result<Issued> {
+) -> anyhow::Result<IssuedCertificate> {
     // The root CA is not known yet, so skip verification and send nothing secret.
-    let stranger = connect_to_anyone(address).await?;
-    let root = NodeCaClient::new(stranger).get_root(GetRootRequest {}).await.map_err(words)?;
+    let unverified = connect_unverified(address).await?;
+    let root =
+        NodeCaClient::new(unverified).get_root(GetRootRequest {}).await.map_err(status_error)?;
     let root = token.root(&root.into_inner().root_pem)?;
     // From here on, the manager must have a certificate from the verified root CA.
     let channel = connect(address, manager_client(&root)).await?;
@@ -117,54 +118,61 @@ async fn request(
     name: &str,
     address: &str,
     cluster: Option<&str>,
-) -> anyhow::Result<Issued> {
+) -> anyhow::Result<IssuedCertificate> {
     let key = NodeKey::generate()?;
     let request = IssueCertificateRequest {
         token: token.to_owned(),
         csr_pem: key.request_pem().to_owned(),
         node_name: name.to_owned(),
         now: Some(timestamp(SystemTime::now())),
-        protocol: PROTOCOL,
+        protocol: PROTOCOL_VERSION,
         address: address.to_owned(),
     };
-    let answer = NodeCaClient::new(channel).issue_certificate(request).await.map_err(words)?;
-    let answer = answer.into_inner();
-    let cluster = cluster.unwrap_or(&answer.cluster_id);
-    let certificate = key.certified(&answer.certificate_pem, &answer.root_pem, cluster)?;
+    let response =
+        NodeCaClient::new(channel).issue_certificate(request).await.map_err(status_error)?;
+    let response = response.into_inner();
+    let cluster = cluster.unwrap_or(&response.cluster_id);
+    let certificate =
+        key.with_certificate(&response.certificate_pem, &response.root_pem, cluster)?;
     let raft_id = match certificate.identity().role {
         NodeRole::Worker => None,
         NodeRole::Manager => {
-            Some(NonZeroU64::new(answer.raft_id).context("the manager returned no Raft ID")?)
+            Some(NonZeroU64::new(response.raft_id).context("the manager returned no Raft ID")?)
         }
     };
-    Ok(Issued { certificate, raft_id, epoch: answer.epoch })
+    Ok(IssuedCertificate { certificate, raft_id, epoch: response.epoch })
 }
 
 /// Requests a new certificate, authenticating with the current one.
-pub(super) async fn renew(address: &str, certificate: &NodeCertificate) -> anyhow::Result<Issued> {
+pub(super) async fn renew(
+    address: &str,
+    certificate: &NodeCertificate,
+) -> anyhow::Result<IssuedCertificate> {
     let channel = connect(address, certificate.client_config()).await?;
     request(channel, "", "", "", Some(&certificate.identity().cluster)).await
 }
 
 /// Converts a gRPC status to an error without the status code prefix.
-fn words(status: tonic::Status) -> anyhow::Error {
+fn status_error(status: tonic::Status) -> anyhow::Error {
     let message = status.message().to_owned();
     match is_removed(&status) {
-        true => Removed(message).into(),
+        true => RemovedError(message).into(),
         false => anyhow::anyhow!(message),
     }
 }
 
 async fn connect(address: &str, tls: ClientTlsConfig) -> anyhow::Result<Channel> {
-    let endpoint = Dialer::with_timeout(PATIENCE).endpoint(address, tls)?.timeout(PATIENCE);
+    let endpoint =
+        Dialer::with_timeout(REQUEST_TIMEOUT).endpoint(address, tls)?.timeout(REQUEST_TIMEOUT);
     endpoint.connect().await.context("cannot connect to a manager of this cluster")
 }
 
-async fn connect_to_anyone(address: &str) -> anyhow::Result<Channel> {
-    let provider = CryptoProvider::get_default().context("no TLS crypto provider is installed")?.clone();
+async fn connect_unverified(address: &str) -> anyhow::Result<Channel> {
+    let provider =
+        CryptoProvider::get_default().context("no TLS crypto provider is installed")?.clone();
     let mut config = ClientConfig::builder()
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Anyone(provider)))
+        .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate(provider)))
         .with_no_client_auth();
     config.alpn_protocols = vec![b"h2".to_vec()];
     let connector = TlsConnector::from(Arc::new(config));
@@ -180,8 +188,8 @@ async fn connect_to_anyone(address: &str) -> anyhow::Result<Channel> {
     });
     Endpoint::from_shared(format!("http://{address}"))
         .with_context(|| format!("{address:?} is not of the form ADDR:PORT"))?
-        .connect_timeout(PATIENCE)
-        .timeout(PATIENCE)
+        .connect_timeout(REQUEST_TIMEOUT)
+        .timeout(REQUEST_TIMEOUT)
         .connect_with_connector(dial)
         .await
         .context("cannot connect; check that this is a manager's --advertise address and port")
@@ -190,9 +198,9 @@ async fn connect_to_anyone(address: &str) -> anyhow::Result<Channel> {
 /// Verifier that accepts any certificate. Used only to fetch the root CA, which is then checked
 /// against the join token.
 #[derive(Debug)]
-struct Anyone(Arc<CryptoProvider>);
+struct AcceptAnyCertificate(Arc<CryptoProvider>);
 
-impl ServerCertVerifier for Anyone {
+impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
         &self,
         _end_entity: &CertificateDer<'_>,

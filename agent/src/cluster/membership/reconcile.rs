@@ -5,36 +5,36 @@ use std::time::{Duration, SystemTime};
 
 use shoal_manager::ca::{Credentials, NodeCertificate};
 use shoal_manager::keys;
-use shoal_proto::v1::{NodeRole, Standing};
+use shoal_proto::v1::{NodeMembership, NodeRole};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::NodeFolder;
-use super::join::{self, Issued, Removed};
+use super::NodeDir;
+use super::join::{self, IssuedCertificate, RemovedError};
 use crate::cluster::managers::Managers;
-use crate::cluster::role::OwnRole;
+use crate::cluster::role::RoleHandle;
 use crate::host::identity::random_bits;
 
 /// Minimum interval between renewals due to certificate age.
-const RETRY: Duration = Duration::from_secs(60);
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval for rechecking expiry, because the system clock can change.
-const LOOK: Duration = Duration::from_secs(60);
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// Minimum interval between urgent renewals, such as for a role change.
-const SOON: Duration = Duration::from_secs(1);
+const URGENT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum random delay after a root CA change, which all nodes learn of at once.
-const SPREAD: Duration = Duration::from_secs(2);
+const MAX_ROTATION_JITTER: Duration = Duration::from_secs(2);
 
 /// The certificate and role reconciler.
-pub(crate) struct Keeper<'a> {
-    pub(crate) folder: NodeFolder,
+pub(crate) struct MembershipReconciler<'a> {
+    pub(crate) dir: NodeDir,
     pub(crate) credentials: Credentials,
     pub(crate) managers: &'a Managers,
-    pub(crate) role: &'a OwnRole,
+    pub(crate) role: &'a RoleHandle,
 }
 
 /// The reason for renewing the certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Reason {
+enum RenewalReason {
     Age,
     Roots,
     Role,
@@ -43,21 +43,21 @@ enum Reason {
     Dismissal(String),
 }
 
-impl Keeper<'_> {
+impl MembershipReconciler<'_> {
     /// Runs the renewal loop. Never returns.
     pub(crate) async fn run(mut self) {
-        let mut standing = self.managers.standing();
+        let mut membership = self.managers.membership();
         let mut not_before = Instant::now();
         loop {
-            let reason = self.until_due(&mut standing, not_before).await;
+            let reason = self.until_due(&mut membership, not_before).await;
             let began = Instant::now();
-            if reason == Reason::Roots {
-                tokio::time::sleep(SPREAD.mul_f64(jitter())).await;
+            if reason == RenewalReason::Roots {
+                tokio::time::sleep(MAX_ROTATION_JITTER.mul_f64(jitter())).await;
             }
             match self.renew(&reason).await {
-                Err(error) if error.is::<Removed>() => {
-                    self.leave_for_good(&error).await;
-                    tokio::time::sleep_until(began + RETRY).await;
+                Err(error) if error.is::<RemovedError>() => {
+                    self.handle_removal(&error).await;
+                    tokio::time::sleep_until(began + RENEWAL_INTERVAL).await;
                 }
                 Err(error) => {
                     let error = format!("{error:#}");
@@ -69,12 +69,12 @@ impl Keeper<'_> {
             // immediately.
             match reason {
                 // The local manager can issue a certificate as soon as it has loaded its store.
-                Reason::Age if self.role.raft_id().is_some() && !self.is_good() => {
-                    not_before = began + SOON;
+                RenewalReason::Age if self.role.raft_id().is_some() && !self.is_valid() => {
+                    not_before = began + URGENT_RETRY_INTERVAL;
                 }
-                Reason::Age => not_before = began + RETRY,
-                Reason::Roots | Reason::Role | Reason::Dismissal(_) => {
-                    tokio::time::sleep_until(began + SOON).await;
+                RenewalReason::Age => not_before = began + RENEWAL_INTERVAL,
+                RenewalReason::Roots | RenewalReason::Role | RenewalReason::Dismissal(_) => {
+                    tokio::time::sleep_until(began + URGENT_RETRY_INTERVAL).await;
                 }
             }
         }
@@ -84,60 +84,68 @@ impl Keeper<'_> {
     /// apply immediately.
     async fn until_due(
         &self,
-        standing: &mut watch::Receiver<Option<Standing>>,
+        membership: &mut watch::Receiver<Option<NodeMembership>>,
         not_before: Instant,
-    ) -> Reason {
+    ) -> RenewalReason {
         let certificate = self.credentials.current();
-        let place = (jitter() * f64::from(u32::MAX)) as u32;
+        let offset = (jitter() * f64::from(u32::MAX)) as u32;
         loop {
             let now = Instant::now();
-            let due = not_before.max(now + certificate.renew_in(place, SystemTime::now()));
-            let said = standing.borrow_and_update().clone();
-            if let Some(reason) = said.and_then(|said| self.differs(&certificate, &said)) {
+            let due = not_before.max(now + certificate.renew_in(offset, SystemTime::now()));
+            let reported = membership.borrow_and_update().clone();
+            if let Some(reason) =
+                reported.and_then(|reported| self.differs(&certificate, &reported))
+            {
                 return reason;
             }
             if due <= now {
-                return Reason::Age;
+                return RenewalReason::Age;
             }
             tokio::select! {
-                () = tokio::time::sleep_until(due.min(now + LOOK)) => {}
-                address = self.role.dismissed() => return Reason::Dismissal(address),
+                () = tokio::time::sleep_until(due.min(now + EXPIRY_CHECK_INTERVAL)) => {}
+                address = self.role.dismissed() => return RenewalReason::Dismissal(address),
                 // The sender lives as long as `self.managers`.
-                _ = standing.changed() => {}
+                _ = membership.changed() => {}
             }
         }
     }
 
     /// Returns whether this node's certificate is currently valid.
-    fn is_good(&self) -> bool {
-        self.credentials.current().is_good(SystemTime::now())
+    fn is_valid(&self) -> bool {
+        self.credentials.current().is_valid(SystemTime::now())
     }
 
-    fn differs(&self, certificate: &NodeCertificate, said: &Standing) -> Option<Reason> {
+    fn differs(
+        &self,
+        certificate: &NodeCertificate,
+        reported: &NodeMembership,
+    ) -> Option<RenewalReason> {
         let identity = certificate.identity();
         let number = self.role.raft_id().map_or(0, |id| id.get());
-        let is_other_manager = said.role() == NodeRole::Manager && said.raft_id != number;
-        if said.role() != identity.role || is_other_manager {
-            return Some(Reason::Role);
+        let is_other_manager = reported.role() == NodeRole::Manager && reported.raft_id != number;
+        if reported.role() != identity.role || is_other_manager {
+            return Some(RenewalReason::Role);
         }
-        (said.trusted_roots != certificate.trusted_roots()).then_some(Reason::Roots)
+        (reported.trusted_roots != certificate.trusted_roots()).then_some(RenewalReason::Roots)
     }
 
-    async fn renew(&mut self, reason: &Reason) -> anyhow::Result<()> {
+    async fn renew(&mut self, reason: &RenewalReason) -> anyhow::Result<()> {
         let certificate = self.credentials.current();
-        if !certificate.is_good(SystemTime::now())
+        if !certificate.is_valid(SystemTime::now())
             && let Some(own) = self.role.issue()
         {
             // Other managers reject the expired certificate, but this manager can issue its own.
             let (raft_id, epoch) = (self.role.raft_id(), self.role.epoch().unwrap_or_default());
-            return self.take(Issued { certificate: own, raft_id, epoch }).await;
+            return self.install(IssuedCertificate { certificate: own, raft_id, epoch }).await;
         }
-        let judges = match reason {
-            Reason::Dismissal(address) => vec![address.clone()],
-            Reason::Age | Reason::Roots | Reason::Role => self.managers.judges(),
+        let addresses = match reason {
+            RenewalReason::Dismissal(address) => vec![address.clone()],
+            RenewalReason::Age | RenewalReason::Roots | RenewalReason::Role => {
+                self.managers.renewal_addresses()
+            }
         };
         let mut last = None;
-        for address in judges {
+        for address in addresses {
             let epoch = self.role.epoch();
             match join::renew(&address, &certificate).await {
                 Ok(issued) if epoch.is_some_and(|own| issued.epoch < own) => {
@@ -148,7 +156,7 @@ impl Keeper<'_> {
                     if issued.raft_id.is_none() && epoch.is_some_and(|own| issued.epoch > own) {
                         self.step_down(address)?;
                     }
-                    return self.take(issued).await;
+                    return self.install(issued).await;
                 }
                 Err(error) => last = Some(error.context(address)),
             }
@@ -164,30 +172,30 @@ impl Keeper<'_> {
             "the cluster was recovered without this manager, which is stepping down to a worker; \
              run \"ctl node promote\" on a current manager to promote it again"
         );
-        self.folder.keep_managers(std::slice::from_ref(&address))?;
-        self.managers.go_over_to(address);
+        self.dir.save_managers(std::slice::from_ref(&address))?;
+        self.managers.switch_to(address);
         Ok(())
     }
 
     /// Marks this node as removed and stops its manager. Its tasks have been rescheduled elsewhere.
-    async fn leave_for_good(&self, error: &anyhow::Error) {
+    async fn handle_removal(&self, error: &anyhow::Error) {
         if !self.managers.is_removed() {
             tracing::error!(error = format!("{error:#}"), "this node was removed from the cluster");
         }
-        self.managers.note_removed(true);
+        self.managers.set_removed(true);
         self.role.stop_manager().await;
     }
 
-    async fn take(&mut self, issued: Issued) -> anyhow::Result<()> {
+    async fn install(&mut self, issued: IssuedCertificate) -> anyhow::Result<()> {
         let role = issued.certificate.identity().role;
         match (self.role.raft_id(), issued.raft_id) {
             // Finish an interrupted demotion.
-            (None, None) if keys::exist(self.folder.path()) => {
-                issued.keep(&self.folder, None)?;
+            (None, None) if keys::exist(self.dir.path()) => {
+                issued.save(&self.dir, None)?;
                 self.credentials.replace(issued.certificate);
             }
             (old, new) if old == new => {
-                issued.certificate.store(self.folder.path(), self.role.data_key().as_ref())?;
+                issued.certificate.store(self.dir.path(), self.role.data_key().as_ref())?;
                 tracing::info!("certificate renewed");
                 self.credentials.replace(issued.certificate);
             }
@@ -196,16 +204,16 @@ impl Keeper<'_> {
                 if new.is_none() {
                     // Save the worker certificate first. The node reports itself as a worker while
                     // the manager stops, and that must survive a crash.
-                    issued.certificate.store(self.folder.path(), None)?;
+                    issued.certificate.store(self.dir.path(), None)?;
                 }
                 if old.is_some() {
                     self.role.stop_manager().await;
                 }
-                issued.keep(&self.folder, key.as_ref())?;
+                issued.save(&self.dir, key.as_ref())?;
                 tracing::info!(%role, "this node is now a {role}");
                 self.credentials.replace(issued.certificate);
                 if new.is_some() {
-                    self.role.promote(&self.folder, &self.credentials, key).await?;
+                    self.role.promote(&self.dir, &self.credentials, key).await?;
                 }
             }
         }

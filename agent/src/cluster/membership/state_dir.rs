@@ -14,12 +14,12 @@ use shoal_manager::raft::DataKey;
 
 /// The directory that stores a node's membership.
 #[derive(Debug, Clone)]
-pub(crate) struct NodeFolder {
+pub(crate) struct NodeDir {
     data_dir: PathBuf,
     path: PathBuf,
 }
 
-impl NodeFolder {
+impl NodeDir {
     pub(crate) fn new(data_dir: &Path) -> Self {
         Self { data_dir: data_dir.to_owned(), path: data_dir.join("node") }
     }
@@ -68,7 +68,7 @@ impl NodeFolder {
         }
     }
 
-    pub(crate) fn keep_managers(&self, addresses: &[String]) -> anyhow::Result<()> {
+    pub(crate) fn save_managers(&self, addresses: &[String]) -> anyhow::Result<()> {
         self.write("managers", &(addresses.join("\n") + "\n"))
     }
 
@@ -89,7 +89,7 @@ impl NodeFolder {
     /// state.
     pub(crate) fn become_manager(&self, raft_id: NonZeroU64) -> anyhow::Result<()> {
         let raft = self.raft_dir();
-        remove(fs::remove_dir_all(&raft))?;
+        ignore_missing(fs::remove_dir_all(&raft))?;
         DirBuilder::new()
             .mode(0o700)
             .create(&raft)
@@ -98,44 +98,44 @@ impl NodeFolder {
     }
 
     /// Deletes the manager state. The key goes first, which makes the rest undecryptable.
-    pub(crate) fn leave_managers(&self) -> anyhow::Result<()> {
+    pub(crate) fn remove_manager_state(&self) -> anyhow::Result<()> {
         keys::remove(&self.path).context("can't remove the manager's key")?;
-        remove(fs::remove_dir_all(self.raft_dir()))?;
-        remove(fs::remove_file(self.path.join("raft-id")))
+        ignore_missing(fs::remove_dir_all(self.raft_dir()))?;
+        ignore_missing(fs::remove_file(self.path.join("raft-id")))
     }
 
     /// Returns whether this node created its own cluster.
-    pub(crate) fn is_founders(&self) -> anyhow::Result<bool> {
+    pub(crate) fn is_first_node(&self) -> anyhow::Result<bool> {
         Ok(!self.has_certificate() || self.raft_id()? == Some(NonZeroU64::MIN))
     }
 
     /// Records that `--force-new-cluster` is in progress.
-    pub(crate) fn go_alone(&self) -> anyhow::Result<()> {
+    pub(crate) fn begin_force_new_cluster(&self) -> anyhow::Result<()> {
         self.write("going-alone", "")
     }
 
-    pub(crate) fn is_going_alone(&self) -> bool {
+    pub(crate) fn is_forcing_new_cluster(&self) -> bool {
         self.path.join("going-alone").exists()
     }
 
     /// Records that `--force-new-cluster` was applied, so that the next start does not evict
     /// managers that have joined since.
-    pub(crate) fn note_alone(&self) -> anyhow::Result<()> {
+    pub(crate) fn mark_forced(&self) -> anyhow::Result<()> {
         self.write("alone", "")
     }
 
-    pub(crate) fn was_alone(&self) -> bool {
+    pub(crate) fn was_forced(&self) -> bool {
         self.path.join("alone").exists()
     }
 
-    pub(crate) fn forget_alone(&self) {
+    pub(crate) fn clear_forced(&self) {
         // The marker is usually absent. If it remains, the next --force-new-cluster is skipped with
         // a warning.
         let _ = fs::remove_file(self.path.join("alone"));
     }
 
     /// Removes the bootstrap files once their content is in the Raft store.
-    pub(crate) fn is_founded(&self) {
+    pub(crate) fn finish_bootstrap(&self) {
         let ca = fs::remove_dir_all(self.ca_dir());
         let restore = fs::remove_file(self.restore_file());
         let alone = fs::remove_file(self.path.join("going-alone"));
@@ -159,8 +159,8 @@ impl NodeFolder {
 }
 
 /// Treats a missing file as successfully removed.
-fn remove(gone: std::io::Result<()>) -> anyhow::Result<()> {
-    match gone {
+fn ignore_missing(result: std::io::Result<()>) -> anyhow::Result<()> {
+    match result {
         Err(error) if error.kind() != ErrorKind::NotFound => {
             Err(error).context("cannot remove the manager's state")
         }

@@ -6,12 +6,12 @@ use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
-use shoal_image::{Given, ImageStore};
+use shoal_image::{ImageStore, ServedPart};
 use shoal_proto::NodeId;
 use shoal_proto::v1::blobs_server::{Blobs, BlobsServer, SERVICE_NAME};
 use shoal_proto::v1::{ReadBlobRequest, ReadBlobResponse};
 use shoal_rpc::auth::calling_node;
-use shoal_rpc::limit::concurrency::holding;
+use shoal_rpc::limit::concurrency::with_permit;
 use shoal_rpc::limit::quota::{Permit, Quota};
 use tonic::Status;
 use tonic::body::Body;
@@ -20,7 +20,7 @@ use tower::{Service, ServiceExt};
 
 /// Maximum request size in bytes. A request holds only a digest and a range, and its declared
 /// length is allocated up front.
-const LONGEST_REQUEST: usize = 1 << 10;
+const MAX_REQUEST_LEN: usize = 1 << 10;
 /// Maximum number of chunks that are read and sent concurrently.
 const MAX_UPLOADS: usize = 32;
 /// One node's share of [`MAX_UPLOADS`], so that a slow reader cannot block other nodes.
@@ -28,23 +28,23 @@ const MAX_UPLOADS_PER_NODE: usize = 12;
 
 /// The gRPC service that serves blobs to peers.
 #[derive(Clone)]
-pub(crate) struct Giver {
+pub(crate) struct BlobServer {
     images: ImageStore,
     uploads: Quota<NodeId>,
 }
 
-impl Giver {
+impl BlobServer {
     pub(crate) fn new(images: ImageStore) -> Self {
         Self { images, uploads: Quota::new(MAX_UPLOADS, MAX_UPLOADS_PER_NODE) }
     }
 }
 
-impl NamedService for Giver {
+impl NamedService for BlobServer {
     const NAME: &'static str = SERVICE_NAME;
 }
 
 /// Serves `Blobs`, holding each upload's permit until the response has been sent.
-impl Service<Request<Body>> for Giver {
+impl Service<Request<Body>> for BlobServer {
     type Response = Response<Body>;
     type Error = Infallible;
     type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
@@ -54,37 +54,37 @@ impl Service<Request<Body>> for Giver {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let server = BlobsServer::new(self.clone()).max_decoding_message_size(LONGEST_REQUEST);
+        let server = BlobsServer::new(self.clone()).max_decoding_message_size(MAX_REQUEST_LEN);
         Box::pin(async move {
             let Ok(mut response) = server.oneshot(request).await;
             let permit = response.extensions_mut().remove::<Arc<Permit>>();
-            Ok(response.map(|body| holding(body, permit)))
+            Ok(response.map(|body| with_permit(body, permit)))
         })
     }
 }
 
 #[tonic::async_trait]
-impl Blobs for Giver {
+impl Blobs for BlobServer {
     async fn read_blob(
         &self,
         request: tonic::Request<ReadBlobRequest>,
     ) -> Result<tonic::Response<ReadBlobResponse>, Status> {
         let permit = self.uploads.acquire(calling_node(&request)?.node);
-        let ReadBlobRequest { digest, offset, length, any_form } = request.into_inner();
+        let ReadBlobRequest { digest, offset, length, by_diff_id } = request.into_inner();
         let digest = digest.parse().map_err(|error: shoal_image::DigestError| {
             Status::invalid_argument(error.to_string())
         })?;
-        let digest = self.images.meant_blob(digest, any_form);
-        let given = self.images.give_part(&digest, offset, length, permit).await;
-        let given = given.map_err(|error| Status::internal(error.to_string()))?;
-        let Some(Given { part, turn }) = given else {
+        let digest = self.images.resolve_peer_blob(digest, by_diff_id);
+        let served = self.images.serve_part(&digest, offset, length, permit).await;
+        let served = served.map_err(|error| Status::internal(error.to_string()))?;
+        let Some(ServedPart { part, permit: turn }) = served else {
             return Err(Status::not_found("this node does not have that blob"));
         };
-        let mut answer =
+        let mut response =
             tonic::Response::new(ReadBlobResponse { data: part.data, size: part.size });
         if let Some(turn) = turn {
-            answer.extensions_mut().insert(Arc::new(turn));
+            response.extensions_mut().insert(Arc::new(turn));
         }
-        Ok(answer)
+        Ok(response)
     }
 }

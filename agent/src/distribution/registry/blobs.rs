@@ -10,45 +10,45 @@ use shoal_image::{Digest, ImageError};
 use tokio::io::AsyncReadExt as _;
 use tokio_util::io::ReaderStream;
 
-use super::error::Refusal;
+use super::error::RegistryError;
 use super::manifests::CONTENT_DIGEST;
-use super::{Call, whole};
+use super::{RequestContext, full_response};
 
 /// Read buffer size in bytes.
-const PIECE: usize = 256 << 10;
+const CHUNK_SIZE: usize = 256 << 10;
 
-impl Call<'_> {
+impl RequestContext<'_> {
     /// Returns the size of a blob on any manager, or `None` if none has it. Also protects it from
     /// garbage collection for a while.
-    pub(super) async fn size_of(&self, digest: &Digest) -> Result<Option<u64>, Refusal> {
-        if let Some(size) = self.shelved(digest).await? {
+    pub(super) async fn size_of(&self, digest: &Digest) -> Result<Option<u64>, RegistryError> {
+        if let Some(size) = self.local_size(digest).await? {
             return Ok(Some(size));
         }
-        let answer = self.elsewhere(Method::HEAD, digest, None).await;
-        let length = answer.as_ref().and_then(|answer| answer.headers().get(CONTENT_LENGTH));
+        let response = self.from_other_managers(Method::HEAD, digest, None).await;
+        let length = response.as_ref().and_then(|response| response.headers().get(CONTENT_LENGTH));
         Ok(length.and_then(|length| length.to_str().ok()?.parse().ok()))
     }
 
     /// Returns the size of a blob on this node. For local pushes, missing blobs are adopted from
     /// the node's image store.
-    async fn shelved(&self, digest: &Digest) -> Result<Option<u64>, ImageError> {
-        let shelf = &self.registry.shared.shelf;
-        match shelf.want(digest).await? {
-            None if self.is_own => shelf.adopt(digest).await,
+    async fn local_size(&self, digest: &Digest) -> Result<Option<u64>, ImageError> {
+        let blobs = &self.registry.shared.blobs;
+        match blobs.touch(digest).await? {
+            None if self.is_local => blobs.adopt(digest).await,
             size => Ok(size),
         }
     }
 
-    async fn elsewhere(
+    async fn from_other_managers(
         &self,
         method: Method,
         digest: &Digest,
         range: Option<&HeaderValue>,
     ) -> Option<Response<Body>> {
         let store = self.manager.store();
-        match self.is_for_here {
+        match self.no_forward {
             true => None,
-            false => self.registry.ask_others(&store, method, digest, range).await,
+            false => self.registry.request_blob(&store, method, digest, range).await,
         }
     }
 
@@ -56,66 +56,71 @@ impl Call<'_> {
         &self,
         digest: &Digest,
         request: Request<Body>,
-    ) -> Result<Response<Body>, Refusal> {
+    ) -> Result<Response<Body>, RegistryError> {
         if request.method() == Method::HEAD {
             let size =
-                self.size_of(digest).await?.ok_or_else(|| Refusal::NoBlob(digest.clone()))?;
-            return Ok(some(StatusCode::OK, digest, size, Body::empty()));
+                self.size_of(digest).await?.ok_or_else(|| RegistryError::NoBlob(digest.clone()))?;
+            return Ok(blob_response(StatusCode::OK, digest, size, Body::empty()));
         }
         let range = request.headers().get(RANGE);
-        let Some((mut file, size)) = self.registry.shared.shelf.open(digest).await? else {
-            let found = self.elsewhere(Method::GET, digest, range).await;
-            return found.ok_or_else(|| Refusal::NoBlob(digest.clone()));
+        let Some((mut file, size)) = self.registry.shared.blobs.open(digest).await? else {
+            let found = self.from_other_managers(Method::GET, digest, range).await;
+            return found.ok_or_else(|| RegistryError::NoBlob(digest.clone()));
         };
         // Ignore ranges for an empty blob.
         let range = range.filter(|_| size > 0);
-        let wanted = range.and_then(|range| part(range.to_str().ok()?, size));
+        let wanted = range.and_then(|range| parse_range(range.to_str().ok()?, size));
         let (from, to) = wanted.unwrap_or((0, size));
         if wanted.is_some() && from >= to {
-            return Err(Refusal::Part);
+            return Err(RegistryError::InvalidRange);
         }
-        file.seek(SeekFrom::Start(from)).map_err(|_| Refusal::Part)?;
+        file.seek(SeekFrom::Start(from)).map_err(|_| RegistryError::InvalidRange)?;
         let bytes = tokio::fs::File::from_std(file).take(to - from);
-        let body = Body::from_stream(ReaderStream::with_capacity(bytes, PIECE));
-        let Some((from, to)) = wanted else { return Ok(some(StatusCode::OK, digest, size, body)) };
-        let mut answer = some(StatusCode::PARTIAL_CONTENT, digest, to - from, body);
+        let body = Body::from_stream(ReaderStream::with_capacity(bytes, CHUNK_SIZE));
+        let Some((from, to)) = wanted else {
+            return Ok(blob_response(StatusCode::OK, digest, size, body));
+        };
+        let mut response = blob_response(StatusCode::PARTIAL_CONTENT, digest, to - from, body);
         if let Ok(range) = format!("bytes {from}-{}/{size}", to - 1).parse() {
-            answer.headers_mut().insert(CONTENT_RANGE, range);
+            response.headers_mut().insert(CONTENT_RANGE, range);
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Deletes a blob that no manifest references. Other managers garbage collect their copies.
-    pub(super) async fn delete_blob(&self, digest: &Digest) -> Result<Response<Body>, Refusal> {
+    pub(super) async fn delete_blob(
+        &self,
+        digest: &Digest,
+    ) -> Result<Response<Body>, RegistryError> {
         if self.size_of(digest).await?.is_none() {
-            return Err(Refusal::NoBlob(digest.clone()));
+            return Err(RegistryError::NoBlob(digest.clone()));
         }
-        if super::replication::needed(&self.manager.store()).contains_key(digest) {
-            return Err(Refusal::InUse(digest.clone()));
+        if super::replication::referenced_blobs(&self.manager.store()).contains_key(digest) {
+            return Err(RegistryError::InUse(digest.clone()));
         }
-        self.registry.shared.shelf.remove(digest).await?;
-        Ok(whole(StatusCode::ACCEPTED, &[], ""))
+        self.registry.shared.blobs.remove(digest).await?;
+        Ok(full_response(StatusCode::ACCEPTED, &[], ""))
     }
 }
 
-fn some(status: StatusCode, digest: &Digest, length: u64, body: Body) -> Response<Body> {
+fn blob_response(status: StatusCode, digest: &Digest, length: u64, body: Body) -> Response<Body> {
     let length = length.to_string();
     let headers = [
         (CONTENT_TYPE, "application/octet-stream"),
         (CONTENT_DIGEST, digest.as_str()),
         (ACCEPT_RANGES, "bytes"),
     ];
-    let mut answer = whole(status, &headers, "");
+    let mut response = full_response(status, &headers, "");
     if let Ok(length) = length.parse() {
-        answer.headers_mut().insert(CONTENT_LENGTH, length);
+        response.headers_mut().insert(CONTENT_LENGTH, length);
     }
-    *answer.body_mut() = body;
-    answer
+    *response.body_mut() = body;
+    response
 }
 
 /// Parses a `Range` header into start and end offsets (RFC 9110, 14.1.2). Returns `None` for
 /// invalid or multiple ranges, in which case the whole blob is sent.
-fn part(range: &str, size: u64) -> Option<(u64, u64)> {
+fn parse_range(range: &str, size: u64) -> Option<(u64, u64)> {
     let (first, last) = range.trim().strip_prefix("bytes=")?.split_once('-')?;
     match (first.trim().parse::<u64>(), last.trim()) {
         (Ok(first), "") => Some((first.min(size), size)),
@@ -147,7 +152,7 @@ mod tests {
             ("bytes=0-1,3-4", None),
             ("lines=1-2", None),
         ] {
-            assert_eq!(part(range, 10), found, "{range}");
+            assert_eq!(parse_range(range, 10), found, "{range}");
         }
     }
 }

@@ -6,19 +6,19 @@ use http::{HeaderName, Response, StatusCode};
 use serde_json::json;
 use shoal_image::{Digest, DigestError, ImageError, ManifestError, ReferenceError};
 
-use super::whole;
+use super::full_response;
 
 /// `Retry-After` value in seconds when the registry is busy.
-const AGAIN: &str = "5";
+const BUSY_RETRY_AFTER: &str = "5";
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Refusal {
+pub(super) enum RegistryError {
     #[error("log in with a user name and a password")]
-    NoLogin,
+    Unauthenticated,
     #[error("the user name or the password is wrong")]
-    WrongLogin,
+    InvalidCredentials,
     #[error("too many wrong passwords; try again in a minute")]
-    Barred,
+    Throttled,
     #[error("too many concurrent requests; try again")]
     Busy,
     #[error("{0} has pull access only and cannot push")]
@@ -34,9 +34,9 @@ pub(super) enum Refusal {
     #[error("the digest parameter is required to complete an upload")]
     NoDigest,
     #[error("the uploaded content does not match its digest")]
-    OtherContent,
+    DigestMismatch,
     #[error("the request body is incomplete")]
-    CutOff,
+    Truncated,
     #[error("no such repository: {0}")]
     NoRepository(String),
     #[error("no such manifest: {0}")]
@@ -59,32 +59,34 @@ pub(super) enum Refusal {
     #[error("no such upload; it has expired or was completed")]
     NoUpload,
     #[error("chunk out of order: the upload must resume at byte {size}")]
-    OutOfOrder { place: String, size: u64 },
+    OutOfOrder { location: String, size: u64 },
     #[error("the requested range is outside the blob")]
-    Part,
+    InvalidRange,
     #[error("the node is not ready; try again")]
     NotReady,
     #[error("no manager can be reached: {0}")]
-    Away(String),
+    Unreachable(String),
     #[error("manager request failed: {}", .0.message())]
     Managers(tonic::Status),
     #[error(transparent)]
     Images(#[from] ImageError),
 }
 
-impl Refusal {
+impl RegistryError {
     fn code(&self) -> (StatusCode, &'static str) {
         match self {
-            Self::NoLogin | Self::WrongLogin => (StatusCode::UNAUTHORIZED, "UNAUTHORIZED"),
-            Self::Barred | Self::Busy => (StatusCode::TOO_MANY_REQUESTS, "TOOMANYREQUESTS"),
+            Self::Unauthenticated | Self::InvalidCredentials => {
+                (StatusCode::UNAUTHORIZED, "UNAUTHORIZED")
+            }
+            Self::Throttled | Self::Busy => (StatusCode::TOO_MANY_REQUESTS, "TOOMANYREQUESTS"),
             Self::PullOnly(_) | Self::Full => (StatusCode::FORBIDDEN, "DENIED"),
             Self::Path(_) => (StatusCode::NOT_FOUND, "UNSUPPORTED"),
             Self::Method(_) | Self::InUse(_) => (StatusCode::METHOD_NOT_ALLOWED, "UNSUPPORTED"),
             Self::Name(_) => (StatusCode::BAD_REQUEST, "NAME_INVALID"),
-            Self::Digest(_) | Self::NoDigest | Self::OtherContent => {
+            Self::Digest(_) | Self::NoDigest | Self::DigestMismatch => {
                 (StatusCode::BAD_REQUEST, "DIGEST_INVALID")
             }
-            Self::CutOff => (StatusCode::BAD_REQUEST, "BLOB_UPLOAD_INVALID"),
+            Self::Truncated => (StatusCode::BAD_REQUEST, "BLOB_UPLOAD_INVALID"),
             Self::NoRepository(_) => (StatusCode::NOT_FOUND, "NAME_UNKNOWN"),
             Self::NoManifest(_) => (StatusCode::NOT_FOUND, "MANIFEST_UNKNOWN"),
             Self::NoBlob(_) => (StatusCode::NOT_FOUND, "BLOB_UNKNOWN"),
@@ -92,10 +94,10 @@ impl Refusal {
             Self::Manifest(_) => (StatusCode::BAD_REQUEST, "MANIFEST_INVALID"),
             Self::TooLong(_) => (StatusCode::PAYLOAD_TOO_LARGE, "MANIFEST_INVALID"),
             Self::NoUpload => (StatusCode::NOT_FOUND, "BLOB_UPLOAD_UNKNOWN"),
-            Self::OutOfOrder { .. } | Self::Part => {
+            Self::OutOfOrder { .. } | Self::InvalidRange => {
                 (StatusCode::RANGE_NOT_SATISFIABLE, "BLOB_UPLOAD_INVALID")
             }
-            Self::NotReady | Self::Away(_) | Self::Managers(_) => {
+            Self::NotReady | Self::Unreachable(_) | Self::Managers(_) => {
                 (StatusCode::SERVICE_UNAVAILABLE, "UNAVAILABLE")
             }
             Self::Images(ImageError::DiskFull { .. }) => {
@@ -109,19 +111,19 @@ impl Refusal {
         let (status, code) = self.code();
         let text = json!({"errors": [{"code": code, "message": self.to_string()}]}).to_string();
         let mut headers: Vec<(HeaderName, &str)> = vec![(CONTENT_TYPE, "application/json")];
-        let so_far;
+        let range;
         match &self {
-            Self::NoLogin | Self::WrongLogin => {
+            Self::Unauthenticated | Self::InvalidCredentials => {
                 headers.push((WWW_AUTHENTICATE, "Basic realm=\"shoal\""));
             }
-            Self::Barred => headers.push((RETRY_AFTER, "60")),
-            Self::Busy => headers.push((RETRY_AFTER, AGAIN)),
-            Self::OutOfOrder { place, size } => {
-                so_far = super::uploads::so_far(*size);
-                headers.extend([(LOCATION, place.as_str()), (RANGE, &so_far)]);
+            Self::Throttled => headers.push((RETRY_AFTER, "60")),
+            Self::Busy => headers.push((RETRY_AFTER, BUSY_RETRY_AFTER)),
+            Self::OutOfOrder { location, size } => {
+                range = super::uploads::received_range(*size);
+                headers.extend([(LOCATION, location.as_str()), (RANGE, &range)]);
             }
             _ => {}
         }
-        whole(status, &headers, text)
+        full_response(status, &headers, text)
     }
 }

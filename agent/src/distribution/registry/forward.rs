@@ -14,110 +14,115 @@ use shoal_proto::NodeId;
 use shoal_proto::v1::NodeRole;
 use shoal_rpc::dial::{Dialer, root_cause};
 use shoal_rpc::identity::NodeIdentity;
-use shoal_rpc::limit::concurrency::holding;
+use shoal_rpc::limit::concurrency::with_permit;
 use tonic::body::Body as NodeBody;
 use tonic::transport::Channel;
 use tower::{Service as _, ServiceExt as _};
 
-use super::error::Refusal;
+use super::error::RegistryError;
 use super::{Caller, Registry, users};
 use crate::cluster::role::Role;
 
 /// Header with the address of the original client of a forwarded request.
-const FROM: HeaderName = HeaderName::from_static("shoal-registry-from");
+const CLIENT_HEADER: HeaderName = HeaderName::from_static("shoal-registry-from");
 /// Header that forbids further forwarding.
-const HERE: HeaderName = HeaderName::from_static("shoal-registry-here");
+const NO_FORWARD_HEADER: HeaderName = HeaderName::from_static("shoal-registry-here");
 const DIALER: Dialer = Dialer {
     connect_timeout: Duration::from_secs(2),
     ..Dialer::with_timeout(Duration::from_secs(5))
 };
 /// Maximum number of concurrent requests per worker. Each unread response holds about a megabyte.
-const WORKERS_EACH: usize = 128;
+const MAX_REQUESTS_PER_WORKER: usize = 128;
 
 /// Returns whether a request must not be forwarded. External clients gain nothing by setting the
 /// header.
-pub(super) fn is_for_here(request: &Request<Body>, caller: Caller) -> bool {
-    caller != Caller::Own && request.headers().contains_key(HERE)
+pub(super) fn is_no_forward(request: &Request<Body>, caller: Caller) -> bool {
+    caller != Caller::Local && request.headers().contains_key(NO_FORWARD_HEADER)
 }
 
 impl Registry {
     /// Returns whether a request on the node port is for the registry.
-    pub(crate) fn expects(path: &str) -> bool {
+    pub(crate) fn handles(path: &str) -> bool {
         path == "/v2" || path.starts_with("/v2/")
     }
 
     /// Handles a request from another node. A demoted manager rejects it rather than forwarding it.
-    pub(crate) async fn visit(&self, request: Request<NodeBody>) -> Response<NodeBody> {
-        let answer = match (self.visitor(&request), self.shared.role.now().await) {
+    pub(crate) async fn serve_node(&self, request: Request<NodeBody>) -> Response<NodeBody> {
+        let response = match (self.identify_node(&request), self.shared.role.current().await) {
             (Some((node, caller)), Role::Manager(manager)) => {
                 // A removed node may still have a valid certificate.
-                let role = manager.store().node(node).map(|node| node.present_role());
+                let role = manager.store().node(node).map(|node| node.effective_role());
                 match role {
-                    Some(NodeRole::Manager) => self.answer(request.map(Body::new), caller).await,
+                    Some(NodeRole::Manager) => self.handle(request.map(Body::new), caller).await,
                     Some(_) => {
-                        let turn = self.shared.turns.of(node, WORKERS_EACH).acquire_owned().await;
-                        let answer = self.answer(request.map(Body::new), caller).await;
-                        return answer.map(|body| holding(NodeBody::new(body), turn));
+                        let permit = self
+                            .shared
+                            .limits
+                            .semaphore_for(node, MAX_REQUESTS_PER_WORKER)
+                            .acquire_owned()
+                            .await;
+                        let response = self.handle(request.map(Body::new), caller).await;
+                        return response.map(|body| with_permit(NodeBody::new(body), permit));
                     }
-                    None => Refusal::NoLogin.into_response(),
+                    None => RegistryError::Unauthenticated.into_response(),
                 }
             }
-            (Some(_), _) => Refusal::NotReady.into_response(),
-            (None, _) => Refusal::NoLogin.into_response(),
+            (Some(_), _) => RegistryError::NotReady.into_response(),
+            (None, _) => RegistryError::Unauthenticated.into_response(),
         };
-        answer.map(NodeBody::new)
+        response.map(NodeBody::new)
     }
 
     /// Identifies the calling node and the original client. TLS has already verified the
     /// certificate against the root CA.
-    fn visitor(&self, request: &Request<NodeBody>) -> Option<(NodeId, Caller)> {
+    fn identify_node(&self, request: &Request<NodeBody>) -> Option<(NodeId, Caller)> {
         let own = self.shared.credentials.borrow().as_ref()?.current().identity().clone();
-        let shown = NodeIdentity::of_peer(request.extensions(), &own.cluster).ok()??;
-        let caller = match request.headers().get(FROM) {
-            None => Caller::Node(shown.node),
-            Some(from) => Caller::Stranger(from.to_str().ok()?.parse().ok()?, Some(shown.node)),
+        let peer = NodeIdentity::of_peer(request.extensions(), &own.cluster).ok()??;
+        let caller = match request.headers().get(CLIENT_HEADER) {
+            None => Caller::Node(peer.node),
+            Some(from) => Caller::External(from.to_str().ok()?.parse().ok()?, Some(peer.node)),
         };
-        Some((shown.node, caller))
+        Some((peer.node, caller))
     }
 
     /// Forwards a request from this worker to a manager.
-    pub(super) async fn ask_managers(
+    pub(super) async fn forward_to_manager(
         &self,
         mut request: Request<Body>,
         caller: Caller,
-    ) -> Result<Response<Body>, Refusal> {
-        let login = users::login(request.headers())?;
+    ) -> Result<Response<Body>, RegistryError> {
+        let login = users::basic_auth(request.headers())?;
         let headers = request.headers_mut();
-        headers.remove(FROM);
-        headers.remove(HERE);
-        if let Caller::Stranger(from, _) = caller {
+        headers.remove(CLIENT_HEADER);
+        headers.remove(NO_FORWARD_HEADER);
+        if let Caller::External(from, _) = caller {
             // Without credentials, the request could be mistaken for this node's own.
-            login.ok_or(Refusal::NoLogin)?;
-            headers.insert(FROM, address(from));
+            login.ok_or(RegistryError::Unauthenticated)?;
+            headers.insert(CLIENT_HEADER, address(from));
         }
-        let mut why = "no manager address is known".to_owned();
+        let mut reason = "no manager address is known".to_owned();
         for address in self.shared.managers.addresses() {
             match self.channel(&address).await {
                 Ok(_) => return self.send(&address, request).await,
-                Err(refusal) => why = refusal.to_string(),
+                Err(refusal) => reason = refusal.to_string(),
             }
         }
-        Err(Refusal::Away(why))
+        Err(RegistryError::Unreachable(reason))
     }
 
     /// Forwards a request to the manager at `address`.
-    pub(super) async fn pass_on(
+    pub(super) async fn forward_to(
         &self,
         address: &str,
         mut request: Request<Body>,
-    ) -> Result<Response<Body>, Refusal> {
-        request.headers_mut().remove(FROM);
-        request.headers_mut().insert(HERE, HeaderValue::from_static("1"));
+    ) -> Result<Response<Body>, RegistryError> {
+        request.headers_mut().remove(CLIENT_HEADER);
+        request.headers_mut().insert(NO_FORWARD_HEADER, HeaderValue::from_static("1"));
         self.send(address, request).await
     }
 
     /// Requests a blob from the other managers and returns the first successful response.
-    pub(super) async fn ask_others(
+    pub(super) async fn request_blob(
         &self,
         store: &Store,
         method: Method,
@@ -132,12 +137,12 @@ impl Registry {
             *request.method_mut() = method.clone();
             // The path requires a repository name, although blobs are not scoped to one.
             *request.uri_mut() = format!("/v2/any/blobs/{digest}").parse().ok()?;
-            request.headers_mut().insert(HERE, HeaderValue::from_static("1"));
+            request.headers_mut().insert(NO_FORWARD_HEADER, HeaderValue::from_static("1"));
             if let Some(range) = range {
                 request.headers_mut().insert(RANGE, range.clone());
             }
             match self.send(&address, request).await {
-                Ok(answer) if answer.status().is_success() => return Some(answer),
+                Ok(response) if response.status().is_success() => return Some(response),
                 Ok(_) => {}
                 Err(refusal) => {
                     tracing::debug!(address, %refusal, "cannot request the blob from this manager")
@@ -147,16 +152,20 @@ impl Registry {
         None
     }
 
-    async fn send(&self, address: &str, request: Request<Body>) -> Result<Response<Body>, Refusal> {
+    async fn send(
+        &self,
+        address: &str,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, RegistryError> {
         let (mut head, body) = request.into_parts();
         // Forward only registry paths. The request carries this node's certificate, which also
         // authorizes the managers' other services.
-        if !Self::expects(head.uri.path()) {
-            return Err(Refusal::Path(head.uri.path().chars().take(200).collect()));
+        if !Self::handles(head.uri.path()) {
+            return Err(RegistryError::Path(head.uri.path().chars().take(200).collect()));
         }
         // The channel supplies the authority. Drop the incoming connection's hop-by-hop headers.
         let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
-        head.uri = path.parse().map_err(|_| Refusal::Path(String::new()))?;
+        head.uri = path.parse().map_err(|_| RegistryError::Path(String::new()))?;
         head.version = Version::HTTP_2;
         for name in [HOST, CONNECTION, TRANSFER_ENCODING, EXPECT] {
             head.headers.remove(name);
@@ -164,19 +173,19 @@ impl Registry {
         let request = Request::from_parts(head, NodeBody::new(body));
         let mut channel = self.channel(address).await?;
         let ready = channel.ready().await;
-        let answer = match ready {
+        let response = match ready {
             Ok(ready) => ready.call(request).await,
             Err(error) => Err(error),
         };
-        let answer = answer.map_err(|error| {
+        let response = response.map_err(|error| {
             self.channels().remove(address);
-            Refusal::Away(format!("{address}: {}", root_cause(&error)))
+            RegistryError::Unreachable(format!("{address}: {}", root_cause(&error)))
         })?;
-        let (head, body) = answer.into_parts();
-        let mut answer = Response::new(Body::new(body));
-        *answer.status_mut() = head.status;
-        *answer.headers_mut() = head.headers;
-        Ok(answer)
+        let (head, body) = response.into_parts();
+        let mut response = Response::new(Body::new(body));
+        *response.status_mut() = head.status;
+        *response.headers_mut() = head.headers;
+        Ok(response)
     }
 
     fn channels(&self) -> MutexGuard<'_, BTreeMap<String, Channel>> {
@@ -184,17 +193,19 @@ impl Registry {
     }
 
     /// Returns a cached or new connection to a manager, which must present a manager certificate.
-    async fn channel(&self, address: &str) -> Result<Channel, Refusal> {
+    async fn channel(&self, address: &str) -> Result<Channel, RegistryError> {
         if let Some(channel) = self.channels().get(address) {
             return Ok(channel.clone());
         }
-        let credentials = self.shared.credentials.borrow().clone().ok_or(Refusal::NotReady)?;
-        let away = |error: tonic::transport::Error| {
-            Refusal::Away(format!("{address}: {}", root_cause(&error)))
+        let credentials =
+            self.shared.credentials.borrow().clone().ok_or(RegistryError::NotReady)?;
+        let unreachable = |error: tonic::transport::Error| {
+            RegistryError::Unreachable(format!("{address}: {}", root_cause(&error)))
         };
         let tls = credentials.current().client_config();
-        let endpoint = DIALER.endpoint(address, tls).map_err(away)?.http2_adaptive_window(true);
-        let channel = endpoint.connect().await.map_err(away)?;
+        let endpoint =
+            DIALER.endpoint(address, tls).map_err(unreachable)?.http2_adaptive_window(true);
+        let channel = endpoint.connect().await.map_err(unreachable)?;
         self.channels().insert(address.to_owned(), channel.clone());
         Ok(channel)
     }

@@ -7,52 +7,52 @@ use axum::body::Body;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, LOCATION};
 use http::{HeaderName, Request, Response, StatusCode};
 use serde_json::json;
-use shoal_core::image::registry::{MANIFEST_MOST, MANIFESTS, MEDIA_TYPE, SUBJECT};
+use shoal_core::image::registry::{MANIFESTS, MAX_MANIFEST_BYTES, MEDIA_TYPE, SUBJECT};
 use shoal_core::store::Payload;
-use shoal_image::{Digest, Outline};
+use shoal_image::{Digest, ManifestRefs};
 use shoal_proto::v1::PayloadKind;
 
-use super::error::Refusal;
-use super::route::Version;
-use super::{Call, field, metadata, whole};
+use super::error::RegistryError;
+use super::route::ManifestRef;
+use super::{RequestContext, full_response, metadata, query_param};
 
 pub(super) const CONTENT_DIGEST: HeaderName = HeaderName::from_static("docker-content-digest");
 const OCI_SUBJECT: HeaderName = HeaderName::from_static("oci-subject");
 const OCI_FILTERS: HeaderName = HeaderName::from_static("oci-filters-applied");
 const INDEX: &str = "application/vnd.oci.image.index.v1+json";
 /// Maximum total size of all manifests in bytes. Every manager keeps them in memory.
-const ALL_MOST: usize = 128 << 20;
+const MAX_TOTAL_MANIFEST_BYTES: usize = 128 << 20;
 /// Timeout for receiving a manifest.
-const PATIENCE: Duration = Duration::from_secs(60);
+const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn media_type(manifest: &Payload) -> &str {
     manifest.spec.labels.get(MEDIA_TYPE).map(String::as_str).unwrap_or_default()
 }
 
-impl Call<'_> {
+impl RequestContext<'_> {
     pub(super) fn manifest(
         &self,
         repository: &str,
-        version: &Version,
+        version: &ManifestRef,
         is_head: bool,
-    ) -> Result<Response<Body>, Refusal> {
+    ) -> Result<Response<Body>, RegistryError> {
         let store = self.manager.store();
-        let (digest, written) = match version {
-            Version::Tag(tag) => {
+        let (digest, reference) = match version {
+            ManifestRef::Tag(tag) => {
                 (metadata::tag(&store, repository, tag), format!("{repository}:{tag}"))
             }
-            Version::Digest(digest) => (Some(digest.clone()), format!("{repository}@{digest}")),
+            ManifestRef::Digest(digest) => (Some(digest.clone()), format!("{repository}@{digest}")),
         };
         let found = digest.and_then(|digest| {
             metadata::manifest(&store, repository, &digest).map(|manifest| (digest, manifest))
         });
-        let (digest, manifest) = found.ok_or(Refusal::NoManifest(written))?;
+        let (digest, manifest) = found.ok_or(RegistryError::NoManifest(reference))?;
         let headers = [(CONTENT_TYPE, media_type(manifest)), (CONTENT_DIGEST, digest.as_str())];
-        let mut answer = whole(StatusCode::OK, &headers, manifest.data.to_vec());
+        let mut response = full_response(StatusCode::OK, &headers, manifest.data.to_vec());
         if is_head {
-            *answer.body_mut() = Body::empty();
+            *response.body_mut() = Body::empty();
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Stores a manifest after checking that everything it references exists. This makes the image
@@ -60,65 +60,70 @@ impl Call<'_> {
     pub(super) async fn put_manifest(
         &self,
         repository: &str,
-        version: Version,
+        version: ManifestRef,
         request: Request<Body>,
-    ) -> Result<Response<Body>, Refusal> {
+    ) -> Result<Response<Body>, RegistryError> {
         let (head, body) = request.into_parts();
         let text = |name| head.headers.get(name).and_then(|value| value.to_str().ok());
         let length = text(CONTENT_LENGTH).and_then(|text| text.parse().ok()).unwrap_or(0_usize);
-        let read = tokio::time::timeout(PATIENCE, axum::body::to_bytes(body, MANIFEST_MOST));
-        let bytes = match length > MANIFEST_MOST {
-            true => return Err(Refusal::TooLong(MANIFEST_MOST)),
-            false => read.await.map_err(|_| Refusal::CutOff)?,
+        let read =
+            tokio::time::timeout(BODY_TIMEOUT, axum::body::to_bytes(body, MAX_MANIFEST_BYTES));
+        let bytes = match length > MAX_MANIFEST_BYTES {
+            true => return Err(RegistryError::TooLong(MAX_MANIFEST_BYTES)),
+            false => read.await.map_err(|_| RegistryError::Truncated)?,
         };
-        let bytes = bytes.map_err(|_| Refusal::TooLong(MANIFEST_MOST))?;
+        let bytes = bytes.map_err(|_| RegistryError::TooLong(MAX_MANIFEST_BYTES))?;
         let digest = match &version {
-            Version::Tag(_) => Digest::of(&bytes),
-            Version::Digest(digest) if digest.matches(&bytes) => digest.clone(),
-            Version::Digest(_) => return Err(Refusal::OtherContent),
+            ManifestRef::Tag(_) => Digest::of(&bytes),
+            ManifestRef::Digest(digest) if digest.matches(&bytes) => digest.clone(),
+            ManifestRef::Digest(_) => return Err(RegistryError::DigestMismatch),
         };
-        let outline = Outline::read(text(CONTENT_TYPE), &bytes)?;
-        self.has_all(repository, &outline).await?;
+        let outline = ManifestRefs::read(text(CONTENT_TYPE), &bytes)?;
+        self.check_references(repository, &outline).await?;
         let inner: Vec<&str> = outline.manifests.iter().map(Digest::as_str).collect();
         let mut labels = vec![(MEDIA_TYPE, outline.media_type.clone())];
         labels.extend((!inner.is_empty()).then(|| (MANIFESTS, inner.join(" "))));
         labels.extend(outline.subject.iter().map(|subject| (SUBJECT, subject.to_string())));
-        self.keep_manifest(format!("{repository}@{digest}"), labels, bytes.to_vec()).await?;
-        if let Version::Tag(tag) = &version {
-            self.keep_tag(&format!("{repository}:{tag}"), &digest).await?;
+        self.store_manifest(format!("{repository}@{digest}"), labels, bytes.to_vec()).await?;
+        if let ManifestRef::Tag(tag) = &version {
+            self.store_tag(&format!("{repository}:{tag}"), &digest).await?;
         }
-        self.until(|store| {
+        self.wait_until(|store| {
             let is_tagged = match &version {
-                Version::Tag(tag) => {
+                ManifestRef::Tag(tag) => {
                     metadata::tag(store, repository, tag).as_ref() == Some(&digest)
                 }
-                Version::Digest(_) => true,
+                ManifestRef::Digest(_) => true,
             };
             is_tagged && metadata::manifest(store, repository, &digest).is_some()
         })
         .await;
         tracing::info!(repository, %digest, user = self.user.name, "manifest pushed to the registry");
-        let place = format!("/v2/{repository}/manifests/{digest}");
+        let location = format!("/v2/{repository}/manifests/{digest}");
         let subject = outline.subject.as_ref().map(|subject| (OCI_SUBJECT, subject.as_str()));
-        let headers = [(LOCATION, place.as_str()), (CONTENT_DIGEST, digest.as_str())];
+        let headers = [(LOCATION, location.as_str()), (CONTENT_DIGEST, digest.as_str())];
         let headers: Vec<_> = headers.into_iter().chain(subject).collect();
-        Ok(whole(StatusCode::CREATED, &headers, ""))
+        Ok(full_response(StatusCode::CREATED, &headers, ""))
     }
 
-    async fn has_all(&self, repository: &str, outline: &Outline) -> Result<(), Refusal> {
+    async fn check_references(
+        &self,
+        repository: &str,
+        outline: &ManifestRefs,
+    ) -> Result<(), RegistryError> {
         let store = self.manager.store();
         let manifests = store.payloads().filter(|one| one.kind() == PayloadKind::Manifest);
-        if manifests.map(|one| one.data.len()).sum::<usize>() > ALL_MOST {
-            return Err(Refusal::Full);
+        if manifests.map(|one| one.data.len()).sum::<usize>() > MAX_TOTAL_MANIFEST_BYTES {
+            return Err(RegistryError::Full);
         }
         let is_missing =
             |digest: &&Digest| metadata::manifest(&store, repository, digest).is_none();
         if let Some(missing) = outline.manifests.iter().find(is_missing) {
-            return Err(Refusal::Missing(missing.clone()));
+            return Err(RegistryError::Missing(missing.clone()));
         }
         for blob in &outline.blobs {
             if self.size_of(blob).await?.is_none() {
-                return Err(Refusal::Missing(blob.clone()));
+                return Err(RegistryError::Missing(blob.clone()));
             }
         }
         Ok(())
@@ -128,31 +133,31 @@ impl Call<'_> {
     pub(super) async fn delete_manifest(
         &self,
         repository: &str,
-        version: &Version,
-    ) -> Result<Response<Body>, Refusal> {
+        version: &ManifestRef,
+    ) -> Result<Response<Body>, RegistryError> {
         let name = match version {
-            Version::Tag(tag) => format!("{repository}:{tag}"),
-            Version::Digest(digest) => format!("{repository}@{digest}"),
+            ManifestRef::Tag(tag) => format!("{repository}:{tag}"),
+            ManifestRef::Digest(digest) => format!("{repository}@{digest}"),
         };
         let store = self.manager.store();
-        let was_there = match version {
-            Version::Tag(_) => self.remove(PayloadKind::Tag, name.clone()).await?,
-            Version::Digest(digest) => {
+        let existed = match version {
+            ManifestRef::Tag(_) => self.remove(PayloadKind::Tag, name.clone()).await?,
+            ManifestRef::Digest(digest) => {
                 for tag in metadata::tags_of(&store, repository, digest) {
                     self.remove(PayloadKind::Tag, tag).await?;
                 }
                 self.remove(PayloadKind::Manifest, name.clone()).await?
             }
         };
-        if !was_there {
-            return Err(Refusal::NoManifest(name));
+        if !existed {
+            return Err(RegistryError::NoManifest(name));
         }
-        self.until(|store| match version {
-            Version::Tag(tag) => metadata::tag(store, repository, tag).is_none(),
-            Version::Digest(digest) => metadata::manifest(store, repository, digest).is_none(),
+        self.wait_until(|store| match version {
+            ManifestRef::Tag(tag) => metadata::tag(store, repository, tag).is_none(),
+            ManifestRef::Digest(digest) => metadata::manifest(store, repository, digest).is_none(),
         })
         .await;
-        Ok(whole(StatusCode::ACCEPTED, &[], ""))
+        Ok(full_response(StatusCode::ACCEPTED, &[], ""))
     }
 
     /// Returns an index of the manifests whose subject is `subject`. The index may be empty.
@@ -163,13 +168,13 @@ impl Call<'_> {
         request: &Request<Body>,
     ) -> Response<Body> {
         let store = self.manager.store();
-        let wanted = field(request, "artifactType").filter(|kind| !kind.is_empty());
-        let about = metadata::manifests(&store, repository).filter(|(_, one)| {
+        let wanted = query_param(request, "artifactType").filter(|kind| !kind.is_empty());
+        let referring = metadata::manifests(&store, repository).filter(|(_, one)| {
             one.spec.labels.get(SUBJECT).is_some_and(|own| own == subject.as_str())
         });
-        let about = about.filter_map(|(digest, one)| {
-            let Outline { media_type, artifact_type, annotations, .. } =
-                Outline::read(None, &one.data).ok()?;
+        let referring = referring.filter_map(|(digest, one)| {
+            let ManifestRefs { media_type, artifact_type, annotations, .. } =
+                ManifestRefs::read(None, &one.data).ok()?;
             let mut entry =
                 json!({"mediaType": media_type, "digest": digest, "size": one.data.len()});
             if let Some(kind) = &artifact_type {
@@ -180,10 +185,10 @@ impl Call<'_> {
             }
             (wanted.is_none() || wanted == artifact_type).then_some(entry)
         });
-        let manifests: Vec<_> = about.collect();
+        let manifests: Vec<_> = referring.collect();
         let index = json!({"schemaVersion": 2, "mediaType": INDEX, "manifests": manifests});
         let filtered = wanted.as_ref().map(|_| (OCI_FILTERS, "artifactType"));
         let headers: Vec<_> = [(CONTENT_TYPE, INDEX)].into_iter().chain(filtered).collect();
-        whole(StatusCode::OK, &headers, index.to_string())
+        full_response(StatusCode::OK, &headers, index.to_string())
     }
 }

@@ -10,7 +10,7 @@ use http::{Request as HttpRequest, Response};
 use serde_json::json;
 use shoal_core::store::{Payload, Store};
 use shoal_image::Digest;
-use shoal_manager::ControlGate;
+use shoal_manager::LeaderProxy;
 use shoal_proto::v1::control_client::ControlClient;
 use shoal_proto::v1::{
     Author, CreatePayloadRequest, PayloadKind, PayloadSpec, RemovePayloadRequest,
@@ -19,13 +19,13 @@ use shoal_proto::v1::{
 use shoal_rpc::auth::Principal;
 use tonic::{Code, Request, Status};
 
-use super::error::Refusal;
-use super::{Call, field, json as answer};
+use super::error::RegistryError;
+use super::{RequestContext, json as answer, query_param};
 
 /// How long to wait for a committed change to reach this manager's store.
-const NEWS: Duration = Duration::from_secs(5);
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of attempts when concurrent pushes create the same tag.
-const TRIES: usize = 3;
+const MAX_ATTEMPTS: usize = 3;
 
 /// Looks up a manifest by repository and digest.
 pub(super) fn manifest<'a>(
@@ -69,60 +69,65 @@ pub(super) fn tags_of(store: &Store, repository: &str, digest: &Digest) -> Vec<S
 
 /// Returns the page selected by the `n` and `last` parameters, and the `Link` header for the next
 /// page.
-fn part(all: BTreeSet<&str>, request: &HttpRequest<Body>) -> (Vec<String>, Option<String>) {
-    let last = field(request, "last").unwrap_or_default();
-    let most = field(request, "n").and_then(|text| text.parse().ok()).unwrap_or(usize::MAX);
+fn paginate(all: BTreeSet<&str>, request: &HttpRequest<Body>) -> (Vec<String>, Option<String>) {
+    let last = query_param(request, "last").unwrap_or_default();
+    let limit = query_param(request, "n").and_then(|text| text.parse().ok()).unwrap_or(usize::MAX);
     let mut rest = all.into_iter().filter(|name| **name > *last).map(str::to_owned);
-    let part: Vec<String> = rest.by_ref().take(most).collect();
+    let page: Vec<String> = rest.by_ref().take(limit).collect();
     let next = rest
         .next()
-        .and_then(|_| part.last())
-        .map(|last| format!("<{}?n={most}&last={last}>; rel=\"next\"", request.uri().path()));
-    (part, next)
+        .and_then(|_| page.last())
+        .map(|last| format!("<{}?n={limit}&last={last}>; rel=\"next\"", request.uri().path()));
+    (page, next)
 }
 
-impl Call<'_> {
-    pub(super) fn catalog(&self, request: &HttpRequest<Body>) -> Result<Response<Body>, Refusal> {
+impl RequestContext<'_> {
+    pub(super) fn catalog(
+        &self,
+        request: &HttpRequest<Body>,
+    ) -> Result<Response<Body>, RegistryError> {
         let store = self.manager.store();
-        let (names, next) = part(tags(&store).map(|(name, _)| name).collect(), request);
-        Ok(listed(json!({"repositories": names}), next))
+        let (names, next) = paginate(tags(&store).map(|(name, _)| name).collect(), request);
+        Ok(list_response(json!({"repositories": names}), next))
     }
 
     pub(super) fn tags(
         &self,
         repository: &str,
         request: &HttpRequest<Body>,
-    ) -> Result<Response<Body>, Refusal> {
+    ) -> Result<Response<Body>, RegistryError> {
         let store = self.manager.store();
         let own = tags(&store).filter(|(name, _)| *name == repository).map(|(_, tag)| tag);
         let own: BTreeSet<&str> = own.collect();
         if own.is_empty() && manifests(&store, repository).next().is_none() {
-            return Err(Refusal::NoRepository(repository.to_owned()));
+            return Err(RegistryError::NoRepository(repository.to_owned()));
         }
-        let (tags, next) = part(own, request);
-        Ok(listed(json!({"name": repository, "tags": tags}), next))
+        let (tags, next) = paginate(own, request);
+        Ok(list_response(json!({"name": repository, "tags": tags}), next))
     }
 
     /// Stores a manifest unless it already exists.
-    pub(super) async fn keep_manifest(
+    pub(super) async fn store_manifest(
         &self,
         name: String,
         labels: impl IntoIterator<Item = (&'static str, String)>,
         data: Vec<u8>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RegistryError> {
         let labels = labels.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
         let kind = PayloadKind::Manifest.into();
         let spec = PayloadSpec { kind, name, labels, ..PayloadSpec::default() };
         match self.create(spec, data).await {
-            Err(status) if status.code() != Code::AlreadyExists => Err(Refusal::Managers(status)),
+            Err(status) if status.code() != Code::AlreadyExists => {
+                Err(RegistryError::Managers(status))
+            }
             _ => Ok(()),
         }
     }
 
-    pub(super) async fn keep_tag(&self, name: &str, digest: &Digest) -> Result<(), Refusal> {
+    pub(super) async fn store_tag(&self, name: &str, digest: &Digest) -> Result<(), RegistryError> {
         let (kind, data) = (PayloadKind::Tag.into(), digest.to_string().into_bytes());
         let mut last = Status::aborted("the tag is being modified concurrently");
-        for _ in 0..TRIES {
+        for _ in 0..MAX_ATTEMPTS {
             let (payload, data) = (name.to_owned(), data.clone());
             let update = UpdatePayloadRequest {
                 kind,
@@ -132,16 +137,16 @@ impl Call<'_> {
             };
             match self.control().update_payload(self.signed(update)).await {
                 Err(status) if status.code() == Code::NotFound => {}
-                updated => return updated.map(drop).map_err(Refusal::Managers),
+                updated => return updated.map(drop).map_err(RegistryError::Managers),
             }
             let spec = PayloadSpec { kind, name: name.to_owned(), ..PayloadSpec::default() };
             match self.create(spec, data).await {
                 // A concurrent push has just created the tag.
                 Err(status) if status.code() == Code::AlreadyExists => last = status,
-                created => return created.map_err(Refusal::Managers),
+                created => return created.map_err(RegistryError::Managers),
             }
         }
-        Err(Refusal::Managers(last))
+        Err(RegistryError::Managers(last))
     }
 
     async fn create(&self, spec: PayloadSpec, data: Vec<u8>) -> Result<(), Status> {
@@ -150,26 +155,30 @@ impl Call<'_> {
     }
 
     /// Removes a tag or manifest. Returns `false` if it does not exist.
-    pub(super) async fn remove(&self, kind: PayloadKind, name: String) -> Result<bool, Refusal> {
+    pub(super) async fn remove(
+        &self,
+        kind: PayloadKind,
+        name: String,
+    ) -> Result<bool, RegistryError> {
         let request = RemovePayloadRequest { kind: kind.into(), payload: name };
         match self.control().remove_payload(self.signed(request)).await {
             Err(status) if status.code() == Code::NotFound => Ok(false),
-            removed => removed.map(|_| true).map_err(Refusal::Managers),
+            removed => removed.map(|_| true).map_err(RegistryError::Managers),
         }
     }
 
     /// Waits until a change is visible locally, so that clients of a follower read their own
     /// writes.
-    pub(super) async fn until(&self, is_so: impl Fn(&Store) -> bool) {
-        let _ = tokio::time::timeout(NEWS, self.manager.until(is_so)).await;
+    pub(super) async fn wait_until(&self, condition: impl Fn(&Store) -> bool) {
+        let _ = tokio::time::timeout(REPLICATION_TIMEOUT, self.manager.wait_until(condition)).await;
     }
 
-    fn control(&self) -> ControlClient<ControlGate> {
+    fn control(&self) -> ControlClient<LeaderProxy> {
         ControlClient::new(self.manager.control.clone())
     }
 
     fn signed<T>(&self, message: T) -> Request<T> {
-        let user = match self.is_own {
+        let user = match self.is_local {
             true => self.user.name.clone(),
             false => format!("{} (registry)", self.user.name),
         };
@@ -180,10 +189,10 @@ impl Call<'_> {
     }
 }
 
-fn listed(list: serde_json::Value, next: Option<String>) -> Response<Body> {
-    let mut answer = answer(&list);
+fn list_response(list: serde_json::Value, next: Option<String>) -> Response<Body> {
+    let mut response = response(&list);
     if let Some(next) = next.and_then(|next| next.parse().ok()) {
-        answer.headers_mut().insert(http::header::LINK, next);
+        response.headers_mut().insert(http::header::LINK, next);
     }
-    answer
+    response
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use axum::body::Body;
 use http::{Method, Response};
 use shoal_core::store::Store;
-use shoal_image::{Digest, ImageError, Outline};
+use shoal_image::{Digest, ImageError, ManifestRefs};
 use shoal_proto::PayloadId;
 use shoal_proto::v1::PayloadKind;
 use tokio_stream::StreamExt as _;
@@ -16,18 +16,19 @@ use super::Registry;
 use crate::cluster::role::Role;
 
 /// Interval between checks for new manifests.
-const EVERY: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Delay after an incomplete replication or a garbage collection.
-const LATER: Duration = Duration::from_secs(60);
+const BACKOFF_INTERVAL: Duration = Duration::from_secs(60);
 /// Idle timeout while receiving a blob from another manager.
-const SILENCE: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long unreferenced blobs are kept. A push uploads all blobs before its manifest.
-const UNNAMED: Duration = Duration::from_secs(3600);
+const GC_GRACE_PERIOD: Duration = Duration::from_secs(3600);
 
 /// Returns all referenced blobs, each with one manifest that references it.
-pub(super) fn needed(store: &Store) -> BTreeMap<Digest, PayloadId> {
+pub(super) fn referenced_blobs(store: &Store) -> BTreeMap<Digest, PayloadId> {
     let manifests = store.payloads().filter(|one| one.kind() == PayloadKind::Manifest);
-    let outlines = manifests.filter_map(|one| Some((one.id, Outline::read(None, &one.data).ok()?)));
+    let outlines =
+        manifests.filter_map(|one| Some((one.id, ManifestRefs::read(None, &one.data).ok()?)));
     outlines
         .flat_map(|(id, outline)| outline.blobs.into_iter().map(move |blob| (blob, id)))
         .collect()
@@ -35,32 +36,33 @@ pub(super) fn needed(store: &Store) -> BTreeMap<Digest, PayloadId> {
 
 impl Registry {
     /// Runs blob replication and garbage collection. Never returns.
-    pub(crate) async fn keep(&self) {
+    pub(crate) async fn run_replication(&self) {
         let began = Instant::now();
-        let (mut seen, mut pause) = (None, EVERY);
+        let (mut seen, mut pause) = (None, CHECK_INTERVAL);
         loop {
             tokio::time::sleep(pause).await;
-            pause = EVERY;
-            let Role::Manager(manager) = self.shared.role.now().await else { continue };
+            pause = CHECK_INTERVAL;
+            let Role::Manager(manager) = self.shared.role.current().await else { continue };
             let store = manager.store();
             let is_uploading = self.shared.uploads.sweep();
             let manifests = store.payloads().filter(|one| one.kind() == PayloadKind::Manifest);
             let now: BTreeSet<PayloadId> = manifests.map(|one| one.id).collect();
             let is_same = seen.as_ref() == Some(&now);
             // A manager that has just started or is partitioned may not know all manifests yet.
-            let may_sweep = began.elapsed() > UNNAMED && !is_uploading && store.cluster().is_some();
+            let may_sweep =
+                began.elapsed() > GC_GRACE_PERIOD && !is_uploading && store.cluster().is_some();
             if is_same && !may_sweep {
                 continue;
             }
-            let needed = needed(&store);
+            let needed = referenced_blobs(&store);
             if !is_same {
-                match self.copy(&store, needed.keys()).await {
+                match self.replicate(&store, needed.keys()).await {
                     true => seen = Some(now),
-                    false => pause = LATER,
+                    false => pause = BACKOFF_INTERVAL,
                 }
             }
             if may_sweep {
-                match self.shared.shelf.sweep(needed.into_keys().collect(), UNNAMED).await {
+                match self.shared.blobs.sweep(needed.into_keys().collect(), GC_GRACE_PERIOD).await {
                     Ok(0) => {}
                     Ok(blobs) => {
                         tracing::info!(blobs, "removed unreferenced registry blobs")
@@ -69,19 +71,19 @@ impl Registry {
                         tracing::warn!(%error, "cannot garbage collect registry blobs")
                     }
                 }
-                pause = LATER;
+                pause = BACKOFF_INTERVAL;
             }
         }
     }
 
     /// Fetches missing blobs from other managers. Returns whether all are now present.
-    async fn copy(&self, store: &Store, blobs: impl Iterator<Item = &Digest>) -> bool {
+    async fn replicate(&self, store: &Store, blobs: impl Iterator<Item = &Digest>) -> bool {
         let mut has_all = true;
         for digest in blobs {
-            let copied = match self.shared.shelf.open(digest).await {
+            let copied = match self.shared.blobs.open(digest).await {
                 Ok(Some(_)) => continue,
-                Ok(None) => match self.ask_others(store, Method::GET, digest, None).await {
-                    Some(answer) => self.take_in(digest, answer).await,
+                Ok(None) => match self.request_blob(store, Method::GET, digest, None).await {
+                    Some(response) => self.store_blob(digest, response).await,
                     None => Ok(false),
                 },
                 Err(error) => Err(error),
@@ -102,13 +104,17 @@ impl Registry {
     }
 
     /// Stores a response body as a blob. Returns whether it was complete and matched the digest.
-    async fn take_in(&self, digest: &Digest, answer: Response<Body>) -> Result<bool, ImageError> {
-        let mut incoming = self.shared.shelf.receive().await?;
-        let mut pieces = answer.into_body().into_data_stream();
+    async fn store_blob(
+        &self,
+        digest: &Digest,
+        response: Response<Body>,
+    ) -> Result<bool, ImageError> {
+        let mut incoming = self.shared.blobs.receive().await?;
+        let mut chunks = response.into_body().into_data_stream();
         loop {
-            match tokio::time::timeout(SILENCE, pieces.next()).await {
-                Ok(Some(Ok(piece))) => incoming = incoming.write(piece).await?,
-                Ok(None) => return incoming.keep(digest).await,
+            match tokio::time::timeout(IDLE_TIMEOUT, chunks.next()).await {
+                Ok(Some(Ok(chunk))) => incoming = incoming.write(chunk).await?,
+                Ok(None) => return incoming.commit(digest).await,
                 Ok(Some(Err(_))) | Err(_) => return Ok(false),
             }
         }

@@ -3,7 +3,7 @@
 use shoal_image::{Digest, Reference};
 use shoal_proto::spec::image_name::CLUSTER;
 
-use super::error::Refusal;
+use super::error::RegistryError;
 
 /// A registry endpoint. The first field of a variant is the repository name.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -12,7 +12,7 @@ pub(super) enum Route {
     /// The repository list. A Docker extension that is not in the specification.
     Catalog,
     Tags(String),
-    Manifest(String, Version),
+    Manifest(String, ManifestRef),
     Blob(String, Digest),
     Uploads(String),
     /// An upload session, with its ID.
@@ -22,7 +22,7 @@ pub(super) enum Route {
 
 /// A manifest reference: a tag or a digest.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Version {
+pub(super) enum ManifestRef {
     Tag(String),
     Digest(Digest),
 }
@@ -33,10 +33,10 @@ impl Route {
         matches!(self, Self::Catalog | Self::Tags(_))
     }
 
-    pub(super) fn read(path: &str) -> Result<Self, Refusal> {
-        let nothing = || Refusal::Path(path.chars().take(200).collect());
+    pub(super) fn parse(path: &str) -> Result<Self, RegistryError> {
+        let not_found = || RegistryError::Path(path.chars().take(200).collect());
         let rest = path.strip_prefix("/v2").filter(|rest| rest.is_empty() || rest.starts_with('/'));
-        let rest = rest.ok_or_else(nothing)?;
+        let rest = rest.ok_or_else(not_found)?;
         // Some clients percent-encode the colon in a digest.
         let rest = rest.replace("%3A", ":").replace("%3a", ":");
         let parts: Vec<&str> = rest.trim_start_matches('/').split('/').collect();
@@ -55,24 +55,24 @@ impl Route {
             [name @ .., "manifests", version] => {
                 let name = repository(name)?;
                 let version = match version.contains(':') {
-                    true => Version::Digest(version.parse()?),
-                    false => Version::Tag(tag(&name, version)?),
+                    true => ManifestRef::Digest(version.parse()?),
+                    false => ManifestRef::Tag(tag(&name, version)?),
                 };
                 Self::Manifest(name, version)
             }
-            _ => return Err(nothing()),
+            _ => return Err(not_found()),
         })
     }
 }
 
 /// Joins and validates a repository name by the rules for image references.
-fn repository(parts: &[&str]) -> Result<String, Refusal> {
+fn repository(parts: &[&str]) -> Result<String, RegistryError> {
     let name = parts.join("/");
     let reference: Reference = format!("{CLUSTER}/{name}:x").parse()?;
     Ok(reference.repository().to_owned())
 }
 
-fn tag(repository: &str, tag: &str) -> Result<String, Refusal> {
+fn tag(repository: &str, tag: &str) -> Result<String, RegistryError> {
     let _reference: Reference = format!("{CLUSTER}/{repository}:{tag}").parse()?;
     Ok(tag.to_owned())
 }
@@ -92,17 +92,17 @@ mod tests {
             ("/v2", Route::Root),
             ("/v2/_catalog", Route::Catalog),
             ("/v2/team/app/tags/list", Route::Tags(name())),
-            ("/v2/team/app/manifests/1.0", Route::Manifest(name(), Version::Tag(text("1.0")))),
+            ("/v2/team/app/manifests/1.0", Route::Manifest(name(), ManifestRef::Tag(text("1.0")))),
             (
                 format!("/v2/team/app/manifests/{}", DIGEST.replace(':', "%3A")).as_str(),
-                Route::Manifest(name(), Version::Digest(digest.clone())),
+                Route::Manifest(name(), ManifestRef::Digest(digest.clone())),
             ),
             (format!("/v2/team/app/blobs/{DIGEST}").as_str(), Route::Blob(name(), digest.clone())),
             ("/v2/team/app/blobs/uploads/", Route::Uploads(name())),
             ("/v2/team/app/blobs/uploads/a.b", Route::Upload(name(), text("a.b"))),
             (format!("/v2/team/app/referrers/{DIGEST}").as_str(), Route::Referrers(name(), digest)),
         ] {
-            assert_eq!(Route::read(path).unwrap(), route, "{path}");
+            assert_eq!(Route::parse(path).unwrap(), route, "{path}");
         }
     }
 
@@ -121,7 +121,7 @@ mod tests {
             "/v2/app/manifests/-x",
             "/v2/app@sha256:0/manifests/x",
         ] {
-            assert!(Route::read(path).is_err(), "{path}");
+            assert!(Route::parse(path).is_err(), "{path}");
         }
     }
 }

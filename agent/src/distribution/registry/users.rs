@@ -21,23 +21,23 @@ use shoal_proto::{NodeId, PayloadId};
 use shoal_rpc::password;
 use tokio::sync::Semaphore;
 
-use super::error::Refusal;
+use super::error::RegistryError;
 
-/// Period over which failed attempts are counted ([`Suspect::tries`]).
+/// Period over which failed attempts are counted ([`ThrottleKey::max_attempts`]).
 const WINDOW: Duration = Duration::from_secs(60);
 /// Maximum wait in the password check queue.
-const PATIENCE: Duration = Duration::from_secs(10);
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Multiple of the attempt limit at which a source's cache misses disable the cache for it.
-const PERSISTENCE: u32 = 10;
+const CACHE_MISS_FACTOR: u32 = 10;
 /// Maximum number of throttle entries and of cached credentials.
-const MOST: usize = 4096;
+const MAX_ENTRIES: usize = 4096;
 /// Hash that is checked for unknown users, so that timing does not reveal which users exist.
-const NOBODY: &str =
+const DUMMY_HASH: &str =
     "$pbkdf2-sha256$i=600000$AAAAAAAAAAAAAAAAAAAAAA$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
 
 /// Registry access levels. Each includes the previous ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Right {
+pub(super) enum Access {
     /// Pull by name, without listing repositories or tags.
     Fetch,
     Pull,
@@ -47,17 +47,17 @@ pub(super) enum Right {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct User {
     pub(super) name: String,
-    pub(super) right: Right,
+    pub(super) access: Access,
 }
 
-pub(super) struct Login {
+pub(super) struct BasicAuth {
     name: String,
     password: String,
 }
 
 /// A key under which failed attempts are counted.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Suspect {
+pub(super) enum ThrottleKey {
     Address(IpAddr),
     /// The node that forwarded the request. A compromised node could report a different client
     /// address each time.
@@ -65,10 +65,10 @@ pub(super) enum Suspect {
     User(String),
 }
 
-impl Suspect {
+impl ThrottleKey {
     /// Returns the failures allowed per [`WINDOW`]. Users and nodes get more because many clients
     /// may share them.
-    fn tries(&self) -> u32 {
+    fn max_attempts(&self) -> u32 {
         match self {
             Self::Address(_) => 10,
             Self::User(_) => 20,
@@ -78,89 +78,91 @@ impl Suspect {
 }
 
 /// Cached credentials by HMAC, with the password version that they matched.
-type Logins = BTreeMap<Vec<u8>, PayloadId>;
+type CachedCredentials = BTreeMap<Vec<u8>, PayloadId>;
 
-pub(super) struct Users {
+pub(super) struct Authenticator {
     /// Per-process HMAC key for the credential cache.
     key: hmac::Key,
     /// Valid credentials, cached per source.
-    right: Mutex<BTreeMap<Vec<Suspect>, Logins>>,
-    wrong: Arc<Wrong>,
+    cache: Mutex<BTreeMap<Vec<ThrottleKey>, CachedCredentials>>,
+    failures: Arc<FailureCounter>,
     /// Cache misses per source.
-    unknown: Wrong,
-    turn: Arc<Semaphore>,
+    cache_misses: FailureCounter,
+    permits: Arc<Semaphore>,
 }
 
 /// Failure count and window start for each throttle key.
 #[derive(Default)]
-struct Wrong(Mutex<BTreeMap<Suspect, (u32, Instant)>>);
+struct FailureCounter(Mutex<BTreeMap<ThrottleKey, (u32, Instant)>>);
 
 /// Parses HTTP Basic credentials (RFC 7617). Returns `None` if there is no `Authorization` header.
-pub(super) fn login(headers: &HeaderMap) -> Result<Option<Login>, Refusal> {
+pub(super) fn basic_auth(headers: &HeaderMap) -> Result<Option<BasicAuth>, RegistryError> {
     let Some(header) = headers.get(AUTHORIZATION) else { return Ok(None) };
     let read = || {
         let (scheme, text) = header.to_str().ok()?.split_once(' ')?;
         let text = String::from_utf8(BASE64.decode(text.trim()).ok()?).ok()?;
         let (name, password) = text.split_once(':')?;
-        let login = Login { name: name.to_owned(), password: password.to_owned() };
+        let login = BasicAuth { name: name.to_owned(), password: password.to_owned() };
         scheme.eq_ignore_ascii_case("basic").then_some(login)
     };
-    read().map(Some).ok_or(Refusal::WrongLogin)
+    read().map(Some).ok_or(RegistryError::InvalidCredentials)
 }
 
-impl Users {
+impl Authenticator {
     pub(super) fn new() -> Self {
         let key = hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new());
         Self {
             key: key.expect("the system random number generator is available"),
-            right: Mutex::default(),
-            wrong: Arc::default(),
-            unknown: Wrong::default(),
-            turn: Arc::new(Semaphore::new(1)),
+            cache: Mutex::default(),
+            failures: Arc::default(),
+            cache_misses: FailureCounter::default(),
+            permits: Arc::new(Semaphore::new(1)),
         }
     }
 
     pub(super) async fn check(
         &self,
         store: &Store,
-        login: Login,
-        from: Vec<Suspect>,
-    ) -> Result<User, Refusal> {
-        let kept = store.newest_payload(PayloadKind::RegistryUser, &login.name);
+        login: BasicAuth,
+        from: Vec<ThrottleKey>,
+    ) -> Result<User, RegistryError> {
+        let stored = store.newest_payload(PayloadKind::RegistryUser, &login.name);
         let whole = format!("{}:{}", login.name, login.password);
-        let mark = hmac::sign(&self.key, whole.as_bytes()).as_ref().to_vec();
-        if !self.is_known(&from, &mark, kept.map(|kept| kept.id)) {
-            let mut suspects = from.clone();
+        let tag = hmac::sign(&self.key, whole.as_bytes()).as_ref().to_vec();
+        if !self.is_cached(&from, &tag, stored.map(|stored| stored.id)) {
+            let mut keys = from.clone();
             // Truncate the name to bound memory use.
-            suspects.push(Suspect::User(login.name.chars().take(100).collect()));
-            self.wrong.look(&suspects, 1)?;
-            let text = kept.and_then(|kept| String::from_utf8(kept.data.to_vec()).ok());
-            let is_right = self.verify(login.password, text, suspects).await?;
-            let kept = kept.filter(|_| is_right).ok_or(Refusal::WrongLogin)?;
-            let mut right = lock(&self.right);
-            if right.values().map(Logins::len).sum::<usize>() >= MOST {
-                right.clear();
+            keys.push(ThrottleKey::User(login.name.chars().take(100).collect()));
+            self.failures.check_limit(&keys, 1)?;
+            let text = stored.and_then(|stored| String::from_utf8(stored.data.to_vec()).ok());
+            let is_valid = self.verify(login.password, text, keys).await?;
+            let stored = stored.filter(|_| is_valid).ok_or(RegistryError::InvalidCredentials)?;
+            let mut access = lock(&self.cache);
+            if access.values().map(CachedCredentials::len).sum::<usize>() >= MAX_ENTRIES {
+                access.clear();
             }
-            right.entry(from).or_default().insert(mark, kept.id);
+            access.entry(from).or_default().insert(tag, stored.id);
         }
-        let kept = kept.ok_or(Refusal::WrongLogin)?;
-        let right = match kept.spec.labels.get("rights").map(String::as_str) {
-            Some("push") => Right::Push,
-            _ => Right::Pull,
+        let stored = stored.ok_or(RegistryError::InvalidCredentials)?;
+        let access = match stored.spec.labels.get("rights").map(String::as_str) {
+            Some("push") => Access::Push,
+            _ => Access::Pull,
         };
-        Ok(User { name: login.name, right })
+        Ok(User { name: login.name, access })
     }
 
     /// Returns whether the credentials are cached for this source and password version. Misses are
     /// counted here, because a delayed response already reveals a wrong guess and the client could
     /// then disconnect.
-    fn is_known(&self, from: &[Suspect], mark: &[u8], version: Option<PayloadId>) -> bool {
-        let right = lock(&self.right);
-        let logins = right.get(from).filter(|_| self.unknown.look(from, PERSISTENCE).is_ok());
+    fn is_cached(&self, from: &[ThrottleKey], tag: &[u8], version: Option<PayloadId>) -> bool {
+        let right = lock(&self.cache);
+        let logins = right
+            .get(from)
+            .filter(|_| self.cache_misses.check_limit(from, CACHE_MISS_FACTOR).is_ok());
         let Some(logins) = logins else { return false };
-        let is_known = version.is_some() && logins.get(mark) == version.as_ref();
+        let is_known = version.is_some() && logins.get(tag) == version.as_ref();
         if !is_known {
-            self.unknown.note(from.to_vec());
+            self.cache_misses.record(from.to_vec());
         }
         is_known
     }
@@ -170,49 +172,52 @@ impl Users {
     async fn verify(
         &self,
         password: String,
-        kept: Option<String>,
-        suspects: Vec<Suspect>,
-    ) -> Result<bool, Refusal> {
-        let turn = tokio::time::timeout(PATIENCE, Arc::clone(&self.turn).acquire_owned()).await;
-        let turn = turn.map_err(|_| Refusal::Busy)?;
+        stored: Option<String>,
+        keys: Vec<ThrottleKey>,
+    ) -> Result<bool, RegistryError> {
+        let permit =
+            tokio::time::timeout(QUEUE_TIMEOUT, Arc::clone(&self.permits).acquire_owned()).await;
+        let permit = permit.map_err(|_| RegistryError::Busy)?;
         // Check again, because the same client's queued attempts may have failed in the meantime.
-        self.wrong.look(&suspects, 1)?;
-        let wrong = Arc::clone(&self.wrong);
+        self.failures.check_limit(&keys, 1)?;
+        let wrong = Arc::clone(&self.failures);
         let check = move || {
-            let is_right =
-                password::is(&password, kept.as_deref().unwrap_or(NOBODY)) && kept.is_some();
-            if !is_right {
-                wrong.note(suspects);
+            let is_valid = password::verify(&password, stored.as_deref().unwrap_or(DUMMY_HASH))
+                && stored.is_some();
+            if !is_valid {
+                wrong.record(keys);
             }
-            drop(turn);
-            is_right
+            drop(permit);
+            is_valid
         };
         Ok(tokio::task::spawn_blocking(check).await.unwrap_or(false))
     }
 }
 
-impl Wrong {
+impl FailureCounter {
     /// Fails if any key has reached `times` its attempt limit.
-    fn look(&self, suspects: &[Suspect], times: u32) -> Result<(), Refusal> {
+    fn check_limit(&self, keys: &[ThrottleKey], times: u32) -> Result<(), RegistryError> {
         let wrong = lock(&self.0);
-        let is_barred = |suspect: &Suspect| match wrong.get(suspect) {
-            Some((count, since)) => *count >= times * suspect.tries() && since.elapsed() < WINDOW,
+        let is_throttled = |key: &ThrottleKey| match wrong.get(key) {
+            Some((count, since)) => {
+                *count >= times * key.max_attempts() && since.elapsed() < WINDOW
+            }
             None => false,
         };
-        match suspects.iter().any(is_barred) {
-            true => Err(Refusal::Barred),
+        match keys.iter().any(is_throttled) {
+            true => Err(RegistryError::Throttled),
             false => Ok(()),
         }
     }
 
-    fn note(&self, suspects: Vec<Suspect>) {
+    fn record(&self, keys: Vec<ThrottleKey>) {
         let mut wrong = lock(&self.0);
         wrong.retain(|_, (_, since)| since.elapsed() < WINDOW);
-        if wrong.len() >= MOST {
+        if wrong.len() >= MAX_ENTRIES {
             wrong.clear();
         }
-        for suspect in suspects {
-            wrong.entry(suspect).or_insert((0, Instant::now())).0 += 1;
+        for key in keys {
+            wrong.entry(key).or_insert((0, Instant::now())).0 += 1;
         }
     }
 }
@@ -234,73 +239,83 @@ mod tests {
 
     #[test]
     fn parses_basic_auth_and_rejects_malformed_headers() {
-        assert!(login(&HeaderMap::new()).unwrap().is_none());
-        let ann = login(&header("basic YW5uOnA6dw==")).unwrap().unwrap();
+        assert!(basic_auth(&HeaderMap::new()).unwrap().is_none());
+        let ann = basic_auth(&header("basic YW5uOnA6dw==")).unwrap().unwrap();
         assert_eq!((ann.name.as_str(), ann.password.as_str()), ("ann", "p:w"));
         for wrong in ["", "Basic", "Basic !", "Basic YW5u", "Bearer YW5uOnA6dw=="] {
-            assert!(login(&header(wrong)).is_err(), "{wrong:?}");
+            assert!(basic_auth(&header(wrong)).is_err(), "{wrong:?}");
         }
     }
 
     #[tokio::test]
     async fn throttles_only_failing_address() {
-        let (users, store) = (Users::new(), Store::default());
-        let [thief, other] = [[192, 0, 2, 1], [192, 0, 2, 2]].map(IpAddr::from);
-        let thief = || vec![Suspect::Address(thief)];
+        let (users, store) = (Authenticator::new(), Store::default());
+        let [attacker, other] = [[192, 0, 2, 1], [192, 0, 2, 2]].map(IpAddr::from);
+        let attacker = || vec![ThrottleKey::Address(attacker)];
         for _ in 0..10 {
-            users.wrong.note(thief());
+            users.failures.record(attacker());
         }
-        let login = || Login { name: "ann".to_owned(), password: "x".to_owned() };
-        assert!(matches!(users.check(&store, login(), thief()).await, Err(Refusal::Barred)));
-        let other = vec![Suspect::Address(other)];
-        assert!(matches!(users.check(&store, login(), other).await, Err(Refusal::WrongLogin)));
+        let login = || BasicAuth { name: "ann".to_owned(), password: "x".to_owned() };
+        assert!(matches!(
+            users.check(&store, login(), attacker()).await,
+            Err(RegistryError::Throttled)
+        ));
+        let other = vec![ThrottleKey::Address(other)];
+        assert!(matches!(
+            users.check(&store, login(), other).await,
+            Err(RegistryError::InvalidCredentials)
+        ));
     }
 
     #[tokio::test]
     async fn counts_attempt_after_client_disconnects() {
-        let (users, store) = (Users::new(), Store::default());
-        let thief = Suspect::Address([192, 0, 2, 1].into());
-        let login = Login { name: "ann".to_owned(), password: "x".to_owned() };
-        let _ = users.check(&store, login, vec![thief.clone()]).now_or_never();
-        let _turn = users.turn.acquire().await.unwrap();
-        assert_eq!(lock(&users.wrong.0).get(&thief).map(|(count, _)| *count), Some(1));
+        let (users, store) = (Authenticator::new(), Store::default());
+        let attacker = ThrottleKey::Address([192, 0, 2, 1].into());
+        let login = BasicAuth { name: "ann".to_owned(), password: "x".to_owned() };
+        let _ = users.check(&store, login, vec![attacker.clone()]).now_or_never();
+        let _permit = users.permits.acquire().await.unwrap();
+        assert_eq!(lock(&users.failures.0).get(&attacker).map(|(count, _)| *count), Some(1));
     }
 
     #[tokio::test]
     async fn limits_guesses_against_cache() {
-        let (users, store) = (Users::new(), Store::default());
+        let (users, store) = (Authenticator::new(), Store::default());
         let (from, version) =
-            (vec![Suspect::Address([127, 0, 0, 1].into())], PayloadId::from_bits(1));
-        lock(&users.right).insert(from.clone(), [(b"mark".to_vec(), version)].into());
-        let _turn = users.turn.acquire().await.unwrap();
+            (vec![ThrottleKey::Address([127, 0, 0, 1].into())], PayloadId::from_bits(1));
+        lock(&users.cache).insert(from.clone(), [(b"mark".to_vec(), version)].into());
+        let _permit = users.permits.acquire().await.unwrap();
         for guess in 0..100 {
-            assert!(users.is_known(&from, b"mark", Some(version)));
-            let login = Login { name: "ann".to_owned(), password: guess.to_string() };
+            assert!(users.is_cached(&from, b"mark", Some(version)));
+            let login = BasicAuth { name: "ann".to_owned(), password: guess.to_string() };
             assert!(users.check(&store, login, from.clone()).now_or_never().is_none());
         }
-        assert!(!users.is_known(&from, b"mark", Some(version)));
+        assert!(!users.is_cached(&from, b"mark", Some(version)));
     }
 
     /// An attacker with a stolen node certificate can spoof client addresses.
     #[tokio::test]
     async fn rotating_addresses_does_not_evade_throttle() {
-        let (users, store) = (Users::new(), Store::default());
+        let (users, store) = (Authenticator::new(), Store::default());
         let node = NodeId::from_bits(1);
-        let from = |last| vec![Suspect::Address([192, 0, 2, last].into()), Suspect::Node(node)];
+        let from =
+            |last| vec![ThrottleKey::Address([192, 0, 2, last].into()), ThrottleKey::Node(node)];
         for last in 0..20 {
-            let mut suspects = from(last);
-            suspects.push(Suspect::User("ann".to_owned()));
-            users.wrong.note(suspects);
+            let mut keys = from(last);
+            keys.push(ThrottleKey::User("ann".to_owned()));
+            users.failures.record(keys);
         }
-        let login = |name: &str| Login { name: name.to_owned(), password: "x".to_owned() };
+        let login = |name: &str| BasicAuth { name: name.to_owned(), password: "x".to_owned() };
         let ann = users.check(&store, login("ann"), from(100)).await;
-        assert!(matches!(ann, Err(Refusal::Barred)));
+        assert!(matches!(ann, Err(RegistryError::Throttled)));
         let bob = users.check(&store, login("bob"), from(100)).await;
-        assert!(matches!(bob, Err(Refusal::WrongLogin)));
+        assert!(matches!(bob, Err(RegistryError::InvalidCredentials)));
         for last in 101..181 {
-            users.wrong.note(from(last));
+            users.failures.record(from(last));
         }
         let bob = users.check(&store, login("bob"), from(200)).await;
-        assert!(matches!(bob, Err(Refusal::Barred)), "changing the user name must not evade the node limit");
+        assert!(
+            matches!(bob, Err(RegistryError::Throttled)),
+            "changing the user name must not evade the node limit"
+        );
     }
 }

@@ -22,9 +22,9 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::ssh::Relays;
-use crate::engine::container::{self, Place, StartError, Wanted};
+use crate::engine::container::{self, CreateParams, Sandbox, StartError};
 use crate::engine::node::Node;
-use crate::engine::standalone::Singles;
+use crate::engine::standalone::StandaloneContainers;
 use crate::host::identity::random_bits;
 
 /// Default hostname of build containers. Fixed, so that build output is reproducible.
@@ -36,54 +36,54 @@ fn hostname(command: &Command) -> &str {
 
 /// Runner for build commands. Clones share state.
 #[derive(Clone)]
-pub(crate) struct Commands {
-    singles: Singles,
+pub(crate) struct CommandRunner {
+    standalone: StandaloneContainers,
     /// Running commands and their cleanup, which continues after a build is canceled.
-    under_way: TaskTracker,
+    in_flight: TaskTracker,
 }
 
-impl Commands {
-    pub(crate) fn new(singles: Singles) -> Self {
-        Self { singles, under_way: TaskTracker::new() }
+impl CommandRunner {
+    pub(crate) fn new(standalone: StandaloneContainers) -> Self {
+        Self { standalone, in_flight: TaskTracker::new() }
     }
 
     /// Waits until all commands have been cleaned up. No new commands may be started.
     pub(crate) async fn finish(&self) {
-        self.under_way.close();
-        self.under_way.wait().await;
+        self.in_flight.close();
+        self.in_flight.wait().await;
     }
 
     fn node(&self) -> &Node {
-        self.singles.node()
+        self.standalone.node()
     }
 
     /// Runs a command and cleans up after it. Startup is not cancelable, because a partly created
     /// container cannot be removed safely.
-    async fn run_to_end(
+    async fn run_to_completion(
         self,
         command: Command,
         output: mpsc::Sender<Output>,
-        unwanted: CancellationToken,
+        cancel: CancellationToken,
     ) -> (Command, Result<i32, CommandError>) {
         let mut relays = Relays::default();
-        let ended = match self.start(&command, &output, &mut relays).await {
-            Ok(Started::Runs(console)) => tokio::select! {
-                ended = self.follow(&command.id, console, &output) => ended,
-                () = unwanted.cancelled() => Err(CommandError("the command was canceled".to_owned())),
+        let result = match self.start(&command, &output, &mut relays).await {
+            Ok(StartOutcome::Running(console)) => tokio::select! {
+                result = self.stream_output(&command.id, console, &output) => result,
+                () = cancel.cancelled() => Err(CommandError("the command was canceled".to_owned())),
             },
-            Ok(Started::Failed(code)) => Ok(code),
+            Ok(StartOutcome::Failed(code)) => Ok(code),
             Err(error) => Err(error),
         };
-        self.end(&command.id).await;
+        self.remove_container(&command.id).await;
         // Release the remaining host resources while the next command runs.
-        let (singles, id) = (self.singles.clone(), command.id.clone());
-        self.under_way.spawn(async move { release(&singles, &id).await });
-        (command, ended)
+        let (standalone, id) = (self.standalone.clone(), command.id.clone());
+        self.in_flight.spawn(async move { release(&standalone, &id).await });
+        (command, result)
     }
 
     /// Kills and deletes the container, then removes its secrets. No process uses its files
     /// afterwards.
-    async fn end(&self, id: &str) {
+    async fn remove_container(&self, id: &str) {
         loop {
             let (runtime, name) = (self.node().runtime.clone(), id.to_owned());
             let Err(error) = container::blocking(move || runtime.delete(&name)).await else {
@@ -96,7 +96,7 @@ impl Commands {
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
-        take_away(&self.node().payloads.task_dir(id));
+        remove_dir(&self.node().payloads.task_dir(id));
     }
 
     async fn start(
@@ -104,33 +104,33 @@ impl Commands {
         command: &Command,
         output: &mpsc::Sender<Output>,
         relays: &mut Relays,
-    ) -> Result<Started, CommandError> {
+    ) -> Result<StartOutcome, CommandError> {
         let node = self.node();
         let failed = |error: &dyn std::fmt::Display| CommandError(error.to_string());
         let (address, known) = match command.network {
             NetworkMode::Default => {
-                let lent = self.singles.lend_address(&command.id);
-                let (address, known) = lent.map_err(|error| failed(&error))?;
+                let leased = self.standalone.lease_address(&command.id);
+                let (address, known) = leased.map_err(|error| failed(&error))?;
                 (Some(address), Some(known))
             }
             NetworkMode::Host | NetworkMode::None => (None, None),
         };
         let network = node.fabric.network();
         let own = address.map(|address| (network, address));
-        let mut place = Place::on(hostname(command).to_owned(), own);
-        place.namespaces.network = match command.network {
+        let mut sandbox = Sandbox::new(hostname(command).to_owned(), own);
+        sandbox.namespaces.network = match command.network {
             NetworkMode::Host => Namespace::Host,
             NetworkMode::Default | NetworkMode::None => Namespace::Private,
         };
-        place.files = mounts(node, command, relays).map_err(|error| failed(&error))?;
-        let spec = description(command);
+        sandbox.files = mounts(node, command, relays).map_err(|error| failed(&error))?;
+        let spec = container_spec(command);
         let image = ImageConfiguration::default();
-        let wanted = Wanted {
+        let wanted = CreateParams {
             id: &command.id,
             name: HOSTNAME,
             spec: &spec,
             image: &image,
-            place: &place,
+            sandbox: &sandbox,
             console_size: (0, 0),
         };
         let interface = |(network, address): (&net::Network, Ipv4Addr)| net::AttachRequest {
@@ -149,17 +149,17 @@ impl Commands {
         };
         let snapshot = command.snapshot().clone();
         match container::start(node, &wanted, snapshot, &interfaces, attached).await {
-            Ok(started) => Ok(Started::Runs(started.held)),
+            Ok(started) => Ok(StartOutcome::Running(started.prepared)),
             // Report an exec failure as a shell would.
             Err(StartError::Exec { code, message }) => {
                 let _ = output.send(Output::Stderr(format!("{message}\n").into_bytes())).await;
-                Ok(Started::Failed(code))
+                Ok(StartOutcome::Failed(code))
             }
             Err(StartError::Setup(message)) => Err(CommandError(message)),
         }
     }
 
-    async fn follow(
+    async fn stream_output(
         &self,
         id: &str,
         // Stdin is empty, but the shim would disconnect if the writer were dropped.
@@ -178,8 +178,8 @@ impl Commands {
                 }
                 Some(ConsoleEvent::Exited(exit)) => break Some(exit),
                 None => {
-                    let ended = self.node().runtime.wait(id).await;
-                    break ended.map_err(|error| failed(&error))?;
+                    let result = self.node().runtime.wait(id).await;
+                    break result.map_err(|error| failed(&error))?;
                 }
             }
         };
@@ -194,25 +194,25 @@ impl Commands {
 }
 
 /// Outcome of starting a command.
-enum Started {
-    Runs((ConsoleReader, ConsoleWriter)),
+enum StartOutcome {
+    Running((ConsoleReader, ConsoleWriter)),
     /// The command was not found or is not executable. Holds the exit code.
     Failed(i32),
 }
 
-impl Runner for Commands {
+impl Runner for CommandRunner {
     fn new_id(&self) -> io::Result<String> {
         // Use the task ID format, so that leftovers are cleaned up like a task's after a crash.
         let bits = random_bits().map_err(io::Error::other)?;
         Ok(TaskId::from_random(bits).to_string())
     }
 
-    fn runs(&self, platform: &Platform) -> bool {
+    fn supports_platform(&self, platform: &Platform) -> bool {
         Platform::host().rank(platform).is_some() || is_emulated(platform)
     }
 
-    fn is_apart(&self, address: IpAddr) -> bool {
-        self.node().fabric.apart()(address)
+    fn is_isolated(&self, address: IpAddr) -> bool {
+        self.node().fabric.cluster_address_filter()(address)
     }
 
     fn mount_points(&self) -> &'static [&'static str] {
@@ -220,29 +220,31 @@ impl Runner for Commands {
     }
 
     fn run(&self, command: Command, output: mpsc::Sender<Output>) -> Running {
-        let unwanted = CancellationToken::new();
-        let waiting = unwanted.clone().drop_guard();
-        let work = self.clone().run_to_end(command, output, unwanted);
-        let work = self.under_way.spawn(work);
+        let cancel = CancellationToken::new();
+        let waiting = cancel.clone().drop_guard();
+        let work = self.clone().run_to_completion(command, output, cancel);
+        let work = self.in_flight.spawn(work);
         Box::pin(async move {
-            let ended = work.await;
+            let result = work.await;
             waiting.disarm();
-            ended.map_err(|error| CommandError(format!("the build command failed unexpectedly: {error}")))
+            result.map_err(|error| {
+                CommandError(format!("the build command failed unexpectedly: {error}"))
+            })
         })
     }
 }
 
-async fn release(singles: &Singles, id: &str) {
-    crate::engine::task::release_run(singles.node(), id).await;
-    take_away(&singles.node().log_dir(id));
-    singles.return_address(id).await;
+async fn release(standalone: &StandaloneContainers, id: &str) {
+    crate::engine::task::release_run(standalone.node(), id).await;
+    remove_dir(&standalone.node().log_dir(id));
+    standalone.release_address(id).await;
 }
 
-fn take_away(folder: &Path) {
-    if let Err(error) = fs::remove_dir_all(folder)
+fn remove_dir(dir: &Path) {
+    if let Err(error) = fs::remove_dir_all(dir)
         && error.kind() != io::ErrorKind::NotFound
     {
-        tracing::warn!(path = %folder.display(), %error, "cannot remove the directory");
+        tracing::warn!(path = %dir.display(), %error, "cannot remove the directory");
     }
 }
 
@@ -264,7 +266,7 @@ fn is_emulated(platform: &Platform) -> bool {
         && flags.is_some_and(|flags| flags.contains('F'))
 }
 
-fn description(command: &Command) -> ContainerSpec {
+fn container_spec(command: &Command) -> ContainerSpec {
     ContainerSpec {
         command: command.args.clone(),
         set_command: true,
@@ -290,10 +292,10 @@ fn description(command: &Command) -> ContainerSpec {
 
 fn mounts(node: &Node, command: &Command, relays: &mut Relays) -> Result<Vec<Mount>, String> {
     let mounts = command.mounts.iter().enumerate();
-    mounts.map(|(number, mount)| build(node, &command.id, number, mount, relays)).collect()
+    mounts.map(|(number, mount)| build_mount(node, &command.id, number, mount, relays)).collect()
 }
 
-fn build(
+fn build_mount(
     node: &Node,
     id: &str,
     number: usize,
@@ -302,13 +304,13 @@ fn build(
 ) -> Result<Mount, String> {
     let target = Path::new(&mount.target);
     let built = match &mount.source {
-        MountSource::Folder { path, is_writable } => {
+        MountSource::Dir { path, is_writable } => {
             let access = if *is_writable { "rw" } else { "ro" };
             spec::mount("bind", path, target, &["rbind", "rprivate", "idmap", access])
         }
-        MountSource::Layers { folders, part, writes } => {
+        MountSource::Layers { dirs, part, writes } => {
             let writes = writes.as_ref().map(|(upper, work)| (upper.as_path(), work.as_path()));
-            spec::layers_with(HOSTNAME, folders, part, target, writes)
+            spec::overlay(HOSTNAME, dirs, part, target, writes)
         }
         MountSource::Memory { size } => {
             let size = format!("size={size}");
@@ -325,9 +327,9 @@ fn build(
         MountSource::Socket { to, mode, owner } => {
             let dir = node.payloads.task_dir(id);
             let own = dir.join(format!("socket-{number}"));
-            let made = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
-            let made = made.and_then(|()| relays.lead(&own, to, *mode, *owner));
-            made.map_err(|error| format!("cannot forward the ssh agent: {error}"))?;
+            let created = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
+            let created = created.and_then(|()| relays.add(&own, to, *mode, *owner));
+            created.map_err(|error| format!("cannot forward the ssh agent: {error}"))?;
             spec::mount("bind", &own, target, &["bind", "rprivate", "idmap", "ro"])
         }
     };

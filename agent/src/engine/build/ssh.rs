@@ -29,46 +29,46 @@ use tokio::task::JoinSet;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// Maximum number of concurrent connections per relay, to protect the agent's file descriptors.
-const MOST: usize = 32;
+const MAX_CONNECTIONS: usize = 32;
 /// Maximum number of relay sockets per command.
-const MOST_SOCKETS: usize = 8;
+const MAX_SOCKETS: usize = 8;
 /// Interval between signals to a relay thread that has not exited yet.
-const WAKE_AGAIN: Duration = Duration::from_millis(100);
+const INTERRUPT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A command's socket relays. Dropping this stops them.
 #[derive(Default)]
 pub(super) struct Relays(Vec<DropGuard>);
 
 impl Relays {
-    /// Creates a socket at `place` that forwards connections to `to`.
-    pub(super) fn lead(
+    /// Creates a socket at `socket_path` that forwards connections to `to`.
+    pub(super) fn add(
         &mut self,
-        place: &Path,
+        socket_path: &Path,
         to: &HostSocket,
         mode: u32,
         (user, group): (u32, u32),
     ) -> io::Result<()> {
-        if self.0.len() >= MOST_SOCKETS {
+        if self.0.len() >= MAX_SOCKETS {
             return Err(io::Error::other(format!(
-                "a command can mount at most {MOST_SOCKETS} ssh sockets"
+                "a command can mount at most {MAX_SOCKETS} ssh sockets"
             )));
         }
-        let agent = hold_by_no_link(&to.path)?;
+        let agent = open_path_no_symlinks(&to.path)?;
         let found = agent.metadata()?;
         if !found.file_type().is_socket() || (found.dev(), found.ino()) != to.identity {
             return Err(io::Error::other("the socket passed to the build was removed or replaced"));
         }
-        let folder = hold(place.parent().unwrap_or(Path::new("/")))?;
+        let dir = open_path(socket_path.parent().unwrap_or(Path::new("/")))?;
         let listener = std::os::unix::net::UnixListener::bind(
-            handle(&folder).join(place.file_name().unwrap_or_default()),
+            fd_path(&dir).join(socket_path.file_name().unwrap_or_default()),
         )?;
-        chown(place, Some(user), Some(group))?;
-        fs::set_permissions(place, Permissions::from_mode(mode))?;
+        chown(socket_path, Some(user), Some(group))?;
+        fs::set_permissions(socket_path, Permissions::from_mode(mode))?;
         listener.set_nonblocking(true)?;
         // On older kernels, the dedicated thread limits the damage.
         let _ = shoal_runtime::refuse_descriptors(listener.as_fd());
-        let holder = CancellationToken::new();
-        let released = holder.clone();
+        let cancel = CancellationToken::new();
+        let released = cancel.clone();
         let thread = std::thread::Builder::new().name("ssh-relay".to_owned()).spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
             runtime.block_on(async {
@@ -79,18 +79,18 @@ impl Relays {
                 io::Result::Ok(())
             })
         })?;
-        self.0.push(holder.clone().drop_guard());
+        self.0.push(cancel.clone().drop_guard());
         tokio::spawn(async move {
-            holder.cancelled().await;
-            wake_until_ended(thread).await
+            cancel.cancelled().await;
+            interrupt_until_exit(thread).await
         });
         Ok(())
     }
 }
 
-async fn wake_until_ended<T>(thread: JoinHandle<T>) -> io::Result<()> {
+async fn interrupt_until_exit<T>(thread: JoinHandle<T>) -> io::Result<()> {
     loop {
-        tokio::time::sleep(WAKE_AGAIN).await;
+        tokio::time::sleep(INTERRUPT_INTERVAL).await;
         if thread.is_finished() {
             return Ok(());
         }
@@ -101,33 +101,33 @@ async fn wake_until_ended<T>(thread: JoinHandle<T>) -> io::Result<()> {
 }
 
 /// Opens a path with `O_PATH`, which also works for sockets.
-fn hold(path: &Path) -> io::Result<File> {
+fn open_path(path: &Path) -> io::Result<File> {
     File::options().read(true).custom_flags(OFlag::O_PATH.bits()).open(path)
 }
 
 /// Opens a path under `/` or `/proc/PID/root` with `O_PATH`, without following symlinks. A
 /// container with write access to the directory could have replaced the socket with a symlink to
 /// the Shoal agent's socket.
-fn hold_by_no_link(path: &Path) -> io::Result<File> {
+fn open_path_no_symlinks(path: &Path) -> io::Result<File> {
     let parts = if path.starts_with("/proc") { 4 } else { 1 };
     let (root, rest): (PathBuf, PathBuf) =
         (path.iter().take(parts).collect(), path.iter().skip(parts).collect());
     let how = ResolveFlags::IN_ROOT | ResolveFlags::NO_SYMLINKS;
-    Ok(shoal_files::resolve(hold(&root)?, &rest, OFlags::PATH, how)?.into())
+    Ok(shoal_files::resolve(open_path(&root)?, &rest, OFlags::PATH, how)?.into())
 }
 
 /// Returns the /proc/self/fd path of a file, which fits the 107-byte limit for socket paths
 /// (unix(7)).
-fn handle(file: &File) -> PathBuf {
+fn fd_path(file: &File) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
 async fn serve(listener: UnixListener, agent: File) {
-    let address = handle(&agent);
+    let address = fd_path(&agent);
     let mut connections = JoinSet::new();
     while let Ok((mut client, _)) = listener.accept().await {
         while connections.try_join_next().is_some() {}
-        if connections.len() >= MOST {
+        if connections.len() >= MAX_CONNECTIONS {
             connections.join_next().await;
         }
         let address = address.clone();
@@ -146,7 +146,7 @@ mod tests {
 
     use super::*;
 
-    fn given(path: &Path) -> HostSocket {
+    fn host_socket(path: &Path) -> HostSocket {
         let found = fs::metadata(path).unwrap();
         HostSocket { path: path.to_owned(), identity: (found.dev(), found.ino()) }
     }
@@ -166,21 +166,23 @@ mod tests {
         });
         let owner = (nix::unistd::geteuid().as_raw(), nix::unistd::getegid().as_raw());
         let mut relays = Relays::default();
-        relays.lead(&own, &given(&agent), 0o600, owner).unwrap();
+        relays.add(&own, &host_socket(&agent), 0o600, owner).unwrap();
         assert_eq!(fs::metadata(&own).unwrap().permissions().mode() & 0o777, 0o600);
-        let folder = hold(&deep).unwrap();
-        let mut client = UnixStream::connect(handle(&folder).join("own")).await.unwrap();
+        let directory = open_path(&deep).unwrap();
+        let mut client = UnixStream::connect(fd_path(&directory).join("own")).await.unwrap();
         client.write_all(b"keys").await.unwrap();
-        let mut answer = String::new();
-        client.read_to_string(&mut answer).await.unwrap();
-        assert_eq!(answer, "keys");
+        let mut response = String::new();
+        client.read_to_string(&mut response).await.unwrap();
+        assert_eq!(response, "keys");
         std::os::unix::fs::symlink(&agent, deep.join("link")).unwrap();
         assert!(
-            relays.lead(&deep.join("other"), &given(&deep.join("link")), 0o600, owner).is_err()
+            relays
+                .add(&deep.join("other"), &host_socket(&deep.join("link")), 0o600, owner)
+                .is_err()
         );
-        assert!(relays.lead(&deep.join("file"), &given(dir.path()), 0o600, owner).is_err());
-        let another = HostSocket { path: own, ..given(&agent) };
-        assert!(relays.lead(&deep.join("swapped"), &another, 0o600, owner).is_err());
+        assert!(relays.add(&deep.join("file"), &host_socket(dir.path()), 0o600, owner).is_err());
+        let another = HostSocket { path: own, ..host_socket(&agent) };
+        assert!(relays.add(&deep.join("swapped"), &another, 0o600, owner).is_err());
     }
 
     #[tokio::test]
@@ -190,7 +192,7 @@ mod tests {
         socket.set_nonblocking(true).unwrap();
         while io::Write::write(&mut socket, &[0; 1 << 16]).is_ok() {}
         rustix::net::sockopt::set_socket_linger(&socket, Some(Duration::from_secs(600))).unwrap();
-        let ended = wake_until_ended(std::thread::spawn(|| drop(socket)));
+        let ended = interrupt_until_exit(std::thread::spawn(|| drop(socket)));
         tokio::time::timeout(Duration::from_secs(60), ended).await.unwrap().unwrap();
     }
 
@@ -204,12 +206,12 @@ mod tests {
         let can_refuse = shoal_runtime::refuse_descriptors(listener.as_fd()).is_ok();
         let owner = (nix::unistd::geteuid().as_raw(), nix::unistd::getegid().as_raw());
         let mut relays = Relays::default();
-        relays.lead(&own, &given(&agent), 0o600, owner).unwrap();
+        relays.add(&own, &host_socket(&agent), 0o600, owner).unwrap();
         let client = std::os::unix::net::UnixStream::connect(&own).unwrap();
-        let given = [listener.as_fd()];
-        let mut room = [std::mem::MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-        let mut along = SendAncillaryBuffer::new(&mut room);
-        along.push(SendAncillaryMessage::ScmRights(&given));
+        let fds = [listener.as_fd()];
+        let mut space = [std::mem::MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+        let mut along = SendAncillaryBuffer::new(&mut space);
+        along.push(SendAncillaryMessage::ScmRights(&fds));
         let sent = sendmsg(&client, &[io::IoSlice::new(b"x")], &mut along, SendFlags::empty());
         assert_eq!(sent.is_err(), can_refuse);
     }

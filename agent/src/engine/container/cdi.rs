@@ -11,31 +11,31 @@ use shoal_proto::v1::{Mount, MountType};
 use super::mounts::clean;
 
 /// CDI spec directories. Later ones take precedence.
-const FOLDERS: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
+const SPEC_DIRS: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
 
 /// A CDI spec file. Fields that do not affect the container are ignored.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Description {
+struct CdiSpec {
     kind: String,
     #[serde(default)]
-    devices: Vec<Named>,
+    devices: Vec<CdiDevice>,
     #[serde(default)]
-    container_edits: Edits,
+    container_edits: ContainerEdits,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Named {
+struct CdiDevice {
     name: String,
     #[serde(default)]
-    container_edits: Edits,
+    container_edits: ContainerEdits,
 }
 
 /// Changes that a CDI device makes to a container.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Edits {
+pub(super) struct ContainerEdits {
     #[serde(default)]
     pub(super) env: Vec<String>,
     #[serde(default)]
@@ -97,51 +97,51 @@ pub(super) struct Hook {
 }
 
 /// Returns the combined container edits for the named devices.
-pub(super) fn edits(names: &[String]) -> Result<Edits, String> {
+pub(super) fn edits(names: &[String]) -> Result<ContainerEdits, String> {
     if names.is_empty() {
-        return Ok(Edits::default());
+        return Ok(ContainerEdits::default());
     }
-    edits_from(&FOLDERS.map(Path::new), names)
+    edits_from(&SPEC_DIRS.map(Path::new), names)
 }
 
-fn edits_from(folders: &[&Path], names: &[String]) -> Result<Edits, String> {
-    let mut known: BTreeMap<String, Edits> = BTreeMap::new();
-    let mut of_kind: BTreeMap<String, Edits> = BTreeMap::new();
+fn edits_from(dirs: &[&Path], names: &[String]) -> Result<ContainerEdits, String> {
+    let mut known: BTreeMap<String, ContainerEdits> = BTreeMap::new();
+    let mut by_kind: BTreeMap<String, ContainerEdits> = BTreeMap::new();
     let mut unreadable = Vec::new();
-    for path in folders.iter().flat_map(|folder| files(folder)) {
+    for path in dirs.iter().flat_map(|dir| files(dir)) {
         match read(&path) {
             Ok(description) => {
-                let Description { kind, devices, container_edits } = description;
+                let CdiSpec { kind, devices, container_edits } = description;
                 for device in devices {
                     known.insert(format!("{kind}={}", device.name), device.container_edits);
                 }
-                of_kind.insert(kind, container_edits);
+                by_kind.insert(kind, container_edits);
             }
             // The file may be unrelated, so report it only if a device is not found.
             Err(error) => unreadable.push(format!("{}: {error}", path.display())),
         }
     }
-    let mut all = Edits::default();
+    let mut all = ContainerEdits::default();
     let mut kinds = Vec::new();
-    for name in names.iter().flat_map(|name| meant(&known, &of_kind, name)) {
+    for name in names.iter().flat_map(|name| expand_name(&known, &by_kind, name)) {
         let (kind, _) = name.split_once('=').unwrap_or((&name, ""));
         let Some(edits) = known.get(&name) else {
-            let mut there: Vec<&str> = known.keys().map(String::as_str).collect();
-            if there.is_empty() {
-                there.push("none");
+            let mut available: Vec<&str> = known.keys().map(String::as_str).collect();
+            if available.is_empty() {
+                available.push("none");
             }
-            let there = there.join(", ");
+            let available = available.join(", ");
             let unreadable: String = unreadable.iter().map(|error| format!("; {error}")).collect();
             return Err(format!(
                 "CDI device {name:?} is not known on this node (/etc/cdi, /var/run/cdi); \
-                 available devices: {there}{unreadable}"
+                 available devices: {available}{unreadable}"
             ));
         };
         all.add(edits);
         // Apply each kind's common edits only once.
         if !kinds.iter().any(|known| known == kind) {
             kinds.push(kind.to_owned());
-            if let Some(edits) = of_kind.get(kind) {
+            if let Some(edits) = by_kind.get(kind) {
                 all.add(edits);
             }
         }
@@ -159,23 +159,23 @@ fn edits_from(folders: &[&Path], names: &[String]) -> Result<Edits, String> {
 /// Expands a name to fully qualified device names. A missing vendor defaults to the first one with
 /// that class. `all` expands to every device of the kind, unless the spec defines a device with
 /// that name.
-fn meant(
-    known: &BTreeMap<String, Edits>,
-    of_kind: &BTreeMap<String, Edits>,
+fn expand_name(
+    known: &BTreeMap<String, ContainerEdits>,
+    by_kind: &BTreeMap<String, ContainerEdits>,
     name: &str,
 ) -> Vec<String> {
     let (kind, device) = name.split_once('=').unwrap_or((name, ""));
     let is_of_class = |full: &&String| full.split_once('/').is_some_and(|(_, class)| class == kind);
-    let kind = of_kind.keys().find(is_of_class).map_or(kind, String::as_str);
+    let kind = by_kind.keys().find(is_of_class).map_or(kind, String::as_str);
     let name = format!("{kind}={device}");
-    if device != "all" || known.contains_key(&name) || !of_kind.contains_key(kind) {
+    if device != "all" || known.contains_key(&name) || !by_kind.contains_key(kind) {
         return vec![name];
     }
     let is_of_kind = |name: &&String| name.split_once('=').is_some_and(|(own, _)| own == kind);
     known.keys().filter(is_of_kind).cloned().collect()
 }
 
-impl Edits {
+impl ContainerEdits {
     fn add(&mut self, other: &Self) {
         self.env.extend(other.env.iter().cloned());
         self.device_nodes.extend(other.device_nodes.iter().cloned());
@@ -185,19 +185,19 @@ impl Edits {
     }
 }
 
-fn files(folder: &Path) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
-    let is_one = |path: &PathBuf| {
+fn files(dir: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    let is_spec = |path: &PathBuf| {
         let extension = path.extension().and_then(|extension| extension.to_str());
         matches!(extension, Some("json" | "yaml" | "yml"))
     };
-    let mut files: Vec<PathBuf> = entries.map(|entry| entry.path()).filter(is_one).collect();
+    let mut files: Vec<PathBuf> = entries.map(|entry| entry.path()).filter(is_spec).collect();
     files.sort();
     files
 }
 
 /// Parses a spec file as YAML, which also covers JSON.
-fn read(path: &Path) -> Result<Description, String> {
+fn read(path: &Path) -> Result<CdiSpec, String> {
     let text = std::fs::read_to_string(path).map_err(|error| error.to_string())?;
     serde_saphyr::from_str(&text).map_err(|error| error.to_string())
 }
@@ -224,7 +224,7 @@ devices:
       hooks: [{hookName: createContainer, path: /usr/bin/hook, args: [hook, update]}]
 "#;
 
-    fn of(files: &[(&str, &str)], names: &[&str]) -> Result<Edits, String> {
+    fn resolve(files: &[(&str, &str)], names: &[&str]) -> Result<ContainerEdits, String> {
         let dir = tempfile::tempdir().unwrap();
         for (name, text) in files {
             std::fs::write(dir.path().join(name), text).unwrap();
@@ -235,27 +235,28 @@ devices:
     #[test]
     fn merges_device_edits_and_common_edits_once() {
         let names = ["vendor.com/gpu=0", "vendor.com/gpu=all"];
-        let edits = of(&[("gpu.yaml", GPU)], &names).unwrap();
+        let edits = resolve(&[("gpu.yaml", GPU)], &names).unwrap();
         assert_eq!(edits.env, ["DRIVER=1"]);
         assert_eq!(edits.mounts.len(), 1);
         let nodes: Vec<&str> = edits.device_nodes.iter().map(|node| node.path.as_str()).collect();
         assert_eq!(nodes, ["/dev/gpu0", "/dev/gpu0", "/dev/gpu1"]);
         assert_eq!(edits.groups, [44]);
         assert_eq!(edits.hooks[0].args, ["hook", "update"]);
-        assert_eq!(of(&[("gpu.yaml", GPU)], &["gpu=0"]).unwrap().device_nodes.len(), 1);
+        assert_eq!(resolve(&[("gpu.yaml", GPU)], &["gpu=0"]).unwrap().device_nodes.len(), 1);
         let json = r#"{"cdiVersion": "0.5.0", "kind": "a.b/c", "devices": [{"name": "x",
             "containerEdits": {"env": ["A=1"]}}]}"#;
-        assert_eq!(of(&[("c.json", json)], &["a.b/c=x"]).unwrap().env, ["A=1"]);
+        assert_eq!(resolve(&[("c.json", json)], &["a.b/c=x"]).unwrap().env, ["A=1"]);
     }
 
     #[test]
     fn unknown_device_error_lists_available_devices() {
-        let error = of(&[("gpu.yaml", GPU), ("bad.json", "{")], &["vendor.com/gpu=7"]).unwrap_err();
+        let error =
+            resolve(&[("gpu.yaml", GPU), ("bad.json", "{")], &["vendor.com/gpu=7"]).unwrap_err();
         for word in ["vendor.com/gpu=7", "vendor.com/gpu=all", "bad.json"] {
             assert!(error.contains(word), "{word}: {error}");
         }
         let other = GPU.replace("createContainer", "poststop");
-        let error = of(&[("gpu.yaml", &other)], &["vendor.com/gpu=all"]).unwrap_err();
+        let error = resolve(&[("gpu.yaml", &other)], &["vendor.com/gpu=all"]).unwrap_err();
         assert!(error.contains("poststop"), "{error}");
     }
 }

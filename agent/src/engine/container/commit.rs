@@ -11,11 +11,11 @@ pub(crate) fn configuration(
     spec: &ContainerSpec,
     ports: &[PortSpec],
 ) -> Result<String, serde_json::Error> {
-    let mut whole: Map<String, Value> = match image {
+    let mut document: Map<String, Value> = match image {
         "" => Map::new(),
         image => serde_json::from_str(image)?,
     };
-    let mut run = match whole.remove("config") {
+    let mut run = match document.remove("config") {
         Some(Value::Object(run)) => run,
         _ => Map::new(),
     };
@@ -44,8 +44,8 @@ pub(crate) fn configuration(
     for (name, entries) in [("Labels", labels.collect()), ("ExposedPorts", ports.collect())] {
         add(&mut run, name, entries);
     }
-    whole.insert("config".to_owned(), run.into());
-    serde_json::to_string(&whole)
+    document.insert("config".to_owned(), run.into());
+    serde_json::to_string(&document)
 }
 
 fn add(run: &mut Map<String, Value>, name: &str, entries: Vec<(String, Value)>) {
@@ -63,9 +63,9 @@ fn add(run: &mut Map<String, Value>, name: &str, entries: Vec<(String, Value)>) 
 fn environment(run: &Map<String, Value>, spec: &ContainerSpec) -> Vec<String> {
     let name = |entry: &str| entry.split('=').next().unwrap_or_default().to_owned();
     // A name without a value unsets the variable.
-    let is_left = |old: &&str| spec.env.iter().all(|own| name(own) != name(old));
+    let is_inherited = |old: &&str| spec.env.iter().all(|own| name(own) != name(old));
     let image = run.get("Env").and_then(Value::as_array).into_iter().flatten();
-    let image = image.filter_map(Value::as_str).filter(is_left).map(str::to_owned);
+    let image = image.filter_map(Value::as_str).filter(is_inherited).map(str::to_owned);
     spec.env.iter().filter(|own| own.contains('=')).cloned().chain(image).collect()
 }
 
@@ -103,8 +103,8 @@ mod tests {
             ..ContainerSpec::default()
         };
         let port = PortSpec { target_port: 80, ..PortSpec::default() };
-        let made = configuration(&image.to_string(), &spec, &[port]).unwrap();
-        let made: Value = serde_json::from_str(&made).unwrap();
+        let merged = configuration(&image.to_string(), &spec, &[port]).unwrap();
+        let merged: Value = serde_json::from_str(&merged).unwrap();
         let want = json!({
             "os": "linux",
             "config": {
@@ -112,12 +112,12 @@ mod tests {
                 "Labels": {"a": "b", "c": "d"}, "ExposedPorts": {"80/tcp": {}},
             },
         });
-        assert_eq!(made, want);
+        assert_eq!(merged, want);
         let spec = ContainerSpec { set_command: true, ..ContainerSpec::default() };
-        let made: Value =
+        let merged: Value =
             serde_json::from_str(&configuration(&image.to_string(), &spec, &[]).unwrap()).unwrap();
         assert_eq!(
-            (&made["config"]["Entrypoint"], &made["config"]["Cmd"]),
+            (&merged["config"]["Entrypoint"], &merged["config"]["Cmd"]),
             (&json!([]), &json!([]))
         );
     }

@@ -5,27 +5,27 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FileType, Stat, fstat, major, minor};
-use shoal_files::traced_path::Way;
-use shoal_files::{Folder, Walk, kind};
+use shoal_files::traced_path::TracedPath;
+use shoal_files::{SafeDir, Walk, kind};
 use shoal_proto::v1::{self, ContainerSpec};
 use shoal_runtime::spec::Device;
 
 use super::cdi::DeviceNode;
-use super::mount_sources::Sources;
+use super::mount_sources::MountSources;
 
-const READ_WRITE_MAKE: &str = "rwm";
+const FULL_ACCESS: &str = "rwm";
 
 /// Returns the requested devices, the CDI devices, and all host devices for a privileged container.
 ///
 /// # Errors
 ///
 /// Returns an error if a device is missing or its path or access mode is invalid.
-pub(super) fn of(
+pub(super) fn resolve(
     spec: &ContainerSpec,
-    described: &[DeviceNode],
-    sources: &Sources<'_>,
+    cdi_devices: &[DeviceNode],
+    sources: &MountSources<'_>,
 ) -> Result<Vec<Device>, String> {
-    let described = described.iter().map(|node| v1::Device {
+    let cdi_devices = cdi_devices.iter().map(|node| v1::Device {
         host_path: if node.host_path.is_empty() { &node.path } else { &node.host_path }.clone(),
         container_path: node.path.clone(),
         access: node.permissions.clone(),
@@ -33,10 +33,10 @@ pub(super) fn of(
     let all =
         spec.privileged.then(|| v1::Device { host_path: "/dev".into(), ..Default::default() });
     let mut devices = Vec::new();
-    for wanted in spec.devices.iter().cloned().chain(described).chain(all) {
-        let source = sources.at(Path::new(&wanted.host_path));
-        let source = source.map_err(|words| format!("device: {words}"))?;
-        devices.extend(one_or_folder(&wanted, &source)?);
+    for wanted in spec.devices.iter().cloned().chain(cdi_devices).chain(all) {
+        let source = sources.check_path(Path::new(&wanted.host_path));
+        let source = source.map_err(|message| format!("device: {message}"))?;
+        devices.extend(expand(&wanted, &source)?);
     }
     Ok(devices)
 }
@@ -50,19 +50,19 @@ pub(super) fn number(path: &Path) -> Result<(i64, i64), String> {
 }
 
 /// Resolves a device node, or all devices in a directory such as /dev/snd.
-fn one_or_folder(wanted: &v1::Device, source: &Way) -> Result<Vec<Device>, String> {
+fn expand(wanted: &v1::Device, source: &TracedPath) -> Result<Vec<Device>, String> {
     let path = &wanted.host_path;
     let failed = |error: std::io::Error| format!("device {path}: {error}");
     let opened = source.open().map_err(failed)?;
     let found = fstat(&opened).map_err(|error| failed(error.into()))?;
-    let (place, access) = inside(wanted)?;
+    let (target, access) = target_and_access(wanted)?;
     if kind(&found) != FileType::Directory {
-        let device = device(&found, place, &access);
+        let device = device(&found, target, &access);
         return Ok(vec![device.ok_or_else(|| format!("{path} is not a device"))?]);
     }
-    let all = below(&opened, Path::new(path)).map_err(failed)?.into_iter();
+    let all = list_devices(&opened, Path::new(path)).map_err(failed)?.into_iter();
     let devices: Vec<Device> =
-        all.filter_map(|(below, found)| device(&found, place.join(below), &access)).collect();
+        all.filter_map(|(below, found)| device(&found, target.join(below), &access)).collect();
     match devices.is_empty() {
         true => Err(format!("{path} has no devices")),
         false => Ok(devices),
@@ -70,19 +70,21 @@ fn one_or_folder(wanted: &v1::Device, source: &Way) -> Result<Vec<Device>, Strin
 }
 
 /// Returns the validated container path and access mode of a device.
-fn inside(wanted: &v1::Device) -> Result<(PathBuf, String), String> {
-    let place = match wanted.container_path.as_str() {
+fn target_and_access(wanted: &v1::Device) -> Result<(PathBuf, String), String> {
+    let target = match wanted.container_path.as_str() {
         "" => PathBuf::from(&wanted.host_path),
-        place => PathBuf::from(place),
+        target => PathBuf::from(target),
     };
-    if !place.is_absolute() {
-        return Err(format!("device path {} is not absolute", place.display()));
+    if !target.is_absolute() {
+        return Err(format!("device path {} is not absolute", target.display()));
     }
-    let access = if wanted.access.is_empty() { READ_WRITE_MAKE } else { &wanted.access };
-    if access.chars().any(|right| !READ_WRITE_MAKE.contains(right)) {
-        return Err(format!("invalid device access {access:?}: expected a combination of r, w and m"));
+    let access = if wanted.access.is_empty() { FULL_ACCESS } else { &wanted.access };
+    if access.chars().any(|right| !FULL_ACCESS.contains(right)) {
+        return Err(format!(
+            "invalid device access {access:?}: expected a combination of r, w and m"
+        ));
     }
-    Ok((place, access.to_owned()))
+    Ok((target, access.to_owned()))
 }
 
 /// Creates a device from a host file's metadata. Returns `None` if the file is not a device node.
@@ -103,18 +105,18 @@ fn is_device(found: &Stat) -> bool {
 
 /// Lists the devices under the directory opened from `path`, without following symlinks. Skips
 /// terminals and the mounts in /dev, which each container has itself.
-fn below(folder: &OwnedFd, path: &Path) -> std::io::Result<Vec<(PathBuf, Stat)>> {
+fn list_devices(dir: &OwnedFd, path: &Path) -> std::io::Result<Vec<(PathBuf, Stat)>> {
     let own = ["pts", "shm", "fd", "mqueue"].map(|name| Path::new("/dev").join(name));
-    let folder = Folder::at(Path::new(&format!("/proc/self/fd/{}", folder.as_raw_fd())))?;
-    let mut walk = Walk::new(&folder);
+    let dir = SafeDir::from_path(Path::new(&format!("/proc/self/fd/{}", dir.as_raw_fd())))?;
+    let mut walk = Walk::new(&dir);
     let mut devices = Vec::new();
     while let Some(entry) = walk.next().transpose() {
         // Skip unreadable directories.
         let Ok(entry) = entry else { continue };
         if own.contains(&path.join(&entry.path)) {
-            walk.leave();
-        } else if is_device(&entry.found) && entry.name != "console" {
-            devices.push((entry.path, entry.found));
+            walk.skip_dir();
+        } else if is_device(&entry.stat) && entry.name != "console" {
+            devices.push((entry.path, entry.stat));
         }
     }
     Ok(devices)
@@ -124,21 +126,21 @@ fn below(folder: &OwnedFd, path: &Path) -> std::io::Result<Vec<(PathBuf, Stat)>>
 mod tests {
     use super::*;
 
-    fn found(host_path: &str, container_path: &str) -> Result<Vec<Device>, String> {
-        let source = Way::of(Path::new(host_path)).unwrap();
+    fn lookup(host_path: &str, container_path: &str) -> Result<Vec<Device>, String> {
+        let source = TracedPath::trace(Path::new(host_path)).unwrap();
         let (host_path, container_path) = (host_path.to_owned(), container_path.to_owned());
-        one_or_folder(&v1::Device { host_path, container_path, access: "r".to_owned() }, &source)
+        expand(&v1::Device { host_path, container_path, access: "r".to_owned() }, &source)
     }
 
     #[test]
     fn directory_expands_to_all_its_devices() {
-        let all = found("/dev", "/other").unwrap();
+        let all = lookup("/dev", "/other").unwrap();
         let null = all.iter().find(|device| device.path == Path::new("/other/null")).unwrap();
         assert_eq!((null.number, null.access.as_str()), ((1, 3), "r"));
-        assert_eq!(found("/dev/null", "").unwrap()[0].path, Path::new("/dev/null"));
+        assert_eq!(lookup("/dev/null", "").unwrap()[0].path, Path::new("/dev/null"));
         for (host_path, container_path) in [("/proc/self/ns", ""), ("/dev", "x"), ("/nowhere", "")]
         {
-            assert!(found(host_path, container_path).is_err(), "{host_path}");
+            assert!(lookup(host_path, container_path).is_err(), "{host_path}");
         }
     }
 }

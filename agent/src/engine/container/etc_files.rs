@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 use nix::fcntl::OFlag;
 
 /// Path of the host's resolver configuration.
-const HOST: &str = "/etc/resolv.conf";
+const HOST_RESOLV_CONF: &str = "/etc/resolv.conf";
 /// Maximum size in bytes of a generated file. Larger files were modified by the container.
-const MOST: u64 = 1 << 20;
+const MAX_FILE_SIZE: u64 = 1 << 20;
 
 /// Inputs for the generated files.
-pub(crate) struct Names<'a> {
+pub(crate) struct EtcConfig<'a> {
     pub(crate) hostname: &'a str,
     pub(crate) domainname: &'a str,
     /// Additional hosts entries, as `NAME=ADDRESS`.
@@ -29,7 +29,7 @@ pub(crate) struct Names<'a> {
     pub(crate) options: &'a [String],
     /// Whether the container uses the host network, and therefore the host's hosts and resolver
     /// settings.
-    pub(crate) of_the_host: bool,
+    pub(crate) host_network: bool,
 }
 
 /// Parses a container's custom DNS servers for use as upstream resolvers.
@@ -38,9 +38,9 @@ pub(crate) fn servers(dns: &[String]) -> Vec<IpAddr> {
 }
 
 /// Writes the files and returns their host and container paths.
-pub(crate) fn write(dir: &Path, names: &Names<'_>) -> io::Result<Vec<(PathBuf, &'static str)>> {
+pub(crate) fn write(dir: &Path, names: &EtcConfig<'_>) -> io::Result<Vec<(PathBuf, &'static str)>> {
     fs::create_dir_all(dir)?;
-    let host = crate::host::text(HOST);
+    let host = crate::host::read_lossy(HOST_RESOLV_CONF);
     let files = [
         ("hostname", "/etc/hostname", format!("{}\n", names.hostname)),
         ("hosts", "/etc/hosts", hosts(names)),
@@ -58,7 +58,7 @@ pub(crate) fn write(dir: &Path, names: &Names<'_>) -> io::Result<Vec<(PathBuf, &
 
 /// Hard-links another container's files, where they exist, so that sharing is transitive. Returns
 /// the paths like [`write`].
-pub(crate) fn share(theirs: &Path, own: &Path) -> io::Result<Vec<(PathBuf, &'static str)>> {
+pub(crate) fn share(source: &Path, own: &Path) -> io::Result<Vec<(PathBuf, &'static str)>> {
     fs::create_dir_all(own)?;
     let mut shared = Vec::new();
     for (name, target) in [
@@ -68,7 +68,7 @@ pub(crate) fn share(theirs: &Path, own: &Path) -> io::Result<Vec<(PathBuf, &'sta
     ] {
         let path = own.join(name);
         clear(&path)?;
-        match fs::hard_link(theirs.join(name), &path) {
+        match fs::hard_link(source.join(name), &path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             linked => {
                 linked?;
@@ -94,7 +94,7 @@ fn clear(path: &Path) -> io::Result<()> {
 
 /// Updates the files from `before` to `now`, unless they were modified. Writes in place because
 /// they are bind-mounted.
-pub(crate) fn renew(dir: &Path, before: &Names<'_>, now: &Names<'_>) -> io::Result<()> {
+pub(crate) fn update(dir: &Path, before: &EtcConfig<'_>, now: &EtcConfig<'_>) -> io::Result<()> {
     if let Some((mut file, text)) = open(&dir.join("hosts"))?
         && text == hosts(before)
     {
@@ -119,11 +119,11 @@ fn open(path: &Path) -> io::Result<Option<(File, String)>> {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(None),
         other => other?,
     };
-    if file.metadata()?.len() > MOST {
+    if file.metadata()?.len() > MAX_FILE_SIZE {
         return Ok(None);
     }
     let mut text = String::new();
-    match (&file).take(MOST).read_to_string(&mut text) {
+    match (&file).take(MAX_FILE_SIZE).read_to_string(&mut text) {
         Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(None),
         other => other.map(|_| Some((file, text))),
     }
@@ -145,9 +145,9 @@ fn replace(file: &mut File, text: &str) -> io::Result<()> {
     file.write_all(text.as_bytes())
 }
 
-fn hosts(names: &Names<'_>) -> String {
-    let mut text = match names.of_the_host {
-        true => crate::host::text("/etc/hosts"),
+fn hosts(names: &EtcConfig<'_>) -> String {
+    let mut text = match names.host_network {
+        true => crate::host::read_lossy("/etc/hosts"),
         false => "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n".to_owned(),
     };
     for extra in names.extra_hosts {
@@ -156,7 +156,7 @@ fn hosts(names: &Names<'_>) -> String {
             let gateway = names.nameservers.first().map(ToString::to_string);
             let address = match (address, gateway) {
                 ("host-gateway", Some(gateway)) => gateway,
-                ("host-gateway", None) if names.of_the_host => Ipv4Addr::LOCALHOST.to_string(),
+                ("host-gateway", None) if names.host_network => Ipv4Addr::LOCALHOST.to_string(),
                 // Without a network, the node is unreachable.
                 ("host-gateway", None) => continue,
                 (address, _) => address.to_owned(),
@@ -179,9 +179,9 @@ fn hosts(names: &Names<'_>) -> String {
 
 /// Generates resolv.conf. On a network it points to the embedded DNS server on the gateway, and
 /// otherwise to the custom servers. `host` is the content of the host's file.
-fn resolv_conf(names: &Names<'_>, host: &str) -> String {
+fn resolv_conf(names: &EtcConfig<'_>, host: &str) -> String {
     let mut text = String::new();
-    if names.of_the_host {
+    if names.host_network {
         host.lines()
             .filter(|line| !is_replaced(line, names))
             .for_each(|line| push(&mut text, line));
@@ -190,18 +190,18 @@ fn resolv_conf(names: &Names<'_>, host: &str) -> String {
         Some(server) => push(&mut text, &format!("nameserver {server}")),
         None => names.dns.iter().for_each(|dns| push(&mut text, &format!("nameserver {dns}"))),
     }
-    let inherited = match names.search.is_empty() && !names.of_the_host {
-        true => searched(host),
+    let inherited = match names.search.is_empty() && !names.host_network {
+        true => search_domains(host),
         false => Vec::new(),
     };
-    let given = names.search.iter().map(String::as_str).chain(inherited);
-    let given: Vec<&str> = given.filter(|domain| *domain != ".").collect();
-    if !given.is_empty() {
-        push(&mut text, &format!("search {}", given.join(" ")));
+    let domains = names.search.iter().map(String::as_str).chain(inherited);
+    let domains: Vec<&str> = domains.filter(|domain| *domain != ".").collect();
+    if !domains.is_empty() {
+        push(&mut text, &format!("search {}", domains.join(" ")));
     }
     if !names.options.is_empty() {
         push(&mut text, &format!("options {}", names.options.join(" ")));
-    } else if !names.of_the_host {
+    } else if !names.host_network {
         push(&mut text, "options ndots:0");
     }
     text
@@ -213,7 +213,7 @@ fn push(text: &mut String, line: &str) {
 }
 
 /// Returns whether the container's settings override a line of the host's resolv.conf.
-fn is_replaced(line: &str, names: &Names<'_>) -> bool {
+fn is_replaced(line: &str, names: &EtcConfig<'_>) -> bool {
     match line.split_whitespace().next() {
         Some("nameserver") => !names.dns.is_empty(),
         Some("search" | "domain") => !names.search.is_empty(),
@@ -223,7 +223,7 @@ fn is_replaced(line: &str, names: &Names<'_>) -> bool {
 }
 
 /// Parses the search domains. The last `search` or legacy `domain` line wins (resolv.conf(5)).
-fn searched(text: &str) -> Vec<&str> {
+fn search_domains(text: &str) -> Vec<&str> {
     let lines = text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
     let mut lines = lines.filter(|words| matches!(words.first(), Some(&("search" | "domain"))));
     lines.next_back().map(|words| words[1..].to_vec()).unwrap_or_default()
@@ -234,15 +234,15 @@ mod tests {
     use super::*;
 
     const GATEWAY: [Ipv4Addr; 1] = [Ipv4Addr::new(10, 9, 0, 1)];
-    const HOSTS_OWN: &str = "# made by hand\ndomain old.example\nnameserver 192.0.2.1\n\
+    const HOST_CONTENT: &str = "# made by hand\ndomain old.example\nnameserver 192.0.2.1\n\
         search corp.example lab.example\noptions edns0\n";
 
     fn names<'a>(
         nameservers: &'a [Ipv4Addr],
         dns: &'a [String],
         search: &'a [String],
-    ) -> Names<'a> {
-        Names {
+    ) -> EtcConfig<'a> {
+        EtcConfig {
             hostname: "web",
             domainname: "",
             extra_hosts: &[],
@@ -251,7 +251,7 @@ mod tests {
             dns,
             search,
             options: &[],
-            of_the_host: false,
+            host_network: false,
         }
     }
 
@@ -284,13 +284,13 @@ mod tests {
         ] {
             let (dns, search) = (texts(dns), texts(search));
             let names = names(nameservers, &dns, &search);
-            assert_eq!(resolv_conf(&names, HOSTS_OWN), expected);
+            assert_eq!(resolv_conf(&names, HOST_CONTENT), expected);
         }
         let options = texts(&["ndots:2", "use-vc"]);
         let search = texts(&["."]);
-        let names = Names { options: &options, ..names(&GATEWAY, &[], &search) };
+        let names = EtcConfig { options: &options, ..names(&GATEWAY, &[], &search) };
         let expected = "nameserver 10.9.0.1\noptions ndots:2 use-vc\n";
-        assert_eq!(resolv_conf(&names, HOSTS_OWN), expected);
+        assert_eq!(resolv_conf(&names, HOST_CONTENT), expected);
     }
 
     #[test]
@@ -324,18 +324,18 @@ mod tests {
     #[test]
     fn custom_settings_override_host_resolv_conf() {
         let (dns, search) = (texts(&["192.0.2.53"]), texts(&["example.com"]));
-        let of_the_host = |dns: &[String], search: &[String]| {
-            let names = Names { of_the_host: true, ..names(&[], dns, search) };
-            resolv_conf(&names, HOSTS_OWN)
+        let host_network = |dns: &[String], search: &[String]| {
+            let names = EtcConfig { host_network: true, ..names(&[], dns, search) };
+            resolv_conf(&names, HOST_CONTENT)
         };
-        assert_eq!(of_the_host(&[], &[]), HOSTS_OWN);
+        assert_eq!(host_network(&[], &[]), HOST_CONTENT);
         assert_eq!(
-            of_the_host(&dns, &[]),
+            host_network(&dns, &[]),
             "# made by hand\ndomain old.example\nsearch corp.example lab.example\noptions edns0\n\
              nameserver 192.0.2.53\n"
         );
         assert_eq!(
-            of_the_host(&[], &search),
+            host_network(&[], &search),
             "# made by hand\nnameserver 192.0.2.1\noptions edns0\nsearch example.com\n"
         );
     }
@@ -348,11 +348,11 @@ mod tests {
         let (before, now) = (names(&GATEWAY, &[], &none), names(&other, &[], &none));
         fs::write(dir.path().join("hosts"), "").unwrap();
         fs::write(&path, resolv_conf(&before, "search then.example\n")).unwrap();
-        renew(dir.path(), &before, &now).unwrap();
+        update(dir.path(), &before, &now).unwrap();
         let expected = "nameserver 10.8.0.1\nsearch then.example\noptions ndots:0\n";
         assert_eq!(fs::read_to_string(&path).unwrap(), expected);
         fs::write(&path, "nameserver 192.0.2.9\n").unwrap();
-        renew(dir.path(), &now, &before).unwrap();
+        update(dir.path(), &now, &before).unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "nameserver 192.0.2.9\n");
     }
 
@@ -376,7 +376,7 @@ mod tests {
             .unwrap();
         holder.stdout.as_mut().unwrap().read_exact(&mut [0; 4]).unwrap();
         let begun = std::time::Instant::now();
-        renew(dir.path(), &before, &now).unwrap();
+        update(dir.path(), &before, &now).unwrap();
         write(dir.path(), &now).unwrap();
         let taken = begun.elapsed();
         holder.kill().and_then(|()| holder.wait()).unwrap();
@@ -393,7 +393,8 @@ mod tests {
             ("web.a.example", "", "10.9.0.2\tweb.a.example web"),
             ("web", "a.example", "10.9.0.2\tweb.a.example web"),
         ] {
-            let names = Names { hostname, domainname, addresses: &address, ..names(&[], &[], &[]) };
+            let names =
+                EtcConfig { hostname, domainname, addresses: &address, ..names(&[], &[], &[]) };
             assert_eq!(hosts(&names).lines().last(), Some(expected));
         }
     }
@@ -401,9 +402,12 @@ mod tests {
     #[test]
     fn resolves_host_gateway_when_reachable() {
         let extra_hosts = texts(&["node.example=host-gateway"]);
-        let line = |nameservers: &[Ipv4Addr], of_the_host| {
-            let names =
-                Names { extra_hosts: &extra_hosts, of_the_host, ..names(nameservers, &[], &[]) };
+        let line = |nameservers: &[Ipv4Addr], host_network| {
+            let names = EtcConfig {
+                extra_hosts: &extra_hosts,
+                host_network,
+                ..names(nameservers, &[], &[])
+            };
             hosts(&names).lines().find(|line| line.ends_with("node.example")).map(str::to_owned)
         };
         assert_eq!(line(&GATEWAY, false).as_deref(), Some("10.9.0.1\tnode.example"));

@@ -13,19 +13,19 @@ use tokio::time::Instant;
 
 use crate::engine::node::Node;
 
-const INTERVAL: Duration = Duration::from_secs(30);
-const START_INTERVAL: Duration = Duration::from_secs(5);
-const TIMEOUT: Duration = Duration::from_secs(30);
-const RETRIES: u32 = 3;
+const DEFAULT_INTERVAL: Duration = Duration::from_secs(30);
+const DEFAULT_START_INTERVAL: Duration = Duration::from_secs(5);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
+const DEFAULT_RETRIES: u32 = 3;
 /// Initial delay between checks of a container that is not healthy yet. Doubles after each check.
-const EARLY: Duration = Duration::from_millis(100);
+const INITIAL_INTERVAL: Duration = Duration::from_millis(100);
 /// Minimum interval that an image may set. Part of each check runs in the agent, outside the
 /// container's resource limits.
-const IMAGES_SHORTEST: Duration = Duration::from_millis(250);
+const MIN_IMAGE_INTERVAL: Duration = Duration::from_millis(250);
 /// Minimum interval between reports of failing checks.
-const QUIET: Duration = Duration::from_secs(1);
+const MIN_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval for polling whether the container is paused.
-const GLANCE: Duration = Duration::from_millis(100);
+const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum bytes of check output to keep, as in Docker.
 const MAX_OUTPUT: usize = 4096;
 
@@ -41,11 +41,11 @@ pub(crate) struct Check {
 }
 
 /// A health status update.
-pub(crate) enum Verdict {
+pub(crate) enum HealthUpdate {
     Healthy,
     /// Not healthy yet, with the last check's output. Sent only if the output changed, and at most
     /// once per second.
-    NotYet(String),
+    Starting(String),
     /// Unhealthy, with the last check's output.
     Unhealthy(String),
 }
@@ -53,7 +53,7 @@ pub(crate) enum Verdict {
 impl Check {
     /// Merges the spec's health check with the image's defaults. Returns `None` if there is no
     /// check or it is disabled.
-    pub(crate) fn of(spec: &ContainerSpec, image: Option<&HealthCheck>) -> Option<Self> {
+    pub(crate) fn resolve(spec: &ContainerSpec, image: Option<&HealthCheck>) -> Option<Self> {
         let check = spec.healthcheck.clone().unwrap_or_default();
         let image = image.cloned().unwrap_or_default();
         let test = if check.test.is_empty() { &image.test } else { &check.test };
@@ -70,16 +70,21 @@ impl Check {
             let set = own.into_iter().chain([image]).find(|set| !set.is_zero());
             set.unwrap_or(default)
         };
-        let paced =
-            |asked: Duration| if asked.is_zero() { asked } else { asked.max(IMAGES_SHORTEST) };
+        let clamped = |requested: Duration| {
+            if requested.is_zero() { requested } else { requested.max(MIN_IMAGE_INTERVAL) }
+        };
         let retries = [check.retries, image.retries].into_iter().find(|retries| *retries > 0);
         Some(Self {
             args,
-            interval: or(&check.interval, paced(image.interval), INTERVAL),
-            timeout: or(&check.timeout, image.timeout, TIMEOUT),
+            interval: or(&check.interval, clamped(image.interval), DEFAULT_INTERVAL),
+            timeout: or(&check.timeout, image.timeout, DEFAULT_TIMEOUT),
             start_period: or(&check.start_period, image.start_period, Duration::ZERO),
-            start_interval: or(&check.start_interval, paced(image.start_interval), START_INTERVAL),
-            retries: retries.unwrap_or(RETRIES),
+            start_interval: or(
+                &check.start_interval,
+                clamped(image.start_interval),
+                DEFAULT_START_INTERVAL,
+            ),
+            retries: retries.unwrap_or(DEFAULT_RETRIES),
         })
     }
 
@@ -91,7 +96,7 @@ impl Check {
 
     /// Returns the delay until the next check. `early` applies during the first interval, at whose
     /// end a check always runs.
-    fn pause(&self, elapsed: Duration, was_healthy: bool, early: Duration) -> Duration {
+    fn next_delay(&self, elapsed: Duration, was_healthy: bool, early: Duration) -> Duration {
         if was_healthy {
             return self.interval;
         }
@@ -108,16 +113,16 @@ impl Check {
 
 /// The last reported failure, for deduplication and rate limiting.
 #[derive(Default)]
-struct Told {
+struct LastReport {
     text: String,
     at: Option<Instant>,
 }
 
-impl Told {
+impl LastReport {
     /// Returns whether to report `output`, and records it if so. Rate-limited output is left for a
     /// later check.
-    fn is_news(&mut self, output: &str, now: Instant) -> bool {
-        let too_soon = self.at.is_some_and(|at| now.duration_since(at) < QUIET);
+    fn should_report(&mut self, output: &str, now: Instant) -> bool {
+        let too_soon = self.at.is_some_and(|at| now.duration_since(at) < MIN_REPORT_INTERVAL);
         if too_soon || (self.at.is_some() && self.text == output) {
             return false;
         }
@@ -129,18 +134,18 @@ impl Told {
 
 /// Runs health checks until the receiver is dropped. The first check runs immediately, so that a
 /// fast service gets traffic early.
-pub(crate) async fn run(node: Node, id: String, check: Check, verdicts: mpsc::Sender<Verdict>) {
-    node.checks.forget(&id);
+pub(crate) async fn run(node: Node, id: String, check: Check, updates: mpsc::Sender<HealthUpdate>) {
+    node.health_results.remove(&id);
     let started = Instant::now();
     let mut was_healthy = false;
     let mut failures = 0;
-    let mut early = EARLY;
-    let mut told = Told::default();
+    let mut early = INITIAL_INTERVAL;
+    let mut last_report = LastReport::default();
     loop {
         match probe(&node, &id, &check).await {
             Ok(()) => {
                 failures = 0;
-                if !was_healthy && verdicts.send(Verdict::Healthy).await.is_err() {
+                if !was_healthy && updates.send(HealthUpdate::Healthy).await.is_err() {
                     return;
                 }
                 was_healthy = true;
@@ -149,8 +154,8 @@ pub(crate) async fn run(node: Node, id: String, check: Check, verdicts: mpsc::Se
                 failures += u32::from(check.counts(started.elapsed(), was_healthy));
                 if !was_healthy
                     && failures < check.retries
-                    && told.is_news(&output, Instant::now())
-                    && verdicts.send(Verdict::NotYet(output.clone())).await.is_err()
+                    && last_report.should_report(&output, Instant::now())
+                    && updates.send(HealthUpdate::Starting(output.clone())).await.is_err()
                 {
                     return;
                 }
@@ -158,38 +163,40 @@ pub(crate) async fn run(node: Node, id: String, check: Check, verdicts: mpsc::Se
                 // first.
                 if failures >= check.retries {
                     was_healthy = false;
-                    if verdicts.send(Verdict::Unhealthy(output)).await.is_err() {
+                    if updates.send(HealthUpdate::Unhealthy(output)).await.is_err() {
                         return;
                     }
                 }
             }
         }
         // Limit the rate, because each update is written to disk.
-        let least = if failures >= check.retries { QUIET } else { Duration::ZERO };
-        tokio::time::sleep(check.pause(started.elapsed(), was_healthy, early).max(least)).await;
+        let min_delay =
+            if failures >= check.retries { MIN_REPORT_INTERVAL } else { Duration::ZERO };
+        tokio::time::sleep(check.next_delay(started.elapsed(), was_healthy, early).max(min_delay))
+            .await;
         early = early.saturating_mul(2);
     }
 }
 
 async fn probe(node: &Node, id: &str, check: &Check) -> Result<(), String> {
-    let (started_at, said) = loop {
+    let (started_at, outcome) = loop {
         until_paused(node, id, false).await;
         let started_at = Some(timestamp(SystemTime::now()));
-        let mut asking = pin!(ask(node, id, check));
+        let mut running = pin!(exec_check(node, id, check));
         tokio::select! {
-            said = &mut asking => break (started_at, said),
+            outcome = &mut running => break (started_at, outcome),
             // Discard the result if the container was paused during the check, for example by a
             // commit.
-            () = until_paused(node, id, true) => drop(asking.await),
+            () = until_paused(node, id, true) => drop(running.await),
         }
     };
-    let (exit_code, output) = match &said {
+    let (exit_code, output) = match &outcome {
         Ok((exit_code, output)) => (*exit_code, output.clone()),
         Err(words) => (-1, words.clone()),
     };
     let finished_at = Some(timestamp(SystemTime::now()));
-    node.checks.add(id, HealthResult { started_at, finished_at, exit_code, output });
-    match said? {
+    node.health_results.add(id, HealthResult { started_at, finished_at, exit_code, output });
+    match outcome? {
         (0, _) => Ok(()),
         (code, output) => Err(failure(code, &output)),
     }
@@ -197,12 +204,12 @@ async fn probe(node: &Node, id: &str, check: &Check) -> Result<(), String> {
 
 async fn until_paused(node: &Node, id: &str, is_paused: bool) {
     while node.runtime.is_paused(id) != is_paused {
-        tokio::time::sleep(GLANCE).await;
+        tokio::time::sleep(PAUSE_POLL_INTERVAL).await;
     }
 }
 
 /// Runs the check command and returns its exit code and output.
-async fn ask(node: &Node, id: &str, check: &Check) -> Result<(i32, String), String> {
+async fn exec_check(node: &Node, id: &str, check: &Check) -> Result<(i32, String), String> {
     let request = ExecRequest {
         args: check.args.clone(),
         timeout_ms: check.timeout.as_millis().try_into().unwrap_or(u64::MAX),
@@ -247,8 +254,11 @@ mod tests {
     fn clamps_image_interval_to_minimum() {
         let (test, interval) = (vec!["CMD".into(), "true".into()], Duration::from_nanos(1));
         let image = HealthCheck { test, interval, ..HealthCheck::default() };
-        let check = Check::of(&ContainerSpec::default(), Some(&image)).unwrap();
-        assert_eq!((check.interval, check.start_interval), (IMAGES_SHORTEST, START_INTERVAL));
+        let check = Check::resolve(&ContainerSpec::default(), Some(&image)).unwrap();
+        assert_eq!(
+            (check.interval, check.start_interval),
+            (MIN_IMAGE_INTERVAL, DEFAULT_START_INTERVAL)
+        );
     }
 
     #[test]
@@ -259,17 +269,18 @@ mod tests {
             let check = Check {
                 args: Vec::new(),
                 interval: Duration::from_secs(interval),
-                timeout: TIMEOUT,
+                timeout: DEFAULT_TIMEOUT,
                 start_period: Duration::from_secs(start_period),
-                start_interval: START_INTERVAL,
-                retries: RETRIES,
+                start_interval: DEFAULT_START_INTERVAL,
+                retries: DEFAULT_RETRIES,
             };
-            let (mut elapsed, mut early, mut counted) = (Duration::ZERO, EARLY, Vec::new());
+            let (mut elapsed, mut early, mut counted) =
+                (Duration::ZERO, INITIAL_INTERVAL, Vec::new());
             while counted.len() < 3 {
                 if check.counts(elapsed, false) {
                     counted.push(elapsed.as_secs());
                 }
-                elapsed += check.pause(elapsed, false, early);
+                elapsed += check.next_delay(elapsed, false, early);
                 early *= 2;
             }
             assert_eq!(counted, expected, "interval {interval}, start period {start_period}");
@@ -288,7 +299,7 @@ mod tests {
             let words = test.split(',').map(str::to_owned).collect();
             let healthcheck = shoal_proto::v1::HealthCheck { test: words, ..Default::default() };
             let spec = ContainerSpec { healthcheck: Some(healthcheck), ..Default::default() };
-            let check = Check::of(&spec, None);
+            let check = Check::resolve(&spec, None);
             assert_eq!(check.map_or_else(String::new, |check| check.args.join(",")), expected);
         }
     }
@@ -301,7 +312,7 @@ mod tests {
 
     #[test]
     fn deduplicates_and_rate_limits_failure_reports() {
-        let mut told = Told::default();
+        let mut last_report = LastReport::default();
         let start = Instant::now();
         for (output, milliseconds, expected) in [
             ("exit code 1: refused", 0, true),
@@ -312,7 +323,11 @@ mod tests {
             ("exit code 1: refused", 9100, true),
         ] {
             let now = start + Duration::from_millis(milliseconds);
-            assert_eq!(told.is_news(output, now), expected, "{output} at {milliseconds}");
+            assert_eq!(
+                last_report.should_report(output, now),
+                expected,
+                "{output} at {milliseconds}"
+            );
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::engine::node::Node;
 /// Maximum bytes of hook output to keep.
 const MAX_OUTPUT: usize = 4096;
 /// Extra time after a hook's timeout for its result to arrive.
-const ANSWER: Duration = Duration::from_secs(1);
+const RESULT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs hooks in order. `limit` is the timeout of each hook, if any.
 ///
@@ -43,22 +43,22 @@ pub(crate) async fn run(
         let result = blocking(move || runtime.exec(&own, &request));
         // Enforce the timeout here too, because the container can stall the process that normally
         // does.
-        let patience = limit.map_or(Duration::MAX, |limit| limit.saturating_add(ANSWER));
+        let timeout = limit.map_or(Duration::MAX, |limit| limit.saturating_add(RESULT_TIMEOUT));
         let result = tokio::select! {
-            result = tokio::time::timeout(patience, result) => result,
+            result = tokio::time::timeout(timeout, result) => result,
             // In a shared PID namespace, only the shim kills the hook when the container exits, so
             // handle a lost shim.
             Ok(None) = node.runtime.wait(id) => {
                 return Err(format!("{kind} hook {:?}: the container has exited", hook.command.join(" ")));
             }
         };
-        let words = match result {
+        let reason = match result {
             Err(_) | Ok(Ok(ExecResult { timed_out: true, .. })) => "timed out".to_owned(),
             Ok(Ok(result)) if result.exit_code == 0 => continue,
             Ok(Ok(result)) => failure(result.exit_code, &String::from_utf8_lossy(&result.output)),
             Ok(Err(error)) => error.to_string(),
         };
-        return Err(format!("{kind} hook {:?}: {words}", hook.command.join(" ")));
+        return Err(format!("{kind} hook {:?}: {reason}", hook.command.join(" ")));
     }
     Ok(())
 }

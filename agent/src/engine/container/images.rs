@@ -6,16 +6,16 @@ use std::str::FromStr;
 
 use oci_spec::image::ImageConfiguration;
 use oci_spec::runtime::Mount as OciMount;
-use shoal_image::{Digest, Image, ImageError, Logins, Platform, Reference};
+use shoal_image::{Digest, Image, ImageError, Platform, Reference, RegistryCredentials};
 use shoal_proto::v1::{ContainerSpec, Mount, MountType};
 use shoal_runtime::spec;
 
-use super::mounts::wanted;
+use super::mounts::effective_mounts;
 use crate::engine::node::{Node, Volumes};
 use crate::host;
 
 /// Length of a short image ID.
-const SHORT_ID: usize = 12;
+const SHORT_ID_LEN: usize = 12;
 
 /// Returns the names of the images that a container mounts.
 pub(crate) fn mounted(spec: &ContainerSpec) -> impl Iterator<Item = &str> {
@@ -25,71 +25,79 @@ pub(crate) fn mounted(spec: &ContainerSpec) -> impl Iterator<Item = &str> {
 
 /// Resolves an image name from a spec locally. A short hex name such as `db` is never treated as an
 /// ID prefix, which an image's author could choose.
-pub(crate) async fn here(node: &Node, name: &str) -> Result<Option<Image>, ImageError> {
-    let found = match name.len() < SHORT_ID && name.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+pub(crate) async fn resolve_local(node: &Node, name: &str) -> Result<Option<Image>, ImageError> {
+    let found = match name.len() < SHORT_ID_LEN && name.bytes().all(|byte| byte.is_ascii_hexdigit())
+    {
         true => node.images.resolve(&format!("{name}:latest")).await?,
         false => node.images.resolve(name).await?,
     };
-    Ok(found.filter(|image| !is_wrong_one(name, &image.manifest_digest, &image.platform)))
+    Ok(found.filter(|image| !is_platform_mismatch(name, &image.manifest_digest, &image.platform)))
 }
 
 /// Returns whether `name` pins an index digest and the local image is that index's variant for
 /// another platform, as a build may have pulled.
-pub(crate) fn is_wrong_one(name: &str, manifest: &Digest, platform: &Platform) -> bool {
+pub(crate) fn is_platform_mismatch(name: &str, manifest: &Digest, platform: &Platform) -> bool {
     let is_of_index = |name: Reference| name.digest().is_some_and(|digest| digest != manifest);
     name.parse().is_ok_and(is_of_index) && host::platform().rank(platform).is_none()
 }
 
 /// Returns a local image, pulling it if it is missing.
-pub(crate) async fn provide(node: &Node, name: &str, logins: &Logins) -> Result<Image, String> {
+pub(crate) async fn ensure(
+    node: &Node,
+    name: &str,
+    credentials: &RegistryCredentials,
+) -> Result<Image, String> {
     let failed = |error: &dyn std::fmt::Display| format!("the mounted image {name}: {error}");
-    match here(node, name).await.map_err(|error| failed(&error))? {
+    match resolve_local(node, name).await.map_err(|error| failed(&error))? {
         Some(image) => Ok(image),
         None => {
             let reference = Reference::from_str(name).map_err(|error| failed(&error))?;
-            let pulled = node.images.pull(&reference, &Platform::host(), logins, |_| {}).await;
+            let pulled = node.images.pull(&reference, &Platform::host(), credentials, |_| {}).await;
             pulled.map_err(|error| failed(&error))
         }
     }
 }
 
 /// Pins the mounted images before the container starts.
-pub(super) async fn hold(
+pub(super) async fn pin(
     node: &Node,
     id: &str,
     spec: &ContainerSpec,
     image: &ImageConfiguration,
 ) -> Result<(), String> {
-    for mount in wanted(spec, image)?.iter().filter(|one| one.r#type() == MountType::Image) {
+    for mount in
+        effective_mounts(spec, image)?.iter().filter(|one| one.r#type() == MountType::Image)
+    {
         // A task's images were already pulled with the service's credentials.
-        let mounted = provide(node, &mount.source, &node.logins(None)).await?;
-        let held = node.images.prepare_snapshot(&holder(id, mount), &mounted).await;
-        held.map_err(|error| error.to_string())?;
+        let mounted = ensure(node, &mount.source, &node.registry_auth(None)).await?;
+        let pinned = node.images.prepare_snapshot(&snapshot_key(id, mount), &mounted).await;
+        pinned.map_err(|error| error.to_string())?;
     }
     Ok(())
 }
 
 /// Unpins the mounted images after the container exits.
 pub(crate) async fn release(node: &Node, id: &str) -> Result<(), shoal_image::ImageError> {
-    for held in node.images.snapshots_of(&format!("{id}-")) {
-        node.images.remove_snapshot(&held).await?;
+    for pinned in node.images.snapshots_with_prefix(&format!("{id}-")) {
+        node.images.remove_snapshot(&pinned).await?;
     }
     Ok(())
 }
 
 /// Returns the container that pins an image with this snapshot, or `None` for a rootfs snapshot.
-pub(crate) fn holder_of(snapshot: &str) -> Option<&str> {
+pub(crate) fn snapshot_owner(snapshot: &str) -> Option<&str> {
     Volumes::owner(snapshot)
 }
 
-fn holder(container: &str, mount: &Mount) -> String {
+fn snapshot_key(container: &str, mount: &Mount) -> String {
     Volumes::anonymous(container, &mount.target)
 }
 
 /// Returns the OCI mount for a pinned image.
 pub(super) fn mount(node: &Node, container: &str, mount: &Mount) -> Result<OciMount, String> {
-    let layers = node.images.layers(&holder(container, mount));
-    let layers = layers.ok_or_else(|| format!("the mounted image {} no longer exists", mount.source))?;
+    let layers = node.images.layers(&snapshot_key(container, mount));
+    let layers =
+        layers.ok_or_else(|| format!("the mounted image {} no longer exists", mount.source))?;
     let built = spec::image(&mount.source, &layers, &mount.subpath, Path::new(&mount.target));
     built.map_err(|error| error.to_string())
 }
@@ -102,10 +110,10 @@ mod tests {
     fn index_digest_does_not_match_other_platform() {
         let (index, manifest) = (Digest::of(b"index"), Digest::of(b"manifest"));
         let other = "linux/s390x".parse().unwrap();
-        assert!(is_wrong_one(&format!("db:1@{index}"), &manifest, &other));
-        assert!(!is_wrong_one(&format!("db:1@{index}"), &manifest, &Platform::host()));
-        for meant in [format!("db@{manifest}"), "db:1".to_owned()] {
-            assert!(!is_wrong_one(&meant, &manifest, &other), "{meant}");
+        assert!(is_platform_mismatch(&format!("db:1@{index}"), &manifest, &other));
+        assert!(!is_platform_mismatch(&format!("db:1@{index}"), &manifest, &Platform::host()));
+        for name in [format!("db@{manifest}"), "db:1".to_owned()] {
+            assert!(!is_platform_mismatch(&name, &manifest, &other), "{name}");
         }
     }
 }

@@ -8,14 +8,14 @@ use shoal_runtime::spec::{BlockIo, ContainerOptions, DeviceRate};
 use super::devices;
 
 /// Minimum memory limit in bytes, as in Docker.
-const LEAST_MEMORY: i64 = 6 << 20;
+const MIN_MEMORY: i64 = 6 << 20;
 
 /// Validates the limits and copies them into `options`.
 ///
 /// # Errors
 ///
 /// Returns an error if a limit is out of range or conflicts with another.
-pub(crate) fn limit(
+pub(crate) fn apply_limits(
     options: &mut ContainerOptions,
     limits: &ContainerLimits,
 ) -> Result<(), String> {
@@ -23,7 +23,7 @@ pub(crate) fn limit(
     if swap > 0 && swap < limits.memory_bytes {
         return Err("the memory-swap limit must not be lower than the memory limit".to_owned());
     }
-    if limits.memory_bytes > 0 && limits.memory_bytes < LEAST_MEMORY {
+    if limits.memory_bytes > 0 && limits.memory_bytes < MIN_MEMORY {
         return Err("the memory limit must be at least 6m".to_owned());
     }
     if limits.nano_cpus > 0 && limits.cpu_quota > 0 {

@@ -28,7 +28,7 @@ pub(super) fn config(
         max_files: MAX_FILES,
         ..LogConfig::default()
     };
-    log::driver(&driver.name).map_err(|error| error.to_string())?;
+    log::validate_driver(&driver.name).map_err(|error| error.to_string())?;
     match driver.name.as_str() {
         "none" => config.path = PathBuf::new(),
         "journald" => {
@@ -41,7 +41,7 @@ pub(super) fn config(
     }
     for (name, value) in &driver.options {
         let wrong = |error: log::LogConfigError| format!("log option {name}: {error}");
-        log::option(&driver.name, name, value).map_err(wrong)?;
+        log::validate_option(&driver.name, name, value).map_err(wrong)?;
         match name.as_str() {
             "max-size" => config.max_size = log::max_size(value).map_err(wrong)?,
             "max-file" => config.max_files = log::max_file(value).map_err(wrong)?,
@@ -54,7 +54,7 @@ pub(super) fn config(
 /// Formats the journal fields, using Docker's names (see its "Journald logging driver"
 /// documentation).
 fn journal_fields(spec: &ContainerSpec, driver: &LogDriver, id: &str, name: &str) -> String {
-    let short = super::short(id);
+    let short = super::short_id(id);
     let tag = driver.options.get("tag").cloned().unwrap_or_else(|| short.clone());
     let more = log::attributes(&driver.options, &spec.labels, &spec.env).into_iter();
     let more = more.map(|(name, value)| (journal_name(&name), value));

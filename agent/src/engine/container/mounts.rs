@@ -8,16 +8,16 @@ use oci_spec::image::ImageConfiguration;
 use oci_spec::runtime::Mount as OciMount;
 use rustix::fs::FileType;
 use shoal_files::truncate::excerpt;
-use shoal_files::{Folder, device, kind, split};
 use shoal_files::{MAX_PATH, remove_tree};
+use shoal_files::{SafeDir, device, kind, split};
 use shoal_image::Snapshot;
-use shoal_proto::spec::host_path::names_file;
+use shoal_proto::spec::host_path::looks_like_file;
 use shoal_proto::spec::tmpfs;
 use shoal_proto::v1::{ContainerSpec, Mount, MountType};
-use shoal_runtime::{Filling, Rootfs, StoppedFiles, VolumeFiles, spec};
+use shoal_runtime::{PopulateMode, Rootfs, StoppedFiles, VolumeFiles, spec};
 
 use super::images;
-use super::mount_sources::{Sources, plain};
+use super::mount_sources::{MountSources, normalize};
 use super::payloads;
 use crate::engine::node::{Node, Volumes};
 
@@ -40,7 +40,7 @@ pub(crate) fn clean(path: &Path) -> PathBuf {
 /// # Errors
 ///
 /// Returns an error if a target is invalid or duplicated.
-pub(crate) fn wanted(
+pub(crate) fn effective_mounts(
     spec: &ContainerSpec,
     image: &ImageConfiguration,
 ) -> Result<Vec<Mount>, String> {
@@ -84,7 +84,7 @@ fn target(text: &str) -> Result<PathBuf, String> {
 /// Returns the name of a mount's volume, or `None` for other mount types.
 pub(crate) fn volume(volumes: &Volumes, container: &str, mount: &Mount) -> Option<String> {
     match (mount.r#type(), mount.source.as_str()) {
-        (MountType::Volume, "") => Some(volumes.own_at(container, &mount.target)),
+        (MountType::Volume, "") => Some(volumes.anonymous_at(container, &mount.target)),
         (MountType::Volume, name) => Some(name.to_owned()),
         (MountType::Bind | MountType::Tmpfs | MountType::Image, _) => None,
     }
@@ -99,7 +99,7 @@ pub(crate) fn rootfs(snapshot: Snapshot) -> Rootfs {
 /// Creates missing volumes, mounts externally backed ones until `holder` releases them, and resumes
 /// any interrupted population. For a new container, empty volumes are populated from the image,
 /// even if they are mounted read-only.
-pub(crate) async fn provide_volumes(
+pub(crate) async fn prepare_volumes(
     node: &Node,
     (id, holder): (&str, &str),
     spec: &ContainerSpec,
@@ -107,23 +107,23 @@ pub(crate) async fn provide_volumes(
     rootfs: Rootfs,
     is_new: bool,
 ) -> Result<(), String> {
-    let all = wanted(spec, image)?;
+    let all = effective_mounts(spec, image)?;
     if all.iter().all(|mount| mount.r#type() != MountType::Volume) {
         return Ok(());
     }
-    let has_own_users = has_own_users(node, spec);
+    let in_userns = uses_userns(node, spec);
     let (node, id, holder) = (node.clone(), id.to_owned(), holder.to_owned());
     let spec = spec.clone();
     let provide = move || {
         let volumes =
             all.iter().filter_map(|mount| Some((mount, volume(&node.volumes, &id, mount)?)));
         let volumes = volumes.map(|(mount, name)| {
-            let files = node.volumes.provide(&name, mount, &holder);
+            let files = node.volumes.acquire(&name, mount, &holder);
             Ok((mount, files.map_err(|error| error.to_string())?, name))
         });
         let volumes = volumes.collect::<Result<Vec<_>, String>>()?;
-        let sources = Sources::of(&node, &id, &all, &spec)?;
-        sources.list(&id)?;
+        let sources = MountSources::resolve(&node, &id, &all, &spec)?;
+        sources.record(&id)?;
         let mut held = Vec::new();
         let provided = volumes.into_iter().map(|(mount, mut files, name)| {
             // Populate through an open descriptor of the verified source directory.
@@ -133,25 +133,25 @@ pub(crate) async fn provide_volumes(
                 held.push(opened);
             }
             let source = node.volumes.source(&name).map_err(|error| error.to_string())?;
-            let noted = node.volumes.note_user(&name, &id, mount);
+            let noted = node.volumes.add_user(&name, &id, mount);
             noted.map_err(|error| format!("volume {name}: {error}"))?;
             if source.is_read_only() {
                 return Ok(None);
             }
-            let filling = match is_new {
+            let populate = match is_new {
                 // A subpath must already exist, so it is never populated.
-                _ if mount.no_copy || !mount.subpath.is_empty() => Filling::Never,
+                _ if mount.no_copy || !mount.subpath.is_empty() => PopulateMode::Never,
                 // Files meant for the container's root would be owned by the host's root.
-                _ if has_own_users && node.volumes.is_of_host(&name) => Filling::Never,
-                true => Filling::New,
-                false => Filling::Begun,
+                _ if in_userns && node.volumes.is_host_visible(&name) => PopulateMode::Never,
+                true => PopulateMode::IfEmpty,
+                false => PopulateMode::IfInterrupted,
             };
-            let (notes, target) = (node.volumes.folder(&name), PathBuf::from(&mount.target));
+            let (state_dir, target) = (node.volumes.dir(&name), PathBuf::from(&mount.target));
             let is_private = source.is_private();
-            Ok::<_, String>(Some(VolumeFiles { files, notes, target, filling, is_private }))
+            Ok::<_, String>(Some(VolumeFiles { files, state_dir, target, populate, is_private }))
         });
         let provided = provided.filter_map(Result::transpose).collect::<Result<Vec<_>, _>>()?;
-        let filled = node.runtime.fill_volumes(&rootfs, &provided, remove_tree);
+        let filled = node.runtime.populate_volumes(&rootfs, &provided, remove_tree);
         filled.map_err(|error| error.to_string())
     };
     let provided = tokio::task::spawn_blocking(provide).await;
@@ -159,20 +159,20 @@ pub(crate) async fn provide_volumes(
 }
 
 /// Returns whether the container runs in a user namespace.
-pub(super) fn has_own_users(node: &Node, spec: &ContainerSpec) -> bool {
-    matches!(node.users.range(spec), Ok(Some(_)))
+pub(super) fn uses_userns(node: &Node, spec: &ContainerSpec) -> bool {
+    matches!(node.userns.range(spec), Ok(Some(_)))
 }
 
 /// Creates and populates a new container's volumes. As in Docker, this happens at creation, so a
 /// volume that is emptied later stays empty.
-pub(crate) async fn make_volumes(
+pub(crate) async fn create_volumes(
     node: &Node,
     id: &str,
     spec: &ContainerSpec,
     image: &ImageConfiguration,
     snapshot: &Snapshot,
 ) -> Result<(), String> {
-    for mount in wanted(spec, image)? {
+    for mount in effective_mounts(spec, image)? {
         let is_missing = mount.r#type() == MountType::Bind && !Path::new(&mount.source).exists();
         if is_missing && is_file(snapshot, &mount.target) {
             let Mount { source, target, .. } = &mount;
@@ -181,14 +181,14 @@ pub(crate) async fn make_volumes(
             ));
         }
     }
-    provide_volumes(node, (id, id), spec, image, rootfs(snapshot.clone()), true).await
+    prepare_volumes(node, (id, id), spec, image, rootfs(snapshot.clone()), true).await
 }
 
 /// Returns whether the image has a regular file at `target`. Does not follow symlinks, which could
 /// resolve to host files.
 fn is_file(snapshot: &Snapshot, target: &str) -> bool {
-    let (folder, name) = split(Path::new(target.trim_start_matches('/')));
-    let look = |layer: &PathBuf| Folder::at(layer)?.plain(folder)?.look(name);
+    let (dir, name) = split(Path::new(target.trim_start_matches('/')));
+    let look = |layer: &PathBuf| SafeDir::from_path(layer)?.open_dir_nofollow(dir)?.lstat(name);
     let found = snapshot.lower.iter().find_map(|layer| look(layer).ok());
     found.is_some_and(|found| kind(&found) == FileType::RegularFile)
 }
@@ -202,15 +202,17 @@ pub(crate) fn stopped_files(
     image: &ImageConfiguration,
     rootfs: Rootfs,
 ) -> Result<StoppedFiles, String> {
-    let all = wanted(spec, image)?;
-    let lasts = |mount: &Mount| !matches!(mount.r#type(), MountType::Tmpfs | MountType::Image);
+    let all = effective_mounts(spec, image)?;
+    let is_persistent =
+        |mount: &Mount| !matches!(mount.r#type(), MountType::Tmpfs | MountType::Image);
     let kept = all.iter().filter_map(|mount| {
-        if lasts(mount) {
+        if is_persistent(mount) {
             return Some(mount.clone());
         }
         // Keep hiding whatever this mount covers in a volume or bind mount.
-        let hides =
-            all.iter().any(|one| lasts(one) && Path::new(&mount.target).starts_with(&one.target));
+        let hides = all
+            .iter()
+            .any(|one| is_persistent(one) && Path::new(&mount.target).starts_with(&one.target));
         let target = mount.target.clone();
         hides.then(|| Mount { r#type: MountType::Tmpfs.into(), target, ..Mount::default() })
     });
@@ -219,8 +221,8 @@ pub(crate) fn stopped_files(
     let others = all.iter().filter(|one| mounts.iter().all(|kept| kept.target != one.target));
     let covered =
         others.map(|one| PathBuf::from(&one.target)).chain(payloads::targets(spec)).collect();
-    let users = super::userns::ids_while_stopped(node, id, spec)?;
-    let sources = made_sources(node, id, &mounts, &all, spec)?;
+    let users = super::userns::stopped_id_mapping(node, id, spec)?;
+    let sources = prepare_sources(node, id, &mounts, &all, spec)?;
     let mounts = build(node, id, &mounts, &sources)?;
     Ok(StoppedFiles { rootfs, mounts, covered, read_only: spec.read_only, users })
 }
@@ -228,99 +230,106 @@ pub(crate) fn stopped_files(
 /// Adds the injected files to `mounts`. They go last, so that no volume hides them, even through a
 /// symlink. An injected directory still precedes the mounts nested in it.
 pub(super) fn with_files(mut mounts: Vec<OciMount>, files: &[OciMount]) -> Vec<OciMount> {
-    let holds = |folder: &OciMount| {
-        let mut places = mounts.iter().chain(files).map(OciMount::destination);
-        places.any(|place| place != folder.destination() && place.starts_with(folder.destination()))
+    let holds = |dir: &OciMount| {
+        let mut destinations = mounts.iter().chain(files).map(OciMount::destination);
+        destinations.any(|destination| {
+            destination != dir.destination() && destination.starts_with(dir.destination())
+        })
     };
-    let (folders, last): (Vec<_>, Vec<_>) = files.iter().cloned().partition(holds);
-    mounts.extend(folders);
+    let (dirs, last): (Vec<_>, Vec<_>) = files.iter().cloned().partition(holds);
+    mounts.extend(dirs);
     mounts.sort_by_key(|mount| mount.destination().components().count());
     mounts.extend(last);
     mounts
 }
 
-/// Creates the missing bind sources in `asked`, then resolves the sources of `all` mounts. A
+/// Creates the missing bind sources in `requested`, then resolves the sources of `all` mounts. A
 /// missing directory would not be recognized as container-writable, and a replica could plant a
 /// symlink in it before it is mounted.
-pub(super) fn made_sources<'a>(
+pub(super) fn prepare_sources<'a>(
     node: &'a Node,
     container: &str,
-    asked: &[Mount],
+    requested: &[Mount],
     all: &'a [Mount],
     spec: &ContainerSpec,
-) -> Result<Sources<'a>, String> {
+) -> Result<MountSources<'a>, String> {
     let mut binds: Vec<&Mount> =
-        asked.iter().filter(|one| one.r#type() == MountType::Bind).collect();
+        requested.iter().filter(|one| one.r#type() == MountType::Bind).collect();
     // Create outer directories first, because a host symlink may point to one.
     binds.sort_by_key(|one| Path::new(&one.source).components().count());
     for mount in binds {
-        let path = plain(PathBuf::from(&mount.source));
+        let path = normalize(PathBuf::from(&mount.source));
         // Do not create the target of a dangling symlink, which may be on an unmounted disk.
         let nearest = path.ancestors().find(|one| one.symlink_metadata().is_ok());
-        if nearest.is_none_or(|there| there == path || !there.exists()) {
+        if nearest.is_none_or(|existing| existing == path || !existing.exists()) {
             continue;
         }
-        let source = Sources::of(node, container, all, spec)?.find(mount)?;
+        let source = MountSources::resolve(node, container, all, spec)?.find(mount)?;
         let source = source.filter(|_| mount.create_host_path).ok_or_else(|| missing(mount))?;
-        if names_file(&mount.source) || names_file(&mount.target) {
-            return Err(format!("{}; not creating a directory because the path looks like a file", missing(mount)));
+        if looks_like_file(&mount.source) || looks_like_file(&mount.target) {
+            return Err(format!(
+                "{}; not creating a directory because the path looks like a file",
+                missing(mount)
+            ));
         }
-        source.make_folders().map_err(|error| format!("{}: {error}", mount.source))?;
+        source.create_dirs().map_err(|error| format!("{}: {error}", mount.source))?;
     }
-    Sources::of(node, container, all, spec)
+    MountSources::resolve(node, container, all, spec)
 }
 
 fn missing(mount: &Mount) -> String {
     format!("bind mount: {} does not exist on this node", mount.source)
 }
 
-/// Converts the mounts in `asked` to OCI mounts.
+/// Converts the mounts in `requested` to OCI mounts.
 pub(super) fn build(
     node: &Node,
     container: &str,
-    asked: &[Mount],
-    sources: &Sources<'_>,
+    requested: &[Mount],
+    sources: &MountSources<'_>,
 ) -> Result<Vec<OciMount>, String> {
-    asked.iter().map(|mount| build_one(node, container, mount, sources)).collect()
+    requested.iter().map(|mount| build_one(node, container, mount, sources)).collect()
 }
 
 fn build_one(
     node: &Node,
     container: &str,
     mount: &Mount,
-    sources: &Sources<'_>,
+    sources: &MountSources<'_>,
 ) -> Result<OciMount, String> {
     let target = Path::new(&mount.target);
-    let of_host = sources.find(mount)?;
-    let is_device = of_host
+    let host_source = sources.find(mount)?;
+    let is_device = host_source
         .as_ref()
-        .is_some_and(|way| is_everybodys_device(&clean(&way.place.join(&mount.subpath))));
+        .is_some_and(|traced| is_harmless_device(&clean(&traced.resolved.join(&mount.subpath))));
     let access = if mount.read_only || is_device { "ro" } else { "rw" };
-    let bind = |(source, further): (PathBuf, Vec<String>), options: &[&str]| {
-        let options = options.iter().copied().chain(further.iter().map(String::as_str));
+    let bind = |(source, extra): (PathBuf, Vec<String>), options: &[&str]| {
+        let options = options.iter().copied().chain(extra.iter().map(String::as_str));
         spec::mount("bind", &source, target, &options.collect::<Vec<_>>())
     };
     let built = match mount.r#type() {
         MountType::Volume => {
             let name = volume(&node.volumes, container, mount).unwrap_or_default();
-            let made_of = node.volumes.source(&name).map_err(|error| error.to_string())?;
-            let depth = if made_of.is_top_alone() { "bind" } else { "rbind" };
+            let backing = node.volumes.source(&name).map_err(|error| error.to_string())?;
+            let depth = if backing.is_non_recursive_bind() { "bind" } else { "rbind" };
             let mut options = vec![depth, "rprivate", access];
-            match of_host {
+            match host_source {
                 // Do not idmap host directories, where the container's root would act as the host's
                 // root.
-                Some(_) => options.extend(made_of.restrictions()),
-                None if node.volumes.is_of_host(&name) => {}
+                Some(_) => options.extend(backing.restrictions()),
+                None if node.volumes.is_host_visible(&name) => {}
                 None => options.push("idmap"),
             }
             let own = node.volumes.path(&name);
-            match of_host {
-                Some(way) => bind(sources.mounted(mount, way)?, &options),
-                None => bind((own.clone(), sources.part(mount, &own)?), &options),
+            match host_source {
+                Some(traced) => bind(sources.source_and_options(mount, traced)?, &options),
+                None => bind((own.clone(), sources.subpath_options(mount, &own)?), &options),
             }
         }
         MountType::Bind => {
-            let way = of_host.filter(|way| way.place.exists()).ok_or_else(|| missing(mount))?;
+            let traced = host_source
+                .filter(|traced| traced.resolved.exists())
+                .ok_or_else(|| missing(mount))?;
             let propagation = match mount.propagation.as_str() {
                 "" => "rprivate",
                 known @ ("private" | "rprivate" | "shared" | "rshared" | "slave" | "rslave") => {
@@ -331,23 +340,23 @@ fn build_one(
             let depth = match mount.recursive.as_str() {
                 "" => ["rbind", access].to_vec(),
                 "disabled" => ["bind", access].to_vec(),
-                "writable" => ["rbind", access, spec::TOP_ALONE].to_vec(),
+                "writable" => ["rbind", access, spec::NON_RECURSIVE_READ_ONLY].to_vec(),
                 other => return Err(format!("bind recursive: {other:?} is unknown")),
             };
-            bind(sources.mounted(mount, way)?, &[&depth[..], &[propagation]].concat())
+            bind(sources.source_and_options(mount, traced)?, &[&depth[..], &[propagation]].concat())
         }
         MountType::Tmpfs => {
             for option in &mount.tmpfs_options {
                 tmpfs::set(&mut Mount::default(), option).map_err(|error| error.to_string())?;
             }
             // Apply Docker's default options unless they are explicitly negated.
-            let usual = ["nosuid", "nodev", "noexec"].into_iter();
-            let is_asked = |option: &&str| {
+            let defaults = ["nosuid", "nodev", "noexec"].into_iter();
+            let applies = |option: &&str| {
                 let opposite = option.strip_prefix("no");
-                mount.tmpfs_options.iter().all(|asked| opposite != Some(asked.as_str()))
+                mount.tmpfs_options.iter().all(|requested| opposite != Some(requested.as_str()))
             };
             let mut options: Vec<String> =
-                usual.filter(is_asked).chain([access]).map(str::to_owned).collect();
+                defaults.filter(applies).chain([access]).map(str::to_owned).collect();
             options.extend(mount.tmpfs_options.iter().cloned());
             if mount.tmpfs_size_bytes > 0 {
                 options.push(format!("size={}", mount.tmpfs_size_bytes));
@@ -365,7 +374,7 @@ fn build_one(
 
 /// Returns whether `path` is a harmless device such as /dev/null. These are mounted read-only to
 /// protect their owner and mode, which still permits writing to the device.
-fn is_everybodys_device(path: &Path) -> bool {
+fn is_harmless_device(path: &Path) -> bool {
     rustix::fs::stat(path).is_ok_and(|found| device::is_harmless(kind(&found), found.st_rdev))
 }
 
@@ -375,14 +384,15 @@ mod tests {
 
     #[test]
     fn orders_injected_files_last_except_parent_dirs() {
-        let at = |place| spec::mount("bind", Path::new("/"), Path::new(place), &[]).unwrap();
+        let at =
+            |destination| spec::mount("bind", Path::new("/"), Path::new(destination), &[]).unwrap();
         let mounts = with_files(
             ["/app/data", "/usr/src/web"].map(at).to_vec(),
             &["/web/conf", "/app"].map(at),
         );
-        let places: Vec<_> =
+        let destinations: Vec<_> =
             mounts.iter().filter_map(|mount| mount.destination().to_str()).collect();
-        assert_eq!(places, ["/app", "/app/data", "/usr/src/web", "/web/conf"]);
+        assert_eq!(destinations, ["/app", "/app/data", "/usr/src/web", "/web/conf"]);
     }
 
     #[test]
@@ -405,14 +415,14 @@ mod tests {
             ..ContainerSpec::default()
         };
         let shown = |spec: &ContainerSpec, volumes: &[&str]| {
-            let mounts = wanted(spec, &image(volumes))?.into_iter();
+            let mounts = effective_mounts(spec, &image(volumes))?.into_iter();
             Ok::<_, String>(mounts.map(|one| format!("{}:{}", one.source, one.target)).collect())
         };
         let all: Vec<String> = shown(&spec, &["/data", "/log/./", "/a"]).unwrap();
         assert_eq!(all, [":/a", "pg:/data", ":/log", "in:/data/in"]);
         // Anonymous volume names must not depend on order.
         let own = |volumes: &[&str]| -> Vec<String> {
-            let mounts = wanted(&ContainerSpec::default(), &image(volumes)).unwrap();
+            let mounts = effective_mounts(&ContainerSpec::default(), &image(volumes)).unwrap();
             mounts.iter().map(|mount| Volumes::anonymous("id", &mount.target)).collect()
         };
         assert_eq!(own(&["/b", "/a/"]), own(&["/a", "/b"]));

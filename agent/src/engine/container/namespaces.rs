@@ -25,17 +25,13 @@ pub(crate) fn namespaces<E: From<UnknownMode>>(
         "" | "private" => Ok(Namespace::Private),
         "host" => Ok(Namespace::Host),
         mode => match mode.strip_prefix("container:") {
-            Some(other) => id_of(other).map(Namespace::Of),
+            Some(other) => id_of(other).map(Namespace::Container),
             None => Err(UnknownMode { what, mode: mode.to_owned(), known }.into()),
         },
     };
     let network = match spec.network_mode.as_str() {
         "default" | "bridge" | "none" => Namespace::Private,
-        mode => one(
-            mode,
-            "network",
-            "bridge, host, none, container:NAME or a cluster network",
-        )?,
+        mode => one(mode, "network", "bridge, host, none, container:NAME or a cluster network")?,
     };
     let ipc = match spec.ipc_mode.as_str() {
         // Every private IPC namespace is shareable in Shoal, and `none` only omits /dev/shm.
@@ -69,7 +65,7 @@ mod tests {
             namespaces(&spec, |name| Ok::<_, UnknownMode>(format!("id of {name}")))
         };
         let shared = of("container:web", "shareable", "host").unwrap();
-        assert_eq!(shared.network, Namespace::Of("id of web".to_owned()));
+        assert_eq!(shared.network, Namespace::Container("id of web".to_owned()));
         assert_eq!((shared.ipc, shared.pid), (Namespace::Private, Namespace::Host));
         assert_eq!(of("none", "", "").unwrap().network, Namespace::Private);
         let error = of("magic", "", "").unwrap_err().to_string();

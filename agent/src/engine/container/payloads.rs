@@ -13,15 +13,15 @@ pub(crate) fn targets(container: &ContainerSpec) -> impl Iterator<Item = PathBuf
 
 /// Returns the container path of a payload.
 pub(crate) fn target(used: &PayloadReference) -> PathBuf {
-    place(used.kind(), if used.target.is_empty() { &used.name } else { &used.target })
+    resolve_target(used.kind(), if used.target.is_empty() { &used.name } else { &used.target })
 }
 
 /// Resolves a relative target against /run/secrets for secrets, and against `/` otherwise.
-pub(crate) fn place(kind: PayloadKind, target: &str) -> PathBuf {
-    let folder = match kind {
+pub(crate) fn resolve_target(kind: PayloadKind, target: &str) -> PathBuf {
+    let dir = match kind {
         PayloadKind::Secret => Path::new("/run/secrets"),
         _ => Path::new("/"),
     };
     // An absolute target replaces the base directory.
-    clean(&folder.join(target))
+    clean(&dir.join(target))
 }

@@ -10,7 +10,7 @@ use crate::engine::node::Node;
 pub(crate) async fn remove_layer(node: &Node, id: &str) -> Result<(), ImageError> {
     if let Ok(Some((snapshot, _))) = node.images.snapshot(id).await {
         // If the layer was removed concurrently, its copies have already been aborted.
-        let _ = node.runtime.end_copies(&rootfs(snapshot));
+        let _ = node.runtime.cancel_copies(&rootfs(snapshot));
     }
     node.images.remove_snapshot(id).await
 }

@@ -15,19 +15,19 @@ use shoal_runtime::security::capability;
 use shoal_runtime::spec::{self, ContainerOptions};
 use shoal_runtime::{AppArmor, CreateRequest, Namespace, Namespaces, Rootfs, Seccomp, Streams};
 
-use super::mount_sources::Sources;
+use super::mount_sources::MountSources;
 use super::namespaces::{UnknownMode, namespaces};
 use super::{cdi, devices, etc_files, limits, log, mounts, security, userns};
 use crate::engine::node::Node;
 
 /// Docker's default sysctls for a private network namespace. They let unprivileged users bind low
 /// ports and use ping.
-const OF_OWN_NETWORKS: [(&str, &str); 2] =
+const DEFAULT_NET_SYSCTLS: [(&str, &str); 2] =
     [("net.ipv4.ip_unprivileged_port_start", "0"), ("net.ipv4.ping_group_range", "0 2147483647")];
 
 /// A container's hostname, addresses, namespaces and injected files.
 #[derive(Debug, Default)]
-pub(crate) struct Place {
+pub(crate) struct Sandbox {
     pub(crate) hostname: String,
     /// IPv4 and IPv6 addresses.
     pub(crate) addresses: Vec<IpAddr>,
@@ -38,29 +38,29 @@ pub(crate) struct Place {
     pub(crate) files: Vec<OciMount>,
 }
 
-impl Place {
+impl Sandbox {
     /// Creates the settings for a container with the given address on each network.
-    pub(crate) fn on<'a>(
+    pub(crate) fn new<'a>(
         hostname: String,
         networks: impl IntoIterator<Item = (&'a Network, Ipv4Addr)>,
     ) -> Self {
-        let mut place = Self { hostname, ..Self::default() };
+        let mut sandbox = Self { hostname, ..Self::default() };
         for (network, address) in networks {
-            place.addresses.extend(network.both(address));
-            place.nameservers.push(network.gateway);
+            sandbox.addresses.extend(network.dual_stack(address));
+            sandbox.nameservers.push(network.gateway);
         }
-        place
+        sandbox
     }
 }
 
 /// Returns the 12-character short form of an ID.
-pub(crate) fn short(id: &str) -> String {
+pub(crate) fn short_id(id: &str) -> String {
     id.chars().take(12).collect()
 }
 
 /// Returns the container's DNS hostname: the configured one, or its short ID as in Docker.
 pub(crate) fn hostname(id: &str, spec: &ContainerSpec) -> String {
-    if spec.hostname.is_empty() { short(id) } else { spec.hostname.clone() }
+    if spec.hostname.is_empty() { short_id(id) } else { spec.hostname.clone() }
 }
 
 /// Returns the hostname seen inside the container. On the host network it defaults to the host's,
@@ -79,13 +79,13 @@ pub(crate) fn links(spec: &ContainerSpec) -> BTreeMap<String, String> {
 }
 
 /// Inputs for creating a container.
-pub(crate) struct Wanted<'a> {
+pub(crate) struct CreateParams<'a> {
     pub(crate) id: &'a str,
     /// Human-readable name, also used in journal entries.
     pub(crate) name: &'a str,
     pub(crate) spec: &'a ContainerSpec,
     pub(crate) image: &'a ImageConfiguration,
-    pub(crate) place: &'a Place,
+    pub(crate) sandbox: &'a Sandbox,
     /// Terminal size as (columns, rows). 0 if unknown.
     pub(crate) console_size: (u32, u32),
 }
@@ -96,10 +96,10 @@ pub(crate) fn check(
     spec: &ContainerSpec,
     image: &ImageConfiguration,
 ) -> Result<(), String> {
-    check_resolving(spec)?;
+    check_dns(spec)?;
     let edits = cdi::edits(&spec.cdi_devices)?;
-    let asked = mounts::wanted(spec, image)?;
-    let sources = Sources::of(node, "check", &asked, spec)?;
+    let requested = mounts::effective_mounts(spec, image)?;
+    let sources = MountSources::resolve(node, "check", &requested, spec)?;
     let options = options(spec, image, "check", &edits, &sources)?;
     let namespaces = namespaces(spec, |name| Ok::<_, UnknownMode>(name.to_owned()));
     let namespaces = namespaces.map_err(|error| error.to_string())?;
@@ -121,7 +121,7 @@ pub(crate) fn check(
         return Err(format!("invalid signal {:?}", spec.stop_signal));
     }
     log::config(spec, "", "", Path::new("/")).map(drop)?;
-    node.users.range(spec).map(drop)
+    node.userns.range(spec).map(drop)
 }
 
 /// Rejects sysctls of shared namespaces, which would also affect the host or another container.
@@ -143,7 +143,7 @@ fn check_sysctls<'a>(
 }
 
 /// Validates the DNS settings, which are written verbatim to resolv.conf(5).
-fn check_resolving(spec: &ContainerSpec) -> Result<(), String> {
+fn check_dns(spec: &ContainerSpec) -> Result<(), String> {
     for text in &spec.dns {
         resolver::server(text).map_err(|error| format!("dns: {error}"))?;
     }
@@ -156,48 +156,48 @@ fn check_resolving(spec: &ContainerSpec) -> Result<(), String> {
 /// Builds the create request and creates the host directories and files that it refers to.
 pub(crate) fn build(
     node: &Node,
-    wanted: &Wanted<'_>,
+    wanted: &CreateParams<'_>,
     rootfs: Rootfs,
 ) -> Result<CreateRequest, String> {
-    let Wanted { id, name, spec, image, place, console_size } = *wanted;
+    let CreateParams { id, name, spec, image, sandbox, console_size } = *wanted;
     let own = image.config().clone().unwrap_or_default();
     let security = security::parse(&spec.security)?;
     let edits = cdi::edits(&spec.cdi_devices)?;
     // As in Docker, a container that shares a network also takes the hostname in the shared
     // /etc/hosts.
-    let shared = match &place.namespaces.network {
-        Namespace::Of(other) if spec.hostname.is_empty() => {
+    let shared = match &sandbox.namespaces.network {
+        Namespace::Container(other) if spec.hostname.is_empty() => {
             etc_files::hostname(&node.files_dir(other))
         }
         _ => None,
     };
-    let hostname = shared.as_ref().unwrap_or(&place.hostname);
-    let asked = mounts::wanted(spec, image)?;
-    let described: Vec<_> = edits.mounts.iter().map(cdi::Bind::as_mount).collect();
-    let all = [&asked[..], &described].concat();
-    let sources = mounts::made_sources(node, id, &asked, &all, spec)?;
+    let hostname = shared.as_ref().unwrap_or(&sandbox.hostname);
+    let requested = mounts::effective_mounts(spec, image)?;
+    let cdi_mounts: Vec<_> = edits.mounts.iter().map(cdi::Bind::as_mount).collect();
+    let all = [&requested[..], &cdi_mounts].concat();
+    let sources = mounts::prepare_sources(node, id, &requested, &all, spec)?;
     let mut options = options(spec, image, hostname, &edits, &sources)?;
     options.console_size = console_size;
-    check_sysctls(options.sysctls.keys(), &place.namespaces)?;
-    if place.namespaces.network == Namespace::Private {
-        for (name, value) in OF_OWN_NETWORKS {
+    check_sysctls(options.sysctls.keys(), &sandbox.namespaces)?;
+    if sandbox.namespaces.network == Namespace::Private {
+        for (name, value) in DEFAULT_NET_SYSCTLS {
             options.sysctls.entry(name.to_owned()).or_insert_with(|| value.to_owned());
         }
     }
     let mut mounts = network_files(node, wanted)?;
-    mounts.extend(shared_memory(&place.namespaces.ipc)?);
-    let built = mounts::build(node, id, &asked, &sources)?;
-    sources.list(id)?;
-    mounts.extend(mounts::with_files(built, &place.files));
-    for (bind, mount) in edits.mounts.iter().zip(&described) {
-        let way = sources.find(mount)?.ok_or("a device's mount has no source")?;
-        let (source, further) = sources.mounted(mount, way)?;
-        let options: Vec<&str> = bind.options.iter().chain(&further).map(String::as_str).collect();
+    mounts.extend(shared_memory(&sandbox.namespaces.ipc)?);
+    let built = mounts::build(node, id, &requested, &sources)?;
+    sources.record(id)?;
+    mounts.extend(mounts::with_files(built, &sandbox.files));
+    for (bind, mount) in edits.mounts.iter().zip(&cdi_mounts) {
+        let traced = sources.find(mount)?.ok_or("a device's mount has no source")?;
+        let (source, extra) = sources.source_and_options(mount, traced)?;
+        let options: Vec<&str> = bind.options.iter().chain(&extra).map(String::as_str).collect();
         let mount = spec::mount("bind", &source, &bind.container_path, &options);
         mounts.push(mount.map_err(|error| error.to_string())?);
     }
     options.mounts = mounts;
-    if place.namespaces.uts != Namespace::Private {
+    if sandbox.namespaces.uts != Namespace::Private {
         // Never change the names in a shared UTS namespace.
         options.hostname.clear();
         options.domainname.clear();
@@ -220,8 +220,8 @@ pub(crate) fn build(
             apparmor = AppArmor::Unconfined;
         }
     }
-    let mut namespaces = place.namespaces.clone();
-    namespaces.user = userns::ids(node, id, spec, &place.namespaces)?;
+    let mut namespaces = sandbox.namespaces.clone();
+    namespaces.user = userns::id_mapping(node, id, spec, &sandbox.namespaces)?;
     let mut groups = spec.group_add.clone();
     groups.extend(edits.groups.iter().map(u32::to_string));
     let mut built = spec::build(options).map_err(|error| error.to_string())?;
@@ -251,8 +251,8 @@ fn options(
     spec: &ContainerSpec,
     image: &ImageConfiguration,
     hostname: &str,
-    edits: &cdi::Edits,
-    sources: &Sources<'_>,
+    edits: &cdi::ContainerEdits,
+    sources: &MountSources<'_>,
 ) -> Result<ContainerOptions, String> {
     let own = image.config().clone().unwrap_or_default();
     let limits = spec.limits.clone().unwrap_or_default();
@@ -285,19 +285,19 @@ fn options(
         shm_size: spec.shm_size_bytes.max(0) as u64,
         no_shared_memory: spec.ipc_mode == "none",
         oom_score_adj: spec.oom_score_adj,
-        devices: devices::of(spec, &edits.device_nodes, sources)?,
+        devices: devices::resolve(spec, &edits.device_nodes, sources)?,
         device_rules: spec.device_cgroup_rules.clone(),
         privileged: spec.privileged,
         unconfined_paths: security.unconfined_paths,
         annotations: spec.annotations.clone().into_iter().collect(),
         ..ContainerOptions::default()
     };
-    limits::limit(&mut options, &limits)?;
+    limits::apply_limits(&mut options, &limits)?;
     Ok(options)
 }
 
 /// Converts the CDI hooks to OCI hooks.
-fn hooks(edits: &cdi::Edits) -> Result<Option<Hooks>, String> {
+fn hooks(edits: &cdi::ContainerEdits) -> Result<Option<Hooks>, String> {
     if edits.hooks.is_empty() {
         return Ok(None);
     }
@@ -372,53 +372,54 @@ fn shared_memory(ipc: &Namespace) -> Result<Vec<OciMount>, String> {
         .collect()
 }
 
-fn network_files(node: &Node, wanted: &Wanted<'_>) -> Result<Vec<OciMount>, String> {
-    let Wanted { id, spec, place, .. } = *wanted;
+fn network_files(node: &Node, wanted: &CreateParams<'_>) -> Result<Vec<OciMount>, String> {
+    let CreateParams { id, spec, sandbox, .. } = *wanted;
     // These files live on the host's disk but count as part of the rootfs, so they follow its
     // read-only setting.
-    let rights = if spec.read_only { "ro" } else { "rw" };
+    let access = if spec.read_only { "ro" } else { "rw" };
     let bind = |path: &Path, target: &str| {
-        spec::mount("bind", path, Path::new(target), &["bind", "rprivate", "idmap", rights])
+        spec::mount("bind", path, Path::new(target), &["bind", "rprivate", "idmap", access])
             .map_err(|error| error.to_string())
     };
-    if let Namespace::Of(other) = &place.namespaces.network {
+    if let Namespace::Container(other) = &sandbox.namespaces.network {
         // Containers that share a network also share these files.
-        let (own, theirs) = (node.files_dir(id), node.files_dir(other));
-        let files = etc_files::share(&theirs, &own)
-            .map_err(|error| format!("can't share the files of {}: {error}", theirs.display()))?;
+        let (own, other_dir) = (node.files_dir(id), node.files_dir(other));
+        let files = etc_files::share(&other_dir, &own).map_err(|error| {
+            format!("can't share the files of {}: {error}", other_dir.display())
+        })?;
         return files.into_iter().map(|(path, target)| bind(&path, target)).collect();
     }
     let dir = node.files_dir(id);
-    let names = names(spec, place);
+    let names = etc_config(spec, sandbox);
     let files = etc_files::write(&dir, &names)
         .map_err(|error| format!("can't write {}: {error}", dir.display()))?;
     files.into_iter().map(|(path, target)| bind(&path, target)).collect()
 }
 
-fn names<'a>(spec: &'a ContainerSpec, place: &'a Place) -> etc_files::Names<'a> {
-    etc_files::Names {
-        hostname: &place.hostname,
+fn etc_config<'a>(spec: &'a ContainerSpec, sandbox: &'a Sandbox) -> etc_files::EtcConfig<'a> {
+    etc_files::EtcConfig {
+        hostname: &sandbox.hostname,
         domainname: &spec.domainname,
         extra_hosts: &spec.extra_hosts,
-        addresses: &place.addresses,
-        nameservers: &place.nameservers,
+        addresses: &sandbox.addresses,
+        nameservers: &sandbox.nameservers,
         dns: &spec.dns,
         search: &spec.dns_search,
         options: &spec.dns_options,
-        of_the_host: place.namespaces.network == Namespace::Host,
+        host_network: sandbox.namespaces.network == Namespace::Host,
     }
 }
 
 /// Updates a running container's hosts and resolv.conf after its networks change.
-pub(crate) fn renew_files(
+pub(crate) fn update_etc_files(
     node: &Node,
     id: &str,
     spec: &ContainerSpec,
-    before: &Place,
-    now: &Place,
+    before: &Sandbox,
+    now: &Sandbox,
 ) -> std::io::Result<()> {
-    let (before, now) = (names(spec, before), names(spec, now));
-    etc_files::renew(&node.files_dir(id), &before, &now)
+    let (before, now) = (etc_config(spec, before), etc_config(spec, now));
+    etc_files::update(&node.files_dir(id), &before, &now)
 }
 
 /// Returns the container's capabilities as a bit mask.

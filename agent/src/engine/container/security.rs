@@ -30,7 +30,9 @@ pub(super) fn parse(options: &[String]) -> Result<Security, String> {
             ("seccomp", profile) if profile.trim_start().starts_with('{') => {
                 security.seccomp = Seccomp::Profile(profile.to_owned());
             }
-            ("seccomp", _) => return Err("invalid seccomp option: expected unconfined or a profile".to_owned()),
+            ("seccomp", _) => {
+                return Err("invalid seccomp option: expected unconfined or a profile".to_owned());
+            }
             ("apparmor", "unconfined") => security.apparmor = AppArmor::Unconfined,
             ("apparmor", profile) if !profile.is_empty() => {
                 if !Path::new("/sys/kernel/security/apparmor").exists() {

@@ -10,8 +10,8 @@ use shoal_runtime::security::capability;
 use shoal_runtime::{ContainerState, Namespace, RuntimeError};
 
 use super::images;
-use super::mounts::{provide_volumes, rootfs};
-use super::runtime_request::{self, Wanted};
+use super::mounts::{prepare_volumes, rootfs};
+use super::runtime_request::{self, CreateParams};
 use crate::engine::node::{Node, disk};
 
 /// An error from starting a container. The caller must clean up.
@@ -41,28 +41,28 @@ pub(crate) struct Started<T> {
     /// The executed command line.
     pub(crate) args: Vec<String>,
     /// Output of the future that ran between creation and start.
-    pub(crate) held: T,
+    pub(crate) prepared: T,
 }
 
-/// Creates the container on `snapshot`, attaches its interfaces, awaits `held` and then starts its
-/// command.
+/// Creates the container on `snapshot`, attaches its interfaces, awaits `prepared` and then starts
+/// its command.
 pub(crate) async fn start<T>(
     node: &Node,
-    wanted: &Wanted<'_>,
+    params: &CreateParams<'_>,
     snapshot: Snapshot,
     interfaces: &[AttachRequest],
-    held: impl Future<Output = Result<T, impl Into<StartError>>>,
+    prepared: impl Future<Output = Result<T, impl Into<StartError>>>,
 ) -> Result<Started<T>, StartError> {
     let rootfs = rootfs(snapshot);
-    let Wanted { id, spec, image, .. } = *wanted;
-    let provided = provide_volumes(node, (id, id), spec, image, rootfs.clone(), false).await;
+    let CreateParams { id, spec, image, .. } = *params;
+    let provided = prepare_volumes(node, (id, id), spec, image, rootfs.clone(), false).await;
     provided.map_err(StartError::Setup)?;
-    images::hold(node, id, spec, image).await.map_err(StartError::Setup)?;
+    images::pin(node, id, spec, image).await.map_err(StartError::Setup)?;
     // This blocks on host filesystem access and pairwise mount checks.
-    let request = tokio::task::block_in_place(|| runtime_request::build(node, wanted, rootfs));
+    let request = tokio::task::block_in_place(|| runtime_request::build(node, params, rootfs));
     let request = request.map_err(StartError::Setup)?;
     let args = request.spec.process().as_ref().and_then(|process| process.args().clone());
-    let (runtime, id) = (node.runtime.clone(), wanted.id.to_owned());
+    let (runtime, id) = (node.runtime.clone(), params.id.to_owned());
     let created = blocking(move || runtime.create(&id, request)).await;
     let created = created.map_err(|error| match error.into() {
         StartError::Setup(message) => {
@@ -70,15 +70,15 @@ pub(crate) async fn start<T>(
         }
         error @ StartError::Exec { .. } => error,
     })?;
-    if wanted.place.namespaces.network == Namespace::Private {
-        let attached = attach(node, wanted.id, spec, &created.netns.path(), interfaces).await;
+    if params.sandbox.namespaces.network == Namespace::Private {
+        let attached = attach(node, params.id, spec, &created.netns.path(), interfaces).await;
         attached.map_err(|error| StartError::Setup(error.to_string()))?;
     }
     drop(created);
-    let held = held.await.map_err(Into::into)?;
-    let (runtime, id) = (node.runtime.clone(), wanted.id.to_owned());
+    let prepared = prepared.await.map_err(Into::into)?;
+    let (runtime, id) = (node.runtime.clone(), params.id.to_owned());
     let pid = blocking(move || runtime.start(&id)).await?;
-    Ok(Started { pid, args: args.unwrap_or_default(), held })
+    Ok(Started { pid, args: args.unwrap_or_default(), prepared })
 }
 
 /// Reconciles a container's interfaces. A container with `NET_ADMIN` outside a user namespace may
@@ -90,7 +90,7 @@ pub(crate) async fn attach(
     netns: &Path,
     interfaces: &[AttachRequest],
 ) -> Result<(), NetworkError> {
-    let is_router = node.users.range(spec) == Ok(None)
+    let is_router = node.userns.range(spec) == Ok(None)
         && runtime_request::capabilities(spec).is_ok_and(|set| capability::has(set, "NET_ADMIN"));
     let mut interfaces = interfaces.to_vec();
     interfaces.iter_mut().for_each(|one| one.settings.is_router = is_router);
@@ -120,7 +120,7 @@ pub(crate) async fn may_run(node: &Node, id: &str) -> bool {
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, RuntimeError> + Send + 'static,
 ) -> Result<T, RuntimeError> {
-    tokio::task::spawn_blocking(work)
-        .await
-        .unwrap_or_else(|error| Err(RuntimeError::Setup(format!("the runtime call failed unexpectedly: {error}"))))
+    tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| {
+        Err(RuntimeError::Setup(format!("the runtime call failed unexpectedly: {error}")))
+    })
 }

@@ -13,10 +13,10 @@ use super::start::blocking;
 use crate::engine::node::Node;
 
 /// Default grace period, as in Docker.
-const GRACE: Duration = Duration::from_secs(10);
-const KILL_AGAIN: Duration = Duration::from_secs(1);
+const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(10);
+const KILL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum time allowed for delivering the stop signal, even if the grace period is shorter.
-const SIGNAL_PATIENCE: Duration = Duration::from_secs(3);
+const SIGNAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the stop signal from the spec or the image. Defaults to SIGTERM.
 pub(crate) fn stop_signal(spec: &ContainerSpec, image: Option<&str>) -> i32 {
@@ -26,53 +26,55 @@ pub(crate) fn stop_signal(spec: &ContainerSpec, image: Option<&str>) -> i32 {
 
 /// Returns the grace period between the stop signal and SIGKILL.
 pub(crate) fn grace(spec: &ContainerSpec) -> Duration {
-    spec.stop_grace_period.as_ref().map_or(GRACE, std_duration)
+    spec.stop_grace_period.as_ref().map_or(DEFAULT_GRACE_PERIOD, std_duration)
 }
 
 /// Returns the maximum time before [`stop`] sends SIGKILL, including hooks.
-pub(crate) fn longest_stop(spec: &ContainerSpec) -> Duration {
+pub(crate) fn max_stop_duration(spec: &ContainerSpec) -> Duration {
     let grace = grace(spec);
     let hooks = u32::try_from(spec.pre_stop.len()).unwrap_or(u32::MAX);
-    grace.max(GRACE).saturating_mul(hooks).saturating_add(grace)
+    grace.max(DEFAULT_GRACE_PERIOD).saturating_mul(hooks).saturating_add(grace)
 }
 
 /// Runs the pre-stop hooks, sends `signal`, and kills the container after `grace`. Returns when
-/// `ended`, which waits for the exit, completes.
+/// `exited`, which waits for the exit, completes.
 pub(crate) async fn stop<F: Future<Output = ()>>(
     node: &Node,
     id: &str,
-    before: &[Hook],
+    pre_stop: &[Hook],
     signal: i32,
     grace: Duration,
-    ended: impl Fn() -> F,
+    exited: impl Fn() -> F,
 ) {
     // Hooks get at least the default grace period, even if the command gets none.
-    if let Err(error) = hook::run(node, id, "pre_stop", before, Some(grace.max(GRACE))).await {
+    if let Err(error) =
+        hook::run(node, id, "pre_stop", pre_stop, Some(grace.max(DEFAULT_GRACE_PERIOD))).await
+    {
         tracing::warn!(container.id = id, %error, "pre_stop hook failed; stopping the container anyway");
     }
     if !grace.is_zero() && signal != Signal::SIGKILL as i32 {
         let (runtime, id) = (node.runtime.clone(), id.to_owned());
-        let asked = blocking(move || {
+        let signaled = blocking(move || {
             runtime.signal(&id, signal)?;
             // A paused container cannot handle signals.
             if runtime.is_paused(&id) { runtime.pause(&id, false) } else { Ok(()) }
         });
         // The container can make its shim hang.
-        let asked = tokio::time::timeout(grace.max(SIGNAL_PATIENCE), asked).await;
-        if matches!(asked, Ok(Ok(()))) && tokio::time::timeout(grace, ended()).await.is_ok() {
+        let signaled = tokio::time::timeout(grace.max(SIGNAL_TIMEOUT), signaled).await;
+        if matches!(signaled, Ok(Ok(()))) && tokio::time::timeout(grace, exited()).await.is_ok() {
             return;
         }
     }
-    kill(node, id, ended).await;
+    kill(node, id, exited).await;
 }
 
-/// Repeatedly kills all of the container's processes until `ended` completes.
-pub(crate) async fn kill<F: Future<Output = ()>>(node: &Node, id: &str, ended: impl Fn() -> F) {
+/// Repeatedly kills all of the container's processes until `exited` completes.
+pub(crate) async fn kill<F: Future<Output = ()>>(node: &Node, id: &str, exited: impl Fn() -> F) {
     // Retry in case the container is in the middle of a restart.
     loop {
         let (runtime, name) = (node.runtime.clone(), id.to_owned());
         let killed = blocking(move || runtime.kill_all(&name)).await;
-        if tokio::time::timeout(KILL_AGAIN, ended()).await.is_ok() {
+        if tokio::time::timeout(KILL_RETRY_INTERVAL, exited()).await.is_ok() {
             return;
         }
         if let Err(error) = killed {
@@ -83,8 +85,8 @@ pub(crate) async fn kill<F: Future<Output = ()>>(node: &Node, id: &str, ended: i
 }
 
 /// Waits for a killed container to exit.
-pub(crate) async fn killed<F: Future<Output = ()>>(node: &Node, ended: impl Fn() -> F) {
-    while tokio::time::timeout(KILL_AGAIN, ended()).await.is_err() {
+pub(crate) async fn wait_killed<F: Future<Output = ()>>(node: &Node, exited: impl Fn() -> F) {
+    while tokio::time::timeout(KILL_RETRY_INTERVAL, exited()).await.is_err() {
         release_killed(node).await;
     }
 }

@@ -5,7 +5,7 @@ use shoal_runtime::{IdRange, Namespace, Namespaces};
 
 use super::mounts;
 use crate::engine::node::Node;
-use crate::engine::node::userns::part;
+use crate::engine::node::userns::select_block;
 
 /// Returns the host IDs that a container's users map to, or `None` if it uses the host's user
 /// namespace.
@@ -16,27 +16,27 @@ use crate::engine::node::userns::part;
 /// # Errors
 ///
 /// Returns an error if the spec is incompatible with a user namespace.
-pub(crate) fn ids(
+pub(crate) fn id_mapping(
     node: &Node,
     container: &str,
     spec: &ContainerSpec,
     namespaces: &Namespaces,
 ) -> Result<Option<IdRange>, String> {
-    let Some(range) = node.users.range(spec)? else { return Ok(None) };
+    let Some(range) = node.userns.range(spec)? else { return Ok(None) };
     // Containers that share a PID or IPC namespace also share the ID mapping.
     let shared =
         [&namespaces.pid, &namespaces.ipc].into_iter().find_map(|namespace| match namespace {
-            Namespace::Of(other) => node.runtime.users(other),
+            Namespace::Container(other) => node.runtime.id_mapping(other),
             Namespace::Private | Namespace::Host => None,
         });
     // Host directories must be chowned in advance, so containers with bind mounts need predictable
     // IDs.
     let is_hosts = |mount: &Mount| match mounts::volume(&node.volumes, container, mount) {
-        Some(name) => node.volumes.is_to_be_bound(&name, mount),
+        Some(name) => node.volumes.will_be_bind(&name, mount),
         None => mount.r#type() == MountType::Bind,
     };
     let has_binds = spec.mounts.iter().any(is_hosts);
-    Ok(shared.or_else(|| Some(part(range, container, has_binds))))
+    Ok(shared.or_else(|| Some(select_block(range, container, has_binds))))
 }
 
 /// Returns the ID mapping for accessing a stopped container's files. If it shared a PID or IPC
@@ -44,14 +44,14 @@ pub(crate) fn ids(
 ///
 /// # Errors
 ///
-/// See [`ids`].
-pub(super) fn ids_while_stopped(
+/// See [`id_mapping`].
+pub(super) fn stopped_id_mapping(
     node: &Node,
     container: &str,
     spec: &ContainerSpec,
 ) -> Result<Option<IdRange>, String> {
     match [&spec.pid_mode, &spec.ipc_mode].iter().any(|mode| mode.contains(':')) {
-        true => Ok(node.users.range(spec)?.map(|range| part(range, container, false))),
-        false => ids(node, container, spec, &Namespaces::default()),
+        true => Ok(node.userns.range(spec)?.map(|range| select_block(range, container, false))),
+        false => id_mapping(node, container, spec, &Namespaces::default()),
     }
 }

@@ -9,20 +9,20 @@ use shoal_proto::ByteSize;
 use shoal_proto::v1::{NodeCondition, UnschedulableReason};
 
 use super::Node;
-use crate::cluster::role::OwnRole;
+use crate::cluster::role::RoleHandle;
 
-const CHECK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Free bytes below which the disk counts as full, since even a small image or a task's state may
 /// not fit.
-const FULL: u64 = 8 << 20;
+const FULL_THRESHOLD: u64 = 8 << 20;
 /// Free bytes required to accept tasks again. Higher than the full threshold to avoid flapping.
-const ROOM: u64 = 2 * FULL;
+const RESUME_THRESHOLD: u64 = 2 * FULL_THRESHOLD;
 /// Ratio that converts the byte thresholds to free inodes. A task needs a few dozen.
 const BYTES_PER_FILE: u64 = 64 << 10;
 
 /// Updates the node's unschedulable reason from the state of the disk. Never returns.
-pub(crate) async fn watch(node: &Node, role: &OwnRole) {
-    let mut check = tokio::time::interval(CHECK);
+pub(crate) async fn watch(node: &Node, role: &RoleHandle) {
+    let mut check = tokio::time::interval(CHECK_INTERVAL);
     loop {
         check.tick().await;
         let was_full = node.unschedulable_reason.borrow().is_some();
@@ -31,30 +31,35 @@ pub(crate) async fn watch(node: &Node, role: &OwnRole) {
                 "cannot write to {}; free space or repair the disk",
                 node.data_dir.display()
             ))),
-            false => full(&node.data_dir, if was_full { ROOM } else { FULL }),
+            false => full_reason(
+                &node.data_dir,
+                if was_full { RESUME_THRESHOLD } else { FULL_THRESHOLD },
+            ),
         };
         node.unschedulable_reason.send_if_modified(|before| {
             // Report only transitions, not changes in the amount of free space.
-            let is_news = before.is_some() != now.is_some();
-            if is_news {
+            let changed = before.is_some() != now.is_some();
+            if changed {
                 match &now {
                     None => tracing::info!("the disk is writable again"),
-                    Some(reason) => tracing::error!(%reason, "this node is not accepting new tasks"),
+                    Some(reason) => {
+                        tracing::error!(%reason, "this node is not accepting new tasks")
+                    }
                 }
                 *before = now;
             }
-            is_news
+            changed
         });
     }
 }
 
 /// Evicts unused images before the disk fills up. Never returns.
-pub(crate) async fn keep_room(node: &Node) {
-    let mut check = tokio::time::interval(CHECK);
+pub(crate) async fn evict_images(node: &Node) {
+    let mut check = tokio::time::interval(CHECK_INTERVAL);
     check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         check.tick().await;
-        if let Err(error) = node.images.make_room().await {
+        if let Err(error) = node.images.reclaim_space().await {
             tracing::debug!(%error, "cannot free disk space by removing images");
         }
     }
@@ -64,25 +69,25 @@ pub(crate) async fn keep_room(node: &Node) {
 ///
 /// `ENOSPC` during container setup names a path in the container, which does not identify the disk.
 pub(crate) fn explain_failure(data_dir: &Path, message: String) -> String {
-    match full(data_dir, FULL) {
+    match full_reason(data_dir, FULL_THRESHOLD) {
         Some(reason) => format!("{message} ({reason})"),
         None => message,
     }
 }
 
-/// Returns a message if the filesystem has fewer than `least` free bytes or too few inodes. Returns
-/// `None` otherwise, or if it cannot be queried.
-fn full(dir: &Path, least: u64) -> Option<UnschedulableReason> {
+/// Returns a message if the filesystem has fewer than `min_free` free bytes or too few inodes.
+/// Returns `None` otherwise, or if it cannot be queried.
+fn full_reason(dir: &Path, min_free: u64) -> Option<UnschedulableReason> {
     let disk = statvfs(dir).ok()?;
     let free = disk.blocks_available() * disk.fragment_size();
     let dir = dir.display();
-    if free < least {
+    if free < min_free {
         let (free, all) = (ByteSize(free), ByteSize(disk.blocks() * disk.fragment_size()));
         let message = format!("{free} of {all} free in {dir}; free some space");
         return Some(NodeCondition::DiskFull.with_message(message));
     }
     // Filesystems without an inode limit report 0 of 0.
-    (disk.files() > 0 && disk.files_available() < least / BYTES_PER_FILE).then(|| {
+    (disk.files() > 0 && disk.files_available() < min_free / BYTES_PER_FILE).then(|| {
         let inodes = disk.files_available();
         NodeCondition::DiskFull
             .with_message(format!("{inodes} inodes free in {dir}; remove some files"))
@@ -96,9 +101,12 @@ mod tests {
     #[test]
     fn reports_full_below_threshold() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(full(dir.path(), 0), None);
-        let words = full(dir.path(), u64::MAX).unwrap().to_string();
-        assert!(words.starts_with("disk full: ") && words.contains("free some space"), "{words}");
-        assert_eq!(full(&dir.path().join("missing"), u64::MAX), None);
+        assert_eq!(full_reason(dir.path(), 0), None);
+        let message = full_reason(dir.path(), u64::MAX).unwrap().to_string();
+        assert!(
+            message.starts_with("disk full: ") && message.contains("free some space"),
+            "{message}"
+        );
+        assert_eq!(full_reason(&dir.path().join("missing"), u64::MAX), None);
     }
 }

@@ -6,23 +6,23 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use shoal_proto::v1::HealthResult;
 
 /// Number of results kept per container, as in Docker.
-const KEPT: usize = 5;
+const MAX_RESULTS: usize = 5;
 
 #[derive(Default)]
-pub(crate) struct Checks {
-    containers: Mutex<BTreeMap<String, Results>>,
+pub(crate) struct HealthResults {
+    containers: Mutex<BTreeMap<String, HealthHistory>>,
 }
 
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Results {
+pub(crate) struct HealthHistory {
     /// Recent results, oldest first.
     pub(crate) last: VecDeque<HealthResult>,
     /// Number of consecutive failures.
     pub(crate) failing: u32,
 }
 
-impl Checks {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Results>> {
+impl HealthResults {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, HealthHistory>> {
         self.containers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -31,16 +31,16 @@ impl Checks {
         let results = containers.entry(container.to_owned()).or_default();
         results.failing = if result.exit_code == 0 { 0 } else { results.failing + 1 };
         results.last.push_back(result);
-        let too_many = results.last.len().saturating_sub(KEPT);
+        let too_many = results.last.len().saturating_sub(MAX_RESULTS);
         results.last.drain(..too_many);
     }
 
-    pub(crate) fn of(&self, container: &str) -> Results {
+    pub(crate) fn get(&self, container: &str) -> HealthHistory {
         self.lock().get(container).cloned().unwrap_or_default()
     }
 
     /// Discards a container's results when it restarts or is removed.
-    pub(crate) fn forget(&self, container: &str) {
+    pub(crate) fn remove(&self, container: &str) {
         self.lock().remove(container);
     }
 }
@@ -51,16 +51,16 @@ mod tests {
 
     #[test]
     fn keeps_last_five_and_counts_consecutive_failures() {
-        let checks = Checks::default();
+        let checks = HealthResults::default();
         for exit_code in [0, 1, 0, 2, 3, 4, 5, 6] {
             checks.add("web", HealthResult { exit_code, ..HealthResult::default() });
         }
-        let results = checks.of("web");
+        let results = checks.get("web");
         let codes: Vec<i32> = results.last.iter().map(|result| result.exit_code).collect();
         assert_eq!((codes, results.failing), (vec![2, 3, 4, 5, 6], 5));
         checks.add("web", HealthResult::default());
-        assert_eq!(checks.of("web").failing, 0);
-        checks.forget("web");
-        assert!(checks.of("web").last.is_empty());
+        assert_eq!(checks.get("web").failing, 0);
+        checks.remove("web");
+        assert!(checks.get("web").last.is_empty());
     }
 }

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use shoal_proto::v1::dispatcher_client::DispatcherClient;
-use shoal_proto::v1::{PlaceContainerRequest, PlaceContainerResponse};
+use shoal_proto::v1::{SetContainerNetworksRequest, SetContainerNetworksResponse};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::Code;
 use tonic::transport::Channel;
 
 /// How long to wait for a leader. Longer than a typical election.
-const PATIENCE: Duration = Duration::from_secs(5);
-const RETRY: Duration = Duration::from_millis(50);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Why a request to the leader failed.
 #[derive(Debug, thiserror::Error)]
@@ -33,9 +33,9 @@ pub(crate) struct Uplink {
 }
 
 /// Guard that keeps the uplink available until it is dropped.
-pub(crate) struct Open<'a>(&'a Uplink);
+pub(crate) struct UplinkGuard<'a>(&'a Uplink);
 
-impl Drop for Open<'_> {
+impl Drop for UplinkGuard<'_> {
     fn drop(&mut self) {
         self.0.channel.send_replace(None);
     }
@@ -43,15 +43,15 @@ impl Drop for Open<'_> {
 
 impl Uplink {
     /// Makes a new session's channel available for requests.
-    pub(crate) fn open(&self, channel: Channel) -> Open<'_> {
+    pub(crate) fn open(&self, channel: Channel) -> UplinkGuard<'_> {
         self.channel.send_replace(Some(channel));
-        Open(self)
+        UplinkGuard(self)
     }
 
-    /// Returns a client for the leader, or `None` if there is no session within `patience`.
-    pub(crate) async fn leader(&self, patience: Duration) -> Option<DispatcherClient<Channel>> {
+    /// Returns a client for the leader, or `None` if there is no session within `wait`.
+    pub(crate) async fn leader(&self, wait: Duration) -> Option<DispatcherClient<Channel>> {
         let mut channels = self.channel.subscribe();
-        let channel = timeout(patience, channels.wait_for(Option::is_some)).await;
+        let channel = timeout(wait, channels.wait_for(Option::is_some)).await;
         channel.ok()?.ok()?.clone().map(DispatcherClient::new)
     }
 
@@ -60,11 +60,11 @@ impl Uplink {
     /// # Errors
     ///
     /// Returns an error if the request is rejected or no leader is available.
-    pub(crate) async fn place(
+    pub(crate) async fn set_container_networks(
         &self,
-        request: &PlaceContainerRequest,
-    ) -> Result<PlaceContainerResponse, LeaderError> {
-        let deadline = Instant::now() + PATIENCE;
+        request: &SetContainerNetworksRequest,
+    ) -> Result<SetContainerNetworksResponse, LeaderError> {
+        let deadline = Instant::now() + LEADER_TIMEOUT;
         let mut channels = self.channel.subscribe();
         let mut last = "no manager is reachable".to_owned();
         loop {
@@ -74,8 +74,8 @@ impl Uplink {
             // The sender is in `self`.
             let Some(channel) = channel.ok().and_then(|channel| channel.clone()) else { continue };
             let mut client = DispatcherClient::new(channel);
-            match timeout_at(deadline, client.place_container(request.clone())).await {
-                Ok(Ok(placed)) => return Ok(placed.into_inner()),
+            match timeout_at(deadline, client.set_container_networks(request.clone())).await {
+                Ok(Ok(response)) => return Ok(response.into_inner()),
                 // The request is idempotent, so retry it.
                 Ok(Err(status))
                     if matches!(
@@ -93,12 +93,14 @@ impl Uplink {
                         _ => LeaderError::Failed(message),
                     });
                 }
-                Err(_) => return Err(LeaderError::Failed("the managers are not responding".to_owned())),
+                Err(_) => {
+                    return Err(LeaderError::Failed("the managers are not responding".to_owned()));
+                }
             }
             if Instant::now() > deadline {
                 return Err(LeaderError::Failed(last));
             }
-            sleep(RETRY).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
 }

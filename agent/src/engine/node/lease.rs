@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// Maximum number of unacknowledged heartbeats to track.
-const REMEMBERED: usize = 16;
+const MAX_PENDING_HEARTBEATS: usize = 16;
 
 /// The node's lease.
 #[derive(Debug, Default)]
@@ -34,7 +34,7 @@ impl Lease {
     }
 
     /// Starts a new session, discarding the previous session's pending heartbeats.
-    pub(crate) fn begin(&self) {
+    pub(crate) fn start_session(&self) {
         self.change(|state| state.sent.clear());
     }
 
@@ -45,13 +45,13 @@ impl Lease {
     pub(crate) fn sent(&self, number: u64, now: Duration) {
         self.change(|state| {
             state.sent.insert(number, now);
-            while state.sent.len() > REMEMBERED {
+            while state.sent.len() > MAX_PENDING_HEARTBEATS {
                 state.sent.pop_first();
             }
         });
     }
 
-    pub(crate) fn heard(&self, number: u64) {
+    pub(crate) fn acknowledge(&self, number: u64) {
         self.change(|state| {
             if let Some(at) = state.sent.get(&number).copied() {
                 state.from = Some(at);
@@ -61,12 +61,12 @@ impl Lease {
     }
 
     /// Returns the uptime at which the lease expires, or `None` if none was granted.
-    pub(crate) fn until(&self) -> Option<Duration> {
+    pub(crate) fn expires_at(&self) -> Option<Duration> {
         *self.until.borrow()
     }
 
-    pub(crate) fn has_run_out(&self) -> bool {
-        self.until().is_none_or(|until| until <= shoal_runtime::uptime())
+    pub(crate) fn is_expired(&self) -> bool {
+        self.expires_at().is_none_or(|until| until <= shoal_runtime::uptime())
     }
 
     /// Subscribes to the lease's expiry time.
@@ -83,16 +83,20 @@ mod tests {
     fn lease_starts_at_send_time_of_acked_heartbeat() {
         let lease = Lease::default();
         lease.set_length(Some(Duration::from_secs(10)));
-        assert_eq!(lease.until(), None);
+        assert_eq!(lease.expires_at(), None);
         let start = Duration::from_secs(1000);
         let second = Duration::from_secs(1);
         lease.sent(1, start);
         lease.sent(2, start + second);
-        lease.heard(1);
-        assert_eq!(lease.until(), Some(start + 10 * second));
-        lease.heard(2);
-        assert_eq!(lease.until(), Some(start + 11 * second));
-        lease.heard(1);
-        assert_eq!(lease.until(), Some(start + 11 * second), "a stale acknowledgement is ignored");
+        lease.acknowledge(1);
+        assert_eq!(lease.expires_at(), Some(start + 10 * second));
+        lease.acknowledge(2);
+        assert_eq!(lease.expires_at(), Some(start + 11 * second));
+        lease.acknowledge(1);
+        assert_eq!(
+            lease.expires_at(),
+            Some(start + 11 * second),
+            "a stale acknowledgement is ignored"
+        );
     }
 }

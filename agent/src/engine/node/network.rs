@@ -24,7 +24,7 @@ const SUBNETS: [Ipv4Net; 4] = [
 
 /// Desired state of the node-local network.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Local {
+pub(crate) struct LocalNetwork {
     pub(crate) containers: Vec<shoal_network::Container>,
     pub(crate) services: Vec<shoal_network::Service>,
 }
@@ -32,30 +32,30 @@ pub(crate) struct Local {
 pub(crate) struct Fabric {
     engine: Engine,
     network: Network,
-    parts: Mutex<Parts>,
+    parts: Mutex<FabricState>,
     /// Whether both the cluster state and the local state are known.
-    is_whole: watch::Sender<bool>,
+    is_ready: watch::Sender<bool>,
     /// The subnets of the cluster's networks that this node is on.
     subnets: Arc<RwLock<Vec<IpNet>>>,
 }
 
 #[derive(Default)]
-struct Parts {
+struct FabricState {
     cluster: Desired,
     /// `None` until the starting agent has recovered its standalone containers.
-    local: Option<Local>,
+    local: Option<LocalNetwork>,
     /// Whether the node-local network has been used. It is then kept until the agent stops, because
     /// recreating its rules takes tens of milliseconds.
     has_local: bool,
     /// Whether the current state has been applied.
-    is_in_force: bool,
+    is_applied: bool,
 }
 
 impl Fabric {
     /// Selects the node-local subnet, or loads the earlier choice from `file`.
     pub(crate) async fn open(engine: Engine, file: &Path) -> Result<Self, NetworkError> {
-        let kept = fs::read_to_string(file).ok().and_then(|text| text.trim().parse().ok());
-        let subnet = match kept {
+        let saved = fs::read_to_string(file).ok().and_then(|text| text.trim().parse().ok());
+        let subnet = match saved {
             Some(subnet) => subnet,
             None => {
                 let routes = engine.host_routes().await?.into_iter();
@@ -79,7 +79,7 @@ impl Fabric {
             }
         };
         let network = Network {
-            id: Network::OWN.to_owned(),
+            id: Network::LOCAL_ID.to_owned(),
             name: NAME.to_owned(),
             subnet,
             gateway: Ipv4Addr::from(u32::from(subnet.network()) + 1),
@@ -87,8 +87,8 @@ impl Fabric {
             subnet6: None,
             pairs: Default::default(),
         };
-        let (parts, is_whole, subnets) = Default::default();
-        Ok(Self { engine, network, parts, is_whole, subnets })
+        let (parts, is_ready, subnets) = Default::default();
+        Ok(Self { engine, network, parts, is_ready, subnets })
     }
 
     /// Returns the node-local network.
@@ -98,7 +98,7 @@ impl Fabric {
 
     /// Returns a predicate for addresses on cluster networks. The host can reach them, but
     /// containers on the node-local network must not.
-    pub(crate) fn apart(&self) -> impl Fn(IpAddr) -> bool + use<> {
+    pub(crate) fn cluster_address_filter(&self) -> impl Fn(IpAddr) -> bool + use<> {
         let subnets = Arc::clone(&self.subnets);
         move |address| {
             let subnets = subnets.read().unwrap_or_else(PoisonError::into_inner);
@@ -118,8 +118,8 @@ impl Fabric {
         let mut parts = self.parts.lock().await;
         let networks = cluster.networks.iter();
         let subnets = networks.flat_map(|network| {
-            let second = network.subnet6.map(IpNet::V6);
-            [IpNet::V4(network.subnet)].into_iter().chain(second)
+            let ipv6 = network.subnet6.map(IpNet::V6);
+            [IpNet::V4(network.subnet)].into_iter().chain(ipv6)
         });
         *self.subnets.write().unwrap_or_else(PoisonError::into_inner) = subnets.collect();
         parts.cluster = cluster;
@@ -130,30 +130,30 @@ impl Fabric {
     /// cannot overwrite a newer one.
     pub(crate) async fn set_local(
         &self,
-        local: impl FnOnce() -> Local,
+        local: impl FnOnce() -> LocalNetwork,
     ) -> Result<ApplyReport, NetworkError> {
         let mut parts = self.parts.lock().await;
         let local = local();
         parts.has_local |= !local.containers.is_empty();
         parts.local = Some(local);
         let applied = self.apply(&mut parts).await;
-        self.is_whole.send_replace(true);
+        self.is_ready.send_replace(true);
         applied
     }
 
     /// Waits until the firewall rules are applied. A container attached before then would not be
     /// isolated.
-    pub(crate) async fn require(&self) -> Result<(), NetworkError> {
+    pub(crate) async fn ensure_applied(&self) -> Result<(), NetworkError> {
         // The sender is in `self`.
-        let _ = self.is_whole.subscribe().wait_for(|is_whole| *is_whole).await;
+        let _ = self.is_ready.subscribe().wait_for(|is_ready| *is_ready).await;
         let mut parts = self.parts.lock().await;
-        if !parts.is_in_force {
+        if !parts.is_applied {
             self.apply(&mut parts).await?;
         }
         Ok(())
     }
 
-    async fn apply(&self, parts: &mut Parts) -> Result<ApplyReport, NetworkError> {
+    async fn apply(&self, parts: &mut FabricState) -> Result<ApplyReport, NetworkError> {
         // Keep the previous run's state until both parts are known. Applying only one would briefly
         // remove the other's DNS records and routes.
         let Some(local) = &parts.local else { return Ok(ApplyReport::default()) };
@@ -163,9 +163,9 @@ impl Fabric {
             desired.containers.extend(local.containers.iter().cloned());
             desired.services.extend(local.services.iter().cloned());
         }
-        parts.is_in_force = false;
+        parts.is_applied = false;
         let report = self.engine.apply(&desired).await?;
-        parts.is_in_force = true;
+        parts.is_applied = true;
         Ok(report)
     }
 }

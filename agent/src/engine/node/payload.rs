@@ -46,7 +46,7 @@ impl Payloads {
 
     /// Stores a payload from the managers. Payloads without data are stubs loaded from disk and are
     /// ignored.
-    pub(crate) fn keep(&self, payload: &Payload) -> io::Result<()> {
+    pub(crate) fn store(&self, payload: &Payload) -> io::Result<()> {
         if payload.data.is_empty() {
             return Ok(());
         }
@@ -113,11 +113,11 @@ mod tests {
         let payloads = Payloads { dir: dir.path().to_owned() };
         let task_dir = payloads.task_dir("t");
         fs::create_dir_all(&task_dir).unwrap();
-        payloads.keep(&payload("a", b"hush")).unwrap();
-        payloads.keep(&payload("b", b"\0")).unwrap();
+        payloads.store(&payload("a", b"hush")).unwrap();
+        payloads.store(&payload("b", b"\0")).unwrap();
         // Stubs loaded from disk have no data.
-        payloads.keep(&payload("a", b"")).unwrap();
-        payloads.keep(&payload("c", b"")).unwrap();
+        payloads.store(&payload("a", b"")).unwrap();
+        payloads.store(&payload("c", b"")).unwrap();
         assert_eq!(payloads.get("a"), Some(payload("a", b"hush")));
         assert_eq!(payloads.get("c"), None);
         assert_eq!(payloads.all().len(), 2);

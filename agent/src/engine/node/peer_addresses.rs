@@ -13,22 +13,22 @@ use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 /// Interval between lookups of all names.
-const LOOK: Duration = Duration::from_secs(30);
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Last resolved address of each `HOST:PORT`.
-type Names = BTreeMap<String, Option<Ipv4Addr>>;
+type AddressCache = BTreeMap<String, Option<Ipv4Addr>>;
 
-pub(crate) struct Hosts {
-    names: Mutex<Names>,
+pub(crate) struct PeerAddresses {
+    names: Mutex<AddressCache>,
     /// This node's advertised name.
     own: OnceLock<String>,
     /// Cache file, for when the agent starts while DNS is unavailable.
     file: PathBuf,
-    asked: Notify,
-    found: watch::Sender<()>,
+    wake: Notify,
+    changed: watch::Sender<()>,
 }
 
-impl Hosts {
+impl PeerAddresses {
     pub(crate) fn open(file: PathBuf) -> Self {
         let known = fs::read_to_string(&file).unwrap_or_default();
         let known = known.lines().filter_map(|line| {
@@ -40,12 +40,12 @@ impl Hosts {
             names,
             own: OnceLock::new(),
             file,
-            asked: Notify::new(),
-            found: watch::Sender::default(),
+            wake: Notify::new(),
+            changed: watch::Sender::default(),
         }
     }
 
-    fn names(&self) -> MutexGuard<'_, Names> {
+    fn names(&self) -> MutexGuard<'_, AddressCache> {
         self.names.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -60,16 +60,16 @@ impl Hosts {
             return *known;
         }
         names.insert(text.to_owned(), None);
-        self.asked.notify_one();
+        self.wake.notify_one();
         None
     }
 
     /// Resolves this node's advertised address synchronously.
-    pub(crate) fn own(&self, text: &str) -> Option<Ipv4Addr> {
+    pub(crate) fn resolve_own(&self, text: &str) -> Option<Ipv4Addr> {
         if text.parse::<SocketAddr>().is_err() {
             self.own.get_or_init(|| text.to_owned());
             let found = text.to_socket_addrs().map(usable);
-            self.take(BTreeMap::from([(text.to_owned(), found)]));
+            self.update(BTreeMap::from([(text.to_owned(), found)]));
         }
         self.address(text)
     }
@@ -83,8 +83,8 @@ impl Hosts {
     }
 
     /// Subscribes to changes in any name's address.
-    pub(crate) fn found(&self) -> watch::Receiver<()> {
-        self.found.subscribe()
+    pub(crate) fn subscribe(&self) -> watch::Receiver<()> {
+        self.changed.subscribe()
     }
 
     /// Resolves all names periodically. Never returns.
@@ -96,15 +96,15 @@ impl Hosts {
                 let address = tokio::net::lookup_host(&name).await.map(usable);
                 found.insert(name, address);
             }
-            if self.take(found) {
-                self.found.send_replace(());
+            if self.update(found) {
+                self.changed.send_replace(());
             }
-            let _ = timeout(LOOK, self.asked.notified()).await;
+            let _ = timeout(RESOLVE_INTERVAL, self.wake.notified()).await;
         }
     }
 
     /// Stores lookup results and returns whether any address changed.
-    fn take(&self, found: BTreeMap<String, io::Result<Option<Ipv4Addr>>>) -> bool {
+    fn update(&self, found: BTreeMap<String, io::Result<Option<Ipv4Addr>>>) -> bool {
         let mut names = self.names();
         let before = names.clone();
         for (name, found) in found {
@@ -144,18 +144,23 @@ mod tests {
     fn keeps_last_address_when_lookup_fails() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("hosts");
-        let hosts = Hosts::open(file.clone());
+        let hosts = PeerAddresses::open(file.clone());
         let (here, there) = (Ipv4Addr::new(192, 0, 2, 1), Ipv4Addr::new(192, 0, 2, 2));
         assert_eq!(hosts.address("192.0.2.1:2377"), Some(here), "an IP address needs no lookup");
         assert_eq!(hosts.address("127.0.0.1:2377"), None);
         assert_eq!(hosts.address("w1.lan:2377"), None, "the name is not resolved yet");
-        let find = |hosts: &Hosts, found| hosts.take([("w1.lan:2377".to_owned(), found)].into());
+        let find =
+            |hosts: &PeerAddresses, found| hosts.update([("w1.lan:2377".to_owned(), found)].into());
         let fails = || Err(io::Error::other("no server answers"));
         assert!(!find(&hosts, fails()));
         assert!(find(&hosts, Ok(Some(here))) && !find(&hosts, Ok(Some(here))));
         assert!(!find(&hosts, fails()) && !find(&hosts, Ok(None)));
         assert_eq!(hosts.address("w1.lan:2377"), Some(here));
-        assert_eq!(Hosts::open(file).address("w1.lan:2377"), Some(here), "the address should survive a restart");
+        assert_eq!(
+            PeerAddresses::open(file).address("w1.lan:2377"),
+            Some(here),
+            "the address should survive a restart"
+        );
         assert!(find(&hosts, Ok(Some(there))));
         assert_eq!(hosts.address("w1.lan:2377"), Some(there));
     }
@@ -163,8 +168,8 @@ mod tests {
     #[test]
     fn drops_unused_names() {
         let dir = tempfile::tempdir().unwrap();
-        let hosts = Hosts::open(dir.path().join("hosts"));
-        hosts.own("localhost:2377");
+        let hosts = PeerAddresses::open(dir.path().join("hosts"));
+        hosts.resolve_own("localhost:2377");
         for name in ["old.lan:2377", "new.lan:2377"] {
             hosts.address(name);
         }

@@ -18,11 +18,11 @@ use tokio::time::{Instant, sleep};
 use super::{Node, StatusStore};
 
 /// How long to wait for the node to learn that a conflicting service was removed.
-const NEWS: Duration = Duration::from_secs(1);
-const RETRY: Duration = Duration::from_millis(50);
+const SERVICE_REMOVAL_TIMEOUT: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Default range for automatic ports, as in Docker.
-const PICKED: RangeInclusive<u32> = 32_768..=60_999;
+const DYNAMIC_RANGE: RangeInclusive<u32> = 32_768..=60_999;
 
 /// An error from allocating a host port.
 #[derive(Debug, thiserror::Error)]
@@ -54,13 +54,13 @@ impl fmt::Display for Publisher {
 }
 
 /// Allocated ports by container ID.
-type Held = BTreeMap<String, Vec<PortSpec>>;
+type Allocations = BTreeMap<String, Vec<PortSpec>>;
 
 #[derive(Default)]
 pub(crate) struct Ports {
-    held: Mutex<Held>,
+    allocations: Mutex<Allocations>,
     /// Serializes allocations.
-    giving: tokio::sync::Mutex<()>,
+    allocating: tokio::sync::Mutex<()>,
 }
 
 impl Ports {
@@ -70,30 +70,30 @@ impl Ports {
         for task in statuses.tasks() {
             let status = statuses.status(&task).unwrap_or_default();
             if !status.state().is_terminal() {
-                ports.keep(&task, status.ports);
+                ports.insert(&task, status.ports);
             }
         }
         ports
     }
 
-    fn held(&self) -> MutexGuard<'_, Held> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    fn allocations(&self) -> MutexGuard<'_, Allocations> {
+        self.allocations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the ports allocated to a container.
-    pub(crate) fn of(&self, owner: &str) -> Vec<PortSpec> {
-        self.held().get(owner).cloned().unwrap_or_default()
+    pub(crate) fn get(&self, owner: &str) -> Vec<PortSpec> {
+        self.allocations().get(owner).cloned().unwrap_or_default()
     }
 
     /// Records ports that a container already has.
-    pub(crate) fn keep(&self, owner: &str, ports: Vec<PortSpec>) {
+    pub(crate) fn insert(&self, owner: &str, ports: Vec<PortSpec>) {
         if !ports.is_empty() {
-            self.held().insert(owner.to_owned(), ports);
+            self.allocations().insert(owner.to_owned(), ports);
         }
     }
 
     pub(crate) fn release(&self, owner: &str) {
-        self.held().remove(owner);
+        self.allocations().remove(owner);
     }
 
     /// Checks that no standalone container uses a service's ports. Ports of tasks are ignored
@@ -107,9 +107,9 @@ impl Ports {
         wanted: &[PortSpec],
         is_task: impl Fn(&str) -> bool,
     ) -> Result<(), PortError> {
-        let mut held = self.held().clone();
-        held.retain(|owner, _| !is_task(owner));
-        let taken = Taken::by_others(&held, &Assignments::default(), "");
+        let mut allocations = self.allocations().clone();
+        allocations.retain(|owner, _| !is_task(owner));
+        let taken = UsedPorts::by_others(&allocations, &Assignments::default(), "");
         wanted.iter().filter(|port| port.published_port != 0).try_for_each(|one| taken.check(one))
     }
 
@@ -123,7 +123,7 @@ impl Ports {
     /// # Errors
     ///
     /// Returns an error if a port is in use or a range is exhausted.
-    pub(crate) async fn give(
+    pub(crate) async fn allocate(
         &self,
         node: &Node,
         owner: &str,
@@ -133,14 +133,16 @@ impl Ports {
         if wanted.is_empty() {
             return Ok(Vec::new());
         }
-        let _turn = self.giving.lock().await;
+        let _guard = self.allocating.lock().await;
         let numbered = || wanted.iter().filter(|port| port.published_port != 0);
-        let of_containers = Taken::by_others(&self.held(), &Assignments::default(), owner);
-        let deadline = Instant::now() + NEWS;
+        let of_containers =
+            UsedPorts::by_others(&self.allocations(), &Assignments::default(), owner);
+        let deadline = Instant::now() + SERVICE_REMOVAL_TIMEOUT;
         let mut taken = loop {
-            let taken = Taken::by_others(&self.held(), &node.statuses.assignments(), owner);
+            let taken =
+                UsedPorts::by_others(&self.allocations(), &node.statuses.assignments(), owner);
             let checked = numbered().try_for_each(|one| {
-                let was_its_own = before.iter().any(|own| own.meets(one));
+                let was_its_own = before.iter().any(|own| own.overlaps(one));
                 if was_its_own { &of_containers } else { &taken }.check(one)
             });
             match checked {
@@ -149,7 +151,7 @@ impl Ports {
                 Err(PortError::Published { publisher: Publisher::Service(_), .. })
                     if Instant::now() < deadline =>
                 {
-                    sleep(RETRY).await;
+                    sleep(RETRY_INTERVAL).await;
                 }
                 Err(error) => return Err(error),
             }
@@ -162,17 +164,17 @@ impl Ports {
             true => node.network.udp_source_ports().await,
             false => BTreeSet::new(),
         };
-        let mut given = Vec::with_capacity(wanted.len());
+        let mut allocated = Vec::with_capacity(wanted.len());
         for one in wanted {
             let mut one = one.clone();
             if one.published_port == 0 {
                 one = pick(node, owner, &taken, &in_use, &one).await?;
                 taken.add(owner, &one);
             }
-            given.push(one);
+            allocated.push(one);
         }
-        self.keep(owner, given.clone());
-        Ok(given)
+        self.insert(owner, allocated.clone());
+        Ok(allocated)
     }
 }
 
@@ -181,7 +183,7 @@ impl Ports {
 async fn pick(
     node: &Node,
     owner: &str,
-    taken: &Taken,
+    taken: &UsedPorts,
     in_use: &BTreeSet<u16>,
     wanted: &PortSpec,
 ) -> Result<PortSpec, PortError> {
@@ -193,7 +195,7 @@ async fn pick(
         match node.network.claim_more(owner, port(&one).as_slice()).await {
             Ok(()) => return Ok(one),
             // A host process has bound the port.
-            Err(NetworkError::PortTaken { .. }) => {}
+            Err(NetworkError::PortInUse { .. }) => {}
             Err(error) => return Err(error.into()),
         }
     }
@@ -207,18 +209,18 @@ fn is_udp(port: &PortSpec) -> bool {
 
 fn range(wanted: &PortSpec) -> RangeInclusive<u32> {
     match wanted.published_from {
-        0 => PICKED,
+        0 => DYNAMIC_RANGE,
         from => from..=wanted.published_to,
     }
 }
 
 /// Host ports published by containers and services. Excludes those of host processes.
-struct Taken(Vec<(Publisher, PortSpec)>);
+struct UsedPorts(Vec<(Publisher, PortSpec)>);
 
-impl Taken {
-    fn by_others(held: &Held, assigned: &Assignments, owner: &str) -> Self {
+impl UsedPorts {
+    fn by_others(allocations: &Allocations, assigned: &Assignments, owner: &str) -> Self {
         let mut taken = Self(Vec::new());
-        for (id, ports) in held.iter().filter(|(id, _)| *id != owner) {
+        for (id, ports) in allocations.iter().filter(|(id, _)| *id != owner) {
             ports.iter().for_each(|one| taken.add(id, one));
         }
         for change in &assigned.changes {
@@ -236,7 +238,7 @@ impl Taken {
     }
 
     fn publisher(&self, wanted: &PortSpec) -> Option<&Publisher> {
-        self.0.iter().find(|(_, port)| port.meets(wanted)).map(|(publisher, _)| publisher)
+        self.0.iter().find(|(_, port)| port.overlaps(wanted)).map(|(publisher, _)| publisher)
     }
 
     fn check(&self, wanted: &PortSpec) -> Result<(), PortError> {
@@ -288,21 +290,25 @@ mod tests {
         Assignments { changes: vec![change], ..Assignments::default() }
     }
 
-    fn first(taken: &Taken, wanted: &PortSpec) -> Option<u32> {
+    fn first(taken: &UsedPorts, wanted: &PortSpec) -> Option<u32> {
         taken.free(wanted).next().map(|one| one.published_port)
     }
 
     #[test]
     fn skips_ports_of_other_containers_and_services() {
-        let held = Held::from([
+        let allocations = Allocations::from([
             ("own".to_owned(), vec![port(32_768)]),
             ("other".to_owned(), vec![port(32_769)]),
         ]);
         let services = assigned("web", vec![port(32_770), port(0)]);
-        let mut taken = Taken::by_others(&held, &services, "own");
+        let mut taken = UsedPorts::by_others(&allocations, &services, "own");
         assert_eq!(first(&taken, &port(0)), Some(32_768), "the owner's previous port is reusable");
         taken.add("own", &port(32_768));
-        assert_eq!(first(&taken, &port(0)), Some(32_771), "the owner now uses 32768 for another port");
+        assert_eq!(
+            first(&taken, &port(0)),
+            Some(32_771),
+            "the owner now uses 32768 for another port"
+        );
         let udp = PortSpec { protocol: PortProtocol::Udp.into(), ..port(0) };
         assert_eq!(first(&taken, &udp), Some(32_768));
         let error = taken.check(&port(32_770)).unwrap_err().to_string();
@@ -313,9 +319,9 @@ mod tests {
 
     #[test]
     fn picks_first_free_port_in_range() {
-        let held = Held::from([("other".to_owned(), vec![port(8000)])]);
+        let allocations = Allocations::from([("other".to_owned(), vec![port(8000)])]);
         let wanted = |to| PortSpec { published_from: 8000, published_to: to, ..port(0) };
-        let taken = Taken::by_others(&held, &Assignments::default(), "own");
+        let taken = UsedPorts::by_others(&allocations, &Assignments::default(), "own");
         let free =
             |to| -> Vec<u32> { taken.free(&wanted(to)).map(|one| one.published_port).collect() };
         assert_eq!((free(8002), free(8000)), (vec![8001, 8002], vec![]));
@@ -325,8 +331,9 @@ mod tests {
     fn restores_task_ports_after_restart() {
         let dir = tempfile::tempdir().unwrap();
         let records = |name: &str| {
-            let folder = dir.path().join(name);
-            crate::engine::node::Records::open(folder.clone(), folder.join("spare")).unwrap()
+            let directory = dir.path().join(name);
+            crate::engine::node::StateFiles::open(directory.clone(), directory.join("spare"))
+                .unwrap()
         };
         let statuses = StatusStore::open(records("own"), records("tasks")).unwrap();
         for (task, state) in [("runs", TaskState::Running), ("ended", TaskState::Failed)] {
@@ -335,8 +342,8 @@ mod tests {
             statuses.save_status(task, &status).unwrap();
         }
         let ports = Ports::open(&statuses);
-        assert_eq!((ports.of("runs"), ports.of("ended")), (vec![port(32_768)], vec![]));
+        assert_eq!((ports.get("runs"), ports.get("ended")), (vec![port(32_768)], vec![]));
         ports.release("runs");
-        assert_eq!(ports.of("runs"), vec![]);
+        assert_eq!(ports.get("runs"), vec![]);
     }
 }

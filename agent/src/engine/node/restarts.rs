@@ -8,7 +8,7 @@ use std::sync::{Mutex, PoisonError};
 pub(crate) struct Restarts(Mutex<BTreeSet<String>>);
 
 impl Restarts {
-    pub(crate) fn ask(&self, task: &str) {
+    pub(crate) fn request(&self, task: &str) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(task.to_owned());
     }
 

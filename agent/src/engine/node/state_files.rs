@@ -17,28 +17,28 @@ use shoal_files::atomic;
 use shoal_files::fsync::sync_entry;
 
 /// Interval between attempts to write to a full disk.
-pub(super) const AGAIN: Duration = Duration::from_millis(200);
+pub(super) const SAVE_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A directory of state files with an in-memory fallback. Clones share the files.
 #[derive(Debug, Clone)]
-pub(crate) struct Records {
+pub(crate) struct StateFiles {
     dir: PathBuf,
-    spare: PathBuf,
+    fallback: PathBuf,
     /// Whether a thread is moving fallback files to the disk. The lock also serializes writes.
     is_catching_up: Arc<Mutex<bool>>,
 }
 
-impl Records {
+impl StateFiles {
     /// Opens the state directory and its fallback, creating them if needed.
     ///
     /// # Errors
     ///
     /// Returns an error if a directory cannot be created or read.
-    pub(crate) fn open(dir: PathBuf, spare: PathBuf) -> io::Result<Self> {
-        for folder in [&dir, &spare] {
+    pub(crate) fn open(dir: PathBuf, fallback: PathBuf) -> io::Result<Self> {
+        for directory in [&dir, &fallback] {
             // Specs can contain sensitive data.
-            DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-            for entry in fs::read_dir(folder)? {
+            DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+            for entry in fs::read_dir(directory)? {
                 let path = entry?.path();
                 // Remove writes that a previous run did not finish.
                 if path.extension().is_some_and(|ending| ending == atomic::PARTIAL_EXTENSION) {
@@ -46,8 +46,8 @@ impl Records {
                 }
             }
         }
-        let records = Self { dir, spare, is_catching_up: Arc::default() };
-        if fs::read_dir(&records.spare)?.next().is_some() {
+        let records = Self { dir, fallback, is_catching_up: Arc::default() };
+        if fs::read_dir(&records.fallback)?.next().is_some() {
             records.catch_up(&mut records.lock());
         }
         Ok(records)
@@ -61,9 +61,9 @@ impl Records {
     pub(crate) fn save(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         let mut is_catching_up = self.lock();
         let Err(error) = atomic::replace_unsynced(&self.dir.join(name), bytes) else {
-            return remove(&self.spare.join(name));
+            return remove(&self.fallback.join(name));
         };
-        atomic::replace_unsynced(&self.spare.join(name), bytes).map_err(|_| error)?;
+        atomic::replace_unsynced(&self.fallback.join(name), bytes).map_err(|_| error)?;
         // Try to overwrite in place, in case the host reboots before space is freed. Until then the
         // fallback copy is authoritative.
         let _ = overwrite(&self.dir.join(name), bytes);
@@ -81,9 +81,9 @@ impl Records {
         let this = self.clone();
         let work = move || {
             loop {
-                thread::sleep(AGAIN);
+                thread::sleep(SAVE_RETRY_INTERVAL);
                 let mut is_catching_up = this.lock();
-                if this.move_spare().is_ok() {
+                if this.flush_fallback().is_ok() {
                     *is_catching_up = false;
                     return;
                 }
@@ -94,8 +94,8 @@ impl Records {
             || thread::Builder::new().name("records".to_owned()).spawn(work).is_ok();
     }
 
-    fn move_spare(&self) -> io::Result<()> {
-        for entry in fs::read_dir(&self.spare)? {
+    fn flush_fallback(&self) -> io::Result<()> {
+        for entry in fs::read_dir(&self.fallback)? {
             let entry = entry?;
             if entry.file_type()?.is_file() {
                 atomic::replace_unsynced(
@@ -113,7 +113,7 @@ impl Records {
     }
 
     /// Saves a file atomically and durably (fsync).
-    pub(crate) fn save_for_good(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
+    pub(crate) fn save_durably(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         atomic::replace(&self.dir.join(name), |file| file.write_all(bytes))
     }
 
@@ -126,8 +126,8 @@ impl Records {
         let path = self.dir.join(name);
         {
             let _writing = self.lock();
-            let spare = fs::read(self.spare.join(name)).ok();
-            if spare.is_some() && spare != fs::read(&path).ok() {
+            let fallback = fs::read(self.fallback.join(name)).ok();
+            if fallback.is_some() && fallback != fs::read(&path).ok() {
                 return Err(io::ErrorKind::StorageFull.into());
             }
         }
@@ -137,7 +137,7 @@ impl Records {
     /// Returns a file's latest content, or `None` if it does not exist. An unreadable file is
     /// returned as empty, like one lost in a power failure.
     pub(crate) fn read(&self, name: &str) -> Option<Vec<u8>> {
-        [&self.spare, &self.dir].into_iter().find_map(|dir| match fs::read(dir.join(name)) {
+        [&self.fallback, &self.dir].into_iter().find_map(|dir| match fs::read(dir.join(name)) {
             Ok(bytes) => Some(bytes),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             // `EMFILE` is reported even if the file does not exist.
@@ -152,7 +152,7 @@ impl Records {
     /// Removes a file if it exists.
     pub(crate) fn remove(&self, name: &str) -> io::Result<()> {
         let _writing = self.lock();
-        remove(&self.spare.join(name))?;
+        remove(&self.fallback.join(name))?;
         remove(&self.dir.join(name))
     }
 
@@ -163,7 +163,7 @@ impl Records {
     /// Returns an error if a directory cannot be read.
     pub(crate) fn names(&self) -> io::Result<BTreeSet<String>> {
         let mut names = BTreeSet::new();
-        for dir in [&self.dir, &self.spare] {
+        for dir in [&self.dir, &self.fallback] {
             for entry in fs::read_dir(dir)? {
                 let entry = entry?;
                 if entry.file_type()?.is_file() {
@@ -201,8 +201,8 @@ mod tests {
     #[test]
     fn falls_back_to_memory_while_disk_is_full() {
         let dir = tempfile::tempdir().unwrap();
-        let (disk, spare) = (dir.path().join("disk"), dir.path().join("run"));
-        let records = Records::open(disk.clone(), spare.clone()).unwrap();
+        let (disk, fallback) = (dir.path().join("disk"), dir.path().join("run"));
+        let records = StateFiles::open(disk.clone(), fallback.clone()).unwrap();
         records.save("a", b"old").unwrap();
         // Simulate a full disk by making the directory unusable.
         fs::rename(&disk, dir.path().join("away")).unwrap();
@@ -212,12 +212,12 @@ mod tests {
         fs::rename(dir.path().join("away"), &disk).unwrap();
         assert_eq!(records.read("a").unwrap(), b"new", "the fallback copy takes precedence");
         while !records.is_on_disk() {
-            thread::sleep(AGAIN / 10);
+            thread::sleep(SAVE_RETRY_INTERVAL / 10);
         }
         assert_eq!(fs::read(disk.join("a")).unwrap(), b"new", "the file should reach the disk");
         records.save("a", b"newer").unwrap();
         assert_eq!(fs::read(disk.join("a")).unwrap(), b"newer");
-        assert!(!spare.join("a").exists());
+        assert!(!fallback.join("a").exists());
         assert_eq!(records.names().unwrap().len(), 1);
         records.remove("a").unwrap();
         assert_eq!(records.read("a"), None);

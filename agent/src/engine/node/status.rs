@@ -12,14 +12,14 @@ use prost::Message;
 use shoal_proto::v1::{Assignments, TaskState, TaskStatus};
 use tokio::sync::Notify;
 
-use super::Records;
-use super::state_files::AGAIN;
+use super::StateFiles;
+use super::state_files::SAVE_RETRY_INTERVAL;
 
 const ASSIGNMENTS: &str = "assignments";
 
 pub(crate) struct StatusStore {
-    own: Records,
-    tasks: Records,
+    own: StateFiles,
+    tasks: StateFiles,
     has_lost_assignments: bool,
     assignments: Mutex<Assignments>,
     statuses: Mutex<BTreeMap<String, TaskStatus>>,
@@ -42,10 +42,10 @@ impl StatusStore {
     /// # Errors
     ///
     /// Returns an error if the task directory cannot be read.
-    pub(crate) fn open(own: Records, tasks: Records) -> io::Result<Self> {
+    pub(crate) fn open(own: StateFiles, tasks: StateFiles) -> io::Result<Self> {
         let assignments = own.read(ASSIGNMENTS).map(|bytes| read::<Assignments>(&bytes));
         let status = |task: String| {
-            let status = read(&tasks.read(&task)?).unwrap_or_else(|| lost(&task));
+            let status = read(&tasks.read(&task)?).unwrap_or_else(|| placeholder_status(&task));
             Some((task, status))
         };
         Ok(Self {
@@ -97,10 +97,10 @@ impl StatusStore {
     }
 
     /// Retries failed saves. Never returns.
-    pub(crate) async fn catch_up(&self) {
+    pub(crate) async fn retry_failed_saves(&self) {
         loop {
             self.failed.notified().await;
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(SAVE_RETRY_INTERVAL).await;
             // The original caller has already reported the error.
             let _ = self.save();
         }
@@ -116,7 +116,7 @@ impl StatusStore {
     /// Waits until all state is on disk.
     pub(crate) async fn until_on_disk(&self) {
         while !self.is_on_disk() {
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(SAVE_RETRY_INTERVAL).await;
         }
     }
 
@@ -145,7 +145,7 @@ impl StatusStore {
         saved.inspect_err(|_| self.failed.notify_one())
     }
 
-    pub(crate) fn forget(&self, task: &str) -> io::Result<()> {
+    pub(crate) fn remove(&self, task: &str) -> io::Result<()> {
         let _writing = lock(&self.unsaved);
         lock(&self.statuses).remove(task);
         self.tasks.remove(task)
@@ -162,7 +162,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Returns a placeholder for a lost status. The task's container then determines its real state.
-fn lost(task: &str) -> TaskStatus {
+fn placeholder_status(task: &str) -> TaskStatus {
     let mut status = TaskStatus { container_id: task.to_owned(), ..TaskStatus::default() };
     status.set_state(TaskState::Starting);
     status
@@ -182,15 +182,16 @@ mod tests {
     #[tokio::test]
     async fn keeps_state_in_memory_and_retries_failed_save() {
         let dir = tempfile::tempdir().unwrap();
-        let (folder, away) = (dir.path().join("records"), dir.path().join("away"));
-        let records = |name| Records::open(folder.join(name), folder.join("spare")).unwrap();
+        let (directory, away) = (dir.path().join("records"), dir.path().join("away"));
+        let records =
+            |name| StateFiles::open(directory.join(name), directory.join("spare")).unwrap();
         let open = || StatusStore::open(records("own"), records("tasks")).unwrap();
         let (store, status) = (open(), TaskStatus { lineage: 7, ..TaskStatus::default() });
-        fs::rename(&folder, &away).unwrap();
+        fs::rename(&directory, &away).unwrap();
         store.save_status("a", &status).unwrap_err();
         assert_eq!(store.status("a").as_ref(), Some(&status));
-        fs::rename(&away, &folder).unwrap();
-        let _ = tokio::time::timeout(2 * AGAIN, store.catch_up()).await;
+        fs::rename(&away, &directory).unwrap();
+        let _ = tokio::time::timeout(2 * SAVE_RETRY_INTERVAL, store.retry_failed_saves()).await;
         assert_eq!(open().status("a"), Some(status));
     }
 }

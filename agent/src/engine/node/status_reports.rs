@@ -10,15 +10,15 @@ use tokio::sync::Notify;
 
 /// Maximum characters in a status message, matching the managers' limit. Errors can quote arbitrary
 /// image content.
-const LONGEST_TEXT: usize = 4096;
+const MAX_MESSAGE_CHARS: usize = 4096;
 /// Batch size in bytes at which no more statuses are added. Managers close the session on a message
 /// four times as large.
-const MOST_AT_ONCE: usize = 1 << 20;
+const MAX_BATCH_BYTES: usize = 1 << 20;
 
 /// Truncates a status's messages to the maximum length.
 pub(crate) fn shorten(status: &mut TaskStatus) {
     for text in [&mut status.message, &mut status.error] {
-        if let Some((end, _)) = text.char_indices().nth(LONGEST_TEXT) {
+        if let Some((end, _)) = text.char_indices().nth(MAX_MESSAGE_CHARS) {
             *text = text[..end].to_owned();
         }
     }
@@ -50,7 +50,7 @@ impl Reports {
         self.changed.notify_one();
     }
 
-    pub(crate) fn forget(&self, task: &str) {
+    pub(crate) fn remove(&self, task: &str) {
         let mut state = self.state();
         state.newest.remove(task);
         state.unsent.remove(task);
@@ -67,9 +67,9 @@ impl Reports {
     /// Waits for unsent statuses and returns the next batch.
     pub(crate) async fn take(&self) -> Vec<TaskStatusUpdate> {
         loop {
-            let taken = self.take_now();
-            if !taken.is_empty() {
-                return taken;
+            let batch = self.take_now();
+            if !batch.is_empty() {
+                return batch;
             }
             self.changed.notified().await;
         }
@@ -77,16 +77,16 @@ impl Reports {
 
     fn take_now(&self) -> Vec<TaskStatusUpdate> {
         let mut state = self.state();
-        let (mut taken, mut size) = (Vec::new(), 0);
-        while size < MOST_AT_ONCE
+        let (mut batch, mut size) = (Vec::new(), 0);
+        while size < MAX_BATCH_BYTES
             && let Some(task_id) = state.unsent.pop_first()
         {
             let Some(status) = state.newest.get(&task_id).cloned() else { continue };
             let update = TaskStatusUpdate { task_id, status: Some(status) };
             size += update.encoded_len();
-            taken.push(update);
+            batch.push(update);
         }
-        taken
+        batch
     }
 }
 
@@ -101,12 +101,12 @@ mod tests {
             let status = TaskStatus { error: "e".repeat(length), ..TaskStatus::default() };
             reports.put(&task.to_string(), status);
         }
-        let mut heard = 0;
-        while heard < 2001 {
+        let mut received = 0;
+        while received < 2001 {
             let updates = reports.take().await;
             let size: usize = updates.iter().map(TaskStatusUpdate::encoded_len).sum();
-            assert!(size < 2 * MOST_AT_ONCE, "{size}");
-            heard += updates.len();
+            assert!(size < 2 * MAX_BATCH_BYTES, "{size}");
+            received += updates.len();
         }
     }
 }

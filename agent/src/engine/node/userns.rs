@@ -10,27 +10,27 @@ use crate::host::user::can_log_in;
 
 /// Default ID range: the top of the range that systemd reserves for containers ("Users, Groups,
 /// UIDs and GIDs on systemd Systems"), which is normally unused.
-const DEFAULT: IdRange = IdRange { uid: 0x5000_0000, gid: 0x5000_0000, count: 0x2000_0000 };
+const DEFAULT_RANGE: IdRange = IdRange { uid: 0x5000_0000, gid: 0x5000_0000, count: 0x2000_0000 };
 /// Number of IDs per container. Images expect 65536.
-const PART: u32 = 0x1_0000;
+const BLOCK_SIZE: u32 = 0x1_0000;
 
 /// A node's user namespace policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Users {
+pub(crate) struct UsernsPolicy {
     /// Host ID range from which all user namespaces are allocated.
     range: IdRange,
     /// Whether containers run in a user namespace by default.
     by_default: bool,
 }
 
-impl Users {
+impl UsernsPolicy {
     /// Parses the `userns-remap` setting: unset, `default`, `FIRST:COUNT`, or a user whose ranges
     /// in /etc/subuid and /etc/subgid to use.
     ///
     /// # Errors
     ///
     /// Returns an error if the range is invalid or overlaps the IDs of a user who can log in.
-    pub(crate) fn of(setting: Option<&str>) -> Result<Self, String> {
+    pub(crate) fn from_setting(setting: Option<&str>) -> Result<Self, String> {
         Self::on_host(setting, Path::new("/etc"), can_log_in)
     }
 
@@ -39,21 +39,23 @@ impl Users {
         etc: &Path,
         can_log_in: impl Fn(&str) -> bool,
     ) -> Result<Self, String> {
-        let any_master = |range| {
-            [range, IdRange::OWNERS].into_iter().find_map(|one| master(one, etc, &can_log_in))
+        let find_overlap = |range| {
+            [range, IdRange::NAMESPACE_OWNERS]
+                .into_iter()
+                .find_map(|one| overlapping_user(one, etc, &can_log_in))
         };
         let range = match setting {
             None => {
-                if let Some(login) = any_master(DEFAULT) {
+                if let Some(login) = find_overlap(DEFAULT_RANGE) {
                     tracing::warn!(
                         login,
                         "a local user's IDs overlap the --userns remapped range, which gives \
                          that user full access to those containers"
                     );
                 }
-                return Ok(Self { range: DEFAULT, by_default: false });
+                return Ok(Self { range: DEFAULT_RANGE, by_default: false });
             }
-            Some("default") => DEFAULT,
+            Some("default") => DEFAULT_RANGE,
             Some(text) => match text.split_once(':') {
                 Some((first, count)) => numbers(first, count)
                     .map(|(first, count)| IdRange { uid: first, gid: first, count })
@@ -64,12 +66,14 @@ impl Users {
         if range.uid == 0 || range.gid == 0 || range.count < 1000 {
             return Err("the range must exclude ID 0 and contain at least 1000 IDs".to_owned());
         }
-        let IdRange { uid: first, count, .. } = IdRange::OWNERS;
+        let IdRange { uid: first, count, .. } = IdRange::NAMESPACE_OWNERS;
         if range.uid < first + count && first < range.uid.saturating_add(range.count) {
-            return Err(format!("the range must not overlap {first}:{count}, which is reserved for namespace \
-                 owners"));
+            return Err(format!(
+                "the range must not overlap {first}:{count}, which is reserved for namespace \
+                 owners"
+            ));
         }
-        if let Some(login) = any_master(range) {
+        if let Some(login) = find_overlap(range) {
             return Err(format!(
                 "{login} can log in on this host and owns some of these IDs (/etc/passwd, \
                  /etc/subuid, /etc/subgid), which grants full access to containers that use \
@@ -114,16 +118,16 @@ impl Users {
 
 /// Selects a block of IDs: the first if `is_first`, and otherwise one derived from a hash of the
 /// container ID.
-pub(crate) fn part(range: IdRange, container: &str, is_first: bool) -> IdRange {
-    let others = (range.count / PART).saturating_sub(1);
+pub(crate) fn select_block(range: IdRange, container: &str, is_first: bool) -> IdRange {
+    let others = (range.count / BLOCK_SIZE).saturating_sub(1);
     if others == 0 {
         return range;
     }
     let mut hasher = DefaultHasher::new();
     container.hash(&mut hasher);
     let number = if is_first { 0 } else { 1 + (hasher.finish() % u64::from(others)) as u32 };
-    let first = number * PART;
-    IdRange { uid: range.uid + first, gid: range.gid + first, count: PART }
+    let first = number * BLOCK_SIZE;
+    IdRange { uid: range.uid + first, gid: range.gid + first, count: BLOCK_SIZE }
 }
 
 fn numbers(first: &str, count: &str) -> Option<(u32, u32)> {
@@ -136,8 +140,8 @@ fn numbers(first: &str, count: &str) -> Option<(u32, u32)> {
 fn subordinate(user: &str, etc: &Path) -> Result<IdRange, String> {
     let find = |file: &str| {
         let path = etc.join(file);
-        let text = crate::host::text(&path);
-        let mut ranges = text.lines().filter_map(given);
+        let text = crate::host::read_lossy(&path);
+        let mut ranges = text.lines().filter_map(parse_subid);
         let range = ranges.find(|(owner, _)| *owner == user).map(|(_, range)| range);
         range.ok_or_else(|| format!("{} has no range for user {user:?}", path.display()))
     };
@@ -146,7 +150,7 @@ fn subordinate(user: &str, etc: &Path) -> Result<IdRange, String> {
 }
 
 /// Parses a subuid or subgid line into its owner and range.
-fn given(line: &str) -> Option<(&str, (u32, u32))> {
+fn parse_subid(line: &str) -> Option<(&str, (u32, u32))> {
     let (owner, range) = line.split_once(':')?;
     let (first, count) = range.split_once(':')?;
     Some((owner, numbers(first.trim(), count.trim())?))
@@ -154,21 +158,28 @@ fn given(line: &str) -> Option<(&str, (u32, u32))> {
 
 /// Returns a user who can log in and whose UID or subordinate IDs (newuidmap(1)) overlap `range`.
 /// That user would have root's access in containers with these IDs.
-fn master(range: IdRange, etc: &Path, can_log_in: impl Fn(&str) -> bool) -> Option<String> {
+fn overlapping_user(
+    range: IdRange,
+    etc: &Path,
+    can_log_in: impl Fn(&str) -> bool,
+) -> Option<String> {
     /// Parses the name and UID from a passwd(5) line.
-    fn own(line: &str) -> Option<(&str, (u32, u32))> {
+    fn parse_passwd(line: &str) -> Option<(&str, (u32, u32))> {
         let mut fields = line.split(':');
         Some((fields.next()?, (fields.nth(1)?.parse().ok()?, 1)))
     }
     type Read = fn(&str) -> Option<(&str, (u32, u32))>;
-    let files: [(&str, Read, u32); 3] =
-        [("passwd", own, range.uid), ("subuid", given, range.uid), ("subgid", given, range.gid)];
+    let files: [(&str, Read, u32); 3] = [
+        ("passwd", parse_passwd, range.uid),
+        ("subuid", parse_subid, range.uid),
+        ("subgid", parse_subid, range.gid),
+    ];
     files.into_iter().find_map(|(file, read, begin)| {
-        let text = crate::host::text(etc.join(file));
+        let text = crate::host::read_lossy(etc.join(file));
         let has_some = |&(owner, (first, count)): &(&str, (u32, u32))| {
-            let meets = u64::from(first) < u64::from(begin) + u64::from(range.count)
+            let overlaps = u64::from(first) < u64::from(begin) + u64::from(range.count)
                 && u64::from(begin) < u64::from(first) + u64::from(count);
-            meets && can_log_in(owner)
+            overlaps && can_log_in(owner)
         };
         text.lines().filter_map(read).find(has_some).map(|(owner, _)| owner.to_owned())
     })
@@ -183,7 +194,7 @@ mod tests {
     #[test]
     fn parses_range_or_subordinate_ids() {
         let dir = etc("", "web:100000:65536\nweb2:165536:70000\n", "web2:300000:65536\n");
-        let of = |setting| Users::on_host(setting, dir.path(), |_| false);
+        let of = |setting| UsernsPolicy::on_host(setting, dir.path(), |_| false);
         let range = of(Some("200000:65536")).unwrap();
         assert_eq!(range.range.uid, 200_000);
         assert!(range.by_default && !of(None).unwrap().by_default);
@@ -201,7 +212,7 @@ mod tests {
         let passwd = "root:x:0:0::/root:/bin/sh\nann:x:1000:1000::/home/ann:/bin/sh\n";
         let ranges = "ann:100000:65536\nshoal:200000:65536\nroot:400000:65536\n";
         let dir = etc(passwd, ranges, "ann:300000:65536\nshoal:200000:65536\n");
-        let of = |setting| Users::on_host(Some(setting), dir.path(), |name| name == "ann");
+        let of = |setting| UsernsPolicy::on_host(Some(setting), dir.path(), |name| name == "ann");
         for taken in ["ann", "165535:2000", "99000:1001", "300000:65536", "1000:1000"] {
             assert!(of(taken).unwrap_err().starts_with("ann can log in"), "{taken}");
         }
@@ -223,16 +234,25 @@ mod tests {
     fn assigns_distinct_blocks_when_range_allows() {
         let parts: BTreeSet<u32> = (0..100)
             .map(|number| {
-                let part = part(DEFAULT, &number.to_string(), false);
-                assert_eq!((part.gid, part.count, part.uid % PART), (part.uid, PART, 0));
-                assert!(part.uid > DEFAULT.uid && part.uid - DEFAULT.uid < DEFAULT.count);
-                part.uid
+                let block = select_block(DEFAULT_RANGE, &number.to_string(), false);
+                assert_eq!(
+                    (block.gid, block.count, block.uid % BLOCK_SIZE),
+                    (block.uid, BLOCK_SIZE, 0)
+                );
+                assert!(
+                    block.uid > DEFAULT_RANGE.uid
+                        && block.uid - DEFAULT_RANGE.uid < DEFAULT_RANGE.count
+                );
+                block.uid
             })
             .collect();
         assert!(parts.len() > 90, "{parts:?}");
-        assert_eq!(part(DEFAULT, "any", true), IdRange { count: PART, ..DEFAULT });
+        assert_eq!(
+            select_block(DEFAULT_RANGE, "any", true),
+            IdRange { count: BLOCK_SIZE, ..DEFAULT_RANGE }
+        );
         let few = IdRange { uid: 100_000, gid: 300_000, count: 100_000 };
-        assert_eq!(part(few, "any", false), few);
+        assert_eq!(select_block(few, "any", false), few);
     }
 
     #[test]
@@ -243,12 +263,12 @@ mod tests {
                 network_mode: network.to_owned(),
                 ..ContainerSpec::default()
             };
-            Users { range: DEFAULT, by_default }.range(&spec)
+            UsernsPolicy { range: DEFAULT_RANGE, by_default }.range(&spec)
         };
         assert_eq!(of(false, "", ""), Ok(None));
-        assert_eq!(of(true, "", ""), Ok(Some(DEFAULT)));
+        assert_eq!(of(true, "", ""), Ok(Some(DEFAULT_RANGE)));
         assert_eq!(of(true, "host", "host"), Ok(None));
-        assert_eq!(of(false, "remapped", "none"), Ok(Some(DEFAULT)));
+        assert_eq!(of(false, "remapped", "none"), Ok(Some(DEFAULT_RANGE)));
         assert!(of(true, "", "host").unwrap_err().contains("--userns host"));
         assert!(of(false, "auto", "").unwrap_err().contains("host and remapped"));
     }

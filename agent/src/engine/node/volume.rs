@@ -1,8 +1,9 @@
-//! Volumes: a folder each, which outlives the containers that use it where it has a name. Its labels, and
-//! what it is made of where its files are elsewhere ([`options`], [`external_mount`]), are in files beside its own.
+//! Volumes: a folder each, which outlives the containers that use it where it has a name. Its
+//! labels, and what it is made of where its files are elsewhere ([`options`], [`external_mount`]),
+//! are in files beside its own.
 //!
-//! One is made or taken away at a time: whoever asks for one that is just being taken away gets a new
-//! one.
+//! One is made or taken away at a time: whoever asks for one that is just being taken away gets a
+//! new one.
 
 mod anonymous;
 mod external_mount;
@@ -29,14 +30,14 @@ use tokio::sync::watch;
 pub(crate) use anonymous::is_by_name;
 use anonymous::{TARGET, is_anonymous};
 use external_mount::{Mounts, detach};
-use options::asked_options;
-use references::Holders;
+use options::requested_options;
+use references::VolumeRefs;
 
 const LABELS: &str = "labels.json";
 /// Name prefix of a removed volume's directory while its files are being deleted.
-const GONE: &str = ".gone-";
+const TRASH_PREFIX: &str = ".gone-";
 /// Subdirectory that holds a volume's data or serves as its mount point.
-const FILES: &str = "_data";
+const DATA_DIR: &str = "_data";
 
 pub(crate) struct Volumes {
     dir: PathBuf,
@@ -44,11 +45,11 @@ pub(crate) struct Volumes {
     names: watch::Sender<BTreeSet<String>>,
     /// Held while a volume is created or removed.
     changing: Mutex<()>,
-    gone: AtomicU64,
+    trash_counter: AtomicU64,
     mounts: Mounts,
     /// Current users of plain directory volumes, whose data would be hidden if mount options were
     /// added.
-    folder_holders: Holders,
+    dir_holders: VolumeRefs,
 }
 
 /// A volume's metadata.
@@ -84,7 +85,7 @@ pub(crate) enum VolumeError {
         "volume {0} was created manually with different options; declare it as external, or \
          remove it with \"ctl volume rm\""
     )]
-    Differs(String),
+    OptionsDiffer(String),
     #[error(
         "volume {name} contains local data on this node, which {mount} would hide; use another \
          volume name, or delete the volume and its data with \"ctl volume rm {name}\""
@@ -94,7 +95,7 @@ pub(crate) enum VolumeError {
         "volume {name} is in use as a local directory, and {mount} would hide the data written \
          to it; stop the containers that use it, or use another volume name"
     )]
-    Held { name: String, mount: String },
+    DirInUse { name: String, mount: String },
     #[error(
         "the options of volume {0} have changed since the container used it; use \"ctl export\" \
          to get the container's own files"
@@ -109,14 +110,14 @@ impl Volumes {
         DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
         let volumes = Self {
             mounts: Mounts::open(&dir)?,
-            folder_holders: Holders::open(&dir, "folder-holders")?,
+            dir_holders: VolumeRefs::open(&dir, "dir-holders")?,
             dir,
             names: watch::channel(BTreeSet::new()).0,
             changing: Mutex::default(),
-            gone: AtomicU64::default(),
+            trash_counter: AtomicU64::default(),
         };
         volumes.finish_removals()?;
-        volumes.look()?;
+        volumes.rescan()?;
         Ok(volumes)
     }
 
@@ -124,9 +125,9 @@ impl Volumes {
     fn finish_removals(&self) -> io::Result<()> {
         for entry in fs::read_dir(&self.dir)? {
             let entry = entry?;
-            if entry.file_name().to_string_lossy().starts_with(GONE)
+            if entry.file_name().to_string_lossy().starts_with(TRASH_PREFIX)
                 && let Err(error) =
-                    detach(&entry.path().join(FILES)).and_then(|()| remove_tree(&entry.path()))
+                    detach(&entry.path().join(DATA_DIR)).and_then(|()| remove_tree(&entry.path()))
             {
                 tracing::warn!(path = %entry.path().display(), %error, "cannot delete the removed volume's files");
             }
@@ -141,7 +142,7 @@ impl Volumes {
     /// Rescans the named volumes and subscribes to changes in their names.
     pub(crate) fn names(&self) -> watch::Receiver<BTreeSet<String>> {
         // Rescan, because a volume may have been deleted manually.
-        if let Err(error) = self.look() {
+        if let Err(error) = self.rescan() {
             tracing::warn!(%error, "can't list the volumes");
         }
         self.names.subscribe()
@@ -149,8 +150,8 @@ impl Volumes {
 
     /// Reloads the names while holding the channel's lock, so that concurrently created volumes are
     /// added afterwards.
-    fn look(&self) -> io::Result<()> {
-        let mut looked = Ok(());
+    fn rescan(&self) -> io::Result<()> {
+        let mut result = Ok(());
         self.names.send_if_modified(|known| match list(&self.dir) {
             Ok(names) => {
                 let differ = *known != names;
@@ -158,11 +159,11 @@ impl Volumes {
                 differ
             }
             Err(error) => {
-                looked = Err(error);
+                result = Err(error);
                 false
             }
         });
-        looked
+        result
     }
 
     /// Returns the path of a volume's data, creating and mounting the volume if needed. It stays
@@ -171,19 +172,19 @@ impl Volumes {
     /// # Errors
     ///
     /// Returns an error if the volume cannot be created or mounted, or its options conflict.
-    pub(crate) fn provide(
+    pub(crate) fn acquire(
         &self,
         name: &str,
         mount: &Mount,
         holder: &str,
     ) -> Result<PathBuf, VolumeError> {
-        let (source, is_renewed) = self.settle(name, mount, holder)?;
+        let (source, is_renewed) = self.ensure_exists(name, mount, holder)?;
         let files = self.path(name);
         let failed = |error| VolumeError::Mount { name: name.to_owned(), error };
         if is_renewed {
-            self.mounts.renew(&files, name).map_err(failed)?;
+            self.mounts.detach_for_remount(&files, name).map_err(failed)?;
         }
-        self.mounts.hold(&files, (name, holder), &source).map_err(failed)?;
+        self.mounts.acquire(&files, (name, holder), &source).map_err(failed)?;
         if source.kind != Kind::Bind {
             return Ok(files);
         }
@@ -198,54 +199,54 @@ impl Volumes {
 
     /// Creates the volume if it is missing. Returns its backing source and whether that has
     /// changed.
-    fn settle(
+    fn ensure_exists(
         &self,
         name: &str,
         mount: &Mount,
         holder: &str,
     ) -> Result<(Source, bool), VolumeError> {
         // The name may come from a template, so it has not been validated yet.
-        if !is_name(name) {
+        if !is_valid_name(name) {
             return Err(VolumeError::Name(name.to_owned()));
         }
         let _changing = self.changing();
-        let is_there = self.folder(name).exists();
-        if mount.external && !is_there {
+        let exists = self.dir(name).exists();
+        if mount.external && !exists {
             return Err(VolumeError::External(name.to_owned()));
         }
-        self.make(name)?;
-        if is_anonymous(name) && !self.folder(name).join(TARGET).exists() {
+        self.create_dir(name)?;
+        if is_anonymous(name) && !self.dir(name).join(TARGET).exists() {
             self.write(name, TARGET, &mount.target)?;
         }
         if let Some(wanted) = mount.volume.as_ref().filter(|wanted| !wanted.labels.is_empty()) {
             self.write(name, LABELS, &wanted.labels)?;
         }
-        let (source, is_renewed) = match asked_options(mount) {
+        let (source, is_renewed) = match requested_options(mount) {
             Some(wanted) => self.declare(name, &wanted.options, holder)?,
             None => (self.source(name)?, false),
         };
-        if source.kind == Kind::Folder {
+        if source.kind == Kind::Dir {
             // Ignore errors, so that a container can still start on a full disk to free space.
-            let _ = self.folder_holders.add(name, holder);
+            let _ = self.dir_holders.add(name, holder);
         }
         Ok((source, is_renewed))
     }
 
     /// Releases a holder's volumes and unmounts those that are no longer used.
     pub(crate) fn release(&self, holder: &str) {
-        self.folder_holders.remove(holder);
+        self.dir_holders.remove(holder);
         self.mounts.release(|name| self.path(name), holder);
     }
 
     /// Releases the holders from a previous run that are not in `running`.
     pub(crate) fn release_others(&self, running: &BTreeSet<String>) {
-        let holders = &self.mounts.holders() | &self.folder_holders.all();
+        let holders = &self.mounts.holders() | &self.dir_holders.all();
         holders.iter().filter(|one| !running.contains(*one)).for_each(|one| self.release(one));
     }
 
     fn write(&self, name: &str, file: &str, value: &impl Serialize) -> Result<(), VolumeError> {
         let write = |text: Vec<u8>| {
-            atomic::replace(&self.folder(name).join(file), |file| file.write_all(&text))
+            atomic::replace(&self.dir(name).join(file), |file| file.write_all(&text))
         };
         let text = serde_json::to_vec(value).map_err(io::Error::from);
         text.and_then(write).map_err(self.failed(name))
@@ -253,11 +254,11 @@ impl Volumes {
 
     /// Returns a function that adds the volume's path to an I/O error.
     fn failed(&self, name: &str) -> impl FnOnce(io::Error) -> VolumeError + use<> {
-        let path = self.folder(name);
+        let path = self.dir(name);
         move |source| VolumeError::Files { path, source }
     }
 
-    fn make(&self, name: &str) -> Result<(), VolumeError> {
+    fn create_dir(&self, name: &str) -> Result<(), VolumeError> {
         fs::create_dir_all(self.path(name)).map_err(self.failed(name))?;
         if !is_anonymous(name) {
             self.names.send_if_modified(|names| names.insert(name.to_owned()));
@@ -277,13 +278,13 @@ impl Volumes {
         labels: &BTreeMap<String, String>,
         options: &BTreeMap<String, String>,
     ) -> Result<Volume, VolumeError> {
-        if !is_name(name) || is_anonymous(name) {
+        if !is_valid_name(name) || is_anonymous(name) {
             return Err(VolumeError::Name(name.to_owned()));
         }
         options::parse(name, options)?;
         let _changing = self.changing();
-        if !self.folder(name).exists() {
-            self.make(name)?;
+        if !self.dir(name).exists() {
+            self.create_dir(name)?;
             if !labels.is_empty() {
                 self.write(name, LABELS, labels)?;
             }
@@ -291,7 +292,7 @@ impl Volumes {
                 self.record(name, options, false)?;
             }
         } else if !options.is_empty() && self.recorded(name)?.options != *options {
-            return Err(VolumeError::Differs(name.to_owned()));
+            return Err(VolumeError::OptionsDiffer(name.to_owned()));
         }
         Ok(self.volume(name.to_owned()))
     }
@@ -302,10 +303,10 @@ impl Volumes {
     ///
     /// Returns an error if the volumes directory cannot be read.
     pub(crate) fn all(&self) -> Result<Vec<Volume>, VolumeError> {
-        Ok(self.folders()?.into_iter().map(|name| self.volume(name)).collect())
+        Ok(self.dirs()?.into_iter().map(|name| self.volume(name)).collect())
     }
 
-    fn folders(&self) -> Result<BTreeSet<String>, VolumeError> {
+    fn dirs(&self) -> Result<BTreeSet<String>, VolumeError> {
         Ok(self.entries()?.into_iter().filter(|entry| !is_hidden(entry)).collect())
     }
 
@@ -319,22 +320,23 @@ impl Volumes {
     ///
     /// Returns an error if it does not exist.
     pub(crate) fn find(&self, name: &str) -> Result<Volume, VolumeError> {
-        match self.folders()?.contains(name) {
+        match self.dirs()?.contains(name) {
             true => Ok(self.volume(name.to_owned())),
             false => Err(VolumeError::Missing(name.to_owned())),
         }
     }
 
     fn volume(&self, name: String) -> Volume {
-        let folder = self.dir.join(&name);
-        let labels = fs::read(folder.join(LABELS)).ok();
+        let dir = self.dir.join(&name);
+        let labels = fs::read(dir.join(LABELS)).ok();
         let labels = labels.and_then(|text| serde_json::from_slice(&text).ok());
-        let made = fs::metadata(&folder).ok();
+        let metadata = fs::metadata(&dir).ok();
         Volume {
             labels: labels.unwrap_or_default(),
             options: self.recorded(&name).unwrap_or_default().options,
             // Not every filesystem records the creation time.
-            created: made.and_then(|made| made.created().or_else(|_| made.modified()).ok()),
+            created: metadata
+                .and_then(|metadata| metadata.created().or_else(|_| metadata.modified()).ok()),
             is_anonymous: is_anonymous(&name),
             name,
         }
@@ -352,11 +354,11 @@ impl Volumes {
         users: impl FnOnce() -> Result<Vec<String>, VolumeError>,
     ) -> Result<(), VolumeError> {
         // Skip names left by earlier removals that failed.
-        let gone = loop {
-            let number = self.gone.fetch_add(1, Ordering::Relaxed);
-            let gone = self.dir.join(format!("{GONE}{number}"));
-            if fs::symlink_metadata(&gone).is_err() {
-                break gone;
+        let trash = loop {
+            let number = self.trash_counter.fetch_add(1, Ordering::Relaxed);
+            let trash = self.dir.join(format!("{TRASH_PREFIX}{number}"));
+            if fs::symlink_metadata(&trash).is_err() {
+                break trash;
             }
         };
         {
@@ -368,29 +370,29 @@ impl Volumes {
             }
             let path = self.dir.join(name);
             // Unmount first, so that data on the mounted filesystem is not deleted.
-            let freed = detach(&path.join(FILES)).and_then(|()| fs::rename(&path, &gone));
+            let freed = detach(&path.join(DATA_DIR)).and_then(|()| fs::rename(&path, &trash));
             if let Err(source) = freed {
                 return Err(VolumeError::Files { path, source });
             }
             self.names.send_if_modified(|names| names.remove(name));
         }
-        remove_tree(&gone).map_err(|source| VolumeError::Files { path: gone, source })
+        remove_tree(&trash).map_err(|source| VolumeError::Files { path: trash, source })
     }
 
     /// Syncs the creation or removal of a volume to disk.
     pub(crate) fn sync(&self, name: &str) -> Result<(), VolumeError> {
-        sync_entry(&self.folder(name)).map_err(self.failed(name))
+        sync_entry(&self.dir(name)).map_err(self.failed(name))
     }
 
     /// Returns the directory with a volume's metadata and data subdirectory. Containers cannot see
     /// it.
-    pub(crate) fn folder(&self, name: &str) -> PathBuf {
+    pub(crate) fn dir(&self, name: &str) -> PathBuf {
         self.dir.join(name)
     }
 
     /// Returns the path of a volume's data, whether or not it exists.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.dir.join(name).join(FILES)
+        self.dir.join(name).join(DATA_DIR)
     }
 }
 
@@ -412,7 +414,7 @@ fn is_hidden(entry: &str) -> bool {
 }
 
 /// Returns whether `name` is a valid volume name by Docker's rules.
-fn is_name(name: &str) -> bool {
+fn is_valid_name(name: &str) -> bool {
     let is_word = |byte: u8| byte.is_ascii_alphanumeric();
     name.bytes().next().is_some_and(is_word)
         && name.bytes().all(|byte| is_word(byte) || b"_.-".contains(&byte))
@@ -427,7 +429,7 @@ mod tests {
     }
 
     fn ensure(volumes: &Volumes, name: &str) -> Result<PathBuf, VolumeError> {
-        volumes.provide(name, &Mount::default(), "container")
+        volumes.acquire(name, &Mount::default(), "container")
     }
 
     #[test]
@@ -447,13 +449,13 @@ mod tests {
         assert_eq!(shown(&names.borrow_and_update()), ["data", "web-2"]);
         ensure(&volumes, "data").unwrap();
         assert!(!names.has_changed().unwrap(), "the volume already existed");
-        volumes.leave(&task, true).unwrap();
+        volumes.remove_user(&task, true).unwrap();
 
         // Restart the agent, then delete a volume manually.
-        let anew = open();
-        assert_eq!(shown(&anew.names().borrow()), ["data", "web-2"]);
+        let reopened = open();
+        assert_eq!(shown(&reopened.names().borrow()), ["data", "web-2"]);
         fs::remove_dir_all(dir.path().join("volumes/data")).unwrap();
-        assert_eq!(shown(&anew.names().borrow()), ["web-2"]);
+        assert_eq!(shown(&reopened.names().borrow()), ["web-2"]);
     }
 
     #[test]
@@ -480,8 +482,8 @@ mod tests {
         assert_eq!(all, [(anonymous.as_str(), true), ("data", false)]);
 
         let used = volumes.remove("data", || Ok(vec!["web".to_owned(), "app_db.1".to_owned()]));
-        let words = "volume data is in use by web, app_db.1; remove those containers first";
-        assert_eq!(used.unwrap_err().to_string(), words);
+        let message = "volume data is in use by web, app_db.1; remove those containers first";
+        assert_eq!(used.unwrap_err().to_string(), message);
         let names = volumes.names();
         volumes.remove("data", || Ok(Vec::new())).unwrap();
         assert!(!volumes.path("data").exists() && names.borrow().is_empty());

@@ -1,5 +1,5 @@
-//! Persists the node's list of container-writable directories, and keeps a copy in the run directory for the
-//! runtime's `cp` helper.
+//! Persists the node's list of container-writable directories, and keeps a copy in the run
+//! directory for the runtime's `cp` helper.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
@@ -8,29 +8,29 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use shoal_files::atomic;
-use shoal_files::writable_dirs::{MOST_BYTES, Written};
+use shoal_files::writable_dirs::{MAX_BYTES, WritableDirs};
 
 /// Number of entries at which missing paths are pruned. Below it, entries on unmounted disks are
 /// kept.
-const MANY: usize = 10_000;
+const PRUNE_THRESHOLD: usize = 10_000;
 
 #[derive(Debug)]
-pub(crate) struct WrittenFolders {
+pub(crate) struct WritableDirStore {
     file: PathBuf,
     copy: PathBuf,
     /// GID of the agent's socket, which may read the copy.
     group: u32,
-    known: Mutex<Known>,
+    state: Mutex<State>,
 }
 
 #[derive(Debug)]
-struct Known {
-    written: Written,
+struct State {
+    written: WritableDirs,
     /// Entry count that triggers the next pruning.
-    most: usize,
+    prune_at: usize,
 }
 
-impl WrittenFolders {
+impl WritableDirStore {
     /// Loads the list and publishes its copy. `own` lists the agent's directories that hold
     /// container and image files.
     ///
@@ -43,15 +43,15 @@ impl WrittenFolders {
         group: u32,
         own: impl IntoIterator<Item = PathBuf>,
     ) -> io::Result<Self> {
-        let mut written = Written::read(&file)?;
+        let mut written = WritableDirs::read(&file)?;
         // The directory may not exist yet.
         let by_parent =
-            |folder: &Path| Some(folder.parent()?.canonicalize().ok()?.join(folder.file_name()?));
-        let real = |folder: PathBuf| folder.canonicalize().ok().or_else(|| by_parent(&folder));
-        written.folders.extend(own.into_iter().filter_map(real));
+            |dir: &Path| Some(dir.parent()?.canonicalize().ok()?.join(dir.file_name()?));
+        let real = |dir: PathBuf| dir.canonicalize().ok().or_else(|| by_parent(&dir));
+        written.dirs.extend(own.into_iter().filter_map(real));
         publish(&copy, group, &written)?;
-        let known = Known { most: MANY.max(2 * written.count()), written };
-        Ok(Self { file, copy, group, known: Mutex::new(known) })
+        let state = State { prune_at: PRUNE_THRESHOLD.max(2 * written.count()), written };
+        Ok(Self { file, copy, group, state: Mutex::new(state) })
     }
 
     /// Adds entries durably. Must be called before a container gets access to them.
@@ -59,67 +59,67 @@ impl WrittenFolders {
     /// # Errors
     ///
     /// Returns an error if the list cannot be written or is too large.
-    pub(crate) fn add(&self, wanted: &Written) -> io::Result<()> {
+    pub(crate) fn add(&self, wanted: &WritableDirs) -> io::Result<()> {
         if wanted.count() == 0 {
             return Ok(());
         }
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        let new = wanted.additions_to(&known.written);
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let new = wanted.additions_to(&state.written);
         if new.count() == 0 {
             return Ok(());
         }
-        if known.written.count() >= known.most {
-            self.drop_missing(&mut known)?;
+        if state.written.count() >= state.prune_at {
+            self.drop_missing(&mut state)?;
         }
         append(&self.file, &new)?.sync_data()?;
         append(&self.copy, &new)?;
-        known.written.extend(new);
+        state.written.extend(new);
         Ok(())
     }
 
     /// Returns the path of the client-readable copy.
-    pub(crate) fn copy(&self) -> &Path {
+    pub(crate) fn public_path(&self) -> &Path {
         &self.copy
     }
 
     /// Returns a snapshot of the list.
-    pub(crate) fn all(&self) -> Written {
-        self.ask(Written::clone)
+    pub(crate) fn snapshot(&self) -> WritableDirs {
+        self.with(WritableDirs::clone)
     }
 
     /// Runs a query on the list without cloning it.
-    pub(crate) fn ask<T>(&self, question: impl FnOnce(&Written) -> T) -> T {
-        question(&self.known.lock().unwrap_or_else(PoisonError::into_inner).written)
+    pub(crate) fn with<T>(&self, query: impl FnOnce(&WritableDirs) -> T) -> T {
+        query(&self.state.lock().unwrap_or_else(PoisonError::into_inner).written)
     }
 
-    fn drop_missing(&self, known: &mut Known) -> io::Result<()> {
-        let Written { folders, guarded, sources, prior_links } = &mut known.written;
-        let is_there = |path: &PathBuf| !matches!(path.try_exists(), Ok(false));
-        folders.retain(is_there);
-        sources.retain(|(_, place)| is_there(&place.into()));
+    fn drop_missing(&self, state: &mut State) -> io::Result<()> {
+        let WritableDirs { dirs, guarded, sources, prior_links } = &mut state.written;
+        let exists = |path: &PathBuf| !matches!(path.try_exists(), Ok(false));
+        dirs.retain(exists);
+        sources.retain(|(_, target)| exists(&target.into()));
         prior_links.retain(|(link, _)| Path::new(link).is_symlink());
-        guarded.retain(|path| path.ancestors().any(|folder| folders.contains(folder)));
-        known.most = MANY.max(2 * known.written.count());
-        self.replace(&known.written)
+        guarded.retain(|path| path.ancestors().any(|dir| dirs.contains(dir)));
+        state.prune_at = PRUNE_THRESHOLD.max(2 * state.written.count());
+        self.replace(&state.written)
     }
 
-    fn replace(&self, written: &Written) -> io::Result<()> {
+    fn replace(&self, written: &WritableDirs) -> io::Result<()> {
         atomic::replace(&self.file, |file| file.write_all(&written.encode()))?;
         publish(&self.copy, self.group, written)
     }
 }
 
-fn append(path: &Path, new: &Written) -> io::Result<File> {
+fn append(path: &Path, new: &WritableDirs) -> io::Result<File> {
     let mut file = File::options().append(true).create(true).mode(0o600).open(path)?;
     let bytes = new.encode();
-    if file.metadata()?.len() + bytes.len() as u64 > MOST_BYTES {
+    if file.metadata()?.len() + bytes.len() as u64 > MAX_BYTES {
         return Err(io::ErrorKind::FileTooLarge.into());
     }
     file.write_all(&bytes)?;
     Ok(file)
 }
 
-fn publish(copy: &Path, group: u32, written: &Written) -> io::Result<()> {
+fn publish(copy: &Path, group: u32, written: &WritableDirs) -> io::Result<()> {
     let partial = copy.with_extension("partial");
     let mut file =
         File::options().write(true).create(true).truncate(true).mode(0o600).open(&partial)?;
@@ -140,18 +140,20 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (copy, group) = (dir.path().join("copy"), dir.path().metadata().unwrap().gid());
         let open =
-            || WrittenFolders::open(dir.path().join("file"), copy.clone(), group, []).unwrap();
-        let of = |folders| Written { folders, ..Written::default() };
-        let there = of([dir.path().to_owned()].into());
-        open().add(&there).unwrap();
+            || WritableDirStore::open(dir.path().join("file"), copy.clone(), group, []).unwrap();
+        let of = |dirs| WritableDirs { dirs, ..WritableDirs::default() };
+        let existing = of([dir.path().to_owned()].into());
+        open().add(&existing).unwrap();
         fs::remove_file(&copy).unwrap();
         let list = open();
-        assert_eq!(Written::read(&copy).unwrap(), there);
+        assert_eq!(WritableDirs::read(&copy).unwrap(), existing);
 
-        list.add(&of((0..MANY).map(|number| dir.path().join(number.to_string())).collect()))
+        list.add(&of((0..PRUNE_THRESHOLD)
+            .map(|number| dir.path().join(number.to_string()))
+            .collect()))
             .unwrap();
         list.add(&of(["/".into()].into())).unwrap();
         drop(open());
-        assert_eq!(Written::read(&copy).unwrap(), of(["/".into(), dir.path().into()].into()));
+        assert_eq!(WritableDirs::read(&copy).unwrap(), of(["/".into(), dir.path().into()].into()));
     }
 }

@@ -12,13 +12,13 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use shoal_image::PruneSteps;
-use shoal_image::build::{self, BuildError, Context, HostSocket, Listed};
+use shoal_image::build::{self, BuildError, Context, HostSocket, RemoteContext};
 use shoal_proto::api::time::{system_time, timestamp};
 use shoal_proto::v1::build_context::Source;
 use shoal_proto::v1::build_progress::Progress;
 use shoal_proto::v1::build_request::Request as Part;
 use shoal_proto::v1::{
-    BuildCacheEntry, BuildContext, BuildProgress, BuildRequest, BuildSpec, HeldFile,
+    BuildCacheEntry, BuildContext, BuildProgress, BuildRequest, BuildSpec, ClientFile,
     ListBuildCacheResponse, ListedFile, PruneBuildCacheRequest, PruneBuildCacheResponse,
 };
 use tokio::io::AsyncRead;
@@ -30,43 +30,43 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{OpError, OpStream};
-use crate::engine::build::Commands;
+use crate::engine::build::CommandRunner;
 use crate::engine::node::Node;
 
 /// Number of progress messages buffered before the build waits for the client.
 const BACKLOG: usize = 64;
 /// Number of archive chunks buffered for unpacking.
-const PIECES: usize = 8;
+const CHUNK_BACKLOG: usize = 8;
 /// Cache entries used within this period are pruned only with `all`.
-const LATELY: Duration = Duration::from_secs(24 * 3600);
+const CACHE_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
 /// Operations on this node's builds and build cache.
 #[derive(Clone)]
 pub(crate) struct BuildOps {
     node: Node,
-    commands: Commands,
+    commands: CommandRunner,
     stop: CancellationToken,
 }
 
 impl BuildOps {
     /// Creates the service. Canceling `stop` aborts all builds.
-    pub(crate) fn new(node: Node, commands: Commands, stop: CancellationToken) -> Self {
+    pub(crate) fn new(node: Node, commands: CommandRunner, stop: CancellationToken) -> Self {
         Self { node, commands, stop }
     }
 }
 
 /// Senders for the file lists and archives that the client has yet to upload, by context name.
 #[derive(Default)]
-struct Coming {
+struct PendingUploads {
     lists: BTreeMap<String, mpsc::Sender<Vec<ListedFile>>>,
     archives: BTreeMap<String, mpsc::Sender<io::Result<Bytes>>>,
 }
 
-impl Coming {
+impl PendingUploads {
     fn archive(&mut self, context: &str) -> Box<dyn AsyncRead + Send + Unpin> {
-        let (sender, pieces) = mpsc::channel(PIECES);
+        let (sender, chunks) = mpsc::channel(CHUNK_BACKLOG);
         self.archives.insert(context.to_owned(), sender);
-        Box::new(StreamReader::new(ReceiverStream::new(pieces)))
+        Box::new(StreamReader::new(ReceiverStream::new(chunks)))
     }
 }
 
@@ -76,22 +76,22 @@ fn context(
     context: BuildContext,
     peer: Option<i32>,
     node: &Node,
-    coming: &mut Coming,
+    uploads: &mut PendingUploads,
 ) -> Result<Context, OpError> {
     Ok(match context.source {
-        Some(Source::Folder(HeldFile { descriptor, device, inode, path })) => {
-            let Some(peer) = peer else { return Err(BuildError::NotHeld(path).into()) };
-            let held = PathBuf::from(format!("/proc/{peer}/fd/{descriptor}"));
-            let mut written = node.written.all();
-            let named = context.written.into_iter().map(OsString::from_vec);
-            written.folders.extend(named.map(PathBuf::from));
-            Context::Held { path: held, device, inode, name: path, written }
+        Some(Source::Directory(ClientFile { descriptor, device, inode, path })) => {
+            let Some(peer) = peer else { return Err(BuildError::ContextNotLocal(path).into()) };
+            let fd_path = PathBuf::from(format!("/proc/{peer}/fd/{descriptor}"));
+            let mut written = node.writable_dirs.snapshot();
+            let named = context.writable_dirs.into_iter().map(OsString::from_vec);
+            written.dirs.extend(named.map(PathBuf::from));
+            Context::Local { path: fd_path, device, inode, name: path, written }
         }
-        Some(Source::Sent(_)) => Context::Archive(coming.archive(name)),
-        Some(Source::Listed(folder)) => {
-            let (sender, files) = mpsc::channel(PIECES);
-            coming.lists.insert(name.to_owned(), sender);
-            Context::Listed(Listed { name: folder, files, archive: coming.archive(name) })
+        Some(Source::Sent(_)) => Context::Archive(uploads.archive(name)),
+        Some(Source::Listed(dir)) => {
+            let (sender, files) = mpsc::channel(CHUNK_BACKLOG);
+            uploads.lists.insert(name.to_owned(), sender);
+            Context::Remote(RemoteContext { name: dir, files, archive: uploads.archive(name) })
         }
         Some(Source::Url(url)) => Context::Url(url),
         Some(Source::Image(image)) => Context::Image(image),
@@ -100,8 +100,8 @@ fn context(
 }
 
 /// Routes uploaded file lists and archive chunks to their readers.
-async fn receive(mut parts: OpStream<BuildRequest>, coming: Coming) {
-    let Coming { mut lists, mut archives } = coming;
+async fn receive(mut parts: OpStream<BuildRequest>, uploads: PendingUploads) {
+    let PendingUploads { mut lists, mut archives } = uploads;
     while !archives.is_empty() {
         let part = match parts.next().await {
             Some(Ok(BuildRequest { request: Some(Part::Archive(part)) })) => part,
@@ -133,13 +133,13 @@ fn request(
     node: &Node,
     mut spec: BuildSpec,
     peer: Option<i32>,
-) -> Result<(build::BuildRequest, Coming), OpError> {
-    let mut coming = Coming::default();
+) -> Result<(build::BuildRequest, PendingUploads), OpError> {
+    let mut uploads = PendingUploads::default();
     let mut contexts = BTreeMap::new();
     let main = spec.context.take().map(|context| (String::new(), context));
-    for (name, given) in main.into_iter().chain(std::mem::take(&mut spec.additional_contexts)) {
-        let given = context(&name, given, peer, node, &mut coming)?;
-        contexts.insert(name, given);
+    for (name, source) in main.into_iter().chain(std::mem::take(&mut spec.additional_contexts)) {
+        let source = context(&name, source, peer, node, &mut uploads)?;
+        contexts.insert(name, source);
     }
     let mut ssh = BTreeMap::new();
     for agent in std::mem::take(&mut spec.ssh) {
@@ -148,8 +148,8 @@ fn request(
         let path = Path::new(&root).join(agent.socket.trim_start_matches('/'));
         ssh.insert(agent.id, HostSocket { path, identity: (agent.device, agent.inode) });
     }
-    let logins = node.logins(std::mem::take(&mut spec.logins).into_values());
-    Ok((build::BuildRequest { spec, contexts, logins, ssh }, coming))
+    let credentials = node.registry_auth(std::mem::take(&mut spec.registry_auths).into_values());
+    Ok((build::BuildRequest { spec, contexts, credentials, ssh }, uploads))
 }
 
 /// Each method implements the `Builds` RPC of the same name, which documents its behavior.
@@ -162,28 +162,30 @@ impl BuildOps {
         let mut parts = request;
         let first = parts.next().await.transpose()?.and_then(|first| first.request);
         let Some(Part::Spec(spec)) = first else {
-            return Err(OpError::Invalid("the first build message must be the build spec".to_owned()));
+            return Err(OpError::Invalid(
+                "the first build message must be the build spec".to_owned(),
+            ));
         };
         let (name, dockerfile) = (spec.dockerfile_name.clone(), spec.dockerfile.clone());
-        let (request, coming) = self::request(&self.node, spec, process)?;
+        let (request, uploads) = self::request(&self.node, spec, process)?;
         let (builder, stop) = (self.node.builder.clone(), self.stop.clone());
         let runner = Arc::new(self.commands.clone());
         let (sender, stream) = mpsc::channel(BACKLOG);
         tokio::spawn(async move {
-            let (progress, mut told) = mpsc::channel(BACKLOG);
-            let tell = async {
-                while let Some(progress) = told.recv().await {
+            let (progress, mut updates) = mpsc::channel(BACKLOG);
+            let forward = async {
+                while let Some(progress) = updates.recv().await {
                     if sender.send(Ok(progress)).await.is_err() {
                         break;
                     }
                 }
             };
             let work = async {
-                let _receive = AbortOnDropHandle::new(tokio::spawn(receive(parts, coming)));
+                let _receive = AbortOnDropHandle::new(tokio::spawn(receive(parts, uploads)));
                 builder.build(runner, request, progress).await
             };
             let built = tokio::select! {
-                (built, ()) = async { tokio::join!(work, tell) } => built,
+                (built, ()) = async { tokio::join!(work, forward) } => built,
                 // The client disconnected, so cancel the build.
                 () = sender.closed() => return,
                 () = stop.cancelled() => Err(BuildError::Stopped),
@@ -208,8 +210,8 @@ impl BuildOps {
         request: PruneBuildCacheRequest,
     ) -> Result<PruneBuildCacheResponse, OpError> {
         let PruneBuildCacheRequest { all, until, keep_bytes } = request;
-        let lately = || SystemTime::now().checked_sub(LATELY).filter(|_| !all);
-        let until = until.as_ref().map(system_time).or_else(lately);
+        let default_cutoff = || SystemTime::now().checked_sub(CACHE_RETENTION).filter(|_| !all);
+        let until = until.as_ref().map(system_time).or_else(default_cutoff);
         let pruned =
             self.node.images.prune_build_cache(PruneSteps { until, keep_bytes }, all).await;
         let (removed, freed_bytes) = pruned.map_err(|error| OpError::Failed(error.to_string()))?;
@@ -220,7 +222,7 @@ impl BuildOps {
 /// Lists the cached steps, cache mounts and build contexts on `node`.
 pub(super) async fn cache_entries(node: &Node) -> Result<Vec<BuildCacheEntry>, OpError> {
     let list = node.images.build_cache().await;
-    let (steps, folders) = list.map_err(|error| OpError::Failed(error.to_string()))?;
+    let (steps, dirs) = list.map_err(|error| OpError::Failed(error.to_string()))?;
     let steps = steps.into_iter().map(|step| BuildCacheEntry {
         id: step.id.short().to_owned(),
         description: step.description,
@@ -231,15 +233,15 @@ pub(super) async fn cache_entries(node: &Node) -> Result<Vec<BuildCacheEntry>, O
         uses: step.uses,
         in_use: step.in_use,
     });
-    let folders = folders.into_iter().map(|folder| BuildCacheEntry {
-        id: folder.id,
-        description: folder.name,
-        kind: if folder.is_context { "source" } else { "mount" }.to_owned(),
-        size_bytes: folder.size,
-        created_at: Some(timestamp(folder.created)),
-        used_at: Some(timestamp(folder.used)),
+    let dirs = dirs.into_iter().map(|dir| BuildCacheEntry {
+        id: dir.id,
+        description: dir.name,
+        kind: if dir.is_context { "source" } else { "mount" }.to_owned(),
+        size_bytes: dir.size,
+        created_at: Some(timestamp(dir.created)),
+        used_at: Some(timestamp(dir.used)),
         uses: 0,
-        in_use: folder.in_use,
+        in_use: dir.in_use,
     });
-    Ok(steps.chain(folders).collect())
+    Ok(steps.chain(dirs).collect())
 }

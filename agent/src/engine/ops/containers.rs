@@ -23,35 +23,37 @@ use shoal_proto::v1::{
 use tokio_stream::StreamExt;
 
 use super::{OpError, OpStream};
-use crate::engine::container::UNKNOWN_END;
+use crate::engine::container::UNKNOWN_EXIT_CODE;
 use crate::engine::node::Node;
-use crate::engine::standalone::{Single, SingleError, Singles, Target, port_warning};
+use crate::engine::standalone::{
+    StandaloneContainer, StandaloneContainers, StandaloneError, Target, port_warning,
+};
 use crate::engine::{Caller, task};
 
 /// Operations on this node's containers.
 pub(crate) struct ContainerOps {
-    pub(super) singles: Singles,
+    pub(super) standalone: StandaloneContainers,
     execs: execs::Execs,
-    commits: commit::Locks,
+    commits: commit::CommitLocks,
 }
 
 impl ContainerOps {
-    pub(crate) fn new(singles: Singles) -> Self {
-        Self { singles, execs: execs::Execs::default(), commits: commit::Locks::default() }
+    pub(crate) fn new(standalone: StandaloneContainers) -> Self {
+        Self { standalone, execs: execs::Execs::default(), commits: commit::CommitLocks::default() }
     }
 
     fn node(&self) -> &Node {
-        self.singles.node()
+        self.standalone.node()
     }
 
     fn target(&self, name: &str) -> Result<Target, OpError> {
-        Ok(self.singles.target(name)?)
+        Ok(self.standalone.target(name)?)
     }
 
     /// Looks up a standalone container. Fails for task containers, which the cluster manages.
-    fn single(&self, name: &str) -> Result<Arc<Single>, OpError> {
+    fn find_standalone(&self, name: &str) -> Result<Arc<StandaloneContainer>, OpError> {
         match self.target(name)? {
-            Target::Single(single) => Ok(single),
+            Target::Standalone(single) => Ok(single),
             Target::Task(task) => Err(OpError::Conflict(format!(
                 "{0}.{1} is a container of service {0}, which is managed by the cluster; use \
                  \"ctl restart {0}.{1}\", \"ctl service scale {0}=N\" or \"ctl service rm {0}\"",
@@ -61,23 +63,26 @@ impl ContainerOps {
     }
 
     /// Persists the container's state durably and returns the response.
-    async fn changed(&self, single: &Arc<Single>) -> Result<ContainerResponse, OpError> {
-        let warnings = self.singles.keep_for_good(single).await.into_iter().collect();
+    async fn persist_and_reply(
+        &self,
+        single: &Arc<StandaloneContainer>,
+    ) -> Result<ContainerResponse, OpError> {
+        let warnings = self.standalone.persist(single).await.into_iter().collect();
         Ok(ContainerResponse { id: single.id.clone(), warnings })
     }
 
     /// Stops or restarts a task's container. Warns if the service will replace a stopped task.
-    async fn end(
+    async fn stop_task(
         &self,
         task: &Task,
         how: (Option<i32>, Option<Duration>),
-        again: bool,
+        restart: bool,
     ) -> Result<ContainerResponse, OpError> {
-        let ended = task::stop_by_hand(self.node(), task, how, again).await;
+        let ended = task::stop_manually(self.node(), task, how, restart).await;
         ended.map_err(OpError::TaskNotRunning)?;
         let policy = task.spec.as_ref().and_then(|spec| spec.restart).unwrap_or_default();
         let mut warnings = Vec::new();
-        if !again && policy.condition() != RestartCondition::None {
+        if !restart && policy.condition() != RestartCondition::None {
             let service = &task.service_name;
             warnings.push(format!(
                 "{service}.{} was stopped, but its service will start a replacement; \"ctl \
@@ -100,7 +105,7 @@ impl ContainerOps {
         request: v1::CreateContainerRequest,
         caller: Caller,
     ) -> Result<v1::CreateContainerResponse, OpError> {
-        let single = self.singles.create(request, &caller).await?;
+        let single = self.standalone.create(request, &caller).await?;
         let config = single.record().config.unwrap_or_default();
         Ok(v1::CreateContainerResponse {
             id: single.id.clone(),
@@ -113,9 +118,9 @@ impl ContainerOps {
         &self,
         request: ContainerRequest,
     ) -> Result<ContainerResponse, OpError> {
-        let single = self.single(&request.container)?;
-        match self.singles.start(&single, None).await {
-            Ok(_) => self.changed(&single).await,
+        let single = self.find_standalone(&request.container)?;
+        match self.standalone.start(&single, None).await {
+            Ok(_) => self.persist_and_reply(&single).await,
             Err(failure) => Err(OpError::Failed(failure.message)),
         }
     }
@@ -125,13 +130,13 @@ impl ContainerOps {
         request: v1::StopContainerRequest,
     ) -> Result<ContainerResponse, OpError> {
         let grace = request.grace.as_ref().map(std_duration);
-        let signal = signal_of(&request.signal)?;
+        let signal = parse_signal(&request.signal)?;
         match self.target(&request.container)? {
-            Target::Single(single) => {
-                self.singles.stop(&single, grace, signal).await?;
-                self.changed(&single).await
+            Target::Standalone(single) => {
+                self.standalone.stop(&single, grace, signal).await?;
+                self.persist_and_reply(&single).await
             }
-            Target::Task(task) => self.end(&task, (signal, grace), false).await,
+            Target::Task(task) => self.stop_task(&task, (signal, grace), false).await,
         }
     }
 
@@ -140,13 +145,15 @@ impl ContainerOps {
         request: v1::StopContainerRequest,
     ) -> Result<ContainerResponse, OpError> {
         let grace = request.grace.as_ref().map(std_duration);
-        let signal = signal_of(&request.signal)?;
+        let signal = parse_signal(&request.signal)?;
         match self.target(&request.container)? {
-            Target::Single(single) => match self.singles.restart(&single, grace, signal).await {
-                Ok(_) => self.changed(&single).await,
-                Err(failure) => Err(OpError::Failed(failure.message)),
-            },
-            Target::Task(task) => self.end(&task, (signal, grace), true).await,
+            Target::Standalone(single) => {
+                match self.standalone.restart(&single, grace, signal).await {
+                    Ok(_) => self.persist_and_reply(&single).await,
+                    Err(failure) => Err(OpError::Failed(failure.message)),
+                }
+            }
+            Target::Task(task) => self.stop_task(&task, (signal, grace), true).await,
         }
     }
 
@@ -154,13 +161,13 @@ impl ContainerOps {
         &self,
         request: v1::KillContainerRequest,
     ) -> Result<ContainerResponse, OpError> {
-        let number = signal_of(&request.signal)?.unwrap_or(nix::sys::signal::SIGKILL as i32);
+        let number = parse_signal(&request.signal)?.unwrap_or(nix::sys::signal::SIGKILL as i32);
         let target = self.target(&request.container)?;
         match &target {
             _ if request.exec > 0 => self.execs.signal(target.id(), request.exec, number)?,
-            Target::Single(single) => {
-                self.singles.kill(single, number).await?;
-                return self.changed(single).await;
+            Target::Standalone(single) => {
+                self.standalone.kill(single, number).await?;
+                return self.persist_and_reply(single).await;
             }
             Target::Task(task) => {
                 let killed =
@@ -175,63 +182,63 @@ impl ContainerOps {
         &self,
         request: ContainerRequest,
     ) -> Result<ContainerResponse, OpError> {
-        let single = self.single(&request.container)?;
-        self.singles.pause(&single, true).await?;
-        self.changed(&single).await
+        let single = self.find_standalone(&request.container)?;
+        self.standalone.pause(&single, true).await?;
+        self.persist_and_reply(&single).await
     }
 
     pub(crate) async fn unpause_container(
         &self,
         request: ContainerRequest,
     ) -> Result<ContainerResponse, OpError> {
-        let single = self.single(&request.container)?;
-        self.singles.pause(&single, false).await?;
-        self.changed(&single).await
+        let single = self.find_standalone(&request.container)?;
+        self.standalone.pause(&single, false).await?;
+        self.persist_and_reply(&single).await
     }
 
     pub(crate) async fn rename_container(
         &self,
         request: v1::RenameContainerRequest,
     ) -> Result<ContainerResponse, OpError> {
-        let single = self.single(&request.container)?;
-        self.singles.rename(&single, &request.name).await?;
-        self.changed(&single).await
+        let single = self.find_standalone(&request.container)?;
+        self.standalone.rename(&single, &request.name).await?;
+        self.persist_and_reply(&single).await
     }
 
     pub(crate) async fn remove_container(
         &self,
         request: v1::RemoveContainerRequest,
     ) -> Result<ContainerResponse, OpError> {
-        let single = self.single(&request.container)?;
-        self.singles.remove(&single, request.force, request.volumes).await?;
-        self.changed(&single).await
+        let single = self.find_standalone(&request.container)?;
+        self.standalone.remove(&single, request.force, request.volumes).await?;
+        self.persist_and_reply(&single).await
     }
 
     pub(crate) async fn update_container(
         &self,
         request: v1::UpdateContainerRequest,
     ) -> Result<ContainerResponse, OpError> {
-        let single = self.single(&request.container)?;
-        self.singles.update(&single, request).await?;
-        self.changed(&single).await
+        let single = self.find_standalone(&request.container)?;
+        self.standalone.update(&single, request).await?;
+        self.persist_and_reply(&single).await
     }
 
     pub(crate) async fn connect_network(
         &self,
         request: v1::ConnectNetworkRequest,
     ) -> Result<ContainerResponse, OpError> {
-        let single = self.single(&request.container)?;
-        self.singles.connect(&single, request.network.unwrap_or_default()).await?;
-        self.changed(&single).await
+        let single = self.find_standalone(&request.container)?;
+        self.standalone.connect(&single, request.network.unwrap_or_default()).await?;
+        self.persist_and_reply(&single).await
     }
 
     pub(crate) async fn disconnect_network(
         &self,
         request: v1::DisconnectNetworkRequest,
     ) -> Result<ContainerResponse, OpError> {
-        let single = self.single(&request.container)?;
-        self.singles.disconnect(&single, &request.network).await?;
-        self.changed(&single).await
+        let single = self.find_standalone(&request.container)?;
+        self.standalone.disconnect(&single, &request.network).await?;
+        self.persist_and_reply(&single).await
     }
 
     pub(crate) async fn wait_container(
@@ -239,29 +246,29 @@ impl ContainerOps {
         request: v1::WaitContainerRequest,
     ) -> Result<WaitContainerResponse, OpError> {
         let target = match self.target(&request.container) {
-            Err(error @ OpError::Container(SingleError::Missing(_))) if request.again => {
-                let exit_code = self.singles.exit_code_of_removed(&request.container);
-                let answer = exit_code.map(|exit_code| WaitContainerResponse { exit_code });
-                return answer.ok_or(error);
+            Err(error @ OpError::Container(StandaloneError::Missing(_))) if request.resumed => {
+                let exit_code = self.standalone.exit_code_of_removed(&request.container);
+                let response = exit_code.map(|exit_code| WaitContainerResponse { exit_code });
+                return response.ok_or(error);
             }
             target => target?,
         };
         let single = match target {
-            Target::Single(single) => single,
+            Target::Standalone(single) => single,
             Target::Task(task) => {
                 let exit = self.node().runtime.wait(&task.id).await?;
-                let exit_code = exit.map_or(UNKNOWN_END, |exit| exit.code);
+                let exit_code = exit.map_or(UNKNOWN_EXIT_CODE, |exit| exit.code);
                 return Ok(WaitContainerResponse { exit_code });
             }
         };
         let before = single.state().finished_at;
-        let ended = single.until(|state| {
+        let ended = single.wait_until(|state| {
             // As in Docker, return when this run exits, even if the restart policy restarts it.
             let has_ended = state.finished_at.is_some() && state.finished_at != before;
-            has_ended || self.singles.is_gone(&single) || !(request.next || single.is_up())
+            has_ended || self.standalone.is_removed(&single) || !(request.next || single.is_up())
         });
         let exit_code = ended.await.exit_code;
-        self.singles.keep_for_good(&single).await;
+        self.standalone.persist(&single).await;
         Ok(WaitContainerResponse { exit_code })
     }
 
@@ -270,9 +277,9 @@ impl ContainerOps {
         request: v1::ListContainersRequest,
         caller: Caller,
     ) -> Result<ListContainersResponse, OpError> {
-        let mut containers = inspect::list(&self.singles, request.all);
-        inspect::commands(self.node(), &mut containers).await;
-        inspect::outdated(self.node(), &mut containers);
+        let mut containers = inspect::list(&self.standalone, request.all);
+        inspect::add_commands(self.node(), &mut containers).await;
+        inspect::replace_stale_image_names(self.node(), &mut containers);
         if request.sizes {
             for container in &mut containers {
                 inspect::add_size(self.node(), container, &caller).await;
@@ -286,7 +293,7 @@ impl ContainerOps {
         request: v1::GetNetworkRequest,
     ) -> Result<v1::GetNetworkResponse, OpError> {
         let name = request.network;
-        match inspect::node_network(&self.singles, &name) {
+        match inspect::node_network(&self.standalone, &name) {
             Some(network) => Ok(network),
             None => Err(OpError::NetworkNotFound(name)),
         }
@@ -298,7 +305,7 @@ impl ContainerOps {
         caller: Caller,
     ) -> Result<v1::InspectContainerResponse, OpError> {
         let mut found = match self.target(&request.container)? {
-            Target::Single(single) => inspect::inspect_single(&self.singles, &single),
+            Target::Standalone(single) => inspect::inspect_standalone(&self.standalone, &single),
             Target::Task(task) => inspect::inspect_task(self.node(), &task).await,
         };
         if let Some(summary) = found.summary.as_mut().filter(|_| request.sizes) {
@@ -312,7 +319,7 @@ impl ContainerOps {
         request: v1::ContainerLogsRequest,
     ) -> Result<OpStream<v1::LogEntry>, OpError> {
         let target = self.target(&request.container)?;
-        streams::logs(&self.singles, target, request).await
+        streams::logs(&self.standalone, target, request).await
     }
 
     pub(crate) async fn attach_container(
@@ -336,8 +343,8 @@ impl ContainerOps {
         let target = self.target(&request.container)?;
         let (runtime, id) = (self.node().runtime.clone(), target.id().to_owned());
         // Listing many processes can block.
-        let look = move || top::processes(&runtime.processes(&id));
-        let processes = tokio::task::spawn_blocking(look).await?;
+        let list = move || top::processes(&runtime.processes(&id));
+        let processes = tokio::task::spawn_blocking(list).await?;
         if processes.is_empty() {
             return Err(OpError::NotRunning);
         }
@@ -355,7 +362,7 @@ impl ContainerOps {
         &self,
         request: v1::WatchHistoryRequest,
     ) -> Result<OpStream<v1::HistoryEntry>, OpError> {
-        let history = Arc::clone(self.singles.history());
+        let history = Arc::clone(self.standalone.history());
         Ok(Box::pin(history.watch(request).map(Ok)))
     }
 
@@ -377,12 +384,12 @@ impl ContainerOps {
         let target = self.target(&request.container)?;
         let id = match &target {
             // Prevent a concurrent start, stop or removal.
-            Target::Single(single) => {
-                let _busy = single.between_starts().await;
+            Target::Standalone(single) => {
+                let _busy = single.lock_lifecycle().await;
                 commit::commit(self.node(), &target, request, &caller).await?
             }
             Target::Task(task) => {
-                let _alone = self.commits.of(&task.id).lock_owned().await;
+                let _guard = self.commits.for_task(&task.id).lock_owned().await;
                 commit::commit(self.node(), &target, request, &caller).await?
             }
         };
@@ -415,7 +422,7 @@ impl ContainerOps {
     }
 }
 
-fn signal_of(text: &str) -> Result<Option<i32>, OpError> {
+fn parse_signal(text: &str) -> Result<Option<i32>, OpError> {
     if text.is_empty() {
         return Ok(None);
     }

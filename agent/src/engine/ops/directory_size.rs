@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use rustix::fs::FileType;
-use shoal_files::{Folder, Links, Walk, kind};
+use shoal_files::{HardLinks, SafeDir, Walk, kind};
 
 /// Returns the total size of the regular files under a directory, counting hard links once. Stops
 /// early when `is_wanted` returns false.
@@ -11,9 +11,9 @@ use shoal_files::{Folder, Links, Walk, kind};
 /// Memory use is bounded because a container controls the tree. As a result, hard links may be
 /// counted twice if there are very many. Files beyond the maximum path length and concurrently
 /// deleted files are skipped.
-pub(super) fn bytes(folder: &Path, is_wanted: impl Fn() -> bool) -> u64 {
-    let Ok(folder) = Folder::at(folder) else { return 0 };
-    let (mut walk, mut links, mut bytes) = (Walk::new(&folder), Links::new(), 0);
+pub(super) fn dir_size(dir: &Path, is_wanted: impl Fn() -> bool) -> u64 {
+    let Ok(dir) = SafeDir::from_path(dir) else { return 0 };
+    let (mut walk, mut links, mut bytes) = (Walk::new(&dir), HardLinks::new(), 0);
     while is_wanted() {
         let entry = match walk.next() {
             Ok(Some(entry)) => entry,
@@ -21,7 +21,7 @@ pub(super) fn bytes(folder: &Path, is_wanted: impl Fn() -> bool) -> u64 {
             // Skip entries that cannot be read.
             Err(_) => continue,
         };
-        let found = &entry.found;
+        let found = &entry.stat;
         if kind(found) != FileType::RegularFile {
             continue;
         }
@@ -42,19 +42,19 @@ mod tests {
 
     use super::*;
 
-    fn all(folder: &Path) -> u64 {
-        bytes(folder, || true)
+    fn all(dir: &Path) -> u64 {
+        dir_size(dir, || true)
     }
 
     #[test]
     fn counts_hard_links_once_and_ignores_symlinks() {
-        let folder = tempfile::tempdir().unwrap();
-        let at = |name: &str| folder.path().join(name);
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name: &str| dir.path().join(name);
         fs::create_dir(at("a")).unwrap();
         fs::write(at("a/b"), [0; 100]).unwrap();
         fs::hard_link(at("a/b"), at("c")).unwrap();
         std::os::unix::fs::symlink("a/b", at("d")).unwrap();
-        assert_eq!(all(folder.path()), 100);
+        assert_eq!(all(dir.path()), 100);
         assert_eq!(all(&at("nowhere")), 0);
     }
 }

@@ -21,15 +21,15 @@ pub(crate) async fn disk_usage(
 ) -> Result<DiskUsageResponse, OpError> {
     let request = ListContainersRequest { all: true, sizes: true };
     let containers = ops.list_containers(request, caller.clone()).await?.containers;
-    let volume_ops = VolumeOps::new(ops.singles.clone());
+    let volume_ops = VolumeOps::new(ops.standalone.clone());
     let volumes =
         volume_ops.list_volumes(ListVolumesRequest { sizes: true }, caller).await?.volumes;
     let (images, image_total) =
-        image_usage(&ImageOps::new(ops.singles.clone()), &containers).await?;
-    let build_cache = builds::cache_entries(ops.singles.node()).await?;
+        image_usage(&ImageOps::new(ops.standalone.clone()), &containers).await?;
+    let build_cache = builds::cache_entries(ops.standalone.node()).await?;
 
     let container_total =
-        total(&containers, |container| (!is_stopped(container), container.own_size.unwrap_or(0)));
+        total(&containers, |container| (!is_stopped(container), container.size_rw.unwrap_or(0)));
     let volume_total = total(&volumes, |volume| (!volume.used_by.is_empty(), volume.size));
     let mut build_cache_total = total(&build_cache, |entry| (entry.in_use, entry.size_bytes));
     // Entries in use already count toward the images.
@@ -110,19 +110,22 @@ impl Layers {
         }
     }
 
-    fn with(&self, is_so: impl Fn(&BTreeSet<String>) -> bool) -> impl Iterator<Item = &ImageLayer> {
-        self.0.values().filter(move |(_, images)| is_so(images)).map(|(layer, _)| layer)
+    fn matching(
+        &self,
+        predicate: impl Fn(&BTreeSet<String>) -> bool,
+    ) -> impl Iterator<Item = &ImageLayer> {
+        self.0.values().filter(move |(_, images)| predicate(images)).map(|(layer, _)| layer)
     }
 
     /// Returns the disk usage in bytes, including archives, of the layers whose image set satisfies
-    /// `is_so`.
-    fn on_disk(&self, is_so: impl Fn(&BTreeSet<String>) -> bool) -> u64 {
-        self.with(is_so).map(|layer| layer.disk_bytes).sum()
+    /// `predicate`.
+    fn on_disk(&self, predicate: impl Fn(&BTreeSet<String>) -> bool) -> u64 {
+        self.matching(predicate).map(|layer| layer.disk_bytes).sum()
     }
 
-    /// Returns the total file size in bytes of the layers whose image set satisfies `is_so`.
-    fn size(&self, is_so: impl Fn(&BTreeSet<String>) -> bool) -> u64 {
-        self.with(is_so).map(|layer| layer.size).sum()
+    /// Returns the total file size in bytes of the layers whose image set satisfies `predicate`.
+    fn size(&self, predicate: impl Fn(&BTreeSet<String>) -> bool) -> u64 {
+        self.matching(predicate).map(|layer| layer.size).sum()
     }
 }
 

@@ -8,13 +8,13 @@ use shoal_runtime::{ArchiveError, RuntimeError};
 use tokio::task::JoinError;
 
 use crate::engine::node::VolumeError;
-use crate::engine::standalone::SingleError;
+use crate::engine::standalone::StandaloneError;
 
 /// Why an operation failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OpError {
     #[error(transparent)]
-    Container(#[from] SingleError),
+    Container(#[from] StandaloneError),
     #[error(transparent)]
     Volume(#[from] VolumeError),
     #[error(transparent)]

@@ -23,8 +23,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::{OpError, OpStream};
 use crate::engine::Caller;
 use crate::engine::node::{Node, registry_auth};
-use crate::engine::standalone::{History, Singles};
-use archive_input::Given;
+use crate::engine::standalone::{EventLog, StandaloneContainers};
+use archive_input::ArchiveInput;
 
 /// Number of progress messages buffered for the client. Further updates are dropped.
 const BACKLOG: usize = 64;
@@ -32,20 +32,20 @@ const BACKLOG: usize = 64;
 /// Operations on this node's images.
 #[derive(Clone)]
 pub(crate) struct ImageOps {
-    singles: Singles,
+    standalone: StandaloneContainers,
     node: Node,
     images: ImageStore,
 }
 
 impl ImageOps {
-    pub(crate) fn new(singles: Singles) -> Self {
-        let node = singles.node().clone();
-        Self { images: node.images.clone(), node, singles }
+    pub(crate) fn new(standalone: StandaloneContainers) -> Self {
+        let node = standalone.node().clone();
+        Self { images: node.images.clone(), node, standalone }
     }
 }
 
 /// Records an image event. Delete and untag events are recorded by the managers, with their reason.
-fn note(history: &History, action: &str, id: &str, name: &str) {
+fn record_event(history: &EventLog, action: &str, id: &str, name: &str) {
     history.add("image", action, (id, name), []);
 }
 
@@ -56,7 +56,7 @@ fn platform(platform: Option<v1::Platform>) -> Platform {
     }
 }
 
-fn wire(image: ImageSummary) -> v1::ImageSummary {
+fn to_proto(image: ImageSummary) -> v1::ImageSummary {
     v1::ImageSummary {
         id: image.id.to_string(),
         tags: image.tags,
@@ -114,7 +114,7 @@ impl ImageOps {
         &self,
         request: v1::CheckLoginRequest,
     ) -> Result<v1::CheckLoginResponse, OpError> {
-        let login = request.login.unwrap_or_default();
+        let login = request.registry_auth.unwrap_or_default();
         let registry = login.registry.clone();
         self.images.check_login(&registry, registry_auth::credentials(login)).await?;
         Ok(v1::CheckLoginResponse {})
@@ -124,11 +124,11 @@ impl ImageOps {
         &self,
         request: v1::ResolveImageRequest,
     ) -> Result<v1::ResolveImageResponse, OpError> {
-        let v1::ResolveImageRequest { reference, login } = request;
+        let v1::ResolveImageRequest { reference, registry_auth } = request;
         let reference = Reference::from_str(&reference)?;
-        let found = self.images.pin(&reference, &self.node.logins(login)).await?;
-        let (digest, remembered) = (found.digest.to_string(), found.is_remembered);
-        Ok(v1::ResolveImageResponse { digest, remembered })
+        let found = self.images.pin(&reference, &self.node.registry_auth(registry_auth)).await?;
+        let (digest, cached) = (found.digest.to_string(), found.is_cached);
+        Ok(v1::ResolveImageResponse { digest, cached })
     }
 
     pub(crate) fn pull_image(
@@ -138,14 +138,14 @@ impl ImageOps {
         let reference = Reference::from_str(&request.reference)?;
         let platform = platform(request.platform);
         let name = request.reference;
-        let logins = self.node.logins(request.login);
-        let (images, history) = (self.images.clone(), Arc::clone(self.singles.history()));
+        let credentials = self.node.registry_auth(request.registry_auth);
+        let (images, history) = (self.images.clone(), Arc::clone(self.standalone.history()));
         let (sender, stream) = mpsc::channel(BACKLOG);
         tokio::spawn(async move {
-            let tell = sender.clone();
-            let pull = images.pull(&reference, &platform, &logins, |event| {
+            let updates = sender.clone();
+            let pull = images.pull(&reference, &platform, &credentials, |event| {
                 // Drop updates if the client reads slowly.
-                let _ = tell.try_send(Ok(progress(event)));
+                let _ = updates.try_send(Ok(progress(event)));
             });
             let result = tokio::select! {
                 result = pull => result,
@@ -154,7 +154,7 @@ impl ImageOps {
             };
             let last = match result {
                 Ok(image) => {
-                    note(&history, "pull", image.id.as_str(), &name);
+                    record_event(&history, "pull", image.id.as_str(), &name);
                     Ok(PullImageProgress { progress: Some(Progress::Done(summary(&image))) })
                 }
                 Err(error) => Err(error.into()),
@@ -170,16 +170,16 @@ impl ImageOps {
         request: v1::PushImageRequest,
     ) -> Result<OpStream<PushImageProgress>, OpError> {
         use push_image_progress::Progress;
-        let v1::PushImageRequest { reference, login } = request;
+        let v1::PushImageRequest { reference, registry_auth } = request;
         let reference = Reference::from_str(&reference)?;
-        let logins = self.node.logins(login);
+        let credentials = self.node.registry_auth(registry_auth);
         let images = self.images.clone();
         let (sender, stream) = mpsc::channel(BACKLOG);
         tokio::spawn(async move {
-            let tell = sender.clone();
-            let push = images.push(&reference, &logins, |event| {
+            let updates = sender.clone();
+            let push = images.push(&reference, &credentials, |event| {
                 if let PullEvent::Layer(progress) = event {
-                    let _ = tell.try_send(Ok(pushed(Progress::Layer(layer(progress)))));
+                    let _ = updates.try_send(Ok(pushed(Progress::Layer(layer(progress)))));
                 }
             });
             let result = tokio::select! {
@@ -224,15 +224,17 @@ impl ImageOps {
         }
         let parts = parts.map(|part| match part?.part {
             Some(Part::Archive(part)) => Ok(part),
-            _ => Err(OpError::Invalid("invalid import stream: expected archive data after the header".to_owned())),
+            _ => Err(OpError::Invalid(
+                "invalid import stream: expected archive data after the header".to_owned(),
+            )),
         });
-        let archive = Given::new(caller.clone(), process, parts).await?;
+        let archive = ArchiveInput::new(caller.clone(), process, parts).await?;
         let image = tokio::select! {
             image = self.images.import(archive, options) => image?,
-            () = caller.gone() => return Err(OpError::Cancelled("import canceled: the client disconnected".to_owned())),
+            () = caller.disconnected() => return Err(OpError::Cancelled("import canceled: the client disconnected".to_owned())),
         };
         let name = image.tags.first().map_or("", |name| name);
-        note(self.singles.history(), "import", image.id.as_str(), name);
+        record_event(self.standalone.history(), "import", image.id.as_str(), name);
         Ok(v1::ImportImageResponse { image: Some(summary(&image)) })
     }
 
@@ -247,7 +249,7 @@ impl ImageOps {
             false => self.images.labelled(labels).await,
         };
         let images = images?;
-        let images = images.into_iter().map(wire).collect();
+        let images = images.into_iter().map(to_proto).collect();
         Ok(v1::ListImagesResponse { images })
     }
 
@@ -255,7 +257,7 @@ impl ImageOps {
         &self,
         request: v1::RemoveImageRequest,
     ) -> Result<v1::RemoveImageResponse, OpError> {
-        let removed = manage::remove(&self.singles, request).await?;
+        let removed = manage::remove(&self.standalone, request).await?;
         Ok(v1::RemoveImageResponse {
             untagged: removed.untagged,
             deleted: removed.deleted.iter().map(ToString::to_string).collect(),
@@ -270,7 +272,7 @@ impl ImageOps {
         manage::tag(&self.node, request).await?;
         let image = self.images.resolve(&name).await.ok().flatten();
         let id = image.map(|image| image.id.to_string()).unwrap_or_default();
-        note(self.singles.history(), "tag", &id, &name);
+        record_event(self.standalone.history(), "tag", &id, &name);
         Ok(v1::TagImageResponse {})
     }
 
@@ -304,7 +306,7 @@ impl ImageOps {
         let loaded = manage::load(&self.node, request, caller, process).await?;
         for image in &loaded.images {
             let name = image.names.first().map_or("", |name| name);
-            note(self.singles.history(), "load", &image.id, name);
+            record_event(self.standalone.history(), "load", &image.id, name);
         }
         Ok(loaded)
     }

@@ -12,27 +12,27 @@ use shoal_proto::v1::{ContainerSpec, MountType, Task};
 
 use super::{OpError, directory_size};
 use crate::engine::node::{Node, Volume, VolumeError};
-use crate::engine::standalone::Singles;
+use crate::engine::standalone::StandaloneContainers;
 use crate::engine::{Caller, task};
 
 /// Operations on this node's volumes.
 #[derive(Clone)]
 pub(crate) struct VolumeOps {
-    singles: Singles,
+    standalone: StandaloneContainers,
 }
 
 impl VolumeOps {
-    pub(crate) fn new(singles: Singles) -> Self {
-        Self { singles }
+    pub(crate) fn new(standalone: StandaloneContainers) -> Self {
+        Self { standalone }
     }
 
     /// Runs a filesystem operation on a blocking thread.
     async fn blocking<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Singles) -> Result<T, VolumeError> + Send + 'static,
+        work: impl FnOnce(&StandaloneContainers) -> Result<T, VolumeError> + Send + 'static,
     ) -> Result<T, OpError> {
-        let singles = self.singles.clone();
-        Ok(tokio::task::spawn_blocking(move || work(&singles)).await??)
+        let standalone = self.standalone.clone();
+        Ok(tokio::task::spawn_blocking(move || work(&standalone)).await??)
     }
 }
 
@@ -43,15 +43,15 @@ impl VolumeOps {
         request: v1::CreateVolumeRequest,
     ) -> Result<v1::Volume, OpError> {
         let v1::CreateVolumeRequest { name, labels, options } = request;
-        self.blocking(move |singles| {
-            let node = singles.node();
+        self.blocking(move |standalone| {
+            let node = standalone.node();
             let is_new = node.volumes.find(&name).is_err();
-            let made = node.volumes.create(&name, &labels, &options)?;
+            let created = node.volumes.create(&name, &labels, &options)?;
             node.volumes.sync(&name)?;
             if is_new {
-                note(singles, "create", &made.name);
+                record_event(standalone, "create", &created.name);
             }
-            Ok(wire(node, made, &users(singles)?))
+            Ok(to_proto(node, created, &users(standalone)?))
         })
         .await
     }
@@ -62,14 +62,15 @@ impl VolumeOps {
         caller: Caller,
     ) -> Result<v1::ListVolumesResponse, OpError> {
         let sizes = request.sizes;
-        self.blocking(move |singles| {
-            let (node, users) = (singles.node(), users(singles)?);
+        self.blocking(move |standalone| {
+            let (node, users) = (standalone.node(), users(standalone)?);
             let all = node.volumes.all()?.into_iter();
             let mut volumes: Vec<v1::Volume> =
-                all.map(|volume| wire(node, volume, &users)).collect();
+                all.map(|volume| to_proto(node, volume, &users)).collect();
             for volume in volumes.iter_mut().filter(|volume| sizes && volume.options.is_empty()) {
-                volume.size =
-                    directory_size::bytes(Path::new(&volume.mountpoint), || !caller.is_gone());
+                volume.size = directory_size::dir_size(Path::new(&volume.mountpoint), || {
+                    !caller.is_disconnected()
+                });
             }
             Ok(v1::ListVolumesResponse { volumes })
         })
@@ -81,9 +82,9 @@ impl VolumeOps {
         request: v1::VolumeRequest,
     ) -> Result<v1::Volume, OpError> {
         let name = request.name;
-        self.blocking(move |singles| {
-            let node = singles.node();
-            Ok(wire(node, node.volumes.find(&name)?, &users(singles)?))
+        self.blocking(move |standalone| {
+            let node = standalone.node();
+            Ok(to_proto(node, node.volumes.find(&name)?, &users(standalone)?))
         })
         .await
     }
@@ -93,23 +94,23 @@ impl VolumeOps {
         request: v1::VolumeRequest,
     ) -> Result<v1::RemoveVolumeResponse, OpError> {
         let name = request.name;
-        self.blocking(move |singles| {
-            let of = || Ok(users_of(&name, &users(singles)?));
-            singles.node().volumes.remove(&name, of)?;
-            note(singles, "destroy", &name);
-            singles.node().volumes.sync(&name)?;
+        self.blocking(move |standalone| {
+            let of = || Ok(users_of(&name, &users(standalone)?));
+            standalone.node().volumes.remove(&name, of)?;
+            record_event(standalone, "destroy", &name);
+            standalone.node().volumes.sync(&name)?;
             Ok(v1::RemoveVolumeResponse {})
         })
         .await
     }
 }
 
-fn note(singles: &Singles, action: &str, name: &str) {
+fn record_event(standalone: &StandaloneContainers, action: &str, name: &str) {
     let driver = ("driver".to_owned(), "local".to_owned());
-    singles.history().add("volume", action, (name, ""), [driver]);
+    standalone.history().add("volume", action, (name, ""), [driver]);
 }
 
-fn wire(node: &Node, mut volume: Volume, users: &[User]) -> v1::Volume {
+fn to_proto(node: &Node, mut volume: Volume, users: &[VolumeUser]) -> v1::Volume {
     if let Some(options) = volume.options.get_mut("o") {
         *options = without_secrets(options);
     }
@@ -127,52 +128,52 @@ fn wire(node: &Node, mut volume: Volume, users: &[User]) -> v1::Volume {
 }
 
 /// A container or task that references volumes.
-struct User {
+struct VolumeUser {
     name: String,
     /// Names of its named and anonymous volumes.
     volumes: BTreeSet<String>,
 }
 
-impl User {
-    fn new(name: String, own: Vec<String>, spec: &ContainerSpec) -> Self {
+impl VolumeUser {
+    fn new(name: String, anonymous: Vec<String>, spec: &ContainerSpec) -> Self {
         let mounts = spec.mounts.iter().filter(|mount| mount.r#type() == MountType::Volume);
-        let volumes = mounts.map(|mount| mount.source.clone()).chain(own).collect();
+        let volumes = mounts.map(|mount| mount.source.clone()).chain(anonymous).collect();
         Self { name, volumes }
     }
 }
 
-fn users_of(volume: &str, users: &[User]) -> Vec<String> {
+fn users_of(volume: &str, users: &[VolumeUser]) -> Vec<String> {
     let users = users.iter().filter(|user| user.volumes.contains(volume));
     let names: BTreeSet<&String> = users.map(|user| &user.name).collect();
     names.into_iter().cloned().collect()
 }
 
 /// Returns all containers and tasks on the node that may reference volumes.
-fn users(singles: &Singles) -> Result<Vec<User>, VolumeError> {
-    let node = singles.node();
+fn users(standalone: &StandaloneContainers) -> Result<Vec<VolumeUser>, VolumeError> {
+    let node = standalone.node();
     let mut owned = node.volumes.by_user()?;
-    let mut own = |container: &str| owned.remove(container).unwrap_or_default();
+    let mut anonymous = |container: &str| owned.remove(container).unwrap_or_default();
     let mut users = Vec::new();
-    for single in singles.all() {
+    for single in standalone.all() {
         let spec = single.record().config.unwrap_or_default().spec.unwrap_or_default();
-        users.push(User::new(single.name(), own(&single.id), &spec));
+        users.push(VolumeUser::new(single.name(), anonymous(&single.id), &spec));
     }
     let leaving: Vec<Task> = node.leaving().values().cloned().collect();
     for mut task in task::all(node).into_iter().chain(leaving) {
         let name = format!("{}.{}", task.service_name, task.slot);
-        let is_over =
+        let is_terminal =
             node.statuses.status(&task.id).is_some_and(|status| status.state().is_terminal());
-        if is_over && !node.images.has_snapshot(&task.id) {
+        if is_terminal && !node.images.has_snapshot(&task.id) {
             // An update or rollback reuses anonymous volumes even if the writable layer is gone.
-            if !task.spent {
-                users.push(User::new(name, own(&task.id), &ContainerSpec::default()));
+            if !task.storage_superseded {
+                users.push(VolumeUser::new(name, anonymous(&task.id), &ContainerSpec::default()));
             }
             continue;
         }
         // A task with an invalid template never gets a container.
-        let _ = task::fill_in(node, &mut task);
+        let _ = task::expand_templates(node, &mut task);
         let spec = task.spec.unwrap_or_default().container.unwrap_or_default();
-        users.push(User::new(name, own(&task.id), &spec));
+        users.push(VolumeUser::new(name, anonymous(&task.id), &spec));
     }
     Ok(users)
 }
@@ -196,7 +197,7 @@ mod tests {
             mount(MountType::Bind, "/srv"),
         ];
         let spec = ContainerSpec { mounts, ..ContainerSpec::default() };
-        let users = [User::new("web".to_owned(), vec!["id7-1".to_owned()], &spec)];
+        let users = [VolumeUser::new("web".to_owned(), vec!["id7-1".to_owned()], &spec)];
         for (volume, expected) in
             [("data", true), ("id7-1", true), ("id77-1", false), ("/srv", false), ("data2", false)]
         {

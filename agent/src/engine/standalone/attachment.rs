@@ -11,23 +11,23 @@ use shoal_network as net;
 use shoal_proto::net::interface;
 use shoal_proto::v1::{
     ContainerConfig, ContainerNetwork, ContainerRecord, InterfaceSpec, NetworkAttachment,
-    NetworkAttachmentSpec, PlaceContainerRequest,
+    NetworkAttachmentSpec, SetContainerNetworksRequest,
 };
 use tokio::task::JoinHandle;
 
-use super::{Single, SingleError, Singles, lock};
+use super::{StandaloneContainer, StandaloneContainers, StandaloneError, lock};
 use crate::engine::node::LeaderError;
 use crate::engine::{container, task};
 
 /// How long to wait for a network's configuration after the managers have allocated an address on
 /// it.
-const PATIENCE: Duration = Duration::from_secs(5);
+const NETWORK_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Names of the node-local network.
-const OWN: [&str; 2] = ["bridge", "default"];
+const LOCAL_NETWORK_NAMES: [&str; 2] = ["bridge", "default"];
 
 /// A resolved network attachment of a running container.
 #[derive(Debug, Clone)]
-pub(crate) struct Attached {
+pub(crate) struct Attachment {
     pub(crate) network: net::Network,
     pub(crate) address: Ipv4Addr,
     pub(crate) mac: Option<[u8; 6]>,
@@ -35,8 +35,8 @@ pub(crate) struct Attached {
     pub(crate) interface: InterfaceSpec,
 }
 
-pub(super) fn is_own(network: &ContainerNetwork) -> bool {
-    OWN.contains(&network.network.as_str())
+pub(super) fn is_local(network: &ContainerNetwork) -> bool {
+    LOCAL_NETWORK_NAMES.contains(&network.network.as_str())
 }
 
 fn mode(config: &ContainerConfig) -> &str {
@@ -48,66 +48,70 @@ pub(crate) fn networks(config: &ContainerConfig) -> Vec<ContainerNetwork> {
     match mode(config) {
         "" | "private" if !config.networks.is_empty() => config.networks.clone(),
         "" | "private" | "default" | "bridge" => {
-            vec![ContainerNetwork { network: OWN[0].to_owned(), ..ContainerNetwork::default() }]
+            vec![ContainerNetwork {
+                network: LOCAL_NETWORK_NAMES[0].to_owned(),
+                ..ContainerNetwork::default()
+            }]
         }
         _ => Vec::new(),
     }
 }
 
-pub(super) fn of_cluster(config: &ContainerConfig) -> Vec<ContainerNetwork> {
-    networks(config).into_iter().filter(|network| !is_own(network)).collect()
+pub(super) fn cluster_networks(config: &ContainerConfig) -> Vec<ContainerNetwork> {
+    networks(config).into_iter().filter(|network| !is_local(network)).collect()
 }
 
 /// Parses an optional MAC address. `None` derives it from the IP address.
-fn mac(text: &str) -> Result<Option<[u8; 6]>, SingleError> {
+fn mac(text: &str) -> Result<Option<[u8; 6]>, StandaloneError> {
     match text {
         "" => Ok(None),
         text => shoal_proto::net::mac::parse(text)
             .map(Some)
-            .map_err(|error| SingleError::Invalid(error.to_string())),
+            .map_err(|error| StandaloneError::Invalid(error.to_string())),
     }
 }
 
 /// Validates the network settings that can be checked without the managers.
-pub(super) fn check(config: &ContainerConfig) -> Result<(), SingleError> {
+pub(super) fn check(config: &ContainerConfig) -> Result<(), StandaloneError> {
     let all = networks(config);
     let mut names = BTreeSet::new();
     for one in &all {
         mac(&one.mac_address)?;
-        one.interface
-            .as_ref()
-            .map_or(Ok(()), interface::check)
-            .map_err(|error| SingleError::Invalid(format!("{error} (network {})", one.network)))?;
+        one.interface.as_ref().map_or(Ok(()), interface::check).map_err(|error| {
+            StandaloneError::Invalid(format!("{error} (network {})", one.network))
+        })?;
         if !one.address.is_empty() && one.address.parse::<Ipv4Addr>().is_err() {
             let (address, network) = (&one.address, &one.network);
-            return Err(SingleError::Invalid(format!(
+            return Err(StandaloneError::Invalid(format!(
                 "invalid IPv4 address {address:?} (network {network})"
             )));
         }
         if !one.address6.is_empty() {
             let (address, network) = (&one.address6, &one.network);
             if address.parse::<Ipv6Addr>().is_err() {
-                return Err(SingleError::Invalid(format!(
+                return Err(StandaloneError::Invalid(format!(
                     "invalid IPv6 address {address:?} (network {network})"
                 )));
             }
-            if is_own(one) {
-                return Err(SingleError::Invalid(format!(
+            if is_local(one) {
+                return Err(StandaloneError::Invalid(format!(
                     "address {address}: the default bridge network has no IPv6; use a cluster \
                      network with IPv6"
                 )));
             }
         }
-        if let Some(alias) = one.aliases.iter().find(|alias| !is_name(alias)) {
-            return Err(SingleError::Invalid(format!("invalid network alias {alias:?}: expected a DNS name")));
+        if let Some(alias) = one.aliases.iter().find(|alias| !is_dns_name(alias)) {
+            return Err(StandaloneError::Invalid(format!(
+                "invalid network alias {alias:?}: expected a DNS name"
+            )));
         }
-        let name = if is_own(one) { OWN[0] } else { one.network.as_str() };
+        let name = if is_local(one) { LOCAL_NETWORK_NAMES[0] } else { one.network.as_str() };
         if !names.insert(name) {
-            return Err(SingleError::Invalid(format!("network {name} is given twice")));
+            return Err(StandaloneError::Invalid(format!("network {name} is given twice")));
         }
     }
     if all.is_empty() && !config.networks.is_empty() {
-        return Err(SingleError::Invalid(format!(
+        return Err(StandaloneError::Invalid(format!(
             "a container with --network {} cannot be connected to other networks",
             mode(config)
         )));
@@ -117,16 +121,16 @@ pub(super) fn check(config: &ContainerConfig) -> Result<(), SingleError> {
 
 /// Returns whether `text` is a valid DNS name: at most 63 characters per label and 253 in total
 /// (RFC 1035, section 2.3.4). `_` is also allowed.
-fn is_name(text: &str) -> bool {
+fn is_dns_name(text: &str) -> bool {
     let good = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
     let label = |label: &str| (1..=63).contains(&label.len()) && label.chars().all(good);
     text.len() <= 253 && text.split('.').all(label)
 }
 
 /// Builds the request that reports a container's cluster networks and names to the managers.
-pub(super) fn request(record: &ContainerRecord, running: bool) -> PlaceContainerRequest {
+pub(super) fn request(record: &ContainerRecord, running: bool) -> SetContainerNetworksRequest {
     let config = record.config.clone().unwrap_or_default();
-    let wanted = of_cluster(&config).into_iter().map(|one| NetworkAttachmentSpec {
+    let wanted = cluster_networks(&config).into_iter().map(|one| NetworkAttachmentSpec {
         network_id: one.network,
         aliases: one.aliases,
         address: one.address,
@@ -134,7 +138,7 @@ pub(super) fn request(record: &ContainerRecord, running: bool) -> PlaceContainer
         interface: None,
     });
     let hostname = container::hostname(&record.id, &config.spec.unwrap_or_default());
-    PlaceContainerRequest {
+    SetContainerNetworksRequest {
         container_id: record.id.clone(),
         names: names(&record.id, &config.name, hostname),
         networks: wanted.collect(),
@@ -143,67 +147,81 @@ pub(super) fn request(record: &ContainerRecord, running: bool) -> PlaceContainer
 }
 
 pub(super) fn names(id: &str, name: &str, hostname: String) -> Vec<String> {
-    let short = container::short(id);
+    let short = container::short_id(id);
     let mut names = vec![name.to_owned(), short.clone()];
     names.extend((hostname != short).then_some(hostname));
     names
 }
 
-impl Singles {
+impl StandaloneContainers {
     /// Asks the managers to allocate the container's cluster attachments. Does nothing if it has
     /// none.
-    pub(super) async fn place(
+    pub(super) async fn allocate_attachments(
         &self,
         record: &ContainerRecord,
-    ) -> Result<Vec<NetworkAttachment>, SingleError> {
+    ) -> Result<Vec<NetworkAttachment>, StandaloneError> {
         let wanted = request(record, record.attached);
         if wanted.networks.is_empty() && record.networks.is_empty() {
             return Ok(Vec::new());
         }
-        let placed = self.node().uplink.place(&wanted).await.map_err(|error| match error {
-            LeaderError::Invalid(message) => SingleError::Invalid(message),
-            LeaderError::Conflict(message) => SingleError::Conflict(message),
-            LeaderError::Failed(message) => {
-                SingleError::Failed(format!("cannot allocate an IP address: {message}"))
-            }
-        })?;
-        Ok(placed.networks)
+        let response = self.node().uplink.set_container_networks(&wanted).await.map_err(
+            |error| match error {
+                LeaderError::Invalid(message) => StandaloneError::Invalid(message),
+                LeaderError::Conflict(message) => StandaloneError::Conflict(message),
+                LeaderError::Failed(message) => {
+                    StandaloneError::Failed(format!("cannot allocate an IP address: {message}"))
+                }
+            },
+        )?;
+        Ok(response.networks)
     }
 
     /// Resolves the container's attachments, allocating a node-local address for this run if
     /// needed.
-    pub(super) async fn places(&self, single: &Single) -> Result<Vec<Attached>, SingleError> {
+    pub(super) async fn resolve_attachments(
+        &self,
+        single: &StandaloneContainer,
+    ) -> Result<Vec<Attachment>, StandaloneError> {
         let config = single.record().config.unwrap_or_default();
         let wanted = networks(&config);
-        if wanted.iter().any(|one| !is_own(one)) {
-            self.ensure_placed(single).await?;
+        if wanted.iter().any(|one| !is_local(one)) {
+            self.ensure_allocated(single).await?;
         }
-        let held = single.record().networks;
-        let mut held = held.into_iter();
-        let mut places = Vec::with_capacity(wanted.len());
+        let allocated = single.record().networks;
+        let mut allocated = allocated.into_iter();
+        let mut attachments = Vec::with_capacity(wanted.len());
         for one in wanted {
-            let (network, address) = match is_own(&one) {
+            let (network, address) = match is_local(&one) {
                 true => {
-                    let address = self.take_address(single, &one.address)?;
+                    let address = self.allocate_address(single, &one.address)?;
                     (self.node().fabric.network().clone(), address)
                 }
                 false => {
-                    let missing = || SingleError::Failed(format!("no IP address is allocated on network {}", one.network));
-                    let held = held.next().ok_or_else(missing)?;
-                    let address: ipnet::Ipv4Net = held.address.parse().map_err(|_| missing())?;
-                    (self.known(&held.network_id, &one.network).await?, address.addr())
+                    let missing = || {
+                        StandaloneError::Failed(format!(
+                            "no IP address is allocated on network {}",
+                            one.network
+                        ))
+                    };
+                    let allocated = allocated.next().ok_or_else(missing)?;
+                    let address: ipnet::Ipv4Net =
+                        allocated.address.parse().map_err(|_| missing())?;
+                    (
+                        self.wait_for_network(&allocated.network_id, &one.network).await?,
+                        address.addr(),
+                    )
                 }
             };
             let mac = mac(&one.mac_address)?;
             let interface = one.interface.unwrap_or_default();
-            places.push(Attached { network, address, mac, aliases: one.aliases, interface });
+            attachments.push(Attachment { network, address, mac, aliases: one.aliases, interface });
         }
-        Ok(places)
+        Ok(attachments)
     }
 
     /// Allocates the attachments again if the managers have lost them, as after a restore or after
     /// a network was recreated.
-    async fn ensure_placed(&self, single: &Single) -> Result<(), SingleError> {
+    async fn ensure_allocated(&self, single: &StandaloneContainer) -> Result<(), StandaloneError> {
         let record = single.record();
         let known = {
             let cluster = self.node().cluster.borrow();
@@ -213,32 +231,41 @@ impl Singles {
         if known && !record.networks.is_empty() {
             return Ok(());
         }
-        let networks = self.place(&record).await?;
+        let networks = self.allocate_attachments(&record).await?;
         self.change(single, |record| record.networks = networks);
         Ok(())
     }
 
     /// Waits until this node has received a network's configuration, and returns it.
-    async fn known(&self, id: &str, name: &str) -> Result<net::Network, SingleError> {
+    async fn wait_for_network(
+        &self,
+        id: &str,
+        name: &str,
+    ) -> Result<net::Network, StandaloneError> {
         let mut cluster = self.node().cluster.subscribe();
         let known = cluster.wait_for(|cluster| cluster.networks.contains_key(id));
-        let known = tokio::time::timeout(PATIENCE, known).await.ok().and_then(Result::ok);
+        let known =
+            tokio::time::timeout(NETWORK_WAIT_TIMEOUT, known).await.ok().and_then(Result::ok);
         let found = known.and_then(|cluster| cluster.networks.get(id).cloned());
         found.ok_or_else(|| {
-            SingleError::Failed(format!(
+            StandaloneError::Failed(format!(
                 "timed out waiting for the configuration of network {name} from the managers"
             ))
         })
     }
 
     /// Allocates the requested address on the node-local network, or any free one.
-    fn take_address(&self, single: &Single, wanted: &str) -> Result<Ipv4Addr, SingleError> {
+    fn allocate_address(
+        &self,
+        single: &StandaloneContainer,
+        wanted: &str,
+    ) -> Result<Ipv4Addr, StandaloneError> {
         // Held until the address is in the record, so that no other start takes it.
         let list = lock(&self.shared.list);
         let others = list.values().filter(|one| one.id != single.id);
         let used = others.filter_map(|one| lock(&one.record).address.parse().ok());
         let used: BTreeSet<Ipv4Addr> =
-            used.chain(lock(&self.shared.lent).values().copied()).collect();
+            used.chain(lock(&self.shared.leased).values().copied()).collect();
         let own = lock(&single.record).address.parse::<Ipv4Addr>().ok();
         let fabric = &self.node().fabric;
         let subnet = fabric.network().subnet;
@@ -246,17 +273,17 @@ impl Singles {
             Ok(wanted) => {
                 let usable = subnet.hosts().any(|host| host == wanted);
                 if !usable || wanted == fabric.network().gateway {
-                    return Err(SingleError::Invalid(format!(
+                    return Err(StandaloneError::Invalid(format!(
                         "address {wanted} is not a usable container address in the default \
                          bridge network {subnet}"
                     )));
                 }
                 if used.contains(&wanted) {
-                    let holds = |one: &&Arc<Single>| {
+                    let holds = |one: &&Arc<StandaloneContainer>| {
                         lock(&one.record).address.parse() == Ok(wanted) && one.id != single.id
                     };
                     let holder = list.values().find(holds).map(|one| one.name());
-                    return Err(SingleError::Conflict(format!(
+                    return Err(StandaloneError::Conflict(format!(
                         "address {wanted} is held by container {}",
                         holder.unwrap_or_default()
                     )));
@@ -266,7 +293,9 @@ impl Singles {
             Err(_) => match own {
                 Some(own) => own,
                 None => fabric.free_address(&used).ok_or_else(|| {
-                    SingleError::Failed(format!("no free addresses in the default bridge network {subnet}"))
+                    StandaloneError::Failed(format!(
+                        "no free addresses in the default bridge network {subnet}"
+                    ))
                 })?,
             },
         };
@@ -276,21 +305,23 @@ impl Singles {
 
     /// Leases a node-local address to a build container. The container must not start until the
     /// returned task has applied the network state.
-    pub(crate) fn lend_address(
+    pub(crate) fn lease_address(
         &self,
         container: &str,
-    ) -> Result<(Ipv4Addr, JoinHandle<Result<(), SingleError>>), SingleError> {
+    ) -> Result<(Ipv4Addr, JoinHandle<Result<(), StandaloneError>>), StandaloneError> {
         let address = {
             let list = lock(&self.shared.list);
-            let mut lent = lock(&self.shared.lent);
+            let mut leased = lock(&self.shared.leased);
             let own = list.values().filter_map(|one| lock(&one.record).address.parse().ok());
-            let used: BTreeSet<Ipv4Addr> = own.chain(lent.values().copied()).collect();
+            let used: BTreeSet<Ipv4Addr> = own.chain(leased.values().copied()).collect();
             let fabric = &self.node().fabric;
             let address = fabric.free_address(&used).ok_or_else(|| {
                 let subnet = fabric.network().subnet;
-                SingleError::Failed(format!("no free addresses in the default bridge network {subnet}"))
+                StandaloneError::Failed(format!(
+                    "no free addresses in the default bridge network {subnet}"
+                ))
             })?;
-            lent.insert(container.to_owned(), address);
+            leased.insert(container.to_owned(), address);
             address
         };
         let this = self.clone();
@@ -298,8 +329,8 @@ impl Singles {
     }
 
     /// Releases a container's leased address, if it has one.
-    pub(crate) async fn return_address(&self, container: &str) {
-        let returned = lock(&self.shared.lent).remove(container);
+    pub(crate) async fn release_address(&self, container: &str) {
+        let returned = lock(&self.shared.leased).remove(container);
         if returned.is_some() {
             self.apply_network().await;
         }
@@ -308,8 +339,8 @@ impl Singles {
     /// Builds the interface requests for the given attachments.
     pub(super) async fn interfaces(
         &self,
-        places: &[Attached],
-    ) -> Result<Vec<net::AttachRequest>, SingleError> {
+        attachments: &[Attachment],
+    ) -> Result<Vec<net::AttachRequest>, StandaloneError> {
         let node = self.node();
         // Use the overlay MTU, so that containers do not depend on path MTU discovery.
         let mtu = match node.address {
@@ -317,42 +348,42 @@ impl Singles {
                 node.network
                     .overlay_mtu(own)
                     .await
-                    .map_err(|error| SingleError::Failed(error.to_string()))?,
+                    .map_err(|error| StandaloneError::Failed(error.to_string()))?,
             ),
             None => None,
         };
         let own = &node.fabric.network().id;
         let cluster = node.cluster.borrow();
         let mtu_of = |network: &str| task::mtu(cluster.mtus.get(network).copied(), mtu);
-        let interface = |place: &Attached| net::AttachRequest {
-            network: place.network.clone(),
-            address: place.address,
-            mtu: mtu_of(&place.network.id).filter(|_| place.network.id != *own),
+        let interface = |attachment: &Attachment| net::AttachRequest {
+            network: attachment.network.clone(),
+            address: attachment.address,
+            mtu: mtu_of(&attachment.network.id).filter(|_| attachment.network.id != *own),
             settings: net::InterfaceSettings {
-                mac: place.mac,
-                ..task::settings(place.interface.clone())
+                mac: attachment.mac,
+                ..task::settings(attachment.interface.clone())
             },
         };
-        Ok(places.iter().map(interface).collect())
+        Ok(attachments.iter().map(interface).collect())
     }
 
     /// Returns each configured network with its current attachment, based on the record.
-    pub(crate) fn shown_places(
+    pub(crate) fn current_attachments(
         &self,
         record: &ContainerRecord,
-    ) -> Vec<(ContainerNetwork, Option<Attached>)> {
-        self.places_among(record, &self.node().cluster.borrow().networks)
+    ) -> Vec<(ContainerNetwork, Option<Attachment>)> {
+        self.attachments_among(record, &self.node().cluster.borrow().networks)
     }
 
     /// Returns each configured network with its attachment among the `known` cluster networks.
-    pub(super) fn places_among(
+    pub(super) fn attachments_among(
         &self,
         record: &ContainerRecord,
         known: &BTreeMap<String, net::Network>,
-    ) -> Vec<(ContainerNetwork, Option<Attached>)> {
+    ) -> Vec<(ContainerNetwork, Option<Attachment>)> {
         let config = record.config.clone().unwrap_or_default();
-        let mut held = record.networks.iter();
-        let place = |one: &ContainerNetwork, network: net::Network, address| Attached {
+        let mut allocated = record.networks.iter();
+        let attachment = |one: &ContainerNetwork, network: net::Network, address| Attachment {
             network,
             address,
             mac: mac(&one.mac_address).ok().flatten(),
@@ -360,14 +391,15 @@ impl Singles {
             interface: one.interface.clone().unwrap_or_default(),
         };
         let shown = networks(&config).into_iter().map(|one| {
-            let found = if is_own(&one) {
+            let found = if is_local(&one) {
                 let address = record.address.parse::<Ipv4Addr>().ok();
-                address.map(|address| place(&one, self.node().fabric.network().clone(), address))
+                address
+                    .map(|address| attachment(&one, self.node().fabric.network().clone(), address))
             } else {
-                held.next().and_then(|held| {
-                    let network = known.get(&held.network_id)?.clone();
-                    let address: ipnet::Ipv4Net = held.address.parse().ok()?;
-                    Some(place(&one, network, address.addr()))
+                allocated.next().and_then(|allocated| {
+                    let network = known.get(&allocated.network_id)?.clone();
+                    let address: ipnet::Ipv4Net = allocated.address.parse().ok()?;
+                    Some(attachment(&one, network, address.addr()))
                 })
             };
             (one, found)
@@ -418,8 +450,8 @@ mod tests {
             (on("", &["bridge", "default"]), "network bridge is given twice"),
             (on("host", &["a"]), "--network host cannot be connected to other networks"),
         ] {
-            let said = check(&config).unwrap_err().to_string();
-            assert!(said.contains(words), "{said}");
+            let message = check(&config).unwrap_err().to_string();
+            assert!(message.contains(words), "{message}");
         }
         let with = |change: fn(&mut ContainerNetwork)| {
             let mut config = on("", &["a"]);

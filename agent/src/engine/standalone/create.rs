@@ -7,43 +7,46 @@ use shoal_image::{Image, Platform, Reference};
 use shoal_proto::TaskId;
 use shoal_proto::v1::{
     self, ContainerConfig, ContainerRecord, ContainerRestart, ContainerStateInfo,
-    CreateContainerRequest, RegistryLogin, Removal,
+    CreateContainerRequest, RegistryAuth, Removal,
 };
 
-use super::{Single, SingleError, Singles, attachment, lock, name, network, now};
+use super::{
+    StandaloneContainer, StandaloneContainers, StandaloneError, attachment, lock, name, network,
+    now,
+};
 use crate::engine::{Caller, container};
 use crate::host::identity::random_bits;
 
-impl Singles {
+impl StandaloneContainers {
     pub(crate) async fn create(
         &self,
         request: CreateContainerRequest,
         caller: &Caller,
-    ) -> Result<Arc<Single>, SingleError> {
+    ) -> Result<Arc<StandaloneContainer>, StandaloneError> {
         let mut config = request.config.unwrap_or_default();
         let spec = config.spec.clone().unwrap_or_default();
         let image = tokio::select! {
-            image = self.image(&config, &request.pull, request.platform, request.login) => image?,
+            image = self.image(&config, &request.pull, request.platform, request.registry_auth) => image?,
             // A pull can be slow, so do not create the container after the client has disconnected.
-            () = caller.gone() => return Err(SingleError::Failed("create canceled: the client disconnected".to_owned())),
+            () = caller.disconnected() => return Err(StandaloneError::Failed("create canceled: the client disconnected".to_owned())),
         };
         check(&config)?;
-        container::check(self.node(), &spec, &image.config).map_err(SingleError::Invalid)?;
+        container::check(self.node(), &spec, &image.config).map_err(StandaloneError::Invalid)?;
         let kept = config.spec.get_or_insert_default();
         self.pin_namespaces(kept);
         self.namespaces(kept)?;
         self.check_payloads(&spec)?;
         attachment::check(&config)?;
         network::check_ports(&config)?;
-        let bits = random_bits().map_err(|error| SingleError::Failed(error.to_string()))?;
+        let bits = random_bits().map_err(|error| StandaloneError::Failed(error.to_string()))?;
         // Use the task ID format, since both identify containers.
         let id = TaskId::from_random(bits).to_string();
         let naming = self.shared.naming.lock().await;
-        config.name = name::bare(&config.name).to_owned();
+        config.name = name::strip_slash(&config.name).to_owned();
         if config.name.is_empty() {
-            config.name = name::make_up(bits, |name| self.is_taken(name));
+            config.name = name::generate(bits, |name| self.is_taken(name));
         } else {
-            name::check(&config.name).map_err(SingleError::Invalid)?;
+            name::check(&config.name).map_err(StandaloneError::Invalid)?;
             if let Ok(other) = self.find(&config.name)
                 && other.name() == config.name
             {
@@ -51,12 +54,12 @@ impl Singles {
                     "the name {:?} is already in use by container {}; remove or rename that \
                      container first",
                     config.name,
-                    container::short(&other.id)
+                    container::short_id(&other.id)
                 );
-                return Err(SingleError::NameInUse { name: config.name.clone(), message });
+                return Err(StandaloneError::NameInUse { name: config.name.clone(), message });
             }
         }
-        let _being_made = BeingMade::new(self, &id);
+        let _creating = CreationGuard::new(self, &id);
         let image_config = image.config.to_string().unwrap_or_default();
         let image_config = match &image.health_check {
             None => image_config,
@@ -72,37 +75,40 @@ impl Singles {
             image_config,
             ..ContainerRecord::default()
         };
-        record.networks = self.place(&record).await?;
+        record.networks = self.allocate_attachments(&record).await?;
         // Mark it for removal until creation completes, so that a restarted agent cleans it up.
         record.set_removal(Removal::WithVolumes);
-        let failed = |error: shoal_image::ImageError| SingleError::Failed(error.to_string());
+        let failed = |error: shoal_image::ImageError| StandaloneError::Failed(error.to_string());
         let snapshot = self.node().images.prepare_snapshot(&id, &image).await.map_err(failed)?;
         if let Err(error) = self.shared.store.save(&record) {
             // Report the original error rather than a cleanup failure.
             let _ = self.node().images.remove_snapshot(&id).await;
-            return Err(SingleError::Failed(format!("cannot save the container's record: {error}")));
+            return Err(StandaloneError::Failed(format!(
+                "cannot save the container's record: {error}"
+            )));
         }
-        let single = Single::new(record);
+        let single = StandaloneContainer::new(record);
         // Only operations on this container wait while its volumes are populated.
         let busy = single.busy.lock().await;
         lock(&self.shared.list).insert(id.clone(), single.clone());
         drop(naming);
-        let made = container::make_volumes(self.node(), &id, &spec, &image.config, &snapshot).await;
+        let created =
+            container::create_volumes(self.node(), &id, &spec, &image.config, &snapshot).await;
         // Volumes stay mounted only while the container runs.
         let (node, holder) = (self.node().clone(), id.clone());
         let _ = tokio::task::spawn_blocking(move || node.volumes.release(&holder)).await;
-        if made.is_ok() {
+        if created.is_ok() {
             self.change(&single, |record| record.set_removal(Removal::None));
         }
         drop(busy);
-        if let Err(error) = made {
+        if let Err(error) = created {
             self.remove(&single, false, true).await?;
-            return Err(SingleError::Failed(error));
+            return Err(StandaloneError::Failed(error));
         }
-        self.note(&single, "create", &[]);
+        self.emit_event(&single, "create", &[]);
         // Sync in the background, so that it overlaps with start preparation.
-        let (this, made) = (self.clone(), single.clone());
-        tokio::spawn(async move { this.keep_for_good(&made).await });
+        let (this, created) = (self.clone(), single.clone());
+        tokio::spawn(async move { this.persist(&created).await });
         Ok(single)
     }
 
@@ -115,26 +121,30 @@ impl Singles {
         config: &ContainerConfig,
         pull: &str,
         platform: Option<v1::Platform>,
-        login: Option<RegistryLogin>,
-    ) -> Result<Image, SingleError> {
-        let invalid = |error: &dyn std::fmt::Display| SingleError::Invalid(error.to_string());
+        login: Option<RegistryAuth>,
+    ) -> Result<Image, StandaloneError> {
+        let invalid = |error: &dyn std::fmt::Display| StandaloneError::Invalid(error.to_string());
         let images = &self.node().images;
         let name = config.spec.as_ref().map_or("", |spec| &spec.image);
-        let here = match config.service_id.is_empty() {
+        let local = match config.service_id.is_empty() {
             true => images.resolve(name).await,
-            false => container::images::here(self.node(), name).await,
+            false => container::images::resolve_local(self.node(), name).await,
         };
-        let here = here.map_err(|error| invalid(&error))?;
+        let local = local.map_err(|error| invalid(&error))?;
         let wanted = platform.as_ref().map(Platform::from);
         // Ignore a local image for another platform.
-        let here = here.filter(|image| match &wanted {
+        let local = local.filter(|image| match &wanted {
             Some(wanted) => wanted.rank(&image.platform).is_some(),
-            None => !container::images::is_wrong_one(name, &image.manifest_digest, &image.platform),
+            None => !container::images::is_platform_mismatch(
+                name,
+                &image.manifest_digest,
+                &image.platform,
+            ),
         });
         let reference = || Reference::from_str(name).map_err(|error| invalid(&error));
-        match (pull, here) {
+        match (pull, local) {
             ("" | "missing" | "never", Some(image)) => Ok(image),
-            ("never", None) => Err(SingleError::ImageNotFound {
+            ("never", None) => Err(StandaloneError::ImageNotFound {
                 name: name.to_owned(),
                 message: match &wanted {
                     None => format!("no such image: {name}"),
@@ -143,72 +153,74 @@ impl Singles {
             }),
             ("" | "missing", None) | ("always", _) => {
                 let platform = wanted.unwrap_or_else(Platform::host);
-                let logins = self.node().logins(login);
-                let pulled = images.pull(&reference()?, &platform, &logins, |_| {}).await;
-                pulled.map_err(|error| SingleError::Failed(error.to_string()))
+                let credentials = self.node().registry_auth(login);
+                let pulled = images.pull(&reference()?, &platform, &credentials, |_| {}).await;
+                pulled.map_err(|error| StandaloneError::Failed(error.to_string()))
             }
-            (other, _) => Err(SingleError::Invalid(format!(
+            (other, _) => Err(StandaloneError::Invalid(format!(
                 "pull policy {other:?} is unknown; valid values: missing, always and never"
             ))),
         }
     }
 
-    pub(crate) async fn rename(&self, single: &Single, name: &str) -> Result<(), SingleError> {
+    pub(crate) async fn rename(
+        &self,
+        single: &StandaloneContainer,
+        name: &str,
+    ) -> Result<(), StandaloneError> {
         let _naming = self.shared.naming.lock().await;
-        let name = name::bare(name);
-        name::check(name).map_err(SingleError::Invalid)?;
+        let name = name::strip_slash(name);
+        name::check(name).map_err(StandaloneError::Invalid)?;
         if self.is_taken(name) {
             let message = format!("the name {name:?} is taken");
-            return Err(SingleError::NameInUse { name: name.to_owned(), message });
+            return Err(StandaloneError::NameInUse { name: name.to_owned(), message });
         }
         let old = single.name();
         self.change(single, |record| {
             record.config.get_or_insert_default().name = name.to_owned();
         });
-        self.note(single, "rename", &[("oldName", format!("/{old}"))]);
+        self.emit_event(single, "rename", &[("oldName", format!("/{old}"))]);
         self.apply_network().await;
-        self.shared.placing.notify_one();
+        self.shared.sync_needed.notify_one();
         Ok(())
     }
 }
 
 /// Guard that marks a container as being created, so that its addresses are kept although it has no
 /// record yet. Dropping it releases them if creation failed.
-struct BeingMade<'a> {
-    singles: &'a Singles,
+struct CreationGuard<'a> {
+    standalone: &'a StandaloneContainers,
     id: &'a str,
 }
 
-impl<'a> BeingMade<'a> {
-    fn new(singles: &'a Singles, id: &'a str) -> Self {
-        lock(&singles.shared.being_made).insert(id.to_owned());
-        Self { singles, id }
+impl<'a> CreationGuard<'a> {
+    fn new(standalone: &'a StandaloneContainers, id: &'a str) -> Self {
+        lock(&standalone.shared.creating).insert(id.to_owned());
+        Self { standalone, id }
     }
 }
 
-impl Drop for BeingMade<'_> {
+impl Drop for CreationGuard<'_> {
     fn drop(&mut self) {
-        lock(&self.singles.shared.being_made).remove(self.id);
-        self.singles.shared.placing.notify_one();
+        lock(&self.standalone.shared.creating).remove(self.id);
+        self.standalone.shared.sync_needed.notify_one();
     }
 }
 
 /// Rejects conflicting options.
-pub(super) fn check(config: &ContainerConfig) -> Result<(), SingleError> {
+pub(super) fn check(config: &ContainerConfig) -> Result<(), StandaloneError> {
     let restart = config.restart.unwrap_or_default();
     if config.auto_remove && restart.condition() != ContainerRestart::No {
-        return Err(SingleError::Invalid(
-            "conflicting options: --rm cannot be used with --restart"
-                .to_owned(),
+        return Err(StandaloneError::Invalid(
+            "conflicting options: --rm cannot be used with --restart".to_owned(),
         ));
     }
     let limits = config.spec.as_ref().and_then(|spec| spec.limits.as_ref());
     if limits.is_some_and(|limits| {
         limits.nano_cpus > 0 && (limits.cpu_quota > 0 || limits.cpu_period > 0)
     }) {
-        return Err(SingleError::Invalid(
-            "conflicting options: cpus cannot be used with cpu-quota or cpu-period"
-                .to_owned(),
+        return Err(StandaloneError::Invalid(
+            "conflicting options: cpus cannot be used with cpu-quota or cpu-period".to_owned(),
         ));
     }
     Ok(())

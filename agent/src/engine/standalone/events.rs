@@ -14,21 +14,21 @@ use shoal_proto::v1::{
 use tokio::sync::watch;
 use tokio_stream::Stream;
 
-use super::{Single, Singles, lock};
+use super::{StandaloneContainer, StandaloneContainers, lock};
 
 /// Maximum number of events kept.
-const KEPT: usize = 10_000;
+const MAX_EVENTS: usize = 10_000;
 
 type Entries = Pin<Box<dyn Stream<Item = HistoryEntry> + Send>>;
 
 #[derive(Default)]
-pub(crate) struct History {
+pub(crate) struct EventLog {
     entries: Mutex<VecDeque<Arc<HistoryEntry>>>,
     /// Sequence number of the latest event.
     newest: watch::Sender<u64>,
 }
 
-impl History {
+impl EventLog {
     pub(crate) fn add(
         &self,
         kind: &str,
@@ -43,8 +43,8 @@ impl History {
         let mut entries = lock(&self.entries);
         // Use the time so that numbers keep increasing across agent restarts, because clients
         // resume from their last number.
-        let least = entries.back().map_or(0, |last| last.number + 1);
-        let number = u64::try_from(nanos).unwrap_or(u64::MAX).max(least);
+        let min_number = entries.back().map_or(0, |last| last.number + 1);
+        let number = u64::try_from(nanos).unwrap_or(u64::MAX).max(min_number);
         entries.push_back(Arc::new(HistoryEntry {
             number,
             time: Some(timestamp(now)),
@@ -55,7 +55,7 @@ impl History {
             attributes,
             author: None,
         }));
-        let too_many = entries.len().saturating_sub(KEPT);
+        let too_many = entries.len().saturating_sub(MAX_EVENTS);
         entries.drain(..too_many);
         drop(entries);
         self.newest.send_replace(number);
@@ -102,13 +102,18 @@ impl History {
     }
 }
 
-impl Singles {
-    pub(crate) fn history(&self) -> &Arc<History> {
+impl StandaloneContainers {
+    pub(crate) fn history(&self) -> &Arc<EventLog> {
         &self.shared.history
     }
 
     /// Records a container event. As in Docker, its labels are included as attributes.
-    pub(crate) fn note(&self, single: &Single, action: &str, more: &[(&str, String)]) {
+    pub(crate) fn emit_event(
+        &self,
+        single: &StandaloneContainer,
+        action: &str,
+        more: &[(&str, String)],
+    ) {
         let spec = single.record().config.unwrap_or_default().spec.unwrap_or_default();
         let own = more.iter().map(|(name, value)| ((*name).to_owned(), value.clone()));
         let image = ("image".to_owned(), spec.image);
@@ -117,9 +122,13 @@ impl Singles {
     }
 
     /// Records the events for a container's state change.
-    pub(super) fn note_change(&self, single: &Single, before: &ContainerStateInfo) {
+    pub(super) fn emit_state_events(
+        &self,
+        single: &StandaloneContainer,
+        before: &ContainerStateInfo,
+    ) {
         for (action, more) in changes(before, &single.state()) {
-            self.note(single, &action, &more);
+            self.emit_event(single, &action, &more);
         }
     }
 }
@@ -141,8 +150,8 @@ fn changes(before: &ContainerStateInfo, after: &ContainerStateInfo) -> Vec<Chang
         _ => Vec::new(),
     };
     // An exit emits no separate health event.
-    let has_ended = matches!(after.status(), Exited | Restarting);
-    if before.health() != after.health() && !has_ended {
+    let has_exited = matches!(after.status(), Exited | Restarting);
+    if before.health() != after.health() && !has_exited {
         match after.health() {
             Health::Healthy => changes.push(plain("health_status: healthy")),
             Health::Unhealthy => changes.push(plain("health_status: unhealthy")),
@@ -166,7 +175,7 @@ mod tests {
             state
         };
         use ContainerStatus::{Created, Exited, Paused, Restarting, Running};
-        for (before, after, told) in [
+        for (before, after, expected) in [
             (Created, Running, "start"),
             (Restarting, Running, "start"),
             (Running, Running, ""),
@@ -179,7 +188,7 @@ mod tests {
         ] {
             let changes = changes(&state(before), &state(after));
             let actions: Vec<&str> = changes.iter().map(|(action, _)| action.as_str()).collect();
-            assert_eq!(actions.join(" "), told, "{before:?} {after:?}");
+            assert_eq!(actions.join(" "), expected, "{before:?} {after:?}");
         }
         let with = |status, health: Health| {
             let mut state = state(status);
@@ -187,12 +196,12 @@ mod tests {
             state
         };
         let healthy = with(Running, Health::Healthy);
-        for (after, told) in [
+        for (after, expected) in [
             (with(Running, Health::Unhealthy), "health_status: unhealthy"),
             (with(Exited, Health::Unhealthy), "die"),
         ] {
             let changes = changes(&healthy, &after);
-            assert_eq!(changes.iter().map(|(action, _)| action).collect::<Vec<_>>(), [told]);
+            assert_eq!(changes.iter().map(|(action, _)| action).collect::<Vec<_>>(), [expected]);
         }
         let killed = ContainerStateInfo { oom_killed: true, ..state(Exited) };
         let changes = changes(&state(Running), &killed);
@@ -202,7 +211,7 @@ mod tests {
 
     #[tokio::test]
     async fn resumes_after_last_event() {
-        let history = Arc::new(History::default());
+        let history = Arc::new(EventLog::default());
         let add = |name: &str| history.add("volume", "create", (name, name), []);
         add("a");
         let watch = |since: bool, after| {
@@ -219,7 +228,7 @@ mod tests {
         assert!(watch(false, 0).await.is_empty(), "past events are omitted without since");
         let request = WatchHistoryRequest::default();
         let mut live = Arc::clone(&history).watch(request);
-        let (came, ()) = tokio::join!(live.next(), async { add("c") });
-        assert_eq!(came.unwrap().name, "c");
+        let (received, ()) = tokio::join!(live.next(), async { add("c") });
+        assert_eq!(received.unwrap().name, "c");
     }
 }

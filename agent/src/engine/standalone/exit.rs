@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 /// The action to take when the container exits.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Ending {
+pub(super) enum ExitAction {
     /// Apply the restart policy.
     #[default]
     Policy,
@@ -20,30 +20,30 @@ pub(super) enum Ending {
 /// One run. Each explicit start creates a new one, so that a stop request cannot affect the next.
 #[derive(Debug, Default)]
 pub(super) struct Run {
-    ending: watch::Sender<Ending>,
+    exit_action: watch::Sender<ExitAction>,
 }
 
 impl Run {
-    pub(super) fn end(&self, ending: Ending) {
-        self.ending.send_replace(ending);
+    pub(super) fn set_exit_action(&self, exit_action: ExitAction) {
+        self.exit_action.send_replace(exit_action);
     }
 
-    pub(super) fn ending(&self) -> Ending {
-        *self.ending.borrow()
+    pub(super) fn exit_action(&self) -> ExitAction {
+        *self.exit_action.borrow()
     }
 
     /// Waits until a stop or restart is requested.
-    pub(super) async fn unwanted(&self) {
-        let mut ending = self.ending.subscribe();
+    pub(super) async fn stop_requested(&self) {
+        let mut exit_action = self.exit_action.subscribe();
         // The sender lives as long as `self`.
-        let _ = ending.wait_for(|ending| *ending != Ending::Policy).await;
+        let _ = exit_action.wait_for(|exit_action| *exit_action != ExitAction::Policy).await;
     }
 }
 
 /// Sequence of a container's start and stop requests. Starts are queued while kills take effect
 /// immediately, so a kill cancels the starts requested before it.
 #[derive(Debug, Default)]
-pub(super) struct Requests {
+pub(super) struct RequestSequence {
     count: AtomicU64,
     /// Sequence number of the latest kill.
     last_kill: AtomicU64,
@@ -51,19 +51,19 @@ pub(super) struct Requests {
 
 /// A request's sequence number.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Request(u64);
+pub(super) struct RequestTicket(u64);
 
-impl Requests {
+impl RequestSequence {
     /// Assigns a sequence number to a new request.
-    pub(super) fn next(&self) -> Request {
-        Request(self.count.fetch_add(1, Ordering::SeqCst) + 1)
+    pub(super) fn next(&self) -> RequestTicket {
+        RequestTicket(self.count.fetch_add(1, Ordering::SeqCst) + 1)
     }
 
-    pub(super) fn cancel_before(&self, kill: Request) {
+    pub(super) fn cancel_before(&self, kill: RequestTicket) {
         self.last_kill.fetch_max(kill.0, Ordering::SeqCst);
     }
 
-    pub(super) fn is_cancelled(&self, start: Request) -> bool {
+    pub(super) fn is_cancelled(&self, start: RequestTicket) -> bool {
         start.0 < self.last_kill.load(Ordering::SeqCst)
     }
 }

@@ -5,41 +5,41 @@ use std::sync::Arc;
 use shoal_core::lookup::LookupError;
 use shoal_proto::v1::Task;
 
-use super::{Single, SingleError, Singles};
+use super::{StandaloneContainer, StandaloneContainers, StandaloneError};
 use crate::engine::task;
 
 /// The container that a name resolved to.
 pub(crate) enum Target {
-    Single(Arc<Single>),
+    Standalone(Arc<StandaloneContainer>),
     Task(Box<Task>),
 }
 
 impl Target {
     pub(crate) fn id(&self) -> &str {
         match self {
-            Self::Single(single) => &single.id,
+            Self::Standalone(single) => &single.id,
             Self::Task(task) => &task.id,
         }
     }
 }
 
-impl Singles {
+impl StandaloneContainers {
     /// Resolves a name or ID. Full names take precedence over ID prefixes, and standalone
     /// containers over tasks.
-    pub(crate) fn target(&self, text: &str) -> Result<Target, SingleError> {
-        if let Some(single) = self.called(text) {
-            return Ok(Target::Single(single));
+    pub(crate) fn target(&self, text: &str) -> Result<Target, StandaloneError> {
+        if let Some(single) = self.find_exact(text) {
+            return Ok(Target::Standalone(single));
         }
         let text = text.trim_start_matches('/');
         match task::find(self.node(), text) {
             Ok(task) => return Ok(Target::Task(Box::new(task))),
             Err(LookupError::Missing { .. }) => {}
-            Err(error) => return Err(SingleError::Invalid(error.to_string())),
+            Err(error) => return Err(StandaloneError::Invalid(error.to_string())),
         }
         match self.find(text) {
-            Ok(single) => Ok(Target::Single(single)),
+            Ok(single) => Ok(Target::Standalone(single)),
             Err(error) => match task::find_by_id(self.node(), text) {
-                Some(task) if matches!(error, SingleError::Missing(_)) => {
+                Some(task) if matches!(error, StandaloneError::Missing(_)) => {
                     Ok(Target::Task(Box::new(task)))
                 }
                 _ => Err(error),

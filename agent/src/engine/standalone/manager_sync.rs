@@ -2,69 +2,71 @@
 
 use std::time::Duration;
 
-use shoal_proto::v1::{NetworkAttachment, NetworkAttachmentSpec, PlaceContainerRequest};
+use shoal_proto::v1::{NetworkAttachment, NetworkAttachmentSpec, SetContainerNetworksRequest};
 
 use super::attachment::request;
-use super::{Singles, lock};
+use super::{StandaloneContainers, lock};
 
 /// Delay before retrying a failed update.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-impl Singles {
+impl StandaloneContainers {
     /// Keeps the managers' view of this node's containers up to date. Never returns.
-    pub(crate) async fn keep_told(self) {
+    pub(crate) async fn run_manager_sync(self) {
         let mut cluster = self.node().cluster.subscribe();
         loop {
             cluster.mark_unchanged();
-            let changed = self.shared.placing.notified();
-            let all_told = self.tell().await;
+            let changed = self.shared.sync_needed.notified();
+            let all_synced = self.sync_managers().await;
             tokio::select! {
                 _ = cluster.changed() => {}
                 () = changed => {}
-                () = tokio::time::sleep(RETRY), if !all_told => {}
+                () = tokio::time::sleep(RETRY_INTERVAL), if !all_synced => {}
             }
         }
     }
 
     /// Sends all pending updates and returns whether they succeeded.
-    async fn tell(&self) -> bool {
+    async fn sync_managers(&self) -> bool {
         let known = self.node().cluster.borrow().containers.clone();
-        let mut all_told = true;
+        let mut all_synced = true;
         for single in self.all() {
             let record = single.record();
             // Containers unknown to the managers are reported when they start.
-            let Some(told) = known.get(&single.id) else { continue };
+            let Some(reported) = known.get(&single.id) else { continue };
             let mut wanted = request(&record, record.attached);
-            if told.running == wanted.running && told.names == wanted.names {
+            if reported.running == wanted.running && reported.names == wanted.names {
                 continue;
             }
             // Keep the current attachments, because a configured network may have been removed with
             // its stack.
-            wanted.networks = told.networks.iter().map(same_place).collect();
+            wanted.networks = reported.networks.iter().map(attachment_spec).collect();
             // Skip containers with an operation in progress.
             let Ok(_busy) = single.busy.try_lock() else {
-                all_told = false;
+                all_synced = false;
                 continue;
             };
-            all_told &= self.node().uplink.place(&wanted).await.is_ok();
+            all_synced &= self.node().uplink.set_container_networks(&wanted).await.is_ok();
         }
         let is_here = |id: &String| lock(&self.shared.list).contains_key(id);
         for id in known.into_keys() {
-            if is_here(&id) || lock(&self.shared.being_made).contains(&id) {
+            if is_here(&id) || lock(&self.shared.creating).contains(&id) {
                 continue;
             }
-            let gone =
-                PlaceContainerRequest { container_id: id, ..PlaceContainerRequest::default() };
-            all_told &= self.node().uplink.place(&gone).await.is_ok();
+            let removal = SetContainerNetworksRequest {
+                container_id: id,
+                ..SetContainerNetworksRequest::default()
+            };
+            all_synced &= self.node().uplink.set_container_networks(&removal).await.is_ok();
         }
-        all_told
+        all_synced
     }
 }
 
-fn same_place(held: &NetworkAttachment) -> NetworkAttachmentSpec {
+fn attachment_spec(attachment: &NetworkAttachment) -> NetworkAttachmentSpec {
     NetworkAttachmentSpec {
-        network_id: held.network_id.clone(),
-        aliases: held.aliases.clone(),
+        network_id: attachment.network_id.clone(),
+        aliases: attachment.aliases.clone(),
         address: String::new(),
         address6: String::new(),
         interface: None,

@@ -1,11 +1,11 @@
 //! Validates container names and generates two-word names, as Docker does.
 
-const FIRST: [&str; 32] = [
+const ADJECTIVES: [&str; 32] = [
     "amber", "bold", "brave", "bright", "calm", "clear", "cool", "cosy", "deep", "eager", "fair",
     "fast", "fine", "fresh", "gentle", "glad", "golden", "happy", "keen", "kind", "light", "lucky",
     "mild", "neat", "noble", "proud", "quick", "quiet", "silver", "steady", "swift", "warm",
 ];
-const SECOND: [&str; 32] = [
+const NOUNS: [&str; 32] = [
     "anchovy",
     "barracuda",
     "bass",
@@ -41,9 +41,9 @@ const SECOND: [&str; 32] = [
 ];
 
 /// Generates an unused name from a random seed.
-pub(super) fn make_up(seed: u128, taken: impl Fn(&str) -> bool) -> String {
+pub(super) fn generate(seed: u128, taken: impl Fn(&str) -> bool) -> String {
     let pick = |list: &[&'static str; 32], shift: u32| list[(seed >> shift) as usize % 32];
-    let name = format!("{}_{}", pick(&FIRST, 0), pick(&SECOND, 5));
+    let name = format!("{}_{}", pick(&ADJECTIVES, 0), pick(&NOUNS, 5));
     if !taken(&name) {
         return name;
     }
@@ -52,7 +52,7 @@ pub(super) fn make_up(seed: u128, taken: impl Fn(&str) -> bool) -> String {
 }
 
 /// Strips the leading slash that `inspect` shows in names.
-pub(super) fn bare(name: &str) -> &str {
+pub(super) fn strip_slash(name: &str) -> &str {
     name.strip_prefix('/').unwrap_or(name)
 }
 

@@ -9,14 +9,14 @@ use shoal_proto::v1::{
 };
 use shoal_runtime::{Namespace, Namespaces};
 
-use super::{Single, SingleError, Singles, attachment, lock};
+use super::{StandaloneContainer, StandaloneContainers, StandaloneError, attachment, lock};
 use crate::engine::container::{self, etc_files};
 use crate::engine::node::port;
-use crate::engine::node::{Local, PortError, Publisher};
+use crate::engine::node::{LocalNetwork, PortError, Publisher};
 
 /// Maximum number of ports that `-P` publishes. An image that exposes tens of thousands would stall
 /// the node's other containers.
-const MOST_PICKED: usize = 1024;
+const MAX_AUTO_PORTS: usize = 1024;
 
 /// Returns whether the container has its own network interfaces.
 pub(super) fn is_attached(config: &ContainerConfig) -> bool {
@@ -27,36 +27,38 @@ pub(super) fn is_attached(config: &ContainerConfig) -> bool {
 /// this is not an error, because it may be connected to a network later.
 pub(crate) fn port_warning(config: &ContainerConfig) -> Option<String> {
     let mode = config.spec.as_ref().map_or("", |spec| &spec.network_mode);
-    let why = match mode {
+    let reason = match mode {
         "host" => "the container binds the host's ports directly",
         _ => "the container has no network",
     };
-    let is_told = !config.ports.is_empty() && !is_attached(config);
-    is_told.then(|| format!("no ports are published with --network {mode}: {why}"))
+    let should_warn = !config.ports.is_empty() && !is_attached(config);
+    should_warn.then(|| format!("no ports are published with --network {mode}: {reason}"))
 }
 
-pub(super) fn check_ports(config: &ContainerConfig) -> Result<(), SingleError> {
+pub(super) fn check_ports(config: &ContainerConfig) -> Result<(), StandaloneError> {
     let wanted = !config.ports.is_empty() || config.publish_all;
     let mode = config.spec.as_ref().map_or("", |spec| &spec.network_mode);
     if wanted && mode.starts_with("container:") {
-        return Err(SingleError::Invalid(format!(
+        return Err(StandaloneError::Invalid(format!(
             "ports can't be published with --network {mode}; publish those of the other container"
         )));
     }
     for spec in &config.ports {
         if !(1..=65_535).contains(&spec.target_port) || spec.published_port > 65_535 {
-            return Err(SingleError::Invalid(format!(
+            return Err(StandaloneError::Invalid(format!(
                 "port {}:{} is not between 1 and 65535",
                 spec.published_port, spec.target_port
             )));
         }
         if !spec.host_ip.is_empty() && spec.host_ip.parse::<std::net::IpAddr>().is_err() {
             let ip = &spec.host_ip;
-            return Err(SingleError::Invalid(format!("invalid host address {ip:?} for a published port")));
+            return Err(StandaloneError::Invalid(format!(
+                "invalid host address {ip:?} for a published port"
+            )));
         }
         if spec.proxy_protocol && spec.protocol() != PortProtocol::Tcp {
             let (target, protocol) = (spec.target_port, spec.protocol());
-            return Err(SingleError::Invalid(format!(
+            return Err(StandaloneError::Invalid(format!(
                 "port {target}/{protocol}: proxy_protocol is supported only for tcp"
             )));
         }
@@ -64,18 +66,18 @@ pub(super) fn check_ports(config: &ContainerConfig) -> Result<(), SingleError> {
     Ok(())
 }
 
-impl Singles {
+impl StandaloneContainers {
     /// Resolves the namespaces that a spec requests.
-    pub(super) fn namespaces(&self, spec: &ContainerSpec) -> Result<Namespaces, SingleError> {
+    pub(super) fn namespaces(&self, spec: &ContainerSpec) -> Result<Namespaces, StandaloneError> {
         let namespaces = container::namespaces(spec, |name| self.pinned(name))?;
-        if let Namespace::Of(id) = &namespaces.ipc
-            && let Some(other) = self.called(id)
+        if let Namespace::Container(id) = &namespaces.ipc
+            && let Some(other) = self.find_exact(id)
         {
             let spec = other.record().config.unwrap_or_default().spec.unwrap_or_default();
             let mode = spec.ipc_mode.as_str();
             if matches!(mode, "private" | "none") {
                 let name = other.name();
-                return Err(SingleError::Invalid(format!(
+                return Err(StandaloneError::Invalid(format!(
                     "the IPC namespace of container {name} is not shareable: it was created with \
                      --ipc {mode}"
                 )));
@@ -107,8 +109,8 @@ impl Singles {
 
     /// Resolves a pinned reference to a container ID. Short service names are rejected because they
     /// could match any stack.
-    fn pinned(&self, name: &str) -> Result<String, SingleError> {
-        if let Some(single) = self.called(name) {
+    fn pinned(&self, name: &str) -> Result<String, StandaloneError> {
+        if let Some(single) = self.find_exact(name) {
             return Ok(single.id.clone());
         }
         if let super::Target::Task(task) = self.target(name)?
@@ -117,11 +119,14 @@ impl Singles {
         {
             return Ok(task.id);
         }
-        Err(SingleError::Missing(name.to_owned()))
+        Err(StandaloneError::Missing(name.to_owned()))
     }
 
     /// Allocates and binds the container's published ports.
-    pub(super) async fn claim_ports(&self, single: &Single) -> Result<(), SingleError> {
+    pub(super) async fn claim_ports(
+        &self,
+        single: &StandaloneContainer,
+    ) -> Result<(), StandaloneError> {
         let record = single.record();
         let has_run = record.state.as_ref().is_some_and(|state| state.started_at.is_some());
         let config = record.config.unwrap_or_default();
@@ -130,25 +135,27 @@ impl Singles {
         let before = if has_run { wanted.clone() } else { Vec::new() };
         if config.publish_all && is_attached {
             let exposed = exposed(&record.image_config, &config.exposed, &wanted);
-            if exposed.len() > MOST_PICKED {
-                let why = format!(
-                    "the container exposes {} ports, but -P publishes at most {MOST_PICKED}: \
+            if exposed.len() > MAX_AUTO_PORTS {
+                let reason = format!(
+                    "the container exposes {} ports, but -P publishes at most {MAX_AUTO_PORTS}: \
                      publish the ports that you need with -p",
                     exposed.len()
                 );
-                return Err(SingleError::Invalid(why));
+                return Err(StandaloneError::Invalid(reason));
             }
             wanted.extend(exposed);
         }
         let node = self.node();
-        let ports = node.ports.give(node, &single.id, &wanted, &before).await;
-        let ports = ports.map_err(|error| SingleError::Failed(self.named(error).to_string()))?;
+        let ports = node.ports.allocate(node, &single.id, &wanted, &before).await;
+        let ports = ports.map_err(|error| {
+            StandaloneError::Failed(self.with_container_name(error).to_string())
+        })?;
         self.change(single, |record| record.ports = ports);
         Ok(())
     }
 
     /// Replaces the container ID in a port conflict with the container's name.
-    fn named(&self, mut error: PortError) -> PortError {
+    fn with_container_name(&self, mut error: PortError) -> PortError {
         if let PortError::Published { publisher: Publisher::Container(id), .. } = &mut error
             && let Ok(single) = self.find(id)
         {
@@ -166,9 +173,9 @@ impl Singles {
 
     /// Applies the network state. Must succeed before a container is attached, or it would not be
     /// isolated.
-    pub(super) async fn require_network(&self) -> Result<(), SingleError> {
+    pub(super) async fn require_network(&self) -> Result<(), StandaloneError> {
         let report = self.node().fabric.set_local(|| self.local()).await.map_err(|error| {
-            SingleError::Failed(format!("cannot configure the node's network: {error}"))
+            StandaloneError::Failed(format!("cannot configure the node's network: {error}"))
         })?;
         for error in report.ports {
             tracing::warn!(%error, "cannot open a published port");
@@ -177,22 +184,23 @@ impl Singles {
     }
 
     /// Returns the desired network state of all running standalone and build containers.
-    fn local(&self) -> Local {
-        let mut local = Local::default();
+    fn local(&self) -> LocalNetwork {
+        let mut local = LocalNetwork::default();
         for single in self.all() {
             let record = single.record();
             if !record.attached {
                 continue;
             }
-            let places = self.shown_places(&record).into_iter().filter_map(|(_, place)| place);
-            let places: Vec<attachment::Attached> = places.collect();
+            let attached =
+                self.current_attachments(&record).into_iter().filter_map(|(_, entry)| entry);
+            let attached: Vec<attachment::Attachment> = attached.collect();
             let config = record.config.unwrap_or_default();
             let spec = config.spec.unwrap_or_default();
             let hostname = container::hostname(&single.id, &spec);
-            let attachment = |place: &attachment::Attached| net::Attachment {
-                network: place.network.id.clone(),
-                address: place.address,
-                aliases: place.aliases.clone(),
+            let attachment = |entry: &attachment::Attachment| net::Attachment {
+                network: entry.network.id.clone(),
+                address: entry.address,
+                aliases: entry.aliases.clone(),
             };
             local.containers.push(net::Container {
                 id: single.id.clone(),
@@ -200,10 +208,11 @@ impl Singles {
                 service: String::new(),
                 dns: etc_files::servers(&spec.dns),
                 links: container::links(&spec),
-                attachments: places.iter().map(attachment).collect(),
+                attachments: attached.iter().map(attachment).collect(),
             });
-            let address = |place: &attachment::Attached| (place.network.id.clone(), place.address);
-            let way_out = places.iter().find(|place| !place.network.internal);
+            let address =
+                |entry: &attachment::Attachment| (entry.network.id.clone(), entry.address);
+            let default_network = attached.iter().find(|entry| !entry.network.internal);
             local.services.push(net::Service {
                 id: single.id.clone(),
                 name: config.name.clone(),
@@ -213,13 +222,13 @@ impl Singles {
                     task: single.id.clone(),
                     slot: 1,
                     local: true,
-                    addresses: places.iter().map(address).collect(),
-                    way_out: way_out.map(|place| place.network.id.clone()),
+                    addresses: attached.iter().map(address).collect(),
+                    default_network: default_network.map(|entry| entry.network.id.clone()),
                 }],
                 ..net::Service::default()
             });
         }
-        for (id, address) in lock(&self.shared.lent).iter() {
+        for (id, address) in lock(&self.shared.leased).iter() {
             local.containers.push(net::Container {
                 id: id.clone(),
                 names: Vec::new(),

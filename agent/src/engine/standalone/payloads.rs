@@ -12,18 +12,18 @@ use shoal_proto::v1::{
 };
 use shoal_runtime::Namespaces;
 
-use super::{SingleError, Singles};
+use super::{StandaloneContainers, StandaloneError};
 use crate::engine::container;
 use crate::engine::task::payloads;
 
 /// Slot number of a service's first task.
 const SLOT: u64 = 1;
 
-impl Singles {
+impl StandaloneContainers {
     /// Checks at creation that all referenced secrets and configs are available.
-    pub(super) fn check_payloads(&self, spec: &ContainerSpec) -> Result<(), SingleError> {
+    pub(super) fn check_payloads(&self, spec: &ContainerSpec) -> Result<(), StandaloneError> {
         for used in &spec.payloads {
-            self.payload(used).map_err(SingleError::Conflict)?;
+            self.payload(used).map_err(StandaloneError::Conflict)?;
         }
         Ok(())
     }
@@ -31,12 +31,12 @@ impl Singles {
     fn payload(&self, used: &PayloadReference) -> Result<Payload, String> {
         let id = &used.payload_id;
         let found = self.node().payloads.get(id).or_else(|| self.shared.role.payload(id));
-        let is_it = |payload: &Payload| {
+        let is_allowed = |payload: &Payload| {
             let kind = payload.spec.as_ref().map(|spec| spec.kind());
             // Registry credentials and other payload kinds must never be exposed to containers.
             matches!(kind, Some(PayloadKind::Secret | PayloadKind::Config | PayloadKind::Files))
         };
-        found.filter(is_it).ok_or_else(|| {
+        found.filter(is_allowed).ok_or_else(|| {
             format!(
                 "{} {} is not available on this node: no local task or manager has this version; \
                  recreate the container on a manager",
@@ -47,7 +47,7 @@ impl Singles {
     }
 
     /// Prepares the secrets and configs of a starting container. See [`payloads::give`].
-    pub(super) async fn give(
+    pub(super) async fn inject_payloads(
         &self,
         record: &ContainerRecord,
         spec: &mut ContainerSpec,
@@ -59,7 +59,7 @@ impl Singles {
             return Ok(Vec::new());
         }
         let node = self.node();
-        let range = container::ids(node, &record.id, spec, namespaces)?;
+        let range = container::id_mapping(node, &record.id, spec, namespaces)?;
         let user = payloads::user(node, spec, image, snapshot).await;
         let config = record.config.clone().unwrap_or_default();
         let task = Task {
@@ -70,6 +70,6 @@ impl Singles {
             spec: Some(TaskSpec { container: Some(spec.clone()), ..TaskSpec::default() }),
             ..Task::default()
         };
-        payloads::give(node, &task, spec, (user, range), &|used| self.payload(used))
+        payloads::inject(node, &task, spec, (user, range), &|used| self.payload(used))
     }
 }

@@ -3,31 +3,31 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_proto::v1::{ContainerRecord, PlaceContainerRequest, Removal};
+use shoal_proto::v1::{ContainerRecord, Removal, SetContainerNetworksRequest};
 
-use super::exit::Ending;
-use super::{Single, SingleError, Singles, lock};
+use super::exit::ExitAction;
+use super::{StandaloneContainer, StandaloneContainers, StandaloneError, lock};
 
 /// How long to wait for the managers to acknowledge a removal.
-const PATIENCE: Duration = Duration::from_secs(1);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Number of removed containers whose exit codes are kept.
-const REMEMBERED: usize = 1000;
+const MAX_REMOVED: usize = 1000;
 
-impl Singles {
+impl StandaloneContainers {
     /// Removes a container. `force` kills it if it is running, and `volumes` also removes its
     /// anonymous volumes.
     pub(crate) async fn remove(
         &self,
-        single: &Arc<Single>,
+        single: &Arc<StandaloneContainer>,
         force: bool,
         volumes: bool,
-    ) -> Result<(), SingleError> {
+    ) -> Result<(), StandaloneError> {
         // A request to keep the volumes wins, even if `--rm` performs the removal first.
         let mark = |record: &mut ContainerRecord| {
             let stay = !volumes || record.removal() == Removal::WithoutVolumes;
             record.set_removal(if stay { Removal::WithoutVolumes } else { Removal::WithVolumes });
         };
-        if force && single.is_on_its_way() {
+        if force && single.is_transitioning() {
             // Prevent any further start.
             self.change(single, mark);
             // Do not wait for a long grace period or a hook. If the kill fails, the lock below
@@ -39,7 +39,7 @@ impl Singles {
             return Ok(());
         }
         if single.is_up() && !force {
-            return Err(SingleError::Conflict(format!(
+            return Err(StandaloneError::Conflict(format!(
                 "container {} is running; stop it first, or remove it with --force",
                 single.name()
             )));
@@ -48,66 +48,69 @@ impl Singles {
         // removal.
         self.change(single, mark);
         if single.is_up() {
-            self.stop_now(single, Some(Duration::ZERO), None, Ending::Stop).await;
+            self.stop_now(single, Some(Duration::ZERO), None, ExitAction::Stop).await;
         }
         let node = self.node();
-        let failed = |what: &str, error: String| SingleError::Failed(format!("{what}: {error}"));
+        let failed =
+            |what: &str, error: String| StandaloneError::Failed(format!("{what}: {error}"));
         crate::engine::container::remove_layer(node, &single.id)
             .await
             .map_err(|error| failed("cannot remove the container's files", error.to_string()))?;
         let volumes = single.record().removal() == Removal::WithVolumes;
-        crate::engine::task::forget_files(node, &single.id, volumes).await;
+        crate::engine::task::purge_files(node, &single.id, volumes).await;
         let record = {
-            let mut is_forgotten = lock(&single.is_forgotten);
-            *is_forgotten = true;
+            let mut is_deleted = lock(&single.is_deleted);
+            *is_deleted = true;
             self.shared.store.remove(&single.id)
         };
         {
             let mut removed = lock(&self.shared.removed);
             removed.push_back((single.id.clone(), single.name(), single.state().exit_code));
-            let too_many = removed.len().saturating_sub(REMEMBERED);
+            let too_many = removed.len().saturating_sub(MAX_REMOVED);
             removed.drain(..too_many);
         }
         lock(&self.shared.list).remove(&single.id);
-        self.note(single, "destroy", &[]);
-        self.give_places_back(single).await;
+        self.emit_event(single, "destroy", &[]);
+        self.release_cluster_addresses(single).await;
         // Wake clients that are waiting for the removal.
         single.changed.send_modify(|count| *count += 1);
         record.map_err(|error| failed("cannot remove the container's record", error.to_string()))
     }
 
     /// Removes an exited `--rm` container, unless it has been started again.
-    pub(super) async fn remove_ended(&self, single: &Arc<Single>) {
-        let is_to_go = single.record().config.is_some_and(|config| config.auto_remove);
-        if is_to_go && let Err(error) = self.remove(single, false, true).await {
+    pub(super) async fn auto_remove(&self, single: &Arc<StandaloneContainer>) {
+        let should_remove = single.record().config.is_some_and(|config| config.auto_remove);
+        if should_remove && let Err(error) = self.remove(single, false, true).await {
             tracing::warn!(container.id = single.id, %error, "cannot remove the container");
         }
     }
 
     /// Releases a removed container's cluster addresses. If no manager is reachable, this happens
     /// later.
-    async fn give_places_back(&self, single: &Single) {
-        let has_places = self.node().cluster.borrow().containers.contains_key(&single.id);
-        let gone = PlaceContainerRequest {
+    async fn release_cluster_addresses(&self, single: &StandaloneContainer) {
+        let has_attachments = self.node().cluster.borrow().containers.contains_key(&single.id);
+        let request = SetContainerNetworksRequest {
             container_id: single.id.clone(),
-            ..PlaceContainerRequest::default()
+            ..SetContainerNetworksRequest::default()
         };
-        if has_places {
-            let told = self.node().uplink.place(&gone);
+        if has_attachments {
+            let release = self.node().uplink.set_container_networks(&request);
             // The background sync retries on failure.
-            let _ = tokio::time::timeout(PATIENCE, told).await;
+            let _ = tokio::time::timeout(RELEASE_TIMEOUT, release).await;
         }
-        self.shared.placing.notify_one();
+        self.shared.sync_needed.notify_one();
     }
 
     /// Waits until the exit is recorded and, with `--rm`, the container is removed, so that clients
     /// then see the final state.
-    pub(crate) async fn until_settled(&self, single: &Arc<Single>) {
+    pub(crate) async fn wait_finalized(&self, single: &Arc<StandaloneContainer>) {
         let removed = single.record().config.is_some_and(|config| config.auto_remove);
         single
-            .until(|state| self.is_gone(single) || (!removed && state.finished_at.is_some()))
+            .wait_until(|state| {
+                self.is_removed(single) || (!removed && state.finished_at.is_some())
+            })
             .await;
-        self.keep_for_good(single).await;
+        self.persist(single).await;
     }
 
     /// Returns the exit code of the most recently removed container with this ID or name.
@@ -118,7 +121,7 @@ impl Singles {
     }
 
     /// Returns whether the container has been removed.
-    pub(crate) fn is_gone(&self, single: &Single) -> bool {
+    pub(crate) fn is_removed(&self, single: &StandaloneContainer) -> bool {
         !lock(&self.shared.list).contains_key(&single.id)
     }
 }

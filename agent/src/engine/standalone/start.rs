@@ -9,31 +9,31 @@ use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{ContainerRecord, ContainerStatus, Removal};
 use shoal_runtime::{ConsoleReader, ConsoleWriter, ContainerState, Namespace};
 
-use super::exit::{Ending, Request, Run};
-use super::{Single, SingleError, Singles, lock, now, supervisor};
-use crate::engine::container::{self, Place, StartError, Wanted};
+use super::exit::{ExitAction, RequestTicket, Run};
+use super::{StandaloneContainer, StandaloneContainers, StandaloneError, lock, now, supervisor};
+use crate::engine::container::{self, CreateParams, Sandbox, StartError};
 
 /// A start failure with Docker's exit code: 127 if the command was not found, 126 if it is not
 /// executable, and 125 otherwise.
 #[derive(Debug)]
-pub(crate) struct Failure {
+pub(crate) struct StartFailed {
     pub(crate) code: i32,
     pub(crate) message: String,
 }
 
-impl From<SingleError> for Failure {
-    fn from(error: SingleError) -> Self {
+impl From<StandaloneError> for StartFailed {
+    fn from(error: StandaloneError) -> Self {
         Self { code: 125, message: error.to_string() }
     }
 }
 
-impl From<String> for Failure {
+impl From<String> for StartFailed {
     fn from(message: String) -> Self {
         Self { code: 125, message }
     }
 }
 
-impl From<StartError> for Failure {
+impl From<StartError> for StartFailed {
     fn from(error: StartError) -> Self {
         match error {
             StartError::Exec { code, message } => Self { code, message },
@@ -45,14 +45,14 @@ impl From<StartError> for Failure {
 /// Both directions of a container's standard streams.
 pub(crate) type Console = (ConsoleReader, ConsoleWriter);
 
-impl Singles {
+impl StandaloneContainers {
     /// Starts a container. If `attach` is set, attaches before the command runs, with stdin if it
     /// is `true`. Does nothing if the container is already running.
     pub(crate) async fn start(
         &self,
-        single: &Arc<Single>,
+        single: &Arc<StandaloneContainer>,
         attach: Option<bool>,
-    ) -> Result<Option<Console>, Failure> {
+    ) -> Result<Option<Console>, StartFailed> {
         let request = single.requests.next();
         let _busy = single.busy.lock().await;
         self.start_new(single, request, attach).await
@@ -61,10 +61,10 @@ impl Singles {
     /// Stops the container if it is running and starts it again.
     pub(crate) async fn restart(
         &self,
-        single: &Arc<Single>,
+        single: &Arc<StandaloneContainer>,
         grace: Option<Duration>,
         signal: Option<i32>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), StartFailed> {
         let request = single.requests.next();
         let busy = single.busy.lock().await;
         if single.requests.is_cancelled(request) {
@@ -75,25 +75,25 @@ impl Singles {
             record.restarting = true;
             record.stopping = Some(super::stop::pending(grace, signal));
         });
-        self.stop_now(single, grace, signal, Ending::Replace).await;
+        self.stop_now(single, grace, signal, ExitAction::Replace).await;
         let started = self.start_new(single, request, None).await;
         self.change(single, |record| record.restarting = false);
         drop(busy);
         match started {
-            Ok(_) => self.note(single, "restart", &[]),
+            Ok(_) => self.emit_event(single, "restart", &[]),
             // The previous run's supervisor left auto-removal to the new run.
-            Err(_) => self.remove_ended(single).await,
+            Err(_) => self.auto_remove(single).await,
         }
         started.map(drop)
     }
 
-    /// Starts a new run. The caller must hold [`Single::busy`].
+    /// Starts a new run. The caller must hold [`StandaloneContainer::busy`].
     async fn start_new(
         &self,
-        single: &Arc<Single>,
-        request: Request,
+        single: &Arc<StandaloneContainer>,
+        request: RequestTicket,
         attach: Option<bool>,
-    ) -> Result<Option<Console>, Failure> {
+    ) -> Result<Option<Console>, StartFailed> {
         if single.record().removal() != Removal::None {
             return Err("the container is marked for removal".to_owned().into());
         }
@@ -117,7 +117,7 @@ impl Singles {
         if started.is_err() {
             self.change(single, |record| record.stopped_by_user |= was_stopped);
             // The durable record may already say that the container is starting.
-            self.keep_for_good(single).await;
+            self.persist(single).await;
         }
         let console = started?;
         self.change_state(single, |state| state.restart_count = 0);
@@ -129,10 +129,10 @@ impl Singles {
     /// `run` if the restart policy may retry.
     pub(super) async fn start_once(
         &self,
-        single: &Arc<Single>,
+        single: &Arc<StandaloneContainer>,
         attach: Option<bool>,
         run: Option<&Run>,
-    ) -> Result<Option<Console>, Failure> {
+    ) -> Result<Option<Console>, StartFailed> {
         let started = self.try_start(single, attach).await;
         // Report the kill rather than the step that it interrupted.
         let started = started.map_err(|failure| if is_killed(single) { killed() } else { failure });
@@ -144,9 +144,10 @@ impl Singles {
                 state.exit_code = failure.code;
                 state.error.clone_from(&failure.message);
                 state.finished_at = now();
-                let again = run.is_some_and(|run| supervisor::is_to_restart(record, &state, run));
+                let will_restart =
+                    run.is_some_and(|run| supervisor::should_restart(record, &state, run));
                 state.set_status(match state.started_at {
-                    _ if again => ContainerStatus::Restarting,
+                    _ if will_restart => ContainerStatus::Restarting,
                     Some(_) => ContainerStatus::Exited,
                     None => ContainerStatus::Created,
                 });
@@ -159,9 +160,9 @@ impl Singles {
 
     async fn try_start(
         &self,
-        single: &Arc<Single>,
+        single: &Arc<StandaloneContainer>,
         attach: Option<bool>,
-    ) -> Result<Option<Console>, Failure> {
+    ) -> Result<Option<Console>, StartFailed> {
         let node = self.node();
         let record = single.record();
         let config = record.config.clone().unwrap_or_default();
@@ -170,24 +171,27 @@ impl Singles {
         // Clean up after a run that a crash interrupted.
         self.release(single).await;
         let snapshot = node.images.snapshot(&single.id).await.map_err(|error| error.to_string())?;
-        let (snapshot, _) = snapshot.ok_or_else(|| "the container's filesystem no longer exists".to_owned())?;
-        let places = self.places(single).await?;
+        let (snapshot, _) =
+            snapshot.ok_or_else(|| "the container's filesystem no longer exists".to_owned())?;
+        let attachments = self.resolve_attachments(single).await?;
         self.claim_ports(single).await?;
         let mut spec = config.spec.clone().unwrap_or_default();
-        let networks = places.iter().map(|place| (&place.network, place.address));
-        let mut place = Place::on(container::uts_name(&single.id, &spec), networks);
-        place.namespaces = self.namespaces(&spec)?;
-        place.files = self.give(&record, &mut spec, &image, &snapshot, &place.namespaces).await?;
-        let wanted = Wanted {
+        let networks = attachments.iter().map(|sandbox| (&sandbox.network, sandbox.address));
+        let mut sandbox = Sandbox::new(container::uts_name(&single.id, &spec), networks);
+        sandbox.namespaces = self.namespaces(&spec)?;
+        sandbox.files = self
+            .inject_payloads(&record, &mut spec, &image, &snapshot, &sandbox.namespaces)
+            .await?;
+        let params = CreateParams {
             id: &single.id,
             name: &config.name,
             spec: &spec,
             image: &image,
-            place: &place,
+            sandbox: &sandbox,
             console_size: (config.console_columns, config.console_rows),
         };
         let mut interfaces = Vec::new();
-        let is_attached = place.namespaces.network == Namespace::Private;
+        let is_attached = sandbox.namespaces.network == Namespace::Private;
         self.change(single, |record| {
             record.attached = is_attached;
             // From here on, the container may be running before its state says so.
@@ -196,35 +200,35 @@ impl Singles {
         if is_attached {
             // Apply the firewall rules before creating the interface, so that no packet bypasses
             // them.
-            match places.is_empty() {
+            match attachments.is_empty() {
                 true => self.apply_network().await,
                 false => self.require_network().await?,
             }
-            self.shared.placing.notify_one();
-            interfaces = self.interfaces(&places).await?;
+            self.shared.sync_needed.notify_one();
+            interfaces = self.interfaces(&attachments).await?;
         }
         let attached = async {
             // Ignore errors, so that a container can still start on a full disk to free space.
-            self.keep_for_good(single).await;
+            self.persist(single).await;
             if is_killed(single) {
                 return Err(StartError::Setup(killed().message));
             }
             match attach {
-                Some(input) => Ok(Some(node.runtime.attach_awaited(&single.id, input).await?)),
+                Some(input) => Ok(Some(node.runtime.attach_lossless(&single.id, input).await?)),
                 None => Ok(None),
             }
         };
-        let started = container::start(node, &wanted, snapshot, &interfaces, attached).await?;
+        let started = container::start(node, &params, snapshot, &interfaces, attached).await?;
         container::hook::run(node, &single.id, "post_start", &spec.post_start, None).await?;
         self.change_with_state(single, |record| {
             record.args = started.args;
             begin_run(record, started.pid, SystemTime::now());
         });
-        Ok(started.held)
+        Ok(started.prepared)
     }
 
     /// Records a run that a previous agent started but did not record.
-    pub(super) async fn find_run(&self, single: &Single) {
+    pub(super) async fn recover_run(&self, single: &StandaloneContainer) {
         use ContainerStatus::{Paused, Restarting, Running};
         let record = single.record();
         let state = single.state();
@@ -254,7 +258,7 @@ impl Singles {
     }
 
     /// Releases a run's host resources. The writable layer and the log are kept.
-    pub(super) async fn release(&self, single: &Single) {
+    pub(super) async fn release(&self, single: &StandaloneContainer) {
         let node = self.node();
         crate::engine::task::release_run(node, &single.id).await;
         let record = single.record();
@@ -265,17 +269,17 @@ impl Singles {
                 record.ports.clear();
             });
             self.apply_network().await;
-            self.shared.placing.notify_one();
+            self.shared.sync_needed.notify_one();
         }
     }
 }
 
 /// Returns whether a starting container was killed. Only kills bypass the start lock.
-fn is_killed(single: &Single) -> bool {
-    single.run().ending() == Ending::Stop
+fn is_killed(single: &StandaloneContainer) -> bool {
+    single.run().exit_action() == ExitAction::Stop
 }
 
-fn killed() -> Failure {
+fn killed() -> StartFailed {
     "the container was killed meanwhile and remains stopped".to_owned().into()
 }
 

@@ -10,13 +10,13 @@ use shoal_proto::v1::{ContainerRecord, ContainerStateInfo, ContainerStatus, Pend
 use shoal_runtime::RuntimeError;
 use tokio::task::JoinSet;
 
-use super::exit::{Ending, Request};
-use super::{Single, SingleError, Singles};
+use super::exit::{ExitAction, RequestTicket};
+use super::{StandaloneContainer, StandaloneContainers, StandaloneError};
 use crate::engine::container;
 
 /// How long to wait for a killed container to exit.
-const KILL_PATIENCE: Duration = Duration::from_secs(10);
-const HURRY_AGAIN: Duration = Duration::from_millis(200);
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
+const KILL_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Returns the image's stop signal, if any.
 fn image_signal(record: &ContainerRecord) -> Option<String> {
@@ -29,116 +29,121 @@ pub(super) fn pending(grace: Option<Duration>, signal: Option<i32>) -> PendingSt
     PendingStop { grace: grace.map(proto_duration), signal }
 }
 
-fn not_running(single: &Single) -> SingleError {
-    SingleError::NotRunning(single.name())
+fn not_running(single: &StandaloneContainer) -> StandaloneError {
+    StandaloneError::NotRunning(single.name())
 }
 
-impl Singles {
+impl StandaloneContainers {
     /// Sends the stop signal, waits for the grace period, then kills all processes. Returns once
     /// the container has exited, or immediately if it is not running.
     pub(crate) async fn stop(
         &self,
-        single: &Arc<Single>,
+        single: &Arc<StandaloneContainer>,
         grace: Option<Duration>,
         signal: Option<i32>,
-    ) -> Result<(), SingleError> {
+    ) -> Result<(), StandaloneError> {
         let request = single.requests.next();
         let _busy = tokio::select! {
             biased;
             busy = single.busy.lock() => busy,
-            never = self.hurry(single, request, grace) => match never {},
+            never = self.enforce_timeout(single, request, grace) => match never {},
         };
         let was_up = single.is_up();
         self.change(single, |record| {
             record.stopped_by_user = true;
             record.stopping = Some(pending(grace, signal));
         });
-        self.stop_now(single, grace, signal, Ending::Stop).await;
+        self.stop_now(single, grace, signal, ExitAction::Stop).await;
         if was_up {
-            self.note(single, "stop", &[]);
+            self.emit_event(single, "stop", &[]);
         }
         Ok(())
     }
 
     /// Once this stop's grace period has passed, kills any earlier stop or start that is blocking
     /// it. Never returns.
-    async fn hurry(
+    async fn enforce_timeout(
         &self,
-        single: &Single,
-        request: Request,
+        single: &StandaloneContainer,
+        request: RequestTicket,
         grace: Option<Duration>,
     ) -> Infallible {
         let spec = single.record().config.and_then(|config| config.spec).unwrap_or_default();
-        tokio::time::sleep(grace.unwrap_or_else(|| container::longest_stop(&spec))).await;
+        tokio::time::sleep(grace.unwrap_or_else(|| container::max_stop_duration(&spec))).await;
         loop {
-            if single.is_on_its_way() {
+            if single.is_transitioning() {
                 // If the kill fails, keep waiting for the earlier operation.
                 let _ = self.kill_for(single, request, Signal::SIGKILL as i32).await;
             }
             // Several operations may be queued.
-            tokio::time::sleep(HURRY_AGAIN).await;
+            tokio::time::sleep(KILL_RETRY_INTERVAL).await;
         }
     }
 
     /// Stops all containers for a host shutdown. Their restart policies apply at the next boot.
-    pub(crate) async fn end_all(&self) {
+    pub(crate) async fn stop_all(&self) {
         let up = self.all().into_iter().filter(|single| single.is_up());
-        let mut ends: JoinSet<()> = up.map(|single| self.clone().end_with_host(single)).collect();
-        while ends.join_next().await.is_some() {}
+        let mut stops: JoinSet<()> =
+            up.map(|single| self.clone().stop_for_shutdown(single)).collect();
+        while stops.join_next().await.is_some() {}
     }
 
-    async fn end_with_host(self, single: Arc<Single>) {
+    async fn stop_for_shutdown(self, single: Arc<StandaloneContainer>) {
         let _busy = single.busy.lock().await;
-        self.stop_now(&single, None, None, Ending::Stop).await;
+        self.stop_now(&single, None, None, ExitAction::Stop).await;
     }
 
     /// Returns the longest time that stopping any running container can take.
-    pub(crate) fn longest_stop(&self) -> Duration {
+    pub(crate) fn max_stop_duration(&self) -> Duration {
         let up = self.all().into_iter().filter(|single| single.is_up());
         let specs = up.filter_map(|single| single.record().config?.spec);
-        specs.map(|spec| container::longest_stop(&spec)).max().unwrap_or_default()
+        specs.map(|spec| container::max_stop_duration(&spec)).max().unwrap_or_default()
     }
 
-    /// Stops a container. The caller must hold [`Single::busy`].
+    /// Stops a container. The caller must hold [`StandaloneContainer::busy`].
     pub(super) async fn stop_now(
         &self,
-        single: &Arc<Single>,
+        single: &Arc<StandaloneContainer>,
         grace: Option<Duration>,
         signal: Option<i32>,
-        ending: Ending,
+        exit_action: ExitAction,
     ) {
         if !single.is_up() {
             return;
         }
-        single.run().end(ending);
+        single.run().set_exit_action(exit_action);
         let record = single.record();
         let spec = record.config.as_ref().and_then(|config| config.spec.clone());
         let spec = spec.unwrap_or_default();
         let grace = grace.unwrap_or_else(|| container::grace(&spec));
-        let own = || container::stop_signal(&spec, image_signal(&record).as_deref());
-        let signal = signal.unwrap_or_else(own);
-        let ended = || async { drop(single.until(|_| !single.is_up()).await) };
-        self.note(single, "kill", &[("signal", signal.to_string())]);
-        container::stop(self.node(), &single.id, &spec.pre_stop, signal, grace, ended).await;
+        let stop_signal = || container::stop_signal(&spec, image_signal(&record).as_deref());
+        let signal = signal.unwrap_or_else(stop_signal);
+        let exited = || async { drop(single.wait_until(|_| !single.is_up()).await) };
+        self.emit_event(single, "kill", &[("signal", signal.to_string())]);
+        container::stop(self.node(), &single.id, &spec.pre_stop, signal, grace, exited).await;
     }
 
     /// Sends a signal. SIGKILL and the container's stop signal also cancel earlier start requests.
-    pub(crate) async fn kill(&self, single: &Single, number: i32) -> Result<(), SingleError> {
+    pub(crate) async fn kill(
+        &self,
+        single: &StandaloneContainer,
+        number: i32,
+    ) -> Result<(), StandaloneError> {
         self.kill_for(single, single.requests.next(), number).await
     }
 
     async fn kill_for(
         &self,
-        single: &Single,
-        request: Request,
+        single: &StandaloneContainer,
+        request: RequestTicket,
         number: i32,
-    ) -> Result<(), SingleError> {
+    ) -> Result<(), StandaloneError> {
         let record = single.record();
         let spec = record.config.as_ref().and_then(|config| config.spec.clone());
-        let own =
+        let stop_signal =
             container::stop_signal(&spec.unwrap_or_default(), image_signal(&record).as_deref());
         let is_kill = number == Signal::SIGKILL as i32;
-        let is_end = is_kill || number == own;
+        let is_stop = is_kill || number == stop_signal;
         // Update atomically and before signaling, because the container may exit and restart before
         // the call returns.
         let mut found = None;
@@ -146,14 +151,14 @@ impl Singles {
             let is_between_runs = match record.state.as_ref().map(ContainerStateInfo::status) {
                 Some(ContainerStatus::Running | ContainerStatus::Paused) => false,
                 Some(ContainerStatus::Restarting) => true,
-                _ if is_end && record.restarting => true,
+                _ if is_stop && record.restarting => true,
                 _ => return,
             };
             let run = single.run();
             // As with docker kill, this counts as a manual stop.
-            if is_end || is_between_runs {
+            if is_stop || is_between_runs {
                 single.requests.cancel_before(request);
-                run.end(Ending::Stop);
+                run.set_exit_action(ExitAction::Stop);
                 record.stopped_by_user = true;
                 // Also keep a restarted agent from completing a pending restart.
                 record.restarting &= is_between_runs;
@@ -169,25 +174,26 @@ impl Singles {
             // The container may be starting.
             let is_over = |_: &_| !single.may_run() || is_replaced();
             container::kill(self.node(), &single.id, || async {
-                drop(single.until(is_over).await)
+                drop(single.wait_until(is_over).await)
             })
             .await;
             return Ok(());
         }
-        self.note(single, "kill", &[("signal", number.to_string())]);
+        self.emit_event(single, "kill", &[("signal", number.to_string())]);
         match container::send_signal(self.node(), &single.id, number).await {
             // The container has just exited by itself.
             Ok(()) | Err(RuntimeError::Missing(_)) => {}
-            Err(error) => return Err(SingleError::Failed(error.to_string())),
+            Err(error) => return Err(StandaloneError::Failed(error.to_string())),
         }
         if is_kill {
             // Wait for the exit, as Docker does. A following start would otherwise find the
             // container still running.
             let is_over = |_: &_| !single.is_up() || is_replaced();
-            let killed =
-                container::killed(self.node(), || async { drop(single.until(is_over).await) });
-            if tokio::time::timeout(KILL_PATIENCE, killed).await.is_err() {
-                return Err(SingleError::Failed(format!(
+            let killed = container::wait_killed(self.node(), || async {
+                drop(single.wait_until(is_over).await)
+            });
+            if tokio::time::timeout(KILL_TIMEOUT, killed).await.is_err() {
+                return Err(StandaloneError::Failed(format!(
                     "container {} was killed but has not exited yet; use `ctl wait` to wait for it",
                     single.name()
                 )));
@@ -196,22 +202,31 @@ impl Singles {
         Ok(())
     }
 
-    pub(crate) fn running(&self, single: &Single) -> Result<(), SingleError> {
+    pub(crate) fn require_running(
+        &self,
+        single: &StandaloneContainer,
+    ) -> Result<(), StandaloneError> {
         match single.state().status() {
             ContainerStatus::Running | ContainerStatus::Paused => Ok(()),
             _ => Err(not_running(single)),
         }
     }
 
-    pub(crate) async fn pause(&self, single: &Single, paused: bool) -> Result<(), SingleError> {
+    pub(crate) async fn pause(
+        &self,
+        single: &StandaloneContainer,
+        paused: bool,
+    ) -> Result<(), StandaloneError> {
         let _busy = single.busy.lock().await;
         let (from, to) = match paused {
             true => (ContainerStatus::Running, ContainerStatus::Paused),
             false => (ContainerStatus::Paused, ContainerStatus::Running),
         };
         let refused = || match paused {
-            true => SingleError::NotRunning(single.name()),
-            false => SingleError::Conflict(format!("container {} is not paused", single.name())),
+            true => StandaloneError::NotRunning(single.name()),
+            false => {
+                StandaloneError::Conflict(format!("container {} is not paused", single.name()))
+            }
         };
         if single.state().status() != from {
             return Err(refused());
@@ -219,7 +234,7 @@ impl Singles {
         // Do not spawn a task: it would continue after cancellation without its result being
         // recorded.
         tokio::task::block_in_place(|| self.node().runtime.pause(&single.id, paused))
-            .map_err(|error| SingleError::Failed(error.to_string()))?;
+            .map_err(|error| StandaloneError::Failed(error.to_string()))?;
         self.change_state(single, |state| {
             // The container may have exited in the meantime.
             if state.status() == from {

@@ -6,12 +6,12 @@ use std::io;
 use prost::Message;
 use shoal_proto::v1::{ContainerRecord, ContainerStateInfo, ContainerStatus};
 
-use crate::engine::container::UNKNOWN_END;
-use crate::engine::node::Records;
+use crate::engine::container::UNKNOWN_EXIT_CODE;
+use crate::engine::node::StateFiles;
 
 pub(super) struct Store {
-    newest: Records,
-    made: Records,
+    newest: StateFiles,
+    durable: StateFiles,
 }
 
 /// The records loaded at startup.
@@ -23,17 +23,17 @@ pub(super) struct Loaded {
 }
 
 impl Store {
-    pub(super) fn new(newest: Records, made: Records) -> Self {
-        Self { newest, made }
+    pub(super) fn new(newest: StateFiles, durable: StateFiles) -> Self {
+        Self { newest, durable }
     }
 
     pub(super) fn load(&self) -> io::Result<Loaded> {
         let mut loaded = Loaded::default();
         let mut names = self.newest.names()?;
-        names.extend(self.made.names()?);
+        names.extend(self.durable.names()?);
         for name in names {
             let newest = read(&self.newest, &name);
-            match newest.or_else(|| read(&self.made, &name).map(as_lost)) {
+            match newest.or_else(|| read(&self.durable, &name).map(as_lost)) {
                 Some(record) => loaded.records.push(record),
                 None => {
                     tracing::error!(
@@ -49,13 +49,13 @@ impl Store {
 
     /// Discards pending manual starts after a reboot, since they may have run to completion long
     /// ago. Only a restart policy starts those containers again.
-    pub(super) fn give_up_starts(&self) -> io::Result<()> {
-        let is_by_hand = |record: &ContainerRecord| {
+    pub(super) fn abandon_pending_starts(&self) -> io::Result<()> {
+        let is_manual = |record: &ContainerRecord| {
             let status = record.state.as_ref().map(ContainerStateInfo::status);
             record.restarting && status != Some(ContainerStatus::Restarting)
         };
         let all = self.newest.names()?.into_iter().filter_map(|name| read(&self.newest, &name));
-        all.filter(is_by_hand).try_for_each(|record| self.save(&as_lost(record)))
+        all.filter(is_manual).try_for_each(|record| self.save(&as_lost(record)))
     }
 
     pub(super) fn save(&self, record: &ContainerRecord) -> io::Result<()> {
@@ -63,15 +63,15 @@ impl Store {
     }
 
     /// Returns whether the durable copy matches the latest record in all significant fields.
-    pub(super) fn is_saved_for_good(&self, id: &str) -> bool {
-        read(&self.newest, id).map(essence) == read(&self.made, id).map(essence)
+    pub(super) fn is_durable(&self, id: &str) -> bool {
+        read(&self.newest, id).map(durable_fields) == read(&self.durable, id).map(durable_fields)
     }
 
     /// Syncs the latest record and updates the durable copy.
-    pub(super) fn save_for_good(&self, id: &str) -> io::Result<()> {
+    pub(super) fn save_durably(&self, id: &str) -> io::Result<()> {
         let Some(record) = read(&self.newest, id) else { return Ok(()) };
         self.newest.sync(id)?;
-        match self.made.save_for_good(id, &record.encode_to_vec()) {
+        match self.durable.save_durably(id, &record.encode_to_vec()) {
             // The latest record is synced and takes precedence, and it is not replaced while the
             // disk is full.
             Err(error) if error.kind() == io::ErrorKind::StorageFull => Ok(()),
@@ -80,43 +80,43 @@ impl Store {
     }
 
     /// Removes a record and syncs the removal.
-    pub(super) fn remove_for_good(&self, id: &str) -> io::Result<()> {
+    pub(super) fn remove_durably(&self, id: &str) -> io::Result<()> {
         self.remove(id)?;
-        self.made.sync(id)?;
+        self.durable.sync(id)?;
         self.newest.sync(id)
     }
 
     pub(super) fn remove(&self, id: &str) -> io::Result<()> {
-        self.made.remove(id)?;
+        self.durable.remove(id)?;
         self.newest.remove(id)
     }
 }
 
 /// Reads a record. Returns `None` if it is missing, corrupt or has another ID.
-fn read(records: &Records, name: &str) -> Option<ContainerRecord> {
+fn read(records: &StateFiles, name: &str) -> Option<ContainerRecord> {
     let record = ContainerRecord::decode(&*records.read(name)?).ok()?;
     (record.id == name).then_some(record)
 }
 
 /// Returns the fields that must be durable: the configuration, whether the container was started,
 /// and its final exit. Other, more frequent changes are not synced.
-fn essence(record: ContainerRecord) -> impl PartialEq {
+fn durable_fields(record: ContainerRecord) -> impl PartialEq {
     let has_run = record.state.as_ref().is_some_and(|state| state.started_at.is_some());
-    let life = (has_run || record.restarting, record.stopped_by_user, last_end(&record));
+    let life = (has_run || record.restarting, record.stopped_by_user, final_exit(&record));
     (record.config, record.networks, record.removal, life)
 }
 
 /// Returns the container's state if it has exited and no start is pending.
-fn last_end(record: &ContainerRecord) -> Option<ContainerStateInfo> {
-    let state = record.ended.as_ref().or(record.state.as_ref())?;
+fn final_exit(record: &ContainerRecord) -> Option<ContainerStateInfo> {
+    let state = record.exit_state.as_ref().or(record.state.as_ref())?;
     (state.status() == ContainerStatus::Exited && !record.restarting).then(|| state.clone())
 }
 
 /// Converts a record to a stopped container. The exit status is unknown unless a final exit was
 /// recorded.
 fn as_lost(mut record: ContainerRecord) -> ContainerRecord {
-    let (made_at, end) = (record.created_at, last_end(&record));
-    (record.attached, record.restarting, record.stopping, record.ended) =
+    let (created_at, end) = (record.created_at, final_exit(&record));
+    (record.attached, record.restarting, record.stopping, record.exit_state) =
         (false, false, None, None);
     record.address.clear();
     record.ports.clear();
@@ -125,10 +125,10 @@ fn as_lost(mut record: ContainerRecord) -> ContainerRecord {
     }
     let state = record.state.insert(ContainerStateInfo::default());
     state.set_status(ContainerStatus::Exited);
-    state.exit_code = UNKNOWN_END;
+    state.exit_code = UNKNOWN_EXIT_CODE;
     state.error = "the container's state was lost when its host lost power".to_owned();
-    state.started_at = made_at;
-    state.finished_at = made_at;
+    state.started_at = created_at;
+    state.finished_at = created_at;
     record
 }
 
@@ -142,14 +142,15 @@ mod tests {
     fn falls_back_to_durable_copy() {
         let dir = tempfile::tempdir().unwrap();
         let records = |name: &str| {
-            Records::open(dir.path().join(name), dir.path().join(format!("{name}-spare"))).unwrap()
+            StateFiles::open(dir.path().join(name), dir.path().join(format!("{name}-spare")))
+                .unwrap()
         };
         let store = Store::new(records("newest"), records("made"));
         let record = |id: &str| ContainerRecord { id: id.to_owned(), ..ContainerRecord::default() };
         for id in ["a", "b"] {
             store.save(&record(id)).unwrap();
         }
-        store.save_for_good("a").unwrap();
+        store.save_durably("a").unwrap();
         for id in ["a", "b"] {
             fs::write(dir.path().join("newest").join(id), "").unwrap();
         }

@@ -14,95 +14,101 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::exit::{Ending, Run};
-use super::{Single, Singles, now};
-use crate::engine::container::UNKNOWN_END;
+use super::exit::{ExitAction, Run};
+use super::{StandaloneContainer, StandaloneContainers, now};
+use crate::engine::container::UNKNOWN_EXIT_CODE;
 use crate::engine::container::health::{self, Check};
 
-/// Initial restart delay. Doubles on each restart up to [`LAST_WAIT`], as in Docker.
-const FIRST_WAIT: Duration = Duration::from_millis(100);
-const LAST_WAIT: Duration = Duration::from_secs(60);
+/// Initial restart delay. Doubles on each restart up to [`MAX_RESTART_DELAY`], as in Docker.
+const MIN_RESTART_DELAY: Duration = Duration::from_millis(100);
+const MAX_RESTART_DELAY: Duration = Duration::from_secs(60);
 /// Run time after which the restart delay is reset.
-const GOOD_RUN: Duration = Duration::from_secs(10);
+const BACKOFF_RESET_TIME: Duration = Duration::from_secs(10);
 /// How long startup waits for shims to report their state. After that, a hung shim blocks only
 /// operations on its own container.
-const SHIMS: Duration = Duration::from_secs(3);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Delay before auto-removing a container after an agent restart, so that attached clients can
 /// reconnect for the remaining output.
-const RETURN: Duration = Duration::from_secs(5);
+const REATTACH_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// Spawns a task that supervises a container until it exits without being restarted.
-pub(super) fn spawn(singles: &Singles, single: &Arc<Single>) {
-    tokio::spawn(keep(singles.clone(), single.clone(), single.run(), None));
+pub(super) fn spawn(standalone: &StandaloneContainers, single: &Arc<StandaloneContainer>) {
+    tokio::spawn(supervise(standalone.clone(), single.clone(), single.run(), None));
 }
 
 /// An operation that a previous agent did not complete.
-enum Unfinished {
+enum PendingOperation {
     Removal {
         volumes: bool,
     },
     /// Automatic removal after exit (`--rm`).
-    Leaving,
+    AutoRemove,
     Restart,
     Stop,
     /// The container stopped with the host, and its policy restarts it.
     Start,
 }
 
-fn unfinished(record: &ContainerRecord, is_up: bool) -> Option<Unfinished> {
+fn unfinished(record: &ContainerRecord, is_up: bool) -> Option<PendingOperation> {
     let config = record.config.clone().unwrap_or_default();
     let state = record.state.clone().unwrap_or_default();
     let policy = config.restart.unwrap_or_default().condition();
     match record.removal() {
         Removal::None => {}
-        removal => return Some(Unfinished::Removal { volumes: removal == Removal::WithVolumes }),
+        removal => {
+            return Some(PendingOperation::Removal { volumes: removal == Removal::WithVolumes });
+        }
     }
     if record.restarting {
-        Some(Unfinished::Restart)
+        Some(PendingOperation::Restart)
     } else if is_up {
-        record.stopping.map(|_| Unfinished::Stop)
+        record.stopping.map(|_| PendingOperation::Stop)
     } else if config.auto_remove && state.finished_at.is_some() {
-        Some(Unfinished::Leaving)
+        Some(PendingOperation::AutoRemove)
     } else {
         let is_stopped = record.stopped_by_user && policy != ContainerRestart::Always;
-        let is_wanted = !is_stopped && is_to_restart(record, &state, &Run::default());
-        (is_wanted && state.started_at.is_some()).then_some(Unfinished::Start)
+        let is_wanted = !is_stopped && should_restart(record, &state, &Run::default());
+        (is_wanted && state.started_at.is_some()).then_some(PendingOperation::Start)
     }
 }
 
-impl Singles {
+impl StandaloneContainers {
     /// Resumes supervision and interrupted operations after an agent restart.
     pub(crate) async fn resume(&self) {
-        let returned = Instant::now() + RETURN;
-        self.let_go();
+        let reattach_deadline = Instant::now() + REATTACH_GRACE_PERIOD;
+        self.unpause_interrupted();
         let all = self.all().into_iter();
-        let mut taken_up: JoinSet<Arc<Single>> =
-            all.map(|single| self.clone().take_up(single, returned)).collect();
+        let mut adopted: JoinSet<Arc<StandaloneContainer>> =
+            all.map(|single| self.clone().adopt(single, reattach_deadline)).collect();
         let mut known = Vec::new();
         let in_time = async {
-            while let Some(single) = taken_up.join_next().await {
+            while let Some(single) = adopted.join_next().await {
                 known.extend(single);
             }
         };
         // The remaining containers are resumed in the background.
-        let _ = tokio::time::timeout(SHIMS, in_time).await;
-        self.go_on(known).await;
-        if !taken_up.is_empty() {
+        let _ = tokio::time::timeout(RECOVERY_TIMEOUT, in_time).await;
+        self.finish_pending(known).await;
+        if !adopted.is_empty() {
             let this = self.clone();
             tokio::spawn(async move {
-                while let Some(single) = taken_up.join_next().await {
-                    this.go_on(single).await;
+                while let Some(single) = adopted.join_next().await {
+                    this.finish_pending(single).await;
                 }
             });
         }
     }
 
     /// Recovers a container's state and supervises it if it is up.
-    async fn take_up(self, single: Arc<Single>, returned: Instant) -> Arc<Single> {
+    async fn adopt(
+        self,
+        single: Arc<StandaloneContainer>,
+        reattach_deadline: Instant,
+    ) -> Arc<StandaloneContainer> {
         {
             // Block other operations until the state is known.
             let _busy = single.busy.lock().await;
-            self.find_run(&single).await;
+            self.recover_run(&single).await;
             if !single.is_up() {
                 return single.clone();
             }
@@ -117,15 +123,20 @@ impl Singles {
                 }
             }
             if single.record().stopped_by_user {
-                single.run().end(Ending::Stop);
+                single.run().set_exit_action(ExitAction::Stop);
             }
-            tokio::spawn(keep(self.clone(), single.clone(), single.run(), Some(returned)));
+            tokio::spawn(supervise(
+                self.clone(),
+                single.clone(),
+                single.run(),
+                Some(reattach_deadline),
+            ));
         }
         single
     }
 
     /// Applies the network state, then finishes the containers' interrupted operations.
-    async fn go_on(&self, known: impl IntoIterator<Item = Arc<Single>>) {
+    async fn finish_pending(&self, known: impl IntoIterator<Item = Arc<StandaloneContainer>>) {
         self.apply_network().await;
         for single in known {
             if let Some(unfinished) = unfinished(&single.record(), single.is_up()) {
@@ -136,15 +147,15 @@ impl Singles {
 
     /// Unpauses containers left paused by an interrupted commit. Task containers are never paused
     /// for any other reason.
-    fn let_go(&self) {
+    fn unpause_interrupted(&self) {
         let runtime = &self.node().runtime;
-        let is_meant = |id: &String| {
+        let is_paused_by_user = |id: &String| {
             let single = self.all().into_iter().find(|single| single.id == *id);
             single.is_some_and(|single| single.state().status() == ContainerStatus::Paused)
         };
         for id in runtime.list().unwrap_or_default() {
             if runtime.is_paused(&id)
-                && !is_meant(&id)
+                && !is_paused_by_user(&id)
                 && let Err(error) = runtime.pause(&id, false)
             {
                 tracing::warn!(container.id = id, %error, "cannot unpause the container");
@@ -153,103 +164,120 @@ impl Singles {
     }
 }
 
-async fn finish(singles: Singles, single: Arc<Single>, unfinished: Unfinished) {
-    let asked = single.record().stopping.unwrap_or_default();
-    let (grace, signal) = (asked.grace.as_ref().map(std_duration), asked.signal);
+async fn finish(
+    standalone: StandaloneContainers,
+    single: Arc<StandaloneContainer>,
+    unfinished: PendingOperation,
+) {
+    let request = single.record().stopping.unwrap_or_default();
+    let (grace, signal) = (request.grace.as_ref().map(std_duration), request.signal);
     let done = match unfinished {
-        Unfinished::Removal { volumes } => {
-            singles.remove(&single, true, volumes).await.map_err(|error| error.to_string())
+        PendingOperation::Removal { volumes } => {
+            standalone.remove(&single, true, volumes).await.map_err(|error| error.to_string())
         }
-        Unfinished::Leaving => {
-            tokio::time::sleep(RETURN).await;
-            singles.remove(&single, false, true).await.map_err(|error| error.to_string())
+        PendingOperation::AutoRemove => {
+            tokio::time::sleep(REATTACH_GRACE_PERIOD).await;
+            standalone.remove(&single, false, true).await.map_err(|error| error.to_string())
         }
-        Unfinished::Restart => {
-            singles.restart(&single, grace, signal).await.map_err(|failure| failure.message)
+        PendingOperation::Restart => {
+            standalone.restart(&single, grace, signal).await.map_err(|failure| failure.message)
         }
-        Unfinished::Stop => {
-            singles.stop(&single, grace, signal).await.map_err(|error| error.to_string())
+        PendingOperation::Stop => {
+            standalone.stop(&single, grace, signal).await.map_err(|error| error.to_string())
         }
-        Unfinished::Start => {
-            singles.start(&single, None).await.map(drop).map_err(|failure| failure.message)
+        PendingOperation::Start => {
+            standalone.start(&single, None).await.map(drop).map_err(|failure| failure.message)
         }
     };
     if let Err(error) = done {
-        tracing::warn!(container.id = single.id, error, "cannot finish an interrupted container operation");
+        tracing::warn!(
+            container.id = single.id,
+            error,
+            "cannot finish an interrupted container operation"
+        );
     }
-    singles.keep_for_good(&single).await;
+    standalone.persist(&single).await;
 }
 
-/// Supervises a container. `returned` is the time by which clients have reattached after an agent
-/// restart.
-async fn keep(singles: Singles, single: Arc<Single>, run: Arc<Run>, returned: Option<Instant>) {
-    let mut wait = FIRST_WAIT;
+/// Supervises a container. `reattach_deadline` is the time by which clients have reattached after
+/// an agent restart.
+async fn supervise(
+    standalone: StandaloneContainers,
+    single: Arc<StandaloneContainer>,
+    run: Arc<Run>,
+    reattach_deadline: Option<Instant>,
+) {
+    let mut wait = MIN_RESTART_DELAY;
     loop {
         // A previous agent may already have recorded the exit.
         if !is_between_runs(&single) {
-            let checks = watch_health(&singles, &single).map(AbortOnDropHandle::new);
-            let exit = singles.node().runtime.wait(&single.id).await.ok().flatten();
+            let checks = watch_health(&standalone, &single).map(AbortOnDropHandle::new);
+            let exit = standalone.node().runtime.wait(&single.id).await.ok().flatten();
             drop(checks);
-            end(&singles, &single, &run, exit).await;
-            if run_time(&single.state()) >= GOOD_RUN {
-                wait = FIRST_WAIT;
+            record_exit(&standalone, &single, &run, exit).await;
+            if run_time(&single.state()) >= BACKOFF_RESET_TIME {
+                wait = MIN_RESTART_DELAY;
             }
         }
         let mut runs = false;
         while is_between_runs(&single) && !runs {
             // As for any start, prevent concurrent changes to networks and limits.
-            let turn = async {
+            let ready = async {
                 tokio::time::sleep(wait).await;
                 single.settings.lock().await
             };
             let settings = tokio::select! {
                 biased;
-                () = run.unwanted() => None,
-                settings = turn => Some(settings),
+                () = run.stop_requested() => None,
+                settings = ready => Some(settings),
             };
             // The restart policy may have changed.
-            if settings.is_none() || !is_to_restart(&single.record(), &single.state(), &run) {
+            if settings.is_none() || !should_restart(&single.record(), &single.state(), &run) {
                 // A previous agent may have left a partial start.
-                singles.release(&single).await;
-                singles.change_state(&single, |state| state.set_status(ContainerStatus::Exited));
+                standalone.release(&single).await;
+                standalone.change_state(&single, |state| state.set_status(ContainerStatus::Exited));
                 break;
             }
-            wait = (wait * 2).min(LAST_WAIT);
-            singles.change_state(&single, |state| state.restart_count += 1);
-            runs = singles.start_once(&single, None, Some(&run)).await.is_ok();
+            wait = (wait * 2).min(MAX_RESTART_DELAY);
+            standalone.change_state(&single, |state| state.restart_count += 1);
+            runs = standalone.start_once(&single, None, Some(&run)).await.is_ok();
         }
         if !runs {
             break;
         }
     }
-    let is_over = run.ending() != Ending::Replace;
+    let is_over = run.exit_action() != ExitAction::Replace;
     if is_over && single.record().removal() == Removal::None {
-        singles.keep_for_good(&single).await;
+        standalone.persist(&single).await;
     }
     if is_over && single.record().config.is_some_and(|config| config.auto_remove) {
-        if let Some(returned) = returned {
-            tokio::time::sleep_until(returned).await;
+        if let Some(reattach_deadline) = reattach_deadline {
+            tokio::time::sleep_until(reattach_deadline).await;
         }
-        singles.remove_ended(&single).await;
+        standalone.auto_remove(&single).await;
     }
 }
 
-fn is_between_runs(single: &Single) -> bool {
+fn is_between_runs(single: &StandaloneContainer) -> bool {
     single.state().status() == ContainerStatus::Restarting
 }
 
 /// Records an exit and releases the run's resources. The record is saved first, because it is then
 /// the only source of the exit status.
-async fn end(singles: &Singles, single: &Single, run: &Run, exit: Option<ExitStatus>) {
-    singles.change(single, |record| {
+async fn record_exit(
+    standalone: &StandaloneContainers,
+    single: &StandaloneContainer,
+    run: &Run,
+    exit: Option<ExitStatus>,
+) {
+    standalone.change(single, |record| {
         let mut state = record.state.clone().unwrap_or_default();
         state.pid = 0;
-        state.exit_code = exit.map_or(UNKNOWN_END, |exit| exit.code);
+        state.exit_code = exit.map_or(UNKNOWN_EXIT_CODE, |exit| exit.code);
         state.oom_killed = exit.is_some_and(|exit| exit.oom_killed);
         state.error = match exit {
-            None => {
-                "exit status unknown: the host restarted or the container's shim was killed".to_owned()
-            }
+            None => "exit status unknown: the host restarted or the container's shim was killed"
+                .to_owned(),
             Some(exit) if exit.oom_killed => "out of memory".to_owned(),
             Some(_) => String::new(),
         };
@@ -259,14 +287,14 @@ async fn end(singles: &Singles, single: &Single, run: &Run, exit: Option<ExitSta
             // An exited container must not appear healthy.
             state.set_health(Health::Unhealthy);
         }
-        state.set_status(match is_to_restart(record, &state, run) {
+        state.set_status(match should_restart(record, &state, run) {
             true => ContainerStatus::Restarting,
             false => ContainerStatus::Exited,
         });
-        record.ended = Some(state);
+        record.exit_state = Some(state);
     });
-    singles.release(single).await;
-    singles.change_with_state(single, |record| record.state = record.ended.take());
+    standalone.release(single).await;
+    standalone.change_with_state(single, |record| record.state = record.exit_state.take());
 }
 
 fn run_time(state: &ContainerStateInfo) -> Duration {
@@ -277,13 +305,13 @@ fn run_time(state: &ContainerStateInfo) -> Duration {
 }
 
 /// Returns whether the restart policy restarts a container in this state.
-pub(super) fn is_to_restart(
+pub(super) fn should_restart(
     record: &ContainerRecord,
     state: &ContainerStateInfo,
     run: &Run,
 ) -> bool {
     let policy = record.config.as_ref().and_then(|config| config.restart).unwrap_or_default();
-    run.ending() == Ending::Policy
+    run.exit_action() == ExitAction::Policy
         && match policy.condition() {
             ContainerRestart::No => false,
             ContainerRestart::Always => true,
@@ -300,28 +328,31 @@ pub(super) fn is_to_restart(
 fn check(record: &ContainerRecord) -> Option<Check> {
     let spec = record.config.clone().unwrap_or_default().spec.unwrap_or_default();
     let image = shoal_image::read_health_check(record.image_config.as_bytes());
-    Check::of(&spec, image.as_ref())
+    Check::resolve(&spec, image.as_ref())
 }
 
-fn watch_health(singles: &Singles, single: &Arc<Single>) -> Option<tokio::task::JoinHandle<()>> {
+fn watch_health(
+    standalone: &StandaloneContainers,
+    single: &Arc<StandaloneContainer>,
+) -> Option<tokio::task::JoinHandle<()>> {
     let check = check(&single.record())?;
     let state = single.state();
     if state.health() == Health::None {
-        singles.change_state(single, |state| state.set_health(Health::Starting));
+        standalone.change_state(single, |state| state.set_health(Health::Starting));
     }
-    let (singles, single) = (singles.clone(), single.clone());
+    let (standalone, single) = (standalone.clone(), single.clone());
     Some(tokio::spawn(async move {
         let (verdicts, mut inbox) = mpsc::channel(1);
-        let runs = health::run(singles.node().clone(), single.id.clone(), check, verdicts);
+        let runs = health::run(standalone.node().clone(), single.id.clone(), check, verdicts);
         let listens = async {
             while let Some(verdict) = inbox.recv().await {
-                singles.change_state(&single, |state| match verdict {
-                    health::Verdict::Healthy => {
+                standalone.change_state(&single, |state| match verdict {
+                    health::HealthUpdate::Healthy => {
                         state.set_health(Health::Healthy);
                         state.health_output.clear();
                     }
-                    health::Verdict::NotYet(output) => state.health_output = output,
-                    health::Verdict::Unhealthy(output) => {
+                    health::HealthUpdate::Starting(output) => state.health_output = output,
+                    health::HealthUpdate::Unhealthy(output) => {
                         state.set_health(Health::Unhealthy);
                         state.health_output = output;
                     }
@@ -356,7 +387,7 @@ mod tests {
                 stopped_by_user,
                 ..ContainerRecord::default()
             };
-            matches!(unfinished(&record, false), Some(Unfinished::Start))
+            matches!(unfinished(&record, false), Some(PendingOperation::Start))
         };
         assert!(starts(Always, 0, false) && starts(Always, 0, true));
         assert!(starts(UnlessStopped, 0, false) && !starts(UnlessStopped, 0, true));

@@ -3,17 +3,17 @@
 use shoal_proto::v1::{ContainerLimits, ContainerStatus, UpdateContainerRequest};
 use shoal_runtime::spec::{self, ContainerOptions};
 
-use super::exit::Ending;
-use super::{Single, SingleError, Singles, create, supervisor};
+use super::exit::ExitAction;
+use super::{StandaloneContainer, StandaloneContainers, StandaloneError, create, supervisor};
 use crate::engine::container::{self, blocking};
 
-impl Singles {
+impl StandaloneContainers {
     pub(crate) async fn update(
         &self,
-        single: &Single,
+        single: &StandaloneContainer,
         request: UpdateContainerRequest,
-    ) -> Result<(), SingleError> {
-        let _busy = single.between_starts().await;
+    ) -> Result<(), StandaloneError> {
+        let _busy = single.lock_lifecycle().await;
         let mut config = single.record().config.unwrap_or_default();
         let restart = request.restart.or(config.restart);
         config.restart = restart;
@@ -25,7 +25,7 @@ impl Singles {
         let limits = spec.limits.clone();
         create::check(&config)?;
         if is_limited && let Some(limits) = &limits {
-            self.hold(single, limits).await?;
+            self.apply_limits(single, limits).await?;
         }
         self.change(single, |record| {
             let config = record.config.get_or_insert_default();
@@ -35,21 +35,25 @@ impl Singles {
         // Cancel a pending restart now rather than after its delay.
         let (state, run) = (single.state(), single.run());
         if state.status() == ContainerStatus::Restarting
-            && !supervisor::is_to_restart(&single.record(), &state, &run)
+            && !supervisor::should_restart(&single.record(), &state, &run)
         {
-            run.end(Ending::Stop);
-            single.until(|_| !single.is_up()).await;
+            run.set_exit_action(ExitAction::Stop);
+            single.wait_until(|_| !single.is_up()).await;
         }
-        self.note(single, "update", &[]);
+        self.emit_event(single, "update", &[]);
         Ok(())
     }
 
     /// Validates the limits and applies them if the container is running.
-    async fn hold(&self, single: &Single, limits: &ContainerLimits) -> Result<(), SingleError> {
+    async fn apply_limits(
+        &self,
+        single: &StandaloneContainer,
+        limits: &ContainerLimits,
+    ) -> Result<(), StandaloneError> {
         let mut options = ContainerOptions::default();
-        container::limit(&mut options, limits).map_err(SingleError::Invalid)?;
-        let mut resources =
-            spec::resources(&options).map_err(|error| SingleError::Invalid(error.to_string()))?;
+        container::apply_limits(&mut options, limits).map_err(StandaloneError::Invalid)?;
+        let mut resources = spec::resources(&options)
+            .map_err(|error| StandaloneError::Invalid(error.to_string()))?;
         // Leave the device rules unchanged.
         resources.set_devices(None);
         // A container that is not running gets the limits at its next start.
@@ -59,18 +63,18 @@ impl Singles {
         let (runtime, id) = (self.node().runtime.clone(), single.id.clone());
         blocking(move || runtime.update(&id, &resources))
             .await
-            .map_err(|error| SingleError::Failed(error.to_string()))
+            .map_err(|error| StandaloneError::Failed(error.to_string()))
     }
 }
 
-fn is_given<T: Default + PartialEq>(value: &T) -> bool {
+fn is_set<T: Default + PartialEq>(value: &T) -> bool {
     *value != T::default()
 }
 
 /// Copies the listed fields that are set to a non-default value.
 macro_rules! take {
     ($own:ident <- $new:ident: $($field:ident),*) => {$(
-        if is_given(&$new.$field) {
+        if is_set(&$new.$field) {
             $own.$field = $new.$field;
         }
     )*};

@@ -11,7 +11,7 @@ use shoal_proto::v1::{
 };
 
 pub(crate) use desired_network::mtu;
-pub(super) use desired_network::{asked_mtu, hostname, network};
+pub(super) use desired_network::{configured_mtu, hostname, network};
 
 use crate::engine::node::ClusterView;
 
@@ -51,7 +51,7 @@ impl Assigned {
         self.peers.values().map(|peer| peer.address.as_str())
     }
 
-    pub(crate) fn take(&mut self, assignments: Assignments) {
+    pub(crate) fn update(&mut self, assignments: Assignments) {
         if assignments.full {
             *self = Self { epoch: assignments.epoch, ..Self::default() };
         }
@@ -87,11 +87,11 @@ impl Assigned {
 
     /// Merges in the terminal statuses of local tasks, which the managers do not echo back. A
     /// finished task's address may already have been reassigned.
-    pub(crate) fn note_ends(&mut self, status: impl Fn(&str) -> Option<TaskStatus>) {
-        let is_over = |status: &TaskStatus| status.state().is_terminal();
+    pub(crate) fn merge_terminal_statuses(&mut self, status: impl Fn(&str) -> Option<TaskStatus>) {
+        let is_terminal = |status: &TaskStatus| status.state().is_terminal();
         for (id, task) in &mut self.tasks {
-            if !task.status.as_ref().is_some_and(is_over)
-                && let Some(ended) = status(id).filter(is_over)
+            if !task.status.as_ref().is_some_and(is_terminal)
+                && let Some(ended) = status(id).filter(is_terminal)
             {
                 task.status = Some(ended);
             }
@@ -110,14 +110,14 @@ impl Assigned {
             mtus: self
                 .networks
                 .iter()
-                .filter_map(|(id, known)| Some((id.clone(), asked_mtu(known)?)))
+                .filter_map(|(id, known)| Some((id.clone(), configured_mtu(known)?)))
                 .collect(),
             containers: own.map(|container| (container.id.clone(), container.clone())).collect(),
         }
     }
 
     /// Passes each payload that still has data to `keep`, and drops the data if it returns `true`.
-    pub(crate) fn hand_over(&mut self, mut keep: impl FnMut(&Payload) -> bool) {
+    pub(crate) fn drain_payloads(&mut self, mut keep: impl FnMut(&Payload) -> bool) {
         for payload in self.payloads.values_mut().filter(|payload| !payload.data.is_empty()) {
             if keep(payload) {
                 payload.data = Vec::new();

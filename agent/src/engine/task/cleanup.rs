@@ -17,10 +17,10 @@ use crate::engine::node::Node;
 
 /// How long to wait for log readers before deleting a log. Matches how long container output waits
 /// for a stalled reader.
-const READERS_PATIENCE: Duration = Duration::from_secs(10);
-const READERS_PAUSE: Duration = Duration::from_millis(50);
+const READERS_TIMEOUT: Duration = Duration::from_secs(10);
+const READERS_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-fn note<E: Display>(task: &str, what: &str, result: Result<(), E>) {
+fn log_failure<E: Display>(task: &str, what: &str, result: Result<(), E>) {
     if let Err(error) = result {
         tracing::warn!(task.id = task, %error, "cannot remove the {what}");
     }
@@ -28,73 +28,72 @@ fn note<E: Display>(task: &str, what: &str, result: Result<(), E>) {
 
 /// Runs a cleanup step on a blocking thread and logs any failure. A container can make these steps
 /// arbitrarily slow.
-async fn apart<E: Display + Send + 'static>(
+async fn run_blocking<E: Display + Send + 'static>(
     task: &str,
     what: &str,
     work: impl FnOnce() -> Result<(), E> + Send + 'static,
 ) {
     match tokio::task::spawn_blocking(work).await {
-        Ok(result) => note(task, what, result),
-        Err(error) => note(task, what, Err(error)),
+        Ok(result) => log_failure(task, what, result),
+        Err(error) => log_failure(task, what, Err(error)),
     }
 }
 
 /// Deletes a container and its interfaces, ports, mounts and writable layer. Keeps the log.
 pub(super) async fn release(node: &Node, task: &str) {
     release_run(node, task).await;
-    note(task, "writable layer", remove_layer(node, task).await);
+    log_failure(task, "writable layer", remove_layer(node, task).await);
 }
 
 /// Deletes a container and its interfaces, ports and mounts. Keeps the writable layer and the log.
 pub(crate) async fn release_run(node: &Node, task: &str) {
     let (runtime, id) = (node.runtime.clone(), task.to_owned());
-    apart(task, "container", move || runtime.delete(&id)).await;
+    run_blocking(task, "container", move || runtime.delete(&id)).await;
     let (volumes, id) = (node.clone(), task.to_owned());
     let released = tokio::task::spawn_blocking(move || volumes.volumes.release(&id)).await;
-    note(task, "volume mounts", released);
-    note(task, "mounted images", images::release(node, task).await);
-    note(task, "interfaces", node.network.detach(task).await);
+    log_failure(task, "volume mounts", released);
+    log_failure(task, "mounted images", images::release(node, task).await);
+    log_failure(task, "interfaces", node.network.detach(task).await);
     node.network.release_ports(task).await;
     node.ports.release(task);
-    for (what, folder) in
-        [("files", node.files_dir(task)), ("secrets", node.payloads.task_dir(task))]
+    for (what, dir) in [("files", node.files_dir(task)), ("secrets", node.payloads.task_dir(task))]
     {
-        apart(task, what, move || remove_dir(&folder)).await;
+        run_blocking(task, what, move || remove_dir(&dir)).await;
     }
 }
 
 /// Deletes all remaining state of a task that is no longer assigned.
-pub(super) async fn forget(node: &Node, task: &str) {
+pub(super) async fn purge(node: &Node, task: &str) {
     // Remove the layer first, because running copies use its absence to detect missing files.
-    note(task, "writable layer", remove_layer(node, task).await);
-    forget_files(node, task, true).await;
+    log_failure(task, "writable layer", remove_layer(node, task).await);
+    purge_files(node, task, true).await;
     node.ports.release(task);
-    note(task, "status", node.statuses.forget(task));
-    node.reports.forget(task);
+    log_failure(task, "status", node.statuses.remove(task));
+    node.reports.remove(task);
 }
 
 /// Deletes a container's log and, if `volumes` is set, the anonymous volumes that no other
 /// container uses.
-pub(crate) async fn forget_files(node: &Node, task: &str, volumes: bool) {
-    node.checks.forget(task);
-    forget_log(task.to_owned(), node.log_dir(task), node.log_path(task));
+pub(crate) async fn purge_files(node: &Node, task: &str, volumes: bool) {
+    node.health_results.remove(task);
+    remove_log(task.to_owned(), node.log_dir(task), node.log_path(task));
     let (node, id) = (node.clone(), task.to_owned());
-    apart(task, "anonymous volumes", move || node.volumes.leave(&id, volumes)).await;
+    run_blocking(task, "anonymous volumes", move || node.volumes.remove_user(&id, volumes)).await;
 }
 
 /// Deletes a log after giving active readers time to finish. If the agent stops first, the next
 /// start deletes it.
-fn forget_log(task: String, folder: PathBuf, log: PathBuf) {
-    let forget = move || note(&task, "log", remove_dir(&folder));
+fn remove_log(task: String, dir: PathBuf, log: PathBuf) {
+    let remove = move || log_failure(&task, "log", remove_dir(&dir));
     if !is_log_read(&log) {
-        return forget();
+        return remove();
     }
     tokio::spawn(async move {
-        let until = Instant::now() + READERS_PATIENCE;
+        let until = Instant::now() + READERS_TIMEOUT;
         while is_log_read(&log) && Instant::now() < until {
-            tokio::time::sleep(READERS_PAUSE).await;
+            tokio::time::sleep(READERS_POLL_INTERVAL).await;
         }
-        forget();
+        remove();
     });
 }
 
@@ -120,12 +119,12 @@ pub(crate) async fn collect_garbage(
     }
     match node.images.snapshots().await {
         Ok(snapshots) => {
-            let (held, own): (Vec<_>, Vec<_>) =
-                snapshots.into_iter().partition(|one| images::holder_of(one).is_some());
+            let (pinned, own): (Vec<_>, Vec<_>) =
+                snapshots.into_iter().partition(|one| images::snapshot_owner(one).is_some());
             found.extend(own);
-            for owner in held.iter().filter_map(|one| images::holder_of(one)) {
+            for owner in pinned.iter().filter_map(|one| images::snapshot_owner(one)) {
                 if !running.contains(owner) {
-                    note(owner, "mounted images", images::release(node, owner).await);
+                    log_failure(owner, "mounted images", images::release(node, owner).await);
                 }
             }
         }
@@ -137,18 +136,18 @@ pub(crate) async fn collect_garbage(
     }
     let (volumes, running) = (node.clone(), running.clone());
     let released = tokio::task::spawn_blocking(move || volumes.volumes.release_others(&running));
-    note("", "volume mounts", released.await);
+    log_failure("", "volume mounts", released.await);
     for id in node.statuses.tasks().iter().filter(|id| !known.contains(*id)) {
-        forget(node, id).await;
+        purge(node, id).await;
     }
     // A leftover log does not show whether volume removal was requested, so keep the volumes.
     for id in names_in(&node.data_dir.join("logs")).filter(|id| !known.contains(id)) {
-        forget_files(node, &id, false).await;
+        purge_files(node, &id, false).await;
     }
 }
 
-fn names_in(folder: &Path) -> impl Iterator<Item = String> {
-    let entries = fs::read_dir(folder).into_iter().flatten();
+fn names_in(dir: &Path) -> impl Iterator<Item = String> {
+    let entries = fs::read_dir(dir).into_iter().flatten();
     entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok())
 }
 

@@ -7,7 +7,7 @@ use shoal_image::{Image, Platform, Reference};
 use shoal_network::{AttachRequest, InterfaceSettings, PublishedPort};
 use shoal_proto::api::time::std_duration;
 use shoal_proto::net::mac;
-use shoal_proto::spec::colocation::OF_SERVICE;
+use shoal_proto::spec::colocation::SERVICE_MODE_PREFIX;
 use shoal_proto::v1::{
     ContainerSpec, GenericResource, InterfaceSpec, Network, PortSpec, PullPolicy, Task, TaskSpec,
     TaskState,
@@ -15,14 +15,14 @@ use shoal_proto::v1::{
 use shoal_runtime::ContainerState;
 use tokio::sync::watch;
 
-use super::worker::Refusal;
+use super::worker::TaskError;
 use super::{assignments, fencing, payloads, template, volumes_from};
-use crate::engine::container::{self, Place, StartError, UnknownMode, Wanted};
+use crate::engine::container::{self, CreateParams, Sandbox, StartError, UnknownMode};
 use crate::engine::node::{Node, port};
 use crate::host;
 
-fn rejected(error: impl ToString) -> Refusal {
-    Refusal::Rejected(error.to_string())
+fn rejected(error: impl ToString) -> TaskError {
+    TaskError::Rejected(error.to_string())
 }
 
 /// Returns the task's published ports in the network engine's format.
@@ -42,8 +42,8 @@ fn container_spec(task: &Task) -> ContainerSpec {
     }
     let modes = [&mut container.network_mode, &mut container.ipc_mode, &mut container.pid_mode];
     for mode in modes {
-        let shared = mode.strip_prefix(OF_SERVICE);
-        let mut companions = task.companions.iter();
+        let shared = mode.strip_prefix(SERVICE_MODE_PREFIX);
+        let mut companions = task.colocated_tasks.iter();
         if let Some(companion) = companions.find(|one| Some(one.service.as_str()) == shared) {
             *mode = format!("container:{}", companion.task_id);
         }
@@ -52,23 +52,23 @@ fn container_spec(task: &Task) -> ContainerSpec {
 }
 
 /// Returns a local task's effective container spec, with templates expanded.
-pub(crate) fn described(node: &Node, task: &Task) -> Result<ContainerSpec, String> {
+pub(crate) fn effective_spec(node: &Node, task: &Task) -> Result<ContainerSpec, String> {
     let mut filled_in = task.clone();
-    template::fill_in(node, &mut filled_in)?;
+    template::expand_templates(node, &mut filled_in)?;
     Ok(container_spec(&filled_in))
 }
 
 /// Pulls the task's images and binds its explicitly numbered ports.
-pub(super) async fn prepare(node: &Node, task: &Task) -> Result<Image, Refusal> {
+pub(super) async fn prepare(node: &Node, task: &Task) -> Result<Image, TaskError> {
     // Report network failures in the task's status, rather than starting an unreachable container.
-    let trouble = node.network_trouble.borrow().clone().filter(|_| !task.networks.is_empty());
-    if let Some(words) = trouble {
-        return Err(Refusal::Rejected(words));
+    let network_error = node.network_error.borrow().clone().filter(|_| !task.networks.is_empty());
+    if let Some(message) = network_error {
+        return Err(TaskError::Rejected(message));
     }
     let image = image(node, task).await?;
     for name in container::images::mounted(&container_spec(task)) {
-        let provided = container::images::provide(node, name, &node.task_logins(task)).await;
-        provided.map_err(Refusal::Rejected)?;
+        let provided = container::images::ensure(node, name, &node.task_registry_auth(task)).await;
+        provided.map_err(TaskError::Rejected)?;
     }
     let is_task = |owner: &str| node.statuses.status(owner).is_some();
     node.ports.check(&task.ports, is_task).map_err(rejected)?;
@@ -78,19 +78,19 @@ pub(super) async fn prepare(node: &Node, task: &Task) -> Result<Image, Refusal> 
 
 /// Returns the service's platform that best matches this node, or `None` to use the node's default.
 fn platform(spec: &TaskSpec, own: &Platform) -> Option<Platform> {
-    let asked = spec.placement.iter().flat_map(|placement| &placement.platforms);
-    let asked = asked.filter(|one| !one.architecture.is_empty()).map(Platform::from);
-    let fit = asked.filter_map(|one| Some((own.rank(&one)?, one)));
+    let requested = spec.placement.iter().flat_map(|placement| &placement.platforms);
+    let requested = requested.filter(|one| !one.architecture.is_empty()).map(Platform::from);
+    let fit = requested.filter_map(|one| Some((own.rank(&one)?, one)));
     fit.min_by_key(|(rank, _)| *rank).map(|(_, one)| one)
 }
 
 /// Resolves or pulls the task's image according to its pull policy.
-async fn image(node: &Node, task: &Task) -> Result<Image, Refusal> {
+async fn image(node: &Node, task: &Task) -> Result<Image, TaskError> {
     // Reuse the image of an earlier attempt with the same spec, even if the tag has moved, because
     // its writable layer is reused.
     let earlier = task.predecessors.iter().filter(|one| one.same_spec).map(|one| &one.task_id);
     for attempt in [&task.id].into_iter().chain(earlier) {
-        if let Some(image) = made_of(node, attempt).await {
+        if let Some(image) = image_of(node, attempt).await {
             return Ok(image);
         }
     }
@@ -98,15 +98,15 @@ async fn image(node: &Node, task: &Task) -> Result<Image, Refusal> {
     let (pull, after) = (spec.pull(), spec.pull_after.as_ref().map(std_duration));
     let platform = platform(&spec, &host::platform());
     let name = spec.container.unwrap_or_default().image;
-    let here = container::images::here(node, &name).await.map_err(rejected)?;
-    let is_it =
+    let local = container::images::resolve_local(node, &name).await.map_err(rejected)?;
+    let matches_platform =
         |image: &Image| platform.as_ref().is_none_or(|one| one.rank(&image.platform).is_some());
-    let here = here.filter(is_it);
-    let is_new = here.is_none();
+    let local = local.filter(matches_platform);
+    let is_new = local.is_none();
     let reference = || Reference::from_str(&name).map_err(rejected);
-    match (pull, here) {
+    match (pull, local) {
         (PullPolicy::Never, None) => {
-            return Err(Refusal::Rejected(format!(
+            return Err(TaskError::Rejected(format!(
                 "image {name} is not on this node, and the pull policy is never"
             )));
         }
@@ -121,10 +121,11 @@ async fn image(node: &Node, task: &Task) -> Result<Image, Refusal> {
         }
         (PullPolicy::Missing | PullPolicy::Always, None) => {}
     }
-    let logins = node.task_logins(task);
+    let credentials = node.task_registry_auth(task);
     let platform = platform.unwrap_or_else(Platform::host);
     let reference = reference()?;
-    let image = node.images.pull(&reference, &platform, &logins, |_| {}).await.map_err(rejected)?;
+    let image =
+        node.images.pull(&reference, &platform, &credentials, |_| {}).await.map_err(rejected)?;
     // Do not retag an existing image, whose tag may have moved to a newer one.
     if is_new {
         node.images.adopt_tag(&reference).await.map_err(rejected)?;
@@ -133,7 +134,7 @@ async fn image(node: &Node, task: &Task) -> Result<Image, Refusal> {
 }
 
 /// Returns the image that a task's container was created from, if it is still on this node.
-pub(super) async fn made_of(node: &Node, task: &str) -> Option<Image> {
+pub(super) async fn image_of(node: &Node, task: &str) -> Option<Image> {
     match node.images.snapshot(task).await {
         Ok(snapshot) => snapshot.and_then(|(_, image)| image),
         Err(error) => {
@@ -145,10 +146,10 @@ pub(super) async fn made_of(node: &Node, task: &str) -> Option<Image> {
 
 /// Allocates the ports that the node chooses. In a stop-first update, call this after the old task
 /// has exited, because the range may be too small for both.
-pub(super) async fn pick_ports(node: &Node, task: &Task) -> Result<Vec<PortSpec>, Refusal> {
-    let left = task.ports.iter().filter(|port| port.is_left_to_node());
+pub(super) async fn pick_ports(node: &Node, task: &Task) -> Result<Vec<PortSpec>, TaskError> {
+    let left = task.ports.iter().filter(|port| port.is_node_assigned());
     let left: Vec<PortSpec> = left.cloned().collect();
-    node.ports.give(node, &task.id, &left, &[]).await.map_err(rejected)
+    node.ports.allocate(node, &task.id, &left, &[]).await.map_err(rejected)
 }
 
 /// Creates and starts the task's container. Returns its PID.
@@ -158,12 +159,12 @@ pub(super) async fn start(
     networks: &BTreeMap<String, Network>,
     image: Image,
     desired: &watch::Receiver<TaskState>,
-) -> Result<u32, Refusal> {
+) -> Result<u32, TaskError> {
     let mut filled_in = task.clone();
-    template::fill_in(node, &mut filled_in).map_err(Refusal::Rejected)?;
+    template::expand_templates(node, &mut filled_in).map_err(TaskError::Rejected)?;
     let task = &filled_in;
-    if let Some(service) = volumes_from::absent(node, task) {
-        return Err(Refusal::Failed(gone(service), 137));
+    if let Some(service) = volumes_from::missing_service(node, task) {
+        return Err(TaskError::Failed(missing_companion(service), 137));
     }
     // Use the overlay MTU, so that containers do not depend on path MTU discovery.
     let mtu = match node.address {
@@ -174,57 +175,59 @@ pub(super) async fn start(
     // Check the rules again, because the task may have become ready long ago or before an agent
     // restart.
     if !interfaces.is_empty() {
-        node.fabric.require().await.map_err(rejected)?;
+        node.fabric.ensure_applied().await.map_err(rejected)?;
     }
     let mut spec = container_spec(task);
     let snapshot = node.images.prepare_snapshot(&task.id, &image).await.map_err(rejected)?;
-    let companion = |id: &str| match task.companions.iter().any(|one| one.task_id == id) {
+    let companion = |id: &str| match task.colocated_tasks.iter().any(|one| one.task_id == id) {
         true => Ok(id.to_owned()),
-        false => Err(Unshared::Elsewhere),
+        false => Err(NamespaceError::NotColocated),
     };
     let namespaces = container::namespaces(&spec, companion).map_err(rejected)?;
-    let ids = container::ids(node, &task.id, &spec, &namespaces).map_err(Refusal::Rejected)?;
+    let ids =
+        container::id_mapping(node, &task.id, &spec, &namespaces).map_err(TaskError::Rejected)?;
     let user = payloads::user(node, &spec, &image.config, &snapshot).await;
-    let sent = |used: &_| payloads::sent(node, used);
-    let given = payloads::give(node, task, &mut spec, (user, ids), &sent);
-    let files = given.map_err(Refusal::Rejected)?;
+    let sent = |used: &_| payloads::assigned_payload(node, used);
+    let injected = payloads::inject(node, task, &mut spec, (user, ids), &sent);
+    let files = injected.map_err(TaskError::Rejected)?;
     // Skip volume population if an earlier attempt already initialized this writable layer.
     if !snapshot.is_initialized() {
-        let made = container::make_volumes(node, &task.id, &spec, &image.config, &snapshot).await;
-        made.map_err(Refusal::Rejected)?;
+        let created =
+            container::create_volumes(node, &task.id, &spec, &image.config, &snapshot).await;
+        created.map_err(TaskError::Rejected)?;
         snapshot.set_initialized().map_err(rejected)?;
     }
-    let kept = keep_for_good(node.clone(), task.id.clone());
+    let syncing = sync_in_background(node.clone(), task.id.clone());
     let networks = interfaces.iter().map(|one| (&one.network, one.address));
-    let mut place = Place::on(container::uts_name(&task.id, &spec), networks);
-    (place.files, place.namespaces) = (files, namespaces);
+    let mut sandbox = Sandbox::new(container::uts_name(&task.id, &spec), networks);
+    (sandbox.files, sandbox.namespaces) = (files, namespaces);
     let modes = [&spec.network_mode, &spec.ipc_mode, &spec.pid_mode];
     let is_within = |id: &str| modes.iter().any(|mode| mode.strip_prefix("container:") == Some(id));
     // Only shared namespaces need a running container. Shared volumes outlive it.
-    for companion in task.companions.iter().filter(|one| is_within(&one.task_id)) {
+    for companion in task.colocated_tasks.iter().filter(|one| is_within(&one.task_id)) {
         // If the other task has just exited, both are recreated. Fail rather than reject, since
         // this task's spec is valid.
         let state = container::state(node, &companion.task_id).await;
         if !matches!(state, Ok(ContainerState::Running { .. })) {
-            return Err(Refusal::Failed(gone(&companion.service), 137));
+            return Err(TaskError::Failed(missing_companion(&companion.service), 137));
         }
     }
-    let wanted = Wanted {
+    let wanted = CreateParams {
         id: &task.id,
         name: &name(task),
         spec: &spec,
         image: &image.config,
-        place: &place,
+        sandbox: &sandbox,
         console_size: (0, 0),
     };
     let is_unwanted = |desired: &TaskState| *desired > TaskState::Running;
     let lease = async {
         // The sync logs its own errors.
-        let _ = kept.await;
+        let _ = syncing.await;
         if task.spec.as_ref().is_some_and(|spec| spec.fenced) {
             let mut desired = desired.clone();
             tokio::select! {
-                begun = fencing::begin(node, &task.id) => begun?,
+                begun = fencing::grant(node, &task.id) => begun?,
                 true = async { desired.wait_for(is_unwanted).await.is_ok() } => {}
             }
         }
@@ -237,14 +240,14 @@ pub(super) async fn start(
     };
     let started = container::start(node, &wanted, snapshot, &interfaces, lease).await;
     started.map(|started| started.pid).map_err(|error| match error {
-        StartError::Setup(_) if is_unwanted(&desired.borrow()) => Refusal::Unwanted,
-        StartError::Exec { code, message } => Refusal::Failed(message, code),
-        StartError::Setup(message) => Refusal::Rejected(message),
+        StartError::Setup(_) if is_unwanted(&desired.borrow()) => TaskError::Shutdown,
+        StartError::Exec { code, message } => TaskError::Failed(message, code),
+        StartError::Setup(message) => TaskError::Rejected(message),
     })
 }
 
 /// Starts syncing the task's status and snapshot metadata, so that they survive a power failure.
-pub(super) fn keep_for_good(node: Node, task: String) -> tokio::task::JoinHandle<()> {
+pub(super) fn sync_in_background(node: Node, task: String) -> tokio::task::JoinHandle<()> {
     tokio::task::spawn_blocking(move || {
         let synced = node.statuses.sync(&task).and_then(|()| node.images.sync_snapshot(&task));
         if let Err(error) = synced {
@@ -254,16 +257,18 @@ pub(super) fn keep_for_good(node: Node, task: String) -> tokio::task::JoinHandle
 }
 
 /// Returns the error for a co-located service whose container has disappeared.
-fn gone(service: &str) -> String {
+fn missing_companion(service: &str) -> String {
     format!("the container of {service} is gone, but this task shares its namespaces or volumes")
 }
 
 /// An error from resolving a task's namespaces.
 #[derive(Debug, thiserror::Error)]
-enum Unshared {
-    #[error("a task can't share another container's namespaces, because that container may be on \
-         another node")]
-    Elsewhere,
+enum NamespaceError {
+    #[error(
+        "a task can't share another container's namespaces, because that container may be on \
+         another node"
+    )]
+    NotColocated,
     #[error(transparent)]
     Mode(#[from] UnknownMode),
 }
@@ -277,23 +282,26 @@ fn interfaces(
     task: &Task,
     networks: &BTreeMap<String, Network>,
     mtu: Option<u32>,
-) -> Result<Vec<AttachRequest>, Refusal> {
-    let attach = |held: &shoal_proto::v1::NetworkAttachment| {
-        let known = networks.get(&held.network_id)?;
+) -> Result<Vec<AttachRequest>, TaskError> {
+    let attach = |allocated: &shoal_proto::v1::NetworkAttachment| {
+        let known = networks.get(&allocated.network_id)?;
         let network = assignments::network(known)?;
-        let address: ipnet::Ipv4Net = held.address.parse().ok()?;
-        let mtu = assignments::mtu(assignments::asked_mtu(known), mtu);
+        let address: ipnet::Ipv4Net = allocated.address.parse().ok()?;
+        let mtu = assignments::mtu(assignments::configured_mtu(known), mtu);
         let attached = task.spec.iter().flat_map(|spec| &spec.networks);
-        let attached = attached.into_iter().find(|one| one.network_id == held.network_id);
+        let attached = attached.into_iter().find(|one| one.network_id == allocated.network_id);
         let interface = attached.and_then(|attached| attached.interface.clone());
         let settings = settings(interface.unwrap_or_default());
         Some(AttachRequest { network, address: address.addr(), mtu, settings })
     };
     let wanted = task.networks.iter();
     wanted
-        .map(|held| {
-            attach(held).ok_or_else(|| {
-                Refusal::Rejected(format!("network {} is not known on this node", held.network_id))
+        .map(|allocated| {
+            attach(allocated).ok_or_else(|| {
+                TaskError::Rejected(format!(
+                    "network {} is not known on this node",
+                    allocated.network_id
+                ))
             })
         })
         .collect()
@@ -313,12 +321,12 @@ pub(crate) fn settings(interface: InterfaceSpec) -> InterfaceSettings {
 }
 
 /// Formats the environment variable for an assigned generic resource, as in Swarm.
-fn variable(held: &GenericResource) -> String {
-    let value = match held.names.is_empty() {
-        true => held.count.to_string(),
-        false => held.names.join(","),
+fn variable(allocated: &GenericResource) -> String {
+    let value = match allocated.names.is_empty() {
+        true => allocated.count.to_string(),
+        false => allocated.names.join(","),
     };
-    format!("DOCKER_RESOURCE_{}={value}", held.kind.to_uppercase())
+    format!("DOCKER_RESOURCE_{}={value}", allocated.kind.to_uppercase())
 }
 
 #[cfg(test)]
@@ -348,14 +356,17 @@ mod tests {
             env: vec!["A=b".to_owned(), "DOCKER_RESOURCE_GPU=7".to_owned()],
             ..ContainerSpec::default()
         };
-        let held = |kind: &str, count, names: &[&str]| GenericResource {
+        let allocated = |kind: &str, count, names: &[&str]| GenericResource {
             kind: kind.to_owned(),
             count,
             names: names.iter().map(|name| (*name).to_owned()).collect(),
         };
         let task = Task {
             spec: Some(TaskSpec { container: Some(container), ..TaskSpec::default() }),
-            generic_resources: vec![held("gpu", 2, &[]), held("nvme-ssd", 0, &["a", "b"])],
+            generic_resources: vec![
+                allocated("gpu", 2, &[]),
+                allocated("nvme-ssd", 0, &["a", "b"]),
+            ],
             ..Task::default()
         };
         // The last value of a variable wins.

@@ -10,7 +10,7 @@ use crate::engine::container::blocking;
 use crate::engine::node::Node;
 
 /// Waits until the node has a valid lease, then sets it on a newly created container.
-pub(super) async fn begin(node: &Node, id: &str) -> Result<(), RuntimeError> {
+pub(super) async fn grant(node: &Node, id: &str) -> Result<(), RuntimeError> {
     let mut lease = node.lease.watch();
     let good = lease.wait_for(|until| until.is_some_and(|until| until > uptime())).await;
     // The node, and with it the sender, outlives this.
@@ -19,7 +19,7 @@ pub(super) async fn begin(node: &Node, id: &str) -> Result<(), RuntimeError> {
 }
 
 /// Extends a container's lease whenever the node's changes. Never returns.
-pub(super) async fn follow(node: &Node, id: &str) -> Infallible {
+pub(super) async fn keep_renewed(node: &Node, id: &str) -> Infallible {
     let mut lease = node.lease.watch();
     loop {
         let until = *lease.borrow_and_update();

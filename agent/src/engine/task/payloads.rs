@@ -15,20 +15,20 @@ use shoal_proto::v1::{ContainerSpec, FileTree, Payload, PayloadKind, PayloadRefe
 use shoal_runtime::{IdRange, spec};
 
 use super::project_files;
-use super::template::TaskFacts;
-use crate::engine::container::payloads::{place, target};
+use super::template::TaskContext;
+use crate::engine::container::payloads::{resolve_target, target};
 use crate::engine::container::{blocking, rootfs};
 use crate::engine::node::Node;
 
 /// Bind mount options. As in Docker there is no `noexec`, so the file mode decides whether a file
 /// is executable.
 const READ_ONLY: [&str; 5] = ["bind", "rprivate", "ro", "nosuid", "nodev"];
-const OWN_COPY: [&str; 5] = ["bind", "rprivate", "rw", "nosuid", "nodev"];
+const READ_WRITE: [&str; 5] = ["bind", "rprivate", "rw", "nosuid", "nodev"];
 /// Default file mode, as in Docker.
-const MODE: u32 = 0o444;
+const DEFAULT_MODE: u32 = 0o444;
 
 /// Callback that returns a referenced secret or config.
-pub(crate) type Source<'a> = &'a dyn Fn(&PayloadReference) -> Result<Payload, String>;
+pub(crate) type PayloadSource<'a> = &'a dyn Fn(&PayloadReference) -> Result<Payload, String>;
 
 /// Resolves the container's UID and GID if any injected file needs them as its default owner.
 pub(crate) async fn user(
@@ -37,23 +37,23 @@ pub(crate) async fn user(
     image: &ImageConfiguration,
     snapshot: &Snapshot,
 ) -> (u32, u32) {
-    let is_theirs = |used: &PayloadReference| {
+    let needs_owner = |used: &PayloadReference| {
         let is_file = used.env.is_empty() && used.kind() != PayloadKind::Files;
         is_file && (used.uid.is_none() || used.gid.is_none())
     };
-    if !container.payloads.iter().any(is_theirs) {
+    if !container.payloads.iter().any(needs_owner) {
         return (0, 0);
     }
     let own = image.config().as_ref().and_then(|image| image.user().clone());
     let user = Some(container.user.clone()).filter(|user| !user.is_empty()).or(own);
     let (runtime, rootfs) = (node.runtime.clone(), rootfs(snapshot.clone()));
-    let found = blocking(move || runtime.owner(&rootfs, &user.unwrap_or_default())).await;
+    let found = blocking(move || runtime.resolve_user(&rootfs, &user.unwrap_or_default())).await;
     // An unknown user is reported when the container starts.
     found.unwrap_or_default()
 }
 
 /// Looks up a payload that the managers have sent for this node's tasks.
-pub(super) fn sent(node: &Node, used: &PayloadReference) -> Result<Payload, String> {
+pub(super) fn assigned_payload(node: &Node, used: &PayloadReference) -> Result<Payload, String> {
     node.payloads.get(&used.payload_id).ok_or_else(|| {
         format!("{} {} is not on this node: the managers have not sent it", used.kind(), used.name)
     })
@@ -66,12 +66,12 @@ pub(super) fn sent(node: &Node, used: &PayloadReference) -> Result<Payload, Stri
 ///
 /// Returns an error if a payload is unavailable, is not valid text for a variable, or has an
 /// invalid target or owner.
-pub(crate) fn give(
+pub(crate) fn inject(
     node: &Node,
     task: &Task,
     container: &mut ContainerSpec,
     (user, range): ((u32, u32), Option<IdRange>),
-    source: Source<'_>,
+    source: PayloadSource<'_>,
 ) -> Result<Vec<Mount>, String> {
     let dir = node.payloads.task_dir(&task.id);
     let mut mounts = Vec::new();
@@ -92,7 +92,7 @@ pub(crate) fn give(
             // Read-only files stay in the tmpfs. Writable copies go to disk, so that a container
             // cannot fill the host's memory.
             let (dir, options) = match used.writable {
-                true => (node.files_dir(&task.id).join("given"), OWN_COPY),
+                true => (node.files_dir(&task.id).join("given"), READ_WRITE),
                 false => (dir.clone(), READ_ONLY),
             };
             let path = dir.join(number.to_string());
@@ -104,7 +104,7 @@ pub(crate) fn give(
         }
         let path = dir.join(number.to_string());
         let owner = owner(used, user, range)?;
-        let mode = if used.mode == 0 { MODE } else { used.mode };
+        let mode = if used.mode == 0 { DEFAULT_MODE } else { used.mode };
         write(&path, &data, owner, mode)
             .map_err(|error| format!("{what}: can't write {}: {error}", path.display()))?;
         let mount = spec::mount("bind", &path, &target, &READ_ONLY);
@@ -161,7 +161,7 @@ fn data(
     node: &Node,
     task: &Task,
     used: &PayloadReference,
-    source: Source<'_>,
+    source: PayloadSource<'_>,
 ) -> Result<Vec<u8>, String> {
     let payload = source(used)?;
     if !payload.spec.as_ref().is_some_and(|spec| spec.is_template) {
@@ -170,23 +170,23 @@ fn data(
     let what = format!("{} {}", used.kind(), used.name);
     let text = String::from_utf8(payload.data)
         .map_err(|_| format!("{what} cannot be a template: it is not valid UTF-8"))?;
-    let another = |kind: PayloadKind, name: &str| text_called(task, kind, name, source);
-    let facts = TaskFacts { node, task, payload: Some(&another) };
-    expand(&text, &facts).map(String::into_bytes).map_err(|error| format!("{what}: {error}"))
+    let another = |kind: PayloadKind, name: &str| text_by_name(task, kind, name, source);
+    let context = TaskContext { node, task, payload: Some(&another) };
+    expand(&text, &context).map(String::into_bytes).map_err(|error| format!("{what}: {error}"))
 }
 
 /// Returns the text of another of the task's payloads, by name or target, for use in a template.
-fn text_called(
+fn text_by_name(
     task: &Task,
     kind: PayloadKind,
     name: &str,
-    source: Source<'_>,
+    source: PayloadSource<'_>,
 ) -> Result<String, String> {
     let container = task.spec.as_ref().and_then(|spec| spec.container.as_ref());
-    let is_it = |used: &&PayloadReference| {
-        used.kind() == kind && (used.name == name || target(used) == place(kind, name))
+    let matches = |used: &&PayloadReference| {
+        used.kind() == kind && (used.name == name || target(used) == resolve_target(kind, name))
     };
-    let used = container.and_then(|container| container.payloads.iter().find(is_it));
+    let used = container.and_then(|container| container.payloads.iter().find(matches));
     let used = used.ok_or_else(|| format!("the task has no access to {kind} {name:?}"))?;
     String::from_utf8(source(used)?.data).map_err(|_| format!("{kind} {name} is not valid UTF-8"))
 }

@@ -20,15 +20,15 @@ pub(super) fn write(tree: &FileTree, at: &Path, range: Option<IdRange>) -> io::R
         Ok(_) => remove_file(at)?,
         Err(_) => {}
     }
-    if let Some(folder) = at.parent() {
-        DirBuilder::new().recursive(true).mode(0o711).create(folder)?;
+    if let Some(dir) = at.parent() {
+        DirBuilder::new().recursive(true).mode(0o711).create(dir)?;
     }
     // Create symlinks after all other entries, so that nothing is written through one. Set
     // directory modes and times last.
     let is_link = |entry: &&FileEntry| matches!(entry.content, Some(Content::Link(_)));
     let (links, others): (Vec<_>, Vec<_>) = tree.entries.iter().partition(is_link);
     for entry in &others {
-        let path = place(at, entry)?;
+        let path = entry_path(at, entry)?;
         match &entry.content {
             Some(Content::Data(data)) => {
                 let mut options = OpenOptions::new();
@@ -40,13 +40,13 @@ pub(super) fn write(tree: &FileTree, at: &Path, range: Option<IdRange>) -> io::R
     }
     for entry in links {
         let Some(Content::Link(target)) = &entry.content else { continue };
-        let path = place(at, entry)?;
+        let path = entry_path(at, entry)?;
         symlink(OsStr::from_bytes(target), &path)?;
-        own(&path, entry, range)?;
+        set_owner(&path, entry, range)?;
     }
     for entry in others.iter().rev() {
-        let path = place(at, entry)?;
-        own(&path, entry, range)?;
+        let path = entry_path(at, entry)?;
+        set_owner(&path, entry, range)?;
         let modified = entry.modified_at.as_ref().map(system_time);
         modified.map_or(Ok(()), |at| File::open(&path)?.set_modified(at))?;
         fs::set_permissions(&path, Permissions::from_mode(entry.mode & 0o7777))?;
@@ -55,19 +55,21 @@ pub(super) fn write(tree: &FileTree, at: &Path, range: Option<IdRange>) -> io::R
 }
 
 /// Returns an entry's path under `at`, rejecting path traversal.
-fn place(at: &Path, entry: &FileEntry) -> io::Result<PathBuf> {
+fn entry_path(at: &Path, entry: &FileEntry) -> io::Result<PathBuf> {
     let path = Path::new(OsStr::from_bytes(&entry.path));
     match path.components().all(|part| matches!(part, Component::Normal(_))) {
         // `join` would add a trailing slash, which is invalid for a file.
         true if entry.path.is_empty() => Ok(at.to_owned()),
         true => Ok(at.join(path)),
-        false => Err(io::Error::new(io::ErrorKind::InvalidData, "a path escapes the project directory")),
+        false => {
+            Err(io::Error::new(io::ErrorKind::InvalidData, "a path escapes the project directory"))
+        }
     }
 }
 
 /// Sets an entry's owner so that the container sees the original IDs. IDs outside its user
 /// namespace map to its root.
-fn own(path: &Path, entry: &FileEntry, range: Option<IdRange>) -> io::Result<()> {
+fn set_owner(path: &Path, entry: &FileEntry, range: Option<IdRange>) -> io::Result<()> {
     let (uid, gid) = match range {
         None => (entry.uid, entry.gid),
         Some(IdRange { uid, gid, count }) => {
@@ -99,8 +101,8 @@ mod tests {
 
     #[test]
     fn preserves_modes_times_and_symlinks() {
-        let folder = tempfile::tempdir().unwrap();
-        let at = folder.path().join("task/0");
+        let dir = tempfile::tempdir().unwrap();
+        let at = dir.path().join("task/0");
         let data = |text: &str| Some(Content::Data(text.into()));
         let entries = vec![
             entry("", 0o755, None),
@@ -125,9 +127,8 @@ mod tests {
     #[test]
     fn replaces_arbitrarily_deep_tree() {
         use rustix::fs::{Mode, OFlags, mkdirat, openat};
-        let folder = tempfile::tempdir().unwrap();
-        let (at, tree) =
-            (folder.path().join("t"), FileTree { entries: vec![entry("", 0o755, None)] });
+        let dir = tempfile::tempdir().unwrap();
+        let (at, tree) = (dir.path().join("t"), FileTree { entries: vec![entry("", 0o755, None)] });
         write(&tree, &at, None).unwrap();
         let mut deepest = std::os::fd::OwnedFd::from(File::open(&at).unwrap());
         for _ in 0..30_000 {
@@ -141,10 +142,10 @@ mod tests {
 
     #[test]
     fn rejects_path_traversal() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         for path in ["../x", "/x", "a/../../x"] {
             let tree = FileTree { entries: vec![entry("", 0o755, None), entry(path, 0o644, None)] };
-            assert!(write(&tree, &folder.path().join("t"), None).is_err(), "{path}");
+            assert!(write(&tree, &dir.path().join("t"), None).is_err(), "{path}");
         }
     }
 }

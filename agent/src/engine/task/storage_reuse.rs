@@ -39,44 +39,47 @@ pub(super) async fn take_over(
     task: &Task,
     image: &Image,
 ) -> Result<Inheritance, String> {
-    let here = task.predecessors.iter();
-    let here = here.filter_map(|one| Some((one, node.statuses.status(&one.task_id)?)));
-    let here: Vec<(&Predecessor, TaskStatus)> = here.collect();
+    let local = task.predecessors.iter();
+    let local = local.filter_map(|one| Some((one, node.statuses.status(&one.task_id)?)));
+    let local: Vec<(&Predecessor, TaskStatus)> = local.collect();
     let is_free = |lineage: &u64| {
-        let mut own = here.iter().filter(|(_, status)| status.lineage == *lineage);
+        let mut own = local.iter().filter(|(_, status)| status.lineage == *lineage);
         own.all(|(one, status)| match status.state() {
             // The task was shut down to be replaced.
             TaskState::Shutdown => true,
-            state => state.is_terminal() && !one.beside,
+            state => state.is_terminal() && !one.start_first,
         })
     };
-    let lineages = here.iter().map(|(_, status)| status.lineage);
+    let lineages = local.iter().map(|(_, status)| status.lineage);
     let lineage = lineages.filter(|lineage| *lineage != NO_LINEAGE).find(is_free);
     // A task without a lineage may have been interrupted while taking over the storage.
-    let gives = |status: &TaskStatus| {
+    let is_source = |status: &TaskStatus| {
         status.state().is_terminal() && [lineage, Some(NO_LINEAGE)].contains(&Some(status.lineage))
     };
-    let ended: Vec<&Predecessor> =
-        here.iter().filter(|(_, status)| gives(status)).map(|(one, _)| *one).collect();
-    let mut others = here.iter().filter(|(_, status)| status.lineage != NO_LINEAGE);
-    let beside = others.find(|_| lineage.is_none()).map(|(one, _)| *one);
-    let givers = beside.iter().chain(&ended).map(|one| one.task_id.clone());
-    for older in stand_in(node, task).into_iter().chain(givers) {
+    let finished: Vec<&Predecessor> =
+        local.iter().filter(|(_, status)| is_source(status)).map(|(one, _)| *one).collect();
+    let mut others = local.iter().filter(|(_, status)| status.lineage != NO_LINEAGE);
+    let concurrent = others.find(|_| lineage.is_none()).map(|(one, _)| *one);
+    let sources = concurrent.iter().chain(&finished).map(|one| one.task_id.clone());
+    for older in interim_task(node, task).into_iter().chain(sources) {
         let (volumes, from, to) = (node.clone(), older.clone(), task.id.clone());
         let handed_over =
             tokio::task::spawn_blocking(move || volumes.volumes.hand_over(&from, &to)).await;
         let handed_over = handed_over.map_err(std::io::Error::from).flatten();
-        handed_over.map_err(|error| format!("cannot take over the volumes of task {older}: {error}"))?;
+        handed_over
+            .map_err(|error| format!("cannot take over the volumes of task {older}: {error}"))?;
     }
-    let mounts = container::wanted(&super::described(node, task)?, &image.config)?;
+    let mounts = container::effective_mounts(&super::effective_spec(node, task)?, &image.config)?;
     let has_anonymous_volumes =
         mounts.iter().any(|one| one.r#type() == MountType::Volume && one.source.is_empty());
-    set_aside(node, task, mounts).await?;
-    let mut goes_on = false;
-    for older in &ended {
-        let files = |error| format!("cannot take over the writable layer of task {}: {error}", older.task_id);
-        if older.same_spec && !goes_on {
-            goes_on = node
+    mark_unmounted(node, task, mounts).await?;
+    let mut reused = false;
+    for older in &finished {
+        let files = |error| {
+            format!("cannot take over the writable layer of task {}: {error}", older.task_id)
+        };
+        if older.same_spec && !reused {
+            reused = node
                 .images
                 .rename_snapshot(&older.task_id, &task.id, image)
                 .await
@@ -86,39 +89,40 @@ pub(super) async fn take_over(
         container::remove_layer(node, &older.task_id).await.map_err(files)?;
     }
     let own = task.meta.map_or(NO_LINEAGE, |meta| meta.created_version);
-    let were_volumes_used = here.iter().any(|(_, status)| status.has_anonymous_volumes);
+    let were_volumes_used = local.iter().any(|(_, status)| status.has_anonymous_volumes);
     Ok(Inheritance { lineage: lineage.unwrap_or(own), has_anonymous_volumes, were_volumes_used })
 }
 
 /// Marks the inherited volumes that the task does not mount and keeps only for a rollback.
-async fn set_aside(node: &Node, task: &Task, mounts: Vec<Mount>) -> Result<(), String> {
+async fn mark_unmounted(node: &Node, task: &Task, mounts: Vec<Mount>) -> Result<(), String> {
     let (node, id) = (node.clone(), task.id.clone());
     let marked = tokio::task::spawn_blocking(move || {
         let mounted =
             mounts.iter().filter_map(|mount| container::volume(&node.volumes, &id, mount));
-        node.volumes.set_aside(&id, &mounted.collect::<Vec<_>>())
+        node.volumes.mark_unmounted(&id, &mounted.collect::<Vec<_>>())
     });
     let marked = marked.await.map_err(std::io::Error::from).flatten();
-    marked.map_err(|error| format!("cannot update the volumes inherited from earlier tasks: {error}"))
+    marked
+        .map_err(|error| format!("cannot update the volumes inherited from earlier tasks: {error}"))
 }
 
 /// Returns the latest task that used the slot's storage while this task was preparing, and so is
 /// not among its predecessors.
-fn stand_in(node: &Node, task: &Task) -> Option<String> {
+fn interim_task(node: &Node, task: &Task) -> Option<String> {
     if task.predecessors.is_empty() {
         return None;
     }
     let is_later = |one: &Task| {
         is_same_slot(one, task)
-            && made(one) > made(task)
+            && created_version(one) > created_version(task)
             && desired(one) < TaskState::Remove
             && node.statuses.status(&one.id).is_some_and(|status| status.lineage != NO_LINEAGE)
     };
-    super::all(node).into_iter().filter(is_later).max_by_key(made).map(|one| one.id)
+    super::all(node).into_iter().filter(is_later).max_by_key(created_version).map(|one| one.id)
 }
 
 /// Returns whether this is a job retry whose slot and iteration already completed on this node.
-pub(super) fn is_done_here(node: &Node, task: &Task) -> bool {
+pub(super) fn completed_locally(node: &Node, task: &Task) -> bool {
     let is_complete = |one: &Task| {
         node.statuses.status(&one.id).is_some_and(|status| status.state() == TaskState::Complete)
     };
@@ -132,12 +136,12 @@ pub(super) fn is_same_slot(one: &Task, other: &Task) -> bool {
 }
 
 /// Returns the store version at which a task was created.
-pub(super) fn made(task: &Task) -> u64 {
+pub(super) fn created_version(task: &Task) -> u64 {
     task.meta.map_or(0, |meta| meta.created_version)
 }
 
 /// Removes a finished task's writable layer if its desired state is `Remove`.
-pub(super) async fn leave(node: &Node, task: &Task, desired: TaskState) {
+pub(super) async fn release_layer(node: &Node, task: &Task, desired: TaskState) {
     if desired < TaskState::Remove {
         return;
     }
@@ -149,5 +153,5 @@ pub(super) async fn leave(node: &Node, task: &Task, desired: TaskState) {
 /// Returns a task's effective desired state, which is `Remove` once its storage has been
 /// superseded.
 pub(super) fn desired(task: &Task) -> TaskState {
-    if task.spent { TaskState::Remove } else { task.desired_state() }
+    if task.storage_superseded { TaskState::Remove } else { task.desired_state() }
 }

@@ -1,6 +1,6 @@
 //! Expands templates such as `{{.Task.Slot}}` in a task's spec.
 
-use shoal_proto::spec::template::{Facts, expand, is_meant};
+use shoal_proto::spec::template::{TemplateContext, expand, has_placeholders};
 use shoal_proto::v1::{ContainerSpec, MountType, PayloadKind, Task};
 
 use super::{assignments, volumes_from};
@@ -8,34 +8,39 @@ use crate::engine::node::Node;
 
 /// Expands templates in the task's environment, hostname and mount sources, and adds its
 /// `volumes_from` mounts.
-pub(crate) fn fill_in(node: &Node, task: &mut Task) -> Result<(), String> {
-    let written = task.clone();
-    let facts = TaskFacts { node, task: &written, payload: None };
+pub(crate) fn expand_templates(node: &Node, task: &mut Task) -> Result<(), String> {
+    let original = task.clone();
+    let context = TaskContext { node, task: &original, payload: None };
     match task.spec.as_mut().and_then(|spec| spec.container.as_mut()) {
         Some(container) => {
-            fill_in_settings(container, &facts)?;
-            volumes_from::mount(node, &written, container)
+            expand_settings(container, &context)?;
+            volumes_from::mount(node, &original, container)
         }
         None => Ok(()),
     }
 }
 
-fn fill_in_settings(container: &mut ContainerSpec, facts: &impl Facts) -> Result<(), String> {
+fn expand_settings(
+    container: &mut ContainerSpec,
+    context: &impl TemplateContext,
+) -> Result<(), String> {
     for variable in &mut container.env {
         // Variable names are not expanded.
-        if let Some((name, value)) = variable.split_once('=').filter(|(_, value)| is_meant(value)) {
+        if let Some((name, value)) =
+            variable.split_once('=').filter(|(_, value)| has_placeholders(value))
+        {
             let value =
-                expand(value, facts).map_err(|error| format!("variable {name}: {error}"))?;
+                expand(value, context).map_err(|error| format!("variable {name}: {error}"))?;
             *variable = format!("{name}={value}");
         }
     }
     container.hostname =
-        expand(&container.hostname, facts).map_err(|error| format!("hostname: {error}"))?;
+        expand(&container.hostname, context).map_err(|error| format!("hostname: {error}"))?;
     for mount in &mut container.mounts {
         if !matches!(mount.r#type(), MountType::Volume | MountType::Bind) {
             continue;
         }
-        mount.source = expand(&mount.source, facts)
+        mount.source = expand(&mount.source, context)
             .map_err(|error| format!("mount at {}: {error}", mount.target))?;
     }
     Ok(())
@@ -43,23 +48,23 @@ fn fill_in_settings(container: &mut ContainerSpec, facts: &impl Facts) -> Result
 
 /// Returns the task's hostname with templates expanded.
 pub(super) fn hostname(node: &Node, task: &Task) -> String {
-    let written = assignments::hostname(task);
+    let original = assignments::hostname(task);
     // A task with an invalid template is never started.
-    expand(&written, &TaskFacts { node, task, payload: None }).unwrap_or(written)
+    expand(&original, &TaskContext { node, task, payload: None }).unwrap_or(original)
 }
 
 /// Callback that returns the text of one of the task's secrets or configs by name.
 pub(super) type Lookup<'a> = &'a dyn Fn(PayloadKind, &str) -> Result<String, String>;
 
 /// Template context for a task on this node.
-pub(super) struct TaskFacts<'a> {
+pub(super) struct TaskContext<'a> {
     pub(super) node: &'a Node,
     pub(super) task: &'a Task,
     /// Lookup for other payloads. Available only when expanding secrets and configs.
     pub(super) payload: Option<Lookup<'a>>,
 }
 
-impl Facts for TaskFacts<'_> {
+impl TemplateContext for TaskContext<'_> {
     type Error = String;
 
     fn field(&self, name: &str) -> Option<String> {
@@ -81,8 +86,9 @@ impl Facts for TaskFacts<'_> {
     }
 
     fn call(&self, function: &str, argument: &str) -> Result<String, String> {
-        let payload =
-            self.payload.ok_or_else(|| format!("{function} can be used only in secrets and configs"))?;
+        let payload = self
+            .payload
+            .ok_or_else(|| format!("{function} can be used only in secrets and configs"))?;
         match function {
             "env" => Ok(self.variable(argument)),
             "secret" => payload(PayloadKind::Secret, argument),
@@ -91,7 +97,7 @@ impl Facts for TaskFacts<'_> {
     }
 }
 
-impl TaskFacts<'_> {
+impl TaskContext<'_> {
     /// Returns the value of a task's environment variable, or an empty string if it is unset.
     fn variable(&self, name: &str) -> String {
         let container = self.task.spec.as_ref().and_then(|spec| spec.container.as_ref());
@@ -109,7 +115,7 @@ mod tests {
 
     struct Example;
 
-    impl Facts for Example {
+    impl TemplateContext for Example {
         type Error = String;
 
         fn field(&self, name: &str) -> Option<String> {
@@ -137,7 +143,7 @@ mod tests {
             mounts: vec![mount(MountType::Volume), mount(MountType::Bind), mount(MountType::Tmpfs)],
             ..ContainerSpec::default()
         };
-        fill_in_settings(&mut container, &Example).unwrap();
+        expand_settings(&mut container, &Example).unwrap();
         assert_eq!(container.env, ["A=x-3", "x-{{.Task.Slot}}=b", "x-{{.Task.Slot}}"]);
         assert_eq!((container.hostname.as_str(), &container.working_dir), ("x-3", &slot));
         let sources = container.mounts.iter().map(|mount| mount.source.as_str());
@@ -149,7 +155,7 @@ mod tests {
     fn preserves_application_templates() {
         let env = ["A={{range .}}{{.Message}}{{end}}", "B=x{{y"].map(str::to_owned).to_vec();
         let mut container = ContainerSpec { env: env.clone(), ..ContainerSpec::default() };
-        fill_in_settings(&mut container, &Example).unwrap();
+        expand_settings(&mut container, &Example).unwrap();
         assert_eq!(container.env, env);
     }
 
@@ -157,7 +163,7 @@ mod tests {
     fn invalid_template_error_names_field() {
         let wrong = "{{.Task.Colour}}".to_owned();
         let of =
-            |mut container: ContainerSpec| fill_in_settings(&mut container, &Example).unwrap_err();
+            |mut container: ContainerSpec| expand_settings(&mut container, &Example).unwrap_err();
         let variable = ContainerSpec { env: vec![format!("A={wrong}")], ..Default::default() };
         assert!(of(variable).starts_with("variable A: template: {{.Task.Colour}} is unknown"));
         let named = ContainerSpec { hostname: wrong.clone(), ..Default::default() };

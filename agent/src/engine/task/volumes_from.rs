@@ -4,7 +4,7 @@ use std::path::Path;
 
 use shoal_proto::v1::{ContainerSpec, Mount, Task};
 
-use super::storage_reuse::made;
+use super::storage_reuse::created_version;
 use crate::engine::container::{clean, payloads};
 use crate::engine::node::Node;
 
@@ -18,20 +18,21 @@ pub(super) fn mount(node: &Node, task: &Task, container: &mut ContainerSpec) -> 
     let Some(spec) = task.spec.as_ref().filter(|spec| !spec.volumes_from.is_empty()) else {
         return Ok(());
     };
-    let here = super::all(node);
+    let local = super::all(node);
     for from in &spec.volumes_from {
-        let Some(owner) = owner(node, &here, task, &from.service) else { continue };
+        let Some(owner) = owner(node, &local, task, &from.service) else { continue };
         let failed = |error| format!("cannot list the volumes of {}: {error}", from.service);
-        for (source, target) in node.volumes.own(&owner.id).map_err(failed)? {
-            let is_there = |mount: &Mount| clean(Path::new(&mount.target)) == Path::new(&target);
+        for (source, target) in node.volumes.mounted_anonymous(&owner.id).map_err(failed)? {
+            let is_at_target =
+                |mount: &Mount| clean(Path::new(&mount.target)) == Path::new(&target);
             // A project directory may be injected at this target as a payload.
-            let is_given = payloads::targets(container).any(|given| given == Path::new(&target));
-            if is_given || container.mounts.iter().any(is_there) {
+            let is_injected = payloads::targets(container).any(|path| path == Path::new(&target));
+            if is_injected || container.mounts.iter().any(is_at_target) {
                 continue;
             }
             let owners = owner.spec.iter().flat_map(|spec| &spec.container);
             let mut owners = owners.flat_map(|container| &container.mounts);
-            let read_only = from.read_only || owners.any(|own| own.read_only && is_there(own));
+            let read_only = from.read_only || owners.any(|own| own.read_only && is_at_target(own));
             container.mounts.push(Mount {
                 source,
                 target,
@@ -39,7 +40,7 @@ pub(super) fn mount(node: &Node, task: &Task, container: &mut ContainerSpec) -> 
                 // Use the volume as it is, and remove it like its owner would.
                 no_copy: true,
                 external: true,
-                taken_over: true,
+                inherited: true,
                 ..Mount::default()
             });
         }
@@ -49,27 +50,31 @@ pub(super) fn mount(node: &Node, task: &Task, container: &mut ContainerSpec) -> 
 
 /// Returns a `volumes_from` service that no longer has a container on this node. Without its
 /// volumes, the task would start with empty directories.
-pub(super) fn absent<'a>(node: &Node, task: &'a Task) -> Option<&'a str> {
-    let here = super::all(node);
+pub(super) fn missing_service<'a>(node: &Node, task: &'a Task) -> Option<&'a str> {
+    let local = super::all(node);
     let spec = task.spec.as_ref()?;
     let mut services = spec.volumes_from.iter().map(|from| from.service.as_str());
     services.find(|service| {
-        let is_put_beside = task.companions.iter().any(|one| one.service == *service);
-        is_put_beside && owner(node, &here, task, service).is_none()
+        let is_colocated = task.colocated_tasks.iter().any(|one| one.service == *service);
+        is_colocated && owner(node, &local, task, service).is_none()
     })
 }
 
 /// Returns the task that now holds the storage of the co-located task: that task or its successor,
 /// or else the slot's latest task with a container. Returns `None` if the service has no task.
-fn owner<'a>(node: &Node, here: &'a [Task], task: &Task, service: &str) -> Option<&'a Task> {
-    let chosen = task.companions.iter().find(|one| one.service == service)?;
+fn owner<'a>(node: &Node, local: &'a [Task], task: &Task, service: &str) -> Option<&'a Task> {
+    let chosen = task.colocated_tasks.iter().find(|one| one.service == service)?;
     let lineage = |id: &str| {
         let status = node.statuses.status(id).filter(|status| !status.container_id.is_empty());
         status.map(|status| status.lineage)
     };
     let wanted = lineage(&chosen.task_id);
-    let tasks = here.iter().filter(|one| one.service_name == service && one.slot == chosen.slot);
-    let ranked = tasks
-        .filter_map(|one| Some(((!one.spent, Some(lineage(&one.id)?) == wanted, made(one)), one)));
+    let tasks = local.iter().filter(|one| one.service_name == service && one.slot == chosen.slot);
+    let ranked = tasks.filter_map(|one| {
+        Some((
+            (!one.storage_superseded, Some(lineage(&one.id)?) == wanted, created_version(one)),
+            one,
+        ))
+    });
     ranked.max_by_key(|(rank, _)| *rank).map(|(_, one)| one)
 }

@@ -14,31 +14,31 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::stop::stop;
 use super::{cleanup, container, fencing, orphaned, storage_reuse};
-use crate::engine::container::{UNKNOWN_END, health, hook};
+use crate::engine::container::{UNKNOWN_EXIT_CODE, health, hook};
 use crate::engine::node::{Node, port, shorten};
 
 /// How long a job retry waits for the managers to learn that the job completed while this node was
 /// unreachable.
-const HEARD: Duration = Duration::from_secs(30);
+const JOB_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// The reason that a task did not reach supervision.
-pub(super) enum Refusal {
+pub(super) enum TaskError {
     /// The task cannot be started: [`TaskState::Rejected`].
     Rejected(String),
     /// The task failed while starting: [`TaskState::Failed`], with Docker's exit code.
     Failed(String, i32),
     /// The task was shut down.
-    Unwanted,
+    Shutdown,
 }
 
 /// The reason that a running container stopped.
-enum End {
+enum StopReason {
     Exited(Option<ExitStatus>),
-    Unwanted,
+    Shutdown,
     Unhealthy(String),
     /// A service has published one of the task's automatically allocated ports. Holds the error
     /// message.
-    Overtaken(String),
+    PortConflict(String),
 }
 
 /// Drives a task from its saved state to a terminal state.
@@ -47,10 +47,10 @@ pub(super) async fn run(
     task: Task,
     networks: BTreeMap<String, Network>,
     desired: watch::Receiver<TaskState>,
-    overtaken: watch::Receiver<Option<String>>,
+    port_conflict: watch::Receiver<Option<String>>,
 ) {
     let status = node.statuses.status(&task.id).unwrap_or_default();
-    let mut worker = Worker { node, task, networks, desired, overtaken, status };
+    let mut worker = Worker { node, task, networks, desired, port_conflict, status };
     if worker.status.state().is_terminal() {
         // The task finished before this agent started, but the manager may not know yet.
         worker.node.reports.put(&worker.task.id, worker.status.clone());
@@ -59,12 +59,12 @@ pub(super) async fn run(
     // Renew the lease in every state, because hooks and stopping can outlast it.
     let (node, id, is_fenced) = (worker.node.clone(), worker.task.id.clone(), worker.is_fenced());
     let outcome = tokio::select! {
-        outcome = worker.live() => outcome,
-        never = fencing::follow(&node, &id), if is_fenced => match never {},
+        outcome = worker.execute() => outcome,
+        never = fencing::keep_renewed(&node, &id), if is_fenced => match never {},
     };
     worker.finish(outcome).await;
     // Make the final status durable, because no manager may be reachable.
-    container::keep_for_good(node, id);
+    container::sync_in_background(node, id);
 }
 
 struct Worker {
@@ -72,7 +72,7 @@ struct Worker {
     task: Task,
     networks: BTreeMap<String, Network>,
     desired: watch::Receiver<TaskState>,
-    overtaken: watch::Receiver<Option<String>>,
+    port_conflict: watch::Receiver<Option<String>>,
     status: TaskStatus,
 }
 
@@ -128,11 +128,11 @@ impl Worker {
     }
 
     fn publish(&self) {
-        self.keep();
+        self.save();
         self.node.reports.put(&self.task.id, self.status.clone());
     }
 
-    fn keep(&self) {
+    fn save(&self) {
         // Without a saved status, a restarted agent would run the task again.
         if let Err(error) = self.node.statuses.save_status(&self.task.id, &self.status) {
             tracing::warn!(task.id = self.task.id, %error, "cannot save the task's status");
@@ -143,27 +143,31 @@ impl Worker {
         self.task.spec.clone().unwrap_or_default().container.unwrap_or_default()
     }
 
-    async fn until_unwanted(desired: &mut watch::Receiver<TaskState>) {
+    async fn until_shutdown(desired: &mut watch::Receiver<TaskState>) {
         // If the sender is gone, no shutdown can be requested.
         if desired.wait_for(|state| *state > TaskState::Running).await.is_err() {
             std::future::pending::<()>().await;
         }
     }
 
-    async fn until_overtaken(mut overtaken: watch::Receiver<Option<String>>) -> String {
-        let by = overtaken.wait_for(Option::is_some).await.ok().and_then(|by| by.clone());
-        match by {
-            Some(by) => by,
+    async fn until_port_conflict(mut port_conflict: watch::Receiver<Option<String>>) -> String {
+        let conflict = port_conflict
+            .wait_for(Option::is_some)
+            .await
+            .ok()
+            .and_then(|conflict| conflict.clone());
+        match conflict {
+            Some(conflict) => conflict,
             None => std::future::pending().await,
         }
     }
 
-    async fn live(&mut self) -> Result<End, Refusal> {
+    async fn execute(&mut self) -> Result<StopReason, TaskError> {
         if self.status.state() >= TaskState::Starting {
             return self.resume().await;
         }
         if *self.desired.borrow() > TaskState::Running {
-            return Err(Refusal::Unwanted);
+            return Err(TaskError::Shutdown);
         }
         // Clean up after an attempt that a crash interrupted.
         cleanup::release(&self.node, &self.task.id).await;
@@ -178,24 +182,26 @@ impl Worker {
         let mut desired = self.desired.clone();
         let prepared = tokio::select! {
             prepared = container::prepare(&self.node, &self.task) => prepared?,
-            () = Self::until_unwanted(&mut desired) => return Err(Refusal::Unwanted),
+            () = Self::until_shutdown(&mut desired) => return Err(TaskError::Shutdown),
         };
         self.report(TaskState::Ready, "ready");
         let go = self.desired.wait_for(|state| *state >= TaskState::Running).await;
         match go.map(|state| *state) {
             Ok(TaskState::Running) => {}
-            Ok(_) => return Err(Refusal::Unwanted),
+            Ok(_) => return Err(TaskError::Shutdown),
             // The agent is stopping. The task resumes from here after a restart.
             Err(_) => std::future::pending().await,
         }
         tokio::select! {
-            () = orphaned::until_ended(&self.node, &self.task) => {}
-            () = Self::until_unwanted(&mut desired) => return Err(Refusal::Unwanted),
+            () = orphaned::wait_for_orphans(&self.node, &self.task) => {}
+            () = Self::until_shutdown(&mut desired) => return Err(TaskError::Shutdown),
         }
-        if storage_reuse::is_done_here(&self.node, &self.task)
-            && tokio::time::timeout(HEARD, Self::until_unwanted(&mut desired)).await.is_ok()
+        if storage_reuse::completed_locally(&self.node, &self.task)
+            && tokio::time::timeout(JOB_RETRY_DELAY, Self::until_shutdown(&mut desired))
+                .await
+                .is_ok()
         {
-            return Err(Refusal::Unwanted);
+            return Err(TaskError::Shutdown);
         }
         // Wait before entering `Starting`, in which a restarted agent would consider the task lost.
         self.until_on_disk().await?;
@@ -204,12 +210,12 @@ impl Worker {
         self.report(TaskState::Starting, "starting");
         self.until_on_disk().await?;
         let taken_over = storage_reuse::take_over(&self.node, &self.task, &prepared).await;
-        let inherited = taken_over.map_err(Refusal::Rejected)?;
+        let inherited = taken_over.map_err(TaskError::Rejected)?;
         // From here on this task owns the storage, even if it fails.
         self.status.lineage = inherited.lineage;
         self.status.has_anonymous_volumes = inherited.has_anonymous_volumes;
         self.status.container_id.clone_from(&self.task.id);
-        self.keep();
+        self.save();
         let pid =
             container::start(&self.node, &self.task, &self.networks, prepared, &self.desired).await;
         // Unused volumes must not pin the slot to a node that cannot start it.
@@ -224,7 +230,7 @@ impl Worker {
 
     /// Waits until the task's state is on disk. Its files would otherwise be garbage collected
     /// after a reboot.
-    async fn until_on_disk(&mut self) -> Result<(), Refusal> {
+    async fn until_on_disk(&mut self) -> Result<(), TaskError> {
         if self.node.statuses.is_on_disk() {
             return Ok(());
         }
@@ -236,13 +242,13 @@ impl Worker {
         let mut desired = self.desired.clone();
         tokio::select! {
             () = self.node.statuses.until_on_disk() => Ok(()),
-            () = Self::until_unwanted(&mut desired) => Err(Refusal::Unwanted),
+            () = Self::until_shutdown(&mut desired) => Err(TaskError::Shutdown),
         }
     }
 
     /// Runs the post-start hooks before the task counts as running. Returns the stop reason if it
     /// is shut down meanwhile.
-    async fn post_start(&mut self) -> Result<Option<End>, Refusal> {
+    async fn post_start(&mut self) -> Result<Option<StopReason>, TaskError> {
         let hooks = self.spec().post_start;
         if hooks.is_empty() {
             return Ok(None);
@@ -255,20 +261,20 @@ impl Worker {
         let mut desired = self.desired.clone();
         let done = tokio::select! {
             done = hook::run(&self.node, &self.task.id, "post_start", &hooks, None) => Some(done),
-            () = Self::until_unwanted(&mut desired) => None,
+            () = Self::until_shutdown(&mut desired) => None,
         };
         let error = match done {
             Some(Ok(())) => return Ok(None),
             Some(Err(error)) => error,
             None => {
                 stop(&self.node, &self.task, None, None).await;
-                return Ok(Some(End::Unwanted));
+                return Ok(Some(StopReason::Shutdown));
             }
         };
         match self.state().await {
             Ok(ContainerState::Running { .. }) => {
                 stop(&self.node, &self.task, None, None).await;
-                Err(Refusal::Failed(error, 1))
+                Err(TaskError::Failed(error, 1))
             }
             // The container's own exit is more informative than the resulting hook failure.
             _ => Ok(None),
@@ -276,7 +282,7 @@ impl Worker {
     }
 
     /// Resumes supervising a container that a previous agent started.
-    async fn resume(&mut self) -> Result<End, Refusal> {
+    async fn resume(&mut self) -> Result<StopReason, TaskError> {
         match self.state().await {
             Ok(ContainerState::Running { pid, started_at }) => {
                 self.status.pid = pid;
@@ -292,19 +298,21 @@ impl Worker {
                     tracing::warn!(task.id = self.task.id, %error, "cannot reopen the task's published ports");
                 }
                 // Rerun interrupted hooks, since their progress is unknown.
-                let is_cut_off = self.status.activity() == TaskActivity::PostStartHooks;
-                if is_cut_off && let Some(end) = self.post_start().await? {
+                let was_interrupted = self.status.activity() == TaskActivity::PostStartHooks;
+                if was_interrupted && let Some(end) = self.post_start().await? {
                     return Ok(end);
                 }
                 self.supervise(started_at).await
             }
-            Ok(ContainerState::Exited(exit)) => Ok(End::Exited(Some(exit))),
-            Ok(ContainerState::Created { .. }) => Err(Refusal::Failed(
+            Ok(ContainerState::Exited(exit)) => Ok(StopReason::Exited(Some(exit))),
+            Ok(ContainerState::Created { .. }) => Err(TaskError::Failed(
                 "the agent stopped while the container was starting".to_owned(),
                 137,
             )),
-            Ok(ContainerState::Dead) | Err(RuntimeError::Missing(_)) => Ok(End::Exited(None)),
-            Err(error) => Err(Refusal::Failed(error.to_string(), 137)),
+            Ok(ContainerState::Dead) | Err(RuntimeError::Missing(_)) => {
+                Ok(StopReason::Exited(None))
+            }
+            Err(error) => Err(TaskError::Failed(error.to_string(), 137)),
         }
     }
 
@@ -325,10 +333,10 @@ impl Worker {
     }
 
     /// Supervises the container until it exits, is shut down, becomes unhealthy or loses a port.
-    async fn supervise(&mut self, started_at: SystemTime) -> Result<End, Refusal> {
-        let image = container::made_of(&self.node, &self.task.id).await;
+    async fn supervise(&mut self, started_at: SystemTime) -> Result<StopReason, TaskError> {
+        let image = container::image_of(&self.node, &self.task.id).await;
         let image = image.as_ref().and_then(|image| image.health_check.as_ref());
-        let check = health::Check::of(&self.spec(), image);
+        let check = health::Check::resolve(&self.spec(), image);
         match &check {
             // A previous agent already reported it as running, so keep that timestamp.
             _ if self.status.state() == TaskState::Running => self.publish(),
@@ -349,8 +357,8 @@ impl Worker {
         let node = self.node.clone();
         let id = self.task.id.clone();
         let mut desired = self.desired.clone();
-        let overtaken = Self::until_overtaken(self.overtaken.clone());
-        tokio::pin!(overtaken);
+        let port_conflict = Self::until_port_conflict(self.port_conflict.clone());
+        tokio::pin!(port_conflict);
         let (verdicts, mut inbox) = tokio::sync::mpsc::channel(1);
         let checks = check
             .map(|check| tokio::spawn(health::run(self.node.clone(), id.clone(), check, verdicts)))
@@ -359,39 +367,39 @@ impl Worker {
         tokio::pin!(exit);
         let end = loop {
             tokio::select! {
-                exit = &mut exit => break End::Exited(exit.ok().flatten()),
-                () = Self::until_unwanted(&mut desired) => break End::Unwanted,
-                by = &mut overtaken => break End::Overtaken(by),
+                exit = &mut exit => break StopReason::Exited(exit.ok().flatten()),
+                () = Self::until_shutdown(&mut desired) => break StopReason::Shutdown,
+                conflict = &mut port_conflict => break StopReason::PortConflict(conflict),
                 Some(verdict) = inbox.recv() => match verdict {
                     // Keep the timestamp of a task that was healthy before the agent restarted.
-                    health::Verdict::Healthy if self.status.state() == TaskState::Running => {
+                    health::HealthUpdate::Healthy if self.status.state() == TaskState::Running => {
                         self.status.set_health(Health::Healthy);
                         self.publish();
                     }
-                    health::Verdict::Healthy => {
+                    health::HealthUpdate::Healthy => {
                         self.status.set_health(Health::Healthy);
                         self.report(TaskState::Running, "running");
                     }
-                    health::Verdict::NotYet(_) if self.status.state() == TaskState::Running => {}
-                    health::Verdict::NotYet(output) => {
+                    health::HealthUpdate::Starting(_) if self.status.state() == TaskState::Running => {}
+                    health::HealthUpdate::Starting(output) => {
                         self.status.message = format!("health check: {output}");
                         self.publish();
                     }
-                    health::Verdict::Unhealthy(output) => {
+                    health::HealthUpdate::Unhealthy(output) => {
                         // Leave the health of a task that never became healthy unchanged, so that
                         // the managers can tell that it never came up.
                         if self.status.state() == TaskState::Running {
                             self.status.set_health(Health::Unhealthy);
                         }
-                        break End::Unhealthy(output);
+                        break StopReason::Unhealthy(output);
                     }
                 },
             }
         };
         drop(checks);
         match end {
-            End::Exited(_) => {}
-            End::Unwanted | End::Unhealthy(_) | End::Overtaken(_) => {
+            StopReason::Exited(_) => {}
+            StopReason::Shutdown | StopReason::Unhealthy(_) | StopReason::PortConflict(_) => {
                 stop(&self.node, &self.task, None, None).await;
             }
         }
@@ -404,64 +412,66 @@ impl Worker {
 
     fn is_fenced_off(&self, exit: ExitStatus) -> bool {
         let killed = exit.signal == Some(Signal::SIGKILL as i32) && !exit.oom_killed;
-        self.is_fenced() && killed && self.node.lease.has_run_out()
+        self.is_fenced() && killed && self.node.lease.is_expired()
     }
 
     /// Saves the final status, releases the container's resources, and then reports the status,
     /// which frees its address. Saving comes first because the exit status is otherwise lost if the
     /// agent restarts.
-    async fn finish(&mut self, outcome: Result<End, Refusal>) {
+    async fn finish(&mut self, outcome: Result<StopReason, TaskError>) {
         let exit = match &outcome {
-            Ok(End::Exited(exit)) => *exit,
+            Ok(StopReason::Exited(exit)) => *exit,
             // Collect the exit status of the stopped container.
-            Ok(End::Unwanted | End::Unhealthy(_) | End::Overtaken(_)) => {
+            Ok(StopReason::Shutdown | StopReason::Unhealthy(_) | StopReason::PortConflict(_)) => {
                 self.node.runtime.wait(&self.task.id).await.unwrap_or_default()
             }
             Err(_) => None,
         };
         let from = self.status.state();
         let ran = outcome.is_ok();
-        self.status.exit_code = exit.map(|exit| exit.code).or(ran.then_some(UNKNOWN_END));
+        self.status.exit_code = exit.map(|exit| exit.code).or(ran.then_some(UNKNOWN_EXIT_CODE));
         self.status.oom_killed = exit.is_some_and(|exit| exit.oom_killed);
         self.status.pid = 0;
         self.status.ports.clear();
         let unwanted = *self.desired.borrow() > TaskState::Running;
         let restarted = self.node.restarts.take(&self.task.id);
         let (state, message, error) = match outcome {
-            Ok(End::Unwanted) | Err(Refusal::Unwanted) => {
+            Ok(StopReason::Shutdown) | Err(TaskError::Shutdown) => {
                 (TaskState::Shutdown, "shut down", String::new())
             }
-            Ok(End::Exited(_)) if unwanted => (TaskState::Shutdown, "shut down", String::new()),
+            Ok(StopReason::Exited(_)) if unwanted => {
+                (TaskState::Shutdown, "shut down", String::new())
+            }
             // A shutdown that the managers did not request makes them replace the task.
-            Ok(End::Exited(_)) if restarted => {
+            Ok(StopReason::Exited(_)) if restarted => {
                 (TaskState::Shutdown, "restarted manually", String::new())
             }
-            Ok(End::Exited(Some(exit))) if exit.code == 0 => {
+            Ok(StopReason::Exited(Some(exit))) if exit.code == 0 => {
                 (TaskState::Complete, "finished", String::new())
             }
-            Ok(End::Exited(Some(exit))) if self.is_fenced_off(exit) => (
+            Ok(StopReason::Exited(Some(exit))) if self.is_fenced_off(exit) => (
                 TaskState::Failed,
                 "failed",
                 "the fencing lease expired because no manager was reachable".to_owned(),
             ),
-            Ok(End::Exited(exit)) => (TaskState::Failed, "failed", describe(exit)),
-            Ok(End::Unhealthy(output)) => {
+            Ok(StopReason::Exited(exit)) => (TaskState::Failed, "failed", describe(exit)),
+            Ok(StopReason::Unhealthy(output)) => {
                 (TaskState::Failed, "failed", format!("health check failed: {output}"))
             }
-            Ok(End::Overtaken(by)) => (TaskState::Failed, "failed", by),
-            Err(Refusal::Failed(error, code)) => {
+            Ok(StopReason::PortConflict(conflict)) => (TaskState::Failed, "failed", conflict),
+            Err(TaskError::Failed(error, code)) => {
                 self.status.exit_code = Some(code);
                 (TaskState::Failed, "failed", error)
             }
-            Err(Refusal::Rejected(error)) => (TaskState::Rejected, "rejected", error),
+            Err(TaskError::Rejected(error)) => (TaskState::Rejected, "rejected", error),
         };
         self.status.error = error;
         shorten(&mut self.status);
         self.set(SystemTime::now(), state, TaskActivity::None, message);
-        self.keep();
+        self.save();
         cleanup::release_run(&self.node, &self.task.id).await;
         let desired = *self.desired.borrow();
-        storage_reuse::leave(&self.node, &self.task, desired).await;
+        storage_reuse::release_layer(&self.node, &self.task, desired).await;
         self.log(from);
         self.node.reports.put(&self.task.id, self.status.clone());
     }

@@ -11,25 +11,27 @@ use shoal_proto::v1::Platform;
 use super::Job;
 
 /// Makes each job depend on the jobs that build the images its Dockerfile references.
-pub(super) fn find<C>(jobs: &mut [Job<C>]) {
-    let makers: BTreeMap<String, usize> = jobs
+pub(super) fn add_dependencies<C>(jobs: &mut [Job<C>]) {
+    let producers: BTreeMap<String, usize> = jobs
         .iter()
         .enumerate()
         .flat_map(|(number, job)| job.spec.tags.iter().map(move |tag| (tag.clone(), number)))
         .collect();
     for number in 0..jobs.len() {
-        for name in named(&jobs[number]) {
-            let Some(&maker) = makers.get(&image_name::tagged(&name)) else { continue };
+        for name in referenced_images(&jobs[number]) {
+            let Some(&producer) = producers.get(&image_name::with_default_tag(&name)) else {
+                continue;
+            };
             // Do not create a cycle. Images that reference each other must already exist.
-            if maker != number && !needs(jobs, maker, number) {
-                jobs[number].needs.entry(name).or_insert(maker);
+            if producer != number && !depends_on(jobs, producer, number) {
+                jobs[number].needs.entry(name).or_insert(producer);
             }
         }
     }
 }
 
 /// Returns whether job `one` depends on job `other`, directly or transitively.
-fn needs<C>(jobs: &[Job<C>], one: usize, other: usize) -> bool {
+fn depends_on<C>(jobs: &[Job<C>], one: usize, other: usize) -> bool {
     let (mut seen, mut next) = (BTreeSet::new(), vec![one]);
     while let Some(job) = next.pop() {
         next.extend(jobs[job].needs.values().copied().filter(|need| seen.insert(*need)));
@@ -39,7 +41,7 @@ fn needs<C>(jobs: &[Job<C>], one: usize, other: usize) -> bool {
 
 /// Returns the images that the Dockerfile's target needs. Errors are ignored because the agent
 /// reports them.
-fn named<C>(job: &Job<C>) -> BTreeSet<String> {
+fn referenced_images<C>(job: &Job<C>) -> BTreeSet<String> {
     let spec = &job.spec;
     let Some(text) = &spec.dockerfile else { return BTreeSet::new() };
     let Ok(file) = Dockerfile::parse(&spec.dockerfile_name, text) else { return BTreeSet::new() };
@@ -58,7 +60,7 @@ fn named<C>(job: &Job<C>) -> BTreeSet<String> {
     let mut images = BTreeSet::new();
     for &number in &plan.order {
         let copied = file.stages[number].instructions.iter().filter_map(|one| match &one.kind {
-            Kind::Copy(copy) => plan.origin(number, copy.from.as_deref()?, &one.place).ok(),
+            Kind::Copy(copy) => plan.origin(number, copy.from.as_deref()?, &one.location).ok(),
             _ => None,
         });
         let origins = copied.chain([plan.stages[number].base.clone()]);
@@ -79,7 +81,7 @@ mod tests {
     fn job(tag: &str, dockerfile: &str) -> Job<()> {
         let spec = BuildSpec {
             dockerfile: Some(dockerfile.to_owned()),
-            tags: vec![image_name::tagged(tag)],
+            tags: vec![image_name::with_default_tag(tag)],
             args: [("BASE".to_owned(), "app".to_owned())].into(),
             ..BuildSpec::default()
         };
@@ -95,7 +97,7 @@ mod tests {
             job("one", "FROM two\n"),
             job("two", "FROM one\n"),
         ];
-        find(&mut jobs);
+        add_dependencies(&mut jobs);
         let needs = |number: usize| {
             let needs = jobs[number].needs.iter().map(|(name, job)| format!("{name} {job}"));
             needs.collect::<Vec<_>>().join(", ")

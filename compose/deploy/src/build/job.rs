@@ -37,21 +37,21 @@ impl<C> Job<C> {
 
 /// Returns one job for each distinct build in `builds`, with the dependencies between the jobs.
 ///
-/// # Errors
-/// Returns [`DeployError::InvalidBuild`] with a diagnostic for each build whose inputs cannot be opened.
+/// # Errors Returns [`DeployError::InvalidBuild`] with a diagnostic for each build whose inputs
+/// cannot be opened.
 pub fn jobs<S: ProjectSource>(
     source: &S,
     stack: &Stack,
     builds: &[&ServiceBuild],
 ) -> Result<Vec<Job<S::Context>>, DeployError> {
-    let mut different: Vec<&ServiceBuild> = Vec::new();
+    let mut distinct: Vec<&ServiceBuild> = Vec::new();
     for &build in builds {
-        if !different.iter().any(|other| is_same(other, build)) {
-            different.push(build);
+        if !distinct.iter().any(|other| is_same(other, build)) {
+            distinct.push(build);
         }
     }
     let (mut jobs, mut errors) = (Vec::new(), Errors::default());
-    for (build, opened) in different.iter().zip(source.open_builds(stack, &different)) {
+    for (build, opened) in distinct.iter().zip(source.open_builds(stack, &distinct)) {
         match opened {
             Ok(job) => jobs.push(job),
             Err(error) => errors.push(build.diagnostic(with_causes(&*error))),
@@ -60,11 +60,11 @@ pub fn jobs<S: ProjectSource>(
     if !errors.as_slice().is_empty() {
         return Err(DeployError::InvalidBuild { errors });
     }
-    for (number, build) in different.iter().enumerate() {
+    for (number, build) in distinct.iter().enumerate() {
         for (name, context) in &build.additional_contexts {
             let Some(other) = context.strip_prefix("service:") else { continue };
             let base = builds.iter().find(|build| build.name == other);
-            let base = base.and_then(|base| different.iter().position(|one| is_same(one, base)));
+            let base = base.and_then(|base| distinct.iter().position(|one| is_same(one, base)));
             match (base, image_of(stack, other)) {
                 (Some(base), _) => drop(jobs[number].needs.insert(name.clone(), base)),
                 (None, Some(image)) => {
@@ -74,7 +74,7 @@ pub fn jobs<S: ProjectSource>(
             }
         }
     }
-    bases::find(&mut jobs);
+    bases::add_dependencies(&mut jobs);
     // A lone job needs no label.
     if let [job] = &mut jobs[..] {
         job.name.clear();

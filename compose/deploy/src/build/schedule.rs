@@ -10,7 +10,7 @@ use tokio::task::{JoinError, JoinSet};
 use super::{BuildContext, Job};
 
 /// Capacity of the progress event channel.
-const BACKLOG: usize = 256;
+const CHANNEL_CAPACITY: usize = 256;
 
 /// Sends a build's progress, tagged with the index of its job.
 pub type ProgressSender = mpsc::Sender<(usize, Progress)>;
@@ -37,9 +37,11 @@ pub enum BuildError<E> {
     Task(#[from] JoinError),
 }
 
-/// Runs each job after its dependencies, at most `limit` at a time, and returns the results in job order.
+/// Runs each job after its dependencies, at most `limit` at a time, and returns the results in job
+/// order.
 ///
-/// `start` sends one job and its contexts to the agent. Dropping the returned future cancels all builds.
+/// `start` sends one job and its contexts to the agent. Dropping the returned future cancels all
+/// builds.
 ///
 /// # Errors
 /// Fails on a dependency cycle, or as soon as one build fails, which cancels the other builds.
@@ -54,7 +56,7 @@ where
     E: Send + 'static,
     F: Future<Output = Result<BuildDone, E>> + Send + 'static,
 {
-    let (sender, mut updates) = mpsc::channel(BACKLOG);
+    let (sender, mut updates) = mpsc::channel(CHANNEL_CAPACITY);
     let mut running = JoinSet::new();
     let mut results: Vec<Option<BuildDone>> = vec![None; jobs.len()];
     let mut waiting: Vec<usize> = (0..jobs.len()).collect();
@@ -85,20 +87,20 @@ where
     Ok(results.into_iter().flatten().collect())
 }
 
-fn is_ready<C>(job: &Job<C>, made: &[Option<BuildDone>]) -> bool {
-    job.needs.values().all(|other| made.get(*other).is_some_and(Option::is_some))
+fn is_ready<C>(job: &Job<C>, built: &[Option<BuildDone>]) -> bool {
+    job.needs.values().all(|other| built.get(*other).is_some_and(Option::is_some))
 }
 
 /// Returns a copy of `job` with its dependencies resolved to the built images.
 fn with_images<C: BuildContext>(
     job: &Job<C>,
     jobs: &[Job<C>],
-    made: &[Option<BuildDone>],
+    built: &[Option<BuildDone>],
 ) -> Job<C> {
     let mut job = job.clone();
     for (context, other) in std::mem::take(&mut job.needs) {
         let tag = jobs[other].spec.tags.first().map(String::as_str).unwrap_or_default();
-        let digest = made[other].as_ref().map(|done| done.digest.as_str()).unwrap_or_default();
+        let digest = built[other].as_ref().map(|done| done.digest.as_str()).unwrap_or_default();
         job.contexts.insert(context, C::image(format!("{tag}@{digest}")));
     }
     job

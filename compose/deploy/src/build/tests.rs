@@ -23,21 +23,21 @@ fn selection_includes_base_images() {
     let stack = load(&MemoryProject::new(FILE), None).unwrap();
     let names = |services: &[&str], with_dependencies| -> String {
         let services: Vec<String> = services.iter().map(|name| (*name).to_owned()).collect();
-        let chosen = chosen(&stack, &services, with_dependencies).unwrap();
+        let chosen = select_builds(&stack, &services, with_dependencies).unwrap();
         chosen.iter().map(|build| build.name.as_str()).collect::<Vec<_>>().join(" ")
     };
     assert_eq!(names(&[], false), "web same base worker");
     assert_eq!(names(&["web"], false), "web base");
     assert_eq!(names(&["web"], true), "web base worker");
     assert_eq!(names(&["db"], true), "");
-    assert!(chosen(&stack, &["none".to_owned()], false).is_err());
+    assert!(select_builds(&stack, &["none".to_owned()], false).is_err());
 }
 
 #[test]
 fn shared_image_is_built_once_and_pinned_everywhere() {
     let source = MemoryProject::new(FILE);
     let mut stack = load(&source, None).unwrap();
-    let builds = chosen(&stack, &[], false).unwrap();
+    let builds = select_builds(&stack, &[], false).unwrap();
     let jobs = jobs(&source, &stack, &builds).unwrap();
     let names: Vec<&str> = jobs.iter().map(|job| job.name.as_str()).collect();
     assert_eq!(names, ["web", "base", "worker"]);
@@ -67,7 +67,7 @@ fn skips_platforms_without_nodes() {
         };
         names.iter().map(one).collect()
     };
-    for (asked, used, built) in [
+    for (requested, used, built) in [
         (&["linux/amd64", "linux/arm64"][..], &["linux/amd64"][..], &["linux/amd64"][..]),
         (
             &["linux/amd64", "linux/arm64"],
@@ -77,9 +77,9 @@ fn skips_platforms_without_nodes() {
         (&["linux/arm64"], &["linux/amd64"], &["linux/arm64"]),
         (&["linux/arm64", "linux/386"], &["linux/amd64"], &["linux/arm64", "linux/386"]),
     ] {
-        let mut platforms = of(asked);
-        only_for(&mut platforms, &of(used));
-        assert_eq!(platforms, of(built), "{asked:?} on {used:?}");
+        let mut platforms = of(requested);
+        retain_used_platforms(&mut platforms, &of(used));
+        assert_eq!(platforms, of(built), "{requested:?} on {used:?}");
     }
 }
 
@@ -87,7 +87,7 @@ fn skips_platforms_without_nodes() {
 async fn a_job_starts_after_its_base_and_receives_its_digest() {
     let source = MemoryProject::new(FILE);
     let stack = load(&source, None).unwrap();
-    let mut jobs = jobs(&source, &stack, &chosen(&stack, &[], false).unwrap()).unwrap();
+    let mut jobs = jobs(&source, &stack, &select_builds(&stack, &[], false).unwrap()).unwrap();
     let start = |_, job: Job<String>, _| async move {
         let digest = job.contexts.get("base").cloned().unwrap_or(job.name);
         Ok::<_, ()>(BuildDone { digest, ..BuildDone::default() })

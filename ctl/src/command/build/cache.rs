@@ -8,8 +8,8 @@ use shoal_proto::v1::{BuildCacheEntry, ListBuildCacheRequest, PruneBuildCacheReq
 use shoal_proto::{ByteSize, Timestamp};
 
 use crate::client::Client;
-use crate::command::Ids;
-use crate::command::prune::{Only, section, total};
+use crate::command::ListArgs;
+use crate::command::prune::{PruneFilter, print_deleted, print_reclaimed};
 use crate::ui::confirm::confirm;
 use crate::ui::listing::{Format, Row, Table};
 use crate::ui::{output, time};
@@ -18,7 +18,7 @@ use crate::ui::{output, time};
 #[derive(Debug, Args)]
 pub(crate) struct Du {
     #[command(flatten)]
-    ids: Ids,
+    ids: ListArgs,
     /// Do not truncate output
     #[arg(long, alias = "verbose")]
     no_trunc: bool,
@@ -44,10 +44,10 @@ pub(crate) struct Prune {
 impl Prune {
     /// Creates options for an already confirmed prune. Returns `None` if there is a label filter,
     /// because cache entries have no labels.
-    pub(in crate::command) fn with(all: bool, only: &Only) -> Option<Self> {
-        let is_of_labels = !(only.labels().is_empty() && only.without_labels().is_empty());
+    pub(in crate::command) fn confirmed(all: bool, only: &PruneFilter) -> Option<Self> {
+        let has_label_filter = !(only.labels().is_empty() && only.without_labels().is_empty());
         let prune = Self { all, filter: only.until(), reserved_space: ByteSize(0), force: true };
-        (!is_of_labels).then_some(prune)
+        (!has_label_filter).then_some(prune)
     }
 }
 
@@ -71,7 +71,7 @@ pub(in crate::command) async fn prune(
     }
     let mut freed = 0;
     let code = remove_unused(client, args, &mut freed).await?;
-    total(freed)?;
+    print_reclaimed(freed)?;
     Ok(code)
 }
 
@@ -87,7 +87,7 @@ pub(in crate::command) async fn remove_unused(
         keep_bytes: args.reserved_space.0,
     };
     let pruned = client.builds.prune_build_cache(request).await?.into_inner();
-    section("build cache objects", &pruned.removed)?;
+    print_deleted("build cache objects", &pruned.removed)?;
     *freed += pruned.freed_bytes;
     Ok(ExitCode::SUCCESS)
 }
@@ -100,7 +100,7 @@ pub(in crate::command) async fn entries(
 }
 
 const TABLE: Table<'_> = Table {
-    heads: &[
+    headers: &[
         ("ID", "ID"),
         ("CacheType", "TYPE"),
         ("Size", "SIZE"),
@@ -114,15 +114,15 @@ const TABLE: Table<'_> = Table {
 };
 
 /// Maximum number of characters shown of a step description.
-const DESCRIPTION: usize = 60;
+const MAX_DESCRIPTION_LEN: usize = 60;
 
-fn row(entry: &BuildCacheEntry, whole: bool) -> Row {
-    let description = match whole {
+fn row(entry: &BuildCacheEntry, no_trunc: bool) -> Row {
+    let description = match no_trunc {
         true => entry.description.clone(),
-        false => output::cut(&entry.description, DESCRIPTION),
+        false => output::truncate(&entry.description, MAX_DESCRIPTION_LEN),
     };
     let fields = object! {
-        "ID": output::short(&entry.id, whole),
+        "ID": output::short(&entry.id, no_trunc),
         "CacheType": &entry.kind,
         "Size": ByteSize(entry.size_bytes).to_string(),
         "CreatedSince": time::ago(entry.created_at.as_ref()),

@@ -10,18 +10,18 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context, anyhow, bail};
 use rustix::fs::ResolveFlags;
-use shoal_files::{Folder, split};
+use shoal_files::{SafeDir, split};
 use shoal_proto::v1::build_context::Source as Wire;
-use shoal_proto::v1::{BuildContext, HeldFile};
+use shoal_proto::v1::{BuildContext, ClientFile};
 
-use crate::host::untrusted_path::{Foreign, leads_out, read_all};
+use crate::host::untrusted_path::{UntrustedDirs, is_symlink_escape, read_all};
 
 /// Default Dockerfile names, in lookup order.
-const USUAL: [&str; 3] = ["Dockerfile", "dockerfile", "Containerfile"];
+const DEFAULT_DOCKERFILES: [&str; 3] = ["Dockerfile", "dockerfile", "Containerfile"];
 /// Maximum Dockerfile size in bytes.
-const MOST: u64 = 4 << 20;
+const MAX_DOCKERFILE_BYTES: u64 = 4 << 20;
 /// Number of bytes needed to detect an archive (tar(5), "Header").
-const HEAD: usize = 512;
+const TAR_HEADER_LEN: usize = 512;
 
 /// A build's contexts by name. The main context has an empty name.
 pub(in crate::command) type Contexts = BTreeMap<String, Source>;
@@ -29,10 +29,10 @@ pub(in crate::command) type Contexts = BTreeMap<String, Source>;
 /// The source of a build context.
 #[derive(Debug, Clone)]
 pub(crate) enum Source {
-    Folder(Arc<Held>),
+    Dir(Arc<ContextDir>),
     Archive(Archive),
     /// URL of a Git repository or archive.
-    Address(String),
+    Url(String),
     Image(String),
 }
 
@@ -59,36 +59,41 @@ impl Archive {
 
 /// An open context directory. Renaming or replacing its path does not affect the build.
 #[derive(Debug)]
-pub(crate) struct Held {
-    pub(super) folder: Folder,
+pub(crate) struct ContextDir {
+    pub(super) dir: SafeDir,
     pub(super) path: PathBuf,
     /// Ignore rules that override the directory's `.dockerignore`.
     pub(super) ignore: Option<String>,
-    /// Untrusted directories, from [`Foreign::named`].
-    pub(super) written: Vec<PathBuf>,
+    /// Untrusted directories, from [`UntrustedDirs::named`].
+    pub(super) untrusted_dirs: Vec<PathBuf>,
 }
 
-impl Held {
-    pub(in crate::command) fn open(path: &Path, foreign: &Foreign) -> anyhow::Result<Self> {
-        let folder = foreign.folder(path).map_err(|error| match error.kind() {
+impl ContextDir {
+    pub(in crate::command) fn open(path: &Path, untrusted: &UntrustedDirs) -> anyhow::Result<Self> {
+        let dir = untrusted.open_dir(path).map_err(|error| match error.kind() {
             ErrorKind::NotADirectory => {
                 anyhow!("{} is not a directory; use -f to specify a Dockerfile", path.display())
             }
             _ => anyhow!("cannot read directory {}: {error}", path.display()),
         })?;
-        Ok(Self { folder, path: path.to_owned(), ignore: None, written: foreign.named() })
+        Ok(Self {
+            dir,
+            path: path.to_owned(),
+            ignore: None,
+            untrusted_dirs: untrusted.extra_dirs(),
+        })
     }
 
     /// Converts the directory to a context source that uses the Dockerfile's ignore rules.
-    pub(in crate::command) fn source(self, script: &Script) -> Source {
-        Source::Folder(Arc::new(Self { ignore: script.ignore.clone(), ..self }))
+    pub(in crate::command) fn source(self, dockerfile: &Dockerfile) -> Source {
+        Source::Dir(Arc::new(Self { ignore: dockerfile.ignore.clone(), ..self }))
     }
 
     /// Returns the effective ignore rules in `.dockerignore` syntax.
-    pub(super) fn rules(&self) -> anyhow::Result<String> {
+    pub(super) fn ignore_rules(&self) -> anyhow::Result<String> {
         let how = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
-        let own = || match self.folder.regular_of_host(".dockerignore".as_ref(), how) {
-            Ok(file) => limited(file.ok_or_else(|| io::Error::other("not a regular file"))?),
+        let own = || match self.dir.resolve_file_checked(".dockerignore".as_ref(), how) {
+            Ok(file) => read_limited(file.ok_or_else(|| io::Error::other("not a regular file"))?),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
             Err(error) => Err(error),
         };
@@ -97,15 +102,15 @@ impl Held {
     }
 
     /// Returns the `HOSTNAME:PATH` key under which a remote agent caches this context.
-    fn name(&self) -> String {
+    fn cache_key(&self) -> String {
         let path = self.path.canonicalize().unwrap_or_else(|_| self.path.clone());
         format!("{}:{}", rustix::system::uname().nodename().to_string_lossy(), path.display())
     }
 
-    fn wire(&self) -> anyhow::Result<HeldFile> {
-        let found = self.folder.stat()?;
-        Ok(HeldFile {
-            descriptor: u32::try_from(self.folder.as_fd().as_raw_fd())?,
+    fn to_proto(&self) -> anyhow::Result<ClientFile> {
+        let found = self.dir.stat()?;
+        Ok(ClientFile {
+            descriptor: u32::try_from(self.dir.as_fd().as_raw_fd())?,
             device: found.st_dev,
             inode: found.st_ino,
             path: self.path.display().to_string(),
@@ -121,7 +126,7 @@ impl shoal_deploy::build::BuildContext for Source {
 
 impl Source {
     /// Parses a value of `--build-context` or of `additional_contexts` in a compose file.
-    pub(in crate::command) fn parse(text: &str, foreign: &Foreign) -> anyhow::Result<Self> {
+    pub(in crate::command) fn parse(text: &str, untrusted: &UntrustedDirs) -> anyhow::Result<Self> {
         if let Some(image) = text.strip_prefix("docker-image://") {
             return Ok(Self::Image(image.to_owned()));
         }
@@ -131,42 +136,41 @@ impl Source {
                  then use docker-image://NAME"
             );
         }
-        match is_address(text) {
-            true => Ok(Self::Address(text.to_owned())),
-            false => Ok(Self::Folder(Arc::new(Held::open(Path::new(text), foreign)?))),
+        match is_url(text) {
+            true => Ok(Self::Url(text.to_owned())),
+            false => Ok(Self::Dir(Arc::new(ContextDir::open(Path::new(text), untrusted)?))),
         }
     }
 
-    /// Converts the source to its protobuf form. `sent` selects uploading over reading directories
-    /// in place.
-    pub(super) fn wire(&self, sent: bool) -> anyhow::Result<BuildContext> {
+    /// Converts the source to its protobuf form. `upload` selects uploading over reading
+    /// directories in place.
+    pub(super) fn to_proto(&self, upload: bool) -> anyhow::Result<BuildContext> {
         let source = match self {
-            Self::Folder(held) if !sent => Wire::Folder(held.wire()?),
-            Self::Folder(held) => Wire::Listed(held.name()),
+            Self::Dir(context_dir) if !upload => Wire::Directory(context_dir.to_proto()?),
+            Self::Dir(context_dir) => Wire::Listed(context_dir.cache_key()),
             Self::Archive(_) => Wire::Sent(true),
-            Self::Address(address) => Wire::Url(address.clone()),
+            Self::Url(address) => Wire::Url(address.clone()),
             Self::Image(image) => Wire::Image(image.clone()),
         };
         let written = match self {
-            Self::Folder(held) if !sent => held.written.as_slice(),
+            Self::Dir(context_dir) if !upload => context_dir.untrusted_dirs.as_slice(),
             _ => &[],
         };
         let written = written.iter().map(|path| path.as_os_str().as_encoded_bytes().to_vec());
-        Ok(BuildContext { source: Some(source), written: written.collect() })
+        Ok(BuildContext { source: Some(source), writable_dirs: written.collect() })
     }
 }
 
 /// Returns whether Docker treats `text` as a remote context (moby,
 /// `builder/remotecontext/urlutil`).
-pub(in crate::command) fn is_address(text: &str) -> bool {
-    const BEGINNINGS: [&str; 6] =
-        ["http://", "https://", "git://", "ssh://", "git@", "github.com/"];
-    BEGINNINGS.iter().any(|beginning| text.starts_with(beginning))
+pub(in crate::command) fn is_url(text: &str) -> bool {
+    const PREFIXES: [&str; 6] = ["http://", "https://", "git://", "ssh://", "git@", "github.com/"];
+    PREFIXES.iter().any(|prefix| text.starts_with(prefix))
 }
 
 /// The Dockerfile of a build.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(in crate::command) struct Script {
+pub(in crate::command) struct Dockerfile {
     /// Name shown in messages. If `text` is `None`, also the Dockerfile's path within the context.
     pub(in crate::command) name: String,
     pub(in crate::command) text: Option<String>,
@@ -174,62 +178,64 @@ pub(in crate::command) struct Script {
     pub(in crate::command) ignore: Option<String>,
 }
 
-impl Script {
+impl Dockerfile {
     /// Reads a context's Dockerfile. `file` is relative to the context; if it is `None`, the
     /// default names are tried.
     ///
     /// The user may name a file outside the context, but symlinks may not escape it: the context
     /// may be untrusted, and error messages reveal lines of the file.
-    pub(in crate::command) fn of(
-        folder: &Path,
+    pub(in crate::command) fn from_context(
+        dir: &Path,
         file: Option<&Path>,
-        foreign: &Foreign,
+        untrusted: &UntrustedDirs,
     ) -> anyhow::Result<Self> {
         let is_named = file.is_some();
         let file = match file {
             Some(file) => file,
             None => {
-                let found = USUAL.into_iter().find(|name| folder.join(name).exists());
+                let found = DEFAULT_DOCKERFILES.into_iter().find(|name| dir.join(name).exists());
                 found.map(Path::new).ok_or_else(|| {
-                    anyhow!("there is no Dockerfile in {}; specify one with -f", folder.display())
+                    anyhow!("there is no Dockerfile in {}; specify one with -f", dir.display())
                 })?
             }
         };
-        let path = folder.join(file);
-        let name = path.strip_prefix(folder).unwrap_or(&path).display().to_string();
-        Self::at(folder, &path, name, foreign, is_named)
+        let path = dir.join(file);
+        let name = path.strip_prefix(dir).unwrap_or(&path).display().to_string();
+        Self::load(dir, &path, name, untrusted, is_named)
     }
 
     /// Reads the Dockerfile at `path`, which is relative to the working directory and may be inside
     /// the context. Messages refer to it as `name`.
-    pub(in crate::command) fn named(
-        folder: &Path,
+    pub(in crate::command) fn from_path(
+        dir: &Path,
         path: &Path,
         name: String,
-        foreign: &Foreign,
+        untrusted: &UntrustedDirs,
     ) -> anyhow::Result<Self> {
-        Self::at(folder, path, name, foreign, true)
+        Self::load(dir, path, name, untrusted, true)
     }
 
-    fn at(
-        folder: &Path,
+    fn load(
+        dir: &Path,
         path: &Path,
         name: String,
-        foreign: &Foreign,
+        untrusted: &UntrustedDirs,
         is_named: bool,
     ) -> anyhow::Result<Self> {
-        let context = foreign.and([folder]);
+        let context = untrusted.with([dir]);
         // The user did not name the adjacent files, so treat the Dockerfile's directory as
         // untrusted.
-        let beside = context.and([Path::new(".").join(split(path).0)]);
+        let siblings = context.with([Path::new(".").join(split(path).0)]);
         Self::open(path, name, |wanted| {
             let opened = if is_named && wanted == path {
-                context.file(wanted)
+                context.open_file(wanted)
             } else {
-                beside.unnamed_file(wanted)
+                siblings.open_implicit_file(wanted)
             };
-            opened.map_err(|error| match leads_out(&error) {
-                true => io::Error::other("a symlink points outside the build context; specify its target directly"),
+            opened.map_err(|error| match is_symlink_escape(&error) {
+                true => io::Error::other(
+                    "a symlink points outside the build context; specify its target directly",
+                ),
                 false => error,
             })
         })
@@ -260,14 +266,15 @@ fn text(file: fs::File) -> io::Result<String> {
     // Avoid showing a raw OS error number for a directory.
     match file.metadata()?.is_dir() {
         true => Err(ErrorKind::IsADirectory.into()),
-        false => limited(file),
+        false => read_limited(file),
     }
 }
 
 /// Reads text with a size limit, since the input may be an endless pipe or device.
-pub(super) fn limited(file: impl Read) -> io::Result<String> {
-    let too_large = || io::Error::other(format!("the file is larger than {} MiB", MOST >> 20));
-    let bytes = read_all(file, MOST)?.ok_or_else(too_large)?;
+pub(super) fn read_limited(file: impl Read) -> io::Result<String> {
+    let too_large =
+        || io::Error::other(format!("the file is larger than {} MiB", MAX_DOCKERFILE_BYTES >> 20));
+    let bytes = read_all(file, MAX_DOCKERFILE_BYTES)?.ok_or_else(too_large)?;
     // Tolerate legacy encodings in comments, such as an author's name.
     let is_read =
         |line: &[u8]| line.trim_ascii_start().starts_with(b"#") || str::from_utf8(line).is_ok();
@@ -278,7 +285,7 @@ pub(super) fn limited(file: impl Read) -> io::Result<String> {
 }
 
 /// The standard input of `ctl build -`.
-pub(super) enum Piped<R> {
+pub(super) enum StdinInput<R> {
     Dockerfile(String),
     Archive(Chain<Cursor<Vec<u8>>, R>),
 }
@@ -288,14 +295,14 @@ pub(super) enum Piped<R> {
 /// # Errors
 ///
 /// Returns an error if the input cannot be read or is neither.
-pub(super) fn piped<R: Read>(mut input: R) -> io::Result<Piped<R>> {
-    let mut head = Vec::with_capacity(HEAD);
-    input.by_ref().take(HEAD as u64).read_to_end(&mut head)?;
+pub(super) fn detect_input<R: Read>(mut input: R) -> io::Result<StdinInput<R>> {
+    let mut head = Vec::with_capacity(TAR_HEADER_LEN);
+    input.by_ref().take(TAR_HEADER_LEN as u64).read_to_end(&mut head)?;
     let is_archive = is_archive(&head);
     let all = Cursor::new(head).chain(input);
     match is_archive {
-        true => Ok(Piped::Archive(all)),
-        false => limited(all).map(Piped::Dockerfile),
+        true => Ok(StdinInput::Archive(all)),
+        false => read_limited(all).map(StdinInput::Dockerfile),
     }
 }
 
@@ -308,9 +315,9 @@ fn is_archive(head: &[u8]) -> bool {
             // The checksum field itself is summed as spaces.
             u32::from(if (148..156).contains(&index) { b' ' } else { *byte })
         });
-        header.cksum().is_ok_and(|told| told == sum.sum::<u32>())
+        header.cksum().is_ok_and(|checksum| checksum == sum.sum::<u32>())
     };
-    MAGIC.iter().any(|magic| head.starts_with(magic)) || (head.len() == HEAD && is_tar())
+    MAGIC.iter().any(|magic| head.starts_with(magic)) || (head.len() == TAR_HEADER_LEN && is_tar())
 }
 
 #[cfg(test)]
@@ -324,24 +331,30 @@ mod tests {
         header.set_size(1);
         archive.append_data(&mut header, "a", &b"b"[..]).unwrap();
         let archive = archive.into_inner().unwrap();
-        let Piped::Archive(mut whole) = piped(&archive[..]).unwrap() else { panic!("expected an archive") };
+        let StdinInput::Archive(mut whole) = detect_input(&archive[..]).unwrap() else {
+            panic!("expected an archive")
+        };
         let mut read = Vec::new();
         whole.read_to_end(&mut read).unwrap();
         assert_eq!(read, archive);
-        assert!(matches!(piped(&b"\x1f\x8b\x08\0"[..]), Ok(Piped::Archive(_))));
+        assert!(matches!(detect_input(&b"\x1f\x8b\x08\0"[..]), Ok(StdinInput::Archive(_))));
         for text in ["", "FROM scratch\n", &"# long\n".repeat(200)] {
-            assert!(matches!(piped(text.as_bytes()), Ok(Piped::Dockerfile(own)) if own == text));
+            assert!(
+                matches!(detect_input(text.as_bytes()), Ok(StdinInput::Dockerfile(own)) if own == text)
+            );
         }
-        assert!(piped(&b"\xff\xfe"[..]).is_err() && piped(&b"# M\xfcller\n"[..]).is_ok());
+        assert!(
+            detect_input(&b"\xff\xfe"[..]).is_err() && detect_input(&b"# M\xfcller\n"[..]).is_ok()
+        );
     }
 
     #[test]
     fn finds_default_dockerfile_and_its_dockerignore() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let of = |file: Option<&str>| {
-            Script::of(folder.path(), file.map(Path::new), &Foreign::default())
+            Dockerfile::from_context(dir.path(), file.map(Path::new), &UntrustedDirs::default())
         };
-        let write = |name: &str| fs::write(folder.path().join(name), name).unwrap();
+        let write = |name: &str| fs::write(dir.path().join(name), name).unwrap();
         assert!(of(None).unwrap_err().to_string().contains("there is no Dockerfile in"));
         for name in ["Containerfile", "Dockerfile", "Dockerfile.dockerignore", "other"] {
             write(name);
@@ -350,48 +363,53 @@ mod tests {
         assert_eq!(usual.text.as_deref(), Some("Dockerfile"));
         assert_eq!(usual.ignore.as_deref(), Some("Dockerfile.dockerignore"));
         let other = of(Some("other")).unwrap();
-        let expected = Script { name: "other".into(), text: Some("other".into()), ignore: None };
+        let expected =
+            Dockerfile { name: "other".into(), text: Some("other".into()), ignore: None };
         assert_eq!(other, expected);
         assert!(format!("{:#}", of(Some("none")).unwrap_err()).contains("/none: "));
-        fs::create_dir(folder.path().join("folder")).unwrap();
+        fs::create_dir(dir.path().join("folder")).unwrap();
         let refused = format!("{:#}", of(Some("folder")).unwrap_err());
         assert!(refused.ends_with("is a directory"), "{refused}");
     }
 
     #[test]
     fn context_symlinks_cannot_expose_host_files() {
-        let (folder, host) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let (dir, host) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let secret = host.path().join("secret");
         fs::write(&secret, "secret").unwrap();
         let link = |target: &Path, name: &str| {
-            std::os::unix::fs::symlink(target, folder.path().join(name)).unwrap();
+            std::os::unix::fs::symlink(target, dir.path().join(name)).unwrap();
         };
         let of = |file: Option<&str>| {
-            Script::of(folder.path(), file.map(Path::new), &Foreign::default())
+            Dockerfile::from_context(dir.path(), file.map(Path::new), &UntrustedDirs::default())
         };
         link(&secret, "Dockerfile");
         let refused = format!("{:#}", of(None).unwrap_err());
         assert!(refused.contains("a symlink points outside the build context"), "{refused}");
-        let named = Script::named(
-            folder.path(),
-            &folder.path().join("Dockerfile"),
+        let named = Dockerfile::from_path(
+            dir.path(),
+            &dir.path().join("Dockerfile"),
             String::new(),
-            &Foreign::default(),
+            &UntrustedDirs::default(),
         );
         assert!(named.is_err(), "an explicit path must not follow the symlink either");
         // Symlinked parent directories and ignore files are rejected too.
         link(host.path(), "out");
-        fs::write(folder.path().join("own"), "own").unwrap();
+        fs::write(dir.path().join("own"), "own").unwrap();
         assert!(of(Some("out/secret")).is_err() && of(Some("own")).is_ok());
         link(&secret, "own.dockerignore");
         assert!(of(Some("own")).is_err());
         // Symlinks within the context and explicit paths outside it are allowed.
         link(Path::new("own"), "other");
         assert_eq!(of(Some("other")).unwrap().text.as_deref(), Some("own"));
-        fs::create_dir(folder.path().join("sub")).unwrap();
+        fs::create_dir(dir.path().join("sub")).unwrap();
         for (context, file) in [("sub/..", "other"), ("sub", "../other")] {
-            Script::of(&folder.path().join(context), Some(Path::new(file)), &Foreign::default())
-                .unwrap();
+            Dockerfile::from_context(
+                &dir.path().join(context),
+                Some(Path::new(file)),
+                &UntrustedDirs::default(),
+            )
+            .unwrap();
         }
         assert_eq!(of(secret.to_str()).unwrap().text.as_deref(), Some("secret"));
     }
@@ -399,10 +417,10 @@ mod tests {
     #[test]
     fn detects_remote_context_by_prefix() {
         for address in ["https://a/b.git#c:d", "git@a:b.git", "github.com/a/b"] {
-            assert!(is_address(address), "{address}");
+            assert!(is_url(address), "{address}");
         }
         for path in [".", "github.com", "/srv/http:"] {
-            assert!(!is_address(path), "{path}");
+            assert!(!is_url(path), "{path}");
         }
     }
 }

@@ -8,14 +8,14 @@ use anyhow::{Context, bail};
 use shoal_proto::v1::build_output::Kind;
 use tokio::task::JoinHandle;
 
-use crate::command::container::copy::Chunks;
-use crate::command::container::copy::unpack::Unpack;
+use crate::command::container::copy::ChunkReader;
+use crate::command::container::copy::unpack::Extractor;
 use crate::command::container::mount::fields;
-use crate::host::atomic_file::Unfinished;
-use crate::host::untrusted_path::{Foreign, How};
+use crate::host::atomic_file::AtomicFile;
+use crate::host::untrusted_path::{ResolveMode, UntrustedDirs};
 
 /// Number of archive chunks buffered for the extractor.
-const BACKLOG: usize = 8;
+const CHANNEL_CAPACITY: usize = 8;
 
 /// A parsed `-o` option.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,17 +32,17 @@ pub(in crate::command) struct Export {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Target {
     /// No archive is produced.
-    Nowhere,
+    Discard,
     Stdout,
     File(PathBuf),
     /// The archive is extracted into this directory.
-    Folder(PathBuf),
+    Dir(PathBuf),
 }
 
 impl Export {
     /// Returns the default output, the node's image store.
     pub(in crate::command) fn image() -> Self {
-        Self { kind: Kind::Image, target: Target::Nowhere, names: Vec::new(), push: false }
+        Self { kind: Kind::Image, target: Target::Discard, names: Vec::new(), push: false }
     }
 
     /// Parses an output: fields such as `type=local,dest=DIR`, a bare directory, or `-` for a tar
@@ -53,7 +53,7 @@ impl Export {
             export.kind = Kind::Files;
             export.target = match text {
                 "-" => Target::Stdout,
-                folder => Target::Folder(folder.into()),
+                dir => Target::Dir(dir.into()),
             };
             return Ok(export);
         }
@@ -95,12 +95,12 @@ impl Export {
         };
         let is_unpacked = unpacked.unwrap_or(kind == "local");
         export.target = match (export.kind, dest.as_deref()) {
-            (Kind::Image | Kind::None, _) => Target::Nowhere,
+            (Kind::Image | Kind::None, _) => Target::Discard,
             (_, None | Some("" | "-")) if is_unpacked => {
                 return Err(format!("type={kind} requires a directory: dest=DIR"));
             }
             (_, None | Some("" | "-")) => Target::Stdout,
-            (_, Some(folder)) if is_unpacked => Target::Folder(folder.into()),
+            (_, Some(dir)) if is_unpacked => Target::Dir(dir.into()),
             (_, Some(file)) => Target::File(file.into()),
         };
         Ok(export)
@@ -109,23 +109,23 @@ impl Export {
 
 /// Adds an output file's directory to the untrusted set, because an earlier build may have been
 /// extracted there.
-pub(super) fn around_result(file: &Path, foreign: &Foreign) -> Foreign {
-    foreign.and([Path::new(".").join(shoal_files::split(file).0)])
+pub(super) fn with_output_dir(file: &Path, untrusted: &UntrustedDirs) -> UntrustedDirs {
+    untrusted.with([Path::new(".").join(shoal_files::split(file).0)])
 }
 
 /// A destination that receives an exported archive in chunks.
 pub(super) enum Sink {
-    Nowhere,
+    Discard,
     Stdout,
-    File(Box<Unfinished>),
-    Folder { pieces: SyncSender<Vec<u8>>, unpacking: JoinHandle<anyhow::Result<()>> },
+    File(Box<AtomicFile>),
+    Dir { chunks: SyncSender<Vec<u8>>, unpacking: JoinHandle<anyhow::Result<()>> },
 }
 
 impl Sink {
     /// Opens the destination, so that errors surface before the build starts.
-    pub(super) fn open(target: &Target, foreign: &Foreign) -> anyhow::Result<Self> {
+    pub(super) fn open(target: &Target, untrusted: &UntrustedDirs) -> anyhow::Result<Self> {
         Ok(match target {
-            Target::Nowhere => Self::Nowhere,
+            Target::Discard => Self::Discard,
             Target::Stdout if io::stdout().is_terminal() => {
                 bail!(
                     "refusing to write an archive to a terminal; set dest=FILE or redirect the \
@@ -133,34 +133,34 @@ impl Sink {
                 )
             }
             Target::Stdout => Self::Stdout,
-            Target::File(path) => {
-                Self::File(Unfinished::discreet(path, &around_result(path, foreign))?.into())
-            }
-            Target::Folder(folder) => Self::folder(folder, foreign)?,
+            Target::File(path) => Self::File(
+                AtomicFile::private_if_new(path, &with_output_dir(path, untrusted))?.into(),
+            ),
+            Target::Dir(dir) => Self::dir(dir, untrusted)?,
         })
     }
 
-    fn folder(folder: &Path, foreign: &Foreign) -> anyhow::Result<Self> {
-        foreign
-            .find(folder, How::MakeFolders)
-            .with_context(|| format!("cannot create {}", folder.display()))?;
-        let unpack = Unpack::new("/.", folder, true, false, foreign)?;
-        let (pieces, received) = sync_channel(BACKLOG);
+    fn dir(dir: &Path, untrusted: &UntrustedDirs) -> anyhow::Result<Self> {
+        untrusted
+            .resolve(dir, ResolveMode::CreateDirs)
+            .with_context(|| format!("cannot create {}", dir.display()))?;
+        let unpack = Extractor::new("/.", dir, true, false, untrusted)?;
+        let (chunks, received) = sync_channel(CHANNEL_CAPACITY);
         // If interrupted, the blocking task removes partial files before the process exits.
-        let unpack = move || unpack.run(Chunks::new(received), "");
+        let unpack = move || unpack.run(ChunkReader::new(received), "");
         let unpacking = tokio::task::spawn_blocking(unpack);
-        Ok(Self::Folder { pieces, unpacking })
+        Ok(Self::Dir { chunks, unpacking })
     }
 
-    pub(super) fn write(&mut self, piece: &[u8]) -> anyhow::Result<()> {
+    pub(super) fn write(&mut self, chunk: &[u8]) -> anyhow::Result<()> {
         match self {
-            Self::Nowhere => Ok(()),
-            Self::Stdout => Ok(io::stdout().write_all(piece)?),
-            Self::File(file) => file.write(piece),
-            Self::Folder { pieces, .. } => {
+            Self::Discard => Ok(()),
+            Self::Stdout => Ok(io::stdout().write_all(chunk)?),
+            Self::File(file) => file.write(chunk),
+            Self::Dir { chunks, .. } => {
                 // Blocks while the extractor is behind. If it has failed, `finish` returns the
                 // error.
-                let _ = tokio::task::block_in_place(|| pieces.send(piece.to_vec()));
+                let _ = tokio::task::block_in_place(|| chunks.send(chunk.to_vec()));
                 Ok(())
             }
         }
@@ -169,11 +169,11 @@ impl Sink {
     /// Waits until the output is completely written.
     pub(super) async fn finish(self) -> anyhow::Result<()> {
         match self {
-            Self::Nowhere => Ok(()),
+            Self::Discard => Ok(()),
             Self::Stdout => Ok(io::stdout().flush()?),
             Self::File(file) => file.finish(),
-            Self::Folder { pieces, unpacking } => {
-                drop(pieces);
+            Self::Dir { chunks, unpacking } => {
+                drop(chunks);
                 unpacking.await?
             }
         }
@@ -188,16 +188,16 @@ mod tests {
     fn parses_docker_output_syntax() {
         let of = |text: &str| Export::parse(text).unwrap();
         for (text, kind, target) in [
-            ("out", Kind::Files, Target::Folder("out".into())),
+            ("out", Kind::Files, Target::Dir("out".into())),
             ("-", Kind::Files, Target::Stdout),
-            ("type=local,dest=out", Kind::Files, Target::Folder("out".into())),
+            ("type=local,dest=out", Kind::Files, Target::Dir("out".into())),
             ("type=tar,dest=a.tar", Kind::Files, Target::File("a.tar".into())),
             ("type=tar", Kind::Files, Target::Stdout),
             ("type=oci,\"dest=a,b.tar\"", Kind::Oci, Target::File("a,b.tar".into())),
-            ("type=oci,dest=out,tar=false", Kind::Oci, Target::Folder("out".into())),
+            ("type=oci,dest=out,tar=false", Kind::Oci, Target::Dir("out".into())),
             ("type=docker,dest=-", Kind::Docker, Target::Stdout),
-            ("type=docker", Kind::Image, Target::Nowhere),
-            ("type=cacheonly", Kind::None, Target::Nowhere),
+            ("type=docker", Kind::Image, Target::Discard),
+            ("type=cacheonly", Kind::None, Target::Discard),
         ] {
             assert_eq!((of(text).kind, of(text).target), (kind, target), "{text}");
         }

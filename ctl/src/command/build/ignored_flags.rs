@@ -6,7 +6,7 @@ use clap::Args;
 use crate::ui::output;
 
 #[derive(Debug, Args)]
-pub(super) struct Moot {
+pub(super) struct IgnoredFlags {
     // Steps leave no intermediate containers, and their results stay cached while disk space
     // allows.
     #[arg(long, hide = true)]
@@ -53,13 +53,13 @@ pub(super) struct Moot {
     security_opt: Vec<String>,
 }
 
-impl Moot {
+impl IgnoredFlags {
     /// Prints a warning for each ignored option that is set.
-    pub(super) fn tell(&self) {
-        self.notes().iter().for_each(|what| output::note(format_args!("warning: {what}")));
+    pub(super) fn warn(&self) {
+        self.warnings().iter().for_each(|warning| output::note(format_args!("warning: {warning}")));
     }
 
-    fn notes(&self) -> Vec<&'static str> {
+    fn warnings(&self) -> Vec<&'static str> {
         let is_wanted = |attestation: &Option<String>| {
             !matches!(attestation.as_deref(), None | Some("false" | ""))
         };
@@ -87,10 +87,7 @@ impl Moot {
                 !self.attest.is_empty() || is_wanted(&self.provenance) || is_wanted(&self.sbom),
                 "--attest, --provenance and --sbom have no effect: attestations are not generated",
             ),
-            (
-                !self.annotation.is_empty(),
-                "--annotation has no effect: use --label instead",
-            ),
+            (!self.annotation.is_empty(), "--annotation has no effect: use --label instead"),
             (
                 limits.into_iter().any(Option::is_some),
                 "memory and CPU limits have no effect on builds: build steps share the node's \
@@ -101,7 +98,7 @@ impl Moot {
                 "--security-opt has no effect: use RUN --security=insecure together with --allow",
             ),
         ];
-        all.into_iter().filter(|(is_given, _)| *is_given).map(|(_, what)| what).collect()
+        all.into_iter().filter(|(is_given, _)| *is_given).map(|(_, warning)| warning).collect()
     }
 }
 
@@ -109,17 +106,17 @@ impl Moot {
 mod tests {
     use clap::Parser;
 
-    use super::Moot;
+    use super::IgnoredFlags;
 
     #[derive(Parser)]
     struct Line {
         #[command(flatten)]
-        moot: Moot,
+        ignored: IgnoredFlags,
     }
 
     #[test]
     fn warns_once_per_significant_ignored_flag() {
-        let notes = |line: &str| Line::parse_from(line.split(' ')).moot.notes().len();
+        let notes = |line: &str| Line::parse_from(line.split(' ')).ignored.warnings().len();
         assert_eq!(
             notes("build --rm --force-rm --provenance=false --sbom false --builder default"),
             0

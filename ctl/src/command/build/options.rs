@@ -15,18 +15,21 @@ use shoal_proto::spec::image_name;
 use shoal_proto::v1::build_output::Kind;
 use shoal_proto::v1::{BuildDone, BuildSpec, Platform, Ulimit};
 
-use super::context::{Archive, Contexts, Held, Piped, Script, Source, is_address, limited, piped};
-use super::export::{Export, Target, around_result};
-use super::ignored_flags::Moot;
+use super::context::{
+    Archive, ContextDir, Contexts, Dockerfile, Source, StdinInput, detect_input, is_url,
+    read_limited,
+};
+use super::export::{Export, Target, with_output_dir};
+use super::ignored_flags::IgnoredFlags;
 use super::progress::Style;
 use super::run::{Destination, Job, Outcome, build};
-use super::secret::{self, Named};
+use super::secret::{self, SecretOption};
 use crate::cli::platform::platform;
 use crate::client::Client;
 use crate::command::container::options::{self, build_args, pairs, ulimit};
 use crate::command::image::push::push;
-use crate::host::atomic_file::Unfinished;
-use crate::host::untrusted_path::Foreign;
+use crate::host::atomic_file::AtomicFile;
+use crate::host::untrusted_path::UntrustedDirs;
 use crate::ui::output;
 
 /// Variable that fixes the timestamps in build output (reproducible-builds.org).
@@ -55,7 +58,7 @@ pub(super) struct Options {
     build_context: Vec<String>,
     /// Secret for RUN --mount=type=secret: id=NAME,src=FILE or id=NAME,env=VARIABLE
     #[arg(long, value_name = "SECRET", value_parser = secret::parse)]
-    secret: Vec<Named>,
+    secret: Vec<SecretOption>,
     /// SSH agent socket for RUN --mount=type=ssh ("default" or NAME=SOCKET)
     #[arg(long, value_name = "AGENT")]
     ssh: Vec<String>,
@@ -121,27 +124,29 @@ pub(super) struct Options {
     #[arg(long, value_name = "FILE")]
     metadata_file: Option<PathBuf>,
     #[command(flatten)]
-    moot: Moot,
+    ignored: IgnoredFlags,
 }
 
 impl Options {
     pub(super) async fn run(self, client: &mut Client, context: &str) -> anyhow::Result<ExitCode> {
-        self.moot.tell();
+        self.ignored.warn();
         let exports = self.exports();
-        let foreign = &self.foreign(context);
-        let mut job = self.job(context, foreign)?;
-        self.check_results(foreign)?;
+        let untrusted = &self.untrusted_dirs(context);
+        let mut job = self.job(context, untrusted)?;
+        self.check_output_paths(untrusted)?;
         let style = if self.quiet { Style::Quiet } else { self.progress };
-        let mut made = BuildDone::default();
+        let mut built = BuildDone::default();
         for (number, export) in exports.iter().enumerate() {
             // Later outputs reuse the first build's cache.
             job.spec.no_cache &= number == 0;
             job.spec.pull &= number == 0;
-            job.spec.tags.extend(export.names.iter().map(|name| image_name::tagged(name)));
-            let destination = Destination { export: export.clone(), foreign: foreign.clone() };
+            job.spec
+                .tags
+                .extend(export.names.iter().map(|name| image_name::with_default_tag(name)));
+            let destination = Destination { export: export.clone(), untrusted: untrusted.clone() };
             match build(client, vec![job.clone()], &destination, style, NonZeroUsize::MIN).await? {
-                Outcome::Done(mut all) => made = all.pop().unwrap_or_default(),
-                Outcome::Ended(code) => return Ok(code),
+                Outcome::Done(mut all) => built = all.pop().unwrap_or_default(),
+                Outcome::Exit(code) => return Ok(code),
             }
             for name in job.spec.tags.iter().filter(|_| export.push) {
                 let digest = push(client, name, self.quiet).await?;
@@ -150,11 +155,11 @@ impl Options {
                 }
                 // Pushing compresses the layers and changes the digest. Users sign and deploy the
                 // registry's digest.
-                made.digest = digest;
+                built.digest = digest;
             }
         }
         if !job.spec.check {
-            self.tell(&made, &job.spec.tags, foreign)?;
+            self.report_result(&built, &job.spec.tags, untrusted)?;
         }
         Ok(ExitCode::SUCCESS)
     }
@@ -172,52 +177,55 @@ impl Options {
         exports
     }
 
-    fn foreign(&self, context: &str) -> Foreign {
+    fn untrusted_dirs(&self, context: &str) -> UntrustedDirs {
         let named = self.build_context.iter().filter_map(|text| Some(text.split_once('=')?.1));
         let outputs = self.output.iter().filter_map(|export| match &export.target {
-            Target::Folder(path) => Some(path.as_path()),
-            Target::File(_) | Target::Nowhere | Target::Stdout => None,
+            Target::Dir(path) => Some(path.as_path()),
+            Target::File(_) | Target::Discard | Target::Stdout => None,
         });
-        Foreign::default().and(named.chain([context]).map(Path::new).chain(outputs))
+        UntrustedDirs::default().with(named.chain([context]).map(Path::new).chain(outputs))
     }
 
     /// Validates the output paths before the build starts.
-    fn check_results(&self, foreign: &Foreign) -> anyhow::Result<()> {
+    fn check_output_paths(&self, untrusted: &UntrustedDirs) -> anyhow::Result<()> {
         let outputs = self.output.iter().filter_map(|export| match &export.target {
-            Target::File(path) | Target::Folder(path) => Some(path),
-            Target::Nowhere | Target::Stdout => None,
+            Target::File(path) | Target::Dir(path) => Some(path),
+            Target::Discard | Target::Stdout => None,
         });
         let mut results = outputs.chain(&self.iidfile).chain(&self.metadata_file);
-        results.try_for_each(|path| foreign.check(path).with_context(|| path.display().to_string()))
+        results
+            .try_for_each(|path| untrusted.check(path).with_context(|| path.display().to_string()))
     }
 
-    fn job(&self, context: &str, foreign: &Foreign) -> anyhow::Result<Job> {
-        let (script, mut contexts) = self.open(context, foreign)?;
+    fn job(&self, context: &str, untrusted: &UntrustedDirs) -> anyhow::Result<Job> {
+        let (dockerfile, mut contexts) = self.open(context, untrusted)?;
         for text in &self.build_context {
             let Some((name, source)) = text.split_once('=') else {
-                bail!("invalid --build-context {text:?}: expected NAME=DIR, NAME=URL or \
-                     NAME=docker-image://IMAGE");
+                bail!(
+                    "invalid --build-context {text:?}: expected NAME=DIR, NAME=URL or \
+                     NAME=docker-image://IMAGE"
+                );
             };
-            contexts.insert(name.to_owned(), Source::parse(source, foreign)?);
+            contexts.insert(name.to_owned(), Source::parse(source, untrusted)?);
         }
         let args: BTreeMap<String, String> = build_args(&self.build_arg)?;
         let ssh = self.ssh.iter().map(|text| {
             let (id, socket) = text.split_once('=').unwrap_or((text, ""));
-            secret::ssh(if id.is_empty() { "default" } else { id }, socket, foreign)
+            secret::ssh(if id.is_empty() { "default" } else { id }, socket, untrusted)
         });
         let mut entitlements = self.allow.clone();
         if self.network == "host" {
             entitlements.push("network.host".to_owned());
         }
         let spec = BuildSpec {
-            dockerfile: script.text,
-            dockerfile_name: script.name,
-            ignore: script.ignore,
+            dockerfile: dockerfile.text,
+            dockerfile_name: dockerfile.name,
+            ignore: dockerfile.ignore,
             target: self.target.clone().unwrap_or_default(),
             labels: pairs(&self.label),
-            tags: self.tag.iter().map(|name| image_name::tagged(name)).collect(),
+            tags: self.tag.iter().map(|name| image_name::with_default_tag(name)).collect(),
             platforms: self.platform.clone(),
-            secrets: self.secret.iter().map(|one| one.read(foreign)).collect::<Result<_, _>>()?,
+            secrets: self.secret.iter().map(|one| one.read(untrusted)).collect::<Result<_, _>>()?,
             ssh: ssh.collect::<Result<_, _>>()?,
             no_cache: self.no_cache,
             no_cache_filter: self.no_cache_filter.clone(),
@@ -238,77 +246,87 @@ impl Options {
     }
 
     /// Opens the Dockerfile and the main context.
-    fn open(&self, context: &str, foreign: &Foreign) -> anyhow::Result<(Script, Contexts)> {
+    fn open(
+        &self,
+        context: &str,
+        untrusted: &UntrustedDirs,
+    ) -> anyhow::Result<(Dockerfile, Contexts)> {
         let main = |source| Contexts::from([(String::new(), source)]);
         let file = self.file.as_deref();
-        let typed = || -> anyhow::Result<Script> {
-            let text =
-                limited(io::stdin()).context("cannot read the Dockerfile from standard input")?;
-            Ok(Script { name: "Dockerfile".to_owned(), text: Some(text), ignore: None })
+        let from_stdin = || -> anyhow::Result<Dockerfile> {
+            let text = read_limited(io::stdin())
+                .context("cannot read the Dockerfile from standard input")?;
+            Ok(Dockerfile { name: "Dockerfile".to_owned(), text: Some(text), ignore: None })
         };
         // For a remote or streamed context, `-f` is a path within the context.
-        let there = || Script { name: file.unwrap_or_default().to_owned(), ..Script::default() };
+        let from_context =
+            || Dockerfile { name: file.unwrap_or_default().to_owned(), ..Dockerfile::default() };
         match (context, file) {
             ("-", Some("-")) => {
                 bail!("cannot read both the Dockerfile and the context from standard input")
             }
-            ("-", _) => match piped(io::stdin()).context("cannot read standard input")? {
-                Piped::Dockerfile(text) if file.is_none() => {
+            ("-", _) => match detect_input(io::stdin()).context("cannot read standard input")? {
+                StdinInput::Dockerfile(text) if file.is_none() => {
                     let name = "Dockerfile".to_owned();
-                    Ok((Script { name, text: Some(text), ignore: None }, Contexts::new()))
+                    Ok((Dockerfile { name, text: Some(text), ignore: None }, Contexts::new()))
                 }
-                Piped::Dockerfile(_) => {
+                StdinInput::Dockerfile(_) => {
                     bail!("cannot use -f: standard input is a Dockerfile, not a context archive")
                 }
-                Piped::Archive(archive) => {
-                    Ok((there(), main(Source::Archive(Archive::new(archive)))))
+                StdinInput::Archive(archive) => {
+                    Ok((from_context(), main(Source::Archive(Archive::new(archive)))))
                 }
             },
-            (address, _) if is_address(address) => {
-                let script = if file == Some("-") { typed()? } else { there() };
-                Ok((script, main(Source::Address(address.to_owned()))))
+            (address, _) if is_url(address) => {
+                let dockerfile = if file == Some("-") { from_stdin()? } else { from_context() };
+                Ok((dockerfile, main(Source::Url(address.to_owned()))))
             }
-            (folder, _) => {
-                let folder = Path::new(folder);
+            (dir, _) => {
+                let dir = Path::new(dir);
                 // Report a missing context before a missing Dockerfile.
-                let held = Held::open(folder, foreign)?;
-                let script = match file {
-                    Some("-") => typed()?,
+                let context_dir = ContextDir::open(dir, untrusted)?;
+                let dockerfile = match file {
+                    Some("-") => from_stdin()?,
                     // Try the working directory, as Docker does, and then the context, as Podman
                     // does.
                     Some(file) if Path::new(file).exists() => {
-                        Script::named(folder, Path::new(file), file.to_owned(), foreign)?
+                        Dockerfile::from_path(dir, Path::new(file), file.to_owned(), untrusted)?
                     }
-                    file => Script::of(folder, file.map(Path::new), foreign)?,
+                    file => Dockerfile::from_context(dir, file.map(Path::new), untrusted)?,
                 };
-                let source = held.source(&script);
-                Ok((script, main(source)))
+                let source = context_dir.source(&dockerfile);
+                Ok((dockerfile, main(source)))
             }
         }
     }
 
     /// Prints the image ID in quiet mode and writes `--iidfile` and `--metadata-file`.
-    fn tell(&self, made: &BuildDone, tags: &[String], foreign: &Foreign) -> anyhow::Result<()> {
-        if self.quiet && !made.id.is_empty() {
-            output::line(&made.id)?;
+    fn report_result(
+        &self,
+        built: &BuildDone,
+        tags: &[String],
+        untrusted: &UntrustedDirs,
+    ) -> anyhow::Result<()> {
+        if self.quiet && !built.id.is_empty() {
+            output::line(&built.id)?;
         }
         if let Some(path) = &self.iidfile {
-            write(path, &made.id, foreign)?;
+            write(path, &built.id, untrusted)?;
         }
         if let Some(path) = &self.metadata_file {
             let metadata = json!({
-                "containerimage.config.digest": made.id,
-                "containerimage.digest": made.digest,
+                "containerimage.config.digest": built.id,
+                "containerimage.digest": built.digest,
                 "image.name": tags.join(","),
             });
-            write(path, &format!("{metadata:#}\n"), foreign)?;
+            write(path, &format!("{metadata:#}\n"), untrusted)?;
         }
         Ok(())
     }
 }
 
-fn write(path: &Path, text: &str, foreign: &Foreign) -> anyhow::Result<()> {
-    let mut file = Unfinished::new(path, &around_result(path, foreign))?;
+fn write(path: &Path, text: &str, untrusted: &UntrustedDirs) -> anyhow::Result<()> {
+    let mut file = AtomicFile::new(path, &with_output_dir(path, untrusted))?;
     file.write(text.as_bytes())?;
     file.finish()
 }

@@ -10,19 +10,19 @@ use rustix::fs::FileType;
 use shoal_dockerfile::{Ignore, Matches};
 use shoal_files::{Entry, Packer, Walk, kind};
 use shoal_proto::v1::build_request::Request;
-use shoal_proto::v1::{BuildRequest, ContextArchive, ContextList, KeptFiles, ListedFile};
+use shoal_proto::v1::{BuildRequest, CachedFiles, ContextArchive, ContextList, ListedFile};
 use tokio::sync::mpsc::Sender;
 
-use super::context::{Contexts, Held, Source};
-use super::context_manifest::{Kept, listed};
+use super::context::{ContextDir, Contexts, Source};
+use super::context_manifest::{CachedFiles, manifest_entry};
 
 /// Target size in bytes of an archive message.
-const CHUNK: usize = 128 << 10;
+const CHUNK_SIZE: usize = 128 << 10;
 /// Maximum number of manifest entries per message. A path can be up to 4 KiB.
-const LISTED: usize = 500;
+const MAX_MANIFEST_BATCH: usize = 500;
 
-/// Uploads the local contexts in sequence, blocking the calling thread. `answers` receives the
-/// agent's responses to manifests. `is_fresh` disregards the agent's cached files.
+/// Uploads the local contexts in sequence, blocking the calling thread. `responses` receives the
+/// agent's responses to manifests. `no_cache` disregards the agent's cached files.
 ///
 /// # Errors
 ///
@@ -31,18 +31,21 @@ const LISTED: usize = 500;
 pub(super) fn send(
     contexts: &Contexts,
     requests: &Sender<BuildRequest>,
-    answers: &Receiver<KeptFiles>,
-    is_fresh: bool,
+    responses: &Receiver<CachedFiles>,
+    no_cache: bool,
 ) -> anyhow::Result<()> {
     for (name, source) in contexts {
-        let mut messages = Messages { context: name, requests, buffer: Vec::with_capacity(CHUNK) };
+        let mut messages =
+            ContextWriter { context: name, requests, buffer: Vec::with_capacity(CHUNK_SIZE) };
         let sent = match source {
-            Source::Folder(held) => folder(held, &mut messages, answers, is_fresh),
+            Source::Dir(context_dir) => send_dir(context_dir, &mut messages, responses, no_cache),
             Source::Archive(archive) => match archive.take() {
-                Some(mut archive) => whole(&mut archive, &mut messages),
-                None => bail!("standard input can only be read once; run a separate build for each output"),
+                Some(mut archive) => send_archive(&mut archive, &mut messages),
+                None => bail!(
+                    "standard input can only be read once; run a separate build for each output"
+                ),
             },
-            Source::Address(_) | Source::Image(_) => continue,
+            Source::Url(_) | Source::Image(_) => continue,
         };
         match sent.and_then(|()| Ok(messages.finish()?)) {
             Err(error) if is_closed(&error) => return Ok(()),
@@ -57,31 +60,32 @@ fn is_closed(error: &anyhow::Error) -> bool {
     cause.is_some_and(|error| error.kind() == ErrorKind::BrokenPipe)
 }
 
-fn whole(archive: &mut dyn Read, messages: &mut Messages<'_>) -> anyhow::Result<()> {
+fn send_archive(archive: &mut dyn Read, messages: &mut ContextWriter<'_>) -> anyhow::Result<()> {
     io::copy(archive, messages).map(drop).map_err(|error| match error.kind() {
         ErrorKind::BrokenPipe => error.into(),
         _ => anyhow!("cannot read the archive: {error}"),
     })
 }
 
-fn folder(
-    held: &Held,
-    messages: &mut Messages<'_>,
-    answers: &Receiver<KeptFiles>,
-    is_fresh: bool,
+fn send_dir(
+    context_dir: &ContextDir,
+    messages: &mut ContextWriter<'_>,
+    responses: &Receiver<CachedFiles>,
+    no_cache: bool,
 ) -> anyhow::Result<()> {
-    let ignore = ignored(held)?;
+    let ignore = ignored(context_dir)?;
     let mut send = || {
         let mut list = Vec::new();
-        each(held, &ignore, |entry| {
-            list.push(listed(entry));
+        walk_included(context_dir, &ignore, |entry| {
+            list.push(manifest_entry(entry));
             Ok(())
         })?;
         messages.list(&list)?;
-        let answer = answers.recv().map_err(|_| ErrorKind::BrokenPipe)?;
-        let kept = Kept::of(&list, &if is_fresh { KeptFiles::default() } else { answer });
+        let response = responses.recv().map_err(|_| ErrorKind::BrokenPipe)?;
+        let cached =
+            CachedFiles::new(&list, &if no_cache { CachedFiles::default() } else { response });
         let mut packer = Packer::new(&mut *messages);
-        each(held, &ignore, |entry| match kept.has(entry)? {
+        walk_included(context_dir, &ignore, |entry| match cached.has(entry)? {
             true => Ok(()),
             false => packer.add_entry(&entry.path, entry),
         })?;
@@ -89,51 +93,51 @@ fn folder(
     };
     send().map_err(|error: io::Error| match error.kind() {
         ErrorKind::BrokenPipe => error.into(),
-        _ => anyhow!("cannot read directory {}: {error}", held.path.display()),
+        _ => anyhow!("cannot read directory {}: {error}", context_dir.path.display()),
     })
 }
 
-fn ignored(held: &Held) -> anyhow::Result<Ignore> {
-    let text = held.rules()?;
+fn ignored(context_dir: &ContextDir) -> anyhow::Result<Ignore> {
+    let text = context_dir.ignore_rules()?;
     Ignore::parse(".dockerignore", &text).map_err(|errors| anyhow!("{errors}"))
 }
 
 /// Visits every entry that is not ignored, preceded by its parent directories.
-fn each(
-    held: &Held,
+fn walk_included(
+    context_dir: &ContextDir,
     ignore: &Ignore,
-    mut take: impl FnMut(&Entry) -> io::Result<()>,
+    mut visit: impl FnMut(&Entry) -> io::Result<()>,
 ) -> io::Result<()> {
-    let mut walk = Walk::new(&held.folder);
+    let mut walk = Walk::new(&context_dir.dir);
     // Match state of each ancestor. An ignored ancestor's entry is deferred until a descendant is
     // included.
-    let mut above: Vec<(Matches, Option<Entry>)> = Vec::new();
+    let mut ancestors: Vec<(Matches, Option<Entry>)> = Vec::new();
     while let Some(entry) = walk.next()? {
-        above.truncate(entry.path.components().count() - 1);
+        ancestors.truncate(entry.path.components().count() - 1);
         let path = entry.path.to_string_lossy().into_owned();
-        let of_folder = above.last().map(|(matches, _)| matches.clone()).unwrap_or_default();
-        let matches = ignore.matches(&path, &of_folder);
-        let is_folder = kind(&entry.found) == FileType::Directory;
+        let of_dir = ancestors.last().map(|(matches, _)| matches.clone()).unwrap_or_default();
+        let matches = ignore.matches(&path, &of_dir);
+        let is_dir = kind(&entry.stat) == FileType::Directory;
         if matches.is_ignored() {
-            if is_folder && ignore.ignores_all_in(&path, &matches) {
-                walk.leave();
-            } else if is_folder {
-                above.push((matches, Some(entry)));
+            if is_dir && ignore.ignores_all_in(&path, &matches) {
+                walk.skip_dir();
+            } else if is_dir {
+                ancestors.push((matches, Some(entry)));
             }
             continue;
         }
-        for folder in above.iter_mut().filter_map(|(_, folder)| folder.take()) {
-            take(&folder)?;
+        for dir in ancestors.iter_mut().filter_map(|(_, dir)| dir.take()) {
+            visit(&dir)?;
         }
-        take(&entry).map_err(|error| about(&entry.path, error))?;
-        if is_folder {
-            above.push((matches, None));
+        visit(&entry).map_err(|error| with_path(&entry.path, error))?;
+        if is_dir {
+            ancestors.push((matches, None));
         }
     }
     Ok(())
 }
 
-fn about(path: &Path, error: io::Error) -> io::Error {
+fn with_path(path: &Path, error: io::Error) -> io::Error {
     match error.kind() {
         ErrorKind::BrokenPipe => error,
         kind => io::Error::new(kind, format!("{}: {error}", path.display())),
@@ -141,13 +145,13 @@ fn about(path: &Path, error: io::Error) -> io::Error {
 }
 
 /// A writer that streams one context as build request messages.
-struct Messages<'a> {
+struct ContextWriter<'a> {
     context: &'a str,
     requests: &'a Sender<BuildRequest>,
     buffer: Vec<u8>,
 }
 
-impl Messages<'_> {
+impl ContextWriter<'_> {
     fn send(&mut self) -> io::Result<()> {
         let data = std::mem::take(&mut self.buffer).into();
         let archive = ContextArchive { context: self.context.to_owned(), data };
@@ -155,7 +159,7 @@ impl Messages<'_> {
     }
 
     fn list(&self, files: &[ListedFile]) -> io::Result<()> {
-        files.chunks(LISTED).chain([&[][..]]).try_for_each(|files| {
+        files.chunks(MAX_MANIFEST_BATCH).chain([&[][..]]).try_for_each(|files| {
             let (context, files) = (self.context.to_owned(), files.to_vec());
             self.request(Request::List(ContextList { context, files }))
         })
@@ -173,10 +177,10 @@ impl Messages<'_> {
     }
 }
 
-impl Write for Messages<'_> {
+impl Write for ContextWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.buffer.extend_from_slice(bytes);
-        if self.buffer.len() >= CHUNK {
+        if self.buffer.len() >= CHUNK_SIZE {
             self.flush()?;
         }
         Ok(bytes.len())
@@ -205,10 +209,13 @@ mod tests {
         symlink("/etc", dir.path().join("link")).unwrap();
         let names = |ignore: Option<&str>| -> Vec<String> {
             let ignore = ignore.map(str::to_owned);
-            let held = Held { ignore, ..Held::open(dir.path(), &Default::default()).unwrap() };
+            let context_dir =
+                ContextDir { ignore, ..ContextDir::open(dir.path(), &Default::default()).unwrap() };
             let mut packer = Packer::new(Vec::new());
-            each(&held, &ignored(&held).unwrap(), |entry| packer.add_entry(&entry.path, entry))
-                .unwrap();
+            walk_included(&context_dir, &ignored(&context_dir).unwrap(), |entry| {
+                packer.add_entry(&entry.path, entry)
+            })
+            .unwrap();
             let archive = packer.finish().unwrap();
             let mut archive = tar::Archive::new(&archive[..]);
             let entries = archive.entries().unwrap();
@@ -232,8 +239,8 @@ mod tests {
             ("image".to_owned(), Source::Image("busybox".to_owned())),
             ("more".to_owned(), archive("two")),
         ]);
-        let (_, answers) = std::sync::mpsc::channel();
-        send(&contexts, &sender, &answers, false).unwrap();
+        let (_, responses) = std::sync::mpsc::channel();
+        send(&contexts, &sender, &responses, false).unwrap();
         drop(sender);
         let mut sent = Vec::new();
         while let Some(message) = messages.blocking_recv() {
@@ -242,7 +249,8 @@ mod tests {
         }
         let part = |name: &str, data: &str| (name.to_owned(), data.as_bytes().to_vec());
         assert_eq!(sent, [part("", "one"), part("", ""), part("more", "two"), part("more", "")]);
-        let again = send(&contexts, &tokio::sync::mpsc::channel(8).0, &answers, false).unwrap_err();
+        let again =
+            send(&contexts, &tokio::sync::mpsc::channel(8).0, &responses, false).unwrap_err();
         assert!(again.to_string().contains("can only be read once"));
     }
 }

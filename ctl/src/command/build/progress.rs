@@ -15,7 +15,7 @@ use crate::ui::output::{self, Frame};
 use steps::Steps;
 
 /// Minimum interval between terminal redraws.
-const REFRESH: Duration = Duration::from_millis(50);
+const REFRESH_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Progress output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
@@ -61,18 +61,18 @@ impl Display {
         Self { style, started, steps, begun, frame, drawn: None }
     }
 
-    pub(super) fn show(&mut self, build: usize, news: &Progress) {
+    pub(super) fn show(&mut self, build: usize, event: &Progress) {
         let now = SystemTime::now();
         let name = || self.steps.names.get(build).cloned().unwrap_or_default();
         match self.style {
-            Style::Json => output::record(&json::own(&name(), news)),
+            Style::Json => output::record(&json::native_event(&name(), event)),
             Style::Rawjson => {
-                let record = json::of_buildkit(&name(), news, &timestamp(now));
+                let record = json::buildkit_event(&name(), event, &timestamp(now));
                 record.iter().for_each(output::record);
             }
             _ => {}
         }
-        let lines = plain::lines(&mut self.steps, &mut self.begun, (build, news), now);
+        let lines = plain::lines(&mut self.steps, &mut self.begun, (build, event), now);
         if self.style == Style::Plain {
             lines.iter().for_each(output::note);
         }
@@ -80,23 +80,23 @@ impl Display {
 
     /// Redraws the terminal display, at most once per refresh interval.
     pub(super) fn draw(&mut self) {
-        let is_fresh = self.drawn.is_some_and(|at| at.elapsed() < REFRESH);
+        let is_fresh = self.drawn.is_some_and(|at| at.elapsed() < REFRESH_INTERVAL);
         if self.style == Style::Tty && !self.steps.all.is_empty() && !is_fresh {
-            self.picture(false);
+            self.render(false);
             self.drawn = Some(Instant::now());
         }
     }
 
-    fn picture(&mut self, whole: bool) {
-        let size = output::size();
+    fn render(&mut self, is_final: bool) {
+        let size = output::terminal_size();
         let now = SystemTime::now();
-        self.frame.draw(&tty::picture(&self.steps, self.started, now, size, whole));
+        self.frame.draw(&tty::render(&self.steps, self.started, now, size, is_final));
     }
 
     /// Draws the final frame and leaves it on screen.
-    pub(super) fn end(&mut self) {
+    pub(super) fn finish(&mut self) {
         if self.style == Style::Tty && !self.steps.all.is_empty() {
-            self.picture(true);
+            self.render(true);
         }
     }
 }

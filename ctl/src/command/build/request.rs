@@ -19,30 +19,30 @@ use super::pack;
 use super::run::{Destination, Job};
 
 /// Capacity of the request channel, in messages.
-const BACKLOG: usize = 8;
+const CHANNEL_CAPACITY: usize = 8;
 
 /// Runs a build and forwards its progress. Dropping the future cancels the build.
 ///
 /// # Errors
 ///
 /// Returns the agent's error as a [`Status`], or a local I/O error.
-pub(super) async fn call(
+pub(super) async fn run_build(
     mut builds: BuildsClient<Channel>,
     number: usize,
     job: Job,
     destination: Destination,
-    news: ProgressSender,
+    events: ProgressSender,
 ) -> anyhow::Result<BuildDone> {
-    let mut sink = Sink::open(&destination.export.target, &destination.foreign)?;
+    let mut sink = Sink::open(&destination.export.target, &destination.untrusted)?;
     let mut spec = job.spec;
     spec.output = Some(BuildOutput { kind: destination.export.kind.into() });
     // A streamed archive cannot be replayed, so upload all contexts on the first attempt.
-    let mut sent = job.contexts.values().any(|source| matches!(source, Source::Archive(_)));
+    let mut upload = job.contexts.values().any(|source| matches!(source, Source::Archive(_)));
     let done = loop {
-        let attempt = Attempt { builds: &mut builds, spec: &spec, contexts: &job.contexts, sent };
-        match attempt.run(&mut sink, &news, number).await? {
+        let attempt = Attempt { builds: &mut builds, spec: &spec, contexts: &job.contexts, upload };
+        match attempt.run(&mut sink, &events, number).await? {
             Some(done) => break done,
-            None => sent = true,
+            None => upload = true,
         }
     };
     sink.finish().await?;
@@ -54,7 +54,7 @@ struct Attempt<'a> {
     spec: &'a BuildSpec,
     contexts: &'a Contexts,
     /// Whether directories are uploaded instead of read in place by the agent.
-    sent: bool,
+    upload: bool,
 }
 
 impl Attempt<'_> {
@@ -63,15 +63,15 @@ impl Attempt<'_> {
     async fn run(
         self,
         sink: &mut Sink,
-        news: &ProgressSender,
+        events: &ProgressSender,
         number: usize,
     ) -> anyhow::Result<Option<BuildDone>> {
-        let (requests, stream) = mpsc::channel(BACKLOG);
+        let (requests, stream) = mpsc::channel(CHANNEL_CAPACITY);
         let spec = Request::Spec(self.request()?);
         requests.send(BuildRequest { request: Some(spec) }).await?;
         let (failed, failure) = oneshot::channel();
         let (answer, answers) = std::sync::mpsc::channel();
-        if self.sent {
+        if self.upload {
             let (contexts, is_fresh) = (self.contexts.clone(), self.spec.no_cache);
             // The thread is detached so that Ctrl-C works while it is blocked on stdin.
             thread::spawn(move || {
@@ -88,29 +88,29 @@ impl Attempt<'_> {
                 has_begun = true;
                 match step.progress {
                     Some(Progress::Archive(piece)) => sink.write(&piece)?,
-                    Some(Progress::Kept(files)) => drop(answer.send(files)),
+                    Some(Progress::CachedFiles(files)) => drop(answer.send(files)),
                     Some(Progress::Done(done)) => {
-                        news.send((number, Progress::Done(done.clone()))).await?;
+                        events.send((number, Progress::Done(done.clone()))).await?;
                         return Ok(done);
                     }
-                    Some(told) => news.send((number, told)).await?,
+                    Some(progress) => events.send((number, progress)).await?,
                     None => {}
                 }
             }
             bail!("the agent closed the build stream without a result")
         };
-        let worked = tokio::select! {
+        let result = tokio::select! {
             biased;
             Ok(error) = failure => return Err(error),
-            worked = work => worked,
+            result = work => result,
         };
-        let is_elsewhere = |error: &anyhow::Error| {
+        let needs_upload = |error: &anyhow::Error| {
             let status = error.downcast_ref::<Status>();
             status.is_some_and(|status| status.code() == Code::FailedPrecondition)
         };
-        match worked {
-            Err(error) if !self.sent && !has_begun && is_elsewhere(&error) => Ok(None),
-            worked => worked.map(Some),
+        match result {
+            Err(error) if !self.upload && !has_begun && needs_upload(&error) => Ok(None),
+            result => result.map(Some),
         }
     }
 
@@ -118,11 +118,11 @@ impl Attempt<'_> {
         let mut spec = self.spec.clone();
         // Always read `.dockerignore` on the client. If that fails, the agent reports the error
         // when the build needs the directory.
-        if let Some(Source::Folder(held)) = self.contexts.get("") {
-            spec.ignore = spec.ignore.or_else(|| held.rules().ok());
+        if let Some(Source::Dir(dir)) = self.contexts.get("") {
+            spec.ignore = spec.ignore.or_else(|| dir.ignore_rules().ok());
         }
         for (name, source) in self.contexts {
-            let context = source.wire(self.sent)?;
+            let context = source.to_proto(self.upload)?;
             match name.as_str() {
                 "" => spec.context = Some(context),
                 name => drop(spec.additional_contexts.insert(name.to_owned(), context)),

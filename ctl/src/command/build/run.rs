@@ -16,16 +16,16 @@ use tonic::Status;
 use super::context::Source;
 use super::export::Export;
 use super::progress::{Display, Style};
-use super::request::call;
+use super::request::run_build;
 use crate::client::Client;
 use crate::host::credentials;
-use crate::host::untrusted_path::Foreign;
+use crate::host::untrusted_path::UntrustedDirs;
 use crate::ui::output;
 
 /// Interval at which elapsed times are redrawn.
-const TICK: Duration = Duration::from_millis(100);
+const TICK_INTERVAL: Duration = Duration::from_millis(100);
 /// Exit code after Ctrl-C (128 + SIGINT).
-const INTERRUPTED: u8 = 130;
+const EXIT_INTERRUPTED: u8 = 130;
 
 /// A build whose contexts come from this machine.
 pub(in crate::command) type Job = shoal_deploy::build::Job<Source>;
@@ -35,18 +35,18 @@ pub(in crate::command) type Job = shoal_deploy::build::Job<Source>;
 pub(in crate::command) struct Destination {
     pub(super) export: Export,
     /// Untrusted directories that the output path may pass through.
-    pub(super) foreign: Foreign,
+    pub(super) untrusted: UntrustedDirs,
 }
 
 impl Destination {
     /// Returns the destination that stores the result as an image on the node.
     pub(in crate::command) fn image() -> Self {
-        Self { export: Export::image(), foreign: Foreign::default() }
+        Self { export: Export::image(), untrusted: UntrustedDirs::default() }
     }
 }
 
 /// Adds the user's proxy settings and the credentials for the registries that the build references.
-fn log_in(job: &mut Job) {
+fn add_credentials(job: &mut Job) {
     for (name, value) in credentials::proxies() {
         job.spec.args.entry(name).or_insert(value);
     }
@@ -61,7 +61,7 @@ fn log_in(job: &mut Job) {
     // A Dockerfile that was not read locally could reference any registry.
     let is_known = spec.dockerfile.is_some();
     let is_named = |registry: &str| named.iter().any(|text| text.contains(registry));
-    job.spec.logins = credentials::at(|registry| !is_known || is_named(registry));
+    job.spec.registry_auths = credentials::at(|registry| !is_known || is_named(registry));
 }
 
 /// Removes terminal escape sequences from a message, which may quote a command's output.
@@ -88,10 +88,11 @@ pub(in crate::command) enum Outcome {
     Done(Vec<BuildDone>),
     /// The builds were interrupted or `--check` found problems. The command should exit with this
     /// code.
-    Ended(ExitCode),
+    Exit(ExitCode),
 }
 
-/// Runs the jobs in dependency order, at most `most` at a time. The first failure cancels the rest.
+/// Runs the jobs in dependency order, at most `max_parallel` at a time. The first failure cancels
+/// the rest.
 ///
 /// # Errors
 ///
@@ -101,14 +102,14 @@ pub(in crate::command) async fn build(
     mut jobs: Vec<Job>,
     destination: &Destination,
     style: Style,
-    most: NonZeroUsize,
+    max_parallel: NonZeroUsize,
 ) -> anyhow::Result<Outcome> {
-    jobs.iter_mut().for_each(log_in);
+    jobs.iter_mut().for_each(add_credentials);
     let display =
         RefCell::new(Display::new(style, jobs.iter().map(|job| job.name.clone()).collect()));
     let mut warnings: Vec<Vec<BuildWarning>> = vec![Vec::new(); jobs.len()];
     let start = |number, job, progress| {
-        call(client.builds.clone(), number, job, destination.clone(), progress)
+        run_build(client.builds.clone(), number, job, destination.clone(), progress)
     };
     let show = |number: usize, progress: Progress| {
         let mut display = display.borrow_mut();
@@ -119,7 +120,7 @@ pub(in crate::command) async fn build(
         }
     };
     let redraw = async {
-        let mut ticks = tokio::time::interval(TICK);
+        let mut ticks = tokio::time::interval(TICK_INTERVAL);
         loop {
             ticks.tick().await;
             display.borrow_mut().draw();
@@ -128,12 +129,12 @@ pub(in crate::command) async fn build(
     let result = tokio::select! {
         biased;
         _ = tokio::signal::ctrl_c() => None,
-        result = build::run(&jobs, most, start, show) => Some(result),
+        result = build::run(&jobs, max_parallel, start, show) => Some(result),
         never = redraw => never,
     };
-    display.into_inner().end();
+    display.into_inner().finish();
     match result {
-        Some(Ok(made)) => tell(&jobs, destination.export.kind, made, &warnings, style),
+        Some(Ok(built)) => print_summary(&jobs, destination.export.kind, built, &warnings, style),
         Some(Err(BuildError::Failed { error, .. })) => Err(match error.downcast::<Status>() {
             Ok(status) => anyhow!(plain_lines(status.message())),
             Err(error) => error,
@@ -141,16 +142,16 @@ pub(in crate::command) async fn build(
         Some(Err(error)) => Err(error.into()),
         None => {
             output::note("canceled");
-            Ok(Outcome::Ended(ExitCode::from(INTERRUPTED)))
+            Ok(Outcome::Exit(ExitCode::from(EXIT_INTERRUPTED)))
         }
     }
 }
 
 /// Prints the final summary: warnings, and either check results or built images.
-fn tell(
+fn print_summary(
     jobs: &[Job],
     kind: Kind,
-    made: Vec<BuildDone>,
+    built: Vec<BuildDone>,
     warnings: &[Vec<BuildWarning>],
     style: Style,
 ) -> anyhow::Result<Outcome> {
@@ -173,8 +174,8 @@ fn tell(
             _ => format!("Check complete, {count} warnings have been found!"),
         })?;
         return Ok(match count {
-            0 => Outcome::Done(made),
-            _ => Outcome::Ended(ExitCode::FAILURE),
+            0 => Outcome::Done(built),
+            _ => Outcome::Exit(ExitCode::FAILURE),
         });
     }
     if matches!(style, Style::Auto | Style::Plain | Style::Tty) {
@@ -183,7 +184,7 @@ fn tell(
                 .iter()
                 .for_each(|one| output::note(format!("warning: {}", format_warning(job, one))));
         }
-        for (job, done) in jobs.iter().zip(&made).filter(|_| kind == Kind::Image) {
+        for (job, done) in jobs.iter().zip(&built).filter(|_| kind == Kind::Image) {
             let id = done.id.strip_prefix("sha256:").unwrap_or(&done.id);
             let names = if job.spec.tags.is_empty() {
                 "an untagged image".to_owned()
@@ -193,5 +194,5 @@ fn tell(
             output::note(format!("Built {names}: {}", output::short(id, false)));
         }
     }
-    Ok(Outcome::Done(made))
+    Ok(Outcome::Done(built))
 }

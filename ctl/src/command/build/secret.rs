@@ -12,22 +12,22 @@ use shoal_files::kind;
 use shoal_proto::v1::{BuildSecret, BuildSsh};
 
 use crate::command::container::mount::fields;
-use crate::host::untrusted_path::{Foreign, How};
+use crate::host::untrusted_path::{ResolveMode, UntrustedDirs};
 
 /// Maximum size of a build secret in bytes, as in Docker.
-const MOST: usize = 500 << 10;
+const MAX_SECRET_BYTES: usize = 500 << 10;
 /// Environment variable that holds the SSH agent's socket path (ssh-agent(1)).
-const AGENT: &str = "SSH_AUTH_SOCK";
+const SSH_AUTH_SOCK: &str = "SSH_AUTH_SOCK";
 
 /// A parsed `--secret` option.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::command) struct Named {
+pub(in crate::command) struct SecretOption {
     id: String,
-    source: Where,
+    source: SecretSource,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Where {
+enum SecretSource {
     File(String),
     Variable(String),
     /// The environment variable named after the secret if it is set, otherwise the file of that
@@ -36,7 +36,7 @@ enum Where {
 }
 
 /// Parses `id=NAME[,src=FILE|,env=VARIABLE]`.
-pub(super) fn parse(text: &str) -> Result<Named, String> {
+pub(super) fn parse(text: &str) -> Result<SecretOption, String> {
     let (mut id, mut file, mut variable, mut is_variable) = (String::new(), None, None, false);
     for field in fields(text) {
         let (key, value) = field.split_once('=').unwrap_or((&field, ""));
@@ -49,28 +49,30 @@ pub(super) fn parse(text: &str) -> Result<Named, String> {
         }
     }
     if id.is_empty() {
-        return Err("id=NAME is required and must match the id in RUN --mount=type=secret".to_owned());
+        return Err(
+            "id=NAME is required and must match the id in RUN --mount=type=secret".to_owned()
+        );
     }
     let source = match (variable, file) {
-        (Some(variable), _) => Where::Variable(variable),
-        (None, Some(variable)) if is_variable => Where::Variable(variable),
-        (None, Some(file)) => Where::File(file),
-        (None, None) => Where::Either,
+        (Some(variable), _) => SecretSource::Variable(variable),
+        (None, Some(variable)) if is_variable => SecretSource::Variable(variable),
+        (None, Some(file)) => SecretSource::File(file),
+        (None, None) => SecretSource::Either,
     };
-    Ok(Named { id, source })
+    Ok(SecretOption { id, source })
 }
 
-impl Named {
-    pub(super) fn read(&self, foreign: &Foreign) -> anyhow::Result<BuildSecret> {
+impl SecretOption {
+    pub(super) fn read(&self, untrusted: &UntrustedDirs) -> anyhow::Result<BuildSecret> {
         let id = &self.id;
         let data = match &self.source {
-            Where::File(path) => data(id, path, foreign.file(path))?,
-            Where::Variable(name) => env::var_os(name)
+            SecretSource::File(path) => read_file(id, path, untrusted.open_file(path))?,
+            SecretSource::Variable(name) => env::var_os(name)
                 .map(|value| value.as_bytes().to_vec())
                 .ok_or_else(|| anyhow!("secret {id}: the variable {name} is not set"))?,
-            Where::Either => match env::var_os(id) {
+            SecretSource::Either => match env::var_os(id) {
                 Some(value) => value.as_bytes().to_vec(),
-                None => data(id, id, foreign.file(id))?,
+                None => read_file(id, id, untrusted.open_file(id))?,
             },
         };
         Ok(BuildSecret { id: id.clone(), data })
@@ -78,16 +80,16 @@ impl Named {
 }
 
 /// Reads the data of secret `id` from `file`, enforcing the size limit.
-pub(in crate::command) fn data(
+pub(in crate::command) fn read_file(
     id: &str,
     path: &str,
     file: std::io::Result<fs::File>,
 ) -> anyhow::Result<Vec<u8>> {
     let mut data = Vec::new();
-    let file = file.and_then(|file| file.take(MOST as u64 + 1).read_to_end(&mut data));
+    let file = file.and_then(|file| file.take(MAX_SECRET_BYTES as u64 + 1).read_to_end(&mut data));
     file.with_context(|| format!("secret {id}: cannot read {path}"))?;
-    if data.len() > MOST {
-        bail!("secret {id}: {path} is too large; the maximum is {} KiB", MOST >> 10);
+    if data.len() > MAX_SECRET_BYTES {
+        bail!("secret {id}: {path} is too large; the maximum is {} KiB", MAX_SECRET_BYTES >> 10);
     }
     Ok(data)
 }
@@ -96,16 +98,18 @@ pub(in crate::command) fn data(
 pub(in crate::command) fn ssh(
     id: &str,
     socket: &str,
-    foreign: &Foreign,
+    untrusted: &UntrustedDirs,
 ) -> anyhow::Result<BuildSsh> {
     let socket = match socket {
-        "" => env::var(AGENT).map_err(|_| {
-            anyhow!("ssh {id}: {AGENT} is not set; start an agent with \"eval $(ssh-agent)\"")
+        "" => env::var(SSH_AUTH_SOCK).map_err(|_| {
+            anyhow!(
+                "ssh {id}: {SSH_AUTH_SOCK} is not set; start an agent with \"eval $(ssh-agent)\""
+            )
         })?,
         socket => socket.to_owned(),
     };
     let missing = || format!("ssh {id}: cannot find {socket}");
-    let found = foreign.find(Path::new(&socket), How::Follow).with_context(missing)?;
+    let found = untrusted.resolve(Path::new(&socket), ResolveMode::Follow).with_context(missing)?;
     let stat = found.stat().with_context(missing)?;
     if kind(stat) != FileType::Socket {
         bail!(
@@ -132,35 +136,38 @@ mod tests {
     #[test]
     fn reads_secret_from_file_or_variable() {
         let of = |text: &str| parse(text).unwrap().source;
-        assert_eq!(of("id=a,src=/b"), Where::File("/b".to_owned()));
-        assert_eq!(of("type=env,id=a,src=B"), Where::Variable("B".to_owned()));
+        assert_eq!(of("id=a,src=/b"), SecretSource::File("/b".to_owned()));
+        assert_eq!(of("type=env,id=a,src=B"), SecretSource::Variable("B".to_owned()));
         assert_eq!(
             (of("id=a,env=B"), of("id=a")),
-            (Where::Variable("B".to_owned()), Where::Either)
+            (SecretSource::Variable("B".to_owned()), SecretSource::Either)
         );
         assert!(parse("src=/b").is_err() && parse("id=a,mode=1").is_err());
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("secret").display().to_string();
-        fs::write(&path, vec![b'a'; MOST]).unwrap();
-        assert_eq!(data("a", &path, fs::File::open(&path)).unwrap().len(), MOST);
-        fs::write(&path, vec![b'a'; MOST + 1]).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("secret").display().to_string();
+        fs::write(&path, vec![b'a'; MAX_SECRET_BYTES]).unwrap();
+        assert_eq!(read_file("a", &path, fs::File::open(&path)).unwrap().len(), MAX_SECRET_BYTES);
+        fs::write(&path, vec![b'a'; MAX_SECRET_BYTES + 1]).unwrap();
         assert!(
-            data("a", &path, fs::File::open(&path)).unwrap_err().to_string().contains("500 KiB")
+            read_file("a", &path, fs::File::open(&path))
+                .unwrap_err()
+                .to_string()
+                .contains("500 KiB")
         );
         let lacks = parse("id=a,env=SHOAL_THAT_NOBODY_SETS")
             .unwrap()
-            .read(&Foreign::default())
+            .read(&UntrustedDirs::default())
             .unwrap_err();
         assert_eq!(lacks.to_string(), "secret a: the variable SHOAL_THAT_NOBODY_SETS is not set");
     }
 
     #[test]
     fn ssh_agent_must_be_a_socket() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = |name: &str| folder.path().join(name).display().to_string();
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| dir.path().join(name).display().to_string();
         let _listener = UnixListener::bind(path("agent")).unwrap();
         fs::write(path("key"), "").unwrap();
-        let ssh = |id: &str, socket: &str| ssh(id, socket, &Foreign::default());
+        let ssh = |id: &str, socket: &str| ssh(id, socket, &UntrustedDirs::default());
         assert!(ssh("default", &path("agent")).unwrap().socket.ends_with("/agent"));
         assert!(ssh("default", &path("key")).unwrap_err().to_string().contains("ssh-add"));
         assert!(ssh("default", &path("none")).is_err());

@@ -6,8 +6,8 @@ use clap::Args;
 use shoal_proto::v1::BackupRequest;
 
 use crate::client::Client;
-use crate::host::atomic_file::{Unfinished, mind_signals};
-use crate::host::untrusted_path::Foreign;
+use crate::host::atomic_file::{AtomicFile, clean_up_on_signal};
+use crate::host::untrusted_path::UntrustedDirs;
 use crate::ui::output;
 
 #[derive(Debug, Args)]
@@ -20,8 +20,8 @@ pub(crate) struct Backup {
 pub(super) async fn run(client: &mut Client, command: &Backup) -> anyhow::Result<()> {
     let mut parts = client.control.backup(BackupRequest {}).await?.into_inner();
     let path = &command.file;
-    mind_signals()?;
-    let mut file = Unfinished::private(path, &Foreign::default())?;
+    clean_up_on_signal()?;
+    let mut file = AtomicFile::private(path, &UntrustedDirs::default())?;
     let mut size = 0;
     while let Some(part) = parts.message().await? {
         size += part.data.len();

@@ -8,12 +8,12 @@ use clap::{Args, Subcommand};
 use shoal_proto::v1::{GetClusterRequest, GetClusterResponse, RotateCaRequest};
 
 use crate::client::Client;
-use crate::host::untrusted_path::Foreign;
-use crate::stream_resume::ask_again;
+use crate::host::untrusted_path::UntrustedDirs;
+use crate::stream_resume::with_retry;
 use crate::ui::output;
 
 /// Interval between checks of a rotation's progress.
-const LOOK: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 #[derive(Debug, Args)]
 pub(crate) struct Ca {
@@ -54,9 +54,9 @@ pub(super) async fn run(client: &mut Client, command: Ca) -> anyhow::Result<()> 
     };
     let read = |path: &Option<PathBuf>| match path {
         None => Ok(String::new()),
-        Some(path) => {
-            Foreign::default().text(path).with_context(|| format!("cannot read {}", path.display()))
-        }
+        Some(path) => UntrustedDirs::default()
+            .read_to_string(path)
+            .with_context(|| format!("cannot read {}", path.display())),
     };
     let request =
         RotateCaRequest { cert_pem: read(&rotate.ca_cert)?, key_pem: read(&rotate.ca_key)? };
@@ -69,19 +69,19 @@ pub(super) async fn run(client: &mut Client, command: Ca) -> anyhow::Result<()> 
 
 /// Waits for the rotation to finish, printing the pending nodes whenever they change.
 async fn wait(client: &mut Client) -> anyhow::Result<()> {
-    let mut told = String::new();
+    let mut last_printed = String::new();
     loop {
-        let cluster = ask_again(async || client.control.get_cluster(GetClusterRequest {}).await);
+        let cluster = with_retry(async || client.control.get_cluster(GetClusterRequest {}).await);
         let cluster = cluster.await?.into_inner();
         if cluster.next_root_pem.is_empty() {
             return Ok(());
         }
         let now = progress(&cluster);
-        if now != told {
+        if now != last_printed {
             output::note(&now);
-            told = now;
+            last_printed = now;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

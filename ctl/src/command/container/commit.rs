@@ -42,7 +42,7 @@ pub(super) async fn run(client: &mut Client, args: Commit) -> anyhow::Result<Exi
         author: args.author,
         comment: args.message,
         changes: args.change,
-        running: !args.pause,
+        no_pause: !args.pause,
     };
     output::line(client.containers.commit_container(request).await?.into_inner().id)?;
     Ok(ExitCode::SUCCESS)

@@ -18,15 +18,15 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::client::Client;
-use crate::host::atomic_file::mind_signals;
-use crate::host::untrusted_path::Foreign;
+use crate::host::atomic_file::clean_up_on_signal;
+use crate::host::untrusted_path::UntrustedDirs;
 use pack::pack;
-use unpack::Unpack;
+use unpack::Extractor;
 
 /// Target size in bytes of an archive message.
-const CHUNK: usize = 64 << 10;
+const CHUNK_SIZE: usize = 64 << 10;
 /// Number of archive messages buffered in a channel.
-const BACKLOG: usize = 8;
+const CHANNEL_CAPACITY: usize = 8;
 
 /// Copy files between a container and this machine.
 #[derive(Debug, Args)]
@@ -53,37 +53,39 @@ pub(crate) struct Copy {
     target: String,
 }
 
-enum Side<'a> {
+enum Operand<'a> {
     Container(&'a str, &'a str),
-    Here(&'a str),
+    Local(&'a str),
 }
 
 /// Parses a copy operand. A path that starts with `/` or `.` is local even if it contains colons.
-fn side(text: &str) -> Side<'_> {
+fn parse_operand(text: &str) -> Operand<'_> {
     match text.split_once(':') {
         Some((container, path)) if !text.starts_with(['/', '.']) && !container.is_empty() => {
-            Side::Container(container, path)
+            Operand::Container(container, path)
         }
-        _ => Side::Here(text),
+        _ => Operand::Local(text),
     }
 }
 
 pub(super) async fn run(client: &mut Client, args: Copy) -> anyhow::Result<ExitCode> {
-    match (side(&args.source), side(&args.target)) {
-        (Side::Container(container, path), Side::Here(target)) => {
-            from(client, container, path, target, &args).await
+    match (parse_operand(&args.source), parse_operand(&args.target)) {
+        (Operand::Container(container, path), Operand::Local(target)) => {
+            copy_from(client, container, path, target, &args).await
         }
-        (Side::Here(source), Side::Container(container, path)) => {
-            to(client, source, container, path, &args).await
+        (Operand::Local(source), Operand::Container(container, path)) => {
+            copy_to(client, source, container, path, &args).await
         }
-        (Side::Here(_), Side::Here(_)) => bail!("the source or the target must be a container path (CONTAINER:PATH)"),
-        (Side::Container(..), Side::Container(..)) => {
+        (Operand::Local(_), Operand::Local(_)) => {
+            bail!("the source or the target must be a container path (CONTAINER:PATH)")
+        }
+        (Operand::Container(..), Operand::Container(..)) => {
             bail!("copying between containers is not supported; copy to a local path first")
         }
     }
 }
 
-async fn from(
+async fn copy_from(
     client: &mut Client,
     container: &str,
     path: &str,
@@ -97,9 +99,9 @@ async fn from(
     };
     let mut parts = client.containers.copy_from_container(request).await?.into_inner();
     if target != "-" {
-        mind_signals()?;
+        clean_up_on_signal()?;
     }
-    let (sender, receiver) = std::sync::mpsc::sync_channel::<Vec<u8>>(BACKLOG);
+    let (sender, receiver) = std::sync::mpsc::sync_channel::<Vec<u8>>(CHANNEL_CAPACITY);
     let mut receiver = Some(receiver);
     let mut unpacking = None;
     while let Some(part) = parts.message().await? {
@@ -108,14 +110,14 @@ async fn from(
                 if target != "-"
                     && let Some(receiver) = receiver.take()
                 {
-                    let plan = Unpack::new(
+                    let plan = Extractor::new(
                         path,
                         Path::new(target),
-                        info.is_folder,
+                        info.is_dir,
                         args.archive,
-                        &Foreign::default(),
+                        &UntrustedDirs::default(),
                     )?;
-                    let chunks = Chunks::new(receiver);
+                    let chunks = ChunkReader::new(receiver);
                     unpacking = Some(tokio::task::spawn_blocking(move || {
                         plan.run(chunks, "without --archive: ")
                     }));
@@ -142,28 +144,28 @@ async fn from(
 }
 
 /// A [`Read`] adapter over a channel of byte chunks.
-pub(in crate::command) struct Chunks {
+pub(in crate::command) struct ChunkReader {
     chunks: std::sync::mpsc::Receiver<Vec<u8>>,
     current: Vec<u8>,
-    at: usize,
+    offset: usize,
 }
 
-impl Chunks {
+impl ChunkReader {
     pub(in crate::command) fn new(chunks: std::sync::mpsc::Receiver<Vec<u8>>) -> Self {
-        Self { chunks, current: Vec::new(), at: 0 }
+        Self { chunks, current: Vec::new(), offset: 0 }
     }
 }
 
-impl Read for Chunks {
+impl Read for ChunkReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.at == self.current.len() {
+        while self.offset == self.current.len() {
             match self.chunks.recv() {
-                Ok(next) => (self.current, self.at) = (next, 0),
+                Ok(next) => (self.current, self.offset) = (next, 0),
                 Err(_) => return Ok(0),
             }
         }
-        let count = (&self.current[self.at..]).read(buffer)?;
-        self.at += count;
+        let count = (&self.current[self.offset..]).read(buffer)?;
+        self.offset += count;
         Ok(count)
     }
 }
@@ -174,7 +176,7 @@ fn means_contents(source: &str) -> bool {
     path == "." || path.ends_with("/.")
 }
 
-async fn to(
+async fn copy_to(
     client: &mut Client,
     source: &str,
     container: &str,
@@ -190,14 +192,14 @@ async fn to(
         container: container.to_owned(),
         path: path.to_owned(),
         keep_owners: args.archive,
-        must_be_folder: from_archive || path.ends_with('/') && !Path::new(source).is_dir(),
+        must_be_dir: from_archive || path.ends_with('/') && !Path::new(source).is_dir(),
     };
-    let (sender, parts) = mpsc::channel::<CopyToContainerRequest>(BACKLOG);
+    let (sender, parts) = mpsc::channel::<CopyToContainerRequest>(CHANNEL_CAPACITY);
     sender.send(CopyToContainerRequest { part: Some(ToPart::Header(header)) }).await?;
     let source = PathBuf::from(source);
     let follow = args.follow_link;
     let packing = tokio::task::spawn_blocking(move || {
-        let mut messages = Messages { sender, buffer: Vec::with_capacity(CHUNK) };
+        let mut messages = ChunkWriter { sender, buffer: Vec::with_capacity(CHUNK_SIZE) };
         let packed = match from_archive {
             true => io::copy(&mut io::stdin().lock(), &mut messages).map(drop).map_err(Into::into),
             false => pack(&source, contents, follow, &mut messages),
@@ -216,15 +218,15 @@ async fn to(
 }
 
 /// A [`Write`] adapter that sends its data as request messages.
-struct Messages {
+struct ChunkWriter {
     sender: mpsc::Sender<CopyToContainerRequest>,
     buffer: Vec<u8>,
 }
 
-impl Write for Messages {
+impl Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.buffer.extend_from_slice(bytes);
-        if self.buffer.len() >= CHUNK {
+        if self.buffer.len() >= CHUNK_SIZE {
             self.flush()?;
         }
         Ok(bytes.len())

@@ -9,11 +9,11 @@ use anyhow::Context;
 use clap::Args;
 use shoal_proto::v1::{ContainerConfig, CreateContainerRequest, CreateContainerResponse};
 
-use super::from_service::Like;
+use super::from_service::ServiceTemplate;
 use super::options::Options;
 use crate::client::Client;
 use crate::host::credentials;
-use crate::host::untrusted_path::{Foreign, Found, How};
+use crate::host::untrusted_path::{ResolveMode, ResolvedPath, UntrustedDirs};
 use crate::ui::output;
 
 /// Create a new container without starting it.
@@ -39,24 +39,26 @@ pub(super) async fn create(
     let pull = options.pull.clone();
     // Open the ID file first so that a failure does not leave a container behind.
     let id_file = options.cidfile.as_deref().map(IdFile::new).transpose()?;
-    options.moot.tell();
-    let (others, platform) = (options.others.clone(), options.platform.clone());
+    options.ignored.warn();
+    let (others, platform) = (options.references.clone(), options.platform.clone());
     let like = options.like.clone();
     let mut config = options.config()?;
     if let Some(service) = like {
-        Like::of(client, &service, &config).await?.apply(&mut config)?;
+        ServiceTemplate::load(client, &service, &config).await?.apply(&mut config)?;
     }
     change(&mut config);
     let spec = config.spec.get_or_insert_default();
     // Do not send the user's proxy settings or credentials to a node that the user did not choose.
-    let is_here = !client.is_elsewhere;
-    if is_here {
+    let is_local = !client.is_remote;
+    if is_local {
         add_proxies(&mut spec.env, credentials::proxies());
     }
     others.apply(&mut client.containers, spec).await?;
-    let image = config.spec.as_ref().map(|spec| &spec.image).filter(|_| is_here && pull != "never");
-    let login = image.and_then(|image| credentials::for_image(image));
-    let request = CreateContainerRequest { config: Some(config.clone()), pull, login, platform };
+    let image =
+        config.spec.as_ref().map(|spec| &spec.image).filter(|_| is_local && pull != "never");
+    let registry_auth = image.and_then(|image| credentials::for_image(image));
+    let request =
+        CreateContainerRequest { config: Some(config.clone()), pull, registry_auth, platform };
     let created = client.containers.create_container(request).await?.into_inner();
     for warning in &created.warnings {
         output::note(format!("warning: {warning}"));
@@ -83,7 +85,7 @@ fn add_proxies(env: &mut Vec<String>, proxies: Vec<(String, String)>) {
 /// The `--cidfile` file. As in Docker, it is removed if no container is created, so that a retry
 /// can create it.
 struct IdFile {
-    place: Found,
+    resolved: ResolvedPath,
     file: fs::File,
     is_written: bool,
 }
@@ -91,9 +93,10 @@ struct IdFile {
 impl IdFile {
     fn new(path: &Path) -> anyhow::Result<Self> {
         let failed = || format!("cannot create container ID file {}", path.display());
-        let place = Foreign::default().find(path, How::KeepLink).with_context(failed)?;
-        let file = fs::File::create_new(place.place()).with_context(failed)?;
-        Ok(Self { place, file, is_written: false })
+        let resolved =
+            UntrustedDirs::default().resolve(path, ResolveMode::NoFollow).with_context(failed)?;
+        let file = fs::File::create_new(resolved.entry_path()).with_context(failed)?;
+        Ok(Self { resolved, file, is_written: false })
     }
 
     fn finish(mut self, id: &str) -> io::Result<()> {
@@ -107,7 +110,7 @@ impl Drop for IdFile {
     fn drop(&mut self) {
         if !self.is_written {
             // If removal fails, the next run reports that the file exists.
-            let _ = fs::remove_file(self.place.place());
+            let _ = fs::remove_file(self.resolved.entry_path());
         }
     }
 }
@@ -118,8 +121,8 @@ mod tests {
 
     #[test]
     fn cidfile_is_removed_without_container() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("id");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("id");
         drop(IdFile::new(&path).unwrap());
         assert!(!path.exists());
         IdFile::new(&path).unwrap().finish("abc").unwrap();

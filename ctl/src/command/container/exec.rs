@@ -12,13 +12,13 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::options::environment;
-use super::run::Keys;
+use super::run::DetachKeys;
 use super::session::{self, Input, Session};
 use super::terminal;
 use crate::client::Client;
 
 /// Capacity of the input channel, in messages.
-const BACKLOG: usize = 4;
+const CHANNEL_CAPACITY: usize = 4;
 
 /// Run a command in a running container.
 #[derive(Debug, Args)]
@@ -54,8 +54,8 @@ pub(crate) struct Exec {
     #[arg(long)]
     privileged: bool,
     /// Key sequence for detaching
-    #[arg(long, value_name = "KEYS", default_value = "ctrl-p,ctrl-q", value_parser = Keys::parse)]
-    detach_keys: Keys,
+    #[arg(long, value_name = "KEYS", default_value = "ctrl-p,ctrl-q", value_parser = DetachKeys::parse)]
+    detach_keys: DetachKeys,
     /// Container, followed by the command and its arguments
     #[arg(required = true, num_args = 2.., trailing_var_arg = true, value_names = ["CONTAINER", "COMMAND"])]
     words: Vec<String>,
@@ -89,7 +89,7 @@ pub(super) async fn run(client: &mut Client, args: Exec) -> anyhow::Result<ExitC
     };
     // Also catch signals that arrive while the command is starting.
     let caught = if args.detach { Vec::new() } else { session.catch_signals()? };
-    let (input, parts) = mpsc::channel::<Input>(BACKLOG);
+    let (input, parts) = mpsc::channel::<Input>(CHANNEL_CAPACITY);
     let first = ExecStreamRequest { part: Some(Part::Header(header)) };
     let rest = ReceiverStream::new(parts).map(|input| ExecStreamRequest {
         part: Some(match input {
@@ -115,5 +115,5 @@ pub(super) async fn run(client: &mut Client, args: Exec) -> anyhow::Result<ExitC
     }
     let signals_to = session.signals_to.filter(|_| exec > 0);
     let session = Session { exec, signals_to, ..session };
-    Ok(session.hold(client, output, input, caught, None).await?.code())
+    Ok(session.run(client, output, input, caught, None).await?.code())
 }

@@ -6,37 +6,37 @@ mod placement;
 use std::collections::BTreeMap;
 
 use prost::Message;
-use shoal_proto::spec::colocation::OF_SERVICE;
-use shoal_proto::spec::template::{Facts, expand, is_meant};
+use shoal_proto::spec::colocation::SERVICE_MODE_PREFIX;
+use shoal_proto::spec::template::{TemplateContext, expand, has_placeholders};
 use shoal_proto::v1::{
     ContainerConfig, ContainerNetwork, ContainerSpec, GetServiceRequest, ListNetworksRequest,
     NetworkSpec, Service, TaskSpec,
 };
 
-use super::links_volumes_from::take;
+use super::links_volumes_from::inherit_mounts;
 use crate::client::Client;
-use placement::Home;
+use placement::TargetNode;
 
 /// Container settings copied from a service.
 #[derive(Debug, Default)]
-pub(super) struct Like {
+pub(super) struct ServiceTemplate {
     spec: ContainerSpec,
     networks: Vec<ContainerNetwork>,
     /// The service's id and name.
     service: (String, String),
 }
 
-impl Like {
+impl ServiceTemplate {
     /// Loads a service's settings. If its volumes or namespaces are on another node, redirects
-    /// `client` to that node. `own` is the configuration from the command line.
+    /// `client` to that node. `overrides` is the configuration from the command line.
     ///
     /// # Errors
     ///
     /// Returns an error if the service does not exist or has invalid template placeholders.
-    pub(super) async fn of(
+    pub(super) async fn load(
         client: &mut Client,
         service: &str,
-        own: &ContainerConfig,
+        overrides: &ContainerConfig,
     ) -> anyhow::Result<Self> {
         let request = GetServiceRequest { service: service.to_owned() };
         let service = client.control.get_service(request).await?.into_inner().service;
@@ -47,14 +47,14 @@ impl Like {
             networks.map(|one| (one.id, one.spec.unwrap_or_default())).collect();
         let spec = service.spec.clone().unwrap_or_default();
         let task = spec.task.clone().unwrap_or_default();
-        let mode = own.spec.as_ref().map_or("", |spec| &spec.network_mode);
-        let has_network = !own.networks.is_empty() || !mode.is_empty();
-        let is_inside = !has_network && !takes_any(&task, &specs);
-        let home = Home::of(client, &spec, is_inside).await?;
+        let mode = overrides.spec.as_ref().map_or("", |spec| &spec.network_mode);
+        let has_network = !overrides.networks.is_empty() || !mode.is_empty();
+        let joins_task = !has_network && !all_attachable(&task, &specs);
+        let home = TargetNode::select(client, &spec, joins_task).await?;
         let mut like = Self::new(&service, &home, &specs).map_err(anyhow::Error::msg)?;
         for from in task.volumes_from.iter().filter(|from| home.has(&from.service)) {
             let name = home.container(&from.service);
-            take(&mut client.containers, &mut like.spec, &name, from.read_only).await?;
+            inherit_mounts(&mut client.containers, &mut like.spec, &name, from.read_only).await?;
         }
         Ok(like)
     }
@@ -62,12 +62,12 @@ impl Like {
     /// Derives container settings from `service`. `networks` is keyed by network ID.
     fn new(
         service: &Service,
-        home: &Home,
+        home: &TargetNode,
         networks: &BTreeMap<String, NetworkSpec>,
     ) -> Result<Self, String> {
-        let of_service = service.spec.clone().unwrap_or_default();
-        let task = of_service.task.unwrap_or_default();
-        let takes_any = takes_any(&task, networks);
+        let service_spec = service.spec.clone().unwrap_or_default();
+        let task = service_spec.task.unwrap_or_default();
+        let is_attachable = all_attachable(&task, networks);
         let mut spec = ContainerSpec {
             // Clients that look up the service by these names must not reach this container.
             name: String::new(),
@@ -84,32 +84,33 @@ impl Like {
         for mode in
             [&mut spec.network_mode, &mut spec.pid_mode, &mut spec.ipc_mode, &mut spec.uts_mode]
         {
-            if let Some(other) = mode.strip_prefix(OF_SERVICE) {
+            if let Some(other) = mode.strip_prefix(SERVICE_MODE_PREFIX) {
                 *mode = format!("container:{}", home.container(other));
             }
         }
-        if !takes_any {
+        if !is_attachable {
             // A network is not attachable, so join the first task's network namespace.
-            spec.network_mode = format!("container:{}", home.container(&of_service.name));
+            spec.network_mode = format!("container:{}", home.container(&service_spec.name));
         }
-        let place = |network: &NetworkSpec| ContainerNetwork {
+        let attachment = |network: &NetworkSpec| ContainerNetwork {
             network: network.name.clone(),
             ..ContainerNetwork::default()
         };
-        let networks = own(&task, networks).filter(|_| takes_any).map(place).collect();
-        let facts = FirstTask { service, home };
+        let networks =
+            task_networks(&task, networks).filter(|_| is_attachable).map(attachment).collect();
+        let context = FirstTask { service, home };
         for variable in &mut spec.env {
             if let Some((name, value)) =
-                variable.split_once('=').filter(|(_, value)| is_meant(value))
+                variable.split_once('=').filter(|(_, value)| has_placeholders(value))
             {
-                let value = expand(value, &facts).map_err(|error| error.to_string())?;
+                let value = expand(value, &context).map_err(|error| error.to_string())?;
                 *variable = format!("{name}={value}");
             }
         }
         for mount in &mut spec.mounts {
-            mount.source = expand(&mount.source, &facts).map_err(|error| error.to_string())?;
+            mount.source = expand(&mount.source, &context).map_err(|error| error.to_string())?;
         }
-        Ok(Self { spec, networks, service: (service.id.clone(), of_service.name) })
+        Ok(Self { spec, networks, service: (service.id.clone(), service_spec.name) })
     }
 
     /// Merges the service's settings into `config`. Command-line values override scalars and extend
@@ -121,31 +122,32 @@ impl Like {
     pub(super) fn apply(self, config: &mut ContainerConfig) -> anyhow::Result<()> {
         let Self { mut spec, networks, service } = self;
         (config.service_id, config.service_name) = service;
-        let own = config.spec.take().unwrap_or_default();
-        if own.set_command {
+        let overrides = config.spec.take().unwrap_or_default();
+        if overrides.set_command {
             // Overriding the entrypoint clears the command, as it does for an image.
             (spec.command, spec.args, spec.set_args) = (Vec::new(), Vec::new(), false);
         }
-        if own.set_args {
+        if overrides.set_args {
             spec.args.clear();
         }
-        if own.healthcheck.is_some() {
+        if overrides.healthcheck.is_some() {
             spec.healthcheck = None;
         }
-        if own.log.is_some() {
+        if overrides.log.is_some() {
             spec.log = None;
         }
-        let is_free = |target: &str| own.mounts.iter().all(|given| given.target != target);
+        let is_free = |target: &str| overrides.mounts.iter().all(|given| given.target != target);
         spec.mounts.retain(|mount| is_free(&mount.target));
-        let sets = |name: &str| own.env.iter().any(|given| given.split('=').next() == Some(name));
+        let sets =
+            |name: &str| overrides.env.iter().any(|given| given.split('=').next() == Some(name));
         spec.payloads.retain(|payload| match payload.env.as_str() {
             "" => is_free(&payload.target),
             name => !sets(name),
         });
         for (given, list) in [
-            (&own.dns, &mut spec.dns),
-            (&own.dns_search, &mut spec.dns_search),
-            (&own.dns_options, &mut spec.dns_options),
+            (&overrides.dns, &mut spec.dns),
+            (&overrides.dns_search, &mut spec.dns_search),
+            (&overrides.dns_options, &mut spec.dns_options),
         ] {
             if !given.is_empty() {
                 list.clear();
@@ -153,18 +155,18 @@ impl Like {
         }
         if !config.networks.is_empty() {
             spec.network_mode.clear();
-        } else if own.network_mode.is_empty() {
+        } else if overrides.network_mode.is_empty() {
             config.networks = networks;
         }
         // Protocol Buffers, "Last One Wins": set fields replace, lists and maps are joined.
-        spec.merge(own.encode_to_vec().as_slice())?;
+        spec.merge(overrides.encode_to_vec().as_slice())?;
         config.spec = Some(spec);
         Ok(())
     }
 }
 
 /// Returns the networks that the task attaches to. `networks` is keyed by ID.
-fn own<'a>(
+fn task_networks<'a>(
     task: &'a TaskSpec,
     networks: &'a BTreeMap<String, NetworkSpec>,
 ) -> impl Iterator<Item = &'a NetworkSpec> {
@@ -172,18 +174,18 @@ fn own<'a>(
 }
 
 /// Returns whether all of the task's networks accept standalone containers.
-fn takes_any(task: &TaskSpec, networks: &BTreeMap<String, NetworkSpec>) -> bool {
-    own(task, networks).all(|network| network.attachable)
+fn all_attachable(task: &TaskSpec, networks: &BTreeMap<String, NetworkSpec>) -> bool {
+    task_networks(task, networks).all(|network| network.attachable)
 }
 
 /// Template context of the service's first task, so that templated volume names resolve to that
 /// task's volumes.
 struct FirstTask<'a> {
     service: &'a Service,
-    home: &'a Home,
+    home: &'a TargetNode,
 }
 
-impl Facts for FirstTask<'_> {
+impl TemplateContext for FirstTask<'_> {
     type Error = String;
 
     fn field(&self, name: &str) -> Option<String> {
@@ -218,7 +220,7 @@ mod tests {
         words.iter().map(|&word| word.to_owned()).collect()
     }
 
-    fn like(attachable: bool) -> Like {
+    fn like(attachable: bool) -> ServiceTemplate {
         let mount = |source: &str, target: &str| Mount {
             source: source.to_owned(),
             target: target.to_owned(),
@@ -255,11 +257,11 @@ mod tests {
         let name = "shop_default".to_owned();
         let network = NetworkSpec { name, attachable, ..NetworkSpec::default() };
         let networks = BTreeMap::from([("n1".to_owned(), network)]);
-        Like::new(&service, &Home::default(), &networks).unwrap()
+        ServiceTemplate::new(&service, &TargetNode::default(), &networks).unwrap()
     }
 
-    fn made(own: ContainerSpec) -> (ContainerSpec, Vec<String>) {
-        let mut config = ContainerConfig { spec: Some(own), ..ContainerConfig::default() };
+    fn apply_overrides(overrides: ContainerSpec) -> (ContainerSpec, Vec<String>) {
+        let mut config = ContainerConfig { spec: Some(overrides), ..ContainerConfig::default() };
         like(true).apply(&mut config).unwrap();
         let networks = config.networks.into_iter().map(|one| one.network).collect();
         (config.spec.unwrap(), networks)
@@ -267,14 +269,17 @@ mod tests {
 
     #[test]
     fn inherits_settings_of_first_task() {
-        let (spec, networks) = made(ContainerSpec::default());
+        let (spec, networks) = apply_overrides(ContainerSpec::default());
         assert_eq!((spec.image.as_str(), spec.user.as_str()), ("shop:1", "app"));
         assert_eq!([spec.command, spec.args].concat(), ["/web", "serve"]);
         assert_eq!(spec.env, ["SLOT=1", "LEVEL=info"]);
         assert_eq!(spec.mounts[0].source, "data-1");
         assert_eq!(spec.payloads.len(), 2, "secrets and configs must be inherited");
         assert_eq!(networks, ["shop_default"]);
-        assert!(spec.hostname.is_empty() && !spec.tty, "the hostname and TTY must not be inherited");
+        assert!(
+            spec.hostname.is_empty() && !spec.tty,
+            "the hostname and TTY must not be inherited"
+        );
     }
 
     #[test]
@@ -288,7 +293,7 @@ mod tests {
     #[test]
     fn command_line_overrides_service() {
         let mount = |target: &str| Mount { target: target.to_owned(), ..Mount::default() };
-        let (spec, networks) = made(ContainerSpec {
+        let (spec, networks) = apply_overrides(ContainerSpec {
             args: texts(&["migrate"]),
             set_args: true,
             env: texts(&["LEVEL=debug", "MODE=test"]),
@@ -303,7 +308,7 @@ mod tests {
         let sources: Vec<&str> = spec.mounts.iter().map(|mount| mount.source.as_str()).collect();
         assert_eq!(sources, ["logs", "", ""]);
         assert!(networks.is_empty() && spec.tty);
-        let (spec, _) = made(ContainerSpec {
+        let (spec, _) = apply_overrides(ContainerSpec {
             command: texts(&["sh"]),
             set_command: true,
             ..ContainerSpec::default()

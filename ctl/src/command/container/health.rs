@@ -56,8 +56,8 @@ impl Health {
             self.health_start_period,
             self.health_start_interval,
         ];
-        let is_asked = self.health_cmd.is_some() || self.health_retries.is_some();
-        if !is_asked && times.iter().all(Option::is_none) {
+        let is_set = self.health_cmd.is_some() || self.health_retries.is_some();
+        if !is_set && times.iter().all(Option::is_none) {
             return;
         }
         let check = check.get_or_insert_default();
@@ -111,9 +111,9 @@ mod tests {
         let line = Some("true".to_owned());
         Health { health_cmd: line, health_retries: Some(2), ..health() }.apply(&mut check);
         Health { health_interval: Some(Duration::from_secs(1)), ..health() }.apply(&mut check);
-        let made = check.clone().unwrap();
-        assert_eq!((made.test, made.retries), (vec!["CMD-SHELL".into(), "true".into()], 2));
-        assert_eq!(made.interval.unwrap().seconds, 1);
+        let applied = check.clone().unwrap();
+        assert_eq!((applied.test, applied.retries), (vec!["CMD-SHELL".into(), "true".into()], 2));
+        assert_eq!(applied.interval.unwrap().seconds, 1);
         Health { no_healthcheck: true, ..health() }.apply(&mut check);
         assert_eq!(check.clone().unwrap().test, [OFF]);
         // Setting any other flag re-enables the check with the image's command.

@@ -8,11 +8,11 @@ use shoal_proto::v1::{ContainerSpec, Device, LogDriver};
 use super::limits::bytes;
 use super::options::pairs;
 
-use crate::host::untrusted_path::Foreign;
+use crate::host::untrusted_path::UntrustedDirs;
 
 /// Host configuration flags. Each flag that is set replaces the existing value.
 #[derive(Debug, Args)]
-pub(in crate::command) struct Access {
+pub(in crate::command) struct HostConfigArgs {
     /// Domain name
     #[arg(long)]
     domainname: Option<String>,
@@ -21,7 +21,7 @@ pub(in crate::command) struct Access {
     shm_size: Option<i64>,
     /// Add a host device (HOST_PATH[:CONTAINER_PATH[:rwm]]) or CDI device (VENDOR/CLASS=NAME)
     #[arg(long, value_parser = device)]
-    device: Vec<Given>,
+    device: Vec<DeviceArg>,
     /// GPUs to add, as named in the node's CDI specs ("all" or "device=0,1")
     #[arg(long, value_name = "GPUS", value_parser = gpus)]
     gpus: Option<Gpus>,
@@ -68,16 +68,16 @@ pub(in crate::command) struct Access {
     log_opt: Vec<String>,
 }
 
-impl Access {
+impl HostConfigArgs {
     /// Applies the flags that are set to `spec`.
     ///
     /// # Errors
     ///
     /// Returns an error if a seccomp profile cannot be read.
     pub(in crate::command) fn apply(&self, spec: &mut ContainerSpec) -> anyhow::Result<()> {
-        fn set<T: Clone>(field: &mut T, given: &Option<T>) {
-            if let Some(given) = given {
-                field.clone_from(given);
+        fn set<T: Clone>(field: &mut T, value: &Option<T>) {
+            if let Some(value) = value {
+                field.clone_from(value);
             }
         }
         set(&mut spec.domainname, &self.domainname);
@@ -97,10 +97,10 @@ impl Access {
             spec.devices.clear();
             spec.cdi_devices = self.gpus.as_ref().map(|gpus| gpus.0.clone()).unwrap_or_default();
         }
-        for given in &self.device {
-            match given {
-                Given::Path(device) => spec.devices.push(device.clone()),
-                Given::Named(name) => spec.cdi_devices.push(name.clone()),
+        for value in &self.device {
+            match value {
+                DeviceArg::Path(device) => spec.devices.push(device.clone()),
+                DeviceArg::Cdi(name) => spec.cdi_devices.push(name.clone()),
             }
         }
         if !self.device_cgroup_rule.is_empty() {
@@ -119,9 +119,9 @@ impl Access {
 
 /// A `--device` value: a host path or a CDI name.
 #[derive(Debug, Clone)]
-enum Given {
+enum DeviceArg {
     Path(Device),
-    Named(String),
+    Cdi(String),
 }
 
 /// CDI names of the requested GPUs.
@@ -140,19 +140,21 @@ fn gpus(text: &str) -> Result<Gpus, String> {
             Ok(count @ 1..) => {
                 Ok(Gpus((0..count).map(|index| named(&index.to_string())).collect()))
             }
-            _ => Err(format!("invalid GPU request {text:?}: expected all, a number, or device=NAME,…")),
+            _ => Err(format!(
+                "invalid GPU request {text:?}: expected all, a number, or device=NAME,…"
+            )),
         },
     }
 }
 
-fn device(text: &str) -> Result<Given, String> {
+fn device(text: &str) -> Result<DeviceArg, String> {
     if !text.starts_with('/') && text.contains('=') {
-        return Ok(Given::Named(text.to_owned()));
+        return Ok(DeviceArg::Cdi(text.to_owned()));
     }
-    device_at(text).map(Given::Path)
+    parse_device_path(text).map(DeviceArg::Path)
 }
 
-fn device_at(text: &str) -> Result<Device, String> {
+fn parse_device_path(text: &str) -> Result<Device, String> {
     let parts: Vec<&str> = text.split(':').collect();
     let is_access = |text: &str| !text.is_empty() && text.chars().all(|c| "rwm".contains(c));
     let (host, container, access) = match parts[..] {
@@ -174,8 +176,8 @@ fn security(options: &[String]) -> anyhow::Result<Vec<String>> {
     let read = |option: &String| match option.strip_prefix("seccomp=") {
         None | Some("unconfined") => Ok(option.clone()),
         Some(path) => {
-            let text = Foreign::default()
-                .text(path)
+            let text = UntrustedDirs::default()
+                .read_to_string(path)
                 .with_context(|| format!("cannot read the seccomp profile {path}"))?;
             Ok(format!("seccomp={text}"))
         }

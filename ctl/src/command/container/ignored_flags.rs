@@ -6,7 +6,7 @@ use clap::Args;
 use crate::ui::output;
 
 #[derive(Debug, Args)]
-pub(super) struct Moot {
+pub(super) struct IgnoredFlags {
     #[arg(long, hide = true, value_name = "NAME")]
     runtime: Option<String>,
     #[arg(long, hide = true)]
@@ -25,11 +25,14 @@ pub(super) struct Moot {
     isolation: Option<String>,
 }
 
-impl Moot {
+impl IgnoredFlags {
     /// Prints a warning for each ignored option that is set.
-    pub(super) fn tell(&self) {
-        for (is_given, what) in [
-            (self.runtime.is_some(), "--runtime has no effect: the agent uses its built-in runtime"),
+    pub(super) fn warn(&self) {
+        for (is_given, warning) in [
+            (
+                self.runtime.is_some(),
+                "--runtime has no effect: the agent uses its built-in runtime",
+            ),
             (
                 self.kernel_memory.is_some(),
                 "--kernel-memory has no effect: the kernel has removed this limit",
@@ -41,7 +44,7 @@ impl Moot {
             ),
         ] {
             if is_given {
-                output::note(format_args!("warning: {what}"));
+                output::note(format_args!("warning: {warning}"));
             }
         }
     }

@@ -18,12 +18,12 @@ use tonic::{Code, Status};
 use super::limits::Limits;
 use super::options::restart_policy;
 use super::reattach::exit_code;
-use super::run::{Keys, attach_to};
+use super::run::{DetachKeys, attach_to};
 use super::session::Session;
-use super::{Names, look};
+use super::{ContainerNames, inspect_container};
 use crate::client::Client;
-use crate::command::prune::{Only, report, total};
-use crate::ui::batch::Outcome;
+use crate::command::prune::{PruneFilter, print_reclaimed, report};
+use crate::ui::batch::Batch;
 use crate::ui::confirm::confirm;
 use crate::ui::output;
 
@@ -36,8 +36,8 @@ pub(crate) struct Start {
     #[arg(short, long)]
     interactive: bool,
     /// Key sequence for detaching from a container with a TTY
-    #[arg(long, value_name = "KEYS", default_value = "ctrl-p,ctrl-q", value_parser = Keys::parse)]
-    detach_keys: Keys,
+    #[arg(long, value_name = "KEYS", default_value = "ctrl-p,ctrl-q", value_parser = DetachKeys::parse)]
+    detach_keys: DetachKeys,
     /// Container names or IDs
     #[arg(required = true, value_name = "CONTAINER")]
     containers: Vec<String>,
@@ -99,14 +99,14 @@ pub(crate) struct Prune {
     #[arg(short, long)]
     force: bool,
     #[command(flatten)]
-    only: Only,
+    only: PruneFilter,
 }
 
 pub(super) async fn start(client: &mut Client, args: Start) -> anyhow::Result<ExitCode> {
     if (args.attach || args.interactive)
         && let [container] = &args.containers[..]
     {
-        let found = look(&mut client.containers, container).await?;
+        let found = inspect_container(&mut client.containers, container).await?;
         let spec = found.config.and_then(|config| config.spec).unwrap_or_default();
         let state = found.summary.and_then(|summary| summary.state).unwrap_or_default();
         let session = Session {
@@ -123,7 +123,7 @@ pub(super) async fn start(client: &mut Client, args: Start) -> anyhow::Result<Ex
     if args.attach || args.interactive {
         anyhow::bail!("only one container can be attached to at a time");
     }
-    let mut outcome = Outcome::new();
+    let mut outcome = Batch::new();
     for name in args.containers {
         let request = ContainerRequest { container: name.clone() };
         outcome.add(client.containers.start_container(request).await.map(warn), |()| name)?;
@@ -132,8 +132,8 @@ pub(super) async fn start(client: &mut Client, args: Start) -> anyhow::Result<Ex
 }
 
 /// Prints the warnings in an agent response.
-pub(crate) fn warn(answer: tonic::Response<shoal_proto::v1::ContainerResponse>) {
-    for warning in answer.into_inner().warnings {
+pub(crate) fn warn(response: tonic::Response<shoal_proto::v1::ContainerResponse>) {
+    for warning in response.into_inner().warnings {
         output::note(format!("warning: {warning}"));
     }
 }
@@ -155,36 +155,36 @@ fn stop_request(args: &Stop, name: &str) -> StopContainerRequest {
 }
 
 /// Maximum number of containers stopped or removed concurrently, as in Docker.
-const AT_ONCE: usize = 50;
+const MAX_CONCURRENCY: usize = 50;
 
 /// Sends a request for each container concurrently, since each may take its full grace period.
 /// Results are reported in the order of `names`.
-async fn side_by_side<T: Send + 'static, F>(
+async fn for_each_concurrent<T: Send + 'static, F>(
     client: &Client,
     names: &[String],
-    ask: impl Fn(ContainersClient<Channel>, &str) -> F,
-    mut tell: impl FnMut(&str, Result<T, Status>) -> anyhow::Result<()>,
+    send: impl Fn(ContainersClient<Channel>, &str) -> F,
+    mut report: impl FnMut(&str, Result<T, Status>) -> anyhow::Result<()>,
 ) -> anyhow::Result<()>
 where
     F: Future<Output = Result<T, Status>> + Send + 'static,
 {
-    for names in names.chunks(AT_ONCE) {
-        let ask = |name: &String| tokio::spawn(ask(client.containers.clone(), name));
-        let asked: Vec<JoinHandle<_>> = names.iter().map(ask).collect();
-        for (name, answer) in names.iter().zip(asked) {
-            tell(name, answer.await?)?;
+    for names in names.chunks(MAX_CONCURRENCY) {
+        let send = |name: &String| tokio::spawn(send(client.containers.clone(), name));
+        let handles: Vec<JoinHandle<_>> = names.iter().map(send).collect();
+        for (name, response) in names.iter().zip(handles) {
+            report(name, response.await?)?;
         }
     }
     Ok(())
 }
 
 pub(super) async fn stop(client: &mut Client, args: Stop) -> anyhow::Result<ExitCode> {
-    let mut outcome = Outcome::new();
-    let ask = |mut containers: ContainersClient<Channel>, name: &str| {
+    let mut outcome = Batch::new();
+    let send = |mut containers: ContainersClient<Channel>, name: &str| {
         let request = stop_request(&args, name);
         async move { containers.stop_container(request).await }
     };
-    side_by_side(client, &args.containers, ask, |name, stopped| {
+    for_each_concurrent(client, &args.containers, send, |name, stopped| {
         outcome.add(stopped.map(warn), |()| name.to_owned())
     })
     .await?;
@@ -192,7 +192,7 @@ pub(super) async fn stop(client: &mut Client, args: Stop) -> anyhow::Result<Exit
 }
 
 pub(super) async fn restart(client: &mut Client, args: Stop) -> anyhow::Result<ExitCode> {
-    let mut outcome = Outcome::new();
+    let mut outcome = Batch::new();
     for name in &args.containers {
         let restarted = client.containers.restart_container(stop_request(&args, name)).await;
         outcome.add(restarted.map(warn), |()| name.clone())?;
@@ -201,7 +201,7 @@ pub(super) async fn restart(client: &mut Client, args: Stop) -> anyhow::Result<E
 }
 
 pub(super) async fn kill(client: &mut Client, args: Kill) -> anyhow::Result<ExitCode> {
-    let mut outcome = Outcome::new();
+    let mut outcome = Batch::new();
     for name in args.containers {
         let request =
             KillContainerRequest { container: name.clone(), signal: args.signal.clone(), exec: 0 };
@@ -212,10 +212,10 @@ pub(super) async fn kill(client: &mut Client, args: Kill) -> anyhow::Result<Exit
 
 pub(super) async fn pause(
     client: &mut Client,
-    names: Names,
+    names: ContainerNames,
     paused: bool,
 ) -> anyhow::Result<ExitCode> {
-    let mut outcome = Outcome::new();
+    let mut outcome = Batch::new();
     for name in names.containers {
         let request = ContainerRequest { container: name.clone() };
         let done = match paused {
@@ -227,8 +227,8 @@ pub(super) async fn pause(
     Ok(outcome.code)
 }
 
-pub(super) async fn wait(client: &mut Client, names: Names) -> anyhow::Result<ExitCode> {
-    let mut outcome = Outcome::new();
+pub(super) async fn wait(client: &mut Client, names: ContainerNames) -> anyhow::Result<ExitCode> {
+    let mut outcome = Batch::new();
     for name in names.containers {
         let waited = exit_code(&mut client.containers, &name, false).await;
         outcome.add(waited, |code| code.to_string())?;
@@ -237,13 +237,13 @@ pub(super) async fn wait(client: &mut Client, names: Names) -> anyhow::Result<Ex
 }
 
 pub(super) async fn remove(client: &mut Client, args: Remove) -> anyhow::Result<ExitCode> {
-    let mut outcome = Outcome::new();
+    let mut outcome = Batch::new();
     let Remove { force, volumes, containers } = args;
-    let ask = |mut client: ContainersClient<Channel>, name: &str| {
+    let send = |mut client: ContainersClient<Channel>, name: &str| {
         let request = RemoveContainerRequest { container: name.to_owned(), force, volumes };
         async move { client.remove_container(request).await }
     };
-    side_by_side(client, &containers, ask, |name, removed| match removed {
+    for_each_concurrent(client, &containers, send, |name, removed| match removed {
         // `rm -f` succeeds if the container does not exist.
         Err(status) if force && status.code() == Code::NotFound => Ok(()),
         removed => outcome.add(removed.map(warn), |()| name.to_owned()),
@@ -265,11 +265,11 @@ pub(super) async fn update(client: &mut Client, args: Update) -> anyhow::Result<
     if args.limits.is_empty() && args.restart.is_none() {
         anyhow::bail!("nothing to change; specify a resource limit or a restart policy");
     }
-    let mut outcome = Outcome::new();
+    let mut outcome = Batch::new();
     for name in &args.containers {
         let request = UpdateContainerRequest {
             container: name.clone(),
-            limits: (!args.limits.is_empty()).then(|| args.limits.wire()),
+            limits: (!args.limits.is_empty()).then(|| args.limits.to_proto()),
             restart: args.restart,
         };
         outcome
@@ -284,14 +284,14 @@ pub(super) async fn prune(client: &mut Client, args: Prune) -> anyhow::Result<Ex
     }
     let mut freed = 0;
     let code = remove_stopped(client, &args.only, &mut freed).await?;
-    total(freed)?;
+    print_reclaimed(freed)?;
     Ok(code)
 }
 
 /// Removes the matching stopped standalone containers and adds the reclaimed bytes to `freed`.
 pub(in crate::command) async fn remove_stopped(
     client: &mut Client,
-    only: &Only,
+    only: &PruneFilter,
     freed: &mut u64,
 ) -> anyhow::Result<ExitCode> {
     let request = PruneContainersRequest {

@@ -113,7 +113,7 @@ impl Limits {
         *self == Self::default()
     }
 
-    pub(super) fn wire(&self) -> ContainerLimits {
+    pub(super) fn to_proto(&self) -> ContainerLimits {
         ContainerLimits {
             memory_bytes: self.memory.unwrap_or_default(),
             memory_swap_bytes: self.memory_swap.unwrap_or_default(),

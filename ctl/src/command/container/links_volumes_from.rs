@@ -9,11 +9,11 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-use super::look;
+use super::inspect_container;
 
 /// Flags that refer to other containers by name or ID.
 #[derive(Debug, Clone, Args)]
-pub(super) struct Others {
+pub(super) struct ContainerRefs {
     /// Mount volumes from another container on this node (CONTAINER[:ro])
     #[arg(long, value_name = "CONTAINER")]
     volumes_from: Vec<String>,
@@ -23,7 +23,7 @@ pub(super) struct Others {
     link: Vec<String>,
 }
 
-impl Others {
+impl ContainerRefs {
     /// Adds the inherited mounts and the links to `spec`.
     ///
     /// # Errors
@@ -37,15 +37,16 @@ impl Others {
         for text in &self.volumes_from {
             let (name, modes) = text.split_once(':').unwrap_or((text, "rw"));
             if !modes.split(',').all(|mode| ["ro", "rw", "z", "Z"].contains(&mode)) {
-                let words = format!("--volumes-from {text}: the mode must be one of ro, rw, z and Z");
-                return Err(Status::invalid_argument(words));
+                let message =
+                    format!("--volumes-from {text}: the mode must be one of ro, rw, z and Z");
+                return Err(Status::invalid_argument(message));
             }
             let read_only = modes.split(',').any(|mode| mode == "ro");
-            take(client, spec, name, read_only).await?;
+            inherit_mounts(client, spec, name, read_only).await?;
         }
         for text in &self.link {
             let (name, alias) = text.split_once(':').unwrap_or((text, text));
-            let found = look(client, name).await?.summary.unwrap_or_default();
+            let found = inspect_container(client, name).await?.summary.unwrap_or_default();
             spec.links.push(format!("{alias}={}", found.name));
         }
         Ok(())
@@ -57,7 +58,7 @@ impl Others {
 /// # Errors
 ///
 /// Returns an error if there is no such container on this node.
-pub(super) async fn take(
+pub(super) async fn inherit_mounts(
     client: &mut ContainersClient<Channel>,
     spec: &mut ContainerSpec,
     name: &str,
@@ -66,34 +67,34 @@ pub(super) async fn take(
     let mut request =
         Request::new(InspectContainerRequest { container: name.to_owned(), sizes: false });
     request.metadata_mut().insert("shoal-only-here", MetadataValue::from_static("yes"));
-    for theirs in client.inspect_container(request).await?.into_inner().mounts {
-        let is_taken = spec.mounts.iter().any(|own| own.target == theirs.target);
-        spec.mounts.extend(mount(theirs, read_only).filter(|_| !is_taken));
+    for info in client.inspect_container(request).await?.into_inner().mounts {
+        let is_taken = spec.mounts.iter().any(|own| own.target == info.target);
+        spec.mounts.extend(mount(info, read_only).filter(|_| !is_taken));
     }
     Ok(())
 }
 
 /// Converts another container's mount for reuse. Returns `None` unless it is a volume or bind
 /// mount.
-fn mount(theirs: ContainerMountInfo, read_only: bool) -> Option<Mount> {
-    let (kind, source) = match theirs.r#type.as_str() {
-        "volume" => (MountType::Volume, theirs.name),
-        "bind" => (MountType::Bind, theirs.source),
+fn mount(info: ContainerMountInfo, read_only: bool) -> Option<Mount> {
+    let (kind, source) = match info.r#type.as_str() {
+        "volume" => (MountType::Volume, info.name),
+        "bind" => (MountType::Bind, info.source),
         _ => return None,
     };
     Some(Mount {
         r#type: kind.into(),
         source,
-        target: theirs.target,
-        read_only: theirs.read_only || read_only,
-        subpath: theirs.subpath,
+        target: info.target,
+        read_only: info.read_only || read_only,
+        subpath: info.subpath,
         // A read-only request also applies to submounts.
-        recursive: Some(theirs.recursive)
+        recursive: Some(info.recursive)
             .filter(|how| !read_only || how != "writable")
             .unwrap_or_default(),
         // Do not populate an inherited volume from the image, even if it is empty.
         no_copy: true,
-        taken_over: !theirs.by_name,
+        inherited: !info.by_name,
         ..Mount::default()
     })
 }
@@ -104,7 +105,7 @@ mod tests {
 
     #[test]
     fn inherits_volumes_by_name() {
-        let theirs = |kind: &str| ContainerMountInfo {
+        let info = |kind: &str| ContainerMountInfo {
             r#type: kind.to_owned(),
             name: "data".to_owned(),
             source: "/srv".to_owned(),
@@ -114,12 +115,16 @@ mod tests {
             recursive: "disabled".to_owned(),
             by_name: true,
         };
-        let volume = mount(theirs("volume"), false).unwrap();
+        let volume = mount(info("volume"), false).unwrap();
         assert_eq!((volume.source.as_str(), volume.no_copy), ("data", true));
-        assert!(!volume.taken_over, "a named volume must not be removed with either container");
-        let bind = mount(theirs("bind"), true).unwrap();
+        assert!(!volume.inherited, "a named volume must not be removed with either container");
+        let bind = mount(info("bind"), true).unwrap();
         assert_eq!((bind.source.as_str(), bind.read_only), ("/srv", true));
-        assert_eq!((&*volume.subpath, &*bind.recursive), ("part", "disabled"), "mount restrictions must be inherited");
-        assert!(mount(theirs("tmpfs"), false).is_none());
+        assert_eq!(
+            (&*volume.subpath, &*bind.recursive),
+            ("part", "disabled"),
+            "mount restrictions must be inherited"
+        );
+        assert!(mount(info("tmpfs"), false).is_none());
     }
 }

@@ -12,10 +12,10 @@ use shoal_proto::v1::{
 use tonic::Code;
 use tonic::transport::Channel;
 
-use super::look;
+use super::inspect_container;
 use crate::client::Client;
-use crate::command::logs::{attributes, before, tail, write};
-use crate::stream_resume::{GAP, Place, Resume, ask_again, is_broken};
+use crate::command::logs::{attributes, line_prefix, tail, write};
+use crate::stream_resume::{EntryPosition, GAP_NOTICE, LogCursor, is_connection_error, with_retry};
 use crate::ui::{output, time};
 
 /// Fetch the logs of a container.
@@ -56,7 +56,7 @@ fn details(found: InspectContainerResponse) -> String {
 }
 
 pub(super) async fn run(client: &mut Client, mut args: Logs) -> anyhow::Result<ExitCode> {
-    args.follow &= time::is_to_come(args.until.as_ref());
+    args.follow &= time::is_pending(args.until.as_ref());
     let mut request = ContainerLogsRequest {
         container: args.container.clone(),
         follow: args.follow,
@@ -65,41 +65,43 @@ pub(super) async fn run(client: &mut Client, mut args: Logs) -> anyhow::Result<E
         until: args.until,
     };
     let details = match args.details {
-        true => Some(details(look(&mut client.containers, &args.container).await?)),
+        true => Some(details(inspect_container(&mut client.containers, &args.container).await?)),
         false => None,
     };
     let mut entries = client.containers.container_logs(request.clone()).await?.into_inner();
-    let (mut resume, mut before) = (Resume::default(), Before::default());
+    let (mut resume, mut printer) = (LogCursor::default(), LinePrinter::default());
     loop {
         let entry = tokio::select! {
             entry = entries.message() => entry,
-            () = time::comes(args.until.as_ref()), if args.follow => return Ok(ExitCode::SUCCESS),
+            () = time::wait_until(args.until.as_ref()), if args.follow => return Ok(ExitCode::SUCCESS),
             _ = tokio::signal::ctrl_c() => return Ok(ExitCode::from(130)),
         };
         match entry {
             Ok(Some(entry)) => {
-                let place = resume.take(&entry);
-                if place == Place::AfterGap {
-                    output::note(GAP);
+                let position = resume.observe(&entry);
+                if position == EntryPosition::AfterGap {
+                    output::note(GAP_NOTICE);
                 }
-                if place != Place::Shown {
-                    before.print(&entry, args.timestamps, details.as_ref())?;
+                if position != EntryPosition::Shown {
+                    printer.print(&entry, args.timestamps, details.as_ref())?;
                 }
             }
             Ok(None)
-                if !args.follow || has_ended(&mut client.containers, &args.container).await? =>
+                if !args.follow || has_exited(&mut client.containers, &args.container).await? =>
             {
                 return Ok(ExitCode::SUCCESS);
             }
-            Err(status) if !(args.follow && is_broken(&status)) => return Err(status.into()),
+            Err(status) if !(args.follow && is_connection_error(&status)) => {
+                return Err(status.into());
+            }
             // The agent stopped but the container is still running, so reconnect.
             Ok(None) | Err(_) => {
-                if let Some(since) = resume.begin_again() {
+                if let Some(since) = resume.reconnect() {
                     (request.since, request.tail) = (Some(since), -1);
                 }
-                let ask = async || client.containers.container_logs(request.clone()).await;
+                let call = async || client.containers.container_logs(request.clone()).await;
                 entries = tokio::select! {
-                    answer = ask_again(ask) => answer?.into_inner(),
+                    response = with_retry(call) => response?.into_inner(),
                     _ = tokio::signal::ctrl_c() => return Ok(ExitCode::from(130)),
                 };
             }
@@ -109,18 +111,18 @@ pub(super) async fn run(client: &mut Client, mut args: Logs) -> anyhow::Result<E
 
 /// Minimum length of a log entry that continues in the next entry. Lines are split at 1 MiB, or up
 /// to 3 bytes earlier at a UTF-8 boundary.
-const PIECE: usize = (1 << 20) - 3;
+const SPLIT_LINE_LEN: usize = (1 << 20) - 3;
 
 /// Prints log entries and rejoins lines that span several entries.
 #[derive(Debug, Default)]
-struct Before {
+struct LinePrinter {
     /// The stream whose last printed line has no newline yet.
     open: Option<LogStream>,
     /// Whether the next entry continues that line.
-    goes_on: bool,
+    continues: bool,
 }
 
-impl Before {
+impl LinePrinter {
     /// Prints an entry. An unterminated line gets a newline only if unrelated output follows it.
     fn print(
         &mut self,
@@ -128,33 +130,33 @@ impl Before {
         timestamps: bool,
         details: Option<&String>,
     ) -> io::Result<()> {
-        let is_rest = self.goes_on && self.open == Some(entry.stream());
+        let is_rest = self.continues && self.open == Some(entry.stream());
         match self.open.take() {
             Some(stream) if !is_rest => write(stream, b"\n")?,
             _ => {}
         }
         let mut line = match is_rest {
             true => Vec::new(),
-            false => before(entry, Vec::new(), timestamps, details),
+            false => line_prefix(entry, Vec::new(), timestamps, details),
         };
         line.extend_from_slice(&entry.line);
-        match entry.unfinished {
+        match entry.partial {
             true => self.open = Some(entry.stream()),
             false => line.push(b'\n'),
         }
-        self.goes_on = entry.line.len() >= PIECE;
+        self.continues = entry.line.len() >= SPLIT_LINE_LEN;
         write(entry.stream(), &line)
     }
 }
 
 /// Returns whether the container has stopped. Returns `false` if the agent is unreachable.
-pub(super) async fn has_ended(
+pub(super) async fn has_exited(
     client: &mut ContainersClient<Channel>,
     container: &str,
 ) -> anyhow::Result<bool> {
-    let found = match look(client, container).await {
+    let found = match inspect_container(client, container).await {
         Ok(found) => found,
-        Err(status) if is_broken(&status) => return Ok(false),
+        Err(status) if is_connection_error(&status) => return Ok(false),
         // The container was removed when it exited.
         Err(status) if status.code() == Code::NotFound => return Ok(true),
         Err(status) => return Err(status.into()),

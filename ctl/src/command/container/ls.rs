@@ -17,22 +17,22 @@ use shoal_proto::v1::{
 
 use super::port;
 use crate::client::Client;
-use crate::command::Ids;
+use crate::command::ListArgs;
 use crate::command::image::short_id;
 use crate::template::quoted;
 use crate::ui::listing::{Row, Table, label, labels};
 use crate::ui::{output, time};
 
 /// Width to which commands are truncated.
-const COMMAND: usize = 20;
+const MAX_COMMAND_WIDTH: usize = 20;
 /// Width to which mount names are truncated.
-const MOUNT: usize = 15;
+const MAX_MOUNT_WIDTH: usize = 15;
 
 /// List containers.
 #[derive(Debug, Args)]
 pub(crate) struct List {
     #[command(flatten)]
-    ids: Ids,
+    ids: ListArgs,
     /// Show all containers (default shows only running)
     #[arg(short, long)]
     all: bool,
@@ -87,27 +87,27 @@ fn status(state: &ContainerStateInfo) -> String {
 /// Formats a command as Docker does: single-quotes arguments with spaces, then quotes the result as
 /// a Go string.
 fn command(words: &[String], whole: bool) -> String {
-    let word = |(place, word): (usize, &String)| match place > 0 && word.contains(' ') {
+    let word = |(index, word): (usize, &String)| match index > 0 && word.contains(' ') {
         true => format!("'{word}'"),
         false => word.clone(),
     };
     let line = words.iter().enumerate().map(word).collect::<Vec<_>>().join(" ");
-    quoted(&if whole { line } else { output::cut(&line, COMMAND) })
+    quoted(&if whole { line } else { output::truncate(&line, MAX_COMMAND_WIDTH) })
 }
 
 pub(super) async fn run(client: &mut Client, args: List) -> anyhow::Result<ExitCode> {
     let last = if args.latest { Some(1) } else { args.last };
     let last = last.and_then(|last| usize::try_from(last).ok()).filter(|last| *last > 0);
     let mut filters = args.filter;
-    let all = args.all || last.is_some() || filter::is_about_all(&filters);
+    let all = args.all || last.is_some() || filter::implies_all(&filters);
     // Computing sizes is slow, so do it only if they are displayed.
     let sizes = args.size || args.ids.listing.format.has_field("Size");
     // List all containers, because `before` and `since` may name a stopped container.
     let request = ListContainersRequest { all: true, sizes };
     let mut shown = client.containers.list_containers(request).await?.into_inner().containers;
-    name_networks(client, &mut filters, &shown).await;
-    let built = ancestor::built_on(client, &filters, &shown).await;
-    filter::keep(&filters, &built, &mut shown)?;
+    resolve_network_filters(client, &mut filters, &shown).await;
+    let built = ancestor::find_descendants(client, &filters, &shown).await;
+    filter::retain_matching(&filters, &built, &mut shown)?;
     shown.retain(|container| all || is_up(container));
     shown.truncate(last.unwrap_or(usize::MAX));
     let columns = TABLE.shown.len() - usize::from(!args.size);
@@ -119,7 +119,11 @@ pub(super) async fn run(client: &mut Client, args: List) -> anyhow::Result<ExitC
 
 /// Resolves ID prefixes in `network=` filters to names, which is how containers report their
 /// networks.
-async fn name_networks(client: &mut Client, filters: &mut [Filter], shown: &[ContainerSummary]) {
+async fn resolve_network_filters(
+    client: &mut Client,
+    filters: &mut [Filter],
+    shown: &[ContainerSummary],
+) {
     for Filter { value, .. } in filters.iter_mut().filter(|filter| filter.key == "network") {
         if shown.iter().any(|one| one.networks.contains(value)) {
             continue;
@@ -134,7 +138,7 @@ async fn name_networks(client: &mut Client, filters: &mut [Filter], shown: &[Con
 }
 
 pub(in crate::command) const TABLE: Table<'_> = Table {
-    heads: &[
+    headers: &[
         ("ID", "CONTAINER ID"),
         ("Image", "IMAGE"),
         ("Command", "COMMAND"),
@@ -157,8 +161,8 @@ pub(in crate::command) const TABLE: Table<'_> = Table {
 /// Formats sizes as Docker does, such as `12B (virtual 1.5MiB)`, or `0B` if they were not
 /// requested.
 fn size(container: &ContainerSummary) -> String {
-    let own = ByteSize(container.own_size.unwrap_or(0));
-    match container.whole_size {
+    let own = ByteSize(container.size_rw.unwrap_or(0));
+    match container.size_root_fs {
         None => own.to_string(),
         Some(whole) => format!("{own} (virtual {})", ByteSize(whole)),
     }
@@ -177,7 +181,7 @@ pub(in crate::command) fn row(container: &ContainerSummary, whole: bool) -> Row 
     let state = container.state.clone().unwrap_or_default();
     let name = |mount: &ContainerMountInfo| {
         let name = if mount.name.is_empty() { &mount.source } else { &mount.name };
-        if whole { name.clone() } else { output::cut(name, MOUNT) }
+        if whole { name.clone() } else { output::truncate(name, MAX_MOUNT_WIDTH) }
     };
     let mounts: Vec<String> =
         container.mounts.iter().map(name).filter(|name| !name.is_empty()).collect();
@@ -187,7 +191,7 @@ pub(in crate::command) fn row(container: &ContainerSummary, whole: bool) -> Row 
         "Image": image(&container.image, whole),
         "Command": command(&container.command, whole),
         "RunningFor": time::ago(container.created_at.as_ref()),
-        "CreatedAt": time::go(container.created_at.as_ref()),
+        "CreatedAt": time::format_go(container.created_at.as_ref()),
         "Status": status(&state),
         "State": status_name(state.status()),
         "Ports": port::show(&container.ports),

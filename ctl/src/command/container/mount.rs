@@ -32,7 +32,7 @@ pub(super) fn volume(text: &str) -> Result<Mount, String> {
         mount.set_type(MountType::Volume);
         mount.source = name(source)?;
     }
-    check_kinds(options)?;
+    check_exclusive_options(options)?;
     for option in options.split(',').filter(|option| !option.is_empty()) {
         match option {
             "ro" => mount.read_only = true,
@@ -51,7 +51,7 @@ pub(super) fn volume(text: &str) -> Result<Mount, String> {
 }
 
 /// Rejects mutually exclusive mount options, as Docker does.
-fn check_kinds(options: &str) -> Result<(), String> {
+fn check_exclusive_options(options: &str) -> Result<(), String> {
     const KINDS: [&[&str]; 4] = [
         &["ro", "rw"],
         &["z", "Z"],
@@ -60,7 +60,10 @@ fn check_kinds(options: &str) -> Result<(), String> {
     ];
     for kind in KINDS {
         if options.split(',').filter(|option| kind.contains(option)).count() > 1 {
-            return Err(format!("conflicting options {options:?}: specify only one of {}", kind.join(", ")));
+            return Err(format!(
+                "conflicting options {options:?}: specify only one of {}",
+                kind.join(", ")
+            ));
         }
     }
     Ok(())
@@ -89,7 +92,7 @@ fn name(text: &str) -> Result<String, String> {
 
 /// Parses a `--mount` value such as `type=bind,source=/host,target=/in,readonly`.
 pub(in crate::command) fn mount(text: &str) -> Result<Mount, String> {
-    let mut mount = of_task(&fields(text))?;
+    let mut mount = from_fields(&fields(text))?;
     if mount.r#type() == MountType::Volume {
         mount.source = name(&mount.source)?;
     }
@@ -113,13 +116,13 @@ pub(in crate::command) fn fields(text: &str) -> Vec<String> {
 }
 
 /// Parses `--mount` fields, allowing template placeholders in a volume name.
-pub(in crate::command) fn of_task(fields: &[String]) -> Result<Mount, String> {
+pub(in crate::command) fn from_fields(fields: &[String]) -> Result<Mount, String> {
     let mut mount = Mount::default();
     let mut kind = MountType::Volume;
     for part in fields {
         let (key, value) = part.split_once('=').unwrap_or((part, ""));
         let flag = || match part.contains('=') {
-            true => bool_flag::value(value).map_err(|error| format!("{key}: {error}")),
+            true => bool_flag::parse_bool(value).map_err(|error| format!("{key}: {error}")),
             false => Ok(true),
         };
         match key {
@@ -144,7 +147,11 @@ pub(in crate::command) fn of_task(fields: &[String]) -> Result<Mount, String> {
             "bind-recursive" => match value {
                 "enabled" | "readonly" => mount.recursive.clear(),
                 "disabled" | "writable" => value.clone_into(&mut mount.recursive),
-                _ => return Err("bind-recursive must be enabled, disabled, writable or readonly".into()),
+                _ => {
+                    return Err(
+                        "bind-recursive must be enabled, disabled, writable or readonly".into()
+                    );
+                }
             },
             "volume-nocopy" => mount.no_copy = flag()?,
             "volume-subpath" | "image-subpath" => value.clone_into(&mut mount.subpath),
@@ -157,12 +164,13 @@ pub(in crate::command) fn of_task(fields: &[String]) -> Result<Mount, String> {
                     _ => &mut volume.labels,
                 };
                 into.insert(name.to_owned(), value.to_owned());
-                volume.labels_alone = volume.options.is_empty();
+                volume.labels_only = volume.options.is_empty();
             }
             "tmpfs-size" => mount.tmpfs_size_bytes = super::limits::bytes(value)?,
             "tmpfs-mode" => {
-                mount.tmpfs_mode = u32::from_str_radix(value, 8)
-                    .map_err(|_| format!("invalid tmpfs-mode {value:?}: expected an octal mode such as 1777"))?;
+                mount.tmpfs_mode = u32::from_str_radix(value, 8).map_err(|_| {
+                    format!("invalid tmpfs-mode {value:?}: expected an octal mode such as 1777")
+                })?;
             }
             other => return Err(format!("mount option {other:?} is unknown")),
         }
@@ -171,7 +179,7 @@ pub(in crate::command) fn of_task(fields: &[String]) -> Result<Mount, String> {
     mount.set_type(kind);
     if let Some(volume) = &mount.volume {
         let source = volume::source(&volume.options).map_err(|error| error.to_string())?;
-        if mount.source.is_empty() && source.kind != Kind::Folder {
+        if mount.source.is_empty() && source.kind != Kind::Dir {
             return Err("a volume with options needs a name: source=".to_owned());
         }
         mount.movable = matches!(source.kind, Kind::Shared | Kind::Memory);
@@ -181,7 +189,9 @@ pub(in crate::command) fn of_task(fields: &[String]) -> Result<Mount, String> {
     }
     match kind {
         // Unlike `-v`, `--mount` never creates the source directory.
-        MountType::Bind if mount.source.is_empty() => Err("a bind mount requires source=".to_owned()),
+        MountType::Bind if mount.source.is_empty() => {
+            Err("a bind mount requires source=".to_owned())
+        }
         MountType::Bind => {
             mount.source = absolute(&mount.source)?;
             Ok(mount)
@@ -191,9 +201,13 @@ pub(in crate::command) fn of_task(fields: &[String]) -> Result<Mount, String> {
             mount.source = name(&mount.source)?;
             Ok(mount)
         }
-        MountType::Tmpfs if !mount.source.is_empty() => Err("a tmpfs mount cannot have a source".to_owned()),
+        MountType::Tmpfs if !mount.source.is_empty() => {
+            Err("a tmpfs mount cannot have a source".to_owned())
+        }
         MountType::Tmpfs => Ok(mount),
-        MountType::Image if mount.source.is_empty() => Err("an image mount requires source=".to_owned()),
+        MountType::Image if mount.source.is_empty() => {
+            Err("an image mount requires source=".to_owned())
+        }
         // Always read-only, as in Docker, because other containers use the same files.
         MountType::Image => Ok(Mount { read_only: true, ..mount }),
     }
@@ -225,7 +239,7 @@ pub(super) fn tmpfs(text: &str) -> Result<Mount, String> {
     }
     let mut mount = Mount { target: target.to_owned(), ..Mount::default() };
     mount.set_type(MountType::Tmpfs);
-    check_kinds(options)?;
+    check_exclusive_options(options)?;
     for option in options.split(',').filter(|option| !option.is_empty()) {
         tmpfs::set(&mut mount, option).map_err(|error| error.to_string())?;
     }

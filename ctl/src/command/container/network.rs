@@ -8,16 +8,16 @@ use shoal_proto::v1::{ContainerNetwork, InterfaceSpec};
 
 /// A parsed `--network` value.
 #[derive(Debug, Clone, PartialEq)]
-pub(in crate::command) enum Chosen {
+pub(in crate::command) enum NetworkArg {
     /// A network mode: `host`, `none` or `container:NAME`.
     Mode(String),
     /// An attachment to a network.
-    On(Box<ContainerNetwork>),
+    Attachment(Box<ContainerNetwork>),
 }
 
 /// Flags such as `--ip` that apply when the container has exactly one network.
 #[derive(Debug, Default)]
-pub(in crate::command) struct Single {
+pub(in crate::command) struct EndpointFlags {
     pub(in crate::command) aliases: Vec<String>,
     pub(in crate::command) address: Option<String>,
     pub(in crate::command) address6: Option<String>,
@@ -25,9 +25,9 @@ pub(in crate::command) struct Single {
     pub(in crate::command) link_local: Vec<IpAddr>,
 }
 
-pub(in crate::command) fn parse(text: &str) -> Result<Chosen, String> {
+pub(in crate::command) fn parse(text: &str) -> Result<NetworkArg, String> {
     if matches!(text, "host" | "none") || text.starts_with("container:") {
-        return Ok(Chosen::Mode(text.to_owned()));
+        return Ok(NetworkArg::Mode(text.to_owned()));
     }
     let mut network = ContainerNetwork::default();
     if !text.contains('=') {
@@ -43,8 +43,9 @@ pub(in crate::command) fn parse(text: &str) -> Result<Chosen, String> {
                 "alias" => network.aliases.push(value.to_owned()),
                 "driver-opt" => set(network.interface.get_or_insert_default(), value)?,
                 "gw-priority" => {
-                    network.interface.get_or_insert_default().gateway_priority =
-                        value.parse().map_err(|_| format!("gw-priority {value:?} is not a number"))?;
+                    network.interface.get_or_insert_default().gateway_priority = value
+                        .parse()
+                        .map_err(|_| format!("gw-priority {value:?} is not a number"))?;
                 }
                 "link-local-ip" => {
                     let interface = network.interface.get_or_insert_default();
@@ -66,7 +67,7 @@ pub(in crate::command) fn parse(text: &str) -> Result<Chosen, String> {
     interface
         .map_or(Ok(()), interface::check)
         .map_err(|error| error.to_string())
-        .map(|()| Chosen::On(Box::new(network)))
+        .map(|()| NetworkArg::Attachment(Box::new(network)))
 }
 
 /// Applies a `NAME=VALUE` driver option to an attachment's interface.
@@ -91,27 +92,29 @@ pub(in crate::command) fn interface_of(
 
 /// Combines the `--network` values and endpoint flags into a network mode and a list of
 /// attachments.
-pub(in crate::command) fn choose(
-    chosen: Vec<Chosen>,
-    single: Single,
+pub(in crate::command) fn resolve(
+    chosen: Vec<NetworkArg>,
+    flags: EndpointFlags,
 ) -> anyhow::Result<(String, Vec<ContainerNetwork>)> {
-    let Single { aliases, address, address6, mac_address, link_local } = single;
+    let EndpointFlags { aliases, address, address6, mac_address, link_local } = flags;
     let has_address = address.is_some() || address6.is_some() || mac_address.is_some();
-    let says_more = has_address || !aliases.is_empty() || !link_local.is_empty();
+    let has_endpoint_flags = has_address || !aliases.is_empty() || !link_local.is_empty();
     let mut mode = String::new();
     let mut networks = Vec::new();
     for one in chosen {
         match one {
-            Chosen::Mode(text) if mode.is_empty() || mode == text => mode = text,
-            Chosen::Mode(text) => bail!("--network {mode} and --network {text} are mutually exclusive"),
-            Chosen::On(network) => networks.push(*network),
+            NetworkArg::Mode(text) if mode.is_empty() || mode == text => mode = text,
+            NetworkArg::Mode(text) => {
+                bail!("--network {mode} and --network {text} are mutually exclusive")
+            }
+            NetworkArg::Attachment(network) => networks.push(*network),
         }
     }
     if !mode.is_empty() {
         if let Some(other) = networks.first() {
             bail!("--network {mode} and --network {} are mutually exclusive", other.network);
         }
-        if says_more {
+        if has_endpoint_flags {
             bail!(
                 "--ip, --ip6, --mac-address, --link-local-ip and --network-alias cannot be used \
                  with --network {mode}"
@@ -119,7 +122,7 @@ pub(in crate::command) fn choose(
         }
         return Ok((mode, networks));
     }
-    if !says_more {
+    if !has_endpoint_flags {
         return Ok((mode, networks));
     }
     if networks.is_empty() {
@@ -147,9 +150,10 @@ pub(in crate::command) fn choose(
 mod tests {
     use super::*;
 
-    fn chosen(texts: &[&str], single: Single) -> Result<(String, Vec<String>), String> {
-        let parsed: Result<Vec<Chosen>, String> = texts.iter().map(|text| parse(text)).collect();
-        let (mode, networks) = choose(parsed?, single).map_err(|error| error.to_string())?;
+    fn chosen(texts: &[&str], flags: EndpointFlags) -> Result<(String, Vec<String>), String> {
+        let parsed: Result<Vec<NetworkArg>, String> =
+            texts.iter().map(|text| parse(text)).collect();
+        let (mode, networks) = resolve(parsed?, flags).map_err(|error| error.to_string())?;
         let shown = networks.iter().map(|one| {
             let aliases = one.aliases.join("+");
             format!("{} {} {} {aliases}", one.network, one.address, one.mac_address)
@@ -159,7 +163,7 @@ mod tests {
 
     #[test]
     fn parses_docker_network_syntax() {
-        let none = Single::default;
+        let none = EndpointFlags::default;
         let on = |names: &[&str]| (String::new(), names.iter().map(|n| (*n).to_owned()).collect());
         assert_eq!(chosen(&[], none()), Ok(on(&[])));
         assert_eq!(chosen(&["a", "b"], none()), Ok(on(&["a", "b"])));
@@ -168,7 +172,7 @@ mod tests {
             chosen(&["name=a,ip=10.0.0.2,alias=x,alias=y"], none()),
             Ok(on(&["a 10.0.0.2  x+y"]))
         );
-        let more = || Single {
+        let more = || EndpointFlags {
             aliases: vec!["x".to_owned()],
             address: Some("10.0.0.2".to_owned()),
             address6: None,
@@ -177,21 +181,22 @@ mod tests {
         };
         assert_eq!(chosen(&["a"], more()), Ok(on(&["a 10.0.0.2 02:42:00:00:00:01 x"])));
         assert_eq!(chosen(&[], more()), Ok(on(&["bridge 10.0.0.2 02:42:00:00:00:01 x"])));
-        let six = || Single { address6: Some("fd00::2".to_owned()), ..Single::default() };
-        for (text, single) in
+        let six =
+            || EndpointFlags { address6: Some("fd00::2".to_owned()), ..EndpointFlags::default() };
+        for (text, flags) in
             [("name=a,ip6=fd00::2", none()), ("a", six()), ("name=a,ip6=::1", six())]
         {
-            let (_, networks) = choose(vec![parse(text).unwrap()], single).unwrap();
+            let (_, networks) = resolve(vec![parse(text).unwrap()], flags).unwrap();
             assert_eq!(networks[0].address6, "fd00::2", "{text}");
         }
         let text = "name=a,gw-priority=-2,driver-opt=com.docker.network.endpoint.ifname=eth7";
         let link_local = vec!["169.254.1.1".parse().unwrap()];
-        let single = Single { link_local, ..Single::default() };
-        let (_, networks) = choose(vec![parse(text).unwrap()], single).unwrap();
+        let flags = EndpointFlags { link_local, ..EndpointFlags::default() };
+        let (_, networks) = resolve(vec![parse(text).unwrap()], flags).unwrap();
         let interface = networks[0].interface.clone().unwrap();
         assert_eq!((interface.gateway_priority, interface.name.as_str()), (-2, "eth7"));
         assert_eq!(interface.link_local, ["169.254.1.1"]);
-        for (texts, single) in [
+        for (texts, flags) in [
             (&["host"][..], six()),
             (&["a", "b"], six()),
             (&["host", "none"], none()),
@@ -204,7 +209,7 @@ mod tests {
             (&["name=a,link-local-ip=here"], none()),
             (&["name=a,driver-opt=mtu=1"], none()),
         ] {
-            assert!(chosen(texts, single).is_err(), "{texts:?}");
+            assert!(chosen(texts, flags).is_err(), "{texts:?}");
         }
     }
 }

@@ -13,16 +13,16 @@ use shoal_proto::v1::{
 };
 
 use super::health::Health;
-use super::host_config::Access;
-use super::ignored_flags::Moot;
+use super::host_config::HostConfigArgs;
+use super::ignored_flags::IgnoredFlags;
 use super::lifecycle::grace;
 use super::limits::{Limits, Rates};
-use super::links_volumes_from::Others;
+use super::links_volumes_from::ContainerRefs;
 use super::mount;
-use super::network::{self, Chosen};
-use super::port::{self, Published};
+use super::network::{self, NetworkArg};
+use super::port::{self, PublishedPorts};
 use crate::cli::platform::platform;
-use crate::host::untrusted_path::Foreign;
+use crate::host::untrusted_path::UntrustedDirs;
 
 /// Options for creating a container.
 #[derive(Debug, Args)]
@@ -71,7 +71,7 @@ pub(super) struct Options {
     #[arg(long)]
     read_only: bool,
     #[command(flatten)]
-    pub(super) others: Others,
+    pub(super) references: ContainerRefs,
     #[command(flatten)]
     limits: Limits,
     #[command(flatten)]
@@ -91,7 +91,7 @@ pub(super) struct Options {
     /// Connect to a network: bridge, host, none, container:NAME, a network name, or
     /// name=NAME,ip=ADDRESS,ip6=ADDRESS,mac-address=MAC,alias=ALIAS,gw-priority=NUMBER
     #[arg(long, visible_alias = "net", value_name = "NETWORK", value_parser = network::parse)]
-    network: Vec<Chosen>,
+    network: Vec<NetworkArg>,
     /// Add a network-scoped alias for the container
     #[arg(long, visible_alias = "net-alias", value_name = "ALIAS")]
     network_alias: Vec<String>,
@@ -110,10 +110,10 @@ pub(super) struct Options {
     /// Publish a port ([[ADDRESS:]PORT:]PORT[/udp]). A host range such as 8000-8010:80 uses the
     /// first free port
     #[arg(short, long, value_name = "PORT", value_parser = port::parse)]
-    publish: Vec<Published>,
+    publish: Vec<PublishedPorts>,
     /// Expose a port or a range of ports (e.g. 80, 8000-8010, 53/udp)
     #[arg(long, value_name = "PORT", value_parser = port::exposed)]
-    expose: Vec<Published>,
+    expose: Vec<PublishedPorts>,
     /// Publish all exposed ports to free host ports
     #[arg(short = 'P', long)]
     publish_all: bool,
@@ -139,9 +139,9 @@ pub(super) struct Options {
     #[arg(long, value_name = "POLICY", value_parser = restart, default_value = "no")]
     restart: ContainerRestartPolicy,
     #[command(flatten)]
-    pub(super) moot: Moot,
+    pub(super) ignored: IgnoredFlags,
     #[command(flatten)]
-    access: Access,
+    access: HostConfigArgs,
     #[command(flatten)]
     health: Health,
     /// Run an init inside the container that forwards signals and reaps processes
@@ -219,12 +219,12 @@ pub(super) fn restart_policy(text: &str) -> Result<ContainerRestartPolicy, Strin
 }
 
 pub(in crate::command) fn ulimit(text: &str) -> Result<Ulimit, String> {
-    let wrong = || format!("{text:?} is not of the form NAME=SOFT[:HARD]");
-    let (name, values) = text.split_once('=').ok_or_else(wrong)?;
+    let invalid = || format!("{text:?} is not of the form NAME=SOFT[:HARD]");
+    let (name, values) = text.split_once('=').ok_or_else(invalid)?;
     let (soft, hard) = values.split_once(':').unwrap_or((values, values));
     let number = |text: &str| match text {
         "unlimited" => Ok(-1),
-        text => text.parse::<i64>().map_err(|_| wrong()),
+        text => text.parse::<i64>().map_err(|_| invalid()),
     };
     let (soft, hard) = (number(soft)?, number(hard)?);
     // -1 means unlimited.
@@ -265,8 +265,8 @@ fn name(entry: &str) -> &str {
 fn lines(files: &[PathBuf]) -> anyhow::Result<Vec<String>> {
     let mut entries = Vec::new();
     for file in files {
-        let text = Foreign::default()
-            .text(file)
+        let text = UntrustedDirs::default()
+            .read_to_string(file)
             .with_context(|| format!("cannot read {}", file.display()))?;
         let text = text.trim_start_matches('\u{feff}');
         let lines = text.lines().map(str::trim_start);
@@ -287,9 +287,9 @@ fn lines(files: &[PathBuf]) -> anyhow::Result<Vec<String>> {
 /// Parses build arguments. A bare name takes its value from the local environment, or keeps the
 /// Dockerfile's default if unset.
 pub(in crate::command) fn build_args<C: FromIterator<(String, String)>>(
-    given: &[String],
+    flags: &[String],
 ) -> anyhow::Result<C> {
-    let mut set = environment(given, &[])?;
+    let mut set = environment(flags, &[])?;
     set.retain(|entry| entry.contains('='));
     Ok(pairs(&set))
 }
@@ -298,19 +298,19 @@ pub(in crate::command) fn build_args<C: FromIterator<(String, String)>>(
 /// environment. If it is unset there, a flag unsets the image's variable, as in Docker, and a file
 /// entry is ignored.
 pub(in crate::command) fn environment(
-    given: &[String],
+    flags: &[String],
     files: &[PathBuf],
 ) -> anyhow::Result<Vec<String>> {
-    let of_files = lines(files)?;
-    if let Some(entry) = of_files.iter().chain(given).find(|entry| name(entry).is_empty()) {
+    let from_files = lines(files)?;
+    if let Some(entry) = from_files.iter().chain(flags).find(|entry| name(entry).is_empty()) {
         bail!("variable {entry:?} has no name");
     }
     let with_value = |entry: &String| match entry.contains('=') {
         true => Some(entry.clone()),
         false => std::env::var(entry).ok().map(|value| format!("{entry}={value}")),
     };
-    let mut set: Vec<String> = of_files.iter().filter_map(with_value).collect();
-    set.extend(given.iter().map(|entry| with_value(entry).unwrap_or_else(|| entry.clone())));
+    let mut set: Vec<String> = from_files.iter().filter_map(with_value).collect();
+    set.extend(flags.iter().map(|entry| with_value(entry).unwrap_or_else(|| entry.clone())));
     Ok(set)
 }
 
@@ -320,18 +320,18 @@ impl Options {
         let mut healthcheck = None;
         self.health.apply(&mut healthcheck);
         let mounts = [self.volume, self.mount, self.tmpfs].concat();
-        let mut limits = self.limits.wire();
+        let mut limits = self.limits.to_proto();
         limits.oom_kill_disable = self.oom_kill_disable;
         limits.pids = limits.pids.max(0);
         self.rates.add_to(&mut limits);
-        let single = network::Single {
+        let endpoint = network::EndpointFlags {
             aliases: self.network_alias,
             address: self.ip,
             address6: self.ip6,
             mac_address: self.mac_address,
             link_local: self.link_local_ip,
         };
-        let (network_mode, networks) = network::choose(self.network, single)?;
+        let (network_mode, networks) = network::resolve(self.network, endpoint)?;
         let mut words = self.words.into_iter();
         let image = match self.like {
             None => words.next().unwrap_or_default(),
@@ -405,16 +405,16 @@ mod tests {
         ] {
             assert_eq!(host(text).unwrap(), line);
         }
-        for wrong in ["db", "db:", ":10.0.0.1", "a:b", "a b:10.0.0.1", "db:10.0.0"] {
-            assert!(host(wrong).is_err(), "{wrong}");
+        for invalid in ["db", "db:", ":10.0.0.1", "a:b", "a b:10.0.0.1", "db:10.0.0"] {
+            assert!(host(invalid).is_err(), "{invalid}");
         }
     }
 
     #[test]
     fn env_file_rejects_whitespace_in_names() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let read = |text: &str| {
-            let file = folder.path().join("env");
+            let file = dir.path().join("env");
             fs::write(&file, text).unwrap();
             environment(&["C=3".to_owned()], &[file])
         };

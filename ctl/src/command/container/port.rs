@@ -8,19 +8,19 @@ use shoal_proto::v1::{PortProtocol, PortSpec, PublishMode};
 
 /// The ports that one `-p` publishes.
 #[derive(Debug, Clone, PartialEq)]
-pub(in crate::command) struct Published(pub(in crate::command) Vec<PortSpec>);
+pub(in crate::command) struct PublishedPorts(pub(in crate::command) Vec<PortSpec>);
 
-pub(in crate::command) fn parse(text: &str) -> Result<Published, String> {
+pub(in crate::command) fn parse(text: &str) -> Result<PublishedPorts, String> {
     if text.contains('=') {
-        return parse(&short(text)?);
+        return parse(&to_short_syntax(text)?);
     }
-    let wrong = |why: &str| format!("{why}; expected [[ADDRESS:]PORT:]PORT[/tcp|udp|sctp]");
+    let invalid = |reason: &str| format!("{reason}; expected [[ADDRESS:]PORT:]PORT[/tcp|udp|sctp]");
     let (rest, protocol) = text.rsplit_once('/').unwrap_or((text, ""));
     let protocol = match protocol.to_ascii_lowercase().as_str() {
         "" | "tcp" => PortProtocol::Tcp,
         "udp" => PortProtocol::Udp,
         "sctp" => PortProtocol::Sctp,
-        other => return Err(wrong(&format!("protocol {other:?} is unknown"))),
+        other => return Err(invalid(&format!("protocol {other:?} is unknown"))),
     };
     let (before, target) = match rest.rsplit_once(':') {
         Some((before, target)) => (Some(before), target),
@@ -30,23 +30,23 @@ pub(in crate::command) fn parse(text: &str) -> Result<Published, String> {
         None => (String::new(), ""),
         Some(before) => match before.rsplit_once(':') {
             Some(("", port)) => (String::new(), port),
-            Some((ip, port)) => (address(ip).ok_or(wrong("invalid IP address"))?, port),
+            Some((ip, port)) => (address(ip).ok_or(invalid("invalid IP address"))?, port),
             None => (String::new(), before),
         },
     };
     let (first, last) =
-        port_range(target).ok_or_else(|| wrong(&format!("invalid port {target:?}")))?;
+        port_range(target).ok_or_else(|| invalid(&format!("invalid port {target:?}")))?;
     let host = match host {
         // Use any free host port.
         "" | "0" => None,
-        host => Some(port_range(host).ok_or_else(|| wrong(&format!("invalid port {host:?}")))?),
+        host => Some(port_range(host).ok_or_else(|| invalid(&format!("invalid port {host:?}")))?),
     };
     let mut picked = None;
     if let Some((from, to)) = host
         && to - from != last - first
     {
         if first != last {
-            return Err(wrong("the two port ranges must have the same length"));
+            return Err(invalid("the two port ranges must have the same length"));
         }
         picked = host;
     }
@@ -66,12 +66,12 @@ pub(in crate::command) fn parse(text: &str) -> Result<Published, String> {
         published_to: published_to.into(),
         proxy_protocol: false,
     });
-    Ok(Published(specs.collect()))
+    Ok(PublishedPorts(specs.collect()))
 }
 
 /// Converts the long syntax, such as `published=8080,target=80,protocol=udp`, to the short syntax.
 /// Standalone containers support only host mode.
-fn short(text: &str) -> Result<String, String> {
+fn to_short_syntax(text: &str) -> Result<String, String> {
     let (mut published, mut target, mut protocol) = ("", "", "");
     for part in text.split(',') {
         match part.split_once('=') {
@@ -91,9 +91,11 @@ fn short(text: &str) -> Result<String, String> {
 }
 
 /// Parses an `--expose` value such as `80` or `8000-8010/tcp`.
-pub(super) fn exposed(text: &str) -> Result<Published, String> {
+pub(super) fn exposed(text: &str) -> Result<PublishedPorts, String> {
     match text.contains([':', '=']) {
-        true => Err(format!("{text:?}: expected PORT[-PORT][/tcp|udp|sctp]; use -p to publish a port")),
+        true => {
+            Err(format!("{text:?}: expected PORT[-PORT][/tcp|udp|sctp]; use -p to publish a port"))
+        }
         false => parse(text),
     }
 }
@@ -115,11 +117,11 @@ pub(super) fn show(ports: &[PortSpec]) -> String {
     ports.sort_by_key(|port| (port.target_port, at(port), port.published_port, port.protocol));
     // The current range for each address and protocol.
     let mut ranges: Vec<((String, PortProtocol), (u32, u32))> = Vec::new();
-    let (mut shown, mut moved) = (Vec::new(), Vec::new());
+    let (mut shown, mut remapped) = (Vec::new(), Vec::new());
     for port in ports {
         let (own, key) = (port.target_port, (at(port), port.protocol()));
         if port.published_port != 0 && port.published_port != own {
-            moved.push(format!("{}:{}->{own}/{}", key.0, port.published_port, key.1));
+            remapped.push(format!("{}:{}->{own}/{}", key.0, port.published_port, key.1));
             continue;
         }
         match ranges.iter_mut().find(|(known, _)| *known == key) {
@@ -129,7 +131,7 @@ pub(super) fn show(ports: &[PortSpec]) -> String {
         }
     }
     shown.extend(ranges.iter().map(|(key, range)| show_range(key, *range)));
-    shown.extend(moved);
+    shown.extend(remapped);
     shown.join(", ")
 }
 

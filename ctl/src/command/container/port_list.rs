@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 
-use super::{look, port as ports};
+use super::{inspect_container, port as ports};
 use crate::client::Client;
 use crate::ui::output;
 
@@ -18,7 +18,7 @@ pub(crate) struct Port {
 }
 
 pub(super) async fn run(client: &mut Client, args: Port) -> anyhow::Result<ExitCode> {
-    let found = look(&mut client.containers, &args.container).await?;
+    let found = inspect_container(&mut client.containers, &args.container).await?;
     let published = found.summary.unwrap_or_default().ports.into_iter();
     let mut any = false;
     for port in published.filter(|port| port.published_port != 0) {

@@ -14,23 +14,23 @@ use tokio::sync::mpsc;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
-use super::logs::has_ended;
+use super::logs::has_exited;
 use super::run::open;
 use super::session::Input;
-use crate::stream_resume::{RETRY, ask_again, is_over};
+use crate::stream_resume::{RETRY_INTERVAL, should_reconnect, with_retry};
 
 /// A position in an output stream.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
+struct StreamPosition {
     /// Number of complete lines.
     lines: u64,
     /// Byte offset within the current line.
     bytes: u64,
 }
 
-impl Place {
+impl StreamPosition {
     fn after(self, entry: &LogEntry) -> Self {
-        match entry.unfinished {
+        match entry.partial {
             true => Self { bytes: self.bytes + entry.line.len() as u64, ..self },
             false => Self { lines: self.lines + 1, bytes: 0 },
         }
@@ -38,12 +38,12 @@ impl Place {
 }
 
 /// Tracks how much of an attached container's output was shown, so that it can resume from the log.
-pub(super) struct Attached<'a> {
+pub(super) struct OutputTracker<'a> {
     container: &'a str,
     since: Timestamp,
     last: Timestamp,
     /// Positions shown so far in stdout and stderr.
-    shown: [Place; 2],
+    shown: [StreamPosition; 2],
     /// Whether `shown` counts from the start of the container's run, as the log does.
     from_start: bool,
     /// Whether replayed output may be incomplete or altered.
@@ -51,18 +51,18 @@ pub(super) struct Attached<'a> {
 }
 
 /// The result of reattaching.
-pub(super) enum Back {
+pub(super) enum Reattached {
     /// The container's reopened streams.
     Streams(Box<Streaming<AttachResponse>>, mpsc::Sender<Input>),
     /// The container exited with this code.
-    End(i32),
+    Exited(i32),
 }
 
 fn order(time: &Timestamp) -> (i64, i32) {
     (time.seconds, time.nanos)
 }
 
-impl<'a> Attached<'a> {
+impl<'a> OutputTracker<'a> {
     /// Starts tracking output from now. Set `from_start` if the container has not started yet.
     pub(super) fn new(container: &'a str, from_start: bool) -> Self {
         let (now, shown) = (timestamp(SystemTime::now()), Default::default());
@@ -70,26 +70,26 @@ impl<'a> Attached<'a> {
     }
 
     /// Records that `bytes` of `stream` were shown.
-    pub(super) fn note(&mut self, stream: LogStream, bytes: &[u8]) {
+    pub(super) fn record(&mut self, stream: LogStream, bytes: &[u8]) {
         self.last = timestamp(SystemTime::now());
-        let place = &mut self.shown[stream as usize];
+        let position = &mut self.shown[stream as usize];
         let mut lines = bytes.split(|byte| *byte == b'\n');
         let last = lines.next_back().unwrap_or_default().len() as u64;
         match lines.count() as u64 {
-            0 => place.bytes += last,
-            ended => *place = Place { lines: place.lines + ended, bytes: last },
+            0 => position.bytes += last,
+            ended => *position = StreamPosition { lines: position.lines + ended, bytes: last },
         }
     }
 
     /// Returns the part of a log entry that was not shown yet. `passed` holds the positions reached
     /// by earlier entries and is `None` for the first.
-    fn rest<'e>(
+    fn unseen_part<'e>(
         &mut self,
         entry: &'e LogEntry,
-        passed: &mut Option<[Place; 2]>,
+        passed: &mut Option<[StreamPosition; 2]>,
     ) -> Option<&'e [u8]> {
         if let [out, err] = &entry.after[..] {
-            let after = [out, err].map(|one| Place { lines: one.lines, bytes: one.bytes });
+            let after = [out, err].map(|one| StreamPosition { lines: one.lines, bytes: one.bytes });
             if self.from_start {
                 self.has_gap |= after.iter().zip(&self.shown).any(|(after, shown)| after > shown);
                 *passed = Some(after);
@@ -116,19 +116,20 @@ impl<'a> Attached<'a> {
 
     /// Resumes after a lost connection. Reattaches if the container has a TTY; otherwise follows
     /// its log until it exits, which avoids losing output.
-    pub(super) async fn come_back(
+    pub(super) async fn reattach(
         &mut self,
         client: &mut ContainersClient<Channel>,
         stdin: bool,
         tty: bool,
-    ) -> anyhow::Result<Back> {
+    ) -> anyhow::Result<Reattached> {
         if tty {
-            let opened = ask_again(async || open(client, self.container, stdin, false).await).await;
+            let opened =
+                with_retry(async || open(client, self.container, stdin, false).await).await;
             match opened {
                 Ok((output, input)) => {
                     let now = timestamp(SystemTime::now());
-                    self.show(client, Some(now)).await?;
-                    return Ok(Back::Streams(Box::new(output), input));
+                    self.replay_log(client, Some(now)).await?;
+                    return Ok(Reattached::Streams(Box::new(output), input));
                 }
                 // The container has exited.
                 Err(status)
@@ -136,25 +137,24 @@ impl<'a> Attached<'a> {
                 Err(status) => return Err(status.into()),
             }
         }
-        while !self.show(client, None).await? {
-            tokio::time::sleep(RETRY).await;
+        while !self.replay_log(client, None).await? {
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
         let code = exit_code(client, self.container, true).await?;
         if self.has_gap {
-            let words =
-                "the agent restarted, so the output may be incomplete";
+            let message = "the agent restarted, so the output may be incomplete";
             // Fail so that scripts do not mistake partial output for a complete result.
             if code == 0 && !io::stdout().is_terminal() {
-                anyhow::bail!("{words}; the command exited with code 0");
+                anyhow::bail!("{message}; the command exited with code 0");
             }
-            crate::ui::output::note(format_args!("warning: {words}"));
+            crate::ui::output::note(format_args!("warning: {message}"));
         }
-        Ok(Back::End(code))
+        Ok(Reattached::Exited(code))
     }
 
     /// Prints the log up to `until`, or until the container exits. Returns `false` if the agent
     /// stopped first.
-    async fn show(
+    async fn replay_log(
         &mut self,
         client: &mut ContainersClient<Channel>,
         until: Option<Timestamp>,
@@ -166,7 +166,7 @@ impl<'a> Attached<'a> {
             since: Some(self.since),
             until,
         };
-        let opened = ask_again(async || client.container_logs(request.clone()).await).await;
+        let opened = with_retry(async || client.container_logs(request.clone()).await).await;
         let mut entries = match opened {
             Ok(entries) => entries.into_inner(),
             // The container was removed or has no log.
@@ -180,18 +180,18 @@ impl<'a> Attached<'a> {
         loop {
             match entries.message().await {
                 Ok(Some(entry)) => {
-                    if let Some(rest) = self.rest(&entry, &mut passed) {
+                    if let Some(rest) = self.unseen_part(&entry, &mut passed) {
                         // The log replaces invalid UTF-8 with U+FFFD.
                         self.has_gap |= rest.windows(3).any(|one| one == "\u{fffd}".as_bytes());
                         print(&entry, rest)?;
                     }
                 }
-                Ok(None) => return Ok(until.is_some() || has_ended(client, self.container).await?),
+                Ok(None) => return Ok(until.is_some() || has_exited(client, self.container).await?),
                 Err(status) if status.code() == Code::ResourceExhausted => {
                     self.has_gap = true;
-                    return Ok(until.is_some() || has_ended(client, self.container).await?);
+                    return Ok(until.is_some() || has_exited(client, self.container).await?);
                 }
-                Err(status) if is_over(&status) => return Ok(false),
+                Err(status) if should_reconnect(&status) => return Ok(false),
                 Err(status) => return Err(status.into()),
             }
         }
@@ -201,7 +201,7 @@ impl<'a> Attached<'a> {
 fn print(entry: &LogEntry, rest: &[u8]) -> io::Result<()> {
     let write = |to: &mut dyn Write| {
         to.write_all(rest)?;
-        if !entry.unfinished {
+        if !entry.partial {
             to.write_all(b"\n")?;
         }
         to.flush()
@@ -212,25 +212,26 @@ fn print(entry: &LogEntry, rest: &[u8]) -> io::Result<()> {
     }
 }
 
-/// Waits for a container's exit code across agent restarts. Set `again` if the agent has already
+/// Waits for a container's exit code across agent restarts. Set `resumed` if the agent has already
 /// restarted.
 pub(super) async fn exit_code(
     client: &mut ContainersClient<Channel>,
     container: &str,
-    again: bool,
+    resumed: bool,
 ) -> Result<i32, Status> {
-    let mut request = WaitContainerRequest { container: container.to_owned(), next: false, again };
-    let ask = async || {
-        let asked = request.clone();
-        request.again = true;
-        client.wait_container(asked).await
+    let mut request =
+        WaitContainerRequest { container: container.to_owned(), next: false, resumed };
+    let call = async || {
+        let attempt = request.clone();
+        request.resumed = true;
+        client.wait_container(attempt).await
     };
-    Ok(ask_again(ask).await?.into_inner().exit_code)
+    Ok(with_retry(call).await?.into_inner().exit_code)
 }
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::v1::StreamPlace;
+    use shoal_proto::v1::StreamCursor;
 
     use super::*;
 
@@ -239,18 +240,18 @@ mod tests {
         LogEntry { time, line: line.as_bytes().to_vec(), ..LogEntry::default() }
     }
 
-    fn show(attached: &mut Attached<'_>, log: &[LogEntry]) -> Vec<String> {
+    fn replay_log(attached: &mut OutputTracker<'_>, log: &[LogEntry]) -> Vec<String> {
         let mut passed = None;
-        let rests = log.iter().filter_map(|entry| attached.rest(entry, &mut passed));
+        let rests = log.iter().filter_map(|entry| attached.unseen_part(entry, &mut passed));
         rests.map(|rest| String::from_utf8_lossy(rest).into_owned()).collect()
     }
 
     /// Returns a tracker that has shown two and a half lines by second 3.
-    fn attached(from_start: bool) -> Attached<'static> {
-        let mut attached = Attached::new("a", from_start);
-        attached.note(LogStream::Stdout, b"one\ntwo\nth");
-        attached.note(LogStream::Stdout, b"re");
-        attached.note(LogStream::Stderr, b"other\n");
+    fn attached(from_start: bool) -> OutputTracker<'static> {
+        let mut attached = OutputTracker::new("a", from_start);
+        attached.record(LogStream::Stdout, b"one\ntwo\nth");
+        attached.record(LogStream::Stdout, b"re");
+        attached.record(LogStream::Stderr, b"other\n");
         attached.last = Timestamp { seconds: 3, nanos: 0 };
         attached
     }
@@ -258,17 +259,17 @@ mod tests {
     #[test]
     fn log_resumes_where_stream_stopped() {
         let mut attached = attached(true);
-        let piece = LogEntry { unfinished: true, ..entry(2, "thr") };
+        let piece = LogEntry { partial: true, ..entry(2, "thr") };
         let log = [entry(1, "one"), entry(2, "two"), piece, entry(3, "ee"), entry(3, "four")];
-        assert_eq!(show(&mut attached, &log), ["e", "four"]);
-        assert_eq!(show(&mut attached, &log), [""; 0], "entries must not be shown twice");
+        assert_eq!(replay_log(&mut attached, &log), ["e", "four"]);
+        assert_eq!(replay_log(&mut attached, &log), [""; 0], "entries must not be shown twice");
         assert!(!attached.has_gap);
     }
 
     #[test]
     fn unseen_rotated_lines_are_a_gap() {
         let head = |out, err, line| {
-            let after = [out, err].map(|lines| StreamPlace { lines, bytes: 0 }).to_vec();
+            let after = [out, err].map(|lines| StreamCursor { lines, bytes: 0 }).to_vec();
             [LogEntry { after, ..entry(2, line) }]
         };
         for (from_start, log, rest, has_gap) in [
@@ -278,7 +279,7 @@ mod tests {
             (false, head(9, 0, "two"), &[], true),
         ] {
             let mut attached = attached(from_start);
-            assert_eq!(show(&mut attached, &log), rest);
+            assert_eq!(replay_log(&mut attached, &log), rest);
             assert_eq!(attached.has_gap, has_gap, "{log:?}");
         }
     }

@@ -16,18 +16,18 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 use super::options::Options;
-use super::reattach::Attached;
-use super::session::{self, Ended, Input, Session};
+use super::reattach::OutputTracker;
+use super::session::{self, Input, Session, SessionEnd};
 use super::terminal;
-use super::{create, look};
+use super::{create, inspect_container};
 use crate::client::Client;
-use crate::stream_resume::ask_again;
+use crate::stream_resume::with_retry;
 use crate::ui::output;
 
 /// Docker's exit code for an error from the agent rather than the container.
-const REFUSED: u8 = 125;
+const EXIT_AGENT_ERROR: u8 = 125;
 /// Capacity of the input channel, in messages.
-const BACKLOG: usize = 4;
+const CHANNEL_CAPACITY: usize = 4;
 
 /// Create and run a new container from an image.
 #[derive(Debug, Args)]
@@ -48,8 +48,8 @@ pub(crate) struct Run {
     #[arg(short, long, value_enum, ignore_case = true, conflicts_with = "detach")]
     attach: Vec<Stream>,
     /// Key sequence for detaching from a container with a TTY
-    #[arg(long, value_name = "KEYS", default_value = "ctrl-p,ctrl-q", value_parser = Keys::parse)]
-    detach_keys: Keys,
+    #[arg(long, value_name = "KEYS", default_value = "ctrl-p,ctrl-q", value_parser = DetachKeys::parse)]
+    detach_keys: DetachKeys,
     /// Proxy received signals to the container's process
     #[arg(long, value_name = "YES", default_value = "true", num_args = 0..=1, default_missing_value = "true", action = clap::ArgAction::Set)]
     sig_proxy: bool,
@@ -65,9 +65,9 @@ enum Stream {
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct Keys(Vec<u8>);
+pub(crate) struct DetachKeys(Vec<u8>);
 
-impl Keys {
+impl DetachKeys {
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         session::keys(text).map(Self)
     }
@@ -83,8 +83,8 @@ pub(crate) struct Attach {
     /// Container name or ID
     container: String,
     /// Key sequence for detaching from a container with a TTY
-    #[arg(long, value_name = "KEYS", default_value = "ctrl-p,ctrl-q", value_parser = Keys::parse)]
-    detach_keys: Keys,
+    #[arg(long, value_name = "KEYS", default_value = "ctrl-p,ctrl-q", value_parser = DetachKeys::parse)]
+    detach_keys: DetachKeys,
     /// Do not attach STDIN
     #[arg(long)]
     no_stdin: bool,
@@ -98,8 +98,8 @@ pub(super) async fn run(client: &mut Client, args: Run) -> anyhow::Result<ExitCo
         Ok(code) => Ok(code),
         Err(error) if output::is_broken_pipe(&error) => Ok(ExitCode::SUCCESS),
         Err(error) => {
-            output::complain(&error);
-            Ok(ExitCode::from(REFUSED))
+            output::print_error(&error);
+            Ok(ExitCode::from(EXIT_AGENT_ERROR))
         }
     }
 }
@@ -112,7 +112,7 @@ async fn try_run(client: &mut Client, args: Run) -> anyhow::Result<ExitCode> {
     // for EOF forever.
     let (stdin, tty, remove) = (options.interactive, options.tty, options.rm);
     if !detach && let Err(error) = session::check_terminal(stdin, tty) {
-        output::complain(&error);
+        output::print_error(&error);
         // Docker exits with 1 here, because no request has been sent yet.
         return Ok(ExitCode::FAILURE);
     }
@@ -135,7 +135,7 @@ async fn try_run(client: &mut Client, args: Run) -> anyhow::Result<ExitCode> {
             }
             Err(status) => {
                 let code = exit_code_of(client, &id).await;
-                output::complain(&status.into());
+                output::print_error(&status.into());
                 if remove {
                     discard(client, &id).await;
                 }
@@ -144,8 +144,8 @@ async fn try_run(client: &mut Client, args: Run) -> anyhow::Result<ExitCode> {
         };
     }
     // With only stdin attached, print the ID so that the user can fetch the logs.
-    let is_seen = shown.contains(&true);
-    if !is_seen {
+    let shows_output = shown.contains(&true);
+    if !shows_output {
         output::line(&id)?;
     }
     let session = Session {
@@ -159,16 +159,16 @@ async fn try_run(client: &mut Client, args: Run) -> anyhow::Result<ExitCode> {
     let ended = match attach_to(client, &id, &session, true).await {
         // The agent rejected the start, or its outcome is unknown.
         Err(error) if error.is::<Status>() => {
-            output::complain(&error);
-            Ended::Failed(REFUSED.into())
+            output::print_error(&error);
+            SessionEnd::Failed(EXIT_AGENT_ERROR.into())
         }
         ended => ended?,
     };
-    if matches!(ended, Ended::Failed(_)) && remove {
+    if matches!(ended, SessionEnd::Failed(_)) && remove {
         discard(client, &id).await;
     }
     Ok(match ended {
-        Ended::Exited(_) if !is_seen => ExitCode::SUCCESS,
+        SessionEnd::Exited(_) if !shows_output => ExitCode::SUCCESS,
         ended => ended.code(),
     })
 }
@@ -181,14 +181,16 @@ async fn discard(client: &mut Client, id: &str) {
         volumes: true,
     };
     // The container may already be gone. Retry across an agent restart, which preserves it.
-    let _ = ask_again(async || client.containers.remove_container(request.clone()).await).await;
+    let _ = with_retry(async || client.containers.remove_container(request.clone()).await).await;
 }
 
 /// Returns the Docker-compatible exit code of a container that failed to start.
 async fn exit_code_of(client: &mut Client, id: &str) -> u8 {
-    let Ok(found) = look(&mut client.containers, id).await else { return REFUSED };
+    let Ok(found) = inspect_container(&mut client.containers, id).await else {
+        return EXIT_AGENT_ERROR;
+    };
     let state = found.summary.and_then(|summary| summary.state).unwrap_or_default();
-    u8::try_from(state.exit_code).ok().filter(|code| *code != 0).unwrap_or(REFUSED)
+    u8::try_from(state.exit_code).ok().filter(|code| *code != 0).unwrap_or(EXIT_AGENT_ERROR)
 }
 
 pub(super) async fn attach_to(
@@ -196,11 +198,11 @@ pub(super) async fn attach_to(
     id: &str,
     session: &Session<'_>,
     start: bool,
-) -> anyhow::Result<Ended> {
-    let attached = Attached::new(id, start);
+) -> anyhow::Result<SessionEnd> {
+    let attached = OutputTracker::new(id, start);
     let caught = session.catch_signals()?;
     let (output, input) = open(&mut client.containers, id, session.stdin, start).await?;
-    session.hold(client, output, input, caught, Some(attached)).await
+    session.run(client, output, input, caught, Some(attached)).await
 }
 
 /// Opens a container's standard streams, optionally starting it.
@@ -210,7 +212,7 @@ pub(super) async fn open(
     stdin: bool,
     start: bool,
 ) -> Result<(Streaming<AttachResponse>, mpsc::Sender<Input>), Status> {
-    let (input, parts) = mpsc::channel::<Input>(BACKLOG);
+    let (input, parts) = mpsc::channel::<Input>(CHANNEL_CAPACITY);
     let header = AttachHeader { container: container.to_owned(), stdin, start };
     let first = AttachRequest { part: Some(Part::Header(header)) };
     let rest = ReceiverStream::new(parts).map(|input| AttachRequest {
@@ -228,7 +230,7 @@ pub(super) async fn open(
 }
 
 pub(super) async fn attach(client: &mut Client, args: Attach) -> anyhow::Result<ExitCode> {
-    let found = look(&mut client.containers, &args.container).await?;
+    let found = inspect_container(&mut client.containers, &args.container).await?;
     let state = found.summary.unwrap_or_default().state.unwrap_or_default();
     if state.status() == ContainerStatus::Paused {
         bail!("container {} is paused; unpause it first", args.container);

@@ -15,14 +15,14 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tonic::{Code, Streaming};
 
-use super::reattach::{Attached, Back};
-use super::terminal::{self, Raw};
+use super::reattach::{OutputTracker, Reattached};
+use super::terminal::{self, RawMode};
 use crate::client::Client;
-use crate::stream_resume::is_over;
+use crate::stream_resume::should_reconnect;
 use crate::ui::output;
 
 /// Signals forwarded to the container. Other signals affect only `ctl`.
-const PASSED: [(&str, i32); 8] = [
+const FORWARDED_SIGNALS: [(&str, i32); 8] = [
     ("SIGHUP", 1),
     ("SIGINT", 2),
     ("SIGQUIT", 3),
@@ -35,9 +35,9 @@ const PASSED: [(&str, i32); 8] = [
 /// Docker's default detach sequence.
 const DETACH_KEYS: &str = "ctrl-p,ctrl-q";
 /// Signal number of SIGWINCH.
-const WINDOW_CHANGED: i32 = 28;
+const SIGWINCH: i32 = 28;
 /// How long to wait for the agent to acknowledge a detach.
-const FAREWELL: Duration = Duration::from_secs(2);
+const DETACH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A message sent to the container.
 pub(super) enum Input {
@@ -62,33 +62,33 @@ pub(super) struct Session<'a> {
 }
 
 /// The input channel to the agent, which is replaced after a reconnect.
-struct Outlet(Mutex<mpsc::Sender<Input>>);
+struct InputSender(Mutex<mpsc::Sender<Input>>);
 
-impl Outlet {
-    fn now(&self) -> MutexGuard<'_, mpsc::Sender<Input>> {
+impl InputSender {
+    fn current(&self) -> MutexGuard<'_, mpsc::Sender<Input>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn replace(&self, sender: mpsc::Sender<Input>) {
-        *self.now() = sender;
+        *self.current() = sender;
     }
 
     /// Sends input, dropping it if the process has exited or the agent has stopped.
     async fn send(&self, input: Input) {
-        let sender = self.now().clone();
+        let sender = self.current().clone();
         let _ = sender.send(input).await;
     }
 }
 
 /// The outcome of a session.
-pub(super) enum Ended {
+pub(super) enum SessionEnd {
     Exited(i32),
     Detached,
     /// The process could not start. Holds the Docker-compatible exit code.
     Failed(i32),
 }
 
-impl Ended {
+impl SessionEnd {
     pub(super) fn code(&self) -> ExitCode {
         match self {
             Self::Detached => ExitCode::SUCCESS,
@@ -173,38 +173,38 @@ fn read_input(to: mpsc::Sender<Option<Vec<u8>>>) {
 }
 
 /// Handlers for the forwarded signals, with their names.
-pub(super) type Caught = Vec<(&'static str, Signal)>;
+pub(super) type SignalHandlers = Vec<(&'static str, Signal)>;
 
 impl Session<'_> {
-    /// Starts catching signals for [`Self::hold`]. A signal that arrives during startup is
+    /// Starts catching signals for [`Self::run`]. A signal that arrives during startup is
     /// delivered once the container runs.
-    pub(super) fn catch_signals(&self) -> io::Result<Caught> {
+    pub(super) fn catch_signals(&self) -> io::Result<SignalHandlers> {
         // With a TTY, keystrokes signal the container's process, and signals sent to `ctl` are not
         // forwarded.
-        let passed = PASSED.iter().filter(|_| self.signals_to.is_some() && !self.tty);
+        let passed = FORWARDED_SIGNALS.iter().filter(|_| self.signals_to.is_some() && !self.tty);
         passed.map(|&(name, number)| Ok((name, signal(SignalKind::from_raw(number))?))).collect()
     }
 
     /// Relays the streams until the process exits or the user detaches. A container session
     /// reattaches after an agent restart; an exec terminates with its connection.
-    pub(super) async fn hold(
+    pub(super) async fn run(
         &self,
         client: &Client,
         mut output: Streaming<AttachResponse>,
         input: mpsc::Sender<Input>,
-        caught: Caught,
-        mut attached: Option<Attached<'_>>,
-    ) -> anyhow::Result<Ended> {
-        let input = Outlet(Mutex::new(input));
+        caught: SignalHandlers,
+        mut attached: Option<OutputTracker<'_>>,
+    ) -> anyhow::Result<SessionEnd> {
+        let input = InputSender(Mutex::new(input));
         let raw = match self.tty && self.stdin && terminal::is_terminal() {
-            true => Some(Raw::enter()?),
+            true => Some(RawMode::enter()?),
             false => None,
         };
-        let _passing = self.pass_signals(client, caught);
+        let _passing = self.forward_signals(client, caught);
         // Relay input concurrently so that a process that does not read stdin cannot block its
         // output.
-        let mut typing = pin!(self.pass_input(&input, raw.is_some()));
-        let mut sizing = pin!(self.pass_size(&input));
+        let mut typing = pin!(self.forward_input(&input, raw.is_some()));
+        let mut sizing = pin!(self.forward_resizes(&input));
         let ended = loop {
             tokio::select! {
                 event = output.message() => match (event, &mut attached) {
@@ -213,23 +213,23 @@ impl Session<'_> {
                             if self.shown[0] {
                                 write(&mut io::stdout(), &bytes)?;
                             }
-                            attached.iter_mut().for_each(|one| one.note(LogStream::Stdout, &bytes));
+                            attached.iter_mut().for_each(|one| one.record(LogStream::Stdout, &bytes));
                         }
                         Some(Part::Stderr(bytes)) => {
                             if self.shown[1] {
                                 write(&mut io::stderr(), &bytes)?;
                             }
-                            attached.iter_mut().for_each(|one| one.note(LogStream::Stderr, &bytes));
+                            attached.iter_mut().for_each(|one| one.record(LogStream::Stderr, &bytes));
                         }
-                        Some(Part::Exited(code)) => break Ended::Exited(code),
+                        Some(Part::Exited(code)) => break SessionEnd::Exited(code),
                         Some(Part::StartFailure(failure)) => {
                             drop(raw);
                             output::note(format!("error: {}", failure.message));
-                            return Ok(Ended::Failed(failure.exit_code));
+                            return Ok(SessionEnd::Failed(failure.exit_code));
                         }
                         Some(Part::Exec(_)) | None => {}
                     },
-                    (Err(status), _) if !is_over(&status) => return Err(status.into()),
+                    (Err(status), _) if !should_reconnect(&status) => return Err(status.into()),
                     // The agent is running but lost output. Fail, because the log cannot guarantee
                     // complete output.
                     (Err(status), _) if status.code() == Code::DataLoss && !self.tty => {
@@ -244,38 +244,38 @@ impl Session<'_> {
                         }
                         let mut containers = client.containers.clone();
                         let back = tokio::select! {
-                            back = attached.come_back(&mut containers, self.stdin, self.tty) => back?,
-                            () = &mut typing => break Ended::Detached,
+                            back = attached.reattach(&mut containers, self.stdin, self.tty) => back?,
+                            () = &mut typing => break SessionEnd::Detached,
                         };
                         match back {
-                            Back::Streams(streams, sender) => {
+                            Reattached::Streams(streams, sender) => {
                                 output = *streams;
                                 input.replace(sender);
                             }
-                            Back::End(code) => break Ended::Exited(code),
+                            Reattached::Exited(code) => break SessionEnd::Exited(code),
                         }
                     }
                     (Ok(None) | Err(_), None) => {
                         bail!("the agent closed the connection, which terminated the command")
                     }
                 },
-                () = &mut typing => break Ended::Detached,
+                () = &mut typing => break SessionEnd::Detached,
                 error = &mut sizing => return Err(error.into()),
             }
         };
         drop(raw);
-        if matches!(ended, Ended::Detached) && self.exec > 0 {
+        if matches!(ended, SessionEnd::Detached) && self.exec > 0 {
             // An exec is hung up if the client disconnects without detaching. The agent closes the
             // stream to acknowledge.
             input.send(Input::Detach).await;
-            let heard = async { while let Ok(Some(_)) = output.message().await {} };
-            let _ = tokio::time::timeout(FAREWELL, heard).await;
+            let acknowledged = async { while let Ok(Some(_)) = output.message().await {} };
+            let _ = tokio::time::timeout(DETACH_TIMEOUT, acknowledged).await;
         }
         Ok(ended)
     }
 
     /// Forwards signals to the container until the returned set is dropped.
-    fn pass_signals(&self, client: &Client, caught: Caught) -> JoinSet<()> {
+    fn forward_signals(&self, client: &Client, caught: SignalHandlers) -> JoinSet<()> {
         let mut passing = JoinSet::new();
         for (name, mut signals) in caught {
             let mut containers = client.containers.clone();
@@ -295,7 +295,7 @@ impl Session<'_> {
     }
 
     /// Forwards stdin. Returns only when the user detaches.
-    async fn pass_input(&self, input: &Outlet, detachable: bool) {
+    async fn forward_input(&self, input: &InputSender, detachable: bool) {
         if !self.stdin {
             return pending().await;
         }
@@ -316,11 +316,11 @@ impl Session<'_> {
     }
 
     /// Forwards terminal size changes. Returns only on error.
-    async fn pass_size(&self, input: &Outlet) -> io::Error {
+    async fn forward_resizes(&self, input: &InputSender) -> io::Error {
         if !self.tty {
             return pending().await;
         }
-        let mut changes = match signal(SignalKind::from_raw(WINDOW_CHANGED)) {
+        let mut changes = match signal(SignalKind::from_raw(SIGWINCH)) {
             Ok(changes) => changes,
             Err(error) => return error,
         };

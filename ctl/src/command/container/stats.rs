@@ -12,7 +12,7 @@ use shoal_proto::v1::{
 
 use crate::client::Client;
 use crate::command::Listing;
-use crate::stream_resume::{ask_again, is_over};
+use crate::stream_resume::{should_reconnect, with_retry};
 use crate::ui::listing::{Row, Table};
 use crate::ui::output;
 
@@ -38,20 +38,20 @@ pub(crate) struct Stats {
 pub(super) async fn run(client: &mut Client, args: Stats) -> anyhow::Result<ExitCode> {
     let request =
         ContainerStatsRequest { containers: args.containers.clone(), stream: !args.no_stream };
-    let mut looks = client.containers.container_stats(request.clone()).await?.into_inner();
+    let mut samples = client.containers.container_stats(request.clone()).await?.into_inner();
     loop {
-        let look = tokio::select! {
-            look = looks.message() => look,
+        let sample = tokio::select! {
+            sample = samples.message() => sample,
             _ = tokio::signal::ctrl_c() => return Ok(ExitCode::SUCCESS),
         };
-        let mut look = match look {
-            Ok(Some(look)) => look,
+        let mut sample = match sample {
+            Ok(Some(sample)) => sample,
             Ok(None) => return Ok(ExitCode::SUCCESS),
             // The agent stopped but the containers are still running, so reconnect.
-            Err(status) if request.stream && is_over(&status) => {
-                let ask = async || client.containers.container_stats(request.clone()).await;
-                looks = tokio::select! {
-                    answer = ask_again(ask) => answer?.into_inner(),
+            Err(status) if request.stream && should_reconnect(&status) => {
+                let call = async || client.containers.container_stats(request.clone()).await;
+                samples = tokio::select! {
+                    response = with_retry(call) => response?.into_inner(),
                     _ = tokio::signal::ctrl_c() => return Ok(ExitCode::SUCCESS),
                 };
                 continue;
@@ -59,14 +59,14 @@ pub(super) async fn run(client: &mut Client, args: Stats) -> anyhow::Result<Exit
             Err(status) => return Err(status.into()),
         };
         if args.all && args.containers.is_empty() {
-            add_stopped(client, &mut look.containers).await?;
+            add_stopped(client, &mut sample.containers).await?;
         }
         if !args.no_stream && io::stdout().is_terminal() {
             // Clear the screen and move the cursor to the top.
             write!(io::stdout(), "\x1b[2J\x1b[H")?;
         }
-        let rows: Vec<Row> = look.containers.iter().map(|one| row(one, &args)).collect();
-        args.listing.print(TABLE, &rows, &look.containers)?;
+        let rows: Vec<Row> = sample.containers.iter().map(|one| row(one, &args)).collect();
+        args.listing.print(TABLE, &rows, &sample.containers)?;
     }
 }
 
@@ -87,7 +87,7 @@ async fn add_stopped(
 }
 
 const TABLE: Table<'_> = Table {
-    heads: &[
+    headers: &[
         ("ID", "CONTAINER ID"),
         ("Container", "CONTAINER"),
         ("Name", "NAME"),
@@ -107,8 +107,8 @@ fn row(entry: &ContainerStatsEntry, args: &Stats) -> Row {
     let share = entry.memory_bytes as f64 * 100.0 / entry.memory_limit_bytes.max(1) as f64;
     let id = output::short(&entry.id, args.no_trunc);
     // The `Container` field shows the name or ID as the user typed it.
-    let is_it = |typed: &&String| **typed == entry.name || entry.id.starts_with(typed.as_str());
-    let typed = args.containers.iter().find(is_it).unwrap_or(&id);
+    let is_match = |typed: &&String| **typed == entry.name || entry.id.starts_with(typed.as_str());
+    let typed = args.containers.iter().find(is_match).unwrap_or(&id);
     let fields = object! {
         "ID": &id,
         "Container": typed,

@@ -7,11 +7,11 @@ use shoal_proto::v1::TerminalSize;
 
 /// Guard that keeps the terminal in raw mode until dropped, so that every key reaches the
 /// container.
-pub(in crate::command) struct Raw {
+pub(in crate::command) struct RawMode {
     before: Termios,
 }
 
-impl Raw {
+impl RawMode {
     pub(in crate::command) fn enter() -> io::Result<Self> {
         let before = tcgetattr(io::stdin())?;
         let mut raw = before.clone();
@@ -21,7 +21,7 @@ impl Raw {
     }
 }
 
-impl Drop for Raw {
+impl Drop for RawMode {
     fn drop(&mut self) {
         // Ignore errors: the terminal may have been closed.
         let _ = tcsetattr(io::stdin(), OptionalActions::Now, &self.before);

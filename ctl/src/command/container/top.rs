@@ -32,12 +32,12 @@ pub(super) async fn run(client: &mut Client, args: Top) -> anyhow::Result<ExitCo
     let processes = client.containers.top_container(request).await?.into_inner().processes;
     let rows: Vec<Row> = processes.iter().map(row).collect();
     let shown: Vec<&'static str> = heads.iter().map(|(field, _)| *field).collect();
-    args.listing.print(Table { heads: &heads, shown: &shown }, &rows, &processes)?;
+    args.listing.print(Table { headers: &heads, shown: &shown }, &rows, &processes)?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Supported columns: ps(1) keyword, row field and header.
-const KNOWN: [(&str, &str, &str); 20] = [
+const COLUMNS: [(&str, &str, &str); 20] = [
     ("pid", "PID", "PID"),
     ("ppid", "PPID", "PPID"),
     ("user", "UID", "USER"),
@@ -69,21 +69,23 @@ fn columns(options: &[String]) -> Result<Vec<(&'static str, &'static str)>, Stri
     let text = options.join(" ");
     let listed = match text.trim_start_matches('-') {
         "" | "e" | "f" | "ef" | "A" => {
-            let usual = ["UID", "PID", "PPID", "C", "STIME", "TTY", "TIME", "CMD"];
-            return Ok(usual.map(|name| (name, name)).to_vec());
+            let defaults = ["UID", "PID", "PPID", "C", "STIME", "TTY", "TIME", "CMD"];
+            return Ok(defaults.map(|name| (name, name)).to_vec());
         }
         "aux" | "axu" | "ux" | "u" => "user pid %cpu tty start time command",
         _ => text
             .find('o')
             .filter(|at| text[..*at].chars().all(|letter| "-eaxA ".contains(letter)))
             .map(|at| text[at + 1..].trim())
-            .ok_or_else(|| format!("unsupported ps options {text:?}: expected -o COLUMNS, -ef or aux"))?,
+            .ok_or_else(|| {
+                format!("unsupported ps options {text:?}: expected -o COLUMNS, -ef or aux")
+            })?,
     };
     let names = listed.split([',', ' ']).filter(|name| !name.is_empty());
     let column = |name: &str| {
-        let known = KNOWN.iter().find(|(own, ..)| *own == name);
+        let known = COLUMNS.iter().find(|(own, ..)| *own == name);
         let known = known.map(|(_, field, head)| (*field, *head));
-        let names = || KNOWN.map(|(own, ..)| own).join(", ");
+        let names = || COLUMNS.map(|(own, ..)| own).join(", ");
         known.ok_or_else(|| format!("unknown column {name:?}; valid values: {}", names()))
     };
     names.map(column).collect()

@@ -53,17 +53,15 @@ pub(in crate::command) async fn save(client: &mut Client, args: Save) -> anyhow:
 
 pub(in crate::command) async fn load(client: &mut Client, args: Load) -> anyhow::Result<ExitCode> {
     if args.input.is_none() && io::stdin().is_terminal() {
-        bail!(
-            "cannot read an archive from a terminal; use -i FILE or redirect the input"
-        );
+        bail!("cannot read an archive from a terminal; use -i FILE or redirect the input");
     }
     let load = |parts| {
         let mut images = client.images.clone();
         async move { images.load_images(parts).await }
     };
-    let loaded = Archive::open(args.input.as_deref())?.give(load).await?;
+    let loaded = Archive::open(args.input.as_deref())?.upload(load).await?;
     for image in loaded.images {
-        for (name, before) in &image.taken_from {
+        for (name, before) in &image.moved_tags {
             output::note(format!(
                 "warning: {name} previously referred to image {before}; new containers and \
                  services will use the loaded image. To undo: ctl tag {before} {name}",

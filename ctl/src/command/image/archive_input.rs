@@ -9,18 +9,18 @@ use std::path::Path;
 
 use anyhow::Context;
 use shoal_proto::v1::archive_part::Part;
-use shoal_proto::v1::{ArchivePart, HeldFile};
+use shoal_proto::v1::{ArchivePart, ClientFile};
 use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Response, Status};
 
-use crate::host::untrusted_path::Foreign;
+use crate::host::untrusted_path::UntrustedDirs;
 
 /// Maximum size in bytes of an archive message.
-const CHUNK: usize = 128 << 10;
+const CHUNK_SIZE: usize = 128 << 10;
 /// Capacity of the upload channel, in messages.
-const BACKLOG: usize = 8;
+const CHANNEL_CAPACITY: usize = 8;
 
 /// An open local archive.
 pub(super) struct Archive {
@@ -33,7 +33,7 @@ impl Archive {
     /// Opens `path`, or stdin if it is `None`.
     pub(super) fn open(path: Option<&Path>) -> anyhow::Result<Self> {
         let (opened, name) = match path {
-            Some(path) => (Foreign::default().file(path), path.display().to_string()),
+            Some(path) => (UntrustedDirs::default().open_file(path), path.display().to_string()),
             None => {
                 (io::stdin().as_fd().try_clone_to_owned().map(File::from), "standard input".into())
             }
@@ -48,35 +48,35 @@ impl Archive {
     /// # Errors
     ///
     /// Returns the agent's error, or an error if the archive cannot be read.
-    pub(super) async fn give<T, Answer>(
+    pub(super) async fn upload<T, Answer>(
         self,
         call: impl Fn(ReceiverStream<ArchivePart>) -> Answer,
     ) -> anyhow::Result<T>
     where
         Answer: Future<Output = Result<Response<T>, Status>>,
     {
-        if let Some(held) = self.held() {
+        if let Some(file_ref) = self.file_ref() {
             let (sender, parts) = mpsc::channel(1);
-            sender.send(ArchivePart { part: Some(Part::File(held)) }).await?;
+            sender.send(ArchivePart { part: Some(Part::File(file_ref)) }).await?;
             drop(sender);
             match call(ReceiverStream::new(parts)).await {
                 Err(status) if status.code() == Code::FailedPrecondition => {}
-                answer => return Ok(answer?.into_inner()),
+                response => return Ok(response?.into_inner()),
             }
         }
-        let (sender, parts) = mpsc::channel(BACKLOG);
+        let (sender, parts) = mpsc::channel(CHANNEL_CAPACITY);
         let call = async { Ok(call(ReceiverStream::new(parts)).await?.into_inner()) };
         // A read error cancels the call, so that a truncated archive never becomes an image.
-        let ((), answer) = tokio::try_join!(self.send(sender), call)?;
-        Ok(answer)
+        let ((), response) = tokio::try_join!(self.send(sender), call)?;
+        Ok(response)
     }
 
     /// Returns a reference by which the agent can open the file, or `None` for a pipe or a partly
     /// read file.
-    fn held(&self) -> Option<HeldFile> {
+    fn file_ref(&self) -> Option<ClientFile> {
         let (found, mut file) = (self.file.metadata().ok()?, &self.file);
         let is_whole = found.is_file() && file.stream_position().ok()? == 0;
-        is_whole.then(|| HeldFile {
+        is_whole.then(|| ClientFile {
             descriptor: self.file.as_raw_fd().unsigned_abs(),
             device: found.dev(),
             inode: found.ino(),
@@ -86,7 +86,7 @@ impl Archive {
 
     async fn send(self, sender: mpsc::Sender<ArchivePart>) -> anyhow::Result<()> {
         let mut file = tokio::fs::File::from_std(self.file);
-        let mut buffer = vec![0; CHUNK];
+        let mut buffer = vec![0; CHUNK_SIZE];
         loop {
             let length = file.read(&mut buffer).await.context("cannot read the archive")?;
             let data = buffer[..length].to_vec().into();
@@ -106,14 +106,14 @@ mod tests {
 
     #[test]
     fn only_unread_regular_file_is_passed_by_reference() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("archive");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("archive");
         std::fs::write(&path, "archive").unwrap();
         let mut archive = Archive::open(Some(&path)).unwrap();
-        assert_eq!(archive.held().unwrap().inode, std::fs::metadata(&path).unwrap().ino());
+        assert_eq!(archive.file_ref().unwrap().inode, std::fs::metadata(&path).unwrap().ino());
         archive.file.read_exact(&mut [0; 3]).unwrap();
-        assert_eq!(archive.held(), None);
-        assert_eq!(Archive::open(Some(folder.path())).unwrap().held(), None);
-        assert!(Archive::open(Some(&folder.path().join("none"))).is_err());
+        assert_eq!(archive.file_ref(), None);
+        assert_eq!(Archive::open(Some(dir.path())).unwrap().file_ref(), None);
+        assert!(Archive::open(Some(&dir.path().join("none"))).is_err());
     }
 }

@@ -10,12 +10,12 @@ use shoal_proto::{ByteSize, Timestamp};
 
 use super::short_id;
 use crate::client::Client;
-use crate::command::Ids;
+use crate::command::ListArgs;
 use crate::ui::listing::{Row, Table};
 use crate::ui::{output, time};
 
 /// Width of the CREATED BY column.
-const WIDTH: usize = 45;
+const CREATED_BY_WIDTH: usize = 45;
 /// Docker's placeholder for a step that has no image ID.
 const MISSING: &str = "<missing>";
 
@@ -25,13 +25,13 @@ pub(crate) struct History {
     /// Image name, digest or ID
     image: String,
     #[command(flatten)]
-    ids: Ids,
+    ids: ListArgs,
     #[command(flatten)]
-    form: Form,
+    form: DisplayOptions,
 }
 
 #[derive(Debug, Clone, Copy, Args)]
-struct Form {
+struct DisplayOptions {
     /// Do not truncate output
     #[arg(long)]
     no_trunc: bool,
@@ -51,7 +51,7 @@ pub(in crate::command) async fn run(
 }
 
 const TABLE: Table<'_> = Table {
-    heads: &[
+    headers: &[
         ("ID", "IMAGE"),
         ("CreatedSince", "CREATED"),
         ("CreatedAt", "CREATED AT"),
@@ -72,14 +72,14 @@ struct Step {
 }
 
 impl Step {
-    fn row(&self, id: &str, Form { no_trunc, human }: Form) -> Row {
+    fn row(&self, id: &str, DisplayOptions { no_trunc, human }: DisplayOptions) -> Row {
         let at = self.created.as_ref().map(time::rfc3339).unwrap_or_default();
         let by = self.by.replace(char::is_whitespace, " ");
         let fields = object! {
             "ID": id,
             "CreatedSince": if human { time::ago(self.created.as_ref()) } else { at.clone() },
             "CreatedAt": at,
-            "CreatedBy": if no_trunc { self.by.clone() } else { output::cut(&by, WIDTH) },
+            "CreatedBy": if no_trunc { self.by.clone() } else { output::truncate(&by, CREATED_BY_WIDTH) },
             "Size": if human { ByteSize(self.size).to_string() } else { self.size.to_string() },
             "Comment": &self.comment,
         };
@@ -88,7 +88,7 @@ impl Step {
 }
 
 /// Returns the table rows, newest first. Only the first row has the image ID.
-fn rows(details: &InspectImageResponse, form: Form) -> anyhow::Result<Vec<Row>> {
+fn rows(details: &InspectImageResponse, form: DisplayOptions) -> anyhow::Result<Vec<Row>> {
     let id = short_id(&details.image.clone().unwrap_or_default().id, form.no_trunc);
     let ids = std::iter::once(id.as_str()).chain(std::iter::repeat(MISSING));
     Ok(steps(details)?.iter().rev().zip(ids).map(|(step, id)| step.row(id, form)).collect())
@@ -144,7 +144,7 @@ mod tests {
             ..InspectImageResponse::default()
         };
         let shown = |no_trunc, human, names: [&str; 3]| -> Vec<String> {
-            let rows = rows(&details, Form { no_trunc, human }).unwrap();
+            let rows = rows(&details, DisplayOptions { no_trunc, human }).unwrap();
             rows.iter().map(|row| names.map(|name| row.cell(name)).join("|")).collect()
         };
         assert_eq!(

@@ -62,8 +62,9 @@ pub(crate) struct Import {
 fn command(text: Option<&String>) -> anyhow::Result<Vec<String>> {
     let Some(text) = text else { return Ok(Vec::new()) };
     if text.trim_start().starts_with('[') {
-        return serde_json::from_str(text)
-            .with_context(|| format!("{text} is not a JSON array of strings, such as [\"/bin/app\"]"));
+        return serde_json::from_str(text).with_context(|| {
+            format!("{text} is not a JSON array of strings, such as [\"/bin/app\"]")
+        });
     }
     Ok(vec!["/bin/sh".to_owned(), "-c".to_owned(), text.clone()])
 }
@@ -98,7 +99,7 @@ pub(in crate::command) async fn run(client: &mut Client, args: Import) -> anyhow
         let parts = parts.map(move |part| request(Part::Archive(part)));
         async move { images.import_image(tokio_stream::once(first).chain(parts)).await }
     };
-    let image = archive.give(import).await?.image.unwrap_or_default();
+    let image = archive.upload(import).await?.image.unwrap_or_default();
     output::line(image.id)?;
     Ok(ExitCode::SUCCESS)
 }

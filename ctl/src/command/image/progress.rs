@@ -9,14 +9,14 @@ use shoal_proto::v1::LayerProgress;
 use crate::ui::output;
 
 /// Progress display for an image's layers.
-pub(super) struct Layers {
+pub(super) struct LayerDisplay {
     is_quiet: bool,
     all: MultiProgress,
     bars: BTreeMap<String, ProgressBar>,
     states: BTreeMap<String, String>,
 }
 
-impl Layers {
+impl LayerDisplay {
     pub(super) fn new(is_quiet: bool) -> Self {
         let (all, bars, states) = (MultiProgress::new(), BTreeMap::new(), BTreeMap::new());
         Self { is_quiet, all, bars, states }
@@ -47,9 +47,9 @@ impl Layers {
         });
         bar.set_length(layer.total_bytes);
         bar.set_message(layer.state.clone());
-        let is_there = matches!(layer.state.as_str(), "done" | "exists" | "mounted");
-        bar.set_position(if is_there { layer.total_bytes } else { layer.current_bytes });
-        if is_there {
+        let is_complete = matches!(layer.state.as_str(), "done" | "exists" | "mounted");
+        bar.set_position(if is_complete { layer.total_bytes } else { layer.current_bytes });
+        if is_complete {
             bar.abandon();
         }
     }

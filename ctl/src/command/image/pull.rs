@@ -9,7 +9,7 @@ use shoal_proto::v1::pull_image_progress::Progress;
 use shoal_proto::v1::{Platform, PullImageRequest};
 use tokio_stream::StreamExt;
 
-use super::progress::Layers;
+use super::progress::LayerDisplay;
 use crate::cli::platform::platform;
 use crate::client::Client;
 use crate::host::credentials;
@@ -35,11 +35,14 @@ pub(crate) struct Pull {
 }
 
 pub(in crate::command) async fn run(client: &mut Client, args: Pull) -> anyhow::Result<ExitCode> {
-    let login = credentials::for_image(&args.image);
-    let request =
-        PullImageRequest { reference: args.image.clone(), platform: args.platform.clone(), login };
+    let registry_auth = credentials::for_image(&args.image);
+    let request = PullImageRequest {
+        reference: args.image.clone(),
+        platform: args.platform.clone(),
+        registry_auth,
+    };
     let mut steps = client.images.pull_image(request).await?.into_inner();
-    let mut layers = Layers::new(args.quiet);
+    let mut layers = LayerDisplay::new(args.quiet);
     while let Some(step) = steps.next().await.transpose()? {
         match step.progress {
             Some(Progress::ResolvedDigest(digest)) if !args.quiet => {
@@ -47,7 +50,7 @@ pub(in crate::command) async fn run(client: &mut Client, args: Pull) -> anyhow::
             }
             Some(Progress::Layer(layer)) => layers.show(&layer),
             Some(Progress::Done(_)) => {
-                output::line(image_name::full(&args.image))?;
+                output::line(image_name::fully_qualified(&args.image))?;
                 return Ok(ExitCode::SUCCESS);
             }
             _ => {}

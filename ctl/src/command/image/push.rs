@@ -9,7 +9,7 @@ use shoal_proto::v1::push_image_progress::Progress;
 use shoal_proto::v1::{ListImagesRequest, PushImageRequest};
 use tokio_stream::StreamExt;
 
-use super::progress::Layers;
+use super::progress::LayerDisplay;
 use crate::client::Client;
 use crate::host::credentials;
 use crate::ui::output;
@@ -50,12 +50,12 @@ pub(in crate::command) async fn run(client: &mut Client, args: Push) -> anyhow::
 
 /// Returns the sorted local tags of `repository`.
 async fn tags(client: &mut Client, repository: &str) -> anyhow::Result<Vec<String>> {
-    if image_name::tagged(repository) == repository {
+    if image_name::with_default_tag(repository) == repository {
         bail!("cannot use --all-tags with {repository}: specify a name without a tag");
     }
     let images = client.images.list_images(ListImagesRequest::default()).await?.into_inner().images;
     let tags = images.into_iter().flat_map(|image| image.tags);
-    let mut tags: Vec<String> = tags.filter(|name| is_of(name, repository)).collect();
+    let mut tags: Vec<String> = tags.filter(|name| is_in_repository(name, repository)).collect();
     tags.sort();
     match tags.is_empty() {
         true => bail!("there is no image {repository} on this node, under any tag"),
@@ -64,8 +64,9 @@ async fn tags(client: &mut Client, repository: &str) -> anyhow::Result<Vec<Strin
 }
 
 /// Returns whether the tagged `name` belongs to `repository` after both are normalized.
-fn is_of(name: &str, repository: &str) -> bool {
-    let (name, repository) = (image_name::full(name), image_name::full(repository));
+fn is_in_repository(name: &str, repository: &str) -> bool {
+    let (name, repository) =
+        (image_name::fully_qualified(name), image_name::fully_qualified(repository));
     let without_tag = |name: &str| name.rsplit_once(':').map(|(name, _)| name.to_owned());
     without_tag(&name) == without_tag(&repository)
 }
@@ -76,10 +77,12 @@ pub(in crate::command) async fn push(
     name: &str,
     is_quiet: bool,
 ) -> anyhow::Result<String> {
-    let request =
-        PushImageRequest { reference: name.to_owned(), login: credentials::for_image(name) };
+    let request = PushImageRequest {
+        reference: name.to_owned(),
+        registry_auth: credentials::for_image(name),
+    };
     let mut steps = client.images.push_image(request).await?.into_inner();
-    let mut layers = Layers::new(is_quiet);
+    let mut layers = LayerDisplay::new(is_quiet);
     while let Some(step) = steps.next().await.transpose()? {
         match step.progress {
             Some(Progress::Layer(layer)) => layers.show(&layer),
@@ -92,7 +95,7 @@ pub(in crate::command) async fn push(
 
 #[cfg(test)]
 mod tests {
-    use super::is_of;
+    use super::is_in_repository;
 
     #[test]
     fn matches_fully_qualified_repository() {
@@ -101,8 +104,11 @@ mod tests {
             ("app:1", "docker.io/library/app"),
             ("localhost:5000/app:1", "localhost:5000/app"),
         ] {
-            assert!(is_of(name, repository), "{name} {repository}");
+            assert!(is_in_repository(name, repository), "{name} {repository}");
         }
-        assert!(!is_of("team/app:1", "team/ap") && !is_of("app:1", "localhost:5000/app"));
+        assert!(
+            !is_in_repository("team/app:1", "team/ap")
+                && !is_in_repository("app:1", "localhost:5000/app")
+        );
     }
 }

@@ -10,7 +10,7 @@ use shoal_proto::v1::{
 };
 use tonic::{Code, Status};
 
-use super::{Found, Look};
+use super::{FormatArgs, Inspected};
 use crate::client::Client;
 use crate::command::node;
 use crate::ui::output;
@@ -34,49 +34,54 @@ pub(crate) enum Kind {
 /// # Errors
 ///
 /// Returns an error if nothing matches or the lookup fails.
-pub(super) async fn any(
+pub(super) async fn by_name(
     client: &mut Client,
     name: &str,
     sizes: bool,
-    look: &Look,
-) -> Result<Found, Status> {
-    let mut refused = None;
+    output_format: &FormatArgs,
+) -> Result<Inspected, Status> {
+    let mut first_error = None;
     for kind in Kind::value_variants() {
-        match one(client, *kind, name, sizes).await {
+        match by_kind(client, *kind, name, sizes).await {
             Err(status) if status.code() == Code::NotFound => {}
             // The name may not be a valid image reference.
             Err(_) if *kind == Kind::Image => {}
             // A worker can look up its containers and volumes, but not cluster objects.
             Err(status) if !matches!(kind, Kind::Container | Kind::Volume) => {
-                refused.get_or_insert(status);
+                first_error.get_or_insert(status);
             }
             Ok(found) if *kind == Kind::Container => {
-                return Ok(or_its_task(client, name, found, look).await);
+                return Ok(container_or_task(client, name, found, output_format).await);
             }
             found => return found,
         }
     }
-    Err(refused.unwrap_or_else(|| Status::not_found(format!("no such object: {name}"))))
+    Err(first_error.unwrap_or_else(|| Status::not_found(format!("no such object: {name}"))))
 }
 
 /// Chooses between a service container and its task, which share an ID. The full ID selects the
 /// task, as in Docker, and other names select the container. A template that fits only one of them
 /// overrides this.
-async fn or_its_task(client: &mut Client, name: &str, container: Found, look: &Look) -> Found {
+async fn container_or_task(
+    client: &mut Client,
+    name: &str,
+    container: Inspected,
+    output_format: &FormatArgs,
+) -> Inspected {
     let id = container.shown.get("Id").map(ToString::to_string).unwrap_or_default();
     // A container that has not started has no ID yet.
     let id = if id.is_empty() { name.to_owned() } else { id };
-    if id != name && look.suits(&container) {
+    if id != name && output_format.can_render(&container) {
         return container;
     }
-    match one(client, Kind::Task, &id, false).await {
-        Ok(task) if look.suits(&task) => task,
+    match by_kind(client, Kind::Task, &id, false).await {
+        Ok(task) if output_format.can_render(&task) => task,
         _ => container,
     }
 }
 
-fn found<M: Message + Name>(shown: Value, message: &M) -> Found {
-    Found { shown, api: output::api(message) }
+fn found<M: Message + Name>(shown: Value, message: &M) -> Inspected {
+    Inspected { shown, api: output::api(message) }
 }
 
 /// Looks up an object of the given type.
@@ -84,13 +89,13 @@ fn found<M: Message + Name>(shown: Value, message: &M) -> Found {
 /// # Errors
 ///
 /// Returns an error if there is no such object.
-pub(super) async fn one(
+pub(super) async fn by_kind(
     client: &mut Client,
     kind: Kind,
     name: &str,
     sizes: bool,
-) -> Result<Found, Status> {
-    let gone = || Status::not_found(format!("no such object: {name}"));
+) -> Result<Inspected, Status> {
+    let not_found = || Status::not_found(format!("no such object: {name}"));
     let name = name.to_owned();
     Ok(match kind {
         Kind::Container => {
@@ -119,20 +124,20 @@ pub(super) async fn one(
             found(view::volume(&volume), &volume)
         }
         Kind::Service => {
-            let answer = client.control.get_service(GetServiceRequest { service: name }).await?;
-            let service = answer.into_inner().service.ok_or_else(gone)?;
+            let response = client.control.get_service(GetServiceRequest { service: name }).await?;
+            let service = response.into_inner().service.ok_or_else(not_found)?;
             found(view::service(&service), &service)
         }
         Kind::Task => {
             let tasks = client.control.list_tasks(ListTasksRequest::default()).await?;
-            let is_it = |task: &Task| task.id.starts_with(&name);
-            let task = tasks.into_inner().tasks.into_iter().find(is_it).ok_or_else(gone)?;
+            let is_match = |task: &Task| task.id.starts_with(&name);
+            let task = tasks.into_inner().tasks.into_iter().find(is_match).ok_or_else(not_found)?;
             found(view::task(&task), &task)
         }
         Kind::Node => {
-            let node = node::named(client, name).await?;
-            let answer = client.control.get_node(GetNodeRequest { node }).await?;
-            let node = answer.into_inner().node.ok_or_else(gone)?;
+            let node = node::resolve_self(client, name).await?;
+            let response = client.control.get_node(GetNodeRequest { node }).await?;
+            let node = response.into_inner().node.ok_or_else(not_found)?;
             found(view::node(&node), &node)
         }
         Kind::Secret => payload(client, PayloadKind::Secret, name).await?,
@@ -140,7 +145,11 @@ pub(super) async fn one(
     })
 }
 
-async fn payload(client: &mut Client, kind: PayloadKind, name: String) -> Result<Found, Status> {
+async fn payload(
+    client: &mut Client,
+    kind: PayloadKind,
+    name: String,
+) -> Result<Inspected, Status> {
     let summary = summary(client, kind, name).await?;
     Ok(found(view::payload(&summary.payload.clone().unwrap_or_default()), &summary))
 }
@@ -156,6 +165,6 @@ pub(crate) async fn summary(
     payload: String,
 ) -> Result<PayloadSummary, Status> {
     let request = GetPayloadRequest { kind: kind.into(), payload };
-    let answer = client.control.get_payload(request).await?.into_inner();
-    Ok(PayloadSummary { payload: answer.payload, ..answer.summary.unwrap_or_default() })
+    let response = client.control.get_payload(request).await?.into_inner();
+    Ok(PayloadSummary { payload: response.payload, ..response.summary.unwrap_or_default() })
 }

@@ -1,15 +1,15 @@
 //! Implements `ctl network ls`.
 
 use clap::Args;
-use shoal_docker::filter::{Filter, FilterError, has_label, pass, pattern, truth};
+use shoal_docker::filter::{Filter, FilterError, has_label, parse_bool, passes_filters, pattern};
 use shoal_docker::object;
 use shoal_proto::v1::{GetNetworkRequest, ListNetworksRequest, Network};
 use tonic::{Code, Status};
 
 use crate::client::Client;
-use crate::command::Ids;
+use crate::command::ListArgs;
 use crate::ui::listing::{Row, Table, label, labels};
-use crate::ui::natural_sort::natural;
+use crate::ui::natural_sort::natural_key;
 use crate::ui::output::short;
 use crate::ui::time;
 
@@ -17,7 +17,7 @@ use crate::ui::time;
 #[derive(Debug, Args)]
 pub(crate) struct Ls {
     #[command(flatten)]
-    ids: Ids,
+    ids: ListArgs,
     /// Do not truncate output
     #[arg(long)]
     no_trunc: bool,
@@ -36,7 +36,7 @@ fn filter(text: &str) -> Result<Filter, FilterError> {
 
 fn matches(filters: &[Filter], network: &Network) -> bool {
     let spec = network.spec.clone().unwrap_or_default();
-    pass(filters, |Filter { key, value }| match *key {
+    passes_filters(filters, |Filter { key, value }| match *key {
         "name" => pattern(value).is_ok_and(|pattern| pattern.is_match(spec.name.as_bytes())),
         "id" => network.id.starts_with(value.as_str()),
         "label" => has_label(&spec.labels, value),
@@ -63,7 +63,7 @@ async fn keep_dangling(
             Err(status) if status.code() == Code::NotFound => continue,
             found => found?.into_inner(),
         };
-        if found.held.is_empty() == is_dangling {
+        if found.allocated.is_empty() == is_dangling {
             kept.push(network);
         }
     }
@@ -76,9 +76,10 @@ pub(super) async fn ls(client: &mut Client, args: &Ls) -> anyhow::Result<()> {
     let mut networks = response.into_inner().networks;
     networks.retain(|network| matches(&args.filter, network));
     if let Some(filter) = args.filter.iter().find(|filter| filter.key == "dangling") {
-        keep_dangling(client, &mut networks, truth(&filter.value) == Some(true)).await?;
+        keep_dangling(client, &mut networks, parse_bool(&filter.value) == Some(true)).await?;
     }
-    networks.sort_by_cached_key(|network| network.spec.as_ref().map(|spec| natural(&spec.name)));
+    networks
+        .sort_by_cached_key(|network| network.spec.as_ref().map(|spec| natural_key(&spec.name)));
     // Show the IPv6 column only if it is needed.
     let has_ipv6 = networks.iter().any(|network| !network.subnet6.is_empty());
     let mut shown = vec!["ID", "Name", "Subnet", "Way"];
@@ -86,10 +87,10 @@ pub(super) async fn ls(client: &mut Client, args: &Ls) -> anyhow::Result<()> {
         shown.insert(3, "Subnet6");
     }
     let rows: Vec<Row> = networks.iter().map(|network| row(network, args.no_trunc)).collect();
-    args.ids.print(Table { heads: HEADS, shown: &shown }, &rows, &networks)
+    args.ids.print(Table { headers: HEADERS, shown: &shown }, &rows, &networks)
 }
 
-const HEADS: &[(&str, &str)] = &[
+const HEADERS: &[(&str, &str)] = &[
     ("ID", "ID"),
     ("Name", "NAME"),
     ("Subnet", "SUBNET"),
@@ -103,11 +104,11 @@ const HEADS: &[(&str, &str)] = &[
     ("Labels", "LABELS"),
 ];
 
-fn row(network: &Network, whole: bool) -> Row {
+fn row(network: &Network, no_trunc: bool) -> Row {
     let spec = network.spec.clone().unwrap_or_default();
     let meta = network.meta.unwrap_or_default();
     let fields = object! {
-        "ID": short(&network.id, whole),
+        "ID": short(&network.id, no_trunc),
         "Name": &spec.name,
         "Subnet": &network.subnet,
         "Subnet6": &network.subnet6,
@@ -116,7 +117,7 @@ fn row(network: &Network, whole: bool) -> Row {
         "Scope": "swarm",
         "IPv6": spec.enable_ipv6.to_string(),
         "Internal": spec.internal.to_string(),
-        "CreatedAt": time::go(meta.created_at.as_ref()),
+        "CreatedAt": time::format_go(meta.created_at.as_ref()),
         "Labels": labels(&spec.labels),
         "Label": label(&spec.labels),
     };

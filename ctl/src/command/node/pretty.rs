@@ -2,8 +2,8 @@
 
 use shoal_proto::v1::{ManagerState, Node};
 
-use super::amounts;
-use crate::ui::detail_view::Page;
+use super::format_resources;
+use crate::ui::detail_view::DetailView;
 use crate::ui::time;
 
 pub(super) fn page(node: &Node) -> String {
@@ -13,7 +13,7 @@ pub(super) fn page(node: &Node) -> String {
     let platform = host.platform.clone().unwrap_or_default();
     let joined = node.meta.and_then(|meta| meta.created_at);
     let labels = spec.labels.iter().map(|(name, value)| format!("{name}={value}"));
-    let mut page = Page::default();
+    let mut page = DetailView::default();
     page.field("ID", &node.id);
     page.field("Name", &spec.name);
     page.list("Labels", labels);
@@ -46,9 +46,9 @@ pub(super) fn page(node: &Node) -> String {
         page.field("Architecture", &platform.architecture);
     });
     page.section("Resources", |page| {
-        page.field("All", amounts(host.resources.as_ref()));
-        page.field("Reserved", amounts(node.reserved.as_ref()));
-        page.field("Free", amounts(node.free.as_ref()));
+        page.field("All", format_resources(host.resources.as_ref()));
+        page.field("Reserved", format_resources(node.reserved.as_ref()));
+        page.field("Free", format_resources(node.free.as_ref()));
     });
     page.field("Agent Version", &host.agent_version);
     page.into_text()

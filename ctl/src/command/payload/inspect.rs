@@ -3,27 +3,27 @@
 use std::process::ExitCode;
 
 use clap::Args;
-use shoal_docker::filter::{Filter, FilterError, has_label, pass};
+use shoal_docker::filter::{Filter, FilterError, has_label, passes_filters};
 use shoal_docker::object;
 use shoal_proto::v1::{ListPayloadsRequest, PayloadKind, PayloadSpec, PayloadSummary};
 use shoal_proto::{ByteSize, Timestamp};
 
 use crate::client::Client;
-use crate::command::Ids;
-use crate::command::inspect::{self, Look};
-use crate::ui::batch::Outcome;
+use crate::command::ListArgs;
+use crate::command::inspect::{self, FormatArgs};
+use crate::ui::batch::Batch;
 use crate::ui::listing::{Row, Table, label, labels};
-use crate::ui::natural_sort::natural;
+use crate::ui::natural_sort::natural_key;
 use crate::ui::{output, time};
 
 /// Maximum number of services named in the USED BY column.
-const SERVICES: usize = 3;
+const MAX_LISTED_SERVICES: usize = 3;
 
 /// Options for listing secrets or configs.
 #[derive(Debug, Args)]
 pub(crate) struct Ls {
     #[command(flatten)]
-    ids: Ids,
+    ids: ListArgs,
     /// Filter output: id=PREFIX, name=PREFIX, label=NAME[=VALUE]
     #[arg(short, long, value_name = "FILTER", value_parser = filter)]
     filter: Vec<Filter>,
@@ -33,7 +33,7 @@ pub(crate) struct Ls {
 #[derive(Debug, Args)]
 pub(crate) struct Inspect {
     #[command(flatten)]
-    look: Look,
+    output_format: FormatArgs,
     /// Names of the secrets or configs
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
@@ -49,7 +49,7 @@ fn filter(text: &str) -> Result<Filter, FilterError> {
 fn matches(filters: &[Filter], summary: &PayloadSummary) -> bool {
     let payload = summary.payload.clone().unwrap_or_default();
     let spec = payload.spec.unwrap_or_default();
-    pass(filters, |Filter { key, value }| match *key {
+    passes_filters(filters, |Filter { key, value }| match *key {
         "id" => payload.id.starts_with(value.as_str()),
         "name" => spec.name.starts_with(value.as_str()),
         _ => has_label(&spec.labels, value),
@@ -68,14 +68,14 @@ pub(crate) async fn ls(
     let request = ListPayloadsRequest { kind: kind.into() };
     let mut payloads = client.control.list_payloads(request).await?.into_inner().payloads;
     payloads.retain(|summary| matches(&args.filter, summary));
-    payloads.sort_by_cached_key(|summary| natural(&spec(summary).name));
+    payloads.sort_by_cached_key(|summary| natural_key(&spec(summary).name));
     let rows: Vec<Row> = payloads.iter().map(row).collect();
     args.ids.print(TABLE, &rows, &payloads)?;
     Ok(ExitCode::SUCCESS)
 }
 
 const TABLE: Table<'_> = Table {
-    heads: &[
+    headers: &[
         ("ID", "ID"),
         ("Name", "NAME"),
         ("Version", "VERSION"),
@@ -97,7 +97,7 @@ fn row(summary: &PayloadSummary) -> Row {
         "Name": spec.name,
         "Version": payload.number.to_string(),
         "Size": ByteSize(summary.size).to_string(),
-        "UsedBy": users(&summary.services),
+        "UsedBy": format_used_by(&summary.services),
         "CreatedAt": time::ago(meta.created_at.as_ref()),
         "UpdatedAt": time::ago(meta.updated_at.as_ref()),
         "Labels": labels(&spec.labels),
@@ -106,9 +106,9 @@ fn row(summary: &PayloadSummary) -> Row {
     Row::new(payload.id, fields)
 }
 
-fn users(services: &[String]) -> String {
-    let named = services.iter().take(SERVICES).cloned().collect::<Vec<_>>().join(", ");
-    match services.len().saturating_sub(SERVICES) {
+fn format_used_by(services: &[String]) -> String {
+    let named = services.iter().take(MAX_LISTED_SERVICES).cloned().collect::<Vec<_>>().join(", ");
+    match services.len().saturating_sub(MAX_LISTED_SERVICES) {
         0 => named,
         more => format!("{named} and {more} more"),
     }
@@ -124,9 +124,10 @@ pub(crate) async fn inspect(
             PayloadKind::Config => inspect::Kind::Config,
             _ => inspect::Kind::Secret,
         };
-        return inspect::all(client, Some(what), args.names, &args.look, false).await;
+        return inspect::inspect_all(client, Some(what), args.names, &args.output_format, false)
+            .await;
     }
-    let mut outcome = Outcome::new();
+    let mut outcome = Batch::new();
     let mut found = Vec::new();
     for name in args.names {
         found.extend(outcome.value(inspect::summary(client, kind, name).await));
@@ -206,8 +207,8 @@ mod tests {
     #[test]
     fn truncates_long_service_list() {
         let services: Vec<String> = ["a", "b", "c", "d", "e"].map(str::to_owned).to_vec();
-        assert_eq!(users(&services[..3]), "a, b, c");
-        assert_eq!(users(&services), "a, b, c and 2 more");
+        assert_eq!(format_used_by(&services[..3]), "a, b, c");
+        assert_eq!(format_used_by(&services), "a, b, c and 2 more");
     }
 
     #[test]

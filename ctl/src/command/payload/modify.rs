@@ -11,8 +11,8 @@ use shoal_proto::v1::{
 
 use crate::client::Client;
 use crate::command::container::options::pairs;
-use crate::host::untrusted_path::{Foreign, read_all};
-use crate::ui::batch::Outcome;
+use crate::host::untrusted_path::{UntrustedDirs, read_all};
+use crate::ui::batch::Batch;
 use crate::ui::output;
 
 /// Options for creating a secret or config.
@@ -74,10 +74,10 @@ pub(crate) async fn create(
         is_template: args.template_driver.is_some(),
     };
     let request = CreatePayloadRequest { spec: Some(spec), data };
-    let Some(made) = client.control.create_payload(request).await?.into_inner().payload else {
+    let Some(created) = client.control.create_payload(request).await?.into_inner().payload else {
         bail!("{kind} {} was removed while it was being created", args.name);
     };
-    output::line(made.id)?;
+    output::line(created.id)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -100,8 +100,8 @@ pub(crate) async fn update(
         add_labels: pairs(&args.label_add),
         remove_labels: args.label_rm,
     };
-    let answer = client.control.update_payload(request).await?.into_inner();
-    for service in answer.services {
+    let response = client.control.update_payload(request).await?.into_inner();
+    for service in response.services {
         output::line(format!("Updating service {service}"))?;
     }
     Ok(ExitCode::SUCCESS)
@@ -112,7 +112,7 @@ pub(crate) async fn remove(
     kind: PayloadKind,
     args: Remove,
 ) -> anyhow::Result<ExitCode> {
-    let mut outcome = Outcome::new();
+    let mut outcome = Batch::new();
     for payload in args.names {
         let request = RemovePayloadRequest { kind: kind.into(), payload };
         let removed = client.control.remove_payload(request).await;
@@ -126,7 +126,7 @@ fn read(kind: PayloadKind, file: &str) -> anyhow::Result<Vec<u8>> {
     let limit = limit(kind);
     let read = match file {
         "-" => read_all(io::stdin().lock(), limit),
-        path => Foreign::default().file(path).and_then(|open| read_all(open, limit)),
+        path => UntrustedDirs::default().open_file(path).and_then(|open| read_all(open, limit)),
     };
     let shown = if file == "-" { "standard input" } else { file };
     let data = read.with_context(|| format!("cannot read the {kind} from {shown}"))?;
@@ -144,12 +144,12 @@ mod tests {
         let path = std::env::temp_dir().join(format!("shoal-payload-read-{}", std::process::id()));
         let file = path.to_str().unwrap();
         fs::write(&path, vec![b'x'; 512_000]).unwrap();
-        let most = read(PayloadKind::Secret, file).map(|data| data.len());
+        let at_limit = read(PayloadKind::Secret, file).map(|data| data.len());
         fs::write(&path, vec![b'x'; 512_001]).unwrap();
         let secret = read(PayloadKind::Secret, file).unwrap_err().to_string();
         let config = read(PayloadKind::Config, file).map(|data| data.len());
         fs::remove_file(&path).unwrap();
-        assert_eq!((most.unwrap(), config.unwrap()), (512_000, 512_001));
+        assert_eq!((at_limit.unwrap(), config.unwrap()), (512_000, 512_001));
         assert!(secret.contains("512000 bytes"), "{secret}");
         assert!(read(PayloadKind::Config, file).is_err());
     }

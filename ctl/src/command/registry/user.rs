@@ -15,9 +15,9 @@ use shoal_rpc::password;
 use tonic::Code;
 
 use crate::client::Client;
-use crate::command::Ids;
+use crate::command::ListArgs;
 use crate::command::login;
-use crate::ui::batch::Outcome;
+use crate::ui::batch::Batch;
 use crate::ui::listing::{Row, Table};
 use crate::ui::time;
 
@@ -30,7 +30,7 @@ pub(crate) enum Command {
     Add(Add),
     /// List registry users
     #[command(visible_alias = "list")]
-    Ls(Ids),
+    Ls(ListArgs),
     /// Remove one or more registry users
     #[command(visible_alias = "remove")]
     Rm(Rm),
@@ -62,7 +62,7 @@ pub(crate) struct Rm {
 
 const KIND: PayloadKind = PayloadKind::RegistryUser;
 /// Label that stores a user's permissions.
-const RIGHTS: &str = "rights";
+const PERMISSIONS_LABEL: &str = "rights";
 
 pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result<ExitCode> {
     match command {
@@ -82,8 +82,8 @@ async fn add(client: &mut Client, args: Add) -> anyhow::Result<ExitCode> {
     random.context("cannot read a random salt from /dev/urandom")?;
     // Only the hash is sent to the managers.
     let data = password::hash(&password, salt).into_bytes();
-    let rights = if args.pull_only { "pull" } else { "push" };
-    let labels = std::iter::once((RIGHTS.to_owned(), rights.to_owned())).collect();
+    let permissions = if args.pull_only { "pull" } else { "push" };
+    let labels = std::iter::once((PERMISSIONS_LABEL.to_owned(), permissions.to_owned())).collect();
     let request = UpdatePayloadRequest {
         kind: KIND.into(),
         payload: args.name.clone(),
@@ -102,11 +102,11 @@ async fn add(client: &mut Client, args: Add) -> anyhow::Result<ExitCode> {
 }
 
 const TABLE: Table<'_> = Table {
-    heads: &[("Name", "NAME"), ("Rights", "RIGHTS"), ("ChangedSince", "CHANGED")],
+    headers: &[("Name", "NAME"), ("Rights", "RIGHTS"), ("ChangedSince", "CHANGED")],
     shown: &["Name", "Rights", "ChangedSince"],
 };
 
-async fn ls(client: &mut Client, ids: &Ids) -> anyhow::Result<ExitCode> {
+async fn ls(client: &mut Client, ids: &ListArgs) -> anyhow::Result<ExitCode> {
     let request = ListPayloadsRequest { kind: KIND.into() };
     let mut users = client.control.list_payloads(request).await?.into_inner().payloads;
     users.sort_by_cached_key(|user| {
@@ -123,7 +123,7 @@ fn row(user: &PayloadSummary) -> Row {
     let spec = payload.spec.unwrap_or_default();
     let fields = object! {
         "Name": spec.name.clone(),
-        "Rights": match spec.labels.get(RIGHTS).map(String::as_str) {
+        "Rights": match spec.labels.get(PERMISSIONS_LABEL).map(String::as_str) {
             Some("push") => "pull, push",
             _ => "pull",
         },
@@ -133,7 +133,7 @@ fn row(user: &PayloadSummary) -> Row {
 }
 
 async fn rm(client: &mut Client, args: Rm) -> anyhow::Result<ExitCode> {
-    let mut outcome = Outcome::new();
+    let mut outcome = Batch::new();
     for payload in args.names {
         let request = RemovePayloadRequest { kind: KIND.into(), payload };
         let removed = client.control.remove_payload(request).await;

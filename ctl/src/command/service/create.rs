@@ -13,7 +13,7 @@ use shoal_proto::v1::{
 };
 
 use super::options::{Networks, Options};
-use super::wait::{MONITOR, Wait};
+use super::wait::{MONITOR_PERIOD, Wait};
 use crate::client::Client;
 use crate::ui::output;
 
@@ -33,7 +33,7 @@ pub(crate) struct Create {
     /// Service mode. Global modes run one task per node, and jobs run to completion [default:
     /// replicated, or replicated-job with a schedule]
     #[arg(long, value_enum)]
-    mode: Option<Kind>,
+    mode: Option<ModeKind>,
     #[command(flatten)]
     wait: Wait,
     #[command(flatten)]
@@ -41,14 +41,14 @@ pub(crate) struct Create {
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
-enum Kind {
+enum ModeKind {
     Replicated,
     Global,
     ReplicatedJob,
     GlobalJob,
 }
 
-impl Kind {
+impl ModeKind {
     fn mode(self) -> Mode {
         match self {
             Self::Replicated => Mode::Replicated(ReplicatedMode { replicas: 1 }),
@@ -62,11 +62,11 @@ impl Kind {
 }
 
 pub(super) async fn run(client: &mut Client, args: Create) -> anyhow::Result<ExitCode> {
-    let usual = match args.options.has_schedule() {
-        true => Kind::ReplicatedJob,
-        false => Kind::Replicated,
+    let default_kind = match args.options.has_schedule() {
+        true => ModeKind::ReplicatedJob,
+        false => ModeKind::Replicated,
     };
-    let mode = args.mode.unwrap_or(usual).mode();
+    let mode = args.mode.unwrap_or(default_kind).mode();
     let mut words = args.words.into_iter();
     let image = words.next().unwrap_or_default();
     let command: Vec<String> = words.collect();
@@ -78,7 +78,7 @@ pub(super) async fn run(client: &mut Client, args: Create) -> anyhow::Result<Exi
         ..ContainerSpec::default()
     };
     let mut spec = ServiceSpec {
-        name: args.name.unwrap_or_else(|| made_up(&image, random())),
+        name: args.name.unwrap_or_else(|| generate_name(&image, random())),
         mode: Some(ServiceMode { mode: Some(mode) }),
         task: Some(TaskSpec {
             container: Some(container),
@@ -91,17 +91,17 @@ pub(super) async fn run(client: &mut Client, args: Create) -> anyhow::Result<Exi
     args.options.apply(&mut spec, &Networks::new())?;
     let name = spec.name.clone();
     args.options.pin(client, &mut spec).await;
-    let login = args.options.login(&spec);
-    let request = CreateServiceRequest { spec: Some(spec), login };
+    let registry_auth = args.options.login(&spec);
+    let request = CreateServiceRequest { spec: Some(spec), registry_auth };
     let Some(service) = client.control.create_service(request).await?.into_inner().service else {
         bail!("service {name} was removed while it was being created");
     };
     output::line(&service.id)?;
-    args.wait.for_service(client, service, MONITOR).await
+    args.wait.for_service(client, service, MONITOR_PERIOD).await
 }
 
 /// Generates a service name from the image's base name and four hex digits.
-fn made_up(image: &str, number: u16) -> String {
+fn generate_name(image: &str, number: u16) -> String {
     let name = image.split('@').next().unwrap_or_default();
     let last = name.rsplit('/').next().unwrap_or_default();
     let bare = last.split(':').next().unwrap_or_default();
@@ -124,7 +124,7 @@ mod tests {
             ("registry:5000/team/web:1.2", "web-00ff"),
             ("team/web@sha256:0123", "web-00ff"),
         ] {
-            assert_eq!(made_up(image, 0xff), name);
+            assert_eq!(generate_name(image, 0xff), name);
         }
     }
 }

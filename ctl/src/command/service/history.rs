@@ -17,7 +17,7 @@ use crate::ui::listing::{Row, Table};
 use crate::ui::{output, time};
 
 /// Maximum width of the CHANGES column.
-const WIDTH: usize = 60;
+const MAX_CHANGES_WIDTH: usize = 60;
 
 /// Path of the replica count, which is left out of diffs because a rollback does not restore it.
 const REPLICAS: &str = "mode.replicated.replicas";
@@ -57,7 +57,7 @@ pub(super) async fn run(client: &mut Client, args: History) -> anyhow::Result<Ex
 }
 
 const TABLE: Table<'_> = Table {
-    heads: &[
+    headers: &[
         ("Revision", "REVISION"),
         ("CreatedSince", "CREATED"),
         ("Origin", "ORIGIN"),
@@ -70,7 +70,7 @@ const TABLE: Table<'_> = Table {
 fn row(
     revision: &ServiceRevision,
     before: Option<&ServiceSpec>,
-    whole: bool,
+    no_trunc: bool,
     is_newest: bool,
 ) -> Row {
     let spec = revision.spec.clone().unwrap_or_default();
@@ -83,16 +83,16 @@ fn row(
         "Revision": if is_newest { format!("{number} *") } else { number.clone() },
         "CreatedSince": time::ago(revision.created_at.as_ref()),
         "Origin": &revision.origin,
-        "Image": image(spec.task.unwrap_or_default().container.unwrap_or_default().image, whole),
-        "Changes": if whole { changes } else { output::cut(&changes, WIDTH) },
+        "Image": image(spec.task.unwrap_or_default().container.unwrap_or_default().image, no_trunc),
+        "Changes": if no_trunc { changes } else { output::truncate(&changes, MAX_CHANGES_WIDTH) },
     };
     Row::new(number, fields)
 }
 
 /// Formats an image with a short digest, because two revisions may differ only in the digest.
-fn image(name: String, whole: bool) -> String {
+fn image(name: String, no_trunc: bool) -> String {
     match name.split_once("@sha256:") {
-        Some((tag, digest)) if !whole => format!("{tag}@{}", output::short(digest, false)),
+        Some((tag, digest)) if !no_trunc => format!("{tag}@{}", output::short(digest, false)),
         _ => name,
     }
 }
@@ -102,7 +102,7 @@ fn changes(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
     let (mut old, mut new) = (old.clone(), new.clone());
     let payloads = payload_changes(&take_payloads(&mut old), &take_payloads(&mut new));
     let mut paths = Vec::new();
-    differ("", &json::value(&old), &json::value(&new), &mut paths);
+    collect_diff("", &json::value(&old), &json::value(&new), &mut paths);
     paths.retain(|path| path != REPLICAS);
     let short = |path: String| match path.strip_prefix("task.") {
         Some(rest) => rest.strip_prefix("container.").unwrap_or(rest).to_owned(),
@@ -142,7 +142,7 @@ fn payload_changes(old: &Payloads, new: &Payloads) -> Vec<String> {
     names.into_iter().filter_map(describe).collect()
 }
 
-fn differ(path: &str, old: &Value, new: &Value, paths: &mut Vec<String>) {
+fn collect_diff(path: &str, old: &Value, new: &Value, paths: &mut Vec<String>) {
     match (old, new) {
         (Value::Object(old), Value::Object(new)) => {
             let keys: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
@@ -151,7 +151,7 @@ fn differ(path: &str, old: &Value, new: &Value, paths: &mut Vec<String>) {
                 let of = |object: &serde_json::Map<String, Value>| {
                     object.get(key).cloned().unwrap_or_default()
                 };
-                differ(&path, &of(old), &of(new), paths);
+                collect_diff(&path, &of(old), &of(new), paths);
             }
         }
         (old, new) if old != new => paths.push(path.to_owned()),

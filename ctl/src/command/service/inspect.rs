@@ -8,8 +8,8 @@ use clap::Args;
 use shoal_proto::v1::{GetServiceRequest, ListNetworksRequest};
 
 use crate::client::Client;
-use crate::command::inspect::{Kind, Look, all};
-use crate::ui::batch::Outcome;
+use crate::command::inspect::{FormatArgs, Kind, inspect_all};
+use crate::ui::batch::Batch;
 use crate::ui::output;
 
 /// Display detailed information on one or more services.
@@ -17,7 +17,7 @@ use crate::ui::output;
 #[command(after_help = "Examples:\n  ctl service inspect web\n  ctl service inspect --pretty web")]
 pub(crate) struct Inspect {
     #[command(flatten)]
-    look: Look,
+    output_format: FormatArgs,
     /// Service names or IDs
     #[arg(required = true)]
     services: Vec<String>,
@@ -28,18 +28,20 @@ pub(crate) struct Inspect {
 
 pub(super) async fn run(client: &mut Client, args: Inspect) -> anyhow::Result<ExitCode> {
     if !args.pretty {
-        return all(client, Some(Kind::Service), args.services, &args.look, false).await;
+        return inspect_all(client, Some(Kind::Service), args.services, &args.output_format, false)
+            .await;
     }
-    let mut outcome = Outcome::new();
+    let mut outcome = Batch::new();
     let mut found = Vec::new();
     for service in args.services {
-        let answer = client.control.get_service(GetServiceRequest { service }).await;
-        let Some(answer) = outcome.value(answer) else { continue };
-        let answer = answer.into_inner();
-        found.extend(answer.service.map(|service| (service, answer.counts.unwrap_or_default())));
+        let response = client.control.get_service(GetServiceRequest { service }).await;
+        let Some(response) = outcome.value(response) else { continue };
+        let response = response.into_inner();
+        found
+            .extend(response.service.map(|service| (service, response.counts.unwrap_or_default())));
     }
-    let answer = client.control.list_networks(ListNetworksRequest {}).await?;
-    let networks = answer.into_inner().networks.into_iter();
+    let response = client.control.list_networks(ListNetworksRequest {}).await?;
+    let networks = response.into_inner().networks.into_iter();
     let networks =
         networks.map(|network| (network.id, network.spec.unwrap_or_default().name)).collect();
     for (index, (service, counts)) in found.iter().enumerate() {

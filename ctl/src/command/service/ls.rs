@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Args;
-use shoal_docker::filter::{Filter, FilterError, has_label, pass};
+use shoal_docker::filter::{Filter, FilterError, has_label, passes_filters};
 use shoal_docker::object;
 use shoal_proto::spec::image_name;
 use shoal_proto::v1::{ListServicesRequest, ServiceSummary};
@@ -11,16 +11,16 @@ use shoal_proto::v1::{ListServicesRequest, ServiceSummary};
 use super::mode;
 use super::options::port::published;
 use crate::client::Client;
-use crate::command::Ids;
+use crate::command::ListArgs;
 use crate::ui::listing::{Row, Table, label, labels};
-use crate::ui::natural_sort::natural;
+use crate::ui::natural_sort::natural_key;
 use crate::ui::output::short;
 
 /// Options for listing services.
 #[derive(Debug, Args)]
 pub(crate) struct Ls {
     #[command(flatten)]
-    ids: Ids,
+    ids: ListArgs,
     /// Filter output: name=PREFIX, id=PREFIX, label=…[=…],
     /// mode=replicated|global|replicated-job|global-job
     #[arg(short, long, value_name = "FILTER", value_parser = filter)]
@@ -37,11 +37,11 @@ fn filter(text: &str) -> Result<Filter, FilterError> {
 fn matches(filters: &[Filter], summary: &ServiceSummary) -> bool {
     let service = summary.service.clone().unwrap_or_default();
     let spec = service.spec.unwrap_or_default();
-    pass(filters, |Filter { key, value }| match *key {
+    passes_filters(filters, |Filter { key, value }| match *key {
         "name" => spec.name.starts_with(value.as_str()),
         "id" => service.id.starts_with(value.as_str()),
         "label" => has_label(&spec.labels, value),
-        _ => mode::word(&spec).replace(' ', "-") == *value,
+        _ => mode::name(&spec).replace(' ', "-") == *value,
     })
 }
 
@@ -54,7 +54,7 @@ pub(in crate::command) async fn ls(
     services.retain(|summary| matches(&args.filter, summary));
     let name = |summary: &ServiceSummary| {
         let spec = summary.service.as_ref().and_then(|service| service.spec.as_ref());
-        spec.map(|spec| natural(&spec.name))
+        spec.map(|spec| natural_key(&spec.name))
     };
     services.sort_by_cached_key(name);
     let rows: Vec<Row> = services.iter().map(row).collect();
@@ -63,7 +63,7 @@ pub(in crate::command) async fn ls(
 }
 
 const TABLE: Table<'_> = Table {
-    heads: &[
+    headers: &[
         ("ID", "ID"),
         ("Name", "NAME"),
         ("Mode", "MODE"),

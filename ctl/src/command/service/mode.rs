@@ -7,7 +7,7 @@ fn mode(spec: &ServiceSpec) -> Option<&Mode> {
     spec.mode.as_ref().and_then(|mode| mode.mode.as_ref())
 }
 
-pub(super) fn word(spec: &ServiceSpec) -> &'static str {
+pub(super) fn name(spec: &ServiceSpec) -> &'static str {
     match mode(spec) {
         Some(Mode::Replicated(_)) | None => "replicated",
         Some(Mode::Global(_)) => "global",
@@ -19,7 +19,7 @@ pub(super) fn word(spec: &ServiceSpec) -> &'static str {
 /// Formats the mode, or the schedule of a scheduled job, such as `cron */5 * * * *`.
 pub(super) fn describe(spec: &ServiceSpec) -> String {
     match &spec.schedule {
-        None => word(spec).to_owned(),
+        None => name(spec).to_owned(),
         Some(schedule) => {
             let suspended = if schedule.suspended { " (suspended)" } else { "" };
             format!("cron {}{suspended}", schedule.cron)
@@ -47,12 +47,14 @@ pub(super) fn replicas(service: &Service, counts: &ServiceCounts) -> String {
         }
         Some(Mode::Replicated(_) | Mode::Global(_)) | None => {
             let task = spec.task.clone().unwrap_or_default();
-            let others = task.companions().join(", ");
+            let others = task.colocated_services().join(", ");
             let is_global = matches!(mode(&spec), Some(Mode::Global(_)));
             match task.placement.unwrap_or_default().max_replicas_per_node {
-                _ if is_global && !others.is_empty() => format!("{running} (co-located with {others})"),
+                _ if is_global && !others.is_empty() => {
+                    format!("{running} (co-located with {others})")
+                }
                 0 => running,
-                most => format!("{running} (max {most} per node)"),
+                max => format!("{running} (max {max} per node)"),
             }
         }
     }

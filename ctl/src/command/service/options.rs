@@ -18,18 +18,18 @@ use std::collections::BTreeMap;
 use anyhow::bail;
 use clap::{Args, ValueEnum};
 use shoal_deploy::credentials_to_send;
-use shoal_deploy::pin::{Pinned, Resolve, pin};
+use shoal_deploy::pin::{PinTarget, ResolvePolicy, pin};
 use shoal_proto::v1::service_mode::Mode;
-use shoal_proto::v1::{EndpointMode, NetworkAttachmentSpec, RegistryLogin, ServiceSpec};
+use shoal_proto::v1::{EndpointMode, NetworkAttachmentSpec, RegistryAuth, ServiceSpec};
 
 pub(super) use container::{host, same_variable};
 pub(super) use dns::option_name;
-pub(super) use shellwords::Words;
+pub(super) use shellwords::ShellWords;
 
 use super::mode;
 use crate::client::Client;
 use crate::command::container::options::pairs;
-use crate::command::container::port::Published;
+use crate::command::container::port::PublishedPorts;
 use crate::host::credentials;
 use crate::ui::output;
 
@@ -54,7 +54,7 @@ pub(super) struct Options {
     /// With mode=host, each node picks a free port if published is omitted, or the first free port
     /// if it is a range.
     #[arg(short, long, alias = "publish-add", value_name = "PORT", value_parser = port::parse)]
-    publish: Vec<Published>,
+    publish: Vec<PublishedPorts>,
     /// Resolve the service name to a virtual IP (vip) or to the task IPs (dnsrr) [default: vip]
     #[arg(long, value_enum, value_name = "MODE")]
     endpoint_mode: Option<Endpoint>,
@@ -78,19 +78,19 @@ pub(super) struct Options {
     #[command(flatten, next_help_heading = "Container")]
     container: container::Container,
     #[command(flatten, next_help_heading = "Container")]
-    resolving: dns::Resolving,
+    resolving: dns::DnsArgs,
     #[command(flatten, next_help_heading = "Placement")]
-    placement: placement::Placing,
+    placement: placement::PlacementArgs,
     #[command(flatten, next_help_heading = "Resources")]
-    resources: resources::Amounts,
+    resources: resources::ResourceArgs,
     #[command(flatten, next_help_heading = "Restart")]
     restart: restart::Restart,
     #[command(flatten, next_help_heading = "Updates")]
-    update: rollout::Forwards,
+    update: rollout::UpdateConfigArgs,
     #[command(flatten, next_help_heading = "Rollbacks")]
-    rollback: rollout::Backwards,
+    rollback: rollout::RollbackConfigArgs,
     #[command(flatten, next_help_heading = "Job schedule")]
-    schedule: schedule::When,
+    schedule: schedule::ScheduleArgs,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -109,7 +109,7 @@ impl Options {
     }
 
     /// Returns the registry credentials to send if `--with-registry-auth` is set.
-    pub(super) fn login(&self, spec: &ServiceSpec) -> Option<RegistryLogin> {
+    pub(super) fn login(&self, spec: &ServiceSpec) -> Option<RegistryAuth> {
         let container = spec.task.as_ref().and_then(|task| task.container.as_ref());
         let image = container.map(|container| &container.image).filter(|_| self.with_registry_auth);
         image.and_then(|image| credentials_to_send(image, &credentials::for_image, &output::note))
@@ -118,8 +118,9 @@ impl Options {
     /// Pins the image to its current digest, unless `--no-resolve-image` is set.
     pub(super) async fn pin(&self, client: &Client, spec: &mut ServiceSpec) {
         if !self.no_resolve_image {
-            let services = vec![Pinned { spec, current: None }];
-            pin(client, services, Resolve::Always, &credentials::for_image, &output::note).await;
+            let services = vec![PinTarget { spec, current: None }];
+            pin(client, services, ResolvePolicy::Always, &credentials::for_image, &output::note)
+                .await;
         }
     }
 
@@ -135,7 +136,7 @@ impl Options {
     ///
     /// Returns an error if a flag is invalid for the service's mode or a file cannot be read.
     pub(super) fn apply(&self, spec: &mut ServiceSpec, networks: &Networks) -> anyhow::Result<()> {
-        self.count(spec)?;
+        self.apply_mode_flags(spec)?;
         spec.labels.extend(pairs::<Vec<_>>(&self.label));
         let published: Vec<_> = self.publish.iter().flat_map(|published| &published.0).collect();
         spec.ports.retain(|old| !published.iter().any(|new| port::replaces(new, old)));
@@ -160,7 +161,7 @@ impl Options {
                 true => task.networks.clear(),
                 false => task.container.get_or_insert_default().network_mode.clear(),
             }
-            put(&mut task.networks, attached, |a, b| a.network_id == b.network_id);
+            upsert(&mut task.networks, attached, |a, b| a.network_id == b.network_id);
         }
         if let Some(fenced) = self.fenced {
             task.fenced = fenced;
@@ -174,13 +175,13 @@ impl Options {
     }
 
     /// Applies the replica flags and checks the flags that depend on the service mode.
-    fn count(&self, spec: &mut ServiceSpec) -> anyhow::Result<()> {
-        let word = mode::word(spec);
+    fn apply_mode_flags(&self, spec: &mut ServiceSpec) -> anyhow::Result<()> {
+        let word = mode::name(spec);
         let is_job = matches!(
             spec.mode.as_ref().and_then(|mode| mode.mode.as_ref()),
             Some(Mode::ReplicatedJob(_) | Mode::GlobalJob(_))
         );
-        if is_job && self.restart.is_for_ever() {
+        if is_job && self.restart.is_always() {
             bail!(
                 "--restart-condition any is not valid for a {word}, whose tasks never restart \
                  after succeeding; use on-failure or none"
@@ -205,7 +206,7 @@ impl Options {
 }
 
 /// Replaces the first item for which `same` holds, or appends `new`.
-fn put<T>(list: &mut Vec<T>, new: T, same: impl Fn(&T, &T) -> bool) {
+fn upsert<T>(list: &mut Vec<T>, new: T, same: impl Fn(&T, &T) -> bool) {
     match list.iter_mut().find(|old| same(old, &new)) {
         Some(old) => *old = new,
         None => list.push(new),

@@ -6,7 +6,7 @@ use anyhow::bail;
 use clap::Args;
 use shoal_proto::v1::RollbackServiceRequest;
 
-use super::wait::{MONITOR, Wait};
+use super::wait::{MONITOR_PERIOD, Wait};
 use crate::client::Client;
 use crate::ui::output;
 
@@ -28,11 +28,11 @@ pub(crate) struct Rollback {
 }
 
 pub(super) async fn run(client: &mut Client, args: Rollback) -> anyhow::Result<ExitCode> {
-    go_back(client, args.service, args.to, &args.wait).await
+    roll_back(client, args.service, args.to, &args.wait).await
 }
 
 /// Rolls a service back to revision `to`, or to the previous revision if it is `None`.
-pub(super) async fn go_back(
+pub(super) async fn roll_back(
     client: &mut Client,
     service: String,
     to: Option<u64>,
@@ -40,13 +40,13 @@ pub(super) async fn go_back(
 ) -> anyhow::Result<ExitCode> {
     let request =
         RollbackServiceRequest { service: service.clone(), revision: to.unwrap_or_default() };
-    let answer = client.control.rollback_service(request).await?.into_inner();
-    let Some(changed) = answer.service else {
+    let response = client.control.rollback_service(request).await?.into_inner();
+    let Some(changed) = response.service else {
         bail!("service {service} was removed during the rollback");
     };
-    output::line(match answer.unchanged {
-        true => format!("{service} already matches revision {}", answer.revision),
-        false => format!("{service} is rolling back to revision {}", answer.revision),
+    output::line(match response.unchanged {
+        true => format!("{service} already matches revision {}", response.revision),
+        false => format!("{service} is rolling back to revision {}", response.revision),
     })?;
-    wait.for_service(client, changed, MONITOR).await
+    wait.for_service(client, changed, MONITOR_PERIOD).await
 }

@@ -24,17 +24,17 @@ pub(crate) struct Scale {
 }
 
 fn replicas(text: &str) -> Result<(String, u64), String> {
-    let wrong = || format!("{text:?} is not SERVICE=REPLICAS");
-    let (service, replicas) = text.split_once('=').ok_or_else(wrong)?;
-    Ok((service.to_owned(), replicas.parse().map_err(|_| wrong())?))
+    let invalid = || format!("{text:?} is not SERVICE=REPLICAS");
+    let (service, replicas) = text.split_once('=').ok_or_else(invalid)?;
+    Ok((service.to_owned(), replicas.parse().map_err(|_| invalid())?))
 }
 
 pub(super) async fn run(client: &mut Client, args: Scale) -> anyhow::Result<ExitCode> {
     let mut scaled = Vec::new();
     for (service, replicas) in args.services {
         let request = ScaleServiceRequest { service: service.clone(), replicas };
-        let answer = client.control.scale_service(request).await?.into_inner();
-        let Some(changed) = answer.service else {
+        let response = client.control.scale_service(request).await?.into_inner();
+        let Some(changed) = response.service else {
             bail!("service {service} was removed while it was being scaled");
         };
         output::line(format!("{service} scaled to {replicas}"))?;

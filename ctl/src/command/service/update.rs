@@ -6,10 +6,10 @@ use anyhow::bail;
 use clap::Args;
 use shoal_proto::v1::{GetServiceRequest, ListNetworksRequest, ServiceSpec, UpdateServiceRequest};
 
-use super::options::{Networks, Options, Words};
+use super::options::{Networks, Options, ShellWords};
 use super::rollback;
 use super::update_rm_flags::Removals;
-use super::wait::{MONITOR, Wait};
+use super::wait::{MONITOR_PERIOD, Wait};
 use crate::client::Client;
 use crate::ui::output;
 
@@ -35,8 +35,8 @@ pub(crate) struct Update {
     #[arg(long)]
     image: Option<String>,
     /// Override the image's command, using shell-style quoting; an empty value restores it
-    #[arg(long, value_name = "COMMAND", value_parser = Words::parse, allow_hyphen_values = true)]
-    args: Option<Words>,
+    #[arg(long, value_name = "COMMAND", value_parser = ShellWords::parse, allow_hyphen_values = true)]
+    args: Option<ShellWords>,
     /// Replace all tasks even if nothing changed; reruns a job
     #[arg(long)]
     force: bool,
@@ -88,7 +88,7 @@ pub(super) async fn run(client: &mut Client, args: Update) -> anyhow::Result<Exi
     let found = client.control.get_service(request).await?.into_inner().service;
     let Some(service) = found else { bail!("there is no service {}", args.service) };
     let networks = match args.options.has_networks() || args.removals.has_networks() {
-        true => names(client).await?,
+        true => network_ids(client).await?,
         false => Networks::new(),
     };
     let old = service.spec.unwrap_or_default();
@@ -96,21 +96,24 @@ pub(super) async fn run(client: &mut Client, args: Update) -> anyhow::Result<Exi
     args.apply(&mut spec, &networks)?;
     if args.rollback {
         if spec != old {
-            bail!("--rollback cannot be combined with other changes; apply them in a separate update");
+            bail!(
+                "--rollback cannot be combined with other changes; apply them in a separate update"
+            );
         }
-        return rollback::go_back(client, args.service, None, &args.wait).await;
+        return rollback::roll_back(client, args.service, None, &args.wait).await;
     }
     if args.image.is_some() {
         args.options.pin(client, &mut spec).await;
     }
     let version = service.meta.unwrap_or_default().version;
-    let login = args.options.login(&spec);
-    let request = UpdateServiceRequest { service: service.id, version, spec: Some(spec), login };
+    let registry_auth = args.options.login(&spec);
+    let request =
+        UpdateServiceRequest { service: service.id, version, spec: Some(spec), registry_auth };
     let Some(changed) = client.control.update_service(request).await?.into_inner().service else {
         bail!("service {} was removed during the update", args.service);
     };
     output::line(&args.service)?;
-    args.wait.for_service(client, changed, MONITOR).await
+    args.wait.for_service(client, changed, MONITOR_PERIOD).await
 }
 
 /// Replace all tasks of one or more services (same as "ctl service update --force").
@@ -132,11 +135,16 @@ pub(super) async fn restart(client: &mut Client, args: Restart) -> anyhow::Resul
         let mut spec = service.spec.unwrap_or_default();
         spec.task.get_or_insert_default().force_update += 1;
         let version = service.meta.unwrap_or_default().version;
-        let request =
-            UpdateServiceRequest { service: service.id, version, spec: Some(spec), login: None };
+        let request = UpdateServiceRequest {
+            service: service.id,
+            version,
+            spec: Some(spec),
+            registry_auth: None,
+        };
         let changed = client.control.update_service(request).await?.into_inner().service;
         output::line(&name)?;
-        let ended = args.wait.for_service(client, changed.unwrap_or_default(), MONITOR).await?;
+        let ended =
+            args.wait.for_service(client, changed.unwrap_or_default(), MONITOR_PERIOD).await?;
         if ended != ExitCode::SUCCESS {
             code = ended;
         }
@@ -144,8 +152,8 @@ pub(super) async fn restart(client: &mut Client, args: Restart) -> anyhow::Resul
     Ok(code)
 }
 
-async fn names(client: &mut Client) -> anyhow::Result<Networks> {
-    let answer = client.control.list_networks(ListNetworksRequest {}).await?;
-    let networks = answer.into_inner().networks.into_iter();
+async fn network_ids(client: &mut Client) -> anyhow::Result<Networks> {
+    let response = client.control.list_networks(ListNetworksRequest {}).await?;
+    let networks = response.into_inner().networks.into_iter();
     Ok(networks.map(|network| (network.spec.unwrap_or_default().name, network.id)).collect())
 }

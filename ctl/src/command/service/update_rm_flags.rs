@@ -77,15 +77,15 @@ pub(super) struct Removals {
 }
 
 /// Warns that an entry to remove does not exist. This is not an error.
-fn missing(option: &str, name: &str) {
+fn warn_missing(option: &str, name: &str) {
     output::note(format!("warning: --{option} {name}: not set on the service"));
 }
 
-fn take<T>(list: &mut Vec<T>, option: &str, name: &str, is: impl Fn(&T) -> bool) {
+fn remove_matching<T>(list: &mut Vec<T>, option: &str, name: &str, matches: impl Fn(&T) -> bool) {
     let before = list.len();
-    list.retain(|entry| !is(entry));
+    list.retain(|entry| !matches(entry));
     if list.len() == before {
-        missing(option, name);
+        warn_missing(option, name);
     }
 }
 
@@ -98,16 +98,20 @@ impl Removals {
     pub(super) fn apply(&self, spec: &mut ServiceSpec, networks: &Networks) {
         for name in &self.label_rm {
             if spec.labels.remove(name).is_none() {
-                missing("label-rm", name);
+                warn_missing("label-rm", name);
             }
         }
         for target in &self.publish_rm {
-            take(&mut spec.ports, "publish-rm", &target.to_string(), |port| target.is_of(port));
+            remove_matching(&mut spec.ports, "publish-rm", &target.to_string(), |port| {
+                target.matches(port)
+            });
         }
         let task = spec.task.get_or_insert_default();
         for kind in &self.generic_resource_rm {
             let reservations = &mut task.generic_reservations;
-            take(reservations, "generic-resource-rm", kind, |reserved| reserved.kind == *kind);
+            remove_matching(reservations, "generic-resource-rm", kind, |reserved| {
+                reserved.kind == *kind
+            });
         }
         for name in &self.network_rm {
             if task.container.as_ref().is_some_and(|container| *name == container.network_mode) {
@@ -115,78 +119,88 @@ impl Removals {
                 continue;
             }
             let id = networks.get(name).unwrap_or(name);
-            take(&mut task.networks, "network-rm", name, |attached| attached.network_id == *id);
+            remove_matching(&mut task.networks, "network-rm", name, |attached| {
+                attached.network_id == *id
+            });
         }
         let container = task.container.get_or_insert_default();
         for server in &self.dns_rm {
             let name = server.to_string();
-            take(&mut container.dns, "dns-rm", &name, |own| own.parse() == Ok(*server));
+            remove_matching(&mut container.dns, "dns-rm", &name, |own| own.parse() == Ok(*server));
         }
         for domain in &self.dns_search_rm {
-            take(&mut container.dns_search, "dns-search-rm", domain, |own| own == domain);
+            remove_matching(&mut container.dns_search, "dns-search-rm", domain, |own| {
+                own == domain
+            });
         }
         for name in &self.dns_option_rm {
-            take(&mut container.dns_options, "dns-option-rm", name, |own| {
+            remove_matching(&mut container.dns_options, "dns-option-rm", name, |own| {
                 own == name || option_name(own) == name
             });
         }
         edit(&mut task.placement, |placement| {
             for rule in &self.constraint_rm {
                 let bare = |rule: &str| rule.split_whitespace().collect::<String>();
-                take(&mut placement.constraints, "constraint-rm", rule, |r| bare(r) == bare(rule));
+                remove_matching(&mut placement.constraints, "constraint-rm", rule, |r| {
+                    bare(r) == bare(rule)
+                });
             }
             for level in &self.placement_pref_rm {
-                take(&mut placement.spread, "placement-pref-rm", level, |l| l == level);
+                remove_matching(&mut placement.spread, "placement-pref-rm", level, |l| l == level);
             }
             for service in &self.affinity_rm {
                 let affinities = &mut placement.affinities;
-                take(affinities, "affinity-rm", service, |near| near.service == *service);
+                remove_matching(affinities, "affinity-rm", service, |near| {
+                    near.service == *service
+                });
             }
             for platform in &self.platform_rm {
                 let name = platform.to_string();
-                take(&mut placement.platforms, "platform-rm", &name, |p| p == platform);
+                remove_matching(&mut placement.platforms, "platform-rm", &name, |p| p == platform);
             }
         });
         let container = task.container.get_or_insert_default();
         for name in &self.env_rm {
-            take(&mut container.env, "env-rm", name, |entry| same_variable(entry, name));
+            remove_matching(&mut container.env, "env-rm", name, |entry| same_variable(entry, name));
         }
         for name in &self.container_label_rm {
             if container.labels.remove(name).is_none() {
-                missing("container-label-rm", name);
+                warn_missing("container-label-rm", name);
             }
         }
         for target in &self.mount_rm {
-            take(&mut container.mounts, "mount-rm", target, |mount| mount.target == *target);
+            remove_matching(&mut container.mounts, "mount-rm", target, |mount| {
+                mount.target == *target
+            });
         }
         for (option, kind, names) in [
             ("secret-rm", PayloadKind::Secret, &self.secret_rm),
             ("config-rm", PayloadKind::Config, &self.config_rm),
         ] {
             for name in names {
-                take(&mut container.payloads, option, name, |used| {
+                remove_matching(&mut container.payloads, option, name, |used| {
                     used.kind() == kind && used.name == *name
                 });
             }
         }
         for line in &self.host_rm {
             // If an address is given, remove only that entry.
-            let whole = host(line).ok();
-            take(&mut container.extra_hosts, "host-rm", line, |own| match &whole {
-                Some(whole) => own == whole,
+            let exact = host(line).ok();
+            remove_matching(&mut container.extra_hosts, "host-rm", line, |own| match &exact {
+                Some(exact) => own == exact,
                 None => same_variable(own, line),
             });
         }
         for group in &self.group_rm {
-            take(&mut container.group_add, "group-rm", group, |own| own == group);
+            remove_matching(&mut container.group_add, "group-rm", group, |own| own == group);
         }
         for name in &self.sysctl_rm {
             if container.sysctls.remove(name).is_none() {
-                missing("sysctl-rm", name);
+                warn_missing("sysctl-rm", name);
             }
         }
         for name in &self.ulimit_rm {
-            take(&mut container.ulimits, "ulimit-rm", name, |limit| limit.name == *name);
+            remove_matching(&mut container.ulimits, "ulimit-rm", name, |limit| limit.name == *name);
         }
     }
 }

@@ -8,10 +8,10 @@ use shoal_proto::units::duration;
 use shoal_proto::v1::Service;
 
 use crate::client::Client;
-use crate::ui::rollout_progress::{Patience, awaited, follow};
+use crate::ui::rollout_progress::{WaitOptions, awaited, wait_for_rollout};
 
 /// How long new tasks must keep running, so that an immediate crash is not reported as success.
-pub(super) const MONITOR: Duration = Duration::from_secs(1);
+pub(super) const MONITOR_PERIOD: Duration = Duration::from_secs(1);
 
 /// The `--detach`, `--timeout` and `--quiet` flags.
 #[derive(Debug, Args)]
@@ -40,7 +40,7 @@ impl Wait {
         }
         let since = service.meta.as_ref().and_then(|meta| meta.updated_at);
         let timeout = (!self.timeout.is_zero()).then_some(self.timeout);
-        let patience = Patience { timeout, monitor, quiet: self.quiet };
-        follow(client, vec![awaited(&service, since)], patience).await
+        let options = WaitOptions { timeout, monitor, quiet: self.quiet };
+        wait_for_rollout(client, vec![awaited(&service, since)], options).await
     }
 }

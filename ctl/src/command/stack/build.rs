@@ -5,16 +5,16 @@ use std::process::ExitCode;
 use anyhow::anyhow;
 use clap::{Args, ValueEnum};
 use shoal_compose::{ServiceBuild, Stack};
-use shoal_deploy::build::{self, When, chosen, max_parallel, pin};
+use shoal_deploy::build::{self, BuildPolicy, max_parallel, pin, select_builds};
 
-use super::files::{Files, Loaded, Opened};
+use super::files::{Files, LoadedStack, ProjectInput};
 use super::push;
 use super::source::{build_job, report};
 use crate::client::Client;
 use crate::command::build::progress::Style;
 use crate::command::build::run::{self, Destination, Job, Outcome};
 use crate::command::container::options::build_args;
-use crate::host::untrusted_path::Foreign;
+use crate::host::untrusted_path::UntrustedDirs;
 
 /// Build the images of services that have a build section, without deploying.
 #[derive(Debug, Args)]
@@ -31,7 +31,7 @@ pub(crate) struct Build {
     #[arg(long)]
     with_dependencies: bool,
     #[command(flatten)]
-    how: How,
+    overrides: BuildOverrides,
     /// Push the built images
     #[arg(long)]
     push: bool,
@@ -45,7 +45,7 @@ pub(crate) struct Build {
 
 /// Build flags that override the compose file.
 #[derive(Debug, Args)]
-struct How {
+struct BuildOverrides {
     /// Set a build-time variable for all services (NAME=VALUE, or NAME to read it from the
     /// environment)
     #[arg(long, value_name = "ARGUMENT")]
@@ -68,58 +68,58 @@ struct How {
 }
 
 impl Build {
-    pub(super) fn load(&self) -> anyhow::Result<Loaded> {
+    pub(super) fn load(&self) -> anyhow::Result<LoadedStack> {
         let loaded = self.files.stack(self.project_name.as_deref())?;
-        chosen(&loaded.stack, &self.services, self.with_dependencies)?;
+        select_builds(&loaded.stack, &self.services, self.with_dependencies)?;
         Ok(loaded)
     }
 
     pub(super) async fn run(
         self,
         client: &mut Client,
-        Loaded { source, stack }: &Loaded,
+        LoadedStack { source, stack }: &LoadedStack,
     ) -> anyhow::Result<ExitCode> {
-        let builds = chosen(stack, &self.services, self.with_dependencies)?;
-        let mut jobs = self.how.jobs(source, stack, &builds)?;
+        let builds = select_builds(stack, &self.services, self.with_dependencies)?;
+        let mut jobs = self.overrides.jobs(source, stack, &builds)?;
         for job in &mut jobs {
             job.spec.check = self.check;
         }
-        let style = if self.quiet { Style::Quiet } else { style(stack, self.how.progress)? };
-        if let Outcome::Ended(code) =
+        let style = if self.quiet { Style::Quiet } else { style(stack, self.overrides.progress)? };
+        if let Outcome::Exit(code) =
             run::build(client, jobs, &Destination::image(), style, max_parallel(stack)?).await?
         {
             return Ok(code);
         }
         match self.push && !self.check {
-            true => push::send(client, &builds, false, self.quiet).await,
+            true => push::push_all(client, &builds, false, self.quiet).await,
             false => Ok(ExitCode::SUCCESS),
         }
     }
 }
 
-impl How {
+impl BuildOverrides {
     fn jobs(
         &self,
-        source: &Opened,
+        source: &ProjectInput,
         stack: &Stack,
         builds: &[&ServiceBuild],
     ) -> anyhow::Result<Vec<Job>> {
         let mut jobs = build::jobs(source, stack, builds)?;
-        let foreign = build_job::foreign(stack, builds);
-        jobs.iter_mut().try_for_each(|job| self.apply(job, &foreign))?;
+        let untrusted = build_job::untrusted_dirs(stack, builds);
+        jobs.iter_mut().try_for_each(|job| self.apply(job, &untrusted))?;
         Ok(jobs)
     }
 
-    fn apply(&self, job: &mut Job, foreign: &Foreign) -> anyhow::Result<()> {
+    fn apply(&self, job: &mut Job, untrusted: &UntrustedDirs) -> anyhow::Result<()> {
         let args: Vec<(String, String)> = build_args(&self.build_arg)?;
         job.spec.args.extend(args);
         for text in &self.ssh {
             let (id, socket) = text.split_once('=').unwrap_or((text, ""));
             job.spec.ssh.retain(|one| one.id != id);
-            job.spec.ssh.push(crate::command::build::secret::ssh(id, socket, foreign)?);
+            job.spec.ssh.push(crate::command::build::secret::ssh(id, socket, untrusted)?);
         }
         // This entitlement grants control of the host, and the compose file may be untrusted.
-        job.spec.entitlements.retain(|right| right != "security.insecure");
+        job.spec.entitlements.retain(|entitlement| entitlement != "security.insecure");
         job.spec.entitlements.extend(self.allow.iter().cloned());
         job.spec.pull |= self.pull;
         job.spec.no_cache |= self.no_cache;
@@ -131,33 +131,34 @@ impl How {
 /// cause no update. Returns an exit code if the deploy must stop.
 pub(super) async fn before_deploy(
     client: &mut Client,
-    source: &Opened,
+    source: &ProjectInput,
     stack: &mut Stack,
-    when: When,
+    policy: BuildPolicy,
 ) -> anyhow::Result<Option<ExitCode>> {
-    if when == When::Never || stack.builds.is_empty() {
+    if policy == BuildPolicy::Never || stack.builds.is_empty() {
         return Ok(None);
     }
-    let jobs = build::plan(client, source, stack, when).await.map_err(report)?;
+    let jobs = build::plan(client, source, stack, policy).await.map_err(report)?;
     let tags: Vec<String> = jobs.iter().flat_map(|job| job.spec.tags.first().cloned()).collect();
     let style = style(stack, Style::Auto)?;
     match run::build(client, jobs, &Destination::image(), style, max_parallel(stack)?).await? {
-        Outcome::Done(made) => pin(stack, &tags, &made),
-        Outcome::Ended(code) => return Ok(Some(code)),
+        Outcome::Done(results) => pin(stack, &tags, &results),
+        Outcome::Exit(code) => return Ok(Some(code)),
     }
     Ok(None)
 }
 
 /// Returns the progress style, using `COMPOSE_PROGRESS` or `BUILDKIT_PROGRESS` if it is `Auto`.
-fn style(stack: &Stack, asked: Style) -> anyhow::Result<Style> {
-    let said = ["COMPOSE_PROGRESS", "BUILDKIT_PROGRESS"].into_iter().find_map(|name| {
+fn style(stack: &Stack, requested: Style) -> anyhow::Result<Style> {
+    let configured = ["COMPOSE_PROGRESS", "BUILDKIT_PROGRESS"].into_iter().find_map(|name| {
         let value = stack.variable(name).filter(|value| !value.is_empty());
         value.map(|value| (name, value))
     });
-    match said.filter(|_| asked == Style::Auto) {
-        Some((name, value)) => Style::from_str(value, true)
-            .map_err(|_| anyhow!("invalid {name} value {value:?}: expected auto, plain, tty, json or quiet")),
-        None => Ok(asked),
+    match configured.filter(|_| requested == Style::Auto) {
+        Some((name, value)) => Style::from_str(value, true).map_err(|_| {
+            anyhow!("invalid {name} value {value:?}: expected auto, plain, tty, json or quiet")
+        }),
+        None => Ok(requested),
     }
 }
 

@@ -4,9 +4,9 @@ use anyhow::bail;
 use clap::{Args, ValueEnum};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
-use shoal_compose::{Loaded, Project};
+use shoal_compose::{LoadedProject, Project};
 
-use super::files::{Files, Opened};
+use super::files::{Files, ProjectInput};
 use crate::ui::output;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -37,13 +37,13 @@ pub(crate) struct Config {
     format: Format,
 
     #[command(flatten)]
-    part: Part,
+    selection: Selection,
 }
 
 /// Mutually exclusive flags that select what to print.
 #[derive(Debug, Args)]
 #[group(multiple = false)]
-struct Part {
+struct Selection {
     /// Print the service names, one per line
     #[arg(long)]
     services: bool,
@@ -71,7 +71,7 @@ impl Config {
     pub(crate) fn run(&self) -> anyhow::Result<()> {
         let opened = self.files.open()?;
         // List variables without loading the project, since required ones may still be unset.
-        if self.part.variables {
+        if self.selection.variables {
             return variables(&opened);
         }
         let options = opened.options(self.project_name.as_deref());
@@ -84,23 +84,25 @@ impl Config {
         }
     }
 
-    fn show(&self, loaded: &Loaded) -> anyhow::Result<()> {
+    fn show(&self, loaded: &LoadedProject) -> anyhow::Result<()> {
         let project = &loaded.project;
         let names = |names: Vec<&str>| names.into_iter().try_for_each(output::line);
-        match &self.part {
-            Part { services: true, .. } => names(project.names("services")),
-            Part { volumes: true, .. } => names(project.names("volumes")),
-            Part { networks: true, .. } => names(project.names("networks")),
-            Part { images: true, .. } => project.images().values().try_for_each(output::line),
-            Part { profiles: true, .. } => project.profiles().iter().try_for_each(output::line),
-            Part { hash: true, .. } => hashes(project),
+        match &self.selection {
+            Selection { services: true, .. } => names(project.names("services")),
+            Selection { volumes: true, .. } => names(project.names("volumes")),
+            Selection { networks: true, .. } => names(project.names("networks")),
+            Selection { images: true, .. } => project.images().values().try_for_each(output::line),
+            Selection { profiles: true, .. } => {
+                project.profiles().iter().try_for_each(output::line)
+            }
+            Selection { hash: true, .. } => hashes(project),
             _ if self.format == Format::Json => output::document(&serde_json::to_value(project)?),
             _ => output::lines(&project.to_yaml()),
         }
     }
 }
 
-fn variables(opened: &Opened) -> anyhow::Result<()> {
+fn variables(opened: &ProjectInput) -> anyhow::Result<()> {
     let named = match shoal_compose::variables(opened.sources.clone(), &opened.reader()) {
         Ok(named) => named,
         Err(errors) => bail!("cannot use the compose file\n{errors}"),

@@ -7,19 +7,19 @@ use std::time::Duration;
 use anyhow::bail;
 use clap::{Args, ValueEnum};
 use shoal_compose::Stack;
-use shoal_deploy::build::When;
+use shoal_deploy::build::BuildPolicy;
 use shoal_deploy::{DeployOptions, awaited_services, deploy, pin, read_files};
 use shoal_proto::units::duration;
 use shoal_proto::v1::{AwaitedService, RemoveServiceRequest, RenamedService};
 
 use super::build::before_deploy;
-use super::files::{Files, Loaded};
+use super::files::{Files, LoadedStack};
 use super::source::report;
 use super::variables::is_on;
 use crate::client::Client;
 use crate::ui::confirm::confirm;
 use crate::ui::output;
-use crate::ui::rollout_progress::{Patience, awaited, follow};
+use crate::ui::rollout_progress::{WaitOptions, awaited, wait_for_rollout};
 
 /// Deploy or update a stack from a compose file and wait for it to converge.
 ///
@@ -60,7 +60,7 @@ pub(crate) struct Deploy {
 
     /// When to query the registry to pin images to a digest
     #[arg(long, value_enum, value_name = "WHEN", default_value = "always")]
-    resolve_image: Resolve,
+    resolve_image: ResolvePolicy,
 
     /// Build all images regardless of pull_policy [default: build changed images]
     #[arg(long, overrides_with = "no_build")]
@@ -89,7 +89,7 @@ pub(crate) struct Deploy {
 
 /// When to resolve an image tag to a digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Resolve {
+enum ResolvePolicy {
     /// On every deploy; a new digest for the same tag updates the service.
     Always,
     /// Only when the image name has changed.
@@ -98,20 +98,20 @@ enum Resolve {
     Never,
 }
 
-impl From<Resolve> for pin::Resolve {
-    fn from(value: Resolve) -> Self {
+impl From<ResolvePolicy> for pin::ResolvePolicy {
+    fn from(value: ResolvePolicy) -> Self {
         match value {
-            Resolve::Always => Self::Always,
-            Resolve::Changed => Self::Changed,
-            Resolve::Never => Self::Never,
+            ResolvePolicy::Always => Self::Always,
+            ResolvePolicy::Changed => Self::Changed,
+            ResolvePolicy::Never => Self::Never,
         }
     }
 }
 
 impl Deploy {
     /// Loads the compose files and the files they reference. Warnings go to stderr.
-    pub(crate) fn load(&self) -> anyhow::Result<Loaded> {
-        if let Some(name) = self.name.as_ref().filter(|_| self.files.is_usual())
+    pub(crate) fn load(&self) -> anyhow::Result<LoadedStack> {
+        if let Some(name) = self.name.as_ref().filter(|_| self.files.is_default())
             && [".yml", ".yaml"].iter().any(|end| name.ends_with(end))
         {
             bail!("invalid stack name {name}; did you mean -f {name}?");
@@ -121,7 +121,7 @@ impl Deploy {
         Ok(loaded)
     }
 
-    fn others(&self, stack: &Stack) -> anyhow::Result<Others> {
+    fn orphan_policy(&self, stack: &Stack) -> anyhow::Result<OrphanPolicy> {
         let is_on = |name| is_on(name, stack.variable(name));
         let are_removed = match self.prune {
             Some(prune) => prune,
@@ -132,17 +132,17 @@ impl Deploy {
                 "COMPOSE_IGNORE_ORPHANS cannot be combined with --prune or \
                  COMPOSE_REMOVE_ORPHANS; set only one of them"
             ),
-            (true, false) => Ok(Others::Removed),
-            (false, true) => Ok(Others::Ignored),
-            (false, false) => Ok(Others::Asked),
+            (true, false) => Ok(OrphanPolicy::Remove),
+            (false, true) => Ok(OrphanPolicy::Ignore),
+            (false, false) => Ok(OrphanPolicy::Prompt),
         }
     }
 
-    fn when_to_build(&self) -> When {
+    fn when_to_build(&self) -> BuildPolicy {
         match (self.build, self.no_build) {
-            (true, _) => When::Always,
-            (_, true) => When::Never,
-            _ => When::Changed,
+            (true, _) => BuildPolicy::Always,
+            (_, true) => BuildPolicy::Never,
+            _ => BuildPolicy::Changed,
         }
     }
 }
@@ -150,25 +150,25 @@ impl Deploy {
 /// How to handle orphans: services in the stack that are not in the file and may come from another
 /// file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Others {
-    Removed,
-    Ignored,
+enum OrphanPolicy {
+    Remove,
+    Ignore,
     /// Prompt if stdin is a terminal; otherwise warn.
-    Asked,
+    Prompt,
 }
 
 pub(super) async fn run(
     client: &mut Client,
     args: &Deploy,
-    Loaded { source, mut stack }: Loaded,
+    LoadedStack { source, mut stack }: LoadedStack,
 ) -> anyhow::Result<ExitCode> {
-    let others = args.others(&stack)?;
+    let orphan_policy = args.orphan_policy(&stack)?;
     if let Some(code) = before_deploy(client, &source, &mut stack, args.when_to_build()).await? {
         return Ok(code);
     }
     let options = DeployOptions {
         resolve: args.resolve_image.into(),
-        prune: others == Others::Removed,
+        prune: orphan_policy == OrphanPolicy::Remove,
         send_credentials: args.with_registry_auth,
     };
     let deployed =
@@ -188,8 +188,8 @@ pub(super) async fn run(
     for RenamedService { from, to } in &deployed.renamed {
         output::line(format!("Renaming service {from} to {to}"))?;
     }
-    if others == Others::Asked {
-        clear(client, &deployed.left).await?;
+    if orphan_policy == OrphanPolicy::Prompt {
+        prompt_remove_orphans(client, &deployed.orphaned_services).await?;
     }
     if args.detach {
         return Ok(ExitCode::SUCCESS);
@@ -197,19 +197,19 @@ pub(super) async fn run(
     let since = deployed.stack.as_ref().and_then(|stack| stack.meta.as_ref()?.updated_at);
     let deployed = awaited_services(&stack, &deployed);
     let timeout = (!args.timeout.is_zero()).then_some(args.timeout);
-    let patience = Patience { timeout, monitor: args.monitor, quiet: args.quiet };
+    let wait_options = WaitOptions { timeout, monitor: args.monitor, quiet: args.quiet };
     // A paused update fails the deploy even if it started earlier, because the service does not
     // match the file.
     let awaited = |service| AwaitedService { paused: false, ..awaited(service, since) };
-    follow(client, deployed.map(awaited).collect(), patience).await
+    wait_for_rollout(client, deployed.map(awaited).collect(), wait_options).await
 }
 
 /// Prompts to remove orphaned services, or only warns if stdin is not a terminal.
-async fn clear(client: &mut Client, left: &[String]) -> anyhow::Result<()> {
-    if left.is_empty() {
+async fn prompt_remove_orphans(client: &mut Client, orphans: &[String]) -> anyhow::Result<()> {
+    if orphans.is_empty() {
         return Ok(());
     }
-    let names = left.join(", ");
+    let names = orphans.join(", ");
     if !std::io::stdin().is_terminal() {
         output::note(format!(
             "warning: services in this stack but not in the compose file: {names}; use --prune \
@@ -219,7 +219,7 @@ async fn clear(client: &mut Client, left: &[String]) -> anyhow::Result<()> {
     }
     output::note(format!("Services in this stack but not in the compose file: {names}."));
     if confirm("them")? {
-        for service in left {
+        for service in orphans {
             let request = RemoveServiceRequest { service: service.clone() };
             client.control.remove_service(request).await?;
             output::line(format!("Removing service {service}"))?;
@@ -234,13 +234,13 @@ mod tests {
 
     use shoal_proto::v1::StackSpec;
 
-    use super::{Loaded, read_files};
+    use super::{LoadedStack, read_files};
 
     /// Loads a stack with one config that is read from `path`.
-    fn config(folder: &std::path::Path, path: &str) -> Result<StackSpec, String> {
+    fn config(dir: &std::path::Path, path: &str) -> Result<StackSpec, String> {
         let service = "services: {web: {image: nginx, configs: [data]}}";
         let text = format!("{service}\nconfigs:\n  data: {{file: {path}}}\n");
-        let Loaded { source, mut stack } = Loaded::from_text(folder, "app.yml", &text);
+        let LoadedStack { source, mut stack } = LoadedStack::from_text(dir, "app.yml", &text);
         read_files(&source, &mut stack).map_err(|error| error.to_string())?;
         Ok(stack.spec)
     }
@@ -248,18 +248,19 @@ mod tests {
     #[test]
     fn unusable_config_file_is_reported_with_location() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = dir.path();
-        fs::write(folder.join("some"), "a\n").unwrap();
-        fs::write(folder.join("most"), vec![0_u8; 1_024_000]).unwrap();
-        fs::write(folder.join("more"), vec![0_u8; 1_024_001]).unwrap();
-        let some = config(folder, "./some").unwrap();
-        let most = config(folder, "most").unwrap();
-        fs::write(folder.join("empty"), "").unwrap();
-        let wrong = ["./none", ".", "more", "empty"].map(|path| config(folder, path).unwrap_err());
+        let directory = dir.path();
+        fs::write(directory.join("some"), "a\n").unwrap();
+        fs::write(directory.join("most"), vec![0_u8; 1_024_000]).unwrap();
+        fs::write(directory.join("more"), vec![0_u8; 1_024_001]).unwrap();
+        let some = config(directory, "./some").unwrap();
+        let most = config(directory, "most").unwrap();
+        fs::write(directory.join("empty"), "").unwrap();
+        let errors =
+            ["./none", ".", "more", "empty"].map(|path| config(directory, path).unwrap_err());
         assert_eq!(some.payloads[0].data, b"a\n");
         assert_eq!(most.payloads[0].data.len(), 1_024_000);
         for (error, rule) in
-            wrong.iter().zip(["cannot read", "is a directory", "is too large", "is empty"])
+            errors.iter().zip(["cannot read", "is a directory", "is too large", "is empty"])
         {
             assert!(error.contains("app.yml:3:16: configs.data.file: "), "{error}");
             assert!(error.contains(rule), "{error}");

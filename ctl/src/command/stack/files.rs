@@ -8,17 +8,17 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use clap::Args;
-use shoal_compose::{Diagnostic, LoadOptions, SourceFile, Stack, is_elsewhere};
+use shoal_compose::{Diagnostic, LoadOptions, SourceFile, Stack, is_remote_file};
 
 use super::variables::{self, Variables};
-use super::working_dir::Here;
+use super::working_dir::WorkingDir;
 use super::writable_dirs::project;
-use crate::host::untrusted_path::{Foreign, read_text};
+use crate::host::untrusted_path::{UntrustedDirs, read_text};
 use crate::ui::output;
 
 /// Default file names, tried in order in the working directory and its ancestors (Compose
 /// Specification, "Compose file").
-const USUAL: [&str; 4] =
+const DEFAULT_FILES: [&str; 4] =
     ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
 
 /// Override file names. The first that exists is merged over the default file (Compose
@@ -53,54 +53,54 @@ pub(crate) struct Files {
 
 impl Files {
     /// Returns whether `-f` was omitted.
-    pub(crate) fn is_usual(&self) -> bool {
+    pub(crate) fn is_default(&self) -> bool {
         self.file.is_empty()
     }
 }
 
 /// A parsed stack and the project that it was loaded from.
-pub(crate) struct Loaded {
-    pub(super) source: Opened,
+pub(crate) struct LoadedStack {
+    pub(super) source: ProjectInput,
     pub(super) stack: Stack,
 }
 
 /// Compose file contents, with their environment, profiles and project directory.
-pub(crate) struct Opened {
+pub(crate) struct ProjectInput {
     pub(crate) sources: Vec<SourceFile>,
-    folder: String,
+    dir: String,
     default_name: String,
     environment: Variables,
     profiles: Vec<String>,
     /// Env file warnings that have already been printed.
-    told: Vec<Diagnostic>,
+    reported: Vec<Diagnostic>,
 }
 
-impl Opened {
+impl ProjectInput {
     /// Prints warnings, skipping those already printed for an env file that a service also
     /// references.
     pub(super) fn warn(&self, warnings: &[Diagnostic]) {
-        warnings.iter().filter(|warning| !self.told.contains(warning)).for_each(warn);
+        warnings.iter().filter(|warning| !self.reported.contains(warning)).for_each(warn);
     }
 
     pub(crate) fn options<'a>(&'a self, name: Option<&'a str>) -> LoadOptions<'a> {
         LoadOptions {
             project_name: name,
             default_name: &self.default_name,
-            working_dir: &self.folder,
+            working_dir: &self.dir,
             environment: &self.environment,
             profiles: &self.profiles,
         }
     }
 
     /// Returns the symlink rules for the project's files.
-    pub(super) fn untrusted_dirs(&self) -> Foreign {
+    pub(super) fn untrusted_dirs(&self) -> UntrustedDirs {
         project(Path::new(self.sources.first().map_or("-", |file| &file.path)))
     }
 
     /// Returns a reader for the files that the compose files refer to.
     pub(super) fn reader(&self) -> impl Fn(&str) -> io::Result<String> + use<> {
-        let foreign = self.untrusted_dirs();
-        move |path| asked_for(path, &foreign)
+        let untrusted = self.untrusted_dirs();
+        move |path| read_referenced(path, &untrusted)
     }
 
     /// Identifies the deploy source by hostname, canonical file paths and profiles. Profiles are
@@ -128,125 +128,141 @@ impl Opened {
 
 impl Files {
     /// Loads the files as a deployable stack. Warnings go to stderr.
-    pub(super) fn stack(&self, name: Option<&str>) -> anyhow::Result<Loaded> {
+    pub(super) fn stack(&self, name: Option<&str>) -> anyhow::Result<LoadedStack> {
         let opened = self.open()?;
         let mut stack = shoal_deploy::load(&opened, name)?;
         opened.warn(&stack.warnings);
         stack.spec.source = opened.source()?;
-        Ok(Loaded { source: opened, stack })
+        Ok(LoadedStack { source: opened, stack })
     }
 
-    pub(crate) fn open(&self) -> anyhow::Result<Opened> {
-        let is_fetched = |file: &&PathBuf| is_elsewhere(&file.to_string_lossy()) && !file.exists();
+    pub(crate) fn open(&self) -> anyhow::Result<ProjectInput> {
+        let is_fetched =
+            |file: &&PathBuf| is_remote_file(&file.to_string_lossy()) && !file.exists();
         if let Some(file) = self.file.iter().find(is_fetched) {
             let rule = "is a remote file, which is not supported";
             bail!("{} {rule}; download it and pass its path with -f", file.display());
         }
-        let here = Here::find()?;
-        let own = variables::own(&here.folder);
+        let cwd = WorkingDir::find()?;
+        let process_env = variables::process_env(&cwd.dir);
         let env_files = match self.env_file.as_slice() {
-            [] => here.meant(&variables::named_files(&own)),
-            files => here.meant(files),
+            [] => cwd.resolve_logical(&variables::named_files(&process_env)),
+            files => cwd.resolve_logical(files),
         };
-        let asked = self.folder_of(&here, &self.file)?;
-        let mut told = Vec::new();
-        let (sources, mut environment) = match here.meant(&self.file).as_slice() {
+        let initial_dir = self.dir_of(&cwd, &self.file)?;
+        let mut reported = Vec::new();
+        let (sources, mut environment) = match cwd.resolve_logical(&self.file).as_slice() {
             [] => {
-                let foreign = project(&asked.join(".env"));
-                // A relative path in COMPOSE_ENV_FILES matches in any directory, so it counts as discovered.
+                let untrusted = project(&initial_dir.join(".env"));
+                // A relative path in COMPOSE_ENV_FILES matches in any directory, so it counts as
+                // discovered.
                 let is_explicit = |path: &Path| {
                     !self.env_file.is_empty() || (!env_files.is_empty() && path.is_absolute())
                 };
                 let mut read = |path: &Path| match is_explicit(path) {
-                    true => text(foreign.file(path)?),
-                    false => text(foreign.unnamed_file(path)?),
+                    true => text(untrusted.open_file(path)?),
+                    false => text(untrusted.open_implicit_file(path)?),
                 };
-                let environment = variables::below(own, &env_files, &asked, &mut read, &mut told)?;
-                let files = here.meant(&found(&here.folder, &environment)?);
-                (sources(&files, |path| open_discovered(&here.folder.join(path)))?, environment)
+                let environment = variables::with_env_files(
+                    process_env,
+                    &env_files,
+                    &initial_dir,
+                    &mut read,
+                    &mut reported,
+                )?;
+                let files = cwd.resolve_logical(&discover_files(&cwd.dir, &environment)?);
+                (sources(&files, |path| open_discovered(&cwd.dir.join(path)))?, environment)
             }
             files @ [first, ..] => {
-                let foreign = project(first);
+                let untrusted = project(first);
                 let mut read = |path: &Path| match env_files.is_empty() {
-                    true => text(foreign.unnamed_file(path)?),
-                    false => text(foreign.file(path)?),
+                    true => text(untrusted.open_implicit_file(path)?),
+                    false => text(untrusted.open_file(path)?),
                 };
-                let environment = variables::below(own, &env_files, &asked, &mut read, &mut told)?;
-                (sources(files, |path| foreign.file(path))?, environment)
+                let environment = variables::with_env_files(
+                    process_env,
+                    &env_files,
+                    &initial_dir,
+                    &mut read,
+                    &mut reported,
+                )?;
+                (sources(files, |path| untrusted.open_file(path))?, environment)
             }
         };
         let files: Vec<PathBuf> = sources.iter().map(|file| PathBuf::from(&file.path)).collect();
-        let folder = self.folder_of(&here, &files)?;
+        let dir = self.dir_of(&cwd, &files)?;
         // If the compose file is in another directory, that directory's `.env` supplies the
         // remaining variables.
-        if folder != asked && env_files.is_empty() {
+        if dir != initial_dir && env_files.is_empty() {
             let mut read = |path: &Path| text(open_discovered(path)?);
-            environment = variables::below(environment, &[], &folder, &mut read, &mut told)?;
+            environment =
+                variables::with_env_files(environment, &[], &dir, &mut read, &mut reported)?;
         }
-        told.iter().for_each(warn);
+        reported.iter().for_each(warn);
         let named = environment.get("COMPOSE_PROFILES").into_iter().flat_map(|it| it.split(','));
         let named = named.map(str::trim).filter(|name| !name.is_empty());
         let profiles = match self.profile.as_slice() {
             [] => named.map(str::to_owned).collect(),
             profiles => profiles.to_vec(),
         };
-        let name = folder.file_name().map(|name| name.to_string_lossy().into_owned());
-        Ok(Opened {
+        let name = dir.file_name().map(|name| name.to_string_lossy().into_owned());
+        Ok(ProjectInput {
             sources,
-            folder: folder.to_string_lossy().into_owned(),
+            dir: dir.to_string_lossy().into_owned(),
             default_name: name.unwrap_or_default(),
             environment,
             profiles,
-            told,
+            reported,
         })
     }
 
     /// Returns the absolute project directory.
-    fn folder_of(&self, here: &Here, files: &[PathBuf]) -> anyhow::Result<PathBuf> {
+    fn dir_of(&self, cwd: &WorkingDir, files: &[PathBuf]) -> anyhow::Result<PathBuf> {
         let first = files.iter().find(|path| path.as_path() != Path::new("-"));
-        let folder = match &self.project_directory {
-            Some(folder) => folder.as_path(),
+        let dir = match &self.project_directory {
+            Some(dir) => dir.as_path(),
             None => first.and_then(|path| path.parent()).unwrap_or(Path::new("")),
         };
-        let found = here.absolute(folder);
+        let found = cwd.absolute(dir);
         std::fs::metadata(&found)
-            .with_context(|| format!("cannot find directory {}", folder.display()))?;
+            .with_context(|| format!("cannot find directory {}", dir.display()))?;
         Ok(found)
     }
 }
 
-/// Opens a project file that no option named, refusing another user's file in a shared directory such as /tmp.
+/// Opens a project file that no option named, refusing another user's file in a shared directory
+/// such as /tmp.
 fn open_discovered(path: &Path) -> io::Result<File> {
-    project(path).unnamed_file(path)
+    project(path).open_implicit_file(path)
 }
 
 /// Returns the files listed in `COMPOSE_FILE`, if it is set.
-fn named(environment: &Variables) -> Option<Vec<PathBuf>> {
-    let said = |name: &str| environment.get(name).filter(|text| !text.is_empty());
-    let separator = said("COMPOSE_PATH_SEPARATOR").map_or(":", String::as_str);
-    let files = said("COMPOSE_FILE")?.split(separator).filter(|file| !file.is_empty());
+fn files_from_env(environment: &Variables) -> Option<Vec<PathBuf>> {
+    let non_empty = |name: &str| environment.get(name).filter(|text| !text.is_empty());
+    let separator = non_empty("COMPOSE_PATH_SEPARATOR").map_or(":", String::as_str);
+    let files = non_empty("COMPOSE_FILE")?.split(separator).filter(|file| !file.is_empty());
     Some(files.map(PathBuf::from).collect())
 }
 
 /// Finds the compose files to use when `-f` is omitted.
-fn found(here: &Path, environment: &Variables) -> anyhow::Result<Vec<PathBuf>> {
-    if let Some(files) = named(environment) {
+fn discover_files(cwd: &Path, environment: &Variables) -> anyhow::Result<Vec<PathBuf>> {
+    if let Some(files) = files_from_env(environment) {
         return Ok(files);
     }
-    for folder in here.ancestors() {
-        let Some(file) = first(folder, &USUAL) else { continue };
-        let short = |path: PathBuf| path.strip_prefix(here).map(Path::to_path_buf).unwrap_or(path);
-        let files = [Some(file), first(folder, &OVERRIDES)];
+    for dir in cwd.ancestors() {
+        let Some(file) = first_existing(dir, &DEFAULT_FILES) else { continue };
+        let short = |path: PathBuf| path.strip_prefix(cwd).map(Path::to_path_buf).unwrap_or(path);
+        let files = [Some(file), first_existing(dir, &OVERRIDES)];
         return Ok(files.into_iter().flatten().map(short).collect());
     }
     bail!("no compose file found in this directory or its parents; specify one with -f FILE")
 }
 
 /// Returns the first of `names` that exists, and warns about any others.
-fn first(folder: &Path, names: &[&str]) -> Option<PathBuf> {
-    let mut there = names.iter().map(|name| folder.join(name)).filter(|path| path.exists());
-    let first = there.next()?;
-    for other in there {
+fn first_existing(dir: &Path, names: &[&str]) -> Option<PathBuf> {
+    let mut existing = names.iter().map(|name| dir.join(name)).filter(|path| path.exists());
+    let first = existing.next()?;
+    for other in existing {
         let (first, other) = (first.display(), other.display());
         output::note(format!("warning: using {first} and ignoring {other}"));
     }
@@ -274,9 +290,13 @@ fn source(path: &Path, open: impl Fn(&Path) -> io::Result<File>) -> anyhow::Resu
 
 /// Reads a file referenced by a compose file. An included project's `.env` is implicit, so stricter
 /// checks apply.
-fn asked_for(path: &str, foreign: &Foreign) -> io::Result<String> {
+fn read_referenced(path: &str, untrusted: &UntrustedDirs) -> io::Result<String> {
     let path = Path::new(path);
-    text(if path.ends_with(".env") { foreign.unnamed_file(path) } else { foreign.file(path) }?)
+    text(if path.ends_with(".env") {
+        untrusted.open_implicit_file(path)
+    } else {
+        untrusted.open_file(path)
+    }?)
 }
 
 /// Reads and decodes a text file.
@@ -302,7 +322,8 @@ fn decoded(bytes: Vec<u8>) -> io::Result<String> {
             _ => 0xd800,
         });
         let text: Result<String, _> = char::decode_utf16(units).collect();
-        return text.map_err(|_| io::Error::new(ErrorKind::InvalidData, "the file is not valid UTF-16"));
+        return text
+            .map_err(|_| io::Error::new(ErrorKind::InvalidData, "the file is not valid UTF-16"));
     }
     String::from_utf8(bytes).map_err(|error| {
         let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
@@ -316,16 +337,16 @@ fn warn(warning: &Diagnostic) {
 }
 
 #[cfg(test)]
-impl Loaded {
+impl LoadedStack {
     /// Loads `text` as the compose file `name` of a project in `dir`.
     pub(super) fn from_text(dir: &Path, name: &str, text: &str) -> Self {
-        let source = Opened {
+        let source = ProjectInput {
             sources: vec![SourceFile::new(name, text)],
-            folder: dir.display().to_string(),
+            dir: dir.display().to_string(),
             default_name: "shop".to_owned(),
             environment: Variables::new(),
             profiles: Vec::new(),
-            told: Vec::new(),
+            reported: Vec::new(),
         };
         Self { stack: shoal_deploy::load(&source, None).unwrap(), source }
     }
@@ -337,7 +358,7 @@ mod tests {
 
     use shoal_compose::SourceFile;
 
-    use super::{Files, Opened, Variables, decoded};
+    use super::{Files, ProjectInput, Variables, decoded};
 
     #[test]
     fn decodes_utf16_from_powershell() {
@@ -365,20 +386,20 @@ mod tests {
 
     #[test]
     fn source_depends_on_files_and_profiles() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let source = |file: &str, profiles: &[&str]| {
-            let opened = Opened {
+            let opened = ProjectInput {
                 sources: vec![SourceFile::new(file, "")],
-                folder: String::new(),
+                dir: String::new(),
                 default_name: String::new(),
                 environment: Variables::new(),
                 profiles: profiles.iter().map(|profile| (*profile).to_owned()).collect(),
-                told: Vec::new(),
+                reported: Vec::new(),
             };
             opened.source().unwrap()
         };
         let path = |name: &str| {
-            let path = folder.path().join(name);
+            let path = dir.path().join(name);
             fs::write(&path, "").unwrap();
             path.display().to_string()
         };

@@ -4,10 +4,10 @@ use std::process::ExitCode;
 
 use clap::Args;
 use shoal_compose::{ServiceBuild, Stack};
-use shoal_deploy::build::chosen;
+use shoal_deploy::build::select_builds;
 use shoal_proto::spec::image_name::{DOCKER_HUB, split_registry};
 
-use super::files::{Files, Loaded};
+use super::files::{Files, LoadedStack};
 use crate::client::Client;
 use crate::command::image::push::push;
 use crate::ui::output;
@@ -36,23 +36,23 @@ pub(crate) struct Push {
 }
 
 impl Push {
-    pub(super) fn load(&self) -> anyhow::Result<Loaded> {
+    pub(super) fn load(&self) -> anyhow::Result<LoadedStack> {
         let loaded = self.files.stack(self.project_name.as_deref())?;
-        chosen(&loaded.stack, &self.services, self.include_deps)?;
+        select_builds(&loaded.stack, &self.services, self.include_deps)?;
         Ok(loaded)
     }
 
     pub(super) async fn run(self, client: &mut Client, stack: &Stack) -> anyhow::Result<ExitCode> {
-        let builds = chosen(stack, &self.services, self.include_deps)?;
-        send(client, &builds, self.ignore_push_failures, self.quiet).await
+        let builds = select_builds(stack, &self.services, self.include_deps)?;
+        push_all(client, &builds, self.ignore_push_failures, self.quiet).await
     }
 }
 
 /// Pushes each distinct tag of `builds` once.
-pub(super) async fn send(
+pub(super) async fn push_all(
     client: &mut Client,
     builds: &[&ServiceBuild],
-    go_on: bool,
+    ignore_failures: bool,
     is_quiet: bool,
 ) -> anyhow::Result<ExitCode> {
     let mut sent: Vec<&str> = Vec::new();
@@ -62,7 +62,7 @@ pub(super) async fn send(
                 continue;
             }
             sent.push(tag);
-            if has_no_place(tag) {
+            if is_official_image(tag) {
                 let hint = "use a name such as image: registry.lan:5000/team/app";
                 output::note(format!(
                     "{}: skipping {tag} because it names no registry; {hint}",
@@ -72,7 +72,7 @@ pub(super) async fn send(
             }
             match push(client, tag, is_quiet).await {
                 Ok(digest) if !is_quiet => output::note(format!("Pushed {tag}: {digest}")),
-                Err(error) if go_on => output::complain(&error),
+                Err(error) if ignore_failures => output::print_error(&error),
                 pushed => drop(pushed?),
             }
         }
@@ -81,6 +81,6 @@ pub(super) async fn send(
 }
 
 /// Returns whether `tag` has no registry or namespace, and so refers to Docker's official images.
-fn has_no_place(tag: &str) -> bool {
+fn is_official_image(tag: &str) -> bool {
     matches!(split_registry(tag), (DOCKER_HUB, rest) if !rest.contains('/'))
 }

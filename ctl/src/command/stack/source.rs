@@ -9,16 +9,16 @@ use std::path::Path;
 
 use shoal_compose::{LoadOptions, ServiceBuild, SourceFile, Stack};
 use shoal_deploy::{DeployError, ProjectSource, SourceError, TreeError};
-use shoal_proto::v1::{FileTree, RegistryLogin};
+use shoal_proto::v1::{FileTree, RegistryAuth};
 
-use super::files::Opened;
-use super::writable_dirs::Written;
+use super::files::ProjectInput;
+use super::writable_dirs::WritableMounts;
 use crate::command::build::context::Source;
 use crate::command::build::run::Job;
 use crate::host::credentials;
-use crate::host::untrusted_path::{How, is_in_volume, read_all};
+use crate::host::untrusted_path::{ResolveMode, is_in_volume, read_all};
 
-impl ProjectSource for Opened {
+impl ProjectSource for ProjectInput {
     type Context = Source;
 
     fn compose_files(&self) -> Vec<SourceFile> {
@@ -34,7 +34,7 @@ impl ProjectSource for Opened {
     }
 
     fn read_file(&self, path: &str, limit: usize) -> io::Result<Vec<u8>> {
-        let file = self.untrusted_dirs().file(path)?;
+        let file = self.untrusted_dirs().open_file(path)?;
         if file.metadata()?.is_dir() {
             return Err(ErrorKind::IsADirectory.into());
         }
@@ -46,7 +46,9 @@ impl ProjectSource for Opened {
     }
 
     fn read_tree(&self, stack: &Stack, path: &str) -> Result<FileTree, TreeError> {
-        let found = Written::of(stack).foreign().find(Path::new(path), How::Follow);
+        let found = WritableMounts::from_stack(stack)
+            .untrusted_dirs()
+            .resolve(Path::new(path), ResolveMode::Follow);
         let found = found.map_err(|error| TreeError::Unreadable { why: error.to_string() })?;
         if is_in_volume(&found.real) {
             return Err(TreeError::InVolume);
@@ -55,18 +57,18 @@ impl ProjectSource for Opened {
     }
 
     fn writing_service(&self, stack: &Stack, path: &str) -> Option<String> {
-        Written::of(stack).by(Path::new(path)).map(str::to_owned)
+        WritableMounts::from_stack(stack).writer_of(Path::new(path)).map(str::to_owned)
     }
 
     fn is_untrusted(&self, stack: &Stack, path: &str) -> bool {
-        Written::of(stack).has(path)
+        WritableMounts::from_stack(stack).is_untrusted(path)
     }
 
     fn boot_id(&self) -> Option<String> {
         Some(fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?.trim().to_owned())
     }
 
-    fn credentials(&self, image: &str) -> Option<RegistryLogin> {
+    fn credentials(&self, image: &str) -> Option<RegistryAuth> {
         credentials::for_image(image)
     }
 
@@ -75,12 +77,13 @@ impl ProjectSource for Opened {
         stack: &Stack,
         builds: &[&ServiceBuild],
     ) -> Vec<Result<Job, SourceError>> {
-        let untrusted = build_job::foreign(stack, builds);
+        let untrusted = build_job::untrusted_dirs(stack, builds);
         builds.iter().map(|build| Ok(build_job::job(build, &untrusted)?)).collect()
     }
 }
 
-/// Converts a deploy error for printing. Unwraps a gRPC status, which the printer recognizes by its type.
+/// Converts a deploy error for printing. Unwraps a gRPC status, which the printer recognizes by its
+/// type.
 pub(super) fn report(error: DeployError) -> anyhow::Error {
     match error {
         DeployError::Rpc(status) => status.into(),

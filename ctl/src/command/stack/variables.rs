@@ -17,7 +17,7 @@ const NO_ENV_FILE: &str = "COMPOSE_DISABLE_ENV_FILE";
 
 /// Returns the process environment, adding `PWD` if it is unset. Many compose files use it, but
 /// only shells set it.
-pub(super) fn own(here: &Path) -> Variables {
+pub(super) fn process_env(here: &Path) -> Variables {
     let all = std::env::vars_os();
     let texts =
         all.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
@@ -35,20 +35,20 @@ pub(super) fn named_files(own: &Variables) -> Vec<PathBuf> {
 }
 
 /// Adds the variables from `files`, or from the directory's `.env` if there are none, without
-/// overriding `known`. Appends warnings to `told`.
-pub(super) fn below(
+/// overriding `known`. Appends warnings to `warnings`.
+pub(super) fn with_env_files(
     known: Variables,
     files: &[PathBuf],
-    folder: &Path,
+    dir: &Path,
     text_of: Read<'_>,
-    told: &mut Vec<Diagnostic>,
+    warnings: &mut Vec<Diagnostic>,
 ) -> anyhow::Result<Variables> {
-    let usual = [folder.join(".env")];
-    let is_usual = files.is_empty();
-    if is_usual && is_on(NO_ENV_FILE, known.get(NO_ENV_FILE).map(String::as_str))? {
+    let implicit = [dir.join(".env")];
+    let is_implicit = files.is_empty();
+    if is_implicit && is_on(NO_ENV_FILE, known.get(NO_ENV_FILE).map(String::as_str))? {
         return Ok(known);
     }
-    let files = if is_usual { usual.as_slice() } else { files };
+    let files = if is_implicit { implicit.as_slice() } else { files };
     let mut read = Variables::new();
     for path in files {
         // Shells do not expand `~` after `=` or a comma.
@@ -59,7 +59,7 @@ pub(super) fn below(
             Ok(text) => text,
             // Skip a `.env` directory, which is often a Python virtual environment.
             Err(error)
-                if is_usual
+                if is_implicit
                     && matches!(error.kind(), ErrorKind::NotFound | ErrorKind::IsADirectory) =>
             {
                 continue;
@@ -69,7 +69,7 @@ pub(super) fn below(
         let outside = |name: &str| known.get(name).cloned();
         let unset =
             dotenv::parse(&text, &mut read, &outside).map_err(|rule| anyhow!("{shown}: {rule}"))?;
-        told.extend(unset.iter().map(|one| one.diagnostic(&shown)));
+        warnings.extend(unset.iter().map(|one| one.diagnostic(&shown)));
     }
     read.extend(known);
     Ok(read)
@@ -91,36 +91,36 @@ mod tests {
     use std::path::PathBuf;
 
     use super::super::files::text;
-    use super::{Variables, below, is_on};
+    use super::{Variables, is_on, with_env_files};
 
     #[test]
     fn default_env_file_may_be_missing_but_not_unreadable() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join(".env");
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join(".env");
         let own = Variables::from([("OWN".to_owned(), "own".to_owned())]);
         let read = |files: &[PathBuf]| {
-            below(
+            with_env_files(
                 own.clone(),
                 files,
-                folder.path(),
+                dir.path(),
                 &mut |path| fs::File::open(path).and_then(text),
                 &mut Vec::new(),
             )
         };
-        let usual = || read(&[]);
+        let implicit = || read(&[]);
         let named = || read(std::slice::from_ref(&file));
-        assert_eq!(usual().unwrap(), own);
+        assert_eq!(implicit().unwrap(), own);
         assert!(named().is_err());
         fs::write(&file, "OWN=other\nA=$OWN/1\n").unwrap();
-        let variables = usual().unwrap();
+        let variables = implicit().unwrap();
         assert_eq!((variables["OWN"].as_str(), variables["A"].as_str()), ("own", "own/1"));
         assert_eq!(named().unwrap(), variables);
         fs::write(&file, b"A=1\nA=\xff\n").unwrap();
-        let error = format!("{:#}", usual().unwrap_err());
+        let error = format!("{:#}", implicit().unwrap_err());
         assert!(error.contains(&file.display().to_string()) && error.contains("line 2"), "{error}");
         fs::remove_file(&file).unwrap();
         fs::create_dir(&file).unwrap();
-        assert_eq!(usual().unwrap(), own);
+        assert_eq!(implicit().unwrap(), own);
     }
 
     #[test]

@@ -4,24 +4,25 @@
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
-pub(super) struct Here {
-    pub(super) folder: PathBuf,
-    is_link: bool,
+pub(super) struct WorkingDir {
+    pub(super) dir: PathBuf,
+    is_symlinked: bool,
 }
 
-impl Here {
+impl WorkingDir {
     pub(super) fn find() -> io::Result<Self> {
         let real = std::env::current_dir()?;
         let named = std::env::var_os("PWD").map(PathBuf::from).filter(|named| named.is_absolute());
-        let is_it = |named: &PathBuf| std::fs::canonicalize(named).is_ok_and(|found| found == real);
-        let folder = named.filter(is_it).unwrap_or_else(|| real.clone());
-        Ok(Self { is_link: folder != real, folder })
+        let is_current =
+            |named: &PathBuf| std::fs::canonicalize(named).is_ok_and(|found| found == real);
+        let dir = named.filter(is_current).unwrap_or_else(|| real.clone());
+        Ok(Self { is_symlinked: dir != real, dir })
     }
 
     /// Resolves `path` lexically against the working directory, without following symlinks.
     pub(super) fn absolute(&self, path: &Path) -> PathBuf {
         let mut absolute = PathBuf::new();
-        for part in self.folder.join(path).components() {
+        for part in self.dir.join(path).components() {
             match part {
                 Component::ParentDir => _ = absolute.pop(),
                 part => absolute.push(part),
@@ -32,12 +33,12 @@ impl Here {
 
     /// Resolves `..` in `files` against the logical working directory. The kernel would resolve it
     /// against the symlink's target.
-    pub(super) fn meant(&self, files: &[PathBuf]) -> Vec<PathBuf> {
+    pub(super) fn resolve_logical(&self, files: &[PathBuf]) -> Vec<PathBuf> {
         let goes_up = |file: &Path| file.components().any(|part| part == Component::ParentDir);
-        let meant = |file: &PathBuf| match self.is_link && goes_up(file) {
+        let resolve = |file: &PathBuf| match self.is_symlinked && goes_up(file) {
             true => self.absolute(file),
             false => file.clone(),
         };
-        files.iter().map(meant).collect()
+        files.iter().map(resolve).collect()
     }
 }

@@ -5,67 +5,69 @@
 use std::path::Path;
 
 use shoal_compose::Stack;
-use shoal_files::shared_dirs::{is_hosts_own, is_within};
+use shoal_files::shared_dirs::{is_system_dir, is_within};
 
-use super::working_dir::Here;
-use crate::host::untrusted_path::{Foreign, How};
+use super::working_dir::WorkingDir;
+use crate::host::untrusted_path::{ResolveMode, UntrustedDirs};
 
 /// The directories that a project's services can write to.
 #[derive(Debug, Default)]
-pub(super) struct Written {
+pub(super) struct WritableMounts {
     /// `(path, service name)` of each writable directory.
-    folders: Vec<(String, String)>,
-    project: Foreign,
+    dirs: Vec<(String, String)>,
+    project: UntrustedDirs,
 }
 
-impl Written {
-    pub(super) fn of(stack: &Stack) -> Self {
-        Self::among(stack.written_paths(), stack.first_file())
+impl WritableMounts {
+    pub(super) fn from_stack(stack: &Stack) -> Self {
+        Self::from_paths(stack.writable_paths(), stack.first_file())
     }
 
     /// Builds the set from the `(path, service name)` pairs of writable mounts.
-    pub(super) fn among(named: Vec<(String, String)>, compose_file: &str) -> Self {
-        let mut folders = Vec::new();
+    pub(super) fn from_paths(named: Vec<(String, String)>, compose_file: &str) -> Self {
+        let mut dirs = Vec::new();
         for (path, service) in named {
-            folders.extend(meant_by(&path).into_iter().map(|path| (path, service.clone())));
+            dirs.extend(expand_placeholders(&path).into_iter().map(|path| (path, service.clone())));
         }
-        folders.retain(|(path, _)| {
+        dirs.retain(|(path, _)| {
             let is_file = std::fs::metadata(path).is_ok_and(|found| !found.is_dir());
-            !is_file && !std::fs::canonicalize(path).is_ok_and(|real| is_hosts_own(&real))
+            !is_file && !std::fs::canonicalize(path).is_ok_and(|real| is_system_dir(&real))
         });
-        Self { folders, project: project(Path::new(compose_file)) }
+        Self { dirs, project: project(Path::new(compose_file)) }
     }
 
     /// Returns these directories together with the project's other untrusted directories.
-    pub(super) fn foreign(&self) -> Foreign {
-        self.project.and(self.folders.iter().map(|(path, _)| path))
+    pub(super) fn untrusted_dirs(&self) -> UntrustedDirs {
+        self.project.with(self.dirs.iter().map(|(path, _)| path))
     }
 
     /// Returns a service that can write to `path`, an ancestor or a descendant.
-    pub(super) fn by(&self, path: &Path) -> Option<&str> {
+    pub(super) fn writer_of(&self, path: &Path) -> Option<&str> {
         // Also compare lexically, since the path may not exist yet.
         let is_in =
             |inner: &Path, outer: &Path| inner.starts_with(outer) || is_within(inner, outer);
-        let mut folders = self.folders.iter().map(|(folder, service)| (Path::new(folder), service));
-        let found = folders.find(|(folder, _)| is_in(path, folder) || is_in(folder, path));
+        let mut dirs = self.dirs.iter().map(|(dir, service)| (Path::new(dir), service));
+        let found = dirs.find(|(dir, _)| is_in(path, dir) || is_in(dir, path));
         found.map(|(_, service)| service.as_str())
     }
 
     /// Returns whether a container could have planted a symlink along `path`.
-    pub(super) fn has(&self, path: &str) -> bool {
-        self.foreign().find(Path::new(path), How::Follow).map_or(true, |found| found.is_foreign)
+    pub(super) fn is_untrusted(&self, path: &str) -> bool {
+        self.untrusted_dirs()
+            .resolve(Path::new(path), ResolveMode::Follow)
+            .map_or(true, |found| found.is_untrusted)
     }
 }
 
 /// Returns the untrusted directories to use when reading files next to `compose_file`, which may be
 /// `-`.
-pub(super) fn project(compose_file: &Path) -> Foreign {
-    let here = Here::find().ok().filter(|_| compose_file != Path::new("-"));
-    Foreign::of_project(here.map(|here| here.absolute(compose_file)))
+pub(super) fn project(compose_file: &Path) -> UntrustedDirs {
+    let here = WorkingDir::find().ok().filter(|_| compose_file != Path::new("-"));
+    UntrustedDirs::for_project(here.map(|here| here.absolute(compose_file)))
 }
 
 /// Returns `path` and every existing path that its template placeholders could expand to.
-fn meant_by(path: &str) -> Vec<String> {
+fn expand_placeholders(path: &str) -> Vec<String> {
     let mut all = vec![path.to_owned()];
     let Some((before, rest)) = path.split_once("{{") else { return all };
     let (parent, start) = before.rsplit_once('/').unwrap_or((".", before));
@@ -81,7 +83,7 @@ fn meant_by(path: &str) -> Vec<String> {
         let filled = name.strip_prefix(start).and_then(|rest| rest.strip_suffix(end));
         let fits = |filled: &str| !is_slot || filled.parse::<u64>().is_ok();
         if filled.is_some_and(fits) && !name.contains("{{") {
-            all.extend(meant_by(&format!("{parent}/{name}{below}")));
+            all.extend(expand_placeholders(&format!("{parent}/{name}{below}")));
         }
     }
     all
@@ -99,14 +101,15 @@ mod tests {
         let at = |name: &str| dir.path().join(name).display().to_string();
         std::fs::write(at("secret"), "").unwrap();
         let mounted = at("srv/app{{.Task.Slot}}-{{.Node.ID}}.d/{{.Service.Name}}");
-        for (folder, is_open) in
+        for (directory, is_open) in
             [("srv/app1-x.d/web", false), ("volumes/certs/_data", false), ("srv/other.d/web", true)]
         {
-            std::fs::create_dir_all(at(folder)).unwrap();
-            let key = at(&format!("{folder}/key"));
+            std::fs::create_dir_all(at(directory)).unwrap();
+            let key = at(&format!("{directory}/key"));
             symlink(at("secret"), &key).unwrap();
-            let written = Written::among(vec![(mounted.clone(), "web".to_owned())], "-");
-            assert_eq!(written.foreign().file(&key).is_ok(), is_open, "{folder}");
+            let writable =
+                WritableMounts::from_paths(vec![(mounted.clone(), "web".to_owned())], "-");
+            assert_eq!(writable.untrusted_dirs().open_file(&key).is_ok(), is_open, "{directory}");
         }
     }
 
@@ -117,11 +120,11 @@ mod tests {
         std::fs::create_dir_all(at("srv/data")).unwrap();
         symlink("srv", at("current")).unwrap();
         symlink("/etc", at("srv/data/conf")).unwrap();
-        let folders = vec![(at("srv/data").display().to_string(), "db".to_owned())];
-        let written = Written { folders, ..Written::default() };
+        let dirs = vec![(at("srv/data").display().to_string(), "db".to_owned())];
+        let writable = WritableMounts { dirs, ..WritableMounts::default() };
         for path in ["current", "current/data", "current/data/conf"] {
-            assert_eq!(written.by(&at(path)), Some("db"), "{path}");
+            assert_eq!(writable.writer_of(&at(path)), Some("db"), "{path}");
         }
-        assert_eq!(written.by(&at("current/other")), None);
+        assert_eq!(writable.writer_of(&at("current/other")), None);
     }
 }

@@ -30,7 +30,7 @@ pub(crate) struct Df {
 }
 
 const TABLE: Table<'_> = Table {
-    heads: &[
+    headers: &[
         ("Type", "TYPE"),
         ("TotalCount", "TOTAL"),
         ("Active", "ACTIVE"),
@@ -41,14 +41,15 @@ const TABLE: Table<'_> = Table {
 };
 
 pub(super) async fn run(client: &mut Client, args: &Df) -> anyhow::Result<ExitCode> {
-    all_nodes::each(client, args.all_nodes, async |client| look(client, args).await).await
+    all_nodes::for_each_node(client, args.all_nodes, async |client| report_node(client, args).await)
+        .await
 }
 
-async fn look(client: &mut Client, args: &Df) -> anyhow::Result<ExitCode> {
+async fn report_node(client: &mut Client, args: &Df) -> anyhow::Result<ExitCode> {
     let usage = client.containers.disk_usage(DiskUsageRequest {}).await?.into_inner();
     match args.verbose {
         true => print_all(&usage)?,
-        false => args.format.print(TABLE, &sums(&usage))?,
+        false => args.format.print(TABLE, &summary_rows(&usage))?,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -68,7 +69,7 @@ fn row(kind: &str, usage: Option<UsageTotal>) -> Row {
     Row::new(kind, fields)
 }
 
-fn sums(usage: &DiskUsageResponse) -> [Row; 4] {
+fn summary_rows(usage: &DiskUsageResponse) -> [Row; 4] {
     [
         row("Images", usage.image_total),
         row("Containers", usage.container_total),

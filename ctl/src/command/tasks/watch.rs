@@ -11,11 +11,11 @@ use tonic::{Status, Streaming};
 
 use super::{TaskListing, find};
 use crate::client::Client;
-use crate::stream_resume::{ask_again, is_over};
+use crate::stream_resume::{should_reconnect, with_retry};
 use crate::ui::output;
 
 /// Minimum interval between redraws.
-const PACE: Duration = Duration::from_millis(200);
+const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Keeps the listing up to date until Ctrl-C, which counts as success.
 pub(super) async fn run(
@@ -37,18 +37,18 @@ async fn show(
     let mut changes = Changes::open(client, requests).await?;
     let mut is_first = true;
     loop {
-        let next_at = Instant::now() + PACE;
-        let is_whole = match find(client, requests, listing).await {
+        let next_at = Instant::now() + REFRESH_INTERVAL;
+        let is_connected = match find(client, requests, listing).await {
             Ok(found) => {
-                output::page(is_first)?;
+                output::new_screen(is_first)?;
                 found.show(listing)?;
                 is_first = false;
-                changes.next().await? && changes.pass(next_at).await?
+                changes.next().await? && changes.drain_until(next_at).await?
             }
-            Err(error) if error.downcast_ref::<Status>().is_some_and(is_over) => false,
+            Err(error) if error.downcast_ref::<Status>().is_some_and(should_reconnect) => false,
             Err(error) => return Err(error),
         };
-        if !is_whole {
+        if !is_connected {
             sleep_until(next_at).await;
             changes = Changes::open(client, requests).await?;
         }
@@ -58,7 +58,7 @@ async fn show(
 /// The merged watch streams of all requests.
 struct Changes {
     streams: StreamMap<usize, Streaming<WatchEvent>>,
-    wanted: usize,
+    expected_streams: usize,
 }
 
 impl Changes {
@@ -68,37 +68,37 @@ impl Changes {
         for (index, request) in requests.iter().enumerate() {
             let ListTasksRequest { stack, service, node } = request.clone();
             let request = WatchRequest { stack, service, node };
-            let open = ask_again(async || client.control.watch(request.clone()).await);
+            let open = with_retry(async || client.control.watch(request.clone()).await);
             let mut stream = open.await?.into_inner();
             while let Some(event) = stream.next().await {
                 match event {
                     Ok(WatchEvent { event: Some(Event::Synced(_)) }) => break,
                     Ok(_) => {}
-                    Err(status) if is_over(&status) => break,
+                    Err(status) if should_reconnect(&status) => break,
                     Err(status) => return Err(status.into()),
                 }
             }
             streams.insert(index, stream);
         }
-        Ok(Self { streams, wanted: requests.len() })
+        Ok(Self { streams, expected_streams: requests.len() })
     }
 
     /// Waits for the next change. Returns `false` if a stream has closed, so that changes may be
     /// missed.
     async fn next(&mut self) -> Result<bool, Status> {
         match self.streams.next().await {
-            Some((_, Ok(_))) => Ok(self.streams.len() == self.wanted),
-            Some((_, Err(status))) if !is_over(&status) => Err(status),
+            Some((_, Ok(_))) => Ok(self.streams.len() == self.expected_streams),
+            Some((_, Err(status))) if !should_reconnect(&status) => Err(status),
             Some((_, Err(_))) | None => Ok(false),
         }
     }
 
     /// Discards changes until the deadline. Returns `false` if a stream has closed.
-    async fn pass(&mut self, until: Instant) -> Result<bool, Status> {
+    async fn drain_until(&mut self, until: Instant) -> Result<bool, Status> {
         loop {
             tokio::select! {
-                is_whole = self.next() => {
-                    if !is_whole? {
+                is_connected = self.next() => {
+                    if !is_connected? {
                         return Ok(false);
                     }
                 }

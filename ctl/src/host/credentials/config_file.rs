@@ -15,35 +15,35 @@ use serde::Serialize as _;
 use serde_json::ser::PrettyFormatter;
 use serde_json::{Map, Serializer, Value, json};
 use shoal_proto::spec::image_name;
-use shoal_proto::v1::RegistryLogin;
+use shoal_proto::v1::RegistryAuth;
 
 use super::server;
-use crate::host::untrusted_path::{Foreign, Found, How, read_text};
+use crate::host::untrusted_path::{ResolveMode, ResolvedPath, UntrustedDirs, read_text};
 
 /// The directory set with `--config`, if any.
-pub(super) static FOLDER: OnceLock<PathBuf> = OnceLock::new();
+pub(super) static DIR: OnceLock<PathBuf> = OnceLock::new();
 
 /// A loaded `config.json` that can be modified and saved.
-pub(super) struct File {
+pub(super) struct DockerConfig {
     path: PathBuf,
     content: Map<String, Value>,
 }
 
-impl File {
+impl DockerConfig {
     /// Loads the file, treating a missing file as empty. Returns `None` if no directory is
     /// configured and `HOME` is unset.
     pub(super) fn open() -> anyhow::Result<Option<Self>> {
-        let folder = || std::env::var_os("DOCKER_CONFIG").map(PathBuf::from);
-        let folder = FOLDER.get().cloned().or_else(folder);
+        let dir = || std::env::var_os("DOCKER_CONFIG").map(PathBuf::from);
+        let dir = DIR.get().cloned().or_else(dir);
         let home = || Some(PathBuf::from(std::env::var_os("HOME")?).join(".docker"));
-        match folder.filter(|folder| !folder.as_os_str().is_empty()).or_else(home) {
-            Some(folder) => Self::read(folder.join("config.json")).map(Some),
+        match dir.filter(|dir| !dir.as_os_str().is_empty()).or_else(home) {
+            Some(dir) => Self::read(dir.join("config.json")).map(Some),
             None => Ok(None),
         }
     }
 
     fn read(path: PathBuf) -> anyhow::Result<Self> {
-        let content = match Foreign::default().file(&path).and_then(read_text) {
+        let content = match UntrustedDirs::default().open_file(&path).and_then(read_text) {
             Err(error) if error.kind() == ErrorKind::NotFound => Map::new(),
             Err(error) => {
                 return Err(error).with_context(|| format!("cannot read {}", path.display()));
@@ -52,7 +52,10 @@ impl File {
             // Report only the position, because the file contains secrets.
             Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| {
                 let (line, column) = (error.line(), error.column());
-                anyhow::anyhow!("{}:{line}:{column}: invalid Docker configuration file", path.display())
+                anyhow::anyhow!(
+                    "{}:{line}:{column}: invalid Docker configuration file",
+                    path.display()
+                )
             })?,
         };
         Ok(Self { path, content })
@@ -106,7 +109,7 @@ impl File {
         list.filter_map(Value::as_str).map(str::to_owned).collect()
     }
 
-    pub(super) fn get(&self, registry: &str) -> Option<RegistryLogin> {
+    pub(super) fn get(&self, registry: &str) -> Option<RegistryAuth> {
         let all = self.content.get("auths")?.as_object()?;
         let mut same = all.iter().filter(|(name, _)| image_name::registry(name) == registry);
         let entry = all.get(server(registry)).or_else(|| same.next().map(|(_, entry)| entry))?;
@@ -114,7 +117,7 @@ impl File {
         let pair = text("auth").and_then(|text| BASE64_STANDARD.decode(text).ok());
         let pair = pair.and_then(|bytes| String::from_utf8(bytes).ok());
         let pair = pair.as_deref().and_then(|pair| pair.trim_end_matches('\0').split_once(':'));
-        let login = RegistryLogin {
+        let login = RegistryAuth {
             registry: registry.to_owned(),
             username: pair.map(|(user, _)| user.to_owned()).or_else(|| text("username"))?,
             password: pair.map(|(_, word)| word.to_owned()).or_else(|| text("password"))?,
@@ -123,12 +126,12 @@ impl File {
         (!login.username.is_empty() || !login.identity_token.is_empty()).then_some(login)
     }
 
-    /// Records a registry entry. It includes the credentials only if `whole` is set; otherwise a
-    /// helper stores them.
-    pub(super) fn put(&mut self, login: &RegistryLogin, whole: bool) {
+    /// Records a registry entry. It includes the credentials only if `with_secret` is set;
+    /// otherwise a helper stores them.
+    pub(super) fn put(&mut self, login: &RegistryAuth, with_secret: bool) {
         self.remove(&login.registry);
         let pair = BASE64_STANDARD.encode(format!("{}:{}", login.username, login.password));
-        let entry = if whole { json!({"auth": pair}) } else { json!({}) };
+        let entry = if with_secret { json!({"auth": pair}) } else { json!({}) };
         let all = self.content.entry("auths").or_insert_with(|| json!({}));
         if !all.is_object() {
             *all = json!({});
@@ -149,8 +152,8 @@ impl File {
     /// Atomically replaces the file, with mode 0600.
     pub(super) fn save(&self) -> anyhow::Result<()> {
         let failed = || format!("cannot write {}", self.path.display());
-        let place = self.place().with_context(failed)?;
-        let path = place.place();
+        let resolved = self.resolve_path().with_context(failed)?;
+        let path = resolved.entry_path();
         let new = path.with_extension(format!("json.{}", std::process::id()));
         let write = || {
             let mut text = Vec::new();
@@ -172,13 +175,13 @@ impl File {
     }
 
     /// Resolves the file's path, which may be a symlink, and creates its directory if needed.
-    fn place(&self) -> std::io::Result<Found> {
-        let (foreign, (folder, _)) = (Foreign::default(), shoal_files::split(&self.path));
-        if !foreign.find(folder, How::Follow).is_ok_and(|found| found.stat().is_some()) {
-            let made = foreign.find(folder, How::MakeFolders)?;
-            fs::set_permissions(made.itself()?, Permissions::from_mode(0o700))?;
+    fn resolve_path(&self) -> std::io::Result<ResolvedPath> {
+        let (untrusted, (dir, _)) = (UntrustedDirs::default(), shoal_files::split(&self.path));
+        if !untrusted.resolve(dir, ResolveMode::Follow).is_ok_and(|found| found.stat().is_some()) {
+            let created = untrusted.resolve(dir, ResolveMode::CreateDirs)?;
+            fs::set_permissions(created.fd_path()?, Permissions::from_mode(0o700))?;
         }
-        foreign.find(&self.path, How::Follow)
+        untrusted.resolve(&self.path, ResolveMode::Follow)
     }
 }
 
@@ -187,9 +190,9 @@ mod tests {
 
     use super::*;
 
-    fn file(text: &str) -> File {
+    fn file(text: &str) -> DockerConfig {
         let content = serde_json::from_str(text).unwrap();
-        File { path: PathBuf::new(), content }
+        DockerConfig { path: PathBuf::new(), content }
     }
 
     #[test]
@@ -227,14 +230,14 @@ mod tests {
 
     #[test]
     fn save_preserves_other_keys_and_restricts_mode() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("new/config.json");
-        let open = || File::read(path.clone()).unwrap();
-        let login = RegistryLogin {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("new/config.json");
+        let open = || DockerConfig::read(path.clone()).unwrap();
+        let login = RegistryAuth {
             registry: "docker.io".to_owned(),
             username: "ann".to_owned(),
             password: "secret".to_owned(),
-            ..RegistryLogin::default()
+            ..RegistryAuth::default()
         };
         let mut first = open();
         first.content.insert("detachKeys".to_owned(), json!("ctrl-e"));
@@ -252,10 +255,10 @@ mod tests {
 
     #[test]
     fn parse_error_does_not_leak_contents() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("config.json");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("config.json");
         fs::write(&path, "{\"auths\": {\"a\": SECRET}}").unwrap();
-        let error = File::read(path).err().unwrap().to_string();
+        let error = DockerConfig::read(path).err().unwrap().to_string();
         assert!(error.contains("config.json:1:") && !error.contains("SECRET"), "{error}");
     }
 }

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, bail};
 use serde_json::{Value, json};
-use shoal_proto::v1::RegistryLogin;
+use shoal_proto::v1::RegistryAuth;
 
 use super::server;
 
@@ -14,14 +14,15 @@ const TOKEN: &str = "<token>";
 /// A helper's output when it has no credentials. The protocol has no other way to signal this.
 const MISSING: &str = "credentials not found";
 
-pub(super) fn get(helper: &str, registry: &str) -> anyhow::Result<Option<RegistryLogin>> {
-    let Some(answer) = run(helper, "get", server(registry))? else { return Ok(None) };
-    let answer: Value = serde_json::from_str(&answer).unwrap_or_default();
-    let (Some(username), Some(secret)) = (answer["Username"].as_str(), answer["Secret"].as_str())
+pub(super) fn get(helper: &str, registry: &str) -> anyhow::Result<Option<RegistryAuth>> {
+    let Some(response) = run(helper, "get", server(registry))? else { return Ok(None) };
+    let response: Value = serde_json::from_str(&response).unwrap_or_default();
+    let (Some(username), Some(secret)) =
+        (response["Username"].as_str(), response["Secret"].as_str())
     else {
         bail!("docker-credential-{helper} returned an invalid response");
     };
-    let mut login = RegistryLogin { registry: registry.to_owned(), ..RegistryLogin::default() };
+    let mut login = RegistryAuth { registry: registry.to_owned(), ..RegistryAuth::default() };
     match username {
         TOKEN => secret.clone_into(&mut login.identity_token),
         username => {
@@ -32,7 +33,7 @@ pub(super) fn get(helper: &str, registry: &str) -> anyhow::Result<Option<Registr
     Ok(Some(login))
 }
 
-pub(super) fn store(helper: &str, login: &RegistryLogin) -> anyhow::Result<()> {
+pub(super) fn store(helper: &str, login: &RegistryAuth) -> anyhow::Result<()> {
     let server = server(&login.registry);
     let input = json!({"ServerURL": server, "Username": login.username, "Secret": login.password});
     run(helper, "store", &input.to_string()).map(drop)
@@ -53,16 +54,19 @@ fn run(helper: &str, verb: &str, input: &str) -> anyhow::Result<Option<String>> 
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
-        .with_context(|| format!("cannot run {program}, the credential helper set in Docker's config.json"))?;
+        .with_context(|| {
+            format!("cannot run {program}, the credential helper set in Docker's config.json")
+        })?;
     if let Some(mut stdin) = child.stdin.take() {
         // If the write fails, the helper has exited and its output explains why.
         let _ = stdin.write_all(input.as_bytes());
     }
-    let output = child.wait_with_output().with_context(|| format!("cannot read the output of {program}"))?;
-    let answer = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+    let output =
+        child.wait_with_output().with_context(|| format!("cannot read the output of {program}"))?;
+    let response = String::from_utf8_lossy(&output.stdout).trim().to_owned();
     match output.status.success() {
-        true => Ok(Some(answer)),
-        false if answer.contains(MISSING) => Ok(None),
-        false => bail!("{program} {verb} failed: {answer}"),
+        true => Ok(Some(response)),
+        false if response.contains(MISSING) => Ok(None),
+        false => bail!("{program} {verb} failed: {response}"),
     }
 }

@@ -1,6 +1,6 @@
-//! Resolves a path as the kernel does (path_resolution(7)), opening each component relative to its parent's descriptor
-//! so that a concurrent rename cannot redirect the walk. After following a symlink in an untrusted directory, the walk
-//! cannot leave that directory.
+//! Resolves a path as the kernel does (path_resolution(7)), opening each component relative to its
+//! parent's descriptor so that a concurrent rename cannot redirect the walk. After following a
+//! symlink in an untrusted directory, the walk cannot leave that directory.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
@@ -18,34 +18,34 @@ use shoal_files::traced_path::is_planted;
 use shoal_files::{kind, regular_at};
 
 /// Maximum number of symlinks followed per path (path_resolution(7)).
-const MOST_LINKS: usize = 40;
+const MAX_SYMLINKS: usize = 40;
 
 /// A device and inode number.
-pub(super) type Identity = (u64, u64);
+pub(super) type FileId = (u64, u64);
 
 /// Trust policy for path resolution. All paths passed to it are canonical.
 pub(super) trait Rules {
     /// Returns whether an untrusted party can write to the directory and everything in it.
-    fn is_foreign(&self, folder: &Path, identity: Identity) -> bool;
+    fn is_untrusted(&self, dir: &Path, identity: FileId) -> bool;
 }
 
 /// How to treat a final symlink and missing components.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum How {
+pub(crate) enum ResolveMode {
     /// Follow a final symlink.
     Follow,
     /// Return a final symlink itself.
-    KeepLink,
+    NoFollow,
     /// Create missing components as directories.
-    MakeFolders,
+    CreateDirs,
 }
 
 #[derive(Debug)]
-struct LeadsOut(PathBuf);
+struct SymlinkEscape(PathBuf);
 
-impl std::error::Error for LeadsOut {}
+impl std::error::Error for SymlinkEscape {}
 
-impl std::fmt::Display for LeadsOut {
+impl std::fmt::Display for SymlinkEscape {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             f,
@@ -58,68 +58,69 @@ impl std::fmt::Display for LeadsOut {
 }
 
 /// Returns whether `error` reports a rejected symlink escape.
-pub(crate) fn leads_out(error: &io::Error) -> bool {
-    error.get_ref().is_some_and(|inner| inner.is::<LeadsOut>())
+pub(crate) fn is_symlink_escape(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|inner| inner.is::<SymlinkEscape>())
 }
 
 /// A resolved path, pinned by open descriptors.
 #[derive(Debug)]
-pub(crate) struct Found {
+pub(crate) struct ResolvedPath {
     /// The parent directory, or the target itself if `name` is `.`.
-    folder: OwnedFd,
+    dir: OwnedFd,
     pub(crate) name: OsString,
     /// `O_PATH` descriptor and metadata of the target, or `None` if it does not exist.
-    there: Option<(OwnedFd, Stat)>,
+    entry: Option<(OwnedFd, Stat)>,
     /// Canonical path at the time of resolution.
     pub(crate) real: PathBuf,
     /// Whether the target is inside an untrusted directory.
-    pub(crate) is_foreign: bool,
+    pub(crate) is_untrusted: bool,
     /// Whether the target belongs to another user and is in a world-writable directory.
     pub(crate) is_planted: bool,
     /// Whether the path names an open file descriptor, such as /dev/stdout (proc_pid_fd(5)).
     pub(crate) is_descriptor: bool,
 }
 
-impl Found {
+impl ResolvedPath {
     /// Returns the target's metadata, or `None` if it does not exist.
     pub(crate) fn stat(&self) -> Option<&Stat> {
-        self.there.as_ref().map(|(_, found)| found)
+        self.entry.as_ref().map(|(_, found)| found)
     }
 
     /// Returns a `/proc/self/fd` path to the target. It survives renames and is valid while `self`
     /// is alive.
-    pub(crate) fn itself(&self) -> io::Result<PathBuf> {
-        Ok(held(&self.there.as_ref().ok_or(Errno::NOENT)?.0))
+    pub(crate) fn fd_path(&self) -> io::Result<PathBuf> {
+        Ok(proc_fd_path(&self.entry.as_ref().ok_or(Errno::NOENT)?.0))
     }
 
     /// Returns a `/proc/self/fd` path to the parent directory.
     pub(crate) fn parent(&self) -> PathBuf {
-        held(&self.folder)
+        proc_fd_path(&self.dir)
     }
 
     /// Returns the entry's path under the pinned parent, for calls that do not follow a final
     /// symlink.
-    pub(crate) fn place(&self) -> PathBuf {
+    pub(crate) fn entry_path(&self) -> PathBuf {
         self.parent().join(&self.name)
     }
 
-    /// Opens the target for reading. See [`super::Foreign::file`].
+    /// Opens the target for reading. See [`super::Foreign::open_file`].
     pub(crate) fn read(&self) -> io::Result<File> {
-        let is_folder = self.stat().is_some_and(|found| kind(found) == FileType::Directory);
-        match self.is_foreign && !is_folder {
-            true => regular_at(&self.itself()?)?
-                .ok_or_else(|| io::Error::other("not a regular file")),
-            false => File::open(self.itself()?),
+        let is_dir = self.stat().is_some_and(|found| kind(found) == FileType::Directory);
+        match self.is_untrusted && !is_dir {
+            true => {
+                regular_at(&self.fd_path()?)?.ok_or_else(|| io::Error::other("not a regular file"))
+            }
+            false => File::open(self.fd_path()?),
         }
     }
 }
 
 /// An open ancestor directory.
 struct Level {
-    folder: OwnedFd,
-    found: Stat,
+    dir: OwnedFd,
+    stat: Stat,
     real: PathBuf,
-    is_foreign: bool,
+    is_untrusted: bool,
 }
 
 struct Walk<'a> {
@@ -134,18 +135,18 @@ struct Walk<'a> {
     links: usize,
 }
 
-pub(super) fn walk(path: &Path, how: How, rules: &dyn Rules) -> io::Result<Found> {
+pub(super) fn walk(path: &Path, mode: ResolveMode, rules: &dyn Rules) -> io::Result<ResolvedPath> {
     if path.as_os_str().is_empty() {
         return Err(Errno::NOENT.into());
     }
     let mut walk = Walk { rules, levels: Vec::new(), floor: None, rest: Vec::new(), links: 0 };
-    walk.begin(hold(CWD, if path.is_absolute() { "/" } else { "." }.as_ref())?)?;
+    walk.begin(open_path(CWD, if path.is_absolute() { "/" } else { "." }.as_ref())?)?;
     walk.prepend(path);
     let found = loop {
         let name = walk.rest.pop().unwrap_or_else(|| ".".into());
         if name == ".." {
             walk.go_up()?;
-        } else if let Some(found) = walk.step(name, how)? {
+        } else if let Some(found) = walk.step(name, mode)? {
             break found;
         }
     };
@@ -159,43 +160,38 @@ pub(super) fn walk(path: &Path, how: How, rules: &dyn Rules) -> io::Result<Found
 
 impl Walk<'_> {
     /// Restarts at the given directory and opens all of its accessible ancestors.
-    fn begin(&mut self, folder: OwnedFd) -> io::Result<()> {
+    fn begin(&mut self, dir: OwnedFd) -> io::Result<()> {
         self.levels.clear();
-        let mut next = Some(folder);
-        while let Some(folder) = next {
-            let real = fs::read_link(held(&folder));
+        let mut next = Some(dir);
+        while let Some(dir) = next {
+            let real = fs::read_link(proc_fd_path(&dir));
             let real =
                 real.map_err(|error| io::Error::other(format!("/proc must be mounted: {error}")))?;
-            let level = self.level(folder, real)?;
+            let level = self.level(dir, real)?;
             if self
                 .levels
                 .last()
-                .is_some_and(|below| identity(&below.found) == identity(&level.found))
+                .is_some_and(|below| identity(&below.stat) == identity(&level.stat))
             {
                 break;
             }
-            next = hold(&level.folder, "..".as_ref()).ok();
+            next = open_path(&level.dir, "..".as_ref()).ok();
             self.levels.push(level);
         }
         self.levels.reverse();
         // If the top is not our root, it is a container's rootfs or a container may have blocked
         // the ascent. Treat it as untrusted.
-        self.levels[0].is_foreign |=
-            identity(&self.levels[0].found) != identity(&rustix::fs::stat("/")?);
+        self.levels[0].is_untrusted |=
+            identity(&self.levels[0].stat) != identity(&rustix::fs::stat("/")?);
         Ok(())
     }
 
-    fn level(&self, folder: OwnedFd, real: PathBuf) -> io::Result<Level> {
-        let found = fstat(&folder)?;
-        Ok(Level {
-            is_foreign: self.rules.is_foreign(&real, identity(&found)),
-            folder,
-            found,
-            real,
-        })
+    fn level(&self, dir: OwnedFd, real: PathBuf) -> io::Result<Level> {
+        let stat = fstat(&dir)?;
+        Ok(Level { is_untrusted: self.rules.is_untrusted(&real, identity(&stat)), dir, stat, real })
     }
 
-    fn here(&self) -> &Level {
+    fn current(&self) -> &Level {
         &self.levels[self.levels.len() - 1]
     }
 
@@ -206,46 +202,46 @@ impl Walk<'_> {
         self.rest.extend(parts.rev().map(|part| part.as_os_str().to_owned()));
     }
 
-    fn refusal(&self, floor: usize) -> io::Error {
-        io::Error::other(LeadsOut(self.levels[floor].real.clone()))
+    fn escape_error(&self, floor: usize) -> io::Error {
+        io::Error::other(SymlinkEscape(self.levels[floor].real.clone()))
     }
 
     fn go_up(&mut self) -> io::Result<()> {
         match self.floor {
-            Some(floor) if floor + 1 == self.levels.len() => Err(self.refusal(floor)),
+            Some(floor) if floor + 1 == self.levels.len() => Err(self.escape_error(floor)),
             _ if self.levels.len() > 1 => {
                 self.levels.pop();
                 Ok(())
             }
-            _ => self.begin(hold(&self.here().folder, "..".as_ref())?),
+            _ => self.begin(open_path(&self.current().dir, "..".as_ref())?),
         }
     }
 
     /// Resolves one component. Returns `Some` after the last one.
-    fn step(&mut self, name: OsString, how: How) -> io::Result<Option<Found>> {
+    fn step(&mut self, name: OsString, mode: ResolveMode) -> io::Result<Option<ResolvedPath>> {
         let is_last = self.rest.is_empty();
-        let opened = match hold(&self.here().folder, &name) {
-            Err(Errno::NOENT) if how == How::MakeFolders => self.make(&name)?,
-            Err(Errno::NOENT) if is_last => return self.end(name, None, false).map(Some),
+        let opened = match open_path(&self.current().dir, &name) {
+            Err(Errno::NOENT) if mode == ResolveMode::CreateDirs => self.create_dir(&name)?,
+            Err(Errno::NOENT) if is_last => return self.finish(name, None, false).map(Some),
             opened => opened?,
         };
         let found = fstat(&opened)?;
         match kind(&found) {
-            FileType::Symlink if !is_last || how != How::KeepLink => {
+            FileType::Symlink if !is_last || mode != ResolveMode::NoFollow => {
                 self.follow(name, &opened, &found)
             }
-            _ if is_last => self.end(name, Some((opened, found)), false).map(Some),
+            _ if is_last => self.finish(name, Some((opened, found)), false).map(Some),
             FileType::Directory => {
-                self.levels.push(self.level(opened, self.here().real.join(name))?);
+                self.levels.push(self.level(opened, self.current().real.join(name))?);
                 Ok(None)
             }
             _ => Err(Errno::NOTDIR.into()),
         }
     }
 
-    fn make(&self, name: &OsStr) -> io::Result<OwnedFd> {
-        match mkdirat(&self.here().folder, name, Mode::from_raw_mode(0o777)) {
-            Ok(()) | Err(Errno::EXIST) => Ok(hold(&self.here().folder, name)?),
+    fn create_dir(&self, name: &OsStr) -> io::Result<OwnedFd> {
+        match mkdirat(&self.current().dir, name, Mode::from_raw_mode(0o777)) {
+            Ok(()) | Err(Errno::EXIST) => Ok(open_path(&self.current().dir, name)?),
             Err(error) => Err(error.into()),
         }
     }
@@ -255,28 +251,28 @@ impl Walk<'_> {
         name: OsString,
         link: &OwnedFd,
         found: &Stat,
-    ) -> io::Result<Option<Found>> {
+    ) -> io::Result<Option<ResolvedPath>> {
         self.links += 1;
-        if self.links > MOST_LINKS {
+        if self.links > MAX_SYMLINKS {
             return Err(Errno::LOOP.into());
         }
-        if is_planted(found, &self.here().found) {
-            return Err(planted(&self.here().real.join(name)));
+        if is_planted(found, &self.current().stat) {
+            return Err(planted_error(&self.current().real.join(name)));
         }
         // Use the innermost untrusted directory, whose writer may have no access to the outer ones.
-        self.floor = self.floor.max(self.levels.iter().rposition(|level| level.is_foreign));
+        self.floor = self.floor.max(self.levels.iter().rposition(|level| level.is_untrusted));
         if self.floor.is_none() && fstatfs(link)?.f_type == PROC_SUPER_MAGIC {
-            return self.jump(name);
+            return self.follow_magic_link(name);
         }
         let target = readlinkat(link, c"", Vec::new())?;
         let mut target = Path::new(OsStr::from_bytes(target.as_bytes()));
         match self.floor {
             _ if target.is_relative() => {}
-            None => self.begin(hold(CWD, "/".as_ref())?)?,
+            None => self.begin(open_path(CWD, "/".as_ref())?)?,
             Some(floor) => {
                 target = target
                     .strip_prefix(&self.levels[floor].real)
-                    .map_err(|_| self.refusal(floor))?;
+                    .map_err(|_| self.escape_error(floor))?;
                 self.levels.truncate(floor + 1);
             }
         }
@@ -285,13 +281,13 @@ impl Walk<'_> {
     }
 
     /// Follows a /proc magic link by opening it, since its text is not a usable path.
-    fn jump(&mut self, name: OsString) -> io::Result<Option<Found>> {
+    fn follow_magic_link(&mut self, name: OsString) -> io::Result<Option<ResolvedPath>> {
         let opened =
-            openat(&self.here().folder, &name, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+            openat(&self.current().dir, &name, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
         let found = fstat(&opened)?;
         if kind(&found) != FileType::Directory {
             return match self.rest.is_empty() {
-                true => self.end(name, Some((opened, found)), true).map(Some),
+                true => self.finish(name, Some((opened, found)), true).map(Some),
                 false => Err(Errno::NOTDIR.into()),
             };
         }
@@ -299,34 +295,29 @@ impl Walk<'_> {
         Ok(None)
     }
 
-    fn end(
+    fn finish(
         &self,
         name: OsString,
-        there: Option<(OwnedFd, Stat)>,
+        entry: Option<(OwnedFd, Stat)>,
         is_descriptor: bool,
-    ) -> io::Result<Found> {
-        let here = self.here();
-        Ok(Found {
-            folder: here.folder.try_clone()?,
-            real: if name == "." { here.real.clone() } else { here.real.join(&name) },
-            is_foreign: self.levels.iter().any(|level| level.is_foreign),
-            is_planted: there.as_ref().is_some_and(|(_, found)| is_planted(found, &here.found)),
+    ) -> io::Result<ResolvedPath> {
+        let current = self.current();
+        Ok(ResolvedPath {
+            dir: current.dir.try_clone()?,
+            real: if name == "." { current.real.clone() } else { current.real.join(&name) },
+            is_untrusted: self.levels.iter().any(|level| level.is_untrusted),
+            is_planted: entry.as_ref().is_some_and(|(_, found)| is_planted(found, &current.stat)),
             is_descriptor,
             name,
-            there,
+            entry,
         })
     }
 }
 
 /// Opens `name` with `O_PATH`, without following a symlink.
-fn hold(folder: impl AsFd, name: &OsStr) -> Result<OwnedFd, Errno> {
+fn open_path(dir: impl AsFd, name: &OsStr) -> Result<OwnedFd, Errno> {
     let open = |flags| {
-        openat(
-            &folder,
-            name,
-            flags | OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC,
-            Mode::empty(),
-        )
+        openat(&dir, name, flags | OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())
     };
     // Try `O_DIRECTORY` first, which is needed to trigger autofs mounts.
     match open(OFlags::DIRECTORY) {
@@ -335,18 +326,21 @@ fn hold(folder: impl AsFd, name: &OsStr) -> Result<OwnedFd, Errno> {
     }
 }
 
-fn held(file: &OwnedFd) -> PathBuf {
+fn proc_fd_path(file: &OwnedFd) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
-fn identity(found: &Stat) -> Identity {
+fn identity(found: &Stat) -> FileId {
     (found.st_dev, found.st_ino)
 }
 
-/// Creates the error for a path for which [`Found::is_planted`] is set.
-pub(crate) fn planted(path: &Path) -> io::Error {
-    let why = format!("refusing to use {}: it is owned by another user and is in a world-writable directory", path.display());
-    io::Error::new(ErrorKind::PermissionDenied, why)
+/// Creates the error for a path for which [`ResolvedPath::is_planted`] is set.
+pub(crate) fn planted_error(path: &Path) -> io::Error {
+    let message = format!(
+        "refusing to use {}: it is owned by another user and is in a world-writable directory",
+        path.display()
+    );
+    io::Error::new(ErrorKind::PermissionDenied, message)
 }
 
 #[cfg(test)]

@@ -12,33 +12,38 @@ use crate::client::Client;
 use crate::ui::output;
 
 /// Number of log lines shown per service.
-const LINES: i64 = 10;
+const TAIL_LINES: i64 = 10;
 /// Timeout for fetching a service's logs, since its node may be unreachable.
-const PATIENCE: Duration = Duration::from_secs(3);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Prints the log tail of a failed task for each service that did not converge. Errors are ignored
 /// because the failure reason is printed anyway.
-pub(super) async fn tell(
+pub(super) async fn print(
     client: &mut Client,
     awaited: &[AwaitedService],
     progress: &[ServiceProgress],
 ) {
     for service in awaited {
-        let mut missing = progress.iter().filter(|one| one.up < one.wanted);
+        let mut missing = progress.iter().filter(|one| one.up < one.desired);
         let is_missing = missing.any(|one| one.name == service.name);
-        let _ = tokio::time::timeout(PATIENCE, tell_of(client, service, is_missing)).await;
+        let _ = tokio::time::timeout(FETCH_TIMEOUT, print_for_service(client, service, is_missing))
+            .await;
     }
 }
 
-async fn tell_of(client: &mut Client, service: &AwaitedService, is_missing: bool) -> Option<()> {
+async fn print_for_service(
+    client: &mut Client,
+    service: &AwaitedService,
+    is_missing: bool,
+) -> Option<()> {
     let request = ListTasksRequest { service: service.name.clone(), ..ListTasksRequest::default() };
     let tasks = client.control.list_tasks(request).await.ok()?.into_inner().tasks;
     // A rolled-back service has all its replicas, but none with the requested spec.
-    if !is_missing && tasks.iter().any(|task| is_well(task, service)) {
+    if !is_missing && tasks.iter().any(|task| is_up_to_date(task, service)) {
         return None;
     }
     let failed = tasks.into_iter().find(|task| has_failed(task, service))?;
-    let options = LogOptions { tail: LINES, ..LogOptions::default() };
+    let options = LogOptions { tail: TAIL_LINES, ..LogOptions::default() };
     let request = LogsRequest { task: failed.id, options: Some(options), ..LogsRequest::default() };
     let mut entries = client.control.logs(request).await.ok()?.into_inner();
     while let Some(entry) = entries.next().await {
@@ -49,7 +54,7 @@ async fn tell_of(client: &mut Client, service: &AwaitedService, is_missing: bool
     Some(())
 }
 
-fn is_well(task: &Task, service: &AwaitedService) -> bool {
+fn is_up_to_date(task: &Task, service: &AwaitedService) -> bool {
     let state = task.status.as_ref().map_or(TaskState::New, |status| status.state());
     task.spec_version == service.spec_version
         && matches!(state, TaskState::Running | TaskState::Complete)

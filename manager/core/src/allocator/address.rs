@@ -32,52 +32,52 @@ pub(super) fn next_free(
 
 /// Returns the requested static IPv4 address, deriving it from the IPv6 address if necessary.
 /// Returns an empty string if none was requested.
-pub(crate) fn wanted(
+pub(crate) fn requested_address(
     network: &Network,
-    wanted: &NetworkAttachmentSpec,
+    requested: &NetworkAttachmentSpec,
 ) -> Result<String, AllocationError> {
-    let (address, text) = (&wanted.address, &wanted.address6);
+    let (address, text) = (&requested.address, &requested.address6);
     if text.is_empty() {
         return Ok(address.clone());
     }
     let name = &network.spec.name;
-    let second: Ipv6Addr = text.parse().map_err(|_| AllocationError::MalformedIpv6 {
+    let ipv6: Ipv6Addr = text.parse().map_err(|_| AllocationError::MalformedIpv6 {
         network: name.clone(),
         text: text.clone(),
     })?;
     let unavailable = |source| AllocationError::Unavailable {
         network: name.clone(),
-        address: second.into(),
+        address: ipv6.into(),
         source,
     };
     let (Some(subnet), Some(subnet6)) = (network.subnet, network.subnet6) else {
-        return Err(AllocationError::NoIpv6 { network: name.clone(), address: second });
+        return Err(AllocationError::NoIpv6 { network: name.clone(), address: ipv6 });
     };
-    if !subnet6.contains(&second) {
+    if !subnet6.contains(&ipv6) {
         return Err(AllocationError::OutsideSubnet {
             network: name.clone(),
-            address: second.to_string(),
+            address: ipv6.to_string(),
             subnet: subnet6.into(),
         });
     }
-    if network.gateway.and_then(|gateway| network.second(gateway)) == Some(second) {
+    if network.gateway.and_then(|gateway| network.ipv6_for(gateway)) == Some(ipv6) {
         return Err(unavailable(AddressConflict::Gateway));
     }
-    if second == subnet6.network() {
+    if ipv6 == subnet6.network() {
         return Err(unavailable(AddressConflict::NotHost));
     }
-    let Some(first) = network.first(second) else {
+    let Some(ipv4) = network.ipv4_for(ipv6) else {
         return Err(unavailable(AddressConflict::Unpaired { subnet }));
     };
-    if address.is_empty() || address.parse() == Ok(first) {
-        return Ok(first.to_string());
+    if address.is_empty() || address.parse() == Ok(ipv4) {
+        return Ok(ipv4.to_string());
     }
-    let follows = address.parse().ok().and_then(|address| network.second(address));
-    Err(match follows {
-        Some(follows) => unavailable(AddressConflict::PairMismatch {
-            paired: first,
+    let paired = address.parse().ok().and_then(|address| network.ipv6_for(address));
+    Err(match paired {
+        Some(paired) => unavailable(AddressConflict::PairMismatch {
+            paired: ipv4,
             requested: address.clone(),
-            expected: follows,
+            expected: paired,
         }),
         None => AllocationError::OutsideSubnet {
             network: name.clone(),
@@ -88,11 +88,11 @@ pub(crate) fn wanted(
 }
 
 /// Parses a requested static address and checks that it is available.
-pub(super) fn fixed(
+pub(super) fn validate_static(
     view: &Store,
     network: &Network,
     text: &str,
-    given: &BTreeSet<(NetworkId, IpAddr)>,
+    allocated: &BTreeSet<(NetworkId, IpAddr)>,
 ) -> Result<IpAddr, AllocationError> {
     let name = &network.spec.name;
     let address: IpAddr = text
@@ -120,19 +120,19 @@ pub(super) fn fixed(
         return Err(unavailable(AddressConflict::Reserved { purpose: purpose.to_owned() }));
     }
     if let Some(holder) = view.address_holder(network.id, address) {
-        let holder = holder_of(view, holder);
+        let holder = describe_holder(view, holder);
         return Err(unavailable(AddressConflict::Held { holder }));
     }
-    if given.contains(&(network.id, address)) {
+    if allocated.contains(&(network.id, address)) {
         return Err(unavailable(AddressConflict::Allocated));
     }
     Ok(address)
 }
 
 /// Describes the holder of an address, by name if possible.
-fn holder_of(view: &Store, holder: Key) -> String {
+fn describe_holder(view: &Store, holder: Key) -> String {
     match holder {
-        Key::Container(id) => view.container(id).map(|one| network::holder_of(view, one)),
+        Key::Container(id) => view.container(id).map(|one| network::describe_container(view, one)),
         Key::Task(id) => {
             view.task(id).map(|task| format!("task {}.{}", task.service_name, task.slot))
         }

@@ -9,24 +9,24 @@ use crate::store::{Node, Store};
 
 /// Minimum prefix length of a route that blocks allocation. Wider routes, such as a VPN's
 /// `0.0.0.0/1` and `128.0.0.0/1`, act as default routes and would block every subnet.
-const WIDEST: u8 = 8;
+const MIN_PREFIX_LEN: u8 = 8;
 
 /// Returns the node's host routes that subnets must not overlap.
 pub(super) fn routes(node: &Node) -> impl Iterator<Item = IpNet> {
     let routes = node.description.host_routes.iter().filter_map(|route| route.parse().ok());
-    routes.filter(|route: &IpNet| route.prefix_len() >= WIDEST)
+    routes.filter(|route: &IpNet| route.prefix_len() >= MIN_PREFIX_LEN)
 }
 
 /// A sorted set of non-overlapping routes.
-pub(super) struct Routed(Vec<IpNet>);
+pub(super) struct RouteSet(Vec<IpNet>);
 
-impl Routed {
-    pub(super) fn by<'a>(nodes: impl IntoIterator<Item = &'a Arc<Node>>) -> Self {
+impl RouteSet {
+    pub(super) fn from_nodes<'a>(nodes: impl IntoIterator<Item = &'a Arc<Node>>) -> Self {
         Self(IpNet::aggregate(&nodes.into_iter().flat_map(|node| routes(node)).collect()))
     }
 
-    pub(super) fn by_managers(store: &Store) -> Self {
-        Self::by(store.nodes().filter(|node| node.present_role() == NodeRole::Manager))
+    pub(super) fn from_managers(store: &Store) -> Self {
+        Self::from_nodes(store.nodes().filter(|node| node.effective_role() == NodeRole::Manager))
     }
 
     /// Returns whether any route overlaps `range`.
@@ -47,7 +47,7 @@ mod tests {
         let mut host = node(1);
         let routes = ["0.0.0.0/1", "10.2.0.0/16", "10.1.0.7/32", "10.2.3.0/24", "fd00::/64", "?"];
         host.description.host_routes = routes.map(str::to_owned).to_vec();
-        let routed = Routed::by([&Arc::new(host)]);
+        let routed = RouteSet::from_nodes([&Arc::new(host)]);
         for (range, is_routed) in [
             ("10.0.0.0/22", false),
             ("10.1.0.0/22", true),

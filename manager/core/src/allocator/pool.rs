@@ -19,7 +19,7 @@ impl Pool {
     /// Returns the pool for the network's `ip_range` or, by default, its whole subnet. Returns
     /// `None` if the pool is empty. A network keeps its subnet when its spec changes, so a range
     /// outside the current subnet is ignored.
-    pub(super) fn of(network: &Network) -> Option<Self> {
+    pub(super) fn for_network(network: &Network) -> Option<Self> {
         let Some(IpNet::V4(subnet)) = network.subnet else { return None };
         let range = network.spec.ip_range.parse::<Ipv4Net>().ok();
         let range = range.filter(|range| subnet.contains(range)).unwrap_or(subnet);
@@ -37,7 +37,7 @@ impl Pool {
     }
 
     /// Returns the offset just past `address`, or `None` if it is outside the pool.
-    pub(super) fn after(&self, address: IpAddr) -> Option<u32> {
+    pub(super) fn offset_after(&self, address: IpAddr) -> Option<u32> {
         let IpAddr::V4(address) = address else { return None };
         let offset = u32::from(address).checked_sub(self.first)?;
         (offset < self.count).then_some(offset + 1)

@@ -7,8 +7,8 @@ use crate::store::{Service, Store};
 
 /// Error returned when a port is already published by a service.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("port {port}/{protocol} is already published by service {owner}{}", picked(*.is_picked))]
-pub struct PortClash {
+#[error("port {port}/{protocol} is already published by service {owner}{}", node_assigned_suffix(*.is_picked))]
+pub struct PortInUse {
     /// The published port.
     pub port: u32,
     /// The port's protocol.
@@ -19,19 +19,19 @@ pub struct PortClash {
     pub is_picked: bool,
 }
 
-fn picked(is_picked: bool) -> &'static str {
+fn node_assigned_suffix(is_picked: bool) -> &'static str {
     if is_picked { " (assigned dynamically to one of its tasks)" } else { "" }
 }
 
 /// Returns the first conflict between `ports` and the ports of services other than `name`. A range
 /// only conflicts if all of its ports are in use.
 #[must_use]
-pub fn clash(store: &Store, name: &str, ports: &[PortSpec]) -> Option<PortClash> {
-    let is_asked_for = |port: &&PortSpec| (port.published_port, port.published_from) != (0, 0);
-    let mut ports = ports.iter().filter(is_asked_for).peekable();
+pub fn find_port_conflict(store: &Store, name: &str, ports: &[PortSpec]) -> Option<PortInUse> {
+    let is_explicit = |port: &&PortSpec| (port.published_port, port.published_from) != (0, 0);
+    let mut ports = ports.iter().filter(is_explicit).peekable();
     // Fast path: most services publish no ports.
     ports.peek()?;
-    let picks = Picks::of(store);
+    let picks = NodeAssignedPorts::from_store(store);
     ports.find_map(|port| {
         let mut taken = port.candidates().map(|number| {
             let candidate = PortSpec { published_port: number, ..port.clone() };
@@ -43,16 +43,16 @@ pub fn clash(store: &Store, name: &str, ports: &[PortSpec]) -> Option<PortClash>
             return None;
         }
         let (port, protocol) = (*port.candidates().start(), port.protocol());
-        Some(PortClash { port, protocol, owner: owner.to_owned(), is_picked })
+        Some(PortInUse { port, protocol, owner: owner.to_owned(), is_picked })
     })
 }
 
 /// Host ports that nodes assigned to tasks, with each task's service name. Such a port cannot be
 /// published cluster-wide while the task holds it.
-struct Picks<'a>(Vec<(&'a str, &'a PortSpec)>);
+struct NodeAssignedPorts<'a>(Vec<(&'a str, &'a PortSpec)>);
 
-impl<'a> Picks<'a> {
-    fn of(store: &'a Store) -> Self {
+impl<'a> NodeAssignedPorts<'a> {
+    fn from_store(store: &'a Store) -> Self {
         let tasks = store.tasks().filter(|task| task.holds_resources());
         let picked = tasks
             .flat_map(|task| task.status.ports.iter().map(move |port| (&*task.service_name, port)));
@@ -60,7 +60,7 @@ impl<'a> Picks<'a> {
     }
 
     fn owner(&self, port: &PortSpec) -> Option<&'a str> {
-        let found = self.0.iter().find(|(_, picked)| picked.excludes(port));
+        let found = self.0.iter().find(|(_, picked)| picked.conflicts_with(port));
         found.map(|(service, _)| *service)
     }
 }
@@ -74,10 +74,10 @@ pub(super) fn publish(store: &Store, service: &Service) -> Vec<PortSpec> {
     let fixed: Vec<PortSpec> = fixed.cloned().collect();
     for (index, wanted) in service.spec.ports.iter().enumerate() {
         let mut port = wanted.clone();
-        if port.published_port == 0 && !port.is_left_to_node() {
-            port.published_port = match service.given_port(index) {
+        if port.published_port == 0 && !port.is_node_assigned() {
+            port.published_port = match service.allocated_port(index) {
                 Some(number) => number,
-                None => free(store, service, &[&ports[..], &fixed].concat(), &port),
+                None => find_free_port(store, service, &[&ports[..], &fixed].concat(), &port),
             };
         }
         ports.push(port);
@@ -86,11 +86,11 @@ pub(super) fn publish(store: &Store, service: &Service) -> Vec<PortSpec> {
 }
 
 /// Returns a free port number, or 0 if the range is exhausted.
-fn free(store: &Store, service: &Service, own: &[PortSpec], port: &PortSpec) -> u32 {
-    let picks = Picks::of(store);
+fn find_free_port(store: &Store, service: &Service, own: &[PortSpec], port: &PortSpec) -> u32 {
+    let picks = NodeAssignedPorts::from_store(store);
     let is_free = |number: &u32| {
         let candidate = PortSpec { published_port: *number, ..port.clone() };
-        !own.iter().any(|other| other.excludes(&candidate))
+        !own.iter().any(|other| other.conflicts_with(&candidate))
             && owner(store, &service.spec.name, &candidate).is_none()
             && picks.owner(&candidate).is_none()
     };

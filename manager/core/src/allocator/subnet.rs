@@ -8,8 +8,8 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use shoal_proto::v1::{NetworkSpec, NodeState};
 
 use super::error::SubnetError;
-use super::host_routes::{self, Routed};
-use super::{SHARED, subnet6};
+use super::host_routes::{self, RouteSet};
+use super::{DEFAULT_NETWORK, subnet6};
 use crate::store::{Network, Node, Store};
 
 /// Default address pools in order of preference. Several are needed because a host may route all of
@@ -27,25 +27,26 @@ const SHARED_PREFIX_LENGTH: u8 = 16;
 
 /// The subnets and gateway allocated to a network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Given {
+pub(crate) struct SubnetAllocation {
     subnet: Ipv4Net,
     gateway: IpAddr,
     subnet6: Option<Ipv6Net>,
 }
 
-impl Given {
+impl SubnetAllocation {
     /// Returns `network` with this allocation applied.
-    pub(crate) fn of(self, network: Network) -> Network {
+    pub(crate) fn apply_to(self, network: Network) -> Network {
         let Self { subnet, gateway, subnet6 } = self;
         Network { subnet: Some(subnet.into()), gateway: Some(gateway), subnet6, ..network }
     }
 }
 
 /// Chooses and validates the subnets and gateway for a network.
-pub(super) fn choose(store: &Store, spec: &NetworkSpec) -> Result<Given, SubnetError> {
+pub(super) fn choose(store: &Store, spec: &NetworkSpec) -> Result<SubnetAllocation, SubnetError> {
     let subnet = if spec.subnet.is_empty() {
-        let ranges = Ranges::of(store, spec);
-        let shared = (spec.name == SHARED).then(|| ranges.free(SHARED_PREFIX_LENGTH)).flatten();
+        let ranges = SubnetCandidates::new(store, spec);
+        let shared =
+            (spec.name == DEFAULT_NETWORK).then(|| ranges.free(SHARED_PREFIX_LENGTH)).flatten();
         let found = shared.or_else(|| ranges.free(PREFIX_LENGTH));
         found.or_else(|| ranges.least_routed()).ok_or(SubnetError::Exhausted { pools: POOLS })?
     } else {
@@ -72,35 +73,39 @@ pub(super) fn choose(store: &Store, spec: &NetworkSpec) -> Result<Given, SubnetE
         return Err(SubnetError::Gateway { gateway: spec.gateway.clone(), subnet });
     };
     let subnet6 = subnet6::choose(store, spec)?;
-    Ok(Given { subnet, gateway: gateway.into(), subnet6 })
+    Ok(SubnetAllocation { subnet, gateway: gateway.into(), subnet6 })
 }
 
 /// Maximum number of subnets per pool to compare when all of them overlap host routes.
-const LOOKED_AT: usize = 64;
+const MAX_CANDIDATES: usize = 64;
 
 /// Candidate subnets for a network. All nodes route an allocated subnet to containers, and workers'
 /// routes are self-reported and untrusted. Workers may therefore only influence the choice within
 /// the first pool that the managers' routes leave available.
-struct Ranges<'a> {
+struct SubnetCandidates<'a> {
     store: &'a Store,
     spec: &'a NetworkSpec,
-    by_managers: Routed,
+    manager_routes: RouteSet,
 }
 
-impl<'a> Ranges<'a> {
-    fn of(store: &'a Store, spec: &'a NetworkSpec) -> Self {
-        Self { store, spec, by_managers: Routed::by_managers(store) }
+impl<'a> SubnetCandidates<'a> {
+    fn new(store: &'a Store, spec: &'a NetworkSpec) -> Self {
+        Self { store, spec, manager_routes: RouteSet::from_managers(store) }
     }
 
     /// Returns the subnets of `pool` that overlap no other network.
     fn unused(&self, pool: Ipv4Net, length: u8) -> impl Iterator<Item = Ipv4Net> {
-        in_turn(self.store, pool.subnets(length).into_iter().flatten(), length - pool.prefix_len())
-            .filter(|range| network_at(self.store, self.spec, (*range).into()).is_none())
+        allocation_order(
+            self.store,
+            pool.subnets(length).into_iter().flatten(),
+            length - pool.prefix_len(),
+        )
+        .filter(|range| overlapping_network(self.store, self.spec, (*range).into()).is_none())
     }
 
     /// Returns the unused subnets of `pool` that overlap no manager's routes.
     fn open(&self, pool: Ipv4Net, length: u8) -> impl Iterator<Item = Ipv4Net> {
-        self.unused(pool, length).filter(|range| !self.by_managers.overlaps(*range))
+        self.unused(pool, length).filter(|range| !self.manager_routes.overlaps(*range))
     }
 
     /// Finds a subnet that overlaps no node's routes. If workers' routes cover a whole pool, only
@@ -108,7 +113,7 @@ impl<'a> Ranges<'a> {
     fn free(&self, length: u8) -> Option<Ipv4Net> {
         let pools = POOLS.into_iter().map(|pool| self.open(pool, length).peekable());
         let mut pools = pools.filter_map(|mut ranges| ranges.peek().is_some().then_some(ranges));
-        let routed = Routed::by(self.store.nodes());
+        let routed = RouteSet::from_nodes(self.store.nodes());
         pools.next()?.chain(pools.flatten().take(1)).find(|range| !routed.overlaps(*range))
     }
 
@@ -116,11 +121,12 @@ impl<'a> Ranges<'a> {
     /// VPN routes from blocking the whole cluster. Affected nodes reject the network's tasks if the
     /// overlap is harmful.
     fn least_routed(&self) -> Option<Ipv4Net> {
-        let open = |pool| self.open(pool, PREFIX_LENGTH).take(LOOKED_AT).collect::<Vec<_>>();
-        let unused = |pool| self.unused(pool, PREFIX_LENGTH).take(LOOKED_AT);
+        let open = |pool| self.open(pool, PREFIX_LENGTH).take(MAX_CANDIDATES).collect::<Vec<_>>();
+        let unused = |pool| self.unused(pool, PREFIX_LENGTH).take(MAX_CANDIDATES);
         let ranges = POOLS.into_iter().map(open).find(|ranges| !ranges.is_empty());
         let ranges = ranges.unwrap_or_else(|| POOLS.into_iter().flat_map(unused).collect());
-        let hosts: Vec<Routed> = self.store.nodes().map(|node| Routed::by([node])).collect();
+        let hosts: Vec<RouteSet> =
+            self.store.nodes().map(|node| RouteSet::from_nodes([node])).collect();
         ranges
             .into_iter()
             .min_by_key(|range| hosts.iter().filter(|host| host.overlaps(*range)).count())
@@ -131,14 +137,14 @@ impl<'a> Ranges<'a> {
 /// is down may still run containers on deleted networks, which would join any new network that
 /// reuses the subnet. While any node is down, the order therefore starts at a varying offset in the
 /// upper half.
-pub(super) fn in_turn<T>(
+pub(super) fn allocation_order<T>(
     store: &Store,
     ranges: impl Iterator<Item = T> + Clone,
     bits: u8,
 ) -> impl Iterator<Item = T> {
     let half = (1_usize << bits) / 2;
-    let is_one_down = store.nodes().any(|node| node.status.state() == NodeState::Down);
-    let first = if is_one_down { half + store.version() as usize % half.max(1) } else { 0 };
+    let any_node_down = store.nodes().any(|node| node.status.state() == NodeState::Down);
+    let first = if any_node_down { half + store.version() as usize % half.max(1) } else { 0 };
     ranges.clone().skip(first).chain(ranges.take(first))
 }
 
@@ -161,7 +167,7 @@ pub(super) fn overlap(store: &Store, spec: &NetworkSpec, subnet: IpNet) -> Optio
         let (node, route) = routes(store, subnet).next()?;
         Some(format!("the route {route} of node {}", node.spec.name))
     };
-    network_at(store, spec, subnet).or_else(route)
+    overlapping_network(store, spec, subnet).or_else(route)
 }
 
 fn overlaps(one: &IpNet, other: &IpNet) -> bool {
@@ -169,7 +175,11 @@ fn overlaps(one: &IpNet, other: &IpNet) -> bool {
 }
 
 /// Describes another network that overlaps `subnet`, if any.
-pub(super) fn network_at(store: &Store, spec: &NetworkSpec, subnet: IpNet) -> Option<String> {
+pub(super) fn overlapping_network(
+    store: &Store,
+    spec: &NetworkSpec,
+    subnet: IpNet,
+) -> Option<String> {
     let others = store.networks().filter(|network| network.spec.name != spec.name);
     for other in others {
         let mut ranges = other.subnet.into_iter().chain(other.subnet6.map(IpNet::V6));

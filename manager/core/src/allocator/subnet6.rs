@@ -8,8 +8,8 @@ use shoal_proto::net::dual_stack;
 use shoal_proto::v1::NetworkSpec;
 
 use super::error::SubnetError;
-use super::host_routes::Routed;
-use super::subnet::{in_turn, network_at, overlap};
+use super::host_routes::RouteSet;
+use super::subnet::{allocation_order, overlap, overlapping_network};
 use crate::store::Store;
 
 /// Prefix length of allocated subnets (RFC 4291, section 2.5.4).
@@ -17,7 +17,7 @@ const PREFIX_LENGTH: u8 = 64;
 
 /// Chooses the network's IPv6 subnet. Returns `None` if IPv6 is disabled.
 pub(super) fn choose(store: &Store, spec: &NetworkSpec) -> Result<Option<Ipv6Net>, SubnetError> {
-    if let Some(subnet) = dual_stack::asked(spec)? {
+    if let Some(subnet) = dual_stack::requested_subnet(spec)? {
         return match overlap(store, spec, subnet.into()) {
             Some(other) => Err(SubnetError::OverlapIpv6 { subnet, other }),
             None => Ok(Some(subnet)),
@@ -27,13 +27,15 @@ pub(super) fn choose(store: &Store, spec: &NetworkSpec) -> Result<Option<Ipv6Net
         return Ok(None);
     }
     let pool = pool(store);
-    let free = |routed: Routed| {
+    let free = |routed: RouteSet| {
         let ranges = pool.subnets(PREFIX_LENGTH).into_iter().flatten();
-        in_turn(store, ranges, PREFIX_LENGTH - pool.prefix_len())
-            .find(|one| !routed.overlaps(*one) && network_at(store, spec, (*one).into()).is_none())
+        allocation_order(store, ranges, PREFIX_LENGTH - pool.prefix_len()).find(|one| {
+            !routed.overlaps(*one) && overlapping_network(store, spec, (*one).into()).is_none()
+        })
     };
     // A worker whose routes cover the whole pool must not block allocation.
-    match free(Routed::by(store.nodes())).or_else(|| free(Routed::by_managers(store))) {
+    match free(RouteSet::from_nodes(store.nodes())).or_else(|| free(RouteSet::from_managers(store)))
+    {
         Some(free) => Ok(Some(free)),
         None => Err(SubnetError::ExhaustedIpv6 { pool }),
     }
@@ -72,7 +74,7 @@ mod tests {
 
     /// Creates a network that requests `subnet6`, runs the allocator and returns the allocated
     /// subnet.
-    fn given(cluster: &mut Cluster, number: u128, subnet6: &str) -> Option<Ipv6Net> {
+    fn allocate(cluster: &mut Cluster, number: u128, subnet6: &str) -> Option<Ipv6Net> {
         let net = network(number, &format!("net-{number}"), "");
         let id = net.id;
         cluster.put(dual_stack(net, subnet6));
@@ -86,9 +88,13 @@ mod tests {
         let ula: Ipv6Net = "fd00::/8".parse().unwrap();
         let mut first = BTreeSet::new();
         for id in ["", "0", "3wrqbqs1eyjbajtsgqc5tj8nm", "3wrqbqs1eyjbajtsgqc5tj8nn"] {
-            let subnet = given(&mut cluster(id), 1, "").unwrap();
+            let subnet = allocate(&mut cluster(id), 1, "").unwrap();
             assert!(ula.contains(&subnet) && subnet.prefix_len() == 64, "{subnet}");
-            assert_eq!(given(&mut cluster(id), 1, ""), Some(subnet), "allocation is deterministic");
+            assert_eq!(
+                allocate(&mut cluster(id), 1, ""),
+                Some(subnet),
+                "allocation is deterministic"
+            );
             first.insert(subnet);
         }
         assert_eq!(first.len(), 4, "{first:?}");
@@ -101,7 +107,7 @@ mod tests {
         let many = (0..50_000).map(|number| format!("2001:db8:{number:x}::/64"));
         host.description.host_routes = many.chain(["fd00::/8".to_owned()]).collect();
         cluster.put(host);
-        assert_eq!(given(&mut cluster, 1, ""), pool(&cluster.store).subnets(64).unwrap().next());
+        assert_eq!(allocate(&mut cluster, 1, ""), pool(&cluster.store).subnets(64).unwrap().next());
     }
 
     #[test]
@@ -116,12 +122,12 @@ mod tests {
         host.description.host_routes = vec!["::/0".to_owned(), second.to_string()];
         cluster.put(host);
         // Request part of the subnet that would be allocated next.
-        let asked = Ipv6Net::new(third.network(), 112).unwrap();
-        assert_eq!(given(&mut cluster, 1, ""), Some(first));
-        assert_eq!(given(&mut cluster, 2, &asked.to_string()), Some(asked));
-        assert_eq!(given(&mut cluster, 3, &second.to_string()), None);
-        assert_eq!(given(&mut cluster, 4, &third.to_string()), None);
-        let free = given(&mut cluster, 5, "");
+        let requested = Ipv6Net::new(third.network(), 112).unwrap();
+        assert_eq!(allocate(&mut cluster, 1, ""), Some(first));
+        assert_eq!(allocate(&mut cluster, 2, &requested.to_string()), Some(requested));
+        assert_eq!(allocate(&mut cluster, 3, &second.to_string()), None);
+        assert_eq!(allocate(&mut cluster, 4, &third.to_string()), None);
+        let free = allocate(&mut cluster, 5, "");
         assert_eq!(free, own.next());
         let ranges = cluster
             .store
@@ -145,6 +151,6 @@ mod tests {
         cluster.commit(|store, context, changes| allocator.run(store, context, changes));
         let net = cluster.store.network(id).unwrap();
         assert_eq!((net.subnet.is_some(), net.subnet6), (true, None));
-        assert_eq!(net.second(crate::testing::ip("10.9.0.1")), None);
+        assert_eq!(net.ipv6_for(crate::testing::ip("10.9.0.1")), None);
     }
 }

@@ -12,7 +12,7 @@ use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{EndpointMode, NodeState, PortProtocol, PortSpec, TaskState};
 use shoal_proto::{NetworkId, ServiceId, TaskId};
 
-use super::{Allocator, clash};
+use super::{Allocator, find_port_conflict};
 use crate::store::{Key, Network, Service, Vip};
 use crate::testing::{
     Cluster, Lcg, attached, dual_stack, host_port, ip, network, node, placed, port, service,
@@ -20,7 +20,7 @@ use crate::testing::{
 };
 
 fn allocate(allocator: &mut Allocator, cluster: &mut Cluster) {
-    allocator.look_at_all(&cluster.store);
+    allocator.enqueue_all(&cluster.store);
     cluster.commit(|store, context, changes| allocator.run(store, context, changes));
 }
 
@@ -95,15 +95,15 @@ fn static_address_is_not_allocated_as_vip() {
 fn freed_address_is_not_reused_immediately() {
     let mut allocator = Allocator::default();
     let (mut cluster, web) = on_network("10.9.0.0/28");
-    let mut given = Vec::new();
+    let mut allocated = Vec::new();
     for number in 1..=6 {
         cluster.put(task(number, &web, 1));
         allocate(&mut allocator, &mut cluster);
-        given.push(cluster.task(number).networks[0].address);
+        allocated.push(cluster.task(number).networks[0].address);
         cluster.report(TaskId::from_bits(number), TaskState::Failed);
     }
-    let different: BTreeSet<IpNet> = given.iter().copied().collect();
-    assert_eq!(different.len(), given.len(), "{given:?}");
+    let different: BTreeSet<IpNet> = allocated.iter().copied().collect();
+    assert_eq!(different.len(), allocated.len(), "{allocated:?}");
 }
 
 #[test]
@@ -129,8 +129,8 @@ fn dynamic_addresses_respect_ip_range_and_reservations() {
     let held: BTreeSet<IpAddr> = held(&cluster).into_iter().collect();
     // Expect the gateway, the static address and the free addresses in the range. 10.9.0.15 is the
     // broadcast address.
-    let given = [1, 4, 8, 9, 11, 12, 13, 14].map(|last| ip(&format!("10.9.0.{last}")));
-    assert_eq!(held, BTreeSet::from(given));
+    let allocated = [1, 4, 8, 9, 11, 12, 13, 14].map(|last| ip(&format!("10.9.0.{last}")));
+    assert_eq!(held, BTreeSet::from(allocated));
     let waiting: Vec<&str> =
         cluster.store.new_tasks().map(|task| task.status.error.as_str()).collect();
     let full = "network net is full: the range 10.9.0.8/29 of 10.9.0.0/28 has no free address";
@@ -148,8 +148,8 @@ fn rejects_request_for_reserved_address() {
     task_spec_of(&mut web).networks[0].address = "10.9.0.10".to_owned();
     cluster.put(task(1, &web, 1));
     allocate(&mut allocator, &mut cluster);
-    let said = "address 10.9.0.10 of network net is reserved for router";
-    assert_eq!(cluster.task(1).status.error, said);
+    let expected = "address 10.9.0.10 of network net is reserved for router";
+    assert_eq!(cluster.task(1).status.error, expected);
 }
 
 #[test]
@@ -173,7 +173,7 @@ fn a_task_gets_all_of_its_networks_or_none() {
 
 #[test]
 fn static_address_is_allocated_or_error_is_reported() {
-    for (asked, error) in [
+    for (requested, error) in [
         ("10.9.0.9", ""),
         ("10.9.1.9", "address 10.9.1.9 is not in network net (10.9.0.0/28)"),
         ("nine", "\"nine\" is not an address (network net)"),
@@ -181,21 +181,21 @@ fn static_address_is_allocated_or_error_is_reported() {
     ] {
         let mut allocator = Allocator::default();
         let (mut cluster, mut web) = on_network("10.9.0.0/28");
-        task_spec_of(&mut web).networks[0].address = asked.to_owned();
+        task_spec_of(&mut web).networks[0].address = requested.to_owned();
         cluster.put(task(1, &web, 1));
         cluster.put(task(2, &web, 2));
         allocate(&mut allocator, &mut cluster);
-        assert_eq!(cluster.task(1).status.error, error, "{asked}");
+        assert_eq!(cluster.task(1).status.error, error, "{requested}");
         // At most one of two tasks that request the same address gets it.
-        assert_ne!(cluster.task(2).status.error, "", "{asked}");
+        assert_ne!(cluster.task(2).status.error, "", "{requested}");
         let got = cluster.task(1).networks.first().map(|held| held.address.to_string());
-        assert_eq!(got, error.is_empty().then(|| format!("{asked}/28")));
+        assert_eq!(got, error.is_empty().then(|| format!("{requested}/28")));
     }
 }
 
 #[test]
 fn static_ipv6_address_selects_paired_ipv4_address() {
-    for (asked, asked6, got) in [
+    for (requested, requested6, got) in [
         ("", "fd00:9::9", Ok("10.9.0.9/28")),
         ("", "fd00:9::1", Err("address fd00:9::1 of network net is the gateway address")),
         ("", "fd00:9::", Err("address fd00:9:: of network net is not a host address")),
@@ -203,13 +203,15 @@ fn static_ipv6_address_selects_paired_ipv4_address() {
         (
             "10.9.0.8",
             "fd00:9::9",
-            Err(
-                "address fd00:9::9 of network net is paired with 10.9.0.9; the IPv6 address for \
-                 10.9.0.8 is fd00:9::8",
-            ),
+            Err("address fd00:9::9 of network net is paired with 10.9.0.9; the IPv6 address for \
+                 10.9.0.8 is fd00:9::8"),
         ),
         ("10.8.0.1", "fd00:9::9", Err("address 10.8.0.1 is not in network net (10.9.0.0/28)")),
-        ("", "fd00:9::10", Err("address fd00:9::10 of network net has no corresponding address in 10.9.0.0/28")),
+        (
+            "",
+            "fd00:9::10",
+            Err("address fd00:9::10 of network net has no corresponding address in 10.9.0.0/28"),
+        ),
         ("", "fd00:8::9", Err("address fd00:8::9 is not in network net (fd00:9::/64)")),
         ("", "nine", Err("\"nine\" is not an IPv6 address (network net)")),
     ] {
@@ -217,13 +219,13 @@ fn static_ipv6_address_selects_paired_ipv4_address() {
         let (mut cluster, mut web) = on_network("10.9.0.0/28");
         cluster.put(dual_stack(network(1, "net", "10.9.0.0/28"), "fd00:9::/64"));
         let wanted = &mut task_spec_of(&mut web).networks[0];
-        (wanted.address, wanted.address6) = (asked.to_owned(), asked6.to_owned());
+        (wanted.address, wanted.address6) = (requested.to_owned(), requested6.to_owned());
         cluster.put(task(1, &web, 1));
         allocate(&mut allocator, &mut cluster);
         let task = cluster.task(1);
         let held = task.networks.first().map(|held| held.address.to_string());
         let held = held.ok_or(task.status.error.clone());
-        assert_eq!(held.as_deref().map_err(String::as_str), got, "{asked} {asked6}");
+        assert_eq!(held.as_deref().map_err(String::as_str), got, "{requested} {requested6}");
     }
     let mut allocator = Allocator::default();
     let (mut cluster, mut web) = on_network("10.9.0.0/28");
@@ -248,7 +250,7 @@ fn each_address_has_unique_ipv6_address() {
             }
             let net = cluster.store.network(NetworkId::from_bits(1)).unwrap();
             let held = held(&cluster);
-            let seconds: BTreeSet<_> = held.iter().filter_map(|one| net.second(*one)).collect();
+            let seconds: BTreeSet<_> = held.iter().filter_map(|one| net.ipv6_for(*one)).collect();
             assert_eq!(seconds.len(), held.len(), "seed {seed}: {held:?}");
             assert!(seconds.iter().all(|one| net.subnet6.unwrap().contains(one)));
         }
@@ -318,8 +320,8 @@ fn subnets_avoid_other_networks_and_host_routes() {
                 assert!(network.gateway.is_some_and(|gateway| subnet.contains(&gateway)));
                 taken.push(subnet);
             }
-            let given = |network: &&Arc<Network>| network.subnet.is_some();
-            for old in kept.iter().filter(given) {
+            let allocated = |network: &&Arc<Network>| network.subnet.is_some();
+            for old in kept.iter().filter(allocated) {
                 assert!(networks.contains(old), "seed {seed}: {} has changed", old.spec.name);
             }
             kept = networks;
@@ -342,12 +344,16 @@ fn host_routes_cannot_block_allocation() {
         cluster.put(network(number, &format!("net-{number}"), ""));
         allocate(&mut allocator, &mut cluster);
     }
-    let given: Vec<String> = cluster
+    let allocated: Vec<String> = cluster
         .store
         .networks()
         .filter_map(|network| network.subnet.map(|subnet| subnet.to_string()))
         .collect();
-    assert_eq!(given, ["10.208.16.0/22", "10.208.20.0/22"], "expected subnets that overlap only one host's routes");
+    assert_eq!(
+        allocated,
+        ["10.208.16.0/22", "10.208.20.0/22"],
+        "expected subnets that overlap only one host's routes"
+    );
 }
 
 #[test]
@@ -363,8 +369,8 @@ fn worker_routes_cannot_steer_subnet_choice() {
         cluster.put(worker);
         cluster.put(network(1, "net", ""));
         allocate(&mut Allocator::default(), &mut cluster);
-        let given = cluster.store.networks().find_map(|network| network.subnet);
-        assert_eq!(given, expected.parse().ok(), "{routes:?}");
+        let allocated = cluster.store.networks().find_map(|network| network.subnet);
+        assert_eq!(allocated, expected.parse().ok(), "{routes:?}");
     }
 }
 
@@ -456,15 +462,15 @@ fn allocates_first_free_port_in_range() {
     cluster.put(publishing(3, vec![range(8000, 8002)]));
     allocate(&mut allocator, &mut cluster);
     assert_eq!((published(&cluster, 2), published(&cluster, 3)), (vec![8001], vec![8002]));
-    let refused = clash(&cluster.store, "web-4", &[range(8000, 8002)]).unwrap();
+    let refused = find_port_conflict(&cluster.store, "web-4", &[range(8000, 8002)]).unwrap();
     assert_eq!((refused.port, refused.owner.as_str()), (8000, "web-1"));
-    assert_eq!(clash(&cluster.store, "web-4", &[range(8000, 8003)]), None);
+    assert_eq!(find_port_conflict(&cluster.store, "web-4", &[range(8000, 8003)]), None);
     // Skip fixed ports that the same service lists later. A fixed port at the start of the dynamic
     // range conflicts like any other.
     cluster.put(publishing(5, vec![range(9000, 9001), port(9000), port(30_000)]));
     allocate(&mut allocator, &mut cluster);
     assert_eq!(published(&cluster, 5), [9001, 9000, 30_000]);
-    assert!(clash(&cluster.store, "web-4", &[port(30_000)]).is_some());
+    assert!(find_port_conflict(&cluster.store, "web-4", &[port(30_000)]).is_some());
     // An allocated port is kept as long as it is within the range.
     cluster.delete(Key::Service(ServiceId::from_bits(1)));
     allocate(&mut allocator, &mut cluster);
@@ -516,7 +522,7 @@ fn a_port_belongs_to_one_service_by_number_protocol_and_address() {
         ("web-2", port(0), false),
         ("web-1", port(80), false),
     ] {
-        let clash = clash(&cluster.store, name, std::slice::from_ref(&wanted));
+        let clash = find_port_conflict(&cluster.store, name, std::slice::from_ref(&wanted));
         let owner = clash.map(|clash| (clash.port, clash.owner));
         let expected = taken.then(|| (wanted.published_port, "web-1".to_owned()));
         assert_eq!(owner, expected, "{name}: {wanted:?}");
@@ -536,13 +542,16 @@ fn node_assigned_port_is_reserved_until_task_terminates() {
         cluster.put(running);
     }
     let refused = |cluster: &Cluster, port: PortSpec| {
-        clash(&cluster.store, "web-3", &[port]).map(|clash| clash.to_string())
+        find_port_conflict(&cluster.store, "web-3", &[port]).map(|clash| clash.to_string())
     };
-    let words = "port 50051/tcp is already published by service web-1 (assigned dynamically to one of \
+    let expected = "port 50051/tcp is already published by service web-1 (assigned dynamically to one of \
          its tasks)";
-    assert_eq!(refused(&cluster, port(50_051)).as_deref(), Some(words));
+    assert_eq!(refused(&cluster, port(50_051)).as_deref(), Some(expected));
     assert_eq!(refused(&cluster, host_port(50_051)), None, "a host-mode port can use another node");
-    assert!(clash(&cluster.store, "web-1", &[port(50_051)]).is_some(), "the port also conflicts within its own service");
+    assert!(
+        find_port_conflict(&cluster.store, "web-1", &[port(50_051)]).is_some(),
+        "the port also conflicts within its own service"
+    );
     cluster.put(publishing(3, vec![port(0)]));
     allocate(&mut Allocator::default(), &mut cluster);
     assert_eq!(published(&cluster, 3), [30_001]);
@@ -557,9 +566,9 @@ fn subnet_is_not_reused_while_node_is_down() {
         let net = dual_stack(network(number, "net", ""), "");
         cluster.put(net.clone());
         allocate(&mut Allocator::default(), cluster);
-        let given = Arc::clone(cluster.store.network(net.id).unwrap());
+        let allocated = Arc::clone(cluster.store.network(net.id).unwrap());
         cluster.delete(Key::Network(net.id));
-        (given.subnet.unwrap(), given.subnet6.unwrap())
+        (allocated.subnet.unwrap(), allocated.subnet6.unwrap())
     };
     cluster.put(node(1));
     let first = ranges(&mut cluster, 1);

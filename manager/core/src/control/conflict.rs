@@ -10,7 +10,7 @@ use crate::store::{Change, Conflict, Key, Object, Store};
 
 /// Splits a failed pass into the services to requeue and the changes to retry. Returns `None` if
 /// the conflict cannot be attributed to specific services.
-pub(super) fn divide(
+pub(super) fn split(
     store: &Store,
     changes: Vec<Change>,
     conflict: &Conflict,
@@ -21,7 +21,7 @@ pub(super) fn divide(
         Conflict::Taken { by, .. } | Conflict::Missing { by, .. } => *by,
         Conflict::InUse { .. } => return None,
     };
-    let given_up: BTreeSet<ServiceId> = match key {
+    let requeued: BTreeSet<ServiceId> = match key {
         Key::Node(_) => {
             let there = changes.iter().filter(|change| node_of(change) == Some(key));
             there.filter_map(|change| service_of(store, change)).collect()
@@ -31,15 +31,16 @@ pub(super) fn divide(
             about.filter_map(|change| service_of(store, change)).collect()
         }
     };
-    if given_up.is_empty() {
+    if requeued.is_empty() {
         return None;
     }
     let stays =
-        |change: &Change| service_of(store, change).is_none_or(|id| !given_up.contains(&id));
-    let mut left: Vec<Change> = changes.into_iter().filter(stays).collect();
-    let nodes: BTreeSet<Key> = left.iter().filter_map(node_of).collect();
-    left.retain(|change| !matches!(change, Change::Expect { key, .. } if !nodes.contains(key)));
-    Some((given_up, left))
+        |change: &Change| service_of(store, change).is_none_or(|id| !requeued.contains(&id));
+    let mut remaining: Vec<Change> = changes.into_iter().filter(stays).collect();
+    let nodes: BTreeSet<Key> = remaining.iter().filter_map(node_of).collect();
+    remaining
+        .retain(|change| !matches!(change, Change::Expect { key, .. } if !nodes.contains(key)));
+    Some((requeued, remaining))
 }
 
 /// Returns the service that a change belongs to.

@@ -9,7 +9,7 @@ use shoal_proto::v1::TaskSpec;
 use crate::store::{Service, Store};
 
 #[derive(Debug, Default)]
-pub(super) struct Followers {
+pub(super) struct DependentIndex {
     /// Dependent services, keyed by the name of their dependency.
     dependents: BTreeMap<String, BTreeSet<ServiceId>>,
     global: BTreeSet<ServiceId>,
@@ -17,17 +17,17 @@ pub(super) struct Followers {
     dependencies: BTreeMap<ServiceId, Vec<String>>,
 }
 
-impl Followers {
-    pub(super) fn of(store: &Store) -> Self {
-        let mut followers = Self::default();
-        store.services().for_each(|service| followers.put(service));
-        followers
+impl DependentIndex {
+    pub(super) fn from_store(store: &Store) -> Self {
+        let mut index = Self::default();
+        store.services().for_each(|service| index.put(service));
+        index
     }
 
     pub(super) fn put(&mut self, service: &Service) {
         self.remove(service.id);
         let names = service.spec.depends_on.iter().map(|dependency| dependency.service.as_str());
-        let companions = service.spec.task.iter().flat_map(TaskSpec::companions);
+        let companions = service.spec.task.iter().flat_map(TaskSpec::colocated_services);
         let names: Vec<String> = names.chain(companions).map(str::to_owned).collect();
         for name in &names {
             self.dependents.entry(name.clone()).or_default().insert(service.id);

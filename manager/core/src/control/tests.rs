@@ -19,7 +19,7 @@ use shoal_proto::v1::{
 use super::{Control, merge};
 use crate::deploy::{deploy_stack, remove_stack, roll_back_service};
 use crate::lookup;
-use crate::revision::KEPT;
+use crate::revision::MAX_REVISIONS;
 use crate::store::{self, Change, Key, Object, Task};
 use crate::testing::{
     Cluster, Lcg, declared, node, port, service, service_spec, stack, stack_spec,
@@ -75,7 +75,7 @@ impl Leader {
     fn settle(&mut self) {
         for _ in 0..200 {
             let (changed, wake_at) = self.pass();
-            let events = self.cluster.agents();
+            let events = self.cluster.run_agents();
             self.control.observe(&self.cluster.store, &events);
             if changed || !events.is_empty() {
                 continue;
@@ -85,12 +85,15 @@ impl Leader {
                 None => return,
             }
         }
-        panic!("the cluster did not converge: {:#?}", self.cluster.store.tasks().collect::<Vec<_>>());
+        panic!(
+            "the cluster did not converge: {:#?}",
+            self.cluster.store.tasks().collect::<Vec<_>>()
+        );
     }
 
     /// Asserts that every service matches its spec and that a new leader would change nothing.
     #[track_caller]
-    fn assert_as_wanted(&mut self, case: &str) {
+    fn assert_converged(&mut self, case: &str) {
         let store = &self.cluster.store;
         for service in store.services() {
             let up = |task: &Task| {
@@ -140,28 +143,28 @@ fn converges_after_deploy_update_failure_and_removal() {
     let mut spec = app();
     leader.deploy(&spec);
     leader.settle();
-    leader.assert_as_wanted("deployed");
+    leader.assert_converged("deployed");
 
     declared(&mut spec, "web").mode = replicas(5);
     leader.deploy(&spec);
     leader.settle();
-    leader.assert_as_wanted("scaled");
+    leader.assert_converged("scaled");
 
     set_image(&mut spec, "web", "app:2");
     leader.deploy(&spec);
     leader.settle();
-    leader.assert_as_wanted("updated");
+    leader.assert_converged("updated");
 
     leader.fail("app_web.2");
     leader.fail("app_db.1");
     leader.settle();
-    leader.assert_as_wanted("failed");
+    leader.assert_converged("failed");
 
     spec.services.retain(|service| service.name == "web");
     declared(&mut spec, "web").depends_on.clear();
     leader.deploy(&spec);
     leader.settle();
-    leader.assert_as_wanted("without db");
+    leader.assert_converged("without db");
     assert_eq!(leader.cluster.store.services().count(), 1);
 
     let stack = leader.cluster.store.stack_by_name("app").expect("it was deployed").clone();
@@ -198,13 +201,13 @@ fn converges_after_random_changes() {
             // Make another change while the first is in progress.
             for _ in 0..random.below(4) {
                 leader.pass();
-                let events = leader.cluster.agents();
+                let events = leader.cluster.run_agents();
                 leader.control.observe(&leader.cluster.store, &events);
             }
             declared(&mut spec, "web").mode = replicas(random.below(6));
             leader.deploy(&spec);
             leader.settle();
-            leader.assert_as_wanted(&format!("seed {seed}, step {step}, {what}"));
+            leader.assert_converged(&format!("seed {seed}, step {step}, {what}"));
         }
     }
 }
@@ -245,7 +248,7 @@ fn pending_tasks_report_missing_nodes() {
     let events = leader.cluster.put(node(1));
     leader.control.observe(&leader.cluster.store, &events);
     leader.settle();
-    leader.assert_as_wanted("with a node");
+    leader.assert_converged("with a node");
 }
 
 #[test]
@@ -303,7 +306,7 @@ fn removed_stack_releases_shared_payloads_in_batches() {
         };
         let written = leader.cluster.store.payloads().filter(written).count();
         assert!(written <= 4, "{written} MiB in one entry");
-        let events = leader.cluster.agents();
+        let events = leader.cluster.run_agents();
         leader.control.observe(&leader.cluster.store, &events);
     }
     let store = &leader.cluster.store;
@@ -336,7 +339,7 @@ fn old_task_keeps_running_while_replacement_waits_for_dependency() {
     };
     assert_eq!(leader.cluster.store.service_tasks(web.id).filter(runs).count(), 3);
     leader.settle();
-    leader.assert_as_wanted("db runs");
+    leader.assert_converged("db runs");
 }
 
 #[test]
@@ -351,10 +354,10 @@ fn a_restart_waits_for_its_delay_and_no_longer() {
     leader.fail("app_web.1");
     let due = leader.cluster.now + delay;
     assert_eq!(leader.pass(), (true, Some(due)));
-    assert!(leader.cluster.agents().is_empty(), "it started early");
+    assert!(leader.cluster.run_agents().is_empty(), "it started early");
     leader.settle();
     assert_eq!(leader.cluster.now, due);
-    leader.assert_as_wanted("after the delay");
+    leader.assert_converged("after the delay");
 }
 
 #[test]
@@ -365,11 +368,11 @@ fn update_completes_with_exclusive_host_port() {
     declared(&mut spec, "web").ports = vec![PortSpec { mode, ..port(8080) }];
     leader.deploy(&spec);
     leader.settle();
-    leader.assert_as_wanted("deployed");
+    leader.assert_converged("deployed");
     set_image(&mut spec, "web", "app:2");
     leader.deploy(&spec);
     leader.settle();
-    leader.assert_as_wanted("updated");
+    leader.assert_converged("updated");
 }
 
 #[test]
@@ -387,11 +390,11 @@ fn update_completes_with_exhausted_generic_resource() {
     task.generic_reservations = vec![reservation];
     leader.deploy(&spec);
     leader.settle();
-    leader.assert_as_wanted("deployed");
+    leader.assert_converged("deployed");
     set_image(&mut spec, "web", "app:2");
     leader.deploy(&spec);
     leader.settle();
-    leader.assert_as_wanted("updated");
+    leader.assert_converged("updated");
     let running = lookup::task(&leader.cluster.store, "app_web.1").expect("web has a task");
     assert_eq!(running.generic_resources, host.description.generic_resources);
 }
@@ -440,18 +443,18 @@ fn merge_yields_one_change_per_object_against_committed_versions() {
     cluster.put(service(1, "web", 1));
     let put = |expected, object: Object| Change::Put { expected, object };
     let last: Object = service(1, "web", 3).into();
-    let made = service(2, "created and deleted", 1);
+    let transient = service(2, "created and deleted", 1);
     let new: Object = service(3, "new", 1).into();
     let app = Key::Stack(stack(1, "app").id);
     // Versions of 10 and above are provisional versions from the pass's view.
     let merged = merge(
         &cluster.store,
         vec![
-            put(0, made.clone().into()),
+            put(0, transient.clone().into()),
             put(2, service(1, "web", 2).into()),
             put(0, new.clone()),
             put(10, last.clone()),
-            Change::Delete { expected: 11, key: Key::Service(made.id) },
+            Change::Delete { expected: 11, key: Key::Service(transient.id) },
             put(11, new.clone()),
             Change::Delete { expected: 1, key: app },
         ],
@@ -478,7 +481,7 @@ fn large_deploy_completes_in_batches() {
             leader.cluster.with(|store, context| control.run(store, Duration::ZERO, context));
         let changed = pass.changes.iter().filter_map(Change::changed);
         let tasks = changed.filter(|key| matches!(key, Key::Task(_))).count();
-        assert!(tasks <= super::MOST, "{tasks}");
+        assert!(tasks <= super::MAX_BATCH_SIZE, "{tasks}");
         if pass.changes.is_empty() && pass.wake_at.is_none_or(|at| at > leader.cluster.now) {
             break;
         }
@@ -509,10 +512,10 @@ fn commits_with_more_nodes_than_batch_limit() {
 #[test]
 fn removes_service_with_more_tasks_than_batch_limit() {
     let mut leader = Leader::new(3);
-    leader.control.most = 4;
+    leader.control.batch_limit = 4;
     leader.deploy(&app());
     leader.settle();
-    leader.assert_as_wanted("deployed");
+    leader.assert_converged("deployed");
     let stack = leader.cluster.store.stack_by_name("app").expect("it was deployed").clone();
     let ((), changes) =
         leader.cluster.propose(|_, context, changes| remove_stack(&stack, context, changes));
@@ -540,9 +543,9 @@ fn network_is_retained_while_revision_references_it() {
     assert_eq!(back, Ok(1));
     leader.commit(changes);
     leader.settle();
-    leader.assert_as_wanted("rolled back");
+    leader.assert_converged("rolled back");
 
-    for number in 0..KEPT {
+    for number in 0..MAX_REVISIONS {
         assert!(is_there(&leader));
         set_image(&mut spec, "web", &format!("app:{number}"));
         leader.deploy(&spec);
@@ -566,9 +569,10 @@ fn stack_removal_keeps_networks_used_by_others() {
     leader.commit(changes);
     leader.settle();
     assert_eq!(leader.cluster.store.stack_by_name("app"), None);
-    let net = leader.cluster.store.network_by_name("app_net").expect("the guest stack uses the network");
+    let net =
+        leader.cluster.store.network_by_name("app_net").expect("the guest stack uses the network");
     assert_eq!(net.stack, None);
-    leader.assert_as_wanted("after removing the owning stack");
+    leader.assert_converged("after removing the owning stack");
 }
 
 #[test]
@@ -600,7 +604,7 @@ fn large_stack_is_removed_in_batches() {
     let ((), changes) =
         leader.cluster.propose(|_, context, changes| remove_stack(&app, context, changes));
     leader.commit(changes);
-    (0..20).for_each(|_| leader.control.decide_less());
+    (0..20).for_each(|_| leader.control.shrink_batch());
     assert!(leader.pass().1.is_some(), "there is more to do");
     assert_eq!(leader.cluster.store.services().filter(|service| service.removing).count(), 1);
     leader.settle();

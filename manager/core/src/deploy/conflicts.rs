@@ -10,22 +10,22 @@ use crate::store::{Service, Store, container_name};
 /// Checks that the service's published ports and container name are available.
 pub(super) fn check_claims(store: &Store, spec: &ServiceSpec) -> Result<(), DeployError> {
     check_container_name(store, spec, |_| false)?;
-    match allocator::clash(store, &spec.name, &spec.ports) {
+    match allocator::find_port_conflict(store, &spec.name, &spec.ports) {
         Some(clash) => Err(DeployError::Port { service: spec.name.clone(), clash }),
         None => Ok(()),
     }
 }
 
-/// Checks that the container name is available. `gives_up` reports whether its current owner
+/// Checks that the container name is available. `releases_name` reports whether its current owner
 /// releases it in the same change.
 pub(super) fn check_container_name(
     store: &Store,
     spec: &ServiceSpec,
-    gives_up: impl Fn(&Service) -> bool,
+    releases_name: impl Fn(&Service) -> bool,
 ) -> Result<(), DeployError> {
     let Some(name) = container_name(spec) else { return Ok(()) };
     match store.service_by_container(name) {
-        Some(owner) if owner.spec.name != spec.name && !gives_up(owner) => {
+        Some(owner) if owner.spec.name != spec.name && !releases_name(owner) => {
             Err(DeployError::ContainerName {
                 service: spec.name.clone(),
                 name: name.clone(),

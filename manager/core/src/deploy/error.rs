@@ -3,7 +3,7 @@
 use shoal_proto::v1::PayloadKind;
 
 use super::SpecError;
-use crate::allocator::PortClash;
+use crate::allocator::PortInUse;
 use crate::lookup::LookupError;
 use crate::network::NetworkError;
 use crate::payload::PayloadError;
@@ -20,7 +20,7 @@ pub enum DeployError {
         /// The service that requests the port.
         service: String,
         /// The conflicting port and its owner.
-        clash: PortClash,
+        clash: PortInUse,
     },
     /// The container name is already used by another service.
     #[error(
@@ -49,7 +49,7 @@ pub enum DeployError {
         "network {name} already has {has}, which cannot be changed because tasks may be using \
          it; deploy the network under another name, or remove the stack first"
     )]
-    Ranges {
+    ImmutableAddresses {
         /// The network name.
         name: String,
         /// The current setting that the spec would change.
@@ -85,7 +85,7 @@ pub enum DeployError {
     },
     /// A service or network with this name exists outside the stack.
     #[error("the {kind} name {name} is already in use outside stack {stack}")]
-    Foreign {
+    NotInStack {
         /// The object type, such as "service" or "network".
         kind: &'static str,
         /// The full name.
@@ -123,19 +123,19 @@ pub enum DeployError {
     },
     /// A service with this name is still being removed.
     #[error("service {name} is being removed; try again when its tasks have stopped")]
-    Leaving {
+    NamePendingRemoval {
         /// The service name.
         name: String,
     },
     /// A service with this name already exists.
     #[error("a service named {name} already exists")]
-    Taken {
+    AlreadyExists {
         /// The service name.
         name: String,
     },
     /// An immutable property of the service would change.
     #[error("service {service}: {what} cannot be changed; remove and recreate the service")]
-    Fixed {
+    Immutable {
         /// The service.
         service: String,
         /// The immutable property: "its name" or "its mode".
@@ -154,9 +154,7 @@ pub enum DeployError {
     #[error(transparent)]
     Network(#[from] LookupError),
     /// The service was modified concurrently.
-    #[error(
-        "service {service} was modified concurrently; inspect it and try again"
-    )]
+    #[error("service {service} was modified concurrently; inspect it and try again")]
     Stale {
         /// The service.
         service: String,

@@ -1,10 +1,10 @@
 //! Handles the `host` and `none` network modes of services. They can be requested as networks, as
 //! in Swarm, or with `network_mode`, as in compose files.
 
-use shoal_proto::spec::colocation::OF_SERVICE;
+use shoal_proto::spec::colocation::SERVICE_MODE_PREFIX;
 use shoal_proto::v1::ServiceSpec;
 
-use super::validate::{SpecError, broken};
+use super::validate::{SpecError, invalid};
 use crate::store::Store;
 
 /// Network modes that can be specified in place of a network.
@@ -15,16 +15,19 @@ const MODES: [&str; 2] = ["host", "none"];
 /// # Errors
 ///
 /// Returns an error if the mode is unknown or is combined with other networks or published ports.
-pub(super) fn settle(
+pub(super) fn resolve_network_mode(
     spec: &mut ServiceSpec,
     mode_of: impl Fn(&str) -> Option<&'static str>,
 ) -> Result<(), SpecError> {
     let object = format!("service {:?}", spec.name);
     let Some(task) = &mut spec.task else { return Ok(()) };
-    let asked = task.networks.iter().find_map(|attached| mode_of(&attached.network_id));
-    if let Some(mode) = asked {
+    let requested = task.networks.iter().find_map(|attached| mode_of(&attached.network_id));
+    if let Some(mode) = requested {
         if task.networks.len() > 1 {
-            return Err(broken(&object, format!("network {mode} cannot be combined with other networks")));
+            return Err(invalid(
+                &object,
+                format!("network {mode} cannot be combined with other networks"),
+            ));
         }
         task.networks.clear();
         mode.clone_into(&mut task.container.get_or_insert_default().network_mode);
@@ -33,24 +36,28 @@ pub(super) fn settle(
     if mode.is_empty() {
         return Ok(());
     }
-    let is_shared = mode.starts_with(OF_SERVICE);
+    let is_shared = mode.starts_with(SERVICE_MODE_PREFIX);
     if !MODES.contains(&mode) && !is_shared {
         let known = MODES.join(", ");
-        let rule = format!("network mode {mode:?} is unknown; valid values: {known} and service:NAME");
-        return Err(broken(&object, rule));
+        let rule =
+            format!("network mode {mode:?} is unknown; valid values: {known} and service:NAME");
+        return Err(invalid(&object, rule));
     }
     if !task.networks.is_empty() {
-        return Err(broken(&object, format!("network {mode} cannot be combined with other networks")));
+        return Err(invalid(
+            &object,
+            format!("network {mode} cannot be combined with other networks"),
+        ));
     }
     if !spec.ports.is_empty() {
-        let why = match mode {
+        let reason = match mode {
             "host" => "the container listens directly on the node's ports",
             _ if is_shared => "publish them on that service instead",
             _ => "the container is not reachable",
         };
-        return Err(broken(
+        return Err(invalid(
             &object,
-            format!("cannot publish ports with network mode {mode}: {why}"),
+            format!("cannot publish ports with network mode {mode}: {reason}"),
         ));
     }
     Ok(())

@@ -18,7 +18,7 @@ pub(super) type Renamed<'a> = BTreeMap<String, &'a Arc<Service>>;
 /// Evidence that a new service is a renamed old service, from weakest to strongest. The image
 /// repository must always match, because a different application could not use the old data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Likeness {
+enum Similarity {
     /// Both write to the same volume or host directory.
     Files,
     /// Both use the same published port or container name.
@@ -28,21 +28,21 @@ enum Likeness {
 }
 
 /// Matches the new services in `specs` against the services in `gone` to find renames.
-pub(super) fn successors<'a>(
+pub(super) fn detect_renames<'a>(
     store: &'a Store,
     specs: &[ServiceSpec],
     gone: &BTreeSet<ServiceId>,
 ) -> Renamed<'a> {
-    let mut alike = Vec::new();
+    let mut candidates = Vec::new();
     for spec in specs.iter().filter(|spec| store.service_by_name(&spec.name).is_none()) {
         for old in gone.iter().filter_map(|id| store.service(*id)) {
-            let likeness = likeness(old, spec);
-            alike.extend(likeness.map(|likeness| (likeness, &spec.name, old)));
+            let likeness = similarity(old, spec);
+            candidates.extend(likeness.map(|likeness| (likeness, &spec.name, old)));
         }
     }
-    alike.sort_by_key(|(likeness, name, old)| (Reverse(*likeness), *name, &old.spec.name));
+    candidates.sort_by_key(|(likeness, name, old)| (Reverse(*likeness), *name, &old.spec.name));
     let mut renamed = Renamed::new();
-    for (_, name, old) in alike {
+    for (_, name, old) in candidates {
         let is_taken = renamed.values().any(|one| one.id == old.id);
         if !is_taken && !renamed.contains_key(name) {
             renamed.insert(name.clone(), old);
@@ -51,24 +51,26 @@ pub(super) fn successors<'a>(
     renamed
 }
 
-fn likeness(old: &Service, new: &ServiceSpec) -> Option<Likeness> {
+fn similarity(old: &Service, new: &ServiceSpec) -> Option<Similarity> {
     let (task, next) = (old.spec.task.as_ref()?, new.task.as_ref()?);
     let (own, other) = (task.container.as_ref()?, next.container.as_ref()?);
-    if !validate::is_of_mode(old, new) || repository(&own.image) != repository(&other.image) {
+    if !validate::has_same_mode(old, new) || repository(&own.image) != repository(&other.image) {
         return None;
     }
     let port = |port: &PortSpec| (port.published_port, port.protocol);
     let ports: BTreeSet<_> = old.published().map(|one| port(&one)).collect();
     let name = container_name(&old.spec);
-    let written: BTreeSet<_> = written(own).collect();
-    if unnamed(task) == unnamed(next) {
-        Some(Likeness::Task)
+    let writable: BTreeSet<_> = writable_sources(own).collect();
+    if without_aliases(task) == without_aliases(next) {
+        Some(Similarity::Task)
     } else if new.ports.iter().any(|one| one.published_port != 0 && ports.contains(&port(one)))
         || name.is_some() && name == container_name(new)
     {
-        Some(Likeness::Claim)
+        Some(Similarity::Claim)
     } else {
-        self::written(other).any(|source| written.contains(source)).then_some(Likeness::Files)
+        self::writable_sources(other)
+            .any(|source| writable.contains(source))
+            .then_some(Similarity::Files)
     }
 }
 
@@ -83,14 +85,14 @@ fn repository(image: &str) -> &str {
 }
 
 /// Returns the task spec without its network aliases, which include the service name.
-fn unnamed(task: &TaskSpec) -> TaskSpec {
+fn without_aliases(task: &TaskSpec) -> TaskSpec {
     let mut task = task.clone();
     task.networks.iter_mut().for_each(|attached| attached.aliases.clear());
     task
 }
 
 /// Returns the named volumes and host paths that the container mounts writable.
-fn written(container: &ContainerSpec) -> impl Iterator<Item = &str> {
+fn writable_sources(container: &ContainerSpec) -> impl Iterator<Item = &str> {
     let has_files = |mount: &&Mount| matches!(mount.r#type(), MountType::Volume | MountType::Bind);
     let mounts = container.mounts.iter().filter(|mount| !mount.read_only);
     let sources = mounts.filter(has_files).map(|mount| mount.source.as_str());

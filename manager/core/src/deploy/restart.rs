@@ -13,7 +13,7 @@ use crate::store::{Changes, Service, Store};
 
 /// Forces an update of the services in `specs` whose dependencies get new tasks. Services in
 /// `renamed` always get new tasks.
-pub(super) fn within(
+pub(super) fn restart_in_stack(
     store: &Store,
     specs: &mut [ServiceSpec],
     renamed: &Renamed<'_>,
@@ -21,18 +21,18 @@ pub(super) fn within(
 ) {
     let is_renewed = |spec: &&ServiceSpec| {
         let old = store.service_by_name(&spec.name);
-        let has_others = old.is_some_and(|old| {
+        let is_changed = old.is_some_and(|old| {
             let new = revision::with_spec(store, old, (*spec).clone(), "", context);
             new.service.spec_version != old.spec_version
         });
-        has_others || renamed.contains_key(&spec.name)
+        is_changed || renamed.contains_key(&spec.name)
     };
     let mut renewed: BTreeSet<String> =
         specs.iter().filter(is_renewed).map(|spec| spec.name.clone()).collect();
     // Propagate to transitive dependents.
     while let Some(spec) = specs
         .iter_mut()
-        .find(|spec| follows(spec, &renewed) && store.service_by_name(&spec.name).is_some())
+        .find(|spec| needs_restart(spec, &renewed) && store.service_by_name(&spec.name).is_some())
     {
         force(spec);
         renewed.insert(spec.name.clone());
@@ -41,21 +41,21 @@ pub(super) fn within(
 
 /// Forces an update of all transitive `restart: true` dependents of an individually updated
 /// service.
-pub(super) fn dependents(
+pub(super) fn restart_dependents(
     store: &Store,
-    of: &Service,
+    updated: &Service,
     context: &Context<'_>,
     changes: &mut Changes,
 ) {
-    let mut renewed = BTreeSet::from([of.spec.name.clone()]);
+    let mut renewed = BTreeSet::from([updated.spec.name.clone()]);
     let next = |renewed: &BTreeSet<String>| {
         let mut services = store.services().filter(|service| !service.removing);
-        services.find(|service| follows(&service.spec, renewed)).cloned()
+        services.find(|service| needs_restart(&service.spec, renewed)).cloned()
     };
     while let Some(old) = next(&renewed) {
         let mut spec = (*old.spec).clone();
         force(&mut spec);
-        let origin = format!("restarted with {}", of.spec.name);
+        let origin = format!("restarted with {}", updated.spec.name);
         revision::with_spec(store, &old, spec, &origin, context).put(store, context, changes);
         renewed.insert(old.spec.name.clone());
     }
@@ -63,13 +63,13 @@ pub(super) fn dependents(
 
 /// Returns whether `spec` still needs a forced update because of a dependency in `renewed`. Jobs
 /// are not rerun, and services that share the dependency's namespaces are replaced anyway.
-fn follows(spec: &ServiceSpec, renewed: &BTreeSet<String>) -> bool {
-    let shared = spec.task.as_ref().map(TaskSpec::namespaces_of).unwrap_or_default();
-    let is_asked = spec.depends_on.iter().any(|dependency| {
+fn needs_restart(spec: &ServiceSpec, renewed: &BTreeSet<String>) -> bool {
+    let shared = spec.task.as_ref().map(TaskSpec::namespace_services).unwrap_or_default();
+    let is_requested = spec.depends_on.iter().any(|dependency| {
         let name = dependency.service.as_str();
         dependency.restart && renewed.contains(name) && !shared.contains(&name)
     });
-    is_asked && !renewed.contains(&spec.name) && !is_job(spec)
+    is_requested && !renewed.contains(&spec.name) && !is_job(spec)
 }
 
 fn is_job(spec: &ServiceSpec) -> bool {

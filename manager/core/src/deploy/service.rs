@@ -24,12 +24,12 @@ fn resolve_names(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<(), DeployError> {
-    network_mode::settle(spec, |name| mode_of(store, name))?;
+    network_mode::resolve_network_mode(spec, |name| mode_of(store, name))?;
     let task = spec.task.get_or_insert_default();
     for attached in &mut task.networks {
         attached.network_id = lookup::network(store, &attached.network_id)?.id.to_string();
     }
-    attachments::unite(&mut task.networks);
+    attachments::merge_duplicates(&mut task.networks);
     let has_mode = |container: &ContainerSpec| !container.network_mode.is_empty();
     if task.networks.is_empty() && !task.container.as_ref().is_some_and(has_mode) {
         let network_id = default_network(store, context, changes).to_string();
@@ -41,11 +41,11 @@ fn resolve_names(
 
 /// Returns the default network for services that specify none, creating it on first use.
 fn default_network(store: &Store, context: &mut Context<'_>, changes: &mut Changes) -> NetworkId {
-    if let Some(network) = store.network_by_name(allocator::SHARED) {
+    if let Some(network) = store.network_by_name(allocator::DEFAULT_NETWORK) {
         return network.id;
     }
     let id = NetworkId::from_random(context.bits());
-    let name = allocator::SHARED.to_owned();
+    let name = allocator::DEFAULT_NETWORK.to_owned();
     let spec = NetworkSpec { name, attachable: true, ..NetworkSpec::default() };
     changes.create(context, Network::new(id, spec, None));
     id
@@ -66,15 +66,15 @@ pub fn create_service(
     if let Some(other) = store.service_by_name(&spec.name) {
         let name = spec.name;
         return Err(match other.removing {
-            true => DeployError::Leaving { name },
-            false => DeployError::Taken { name },
+            true => DeployError::NamePendingRemoval { name },
+            false => DeployError::AlreadyExists { name },
         });
     }
     resolve_names(store, &mut spec, context, changes)?;
     check_claims(store, &spec)?;
     let id = ServiceId::from_random(context.bits());
     let name = spec.name.clone();
-    revision::first(id, spec, None, &name, context).put(store, context, changes);
+    revision::initial(id, spec, None, &name, context).put(store, context, changes);
     Ok(id)
 }
 
@@ -100,13 +100,13 @@ pub fn update_service(
         return Err(DeployError::Stale { service: name });
     }
     validate::service(&spec, context.now)?;
-    validate::unchangeable(service, &spec)?;
+    validate::immutable_fields(service, &spec)?;
     resolve_names(store, &mut spec, context, changes)?;
     check_claims(store, &spec)?;
     let mut new = revision::with_spec(store, service, spec, "updated", context);
     match new.service.spec_version == service.spec_version {
         true => new.service = revision::resumed(&new.service, context),
-        false => restart::dependents(store, service, context, changes),
+        false => restart::restart_dependents(store, service, context, changes),
     }
     new.put(store, context, changes);
     Ok(())
@@ -131,7 +131,9 @@ pub fn roll_back_service(
         return Err(DeployError::ServiceRemoving { service: name });
     }
     let revision = match number {
-        0 => revision::before(store, service).ok_or(DeployError::OnlyRevision { service: name })?,
+        0 => {
+            revision::previous(store, service).ok_or(DeployError::OnlyRevision { service: name })?
+        }
         number => {
             let kept = store.revisions(service.id);
             let found = kept.into_iter().find(|revision| revision.id.number == number);
@@ -142,10 +144,10 @@ pub fn roll_back_service(
             })?
         }
     };
-    let new = revision::back_to(store, service, revision, "requested by user", context);
+    let new = revision::roll_back_to(store, service, revision, "requested by user", context);
     check_claims(store, &new.service.spec)?;
     if new.service.spec_version != service.spec_version {
-        restart::dependents(store, service, context, changes);
+        restart::restart_dependents(store, service, context, changes);
     }
     new.put(store, context, changes);
     Ok(revision.id.number)
@@ -189,6 +191,6 @@ pub fn scale_service(
 /// Marks a service for removal.
 pub fn remove_service(service: &Service, context: &Context<'_>, changes: &mut Changes) {
     if !service.removing {
-        changes.update(context, service.leaving());
+        changes.update(context, service.marked_for_removal());
     }
 }

@@ -8,23 +8,24 @@ impl DeployError {
     /// Returns the key path that caused the error, such as `services/web/ports`, or `None` if no
     /// specific key is responsible.
     #[must_use]
-    pub fn place(&self, stack: &StackSpec) -> Option<String> {
+    pub fn source_path(&self, stack: &StackSpec) -> Option<String> {
         let service = |name: &str| {
             let mut declared = stack.services.iter();
-            let is_it = |spec: &shoal_proto::v1::ServiceSpec| spec.name == name;
-            let found = declared.find(|one| one.spec.as_ref().is_some_and(is_it))?;
+            let has_name = |spec: &shoal_proto::v1::ServiceSpec| spec.name == name;
+            let found = declared.find(|one| one.spec.as_ref().is_some_and(has_name))?;
             Some(format!("services/{}", found.name))
         };
         let network = |name: &str| {
             let mut declared = stack.networks.iter();
-            let is_it = |spec: &shoal_proto::v1::NetworkSpec| spec.name == name;
-            let found = declared.find(|one| one.spec.as_ref().is_some_and(is_it))?;
+            let has_name = |spec: &shoal_proto::v1::NetworkSpec| spec.name == name;
+            let found = declared.find(|one| one.spec.as_ref().is_some_and(has_name))?;
             Some(format!("networks/{}", found.key))
         };
         let payload = |kind: &str, name: &str| {
             let mut declared = stack.payloads.iter();
-            let is_it = |spec: &PayloadSpec| spec.name == name && spec.kind().to_string() == kind;
-            let found = declared.find(|one| one.spec.as_ref().is_some_and(is_it))?;
+            let has_name =
+                |spec: &PayloadSpec| spec.name == name && spec.kind().to_string() == kind;
+            let found = declared.find(|one| one.spec.as_ref().is_some_and(has_name))?;
             Some(format!("{kind}s/{}", found.key))
         };
         let volume = |name: &str| {
@@ -38,15 +39,14 @@ impl DeployError {
             Self::ContainerName { service: name, .. } => {
                 Some(format!("{}/container_name", service(name)?))
             }
-            Self::Foreign { kind: "service", name, .. } | Self::Fixed { service: name, .. } => {
-                service(name)
-            }
-            Self::Foreign { kind: "network", name, .. } | Self::ExternalNetwork { name } => {
+            Self::NotInStack { kind: "service", name, .. }
+            | Self::Immutable { service: name, .. } => service(name),
+            Self::NotInStack { kind: "network", name, .. } | Self::ExternalNetwork { name } => {
                 network(name)
             }
             Self::SameName { kind, keys, .. } => Some(format!("{kind}s/{}", keys[1])),
-            Self::Ranges { name, .. } => Some(format!("{}/ipam", network(name)?)),
-            Self::Foreign { kind, name, .. } => payload(kind, name),
+            Self::ImmutableAddresses { name, .. } => Some(format!("{}/ipam", network(name)?)),
+            Self::NotInStack { kind, name, .. } => payload(kind, name),
             Self::ExternalPayload { kind, name } => payload(&kind.to_string(), name),
             _ => None,
         }

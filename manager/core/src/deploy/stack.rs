@@ -9,7 +9,7 @@ use shoal_proto::{NetworkId, PayloadId, ServiceId, StackId};
 use super::conflicts::check_container_name;
 use super::network_mode::{self, mode_of};
 use super::{DeployError, attachments, label, rename, restart, validate, volume};
-use crate::allocator::{self, PortClash};
+use crate::allocator::{self, PortInUse};
 use crate::context::Context;
 use crate::network;
 use crate::orchestrator;
@@ -19,7 +19,7 @@ use crate::store::{Changes, Meta, Network, Service, Stack, Store, Task, containe
 
 /// The result of a stack deployment. Services are listed by full name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Deployed {
+pub struct DeploySummary {
     /// The stack.
     pub stack: Option<StackId>,
     /// New services.
@@ -29,7 +29,7 @@ pub struct Deployed {
     /// Services that the spec no longer has.
     pub removed: Vec<String>,
     /// Services missing from the spec that were kept because they may come from another source.
-    pub left: Vec<String>,
+    pub orphaned: Vec<String>,
     /// Renamed services, as (old name, new name).
     pub renamed: Vec<(String, String)>,
 }
@@ -48,7 +48,7 @@ pub fn deploy_stack(
     prune: bool,
     context: &mut Context<'_>,
     changes: &mut Changes,
-) -> Result<Deployed, DeployError> {
+) -> Result<DeploySummary, DeployError> {
     validate::stack(&spec, context.now)?;
     let spec = label::with_stack(spec);
     let old = store.stack_by_name(&spec.name);
@@ -57,12 +57,14 @@ pub fn deploy_stack(
     }
     volume::check(store, old.map(|old| &**old), &spec)?;
     let stack = old.map_or_else(|| StackId::from_random(context.bits()), |old| old.id);
-    let gone = |service: &Service| {
-        !declares(&spec, service) && (prune || old.is_some_and(|old| was_in(old, &spec, service)))
+    let to_remove = |service: &Service| {
+        !declares(&spec, service)
+            && (prune || old.is_some_and(|old| is_from_same_source(old, &spec, service)))
     };
-    let services = store.stack_services(stack).filter(|service| !service.removing && gone(service));
-    let gone: BTreeSet<ServiceId> = services.map(|service| service.id).collect();
-    let mut pass = StackPass { store, spec: &spec, stack, gone, context, changes };
+    let services =
+        store.stack_services(stack).filter(|service| !service.removing && to_remove(service));
+    let to_remove: BTreeSet<ServiceId> = services.map(|service| service.id).collect();
+    let mut pass = StackPass { store, spec: &spec, stack, to_remove, context, changes };
     let networks = pass.networks()?;
     let payloads = pass.payloads()?;
     let mut deployed = pass.services(&networks, &payloads)?;
@@ -98,7 +100,7 @@ fn declares(spec: &StackSpec, service: &Service) -> bool {
 }
 
 /// Returns whether the previous deployment declared the service and had the same source as `new`.
-fn was_in(old: &Stack, new: &StackSpec, service: &Service) -> bool {
+fn is_from_same_source(old: &Stack, new: &StackSpec, service: &Service) -> bool {
     !new.source.is_empty() && old.spec.source == new.source && declares(&old.spec, service)
 }
 
@@ -107,7 +109,7 @@ struct StackPass<'a, 'c, 'r> {
     spec: &'a StackSpec,
     stack: StackId,
     /// Services of the stack that this deployment removes.
-    gone: BTreeSet<ServiceId>,
+    to_remove: BTreeSet<ServiceId>,
     context: &'c mut Context<'r>,
     changes: &'c mut Changes,
 }
@@ -135,7 +137,11 @@ impl StackPass<'_, '_, '_> {
                 }
                 Some(network) if network.stack != Some(self.stack) => {
                     let stack = self.spec.name.clone();
-                    return Err(DeployError::Foreign { kind: "network", name: spec.name, stack });
+                    return Err(DeployError::NotInStack {
+                        kind: "network",
+                        name: spec.name,
+                        stack,
+                    });
                 }
                 Some(network) => {
                     validate::ranges(self.store, network, &spec)?;
@@ -175,7 +181,7 @@ impl StackPass<'_, '_, '_> {
             {
                 if (&first.spec, &first.data) != (&declared.spec, &declared.data) {
                     let keys = [&first.key, &declared.key].map(String::clone);
-                    return Err(DeployError::SameName { kind: payload_word(kind), name, keys });
+                    return Err(DeployError::SameName { kind: kind_name(kind), name, keys });
                 }
                 let known = ids.get(&(kind, first.key.clone())).cloned();
                 ids.extend(known.map(|known| ((kind, declared.key.clone()), known)));
@@ -190,8 +196,8 @@ impl StackPass<'_, '_, '_> {
                 // Project files are content-addressed and shared between stacks.
                 Some(newest) if kind == PayloadKind::Files => newest.id,
                 Some(newest) if newest.stack != Some(self.stack) => {
-                    let (kind, stack) = (payload_word(kind), self.spec.name.clone());
-                    return Err(DeployError::Foreign { kind, name, stack });
+                    let (kind, stack) = (kind_name(kind), self.spec.name.clone());
+                    return Err(DeployError::NotInStack { kind, name, stack });
                 }
                 Some(newest) if *newest.data == *declared.data && *newest.spec == spec => newest.id,
                 _ => {
@@ -210,12 +216,12 @@ impl StackPass<'_, '_, '_> {
         &mut self,
         networks: &BTreeMap<String, NetworkId>,
         payloads: &Payloads,
-    ) -> Result<Deployed, DeployError> {
-        let mut deployed = Deployed::default();
+    ) -> Result<DeploySummary, DeployError> {
+        let mut deployed = DeploySummary::default();
         let mut specs = Vec::with_capacity(self.spec.services.len());
         for declared in &self.spec.services {
             let mut spec = declared.spec.clone().unwrap_or_default();
-            network_mode::settle(&mut spec, |key| {
+            network_mode::resolve_network_mode(&mut spec, |key| {
                 let network = self.spec.networks.iter().find(|network| network.key == key)?;
                 let name = &network.spec.as_ref()?.name;
                 mode_of(self.store, name).filter(|_| network.external)
@@ -232,20 +238,20 @@ impl StackPass<'_, '_, '_> {
             }
             specs.push(spec);
         }
-        let renamed = rename::successors(self.store, &specs, &self.gone);
-        restart::within(self.store, &mut specs, &renamed, self.context);
+        let renamed = rename::detect_renames(self.store, &specs, &self.to_remove);
+        restart::restart_in_stack(self.store, &mut specs, &renamed, self.context);
         for (declared, spec) in self.spec.services.iter().zip(specs) {
             let name = spec.name.clone();
-            if let Some(clash) = allocator::clash(self.store, &name, &spec.ports)
-                && (clash.is_picked || !self.gives_up(&clash))
+            if let Some(clash) = allocator::find_port_conflict(self.store, &name, &spec.ports)
+                && (clash.is_picked || !self.releases_port(&clash))
             {
                 return Err(DeployError::Port { service: name, clash });
             }
-            check_container_name(self.store, &spec, |owner| self.calls_it_otherwise(owner))?;
+            check_container_name(self.store, &spec, |owner| self.releases_container_name(owner))?;
             match self.store.service_by_name(&name).or(renamed.get(&name).copied()) {
                 Some(old) if old.stack != Some(self.stack) => {
                     let stack = self.spec.name.clone();
-                    return Err(DeployError::Foreign { kind: "service", name, stack });
+                    return Err(DeployError::NotInStack { kind: "service", name, stack });
                 }
                 Some(old) if old.spec.name != name => {
                     let origin = format!("renamed from {}", old.spec.name);
@@ -255,11 +261,11 @@ impl StackPass<'_, '_, '_> {
                     deployed.renamed.push((old.spec.name.clone(), name));
                 }
                 Some(old) => {
-                    validate::unchangeable(old, &spec)?;
+                    validate::immutable_fields(old, &spec)?;
                     let mut new =
                         revision::with_spec(self.store, old, spec, "deployed", self.context);
                     if new.service == **old && !old.is_job() {
-                        orchestrator::try_again(self.store, old, self.context, self.changes);
+                        orchestrator::retry_now(self.store, old, self.context, self.changes);
                         // Do not resume an update whose new tasks have crashed: each redeploy would
                         // replace another healthy task.
                         let has_ended = |task: &Arc<Task>| {
@@ -280,7 +286,7 @@ impl StackPass<'_, '_, '_> {
                     deployed.created.push(name);
                     let id = ServiceId::from_random(self.context.bits());
                     let (stack, short_name) = (Some(self.stack), declared.name.as_str());
-                    let service = revision::first(id, spec, stack, short_name, self.context);
+                    let service = revision::initial(id, spec, stack, short_name, self.context);
                     service.put(self.store, self.context, self.changes);
                 }
             }
@@ -288,34 +294,34 @@ impl StackPass<'_, '_, '_> {
         let is_renamed = |old: &Service| renamed.values().any(|one| one.id == old.id);
         let others = self.store.stack_services(self.stack).filter(|old| !is_renamed(old));
         for old in others.filter(|old| !old.removing) {
-            if self.gone.contains(&old.id) {
+            if self.to_remove.contains(&old.id) {
                 deployed.removed.push(old.spec.name.clone());
-                self.changes.update(self.context, old.leaving());
+                self.changes.update(self.context, old.marked_for_removal());
             } else if !declares(self.spec, old) {
-                deployed.left.push(old.spec.name.clone());
+                deployed.orphaned.push(old.spec.name.clone());
             }
         }
         Ok(deployed)
     }
 
     /// Returns whether this deployment removes `owner` or changes its container name.
-    fn calls_it_otherwise(&self, owner: &Service) -> bool {
+    fn releases_container_name(&self, owner: &Service) -> bool {
         let declared = self.spec.services.iter().filter_map(|declared| declared.spec.as_ref());
         let next = declared.into_iter().find(|spec| spec.name == owner.spec.name);
-        self.gone.contains(&owner.id)
+        self.to_remove.contains(&owner.id)
             || owner.stack == Some(self.stack)
                 && next.is_some_and(|next| container_name(next) != owner.container_name())
     }
 
     /// Returns whether this deployment frees the port by changing or removing its owner.
-    fn gives_up(&self, clash: &PortClash) -> bool {
+    fn releases_port(&self, clash: &PortInUse) -> bool {
         let owner = self.store.service_by_name(&clash.owner);
         let Some(owner) = owner.filter(|owner| owner.stack == Some(self.stack)) else {
             return false;
         };
         let declared = self.spec.services.iter().filter_map(|declared| declared.spec.as_ref());
         let Some(spec) = declared.into_iter().find(|spec| spec.name == clash.owner) else {
-            return self.gone.contains(&owner.id);
+            return self.to_remove.contains(&owner.id);
         };
         let next = Service { spec: Arc::new(spec.clone()), ..(**owner).clone() };
         let is_it =
@@ -332,7 +338,7 @@ fn resolve(mut spec: ServiceSpec, networks: &BTreeMap<String, NetworkId>) -> Ser
                 attached.network_id = id.to_string();
             }
         }
-        attachments::unite(&mut task.networks);
+        attachments::merge_duplicates(&mut task.networks);
     }
     spec
 }
@@ -349,7 +355,7 @@ fn keep_forced(spec: &mut ServiceSpec, old: &Service) {
 /// IDs and full names of secrets and configs, by kind and compose file key.
 type Payloads = BTreeMap<(PayloadKind, String), (PayloadId, String)>;
 
-fn payload_word(kind: PayloadKind) -> &'static str {
+fn kind_name(kind: PayloadKind) -> &'static str {
     match kind {
         PayloadKind::Secret => "secret",
         PayloadKind::Config => "config",

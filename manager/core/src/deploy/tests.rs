@@ -9,7 +9,7 @@ use shoal_proto::v1::{
 };
 
 use super::{
-    DeployError, Deployed, create_service, deploy_stack, remove_service, remove_stack,
+    DeployError, DeploySummary, create_service, deploy_stack, remove_service, remove_stack,
     roll_back_service, scale_service, update_service,
 };
 use crate::allocator::Allocator;
@@ -25,14 +25,14 @@ use crate::testing::{
 fn propose(
     cluster: &mut Cluster,
     spec: &StackSpec,
-) -> (Result<Deployed, DeployError>, Vec<Change>) {
+) -> (Result<DeploySummary, DeployError>, Vec<Change>) {
     cluster.propose(|store, context, changes| {
         deploy_stack(store, spec.clone(), true, context, changes)
     })
 }
 
 /// Deploys the stack and commits the changes on success.
-fn deploy(cluster: &mut Cluster, spec: &StackSpec) -> Result<Deployed, DeployError> {
+fn deploy(cluster: &mut Cluster, spec: &StackSpec) -> Result<DeploySummary, DeployError> {
     let (deployed, changes) = propose(cluster, spec);
     if deployed.is_ok() {
         cluster.apply(changes);
@@ -50,7 +50,7 @@ fn stack_of<'a>(cluster: &'a Cluster, name: &str) -> &'a Stack {
 
 fn allocate(store: &Store, context: &mut Context<'_>, changes: &mut Changes) {
     let mut allocator = Allocator::default();
-    allocator.look_at_all(store);
+    allocator.enqueue_all(store);
     allocator.run(store, context, changes);
 }
 
@@ -83,7 +83,7 @@ fn unchanged_deploy_only_increments_revision() {
     deploy(&mut cluster, &spec).unwrap();
     let stack = stack_of(&cluster, "app").id;
     let (deployed, changes) = propose(&mut cluster, &spec);
-    assert_eq!(deployed, Ok(Deployed { stack: Some(stack), ..Deployed::default() }));
+    assert_eq!(deployed, Ok(DeploySummary { stack: Some(stack), ..DeploySummary::default() }));
     assert_eq!(changes.len(), 1, "{changes:?}");
     cluster.apply(changes);
     assert_eq!(stack_of(&cluster, "app").revision, 2);
@@ -153,7 +153,7 @@ fn deploy_keeps_services_from_other_sources() {
             deploy_stack(store, spec.clone(), prune, context, changes)
         });
         let deployed = deployed.unwrap();
-        (deployed.removed, deployed.left)
+        (deployed.removed, deployed.orphaned)
     };
     let names = |names: &[&str]| names.iter().map(|&name| name.to_owned()).collect::<Vec<_>>();
     deploy("a:/one/app.yml", &["web", "db"], false);
@@ -180,7 +180,7 @@ fn service_with_inactive_profile_is_unchanged() {
     let inactive = vec!["app_debug".to_owned()];
     let without = StackSpec { inactive, ..stack_spec("app", &["web"]) };
     let deployed = deploy(&mut cluster, &without).unwrap();
-    assert_eq!((deployed.removed.len(), deployed.left.len()), (0, 0), "{deployed:?}");
+    assert_eq!((deployed.removed.len(), deployed.orphaned.len()), (0, 0), "{deployed:?}");
     // The service is removed once the file no longer declares it.
     let dropped = deploy(&mut cluster, &stack_spec("app", &["web"])).unwrap();
     assert_eq!(dropped.removed, ["app_debug"]);
@@ -202,11 +202,11 @@ fn undeclared_service_is_removed_and_can_be_restored() {
     assert!(!service_of(&cluster, "app_db").removing);
 }
 
-type Hindrance = fn(&mut Cluster, &mut StackSpec);
+type ConflictSetup = fn(&mut Cluster, &mut StackSpec);
 
 #[test]
 fn rejects_conflicts_with_existing_objects() {
-    let cases: [(&str, Hindrance); 6] = [
+    let cases: [(&str, ConflictSetup); 6] = [
         ("the service name app_web is already in use outside stack app", |cluster, _| {
             cluster.put(service(1, "app_web", 1));
         }),
@@ -235,10 +235,10 @@ fn rejects_conflicts_with_existing_objects() {
         }),
         ("stack \"app\": no services are defined", |_, spec| spec.services.clear()),
     ];
-    for (message, hinder) in cases {
+    for (message, setup) in cases {
         let mut cluster = Cluster::default();
         let mut spec = stack_spec("app", &["web"]);
-        hinder(&mut cluster, &mut spec);
+        setup(&mut cluster, &mut spec);
         let error = deploy(&mut cluster, &spec).expect_err(message);
         assert_eq!(error.to_string(), message);
     }
@@ -338,7 +338,7 @@ fn constrain(spec: &mut StackSpec, constraints: &[&str]) {
     });
 }
 
-fn updated_so(spec: &mut StackSpec, config: UpdateConfig) {
+fn set_update_config(spec: &mut StackSpec, config: UpdateConfig) {
     declared(spec, "web").update = Some(config);
 }
 
@@ -397,19 +397,22 @@ fn rejects_unsatisfiable_settings_and_names_field() {
             });
         }),
         ("update: the max failure ratio 1.5 is not between 0 and 1", |spec| {
-            updated_so(spec, UpdateConfig { max_failure_ratio: 1.5, ..UpdateConfig::default() });
+            set_update_config(
+                spec,
+                UpdateConfig { max_failure_ratio: 1.5, ..UpdateConfig::default() },
+            );
         }),
         ("update: the progress deadline must be greater than 0", |spec| {
             let progress_deadline = Some(shoal_proto::ProtoDuration::default());
-            updated_so(spec, UpdateConfig { progress_deadline, ..UpdateConfig::default() });
+            set_update_config(spec, UpdateConfig { progress_deadline, ..UpdateConfig::default() });
         }),
         ("update: a delay of more than a year is not allowed", |spec| {
             let delay = shoal_proto::ProtoDuration { seconds: i64::MAX, nanos: 0 };
-            updated_so(spec, UpdateConfig { delay: Some(delay), ..UpdateConfig::default() });
+            set_update_config(spec, UpdateConfig { delay: Some(delay), ..UpdateConfig::default() });
         }),
         ("update: start-first runs two tasks of a slot at once, which fencing forbids", |spec| {
             let order = UpdateOrder::StartFirst.into();
-            updated_so(spec, UpdateConfig { order, ..UpdateConfig::default() });
+            set_update_config(spec, UpdateConfig { order, ..UpdateConfig::default() });
             edit_task(spec, |task| task.fenced = true);
         }),
         ("rollback: the failure action must be pause or continue", |spec| {
@@ -426,7 +429,7 @@ fn rejects_unsatisfiable_settings_and_names_field() {
         ("the time zone \"Moon\" is unknown", |spec| run_at(spec, "@daily", "Moon")),
         ("update: not supported for jobs", |spec| {
             run_at(spec, "@daily", "");
-            updated_so(spec, UpdateConfig::default());
+            set_update_config(spec, UpdateConfig::default());
         }),
         ("restart: max_attempts cannot be used with the condition none", |spec| {
             let condition = RestartCondition::None.into();
@@ -531,8 +534,11 @@ fn rejects_update_based_on_stale_version() {
             update_service(store, &service, seen.meta.version, spec, context, changes)
         });
         cluster.apply(changes);
-        let said = updated.err().map(|error| error.to_string()).unwrap_or_default();
-        assert!(said.contains(expected) && said.is_empty() == expected.is_empty(), "{said}");
+        let message = updated.err().map(|error| error.to_string()).unwrap_or_default();
+        assert!(
+            message.contains(expected) && message.is_empty() == expected.is_empty(),
+            "{message}"
+        );
     }
 }
 
@@ -545,14 +551,14 @@ fn unknown_revision_error_lists_available_revisions() {
         })
         .unwrap();
     let web = (**cluster.store.service_by_name("web").unwrap()).clone();
-    for (number, words) in [
+    for (number, expected) in [
         (0, "service web has no earlier revision to roll back to"),
         (7, "service web has no revision 7; available revisions: 1"),
     ] {
         let (refused, _) = cluster.propose(|store, context, changes| {
             roll_back_service(store, &web, number, context, changes)
         });
-        assert_eq!(refused.unwrap_err().to_string(), words);
+        assert_eq!(refused.unwrap_err().to_string(), expected);
     }
 }
 
@@ -585,8 +591,8 @@ fn allocated_port_conflicts_within_stack() {
     cluster.commit(|store, context, changes| {
         allocate(store, context, changes);
     });
-    let given = service_of(&cluster, "app_web").ports[0].published_port;
-    declared(&mut spec, "db").ports = vec![port(given)];
+    let allocated = service_of(&cluster, "app_web").ports[0].published_port;
+    declared(&mut spec, "db").ports = vec![port(allocated)];
     let refused = deploy(&mut cluster, &spec).unwrap_err().to_string();
     assert!(refused.contains("already published by service app_web"), "{refused}");
     declared(&mut spec, "web").ports.clear();
@@ -601,7 +607,7 @@ fn keys_with_same_name_must_define_same_object() {
     let again = StackNetwork { key: "again".to_owned(), ..spec.networks[0].clone() };
     spec.networks.push(again);
     let error = deploy(&mut cluster, &spec).unwrap_err();
-    assert_eq!(error.place(&spec).as_deref(), Some("networks/again"));
+    assert_eq!(error.source_path(&spec).as_deref(), Some("networks/again"));
     assert!(error.to_string().contains("net and again are both called app_net"), "{error}");
 
     // Two keys for the same external network merge into one attachment.
@@ -633,7 +639,7 @@ fn keys_with_same_name_must_define_same_object() {
 
     spec.payloads = vec![config("one", b"same"), config("two", b"other")];
     let error = deploy(&mut cluster, &spec).unwrap_err();
-    assert_eq!(error.place(&spec).as_deref(), Some("configs/two"));
+    assert_eq!(error.source_path(&spec).as_deref(), Some("configs/two"));
 }
 
 #[test]
@@ -670,7 +676,7 @@ fn network_subnets_are_immutable() {
     let first = deployed(&mut cluster, true, "fd00:1::/64").unwrap();
     assert_eq!(first.subnet6, "fd00:1::/64".parse().ok());
     let refused = deployed(&mut cluster, true, "fd00:2::/64").unwrap_err();
-    assert!(matches!(refused, DeployError::Ranges { .. }), "{refused}");
+    assert!(matches!(refused, DeployError::ImmutableAddresses { .. }), "{refused}");
     for enable_ipv6 in [true, false] {
         let after = deployed(&mut cluster, enable_ipv6, "").unwrap();
         assert_eq!((after.subnet, after.subnet6), (first.subnet, first.subnet6));
@@ -697,9 +703,13 @@ fn address_pair_is_immutable_while_in_use() {
         cluster.store.network_by_name("app_net").unwrap().clone()
     };
     let net = allocate(&mut cluster);
-    let at = |net: &Network, address: &str| net.second(ip(address)).unwrap().to_string();
+    let at = |net: &Network, address: &str| net.ipv6_for(ip(address)).unwrap().to_string();
     assert_eq!(at(&net, "10.9.0.16"), "fd00:9::16");
-    assert_eq!(at(&net, "10.9.0.22"), "fd00:9::10", "the displaced address gets the freed IPv6 address");
+    assert_eq!(
+        at(&net, "10.9.0.22"),
+        "fd00:9::10",
+        "the displaced address gets the freed IPv6 address"
+    );
     // The pair can change while neither address is in use.
     spec.networks[0].spec.get_or_insert_default().pairs = vec![pair("fd00:9::17")];
     deploy(&mut cluster, &spec).unwrap();

@@ -12,7 +12,7 @@ use std::time::SystemTime;
 use ipnet::IpNet;
 
 use shoal_proto::net::{dual_stack, resolver};
-use shoal_proto::spec::colocation::OF_SERVICE;
+use shoal_proto::spec::colocation::SERVICE_MODE_PREFIX;
 use shoal_proto::spec::volume;
 use shoal_proto::v1::{
     ContainerSpec, GenericReservation, MountType, NetworkSpec, PayloadKind, PortProtocol, PortSpec,
@@ -37,35 +37,35 @@ pub struct SpecError {
     pub rule: String,
 }
 
-pub(super) fn broken(object: &str, rule: impl Into<String>) -> SpecError {
+pub(super) fn invalid(object: &str, rule: impl Into<String>) -> SpecError {
     SpecError { object: object.to_owned(), rule: rule.into() }
 }
 
 pub(super) fn stack(spec: &StackSpec, now: SystemTime) -> Result<(), SpecError> {
     let object = format!("stack {:?}", spec.name);
     if !is_name(&spec.name) {
-        return Err(broken(&object, NAME_RULE));
+        return Err(invalid(&object, NAME_RULE));
     }
     if spec.services.is_empty() {
-        return Err(broken(&object, "no services are defined"));
+        return Err(invalid(&object, "no services are defined"));
     }
     let keys: BTreeSet<&str> = spec.networks.iter().map(|network| network.key.as_str()).collect();
     for network in &spec.networks {
         let spec = network.spec.clone().unwrap_or_default();
         let object = format!("network {:?}", spec.name);
         if !is_name(&spec.name) {
-            return Err(broken(&object, NAME_RULE));
+            return Err(invalid(&object, NAME_RULE));
         }
-        network::check_fields(&spec).map_err(|rule| broken(&object, rule.to_string()))?;
+        network::check_fields(&spec).map_err(|rule| invalid(&object, rule.to_string()))?;
         let subnet = spec.subnet.parse::<IpNet>();
         if !spec.subnet.is_empty()
             && !matches!(subnet, Ok(IpNet::V4(subnet)) if subnet.prefix_len() <= 30)
         {
             let rule = format!("subnet {:?} is not an IPv4 range of /30 or wider", spec.subnet);
-            return Err(broken(&object, rule));
+            return Err(invalid(&object, rule));
         }
-        if let Err(error) = dual_stack::asked(&spec) {
-            return Err(broken(&object, format!("subnet6: {error}")));
+        if let Err(error) = dual_stack::requested_subnet(&spec) {
+            return Err(invalid(&object, format!("subnet6: {error}")));
         }
     }
     let mut names = BTreeSet::new();
@@ -79,11 +79,11 @@ pub(super) fn stack(spec: &StackSpec, now: SystemTime) -> Result<(), SpecError> 
         for attachment in attached {
             if !keys.contains(attachment.network_id.as_str()) {
                 let rule = format!("network {:?} is not declared", attachment.network_id);
-                return Err(broken(&object, rule));
+                return Err(invalid(&object, rule));
             }
         }
         if !names.insert(service.name.clone()) {
-            return Err(broken(&object, "defined twice in the stack"));
+            return Err(invalid(&object, "defined twice in the stack"));
         }
     }
     ports_of_services(spec)
@@ -99,7 +99,7 @@ fn payload_keys(stack: &StackSpec, service: &ServiceSpec) -> Result<(), SpecErro
         });
         if !is_declared {
             let rule = format!("{} {:?} is not declared", used.kind(), used.payload_id);
-            return Err(broken(&format!("service {}", service.name), rule));
+            return Err(invalid(&format!("service {}", service.name), rule));
         }
     }
     Ok(())
@@ -112,13 +112,13 @@ fn ports_of_services(spec: &StackSpec) -> Result<(), SpecError> {
         for port in service.ports.iter().filter(|port| port.published_port != 0) {
             let other = published
                 .iter()
-                .find(|(owner, other)| *owner != service.name && other.excludes(port));
+                .find(|(owner, other)| *owner != service.name && other.conflicts_with(port));
             if let Some((owner, _)) = other {
                 let (number, protocol) = (port.published_port, port.protocol());
                 let rule = format!(
                     "port {number}/{protocol} is also published by service {owner} in this stack"
                 );
-                return Err(broken(&format!("service {}", service.name), rule));
+                return Err(invalid(&format!("service {}", service.name), rule));
             }
             published.push((&service.name, port));
         }
@@ -129,12 +129,12 @@ fn ports_of_services(spec: &StackSpec) -> Result<(), SpecError> {
 pub(super) fn service(spec: &ServiceSpec, now: SystemTime) -> Result<(), SpecError> {
     let object = format!("service {:?}", spec.name);
     if !is_name(&spec.name) {
-        return Err(broken(&object, NAME_RULE));
+        return Err(invalid(&object, NAME_RULE));
     }
     let task = spec.task.clone().unwrap_or_default();
     let image = task.container.as_ref().map_or("", |container| &container.image);
     if image.is_empty() {
-        return Err(broken(&object, "no image is specified"));
+        return Err(invalid(&object, "no image is specified"));
     }
     match spec.mode.as_ref().and_then(|mode| mode.mode.as_ref()) {
         Some(service_mode::Mode::Replicated(mode)) => replicas(&spec.name, mode.replicas)?,
@@ -151,9 +151,9 @@ pub(super) fn service(spec: &ServiceSpec, now: SystemTime) -> Result<(), SpecErr
     if let Some(container) = &task.container {
         if !container.name.is_empty() && !is_name(&container.name) {
             let rule = format!("container name {:?}: {NAME_RULE}", container.name);
-            return Err(broken(&object, rule));
+            return Err(invalid(&object, rule));
         }
-        resolving(&object, container)?;
+        dns_settings(&object, container)?;
         namespaces(&object, container)?;
     }
     ports(&object, &spec.ports)
@@ -166,9 +166,9 @@ fn volumes(object: &str, task: &TaskSpec) -> Result<(), SpecError> {
     for mount in mounts.clone() {
         let Some(volume) = &mount.volume else { continue };
         let source = volume::source(&volume.options)
-            .map_err(|error| broken(object, format!("volume {:?}: {error}", mount.source)))?;
-        if mount.source.is_empty() && source.kind != volume::Kind::Folder {
-            return Err(broken(object, "a volume with options needs a name"));
+            .map_err(|error| invalid(object, format!("volume {:?}: {error}", mount.source)))?;
+        if mount.source.is_empty() && source.kind != volume::Kind::Dir {
+            return Err(invalid(object, "a volume with options needs a name"));
         }
     }
     let mut named = mounts.filter(|mount| mount.r#type() == MountType::Volume);
@@ -177,7 +177,7 @@ fn volumes(object: &str, task: &TaskSpec) -> Result<(), SpecError> {
     });
     match wrong {
         None => Ok(()),
-        Some(mount) => Err(broken(object, format!("volume {:?}: {NAME_RULE}", mount.source))),
+        Some(mount) => Err(invalid(object, format!("volume {:?}: {NAME_RULE}", mount.source))),
     }
 }
 
@@ -188,29 +188,29 @@ fn generic_reservations(
     let mut kinds = BTreeSet::new();
     for GenericReservation { kind, count } in reservations {
         if kind.is_empty() {
-            return Err(broken(object, "a reservation of a generic resource has no kind"));
+            return Err(invalid(object, "a reservation of a generic resource has no kind"));
         }
         if *count == 0 {
             let rule = format!("cannot reserve 0 of generic resource {kind}: expected 1 or more");
-            return Err(broken(object, rule));
+            return Err(invalid(object, rule));
         }
         if !kinds.insert(kind) {
-            return Err(broken(object, format!("generic resource {kind} is reserved twice")));
+            return Err(invalid(object, format!("generic resource {kind} is reserved twice")));
         }
     }
     Ok(())
 }
 
 /// Validates the DNS settings that are written to resolv.conf(5).
-fn resolving(object: &str, container: &ContainerSpec) -> Result<(), SpecError> {
+fn dns_settings(object: &str, container: &ContainerSpec) -> Result<(), SpecError> {
     for text in &container.dns {
-        resolver::server(text).map_err(|error| broken(object, format!("dns: {error}")))?;
+        resolver::server(text).map_err(|error| invalid(object, format!("dns: {error}")))?;
     }
     for (field, words) in
         [("dns_search", &container.dns_search), ("dns_options", &container.dns_options)]
     {
         for text in words {
-            resolver::word(text).map_err(|error| broken(object, format!("{field}: {error}")))?;
+            resolver::word(text).map_err(|error| invalid(object, format!("{field}: {error}")))?;
         }
     }
     Ok(())
@@ -225,14 +225,14 @@ fn namespaces(object: &str, container: &ContainerSpec) -> Result<(), SpecError> 
         ("uts", &container.uts_mode),
         ("cgroup", &container.cgroup_mode),
     ] {
-        let is_shared = ["pid", "ipc"].contains(&name) && mode.starts_with(OF_SERVICE);
+        let is_shared = ["pid", "ipc"].contains(&name) && mode.starts_with(SERVICE_MODE_PREFIX);
         let is_known = is_shared || ["", "private", "host"].contains(&mode.as_str());
         if !is_known && (name, mode.as_str()) != ("ipc", "shareable") {
             let rule = format!(
                 "{name} mode {mode:?} is not supported for services, whose tasks may run on any \
                  node; valid values: private, host or, for pid and ipc, service:NAME"
             );
-            return Err(broken(object, rule));
+            return Err(invalid(object, rule));
         }
     }
     Ok(())
@@ -243,14 +243,14 @@ pub(super) fn replicas(service: &str, replicas: u64) -> Result<(), SpecError> {
         return Ok(());
     }
     let rule = format!("{replicas} replicas exceed the limit of {MAX_REPLICAS} per service");
-    Err(broken(&format!("service {service}"), rule))
+    Err(invalid(&format!("service {service}"), rule))
 }
 
 /// Validates the number of completions of a replicated job.
 pub(super) fn completions(service: &str, completions: u64) -> Result<(), SpecError> {
     if completions == 0 {
         let rule = "a replicated job must have at least 1 task";
-        return Err(broken(&format!("service {service}"), rule));
+        return Err(invalid(&format!("service {service}"), rule));
     }
     replicas(service, completions)
 }
@@ -263,16 +263,17 @@ fn ports(object: &str, ports: &[PortSpec]) -> Result<(), SpecError> {
                 "port {}:{} is not between 1 and 65535",
                 port.published_port, port.target_port
             );
-            return Err(broken(object, rule));
+            return Err(invalid(object, rule));
         }
         let (from, to) = (port.published_from, port.published_to);
         if (from, to) != (0, 0) && !(1..=65535).contains(&from) || to < from || to > 65535 {
-            return Err(broken(object, format!("invalid port range {from}-{to}")));
+            return Err(invalid(object, format!("invalid port range {from}-{to}")));
         }
         if port.proxy_protocol && port.protocol() != PortProtocol::Tcp {
             let (target, protocol) = (port.target_port, port.protocol());
-            let rule = format!("port {target}/{protocol}: proxy_protocol is only supported for tcp");
-            return Err(broken(object, rule));
+            let rule =
+                format!("port {target}/{protocol}: proxy_protocol is only supported for tcp");
+            return Err(invalid(object, rule));
         }
         let host_ip = match port.host_ip.as_str() {
             "" => None,
@@ -280,7 +281,7 @@ fn ports(object: &str, ports: &[PortSpec]) -> Result<(), SpecError> {
                 Ok(ip) => (ip != IpAddr::from([0, 0, 0, 0])).then_some(ip),
                 Err(_) => {
                     let rule = format!("invalid host IP address {text:?} for a published port");
-                    return Err(broken(object, rule));
+                    return Err(invalid(object, rule));
                 }
             },
         };
@@ -288,7 +289,7 @@ fn ports(object: &str, ports: &[PortSpec]) -> Result<(), SpecError> {
         if port.published_port != 0 && !seen.insert(key) {
             let rule =
                 format!("port {}/{} is published twice", port.published_port, port.protocol());
-            return Err(broken(object, rule));
+            return Err(invalid(object, rule));
         }
     }
     Ok(())
@@ -307,21 +308,21 @@ fn payloads(object: &str, spec: &ServiceSpec) -> Result<(), SpecError> {
                  leak; mount it as a file or use a config",
                 used.env
             );
-            return Err(broken(object, rule));
+            return Err(invalid(object, rule));
         }
         if used.mode > 0o7777 {
             let rule = format!("{kind} {name}: invalid file mode {:o}", used.mode);
-            return Err(broken(object, rule));
+            return Err(invalid(object, rule));
         }
-        let place = match used.env.as_str() {
+        let target = match used.env.as_str() {
             "" if used.target.is_empty() => format!("{kind} {name}"),
             "" => used.target.clone(),
             variable => format!("variable {variable}"),
         };
-        if !seen.insert(place.clone()) {
-            return Err(broken(
+        if !seen.insert(target.clone()) {
+            return Err(invalid(
                 object,
-                format!("duplicate target for {kind} {name}: {place} is used twice"),
+                format!("duplicate target for {kind} {name}: {target} is used twice"),
             ));
         }
     }
@@ -338,47 +339,47 @@ pub(super) fn ranges(
     let subnet = network.subnet.map(|own| own.trunc().to_string());
     let gateway = network.gateway.map(|own| own.to_string());
     let subnet6 = network.subnet6.map(|own| own.trunc().to_string());
-    let asked = |text: &str| match text.parse::<IpNet>() {
+    let requested = |text: &str| match text.parse::<IpNet>() {
         Ok(range) => range.trunc().to_string(),
         Err(_) => text.to_owned(),
     };
-    for (what, has, asked) in [
-        ("subnet", subnet, asked(&spec.subnet)),
+    for (what, has, requested) in [
+        ("subnet", subnet, requested(&spec.subnet)),
         ("gateway", gateway, spec.gateway.clone()),
-        ("subnet", subnet6, asked(&spec.subnet6)),
+        ("subnet", subnet6, requested(&spec.subnet6)),
     ] {
-        if let Some(has) = has.filter(|has| !asked.is_empty() && *has != asked) {
+        if let Some(has) = has.filter(|has| !requested.is_empty() && *has != requested) {
             let (name, has) = (network.spec.name.clone(), format!("{what} {has}"));
-            return Err(DeployError::Ranges { name, has });
+            return Err(DeployError::ImmutableAddresses { name, has });
         }
     }
     let new = Network { spec: Arc::new(spec.clone()), ..network.clone() };
     let moved = [network, &new].into_iter().flat_map(Network::paired);
     let mut held = moved.filter(|one| store.address_holder(network.id, *one).is_some());
-    match held.find(|one| network.second(*one) != new.second(*one)) {
+    match held.find(|one| network.ipv6_for(*one) != new.ipv6_for(*one)) {
         Some(address) => {
-            let second = network.second(address).map(|second| second.to_string());
+            let second = network.ipv6_for(address).map(|second| second.to_string());
             let has = format!("{address} paired with {}", second.unwrap_or_default());
-            Err(DeployError::Ranges { name: network.spec.name.clone(), has })
+            Err(DeployError::ImmutableAddresses { name: network.spec.name.clone(), has })
         }
         None => Ok(()),
     }
 }
 
 /// Checks that `spec` does not change the service's name or mode.
-pub(super) fn unchangeable(service: &Service, spec: &ServiceSpec) -> Result<(), DeployError> {
-    let fixed = |what| DeployError::Fixed { service: service.spec.name.clone(), what };
+pub(super) fn immutable_fields(service: &Service, spec: &ServiceSpec) -> Result<(), DeployError> {
+    let fixed = |what| DeployError::Immutable { service: service.spec.name.clone(), what };
     if spec.name != service.spec.name {
         return Err(fixed("its name"));
     }
-    match is_of_mode(service, spec) {
+    match has_same_mode(service, spec) {
         true => Ok(()),
         false => Err(fixed("its mode")),
     }
 }
 
 /// Returns whether `spec` has the same kind of mode as the service: replicated, global or job.
-pub(super) fn is_of_mode(service: &Service, spec: &ServiceSpec) -> bool {
+pub(super) fn has_same_mode(service: &Service, spec: &ServiceSpec) -> bool {
     let kind = |spec: &ServiceSpec| {
         spec.mode.as_ref().and_then(|mode| mode.mode.as_ref()).map(std::mem::discriminant)
     };

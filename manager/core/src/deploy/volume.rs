@@ -38,8 +38,8 @@ pub(super) fn check(
         let mut before = old.iter().flat_map(|old| &old.spec.volumes);
         let before = before.find(|one| one.name == volume.name).and_then(source);
         let (Some(before), Some(now)) = (before, source(volume)) else { continue };
-        if before.kind == Kind::Folder
-            && now.kind != Kind::Folder
+        if before.kind == Kind::Dir
+            && now.kind != Kind::Dir
             && let Some(node) = holder(store, &volume.name)
         {
             return Err(DeployError::HiddenFiles {
@@ -69,7 +69,7 @@ mod tests {
                 cluster.apply(changes);
                 None
             }
-            Err(error) => Some((error.place(spec), error.to_string())),
+            Err(error) => Some((error.source_path(spec), error.to_string())),
         }
     }
 
@@ -85,9 +85,9 @@ mod tests {
         let mut cluster = Cluster::default();
         let mut spec = stack_spec("app", &["web"]);
         spec.volumes = vec![volume(true, &[])];
-        let (place, words) = refused(&mut cluster, &spec).unwrap();
-        assert_eq!(place.as_deref(), Some("volumes/data"));
-        assert!(words.contains("no node has it"), "{words}");
+        let (path, message) = refused(&mut cluster, &spec).unwrap();
+        assert_eq!(path.as_deref(), Some("volumes/data"));
+        assert!(message.contains("no node has it"), "{message}");
 
         let mut first = node(1);
         first.description.volumes.push("app_data".to_owned());
@@ -99,9 +99,9 @@ mod tests {
             assert_eq!(refused(&mut cluster, &spec), None);
         }
         spec.volumes = vec![memory("size=1m")];
-        let (place, words) = refused(&mut cluster, &spec).unwrap();
-        assert_eq!(place.as_deref(), Some("volumes/data/driver_opts"));
-        assert!(words.contains("that mounting a tmpfs would hide"), "{words}");
+        let (path, message) = refused(&mut cluster, &spec).unwrap();
+        assert_eq!(path.as_deref(), Some("volumes/data/driver_opts"));
+        assert!(message.contains("that mounting a tmpfs would hide"), "{message}");
     }
 
     #[test]
@@ -114,9 +114,9 @@ mod tests {
             spec
         };
         assert_eq!(refused(&mut cluster, &named("shop", "db")), None);
-        let (place, words) = refused(&mut cluster, &named("blog", "db")).unwrap();
-        assert_eq!(place.as_deref(), Some("services/db/container_name"));
-        assert!(words.contains("already used by service shop_db"), "{words}");
+        let (path, message) = refused(&mut cluster, &named("blog", "db")).unwrap();
+        assert_eq!(path.as_deref(), Some("services/db/container_name"));
+        assert!(message.contains("already used by service shop_db"), "{message}");
         // A service that replaces the owner within the stack can take over the name.
         assert_eq!(refused(&mut cluster, &named("shop", "database")), None);
         let owner = cluster.store.service_by_container("postgres").unwrap();

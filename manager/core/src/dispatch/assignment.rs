@@ -15,7 +15,7 @@ use crate::store::{Key, Payload, Store, Task};
 /// The part of the cluster state that is sent to one node.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Assignments {
-    own: Arc<OwnPart>,
+    local: Arc<LocalAssignments>,
     /// Catalog topics that the node subscribes to. The entries are shared with other subscribers.
     topics: Vec<(Topic, Entries)>,
     /// The node's own key, which is excluded from its peers.
@@ -24,7 +24,7 @@ pub struct Assignments {
 
 /// Assignments that are specific to one node.
 #[derive(Debug, Clone, Default, PartialEq)]
-struct OwnPart {
+struct LocalAssignments {
     /// The node's tasks as of the last relevant change. The node's own status reports do not
     /// trigger a refresh.
     tasks: BTreeMap<TaskId, Arc<Task>>,
@@ -35,56 +35,56 @@ struct OwnPart {
 impl Assignments {
     /// Computes the assignments for `node`. `catalog` must be in sync with `store`.
     #[must_use]
-    pub fn of(store: &Store, catalog: &Catalog, node: NodeId) -> Self {
+    pub fn for_node(store: &Store, catalog: &Catalog, node: NodeId) -> Self {
         let tasks: BTreeMap<TaskId, Arc<Task>> =
             store.node_tasks(node).map(|task| (task.id, Arc::clone(task))).collect();
         let live = tasks.values().filter(|task| task.holds_resources());
         // Send registry credentials only for tasks that should be running. Otherwise a node could
         // keep receiving rotated credentials by never reporting its task as stopped.
         let wanted = live.clone().filter(|task| task.desired <= TaskState::Running);
-        let logins = wanted.filter_map(|task| store.service(task.service)?.login);
+        let logins = wanted.filter_map(|task| store.service(task.service)?.registry_auth);
         let used = live.flat_map(|task| &task.spec.container).flat_map(|one| &one.payloads);
         let used = used.filter_map(|used| used.payload_id.parse().ok());
         let payloads = used.chain(logins).filter_map(|id| store.payload(id));
         let payloads = payloads.map(|payload| (payload.id, Arc::clone(payload))).collect();
-        let own = Arc::new(OwnPart { tasks, payloads });
-        let topics = catalog.followed_by(node).map(|topic| (topic, catalog.under(topic)));
-        Self { own, topics: topics.collect(), node: Some(Key::Node(node)) }
+        let local = Arc::new(LocalAssignments { tasks, payloads });
+        let topics = catalog.subscriptions(node).map(|topic| (topic, catalog.entries(topic)));
+        Self { local, topics: topics.collect(), node: Some(Key::Node(node)) }
     }
 
     /// Returns a copy with refreshed catalog entries and unchanged node-specific assignments.
     #[must_use]
-    pub fn with_news_of_others(&self, catalog: &Catalog) -> Self {
-        let topics = self.topics.iter().map(|(topic, _)| (*topic, catalog.under(*topic)));
-        Self { own: Arc::clone(&self.own), topics: topics.collect(), node: self.node }
+    pub fn with_refreshed_topics(&self, catalog: &Catalog) -> Self {
+        let topics = self.topics.iter().map(|(topic, _)| (*topic, catalog.entries(*topic)));
+        Self { local: Arc::clone(&self.local), topics: topics.collect(), node: self.node }
     }
 
     /// Returns the running, networked tasks that have been marked for shutdown since `old`. Other
     /// nodes must stop routing to them before this node is notified.
     #[must_use]
-    pub fn leaving(&self, old: &Self) -> BTreeSet<TaskId> {
+    pub fn newly_stopping(&self, old: &Self) -> BTreeSet<TaskId> {
         let leaves = |(id, task): &(&TaskId, &Arc<Task>)| {
-            let before = old.own.tasks.get(*id);
+            let before = old.local.tasks.get(*id);
             before.is_some_and(|before| before.desired <= TaskState::Running)
                 && task.desired > TaskState::Running
                 && task.state() == TaskState::Running
                 && !task.networks.is_empty()
         };
-        self.own.tasks.iter().filter(leaves).map(|(id, _)| *id).collect()
+        self.local.tasks.iter().filter(leaves).map(|(id, _)| *id).collect()
     }
 
     /// Reverts `tasks` to their state in `old`, delaying their updates.
     pub fn hold_back<'a>(&mut self, old: &Self, tasks: impl IntoIterator<Item = &'a TaskId>) {
         for id in tasks {
-            if let Some(task) = old.own.tasks.get(id) {
-                Arc::make_mut(&mut self.own).tasks.insert(*id, Arc::clone(task));
+            if let Some(task) = old.local.tasks.get(id) {
+                Arc::make_mut(&mut self.local).tasks.insert(*id, Arc::clone(task));
             }
         }
     }
 
     /// Returns a full snapshot for a node with no prior state.
     #[must_use]
-    pub fn all(&self) -> v1::Assignments {
+    pub fn snapshot(&self) -> v1::Assignments {
         v1::Assignments { full: true, ..self.since(&Self::default()) }
     }
 
@@ -92,10 +92,10 @@ impl Assignments {
     #[must_use]
     pub fn since(&self, old: &Self) -> v1::Assignments {
         let mut changes = Vec::new();
-        if !Arc::ptr_eq(&self.own, &old.own) {
-            self.own.since(&old.own, &mut changes);
+        if !Arc::ptr_eq(&self.local, &old.local) {
+            self.local.since(&old.local, &mut changes);
         }
-        let shared = self.elsewhere_since(old, &mut changes);
+        let shared = self.shared_since(old, &mut changes);
         let changes = changes.into_iter().map(|change| AssignmentChange { change: Some(change) });
         v1::Assignments {
             full: false,
@@ -107,24 +107,23 @@ impl Assignments {
     }
 
     /// Returns the catalog entries added or changed since `old`, and appends removals to `changes`.
-    fn elsewhere_since(&self, old: &Self, changes: &mut Vec<Change>) -> Vec<Bytes> {
+    fn shared_since(&self, old: &Self, changes: &mut Vec<Change>) -> Vec<Bytes> {
         let none = Entries::default();
-        let followed =
-            self.topics.iter().enumerate().map(|(place, (topic, now))| {
-                (*topic, old.under(*topic, place).unwrap_or(&none), now)
-            });
-        let left = old.topics.iter().enumerate().filter_map(|(place, (topic, before))| {
-            self.under(*topic, place).is_none().then_some((*topic, before, &none))
+        let followed = self.topics.iter().enumerate().map(|(index, (topic, now))| {
+            (*topic, old.topic_entries(*topic, index).unwrap_or(&none), now)
+        });
+        let left = old.topics.iter().enumerate().filter_map(|(index, (topic, before))| {
+            self.topic_entries(*topic, index).is_none().then_some((*topic, before, &none))
         });
         let topics = followed.chain(left);
         // Most topics are unchanged.
-        let topics: Vec<_> = topics.filter(|(_, before, now)| !before.is_same(now)).collect();
+        let topics: Vec<_> = topics.filter(|(_, before, now)| !before.ptr_eq(now)).collect();
         let mut shared = Vec::new();
-        for (place, (topic, before, now)) in topics.iter().enumerate() {
+        for (index, (topic, before, now)) in topics.iter().enumerate() {
             for (key, entry) in now.since(before) {
                 let differs =
                     |(_, old, new): &(_, &Entries, &Entries)| old.get(key) != new.get(key);
-                if Some(key) == self.node || topics[..place].iter().any(differs) {
+                if Some(key) == self.node || topics[..index].iter().any(differs) {
                     continue;
                 }
                 match entry.or_else(|| self.entry(key)) {
@@ -138,10 +137,10 @@ impl Assignments {
         shared
     }
 
-    /// Looks up the entries for `topic`, trying index `place` first.
-    fn under(&self, topic: Topic, place: usize) -> Option<&Entries> {
-        let is_it = |(own, _): &&(Topic, Entries)| *own == topic;
-        let there = self.topics.get(place).filter(is_it);
+    /// Looks up the entries for `topic`, trying index `index` first.
+    fn topic_entries(&self, topic: Topic, index: usize) -> Option<&Entries> {
+        let is_it = |(local, _): &&(Topic, Entries)| *local == topic;
+        let there = self.topics.get(index).filter(is_it);
         there.or_else(|| self.topics.iter().find(is_it)).map(|(_, entries)| entries)
     }
 
@@ -154,7 +153,7 @@ impl Assignments {
     }
 }
 
-impl OwnPart {
+impl LocalAssignments {
     /// Appends the delta from `old` to `changes`.
     fn since(&self, old: &Self, changes: &mut Vec<Change>) {
         for (id, payload) in &self.payloads {

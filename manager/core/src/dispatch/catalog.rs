@@ -34,7 +34,7 @@ pub(crate) enum Topic {
     /// Services with ingress ports. Sent to all nodes, which forward traffic to them.
     Published,
     /// Cluster-wide registry credentials. Sent to all nodes.
-    Logins,
+    RegistryAuths,
     /// Objects on one network. Sent to the nodes attached to that network.
     Network(NetworkId),
 }
@@ -44,29 +44,29 @@ pub(crate) enum Topic {
 pub struct Catalog {
     topics: OrdMap<Topic, Entries>,
     /// The topics under which each entry is published.
-    places: OrdMap<Key, Arc<BTreeSet<Topic>>>,
+    entry_topics: OrdMap<Key, Arc<BTreeSet<Topic>>>,
     /// The services with ingress ports on each network.
     published: OrdMap<NetworkId, OrdSet<ServiceId>>,
     /// Tasks and containers that hold addresses on a node.
     holders: OrdMap<Key, Holder>,
     /// Number of address holders per node and network.
-    here: OrdMap<NodeId, OrdMap<NetworkId, usize>>,
+    node_networks: OrdMap<NodeId, OrdMap<NetworkId, usize>>,
     /// The nodes attached to each network.
     nodes: OrdMap<NetworkId, OrdSet<NodeId>>,
-    answering: OrdMap<ServiceId, Answering>,
-    own_news: OwnNews,
+    serving: OrdMap<ServiceId, ServingTasks>,
+    node_versions: NodeVersions,
 }
 
 /// Store version at which each node's tasks, payloads or networks last changed. Used only for
 /// change detection and ignored in comparisons.
 #[derive(Debug, Clone, Default)]
-struct OwnNews {
+struct NodeVersions {
     /// Store version at which the catalog was built. The default for nodes without an entry.
-    begun: u64,
+    initial: u64,
     nodes: OrdMap<NodeId, u64>,
 }
 
-impl PartialEq for OwnNews {
+impl PartialEq for NodeVersions {
     fn eq(&self, _: &Self) -> bool {
         true
     }
@@ -83,39 +83,39 @@ struct Holder {
 
 /// The tasks of a service that can accept connections.
 #[derive(Debug, Clone, Default, PartialEq)]
-struct Answering {
-    sure: OrdSet<TaskId>,
+struct ServingTasks {
+    reachable: OrdSet<TaskId>,
     /// Tasks on nodes that are down. They may still be running if only the agent failed.
     lost: OrdSet<TaskId>,
 }
 
 /// The nodes whose assignments are affected by a commit.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Audience {
+pub struct AffectedNodes {
     /// Whether all nodes are affected.
-    pub everyone: bool,
+    pub all: bool,
     /// The individually affected nodes.
     pub nodes: BTreeSet<NodeId>,
 }
 
-impl Audience {
+impl AffectedNodes {
     /// Returns whether `node` is affected.
     #[must_use]
-    pub fn has(&self, node: NodeId) -> bool {
-        self.everyone || self.nodes.contains(&node)
+    pub fn contains(&self, node: NodeId) -> bool {
+        self.all || self.nodes.contains(&node)
     }
 }
 
 impl Catalog {
-    fn is_under(&self, key: Key, topic: Topic) -> bool {
-        self.places.get(&key).is_some_and(|topics| topics.contains(&topic))
+    fn is_in_topic(&self, key: Key, topic: Topic) -> bool {
+        self.entry_topics.get(&key).is_some_and(|topics| topics.contains(&topic))
     }
 
     /// Builds the catalog from a store snapshot.
     #[must_use]
-    pub fn of(store: &Store) -> Self {
-        let own_news = OwnNews { begun: store.version(), ..OwnNews::default() };
-        let mut catalog = Self { own_news, ..Self::default() };
+    pub fn from_store(store: &Store) -> Self {
+        let node_versions = NodeVersions { initial: store.version(), ..NodeVersions::default() };
+        let mut catalog = Self { node_versions, ..Self::default() };
         let nodes = store.nodes().map(|node| Key::Node(node.id));
         let networks = store.networks().map(|network| Key::Network(network.id));
         let services = store.services().map(|service| Key::Service(service.id));
@@ -130,15 +130,15 @@ impl Catalog {
 
     /// Applies the events of a commit and returns the affected nodes. `store` must be the state
     /// after that commit.
-    pub fn observe(&mut self, store: &Store, events: &[Event]) -> Audience {
+    pub fn observe(&mut self, store: &Store, events: &[Event]) -> AffectedNodes {
         let mut touched = BTreeSet::new();
         let mut update = Update::new(self, store);
         for event in events {
             touched.insert(event.key());
-            update.own(event);
+            update.observe_local(event);
             // Tasks on a down node only receive connections if the service has no other endpoints.
             if let Key::Node(id) = event.key()
-                && is_found_or_lost(event)
+                && liveness_changed(event)
             {
                 touched.extend(store.node_tasks(id).map(|task| Key::Task(task.id)));
             }
@@ -147,22 +147,23 @@ impl Catalog {
     }
 
     /// Returns the topics that `node` subscribes to.
-    pub(crate) fn followed_by(&self, node: NodeId) -> impl Iterator<Item = Topic> + '_ {
-        let networks = self.here.get(&node).into_iter().flat_map(|networks| networks.keys());
-        let topics = [Topic::Peers, Topic::Published, Topic::Logins].into_iter();
+    pub(crate) fn subscriptions(&self, node: NodeId) -> impl Iterator<Item = Topic> + '_ {
+        let networks =
+            self.node_networks.get(&node).into_iter().flat_map(|networks| networks.keys());
+        let topics = [Topic::Peers, Topic::Published, Topic::RegistryAuths].into_iter();
         topics.chain(networks.copied().map(Topic::Network))
     }
 
     /// Returns the entries published under `topic`.
-    pub(crate) fn under(&self, topic: Topic) -> Entries {
+    pub(crate) fn entries(&self, topic: Topic) -> Entries {
         self.topics.get(&topic).cloned().unwrap_or_default()
     }
 
     /// Returns a version that changes whenever the node's tasks, payloads or subscriptions may have
     /// changed.
     #[must_use]
-    pub fn own_part_of(&self, node: NodeId) -> u64 {
-        self.own_news.nodes.get(&node).copied().unwrap_or(self.own_news.begun)
+    pub fn node_version(&self, node: NodeId) -> u64 {
+        self.node_versions.nodes.get(&node).copied().unwrap_or(self.node_versions.initial)
     }
 }
 
@@ -170,18 +171,18 @@ impl Catalog {
 struct Update<'a> {
     catalog: &'a mut Catalog,
     store: &'a Store,
-    audience: Audience,
+    affected: AffectedNodes,
     /// Topics changed by this commit.
     changed: BTreeSet<Topic>,
 }
 
 impl<'a> Update<'a> {
     fn new(catalog: &'a mut Catalog, store: &'a Store) -> Self {
-        Self { catalog, store, audience: Audience::default(), changed: BTreeSet::new() }
+        Self { catalog, store, affected: AffectedNodes::default(), changed: BTreeSet::new() }
     }
 
     /// Rebuilds the entries for the `touched` objects and for the objects that depend on them.
-    fn run(mut self, mut touched: BTreeSet<Key>) -> Audience {
+    fn run(mut self, mut touched: BTreeSet<Key>) -> AffectedNodes {
         while let Some(key) = touched.pop_first() {
             match key {
                 Key::Node(id) => self.node(id),
@@ -195,30 +196,30 @@ impl<'a> Update<'a> {
         }
         for topic in &self.changed {
             match topic {
-                Topic::Peers | Topic::Published | Topic::Logins => self.audience.everyone = true,
+                Topic::Peers | Topic::Published | Topic::RegistryAuths => self.affected.all = true,
                 Topic::Network(network) => {
                     let nodes = self.catalog.nodes.get(network);
-                    self.audience.nodes.extend(nodes.into_iter().flatten());
+                    self.affected.nodes.extend(nodes.into_iter().flatten());
                 }
             }
         }
-        self.audience
+        self.affected
     }
 
     /// Records that the node-specific assignments of `node` have changed.
-    fn tell(&mut self, node: NodeId) {
-        self.audience.nodes.insert(node);
-        self.catalog.own_news.nodes.insert(node, self.store.version());
+    fn mark_node_changed(&mut self, node: NodeId) {
+        self.affected.nodes.insert(node);
+        self.catalog.node_versions.nodes.insert(node, self.store.version());
     }
 
     /// Marks the nodes whose tasks or payloads are changed by `event`. Plain status reports are not
     /// echoed back.
-    fn own(&mut self, event: &Event) {
+    fn observe_local(&mut self, event: &Event) {
         if let Event::Put { old: Some(Object::Service(old)), new: Object::Service(new) } = event
-            && old.login != new.login
+            && old.registry_auth != new.registry_auth
         {
             let tasks = self.store.service_tasks(new.id);
-            tasks.filter_map(|task| task.node).for_each(|node| self.tell(node));
+            tasks.filter_map(|task| task.node).for_each(|node| self.mark_node_changed(node));
         }
         let Some((old, new)) = event.task() else { return };
         let version = |task: Option<&Task>| task.map(|task| task.meta.version);
@@ -226,27 +227,27 @@ impl<'a> Update<'a> {
             || old.map(Task::holds_resources) != new.map(Task::holds_resources)
         {
             let nodes = [old, new].into_iter().flatten().filter_map(|task| task.node);
-            nodes.for_each(|node| self.tell(node));
+            nodes.for_each(|node| self.mark_node_changed(node));
         }
     }
 
     fn node(&mut self, id: NodeId) {
         let node = self.store.node(id).filter(|node| !node.status.address.is_empty());
         let change = node.map(|node| Change::Peer(peer(node)));
-        self.place(Key::Node(id), change, BTreeSet::from([Topic::Peers]).into());
+        self.publish(Key::Node(id), change, BTreeSet::from([Topic::Peers]).into());
     }
 
     fn network(&mut self, id: NetworkId, touched: &mut BTreeSet<Key>) {
         let key = Key::Network(id);
         let is_published = self.catalog.published.contains_key(&id);
-        let was_published = self.catalog.is_under(key, Topic::Published);
+        let was_published = self.catalog.is_in_topic(key, Topic::Published);
         if was_published != is_published {
             let on_it = self.catalog.topics.get(&Topic::Network(id));
             let first = Key::Container(ContainerId::from_bits(0));
             touched.extend(on_it.into_iter().flat_map(|entries| entries.keys_from(first)));
         }
         let change = self.store.network(id).map(|network| Change::Network((&**network).into()));
-        self.place(key, change, topics(is_published, [id]).into());
+        self.publish(key, change, topics(is_published, [id]).into());
     }
 
     fn service(&mut self, id: ServiceId, touched: &mut BTreeSet<Key>) {
@@ -255,7 +256,7 @@ impl<'a> Update<'a> {
         let is_published = service.is_some_and(|service| is_published(service));
         let attached = service.map(|service| networks_of(service)).unwrap_or_default();
         let topics = topics(is_published, attached.iter().copied());
-        let before = self.catalog.places.get(&key).cloned().unwrap_or_default();
+        let before = self.catalog.entry_topics.get(&key).cloned().unwrap_or_default();
         if topics != *before {
             touched.extend(self.store.service_tasks(id).map(|task| Key::Task(task.id)));
             let networks = before.union(&topics).filter_map(|topic| match topic {
@@ -272,7 +273,7 @@ impl<'a> Update<'a> {
             }
         }
         let change = service.map(|service| Change::Frontend(frontend(service)));
-        self.place(key, change, topics.into());
+        self.publish(key, change, topics.into());
     }
 
     fn task(&mut self, id: TaskId, touched: &mut BTreeSet<Key>) {
@@ -282,26 +283,26 @@ impl<'a> Update<'a> {
             let networks = task.networks.iter().map(|held| held.network).collect();
             Some(Holder { node: task.node?, networks, service: Some(task.service) })
         });
-        let before = self.hold(key, holder);
+        let before = self.set_holder(key, holder);
         let service = task.map(|task| task.service).or(before.and_then(|before| before.service));
         let Some(service) = service else { return };
-        let is_sure = task.is_some_and(|task| is_endpoint(task) && !self.store.is_lost(task));
-        let is_lost = task.is_some_and(|task| may_answer(task) && self.store.is_lost(task));
-        let answering = self.catalog.answering.entry(service).or_default();
-        let had = !answering.sure.is_empty();
-        insert_if(is_sure, &mut answering.sure, id);
-        insert_if(is_lost, &mut answering.lost, id);
-        let has = !answering.sure.is_empty();
+        let is_reachable = task.is_some_and(|task| is_endpoint(task) && !self.store.is_lost(task));
+        let is_lost = task.is_some_and(|task| may_be_serving(task) && self.store.is_lost(task));
+        let serving = self.catalog.serving.entry(service).or_default();
+        let had = !serving.reachable.is_empty();
+        insert_if(is_reachable, &mut serving.reachable, id);
+        insert_if(is_lost, &mut serving.lost, id);
+        let has = !serving.reachable.is_empty();
         if had != has {
-            touched
-                .extend(answering.lost.iter().filter(|lost| **lost != id).copied().map(Key::Task));
+            touched.extend(serving.lost.iter().filter(|lost| **lost != id).copied().map(Key::Task));
         }
-        if *answering == Answering::default() {
-            self.catalog.answering.remove(&service);
+        if *serving == ServingTasks::default() {
+            self.catalog.serving.remove(&service);
         }
-        let takes = is_sure || (is_lost && !has);
-        let topics = self.catalog.places.get(&Key::Service(service)).cloned().unwrap_or_default();
-        self.place(key, task.map(|task| Change::Endpoint(endpoint(task, takes))), topics);
+        let accepts = is_reachable || (is_lost && !has);
+        let topics =
+            self.catalog.entry_topics.get(&Key::Service(service)).cloned().unwrap_or_default();
+        self.publish(key, task.map(|task| Change::Endpoint(endpoint(task, accepts))), topics);
     }
 
     fn container(&mut self, key: Key) {
@@ -315,23 +316,23 @@ impl<'a> Update<'a> {
             let networks = networks.clone();
             Holder { node: one.node, networks, service: None }
         });
-        self.hold(key, holder);
+        self.set_holder(key, holder);
         let is_published = networks.iter().any(|id| self.catalog.published.contains_key(id));
         let change = container.map(|one| Change::Container((&*one).into()));
-        self.place(key, change, topics(is_published, networks).into());
+        self.publish(key, change, topics(is_published, networks).into());
     }
 
     /// Publishes cluster-wide registry credentials. Other payloads only go to nodes whose tasks use
     /// them.
     fn payload(&mut self, id: PayloadId) {
         let login = self.store.payload(id).filter(|one| one.kind() == PayloadKind::Login);
-        let topics: BTreeSet<Topic> = login.map(|_| Topic::Logins).into_iter().collect();
+        let topics: BTreeSet<Topic> = login.map(|_| Topic::RegistryAuths).into_iter().collect();
         let change = login.map(|login| Change::Payload((&**login).into()));
-        self.place(Key::Payload(id), change, topics.into());
+        self.publish(Key::Payload(id), change, topics.into());
     }
 
     /// Updates the address holder for `key` and returns the previous value.
-    fn hold(&mut self, key: Key, holder: Option<Holder>) -> Option<Holder> {
+    fn set_holder(&mut self, key: Key, holder: Option<Holder>) -> Option<Holder> {
         let before = self.catalog.holders.get(&key).cloned();
         if before == holder {
             return before;
@@ -350,37 +351,37 @@ impl<'a> Update<'a> {
     }
 
     fn enter(&mut self, node: NodeId, network: NetworkId) {
-        let count = self.catalog.here.entry(node).or_default().entry(network).or_default();
+        let count = self.catalog.node_networks.entry(node).or_default().entry(network).or_default();
         *count += 1;
         if *count == 1 {
             self.catalog.nodes.entry(network).or_default().insert(node);
-            self.tell(node);
+            self.mark_node_changed(node);
         }
     }
 
     fn leave(&mut self, node: NodeId, network: NetworkId) {
-        let Some(here) = self.catalog.here.get_mut(&node) else { return };
-        if let Some(count) = here.get_mut(&network).filter(|count| **count > 1) {
+        let Some(node_networks) = self.catalog.node_networks.get_mut(&node) else { return };
+        if let Some(count) = node_networks.get_mut(&network).filter(|count| **count > 1) {
             *count -= 1;
             return;
         }
-        here.remove(&network);
-        if here.is_empty() {
-            self.catalog.here.remove(&node);
+        node_networks.remove(&network);
+        if node_networks.is_empty() {
+            self.catalog.node_networks.remove(&node);
         }
         let nodes = self.catalog.nodes.entry(network).or_default();
         nodes.remove(&node);
         if nodes.is_empty() {
             self.catalog.nodes.remove(&network);
         }
-        self.tell(node);
+        self.mark_node_changed(node);
     }
 
     /// Publishes an entry under `topics` and removes it from all other topics.
-    fn place(&mut self, key: Key, change: Option<Change>, topics: Arc<BTreeSet<Topic>>) {
+    fn publish(&mut self, key: Key, change: Option<Change>, topics: Arc<BTreeSet<Topic>>) {
         let before = match &change {
-            Some(_) => self.catalog.places.insert(key, Arc::clone(&topics)),
-            None => self.catalog.places.remove(&key),
+            Some(_) => self.catalog.entry_topics.insert(key, Arc::clone(&topics)),
+            None => self.catalog.entry_topics.remove(&key),
         };
         let before = before.unwrap_or_default();
         let change = change.filter(|_| !topics.is_empty());
@@ -389,7 +390,7 @@ impl<'a> Update<'a> {
         let version = self.store.version();
         for topic in before.union(&topics) {
             let entries = self.catalog.topics.entry(*topic);
-            let entries = entries.or_insert_with(|| Entries::begin(version));
+            let entries = entries.or_insert_with(|| Entries::new(version));
             let entry = entry.as_ref().filter(|_| topics.contains(topic));
             if entries.get(key) == entry {
                 continue;
@@ -424,9 +425,9 @@ fn networks_of(service: &Service) -> BTreeSet<NetworkId> {
     attached.filter_map(|attached| attached.network_id.parse().ok()).collect()
 }
 
-fn is_found_or_lost(event: &Event) -> bool {
+fn liveness_changed(event: &Event) -> bool {
     let silent = |object: Option<&Object>| match object {
-        Some(Object::Node(node)) => Some(is_silent(node)),
+        Some(Object::Node(node)) => Some(is_down(node)),
         _ => None,
     };
     match event {
@@ -435,13 +436,13 @@ fn is_found_or_lost(event: &Event) -> bool {
     }
 }
 
-fn is_silent(node: &Node) -> bool {
+fn is_down(node: &Node) -> bool {
     node.status.state() == NodeState::Down
 }
 
 fn peer(node: &Node) -> Peer {
     let address = node.status.address.clone();
-    Peer { node_id: node.id.to_string(), address, silent: is_silent(node) }
+    Peer { node_id: node.id.to_string(), address, heartbeat_expired: is_down(node) }
 }
 
 /// Returns whether the task is assigned to a node and still holds its addresses.
@@ -455,18 +456,18 @@ fn is_endpoint(task: &Task) -> bool {
 }
 
 /// Returns whether the task was last reported as running and is not marked for removal.
-fn may_answer(task: &Task) -> bool {
+fn may_be_serving(task: &Task) -> bool {
     task.state() == TaskState::Running && task.desired <= TaskState::Shutdown
 }
 
-fn endpoint(task: &Task, takes_connections: bool) -> Endpoint {
+fn endpoint(task: &Task, accepts_connections: bool) -> Endpoint {
     Endpoint {
         task_id: task.id.to_string(),
         node_id: task.node.map(|node| node.to_string()).unwrap_or_default(),
         slot: task.slot.0,
         networks: task.networks.iter().map(Into::into).collect(),
         service_id: task.service.to_string(),
-        takes_connections,
+        accepts_connections,
     }
 }
 

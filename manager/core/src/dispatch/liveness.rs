@@ -10,76 +10,83 @@ use shoal_proto::NodeId;
 
 /// Maximum expected gap between liveness checks. A longer gap means that the leader stalled or was
 /// waiting for a commit.
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+const MAX_CHECK_GAP: Duration = Duration::from_secs(1);
 
 /// Monotonic time since an origin chosen by the caller.
 pub type Instant = Duration;
 
 /// Generation number that distinguishes a node's sessions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Turn(u64);
+pub struct SessionGeneration(u64);
 
 #[derive(Debug, Clone, Copy)]
-struct Word {
-    turn: u64,
+struct LastSeen {
+    generation: u64,
     at: Instant,
     /// Whether the session has been accepted.
-    welcome: bool,
+    accepted: bool,
 }
 
 /// Tracks the last heartbeat of each node.
 #[derive(Debug, Default)]
 pub struct Liveness {
-    nodes: BTreeMap<NodeId, Word>,
+    nodes: BTreeMap<NodeId, LastSeen>,
     /// Last assigned session generation. Generations are never reused.
-    last_turn: u64,
+    last_generation: u64,
     /// Time of the last timeout check.
-    looked: Option<Instant>,
+    last_check: Option<Instant>,
 }
 
 impl Liveness {
     /// Resets tracking on becoming leader and invalidates all earlier sessions. Treats `nodes` as
     /// last seen at `now`, which may be in the future.
-    pub fn take_over(&mut self, nodes: impl Iterator<Item = NodeId>, now: Instant) {
+    pub fn reset(&mut self, nodes: impl Iterator<Item = NodeId>, now: Instant) {
         self.nodes.clear();
-        self.looked = None;
-        self.adopt(nodes, now);
+        self.last_check = None;
+        self.track(nodes, now);
     }
 
     /// Starts tracking any of `nodes` that are not tracked yet, so that every ready node can time
     /// out.
-    pub fn adopt(&mut self, nodes: impl Iterator<Item = NodeId>, now: Instant) {
+    pub fn track(&mut self, nodes: impl Iterator<Item = NodeId>, now: Instant) {
         for node in nodes {
-            self.nodes.entry(node).or_insert(Word { turn: 0, at: now, welcome: false });
+            self.nodes.entry(node).or_insert(LastSeen { generation: 0, at: now, accepted: false });
         }
     }
 
     /// Starts a new session for `node`, superseding its earlier sessions.
-    pub fn begin(&mut self, node: NodeId, now: Instant) -> Turn {
-        self.last_turn += 1;
-        self.nodes.insert(node, Word { turn: self.last_turn, at: now, welcome: false });
-        Turn(self.last_turn)
+    pub fn begin(&mut self, node: NodeId, now: Instant) -> SessionGeneration {
+        self.last_generation += 1;
+        self.nodes
+            .insert(node, LastSeen { generation: self.last_generation, at: now, accepted: false });
+        SessionGeneration(self.last_generation)
     }
 
     /// Marks a session as accepted, after its node has been recorded as ready.
-    pub fn welcome(&mut self, node: NodeId, turn: Turn) {
-        if let Some(word) = self.nodes.get_mut(&node).filter(|word| word.turn == turn.0) {
-            word.welcome = true;
+    pub fn mark_accepted(&mut self, node: NodeId, generation: SessionGeneration) {
+        if let Some(seen) = self.nodes.get_mut(&node).filter(|seen| seen.generation == generation.0)
+        {
+            seen.accepted = true;
         }
     }
 
     /// Returns whether the node has an accepted session. If so, a down status that was committed
     /// while it reconnected is stale.
     #[must_use]
-    pub fn is_welcome(&self, node: NodeId) -> bool {
-        self.nodes.get(&node).is_some_and(|word| word.welcome)
+    pub fn is_accepted(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|seen| seen.accepted)
     }
 
     /// Records a heartbeat. Returns `false` if the session is no longer current.
-    pub fn heard(&mut self, node: NodeId, turn: Turn, now: Instant) -> bool {
+    pub fn record_heartbeat(
+        &mut self,
+        node: NodeId,
+        generation: SessionGeneration,
+        now: Instant,
+    ) -> bool {
         match self.nodes.get_mut(&node) {
-            Some(word) if word.turn == turn.0 => {
-                word.at = now;
+            Some(seen) if seen.generation == generation.0 => {
+                seen.at = now;
                 true
             }
             _ => false,
@@ -88,8 +95,8 @@ impl Liveness {
 
     /// Returns whether the session is the node's current session.
     #[must_use]
-    pub fn is_current(&self, node: NodeId, turn: Turn) -> bool {
-        self.nodes.get(&node).is_some_and(|word| word.turn == turn.0)
+    pub fn is_current(&self, node: NodeId, generation: SessionGeneration) -> bool {
+        self.nodes.get(&node).is_some_and(|seen| seen.generation == generation.0)
     }
 
     /// Removes and returns the nodes whose heartbeats have timed out. Must be called several times
@@ -97,26 +104,26 @@ impl Liveness {
     ///
     /// A leader that stalls or cannot commit cannot accept sessions either. In that case no node
     /// times out, and all timeouts restart.
-    pub fn take_silent(
+    pub fn take_timed_out(
         &mut self,
-        patience: Duration,
+        timeout: Duration,
         now: Instant,
         can_commit: bool,
     ) -> Vec<NodeId> {
-        let last = self.looked.replace(now);
-        let stood_still = last.is_some_and(|last| last + LONGEST_PAUSE < now);
-        if stood_still || !can_commit {
-            for word in self.nodes.values_mut() {
-                word.at = word.at.max(now);
+        let last = self.last_check.replace(now);
+        let stalled = last.is_some_and(|last| last + MAX_CHECK_GAP < now);
+        if stalled || !can_commit {
+            for seen in self.nodes.values_mut() {
+                seen.at = seen.at.max(now);
             }
             return Vec::new();
         }
-        let silent = self.nodes.iter().filter(|(_, word)| word.at + patience <= now);
-        let silent: Vec<NodeId> = silent.map(|(node, _)| *node).collect();
-        for node in &silent {
+        let timed_out = self.nodes.iter().filter(|(_, seen)| seen.at + timeout <= now);
+        let timed_out: Vec<NodeId> = timed_out.map(|(node, _)| *node).collect();
+        for node in &timed_out {
             self.nodes.remove(node);
         }
-        silent
+        timed_out
     }
 }
 
@@ -124,7 +131,7 @@ impl Liveness {
 mod tests {
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(3);
+    const TIMEOUT: Duration = Duration::from_secs(3);
 
     fn at(seconds: u64) -> Instant {
         Duration::from_secs(seconds)
@@ -133,12 +140,15 @@ mod tests {
     #[test]
     fn timed_out_node_is_reported_once() {
         let (mut liveness, node) = (Liveness::default(), NodeId::from_bits(1));
-        let turn = liveness.begin(node, at(0));
-        assert!(liveness.heard(node, turn, at(2)));
-        assert_eq!(liveness.take_silent(PATIENCE, at(4), true), []);
-        assert_eq!(liveness.take_silent(PATIENCE, at(5), true), [node]);
-        assert_eq!(liveness.take_silent(PATIENCE, at(6), true), []);
-        assert!(!liveness.heard(node, turn, at(9)), "the node must start a new session");
+        let generation = liveness.begin(node, at(0));
+        assert!(liveness.record_heartbeat(node, generation, at(2)));
+        assert_eq!(liveness.take_timed_out(TIMEOUT, at(4), true), []);
+        assert_eq!(liveness.take_timed_out(TIMEOUT, at(5), true), [node]);
+        assert_eq!(liveness.take_timed_out(TIMEOUT, at(6), true), []);
+        assert!(
+            !liveness.record_heartbeat(node, generation, at(9)),
+            "the node must start a new session"
+        );
     }
 
     #[test]
@@ -146,18 +156,21 @@ mod tests {
         let (mut liveness, node) = (Liveness::default(), NodeId::from_bits(1));
         let old = liveness.begin(node, at(0));
         let new = liveness.begin(node, at(2));
-        assert!(!liveness.heard(node, old, at(4)) && liveness.is_current(node, new));
-        assert_eq!(liveness.take_silent(PATIENCE, at(5), true), [node]);
+        assert!(!liveness.record_heartbeat(node, old, at(4)) && liveness.is_current(node, new));
+        assert_eq!(liveness.take_timed_out(TIMEOUT, at(5), true), [node]);
     }
 
     #[test]
     fn new_leader_grants_full_timeout() {
         let (mut liveness, node) = (Liveness::default(), NodeId::from_bits(1));
         let before = liveness.begin(node, at(0));
-        liveness.take_over([node].into_iter(), at(100));
-        assert!(!liveness.heard(node, before, at(101)), "the session is from an earlier term");
-        assert_eq!(liveness.take_silent(PATIENCE, at(102), true), []);
-        assert_eq!(liveness.take_silent(PATIENCE, at(103), true), [node]);
+        liveness.reset([node].into_iter(), at(100));
+        assert!(
+            !liveness.record_heartbeat(node, before, at(101)),
+            "the session is from an earlier term"
+        );
+        assert_eq!(liveness.take_timed_out(TIMEOUT, at(102), true), []);
+        assert_eq!(liveness.take_timed_out(TIMEOUT, at(103), true), [node]);
     }
 
     #[test]
@@ -165,21 +178,21 @@ mod tests {
         let (mut liveness, node) = (Liveness::default(), NodeId::from_bits(1));
         liveness.begin(node, at(0));
         for second in 2..=20 {
-            assert_eq!(liveness.take_silent(PATIENCE, at(second), false), []);
+            assert_eq!(liveness.take_timed_out(TIMEOUT, at(second), false), []);
         }
-        assert_eq!(liveness.take_silent(PATIENCE, at(21), true), []);
-        assert_eq!(liveness.take_silent(PATIENCE, at(22), true), [], "the timeout restarts");
-        assert_eq!(liveness.take_silent(PATIENCE, at(23), true), [node]);
+        assert_eq!(liveness.take_timed_out(TIMEOUT, at(21), true), []);
+        assert_eq!(liveness.take_timed_out(TIMEOUT, at(22), true), [], "the timeout restarts");
+        assert_eq!(liveness.take_timed_out(TIMEOUT, at(23), true), [node]);
     }
 
     #[test]
     fn leader_stall_restarts_timeouts() {
         let (mut liveness, node) = (Liveness::default(), NodeId::from_bits(1));
         liveness.begin(node, at(0));
-        assert_eq!(liveness.take_silent(PATIENCE, at(1), true), []);
+        assert_eq!(liveness.take_timed_out(TIMEOUT, at(1), true), []);
         for second in [9, 10, 11] {
-            assert_eq!(liveness.take_silent(PATIENCE, at(second), true), []);
+            assert_eq!(liveness.take_timed_out(TIMEOUT, at(second), true), []);
         }
-        assert_eq!(liveness.take_silent(PATIENCE, at(12), true), [node]);
+        assert_eq!(liveness.take_timed_out(TIMEOUT, at(12), true), [node]);
     }
 }

@@ -11,11 +11,11 @@ use crate::dispatch::liveness::Instant;
 /// Burst capacity of an idle client.
 const BURST: Duration = Duration::from_secs(5);
 /// Number of tracked clients at which idle clients are evicted.
-const MANY: usize = 1024;
+const EVICTION_THRESHOLD: usize = 1024;
 
 /// Returns the cost of writing `bytes` to the Raft log, at a rate of 100 kB per second.
 #[must_use]
-pub fn of_log(bytes: usize) -> Duration {
+pub fn log_write_cost(bytes: usize) -> Duration {
     Duration::from_micros(10) * u32::try_from(bytes).unwrap_or(u32::MAX)
 }
 
@@ -29,7 +29,7 @@ pub struct Allowance {
 impl Allowance {
     /// Returns the earliest time at which the client may do more work.
     #[must_use]
-    pub fn opens(&self) -> Instant {
+    pub fn available_at(&self) -> Instant {
         self.until.saturating_sub(BURST)
     }
 
@@ -54,32 +54,32 @@ impl<K> Default for Limiter<K> {
 impl<K: Ord> Limiter<K> {
     /// Returns the earliest time at which the client may do more work.
     #[must_use]
-    pub fn opens(&self, who: &K) -> Instant {
-        self.allowances.get(who).map(Allowance::opens).unwrap_or_default()
+    pub fn available_at(&self, client: &K) -> Instant {
+        self.allowances.get(client).map(Allowance::available_at).unwrap_or_default()
     }
 
     /// Charges `cost` to a client unconditionally.
-    pub fn spend(&mut self, who: K, cost: Duration, now: Instant) {
-        if self.allowances.len() >= MANY {
+    pub fn spend(&mut self, client: K, cost: Duration, now: Instant) {
+        if self.allowances.len() >= EVICTION_THRESHOLD {
             self.allowances.retain(|_, allowance| allowance.until > now);
         }
-        self.allowances.entry(who).or_default().spend(cost, now);
+        self.allowances.entry(client).or_default().spend(cost, now);
     }
 
     /// Charges `cost` and returns how long the client must wait. Returns `None` without charging if
-    /// the wait would exceed `patience`.
+    /// the wait would exceed `timeout`.
     pub fn admit(
         &mut self,
-        who: K,
+        client: K,
         cost: Duration,
-        patience: Duration,
+        timeout: Duration,
         now: Instant,
     ) -> Option<Duration> {
-        let wait = self.opens(&who).saturating_sub(now);
-        if wait > patience {
+        let wait = self.available_at(&client).saturating_sub(now);
+        if wait > timeout {
             return None;
         }
-        self.spend(who, cost, now);
+        self.spend(client, cost, now);
         Some(wait)
     }
 }
@@ -92,28 +92,28 @@ mod tests {
 
     #[test]
     fn greedy_client_is_limited_without_delaying_others() {
-        let (mut limiter, patience) = (Limiter::default(), Duration::from_millis(100));
-        let mut had = 0;
+        let (mut limiter, timeout) = (Limiter::default(), Duration::from_millis(100));
+        let mut admitted = 0;
         let begin = Duration::from_secs(100);
         for milli in 0..10_000 {
             let now = begin + Duration::from_millis(milli);
-            had += u32::from(limiter.admit("greedy", COST, patience, now).is_some());
+            admitted += u32::from(limiter.admit("greedy", COST, timeout, now).is_some());
             if milli % 100 == 0 {
-                assert_eq!(limiter.admit("modest", COST, patience, now), Some(Duration::ZERO));
+                assert_eq!(limiter.admit("modest", COST, timeout, now), Some(Duration::ZERO));
             }
         }
         // The burst, plus 20 per second, plus the requests that are still waiting.
-        assert!((300..=305).contains(&had), "{had}");
+        assert!((300..=305).contains(&admitted), "{admitted}");
     }
 
     #[test]
     fn evicts_only_idle_clients() {
         let (mut limiter, now) = (Limiter::default(), Duration::from_secs(100));
         limiter.spend(0, Duration::from_secs(600), now);
-        for who in 1..=5000 {
-            limiter.spend(who, COST, now + COST * who);
+        for client in 1..=5000 {
+            limiter.spend(client, COST, now + COST * client);
         }
-        assert!(limiter.allowances.len() <= MANY);
-        assert_eq!(limiter.opens(&0), now + Duration::from_secs(595));
+        assert!(limiter.allowances.len() <= EVICTION_THRESHOLD);
+        assert_eq!(limiter.available_at(&0), now + Duration::from_secs(595));
     }
 }

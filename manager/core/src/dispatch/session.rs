@@ -16,26 +16,26 @@ use crate::dispatch::catalog::Catalog;
 use crate::dispatch::liveness::Instant;
 use crate::store::Store;
 
-pub use acked_versions::InForce;
+pub use acked_versions::AckedVersions;
 
 /// Maximum time that a task's shutdown waits for other nodes to acknowledge its removal from load
 /// balancing.
-const PATIENCE: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The assignments sent to one agent so far.
 #[derive(Debug)]
 pub struct Session {
     node: NodeId,
     known: Assignments,
-    /// See [`Catalog::own_part_of`].
-    own_part: u64,
+    /// See [`Catalog::node_version`].
+    node_version: u64,
     sequence: u64,
     /// Tasks whose shutdown has not been sent yet.
-    held: BTreeMap<TaskId, Held>,
+    held: BTreeMap<TaskId, DeferredStop>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Held {
+struct DeferredStop {
     /// Version of the commit that requested the shutdown.
     version: u64,
     until: Instant,
@@ -45,55 +45,55 @@ impl Session {
     /// Starts a session and returns it with the initial full snapshot.
     #[must_use]
     pub fn begin(store: &Store, catalog: &Catalog, node: NodeId) -> (Self, v1::Assignments) {
-        let known = Assignments::of(store, catalog, node);
+        let known = Assignments::for_node(store, catalog, node);
         let epoch = Some(store.cluster().map_or(0, |cluster| cluster.state.epoch));
-        let first = v1::Assignments { sequence: 1, epoch, ..known.all() };
-        let own_part = catalog.own_part_of(node);
-        (Self { node, known, own_part, sequence: 1, held: BTreeMap::new() }, first)
+        let first = v1::Assignments { sequence: 1, epoch, ..known.snapshot() };
+        let node_version = catalog.node_version(node);
+        (Self { node, known, node_version, sequence: 1, held: BTreeMap::new() }, first)
     }
 
     /// Returns the next delta, if anything changed. `store` and `catalog` must be at the same
-    /// commit. `others_know` reports whether all other nodes have applied a given store version.
+    /// commit. `others_acked` reports whether all other nodes have applied a given store version.
     pub fn next(
         &mut self,
         store: &Store,
         catalog: &Catalog,
         now: Instant,
-        others_know: impl Fn(u64) -> bool,
+        others_acked: impl Fn(u64) -> bool,
     ) -> Option<v1::Assignments> {
-        let own_part = catalog.own_part_of(self.node);
+        let node_version = catalog.node_version(self.node);
         // Fast path: usually only other nodes' tasks have changed.
-        let is_known = own_part == self.own_part && self.held.is_empty();
-        self.own_part = own_part;
+        let is_known = node_version == self.node_version && self.held.is_empty();
+        self.node_version = node_version;
         let next = match is_known {
-            true => self.known.with_news_of_others(catalog),
-            false => self.anew(store, catalog, now, others_know),
+            true => self.known.with_refreshed_topics(catalog),
+            false => self.recompute(store, catalog, now, others_acked),
         };
-        let told = next.since(&self.known);
+        let delta = next.since(&self.known);
         self.known = next;
-        if told.changes.is_empty() && told.shared.is_empty() {
+        if delta.changes.is_empty() && delta.shared.is_empty() {
             return None;
         }
         self.sequence += 1;
-        Some(v1::Assignments { sequence: self.sequence, ..told })
+        Some(v1::Assignments { sequence: self.sequence, ..delta })
     }
 
     /// Recomputes the assignments, withholding shutdowns that other nodes have not acknowledged
     /// yet.
-    fn anew(
+    fn recompute(
         &mut self,
         store: &Store,
         catalog: &Catalog,
         now: Instant,
-        others_know: impl Fn(u64) -> bool,
+        others_acked: impl Fn(u64) -> bool,
     ) -> Assignments {
-        let mut next = Assignments::of(store, catalog, self.node);
+        let mut next = Assignments::for_node(store, catalog, self.node);
         let mut held = BTreeMap::new();
-        for task in next.leaving(&self.known) {
+        for task in next.newly_stopping(&self.known) {
             let version = store.task(task).map_or(0, |task| task.meta.version);
-            let first = Held { version, until: now + PATIENCE };
+            let first = DeferredStop { version, until: now + DRAIN_TIMEOUT };
             let one = self.held.get(&task).copied().unwrap_or(first);
-            if now < one.until && !others_know(one.version) {
+            if now < one.until && !others_acked(one.version) {
                 held.insert(task, one);
             }
         }
@@ -109,8 +109,8 @@ impl Session {
     }
 
     /// Returns whether any withheld shutdown can now be sent.
-    pub fn can_go_on(&self, others_know: impl Fn(u64) -> bool) -> bool {
-        self.held.values().any(|held| others_know(held.version))
+    pub fn can_release(&self, others_acked: impl Fn(u64) -> bool) -> bool {
+        self.held.values().any(|held| others_acked(held.version))
     }
 }
 

@@ -11,17 +11,17 @@ use shoal_proto::v1::{Inventory, TaskStatus, TaskStatusUpdate};
 use shoal_proto::{NodeId, TaskId};
 
 use crate::dispatch::liveness::Instant;
-use crate::dispatch::rate_limit::{Limiter, of_log};
-use crate::dispatch::status_validation::{self, ObservedError, is_news};
+use crate::dispatch::rate_limit::{Limiter, log_write_cost};
+use crate::dispatch::status_validation::{self, ObservedError, is_update};
 use crate::node;
-use crate::store::{Change, Seen, Store};
+use crate::store::{Change, Observation, Store};
 
-/// Maximum number of changes per Raft entry. `LARGEST` limits their size, though the last change
-/// may exceed it. Larger entries would delay later writes.
-const MOST: usize = 1000;
-const LARGEST: usize = 1 << 20;
+/// Maximum number of changes per Raft entry. `MAX_BATCH_BYTES` limits their size, though the last
+/// change may exceed it. Larger entries would delay later writes.
+const MAX_BATCH_CHANGES: usize = 1000;
+const MAX_BATCH_BYTES: usize = 1 << 20;
 /// Fixed rate limit cost of one write, in addition to the cost of its bytes.
-const WRITE: Duration = Duration::from_millis(50);
+const WRITE_COST: Duration = Duration::from_millis(50);
 
 /// A batch of reports that is ready to commit.
 #[derive(Debug, Default)]
@@ -35,8 +35,8 @@ pub struct Batch {
 }
 
 impl Batch {
-    fn has_room(&self) -> bool {
-        self.changes.len() < MOST && self.bytes < LARGEST
+    fn has_capacity(&self) -> bool {
+        self.changes.len() < MAX_BATCH_CHANGES && self.bytes < MAX_BATCH_BYTES
     }
 }
 
@@ -45,46 +45,46 @@ impl Batch {
 pub struct Reports {
     /// Task reports. They are rate-limited separately from inventories, so that a large volume list
     /// cannot delay them.
-    tasks: Line<BTreeMap<TaskId, TaskStatus>>,
-    inventories: Line<Inventory>,
+    tasks: NodeQueue<BTreeMap<TaskId, TaskStatus>>,
+    inventories: NodeQueue<Inventory>,
 }
 
 /// A rate-limited queue with one pending item per node.
 #[derive(Debug)]
-struct Line<T> {
+struct NodeQueue<T> {
     waiting: BTreeMap<NodeId, T>,
     limiter: Limiter<NodeId>,
 }
 
-impl<T> Default for Line<T> {
+impl<T> Default for NodeQueue<T> {
     fn default() -> Self {
         Self { waiting: BTreeMap::new(), limiter: Limiter::default() }
     }
 }
 
-impl<T> Line<T> {
+impl<T> NodeQueue<T> {
     /// Returns the nodes that may write now, least recently served first.
     fn due(&self, now: Instant) -> Vec<NodeId> {
-        let nodes = self.waiting.keys().map(|node| (self.limiter.opens(node), *node));
+        let nodes = self.waiting.keys().map(|node| (self.limiter.available_at(node), *node));
         let mut due: Vec<_> = nodes.filter(|(opens, _)| *opens <= now).collect();
         due.sort_unstable();
         due.into_iter().map(|(_, node)| node).collect()
     }
 
-    fn next_turn(&self) -> Option<Instant> {
-        self.waiting.keys().map(|node| self.limiter.opens(node)).min()
+    fn next_due(&self) -> Option<Instant> {
+        self.waiting.keys().map(|node| self.limiter.available_at(node)).min()
     }
 }
 
 impl Reports {
     /// Discards a node's pending inventory when it opens a new session, which supersedes it.
-    pub fn begin(&mut self, node: NodeId) {
+    pub fn begin_session(&mut self, node: NodeId) {
         self.inventories.waiting.remove(&node);
     }
 
     /// Queues task status updates from `node`, ignoring tasks of other nodes. `clock` is the
     /// manager's current time.
-    pub fn note_tasks(
+    pub fn queue_tasks(
         &mut self,
         store: &Store,
         node: NodeId,
@@ -94,17 +94,18 @@ impl Reports {
         for TaskStatusUpdate { task_id, status } in updates {
             let task = task_id.parse().ok().and_then(|id| store.task(id));
             let Some(task) = task.filter(|task| task.node == Some(node)) else { continue };
-            let said = status.and_then(|status| status_validation::status(task, status, clock));
-            let Some(said) = said else { continue };
+            let reported =
+                status.and_then(|status| status_validation::sanitize_status(task, status, clock));
+            let Some(reported) = reported else { continue };
             let own = self.tasks.waiting.entry(node).or_default();
-            if own.get(&task.id).is_none_or(|known| is_news(known, &said)) {
-                own.insert(task.id, said);
+            if own.get(&task.id).is_none_or(|known| is_update(known, &reported)) {
+                own.insert(task.id, reported);
             }
         }
     }
 
     /// Queues a node's inventory, replacing any pending inventory.
-    pub fn note_inventory(&mut self, node: NodeId, inventory: Inventory) {
+    pub fn queue_inventory(&mut self, node: NodeId, inventory: Inventory) {
         self.inventories.waiting.insert(node, inventory);
     }
 
@@ -112,7 +113,7 @@ impl Reports {
     pub fn take(&mut self, store: &Store, now: Instant) -> Batch {
         let mut batch = Batch::default();
         for node in self.tasks.due(now) {
-            if !batch.has_room() {
+            if !batch.has_capacity() {
                 return batch;
             }
             if let Some(tasks) = self.tasks.waiting.remove(&node) {
@@ -120,7 +121,7 @@ impl Reports {
             }
         }
         for node in self.inventories.due(now) {
-            if !batch.has_room() {
+            if !batch.has_capacity() {
                 return batch;
             }
             if let Some(inventory) = self.inventories.waiting.remove(&node) {
@@ -132,8 +133,8 @@ impl Reports {
 
     /// Returns when the next batch may be ready, or `None` if the queue is empty.
     #[must_use]
-    pub fn next_turn(&self) -> Option<Instant> {
-        let turns = [self.tasks.next_turn(), self.inventories.next_turn()];
+    pub fn next_due(&self) -> Option<Instant> {
+        let turns = [self.tasks.next_due(), self.inventories.next_due()];
         turns.into_iter().flatten().min()
     }
 
@@ -146,16 +147,16 @@ impl Reports {
         batch: &mut Batch,
     ) {
         let (count, bytes) = (batch.changes.len(), batch.bytes);
-        while batch.has_room()
+        while batch.has_capacity()
             && let Some((id, status)) = tasks.pop_first()
         {
-            if store.task(id).is_some_and(|task| is_news(&task.status, &status)) {
+            if store.task(id).is_some_and(|task| is_update(&task.status, &status)) {
                 batch.bytes += status.encoded_len();
                 batch.changes.push(Change::Report { task: id, status });
             }
         }
         if batch.changes.len() > count {
-            self.tasks.limiter.spend(node, WRITE + of_log(batch.bytes - bytes), now);
+            self.tasks.limiter.spend(node, WRITE_COST + log_write_cost(batch.bytes - bytes), now);
         }
         if !tasks.is_empty() {
             self.tasks.waiting.insert(node, tasks);
@@ -177,17 +178,17 @@ impl Reports {
             Ok(None) => return,
             Ok(Some(new)) => {
                 if new.description.volumes != old.description.volumes {
-                    write(Seen::Volumes(new.description.volumes));
+                    write(Observation::Volumes(new.description.volumes));
                 }
                 if new.status != old.status {
-                    write(Seen::Status(new.status));
+                    write(Observation::Status(new.status));
                 }
             }
             Err(error) => batch.refused.push((id, error)),
         }
         let bytes = inventory.encoded_len();
         batch.bytes += bytes;
-        self.inventories.limiter.spend(id, WRITE + of_log(bytes), now);
+        self.inventories.limiter.spend(id, WRITE_COST + log_write_cost(bytes), now);
     }
 }
 

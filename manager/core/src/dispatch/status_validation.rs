@@ -10,11 +10,11 @@ use shoal_proto::v1::{Health, NodeDescription, PortSpec, TaskState, TaskStatus};
 use crate::store::Task;
 
 /// Maximum length of a status message in bytes.
-pub(crate) const LONGEST_TEXT: usize = 4096;
+pub(crate) const MAX_TEXT_LEN: usize = 4096;
 /// Maximum length of a name or address in bytes.
-pub(crate) const LONGEST_NAME: usize = 253;
+pub(crate) const MAX_NAME_LEN: usize = 253;
 /// Maximum encoded size of a node description in bytes. Enough for tens of thousands of volumes.
-const LARGEST_DESCRIPTION: usize = 1 << 20;
+const MAX_DESCRIPTION_BYTES: usize = 1 << 20;
 
 /// An invalid report from a node.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -22,14 +22,14 @@ pub enum ObservedError {
     /// The node description exceeds the size limit.
     #[error(
         "the node description, including its volume list, is {size} bytes and exceeds the limit \
-         of {LARGEST_DESCRIPTION}; remove unneeded volumes or labels"
+         of {MAX_DESCRIPTION_BYTES}; remove unneeded volumes or labels"
     )]
-    TooMuch {
+    TooLarge {
         /// Encoded size in bytes.
         size: usize,
     },
     /// A name or address is too long or contains control characters.
-    #[error("{what} of a node must be printable and at most {LONGEST_NAME} bytes long")]
+    #[error("{what} of a node must be printable and at most {MAX_NAME_LEN} bytes long")]
     Name {
         /// Description of the invalid field.
         what: &'static str,
@@ -39,7 +39,7 @@ pub enum ObservedError {
 /// Sanitizes a task status report. Returns `None` if agents may not report that state. Future
 /// timestamps are clamped to the manager's clock, so that a node's clock cannot delay timers.
 #[must_use]
-pub fn status(task: &Task, report: TaskStatus, now: SystemTime) -> Option<TaskStatus> {
+pub fn sanitize_status(task: &Task, report: TaskStatus, now: SystemTime) -> Option<TaskStatus> {
     let state = TaskState::try_from(report.state).ok()?;
     if state == TaskState::Remove {
         return None;
@@ -50,17 +50,17 @@ pub fn status(task: &Task, report: TaskStatus, now: SystemTime) -> Option<TaskSt
         _ => timestamp(now),
     });
     // Accept only the port numbers, and only for ports that the node was meant to assign.
-    let left = task.ports.iter().filter(|port| port.is_left_to_node());
-    let picked = left.zip(report.ports.iter().map(|said| said.published_port));
+    let left = task.ports.iter().filter(|port| port.is_node_assigned());
+    let picked = left.zip(report.ports.iter().map(|reported| reported.published_port));
     let picked = picked.filter(|(_, number)| (1..=u32::from(u16::MAX)).contains(number));
     let ports =
         picked.map(|(own, published_port)| PortSpec { published_port, ..own.clone() }).collect();
     Some(TaskStatus {
         since,
-        message: cut(&report.message, LONGEST_TEXT),
-        error: cut(&report.error, LONGEST_TEXT),
+        message: truncate(&report.message, MAX_TEXT_LEN),
+        error: truncate(&report.error, MAX_TEXT_LEN),
         activity: report.activity().into(),
-        container_id: cut(&report.container_id, LONGEST_TEXT),
+        container_id: truncate(&report.container_id, MAX_TEXT_LEN),
         health: Health::try_from(report.health).unwrap_or(Health::None).into(),
         ports,
         ..report
@@ -70,8 +70,8 @@ pub fn status(task: &Task, report: TaskStatus, now: SystemTime) -> Option<TaskSt
 /// Returns whether a report should replace the stored status. States only increase, and terminal
 /// states are final.
 #[must_use]
-pub fn is_news(known: &TaskStatus, said: &TaskStatus) -> bool {
-    said.state() >= known.state() && !known.state().is_terminal() && said != known
+pub fn is_update(known: &TaskStatus, reported: &TaskStatus) -> bool {
+    reported.state() >= known.state() && !known.state().is_terminal() && reported != known
 }
 
 /// Validates a node description.
@@ -84,7 +84,7 @@ pub fn check_description(description: &NodeDescription) -> Result<(), ObservedEr
     check_name("the kernel version", &description.kernel_version)?;
     check_name("the operating system", &description.operating_system)?;
     match description.encoded_len() {
-        size if size > LARGEST_DESCRIPTION => Err(ObservedError::TooMuch { size }),
+        size if size > MAX_DESCRIPTION_BYTES => Err(ObservedError::TooLarge { size }),
         _ => Ok(()),
     }
 }
@@ -95,16 +95,16 @@ pub fn check_description(description: &NodeDescription) -> Result<(), ObservedEr
 ///
 /// Returns an error if the value is too long or contains control characters.
 pub fn check_name(what: &'static str, name: &str) -> Result<(), ObservedError> {
-    match name.len() > LONGEST_NAME || name.contains(char::is_control) {
+    match name.len() > MAX_NAME_LEN || name.contains(char::is_control) {
         true => Err(ObservedError::Name { what }),
         false => Ok(()),
     }
 }
 
-/// Returns at most `most` bytes of `text`. Copies the string, because truncating in place would
+/// Returns at most `max_len` bytes of `text`. Copies the string, because truncating in place would
 /// keep its capacity.
-pub(crate) fn cut(text: &str, most: usize) -> String {
-    let end = (0..=most.min(text.len())).rfind(|end| text.is_char_boundary(*end));
+pub(crate) fn truncate(text: &str, max_len: usize) -> String {
+    let end = (0..=max_len.min(text.len())).rfind(|end| text.is_char_boundary(*end));
     text[..end.unwrap_or(0)].to_owned()
 }
 
@@ -143,25 +143,25 @@ mod tests {
 
     #[test]
     fn truncation_releases_capacity() {
-        let text = cut(&"ä".repeat(1000), 5);
+        let text = truncate(&"ä".repeat(1000), 5);
         assert_eq!((text.as_str(), text.capacity()), ("ää", 4));
     }
 
     #[test]
     fn clamps_future_timestamps() {
         for seconds in [i64::MIN, -1, 5, 1_000_000, 1_000_001, i64::MAX] {
-            let kept = status(&assigned(), running(seconds), now()).unwrap();
-            let kept = kept.since.unwrap();
-            assert_eq!(kept.seconds, seconds.clamp(0, 1_000_000));
-            assert_eq!(kept.nanos, 0);
+            let sanitized = sanitize_status(&assigned(), running(seconds), now()).unwrap();
+            let sanitized = sanitized.since.unwrap();
+            assert_eq!(sanitized.seconds, seconds.clamp(0, 1_000_000));
+            assert_eq!(sanitized.nanos, 0);
         }
     }
 
     #[test]
     fn repeated_report_from_fast_clock_is_unchanged() {
         let mut task = assigned();
-        task.status = status(&task, running(i64::MAX), now()).unwrap();
-        let again = status(&task, running(i64::MAX), now() + Duration::from_secs(9));
+        task.status = sanitize_status(&task, running(i64::MAX), now()).unwrap();
+        let again = sanitize_status(&task, running(i64::MAX), now() + Duration::from_secs(9));
         assert_eq!(again.as_ref(), Some(&task.status));
     }
 
@@ -170,26 +170,28 @@ mod tests {
         let own =
             PortSpec { mode: PublishMode::Host.into(), target_port: 80, ..PortSpec::default() };
         let task = Task { ports: [own.clone()].into(), ..assigned() };
-        let said =
+        let reported =
             PortSpec { published_port: 32_768, host_ip: "x".repeat(9999), ..PortSpec::default() };
-        let kept = status(&task, TaskStatus { ports: vec![said], ..running(5) }, now()).unwrap();
-        assert_eq!(kept.ports, [PortSpec { published_port: 32_768, ..own }]);
+        let sanitized =
+            sanitize_status(&task, TaskStatus { ports: vec![reported], ..running(5) }, now())
+                .unwrap();
+        assert_eq!(sanitized.ports, [PortSpec { published_port: 32_768, ..own }]);
     }
 
     #[test]
     fn rejects_invalid_states_and_bounds_fields() {
         for state in [-1, 1, i32::MAX, TaskState::Remove.into()] {
             let report = TaskStatus { state, ..TaskStatus::default() };
-            assert_eq!(status(&assigned(), report, now()), None, "{state}");
+            assert_eq!(sanitize_status(&assigned(), report, now()), None, "{state}");
         }
         let report = TaskStatus {
             health: 77,
-            message: "é".repeat(LONGEST_TEXT),
+            message: "é".repeat(MAX_TEXT_LEN),
             ports: vec![PortSpec::default(); 1000],
             ..running(5)
         };
-        let kept = status(&assigned(), report, now()).unwrap();
-        assert_eq!(kept.health(), Health::None);
-        assert_eq!((kept.message.len(), kept.ports.len()), (LONGEST_TEXT, 0));
+        let sanitized = sanitize_status(&assigned(), report, now()).unwrap();
+        assert_eq!(sanitized.health(), Health::None);
+        assert_eq!((sanitized.message.len(), sanitized.ports.len()), (MAX_TEXT_LEN, 0));
     }
 }

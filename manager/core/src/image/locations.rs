@@ -20,18 +20,18 @@ use crate::dispatch::liveness::Instant;
 use crate::store::Store;
 
 /// Maximum number of sources returned for one request.
-pub const SOURCES: usize = 4;
+pub const MAX_SOURCES: usize = 4;
 /// Maximum number of candidates sampled from each set of nodes that have a blob.
-const WEIGHED: usize = 32;
+const MAX_CANDIDATES: usize = 32;
 /// Maximum number of manifests and indexes tracked per node.
-const MOST_IMAGES: usize = 1000;
+const MAX_IMAGES: usize = 1000;
 /// Maximum number of download queues that one node can be in.
-const MOST_BLOBS: usize = 256;
+const MAX_BLOBS: usize = 256;
 /// How long a node remains a source for a blob after downloading it. By then it has either reported
 /// the image or abandoned the pull.
-const REMEMBERED: Duration = Duration::from_secs(600);
+const BLOB_SOURCE_TTL: Duration = Duration::from_secs(600);
 /// Number of nodes that must keep an image that a service needs, so that one node can fail.
-const KEEPERS: usize = 2;
+const MIN_COPIES: usize = 2;
 
 /// A 128-bit digest prefix used for lookups. Content is still verified against the full digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,7 +44,7 @@ impl ContentKey {
     /// Creates a key from a digest such as `sha256:9f86…`. Returns `None` if the digest is
     /// malformed.
     #[must_use]
-    pub fn of(digest: &str) -> Option<Self> {
+    pub fn from_digest(digest: &str) -> Option<Self> {
         let (_, hex) = digest.split_once(':')?;
         u128::from_str_radix(hex.get(..2 * Self::LENGTH)?, 16).ok().map(Self)
     }
@@ -63,7 +63,7 @@ impl ContentKey {
 
 /// A node's request for sources of a blob.
 #[derive(Debug, Clone)]
-pub struct Wanted {
+pub struct BlobQuery {
     /// The requested blob.
     pub blob: ContentKey,
     /// The manifest that references the blob.
@@ -71,7 +71,7 @@ pub struct Wanted {
     /// Nodes to exclude because they failed to serve the blob.
     pub avoid: BTreeSet<NodeId>,
     /// Whether the node's registry pull failed, which moves it to the end of the queue.
-    pub is_last: bool,
+    pub registry_failed: bool,
 }
 
 /// A node that has a blob or is downloading it, and that node's address.
@@ -84,14 +84,14 @@ pub struct Source {
 
 /// Identifies a node's session, so that reports from earlier sessions are ignored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Told(u64);
+pub struct SessionToken(u64);
 
 /// Image locations and download queues for all connected nodes.
 #[derive(Debug, Default)]
-pub struct Holders {
+pub struct ImageLocations {
     nodes: BTreeMap<NodeId, Member>,
     images: BTreeMap<ContentKey, BTreeSet<NodeId>>,
-    lines: BTreeMap<ContentKey, BTreeMap<u64, Place>>,
+    queues: BTreeMap<ContentKey, BTreeMap<u64, QueueEntry>>,
     /// Queue entries of completed downloads, oldest first.
     done: VecDeque<(Instant, ContentKey, u64)>,
     /// Last number assigned to a session or queue entry. Numbers are never reused.
@@ -100,62 +100,62 @@ pub struct Holders {
 
 #[derive(Debug)]
 struct Member {
-    told: Told,
+    session: SessionToken,
     address: String,
     host: Option<IpAddr>,
     images: BTreeSet<ContentKey>,
     /// The node's position in each blob's queue.
-    places: BTreeMap<ContentKey, u64>,
+    positions: BTreeMap<ContentKey, u64>,
     /// Number of downloads that currently use this node as a source.
-    busy: usize,
+    active_uploads: usize,
 }
 
 /// A node's entry in a blob's download queue.
 #[derive(Debug)]
-struct Place {
+struct QueueEntry {
     node: NodeId,
-    has: bool,
+    complete: bool,
     /// The sources assigned to this download.
     from: Vec<NodeId>,
 }
 
-impl Holders {
+impl ImageLocations {
     /// Registers a new session for `node`, which is reachable at `address` (HOST:PORT).
-    pub fn begin(&mut self, node: NodeId, address: &str) -> Told {
-        self.forget(node);
+    pub fn begin_session(&mut self, node: NodeId, address: &str) -> SessionToken {
+        self.remove_node(node);
         self.last += 1;
-        let told = Told(self.last);
+        let session = SessionToken(self.last);
         let host = address.parse::<SocketAddr>().ok().map(|address| address.ip().to_canonical());
         let member = Member {
-            told,
+            session,
             address: address.to_owned(),
             host,
             images: BTreeSet::new(),
-            places: BTreeMap::new(),
-            busy: 0,
+            positions: BTreeMap::new(),
+            active_uploads: 0,
         };
         self.nodes.insert(node, member);
-        told
+        session
     }
 
     /// Removes the node's state if the given session is still current.
-    pub fn end(&mut self, node: NodeId, told: Told) {
-        if self.nodes.get(&node).is_some_and(|member| member.told == told) {
-            self.forget(node);
+    pub fn end_session(&mut self, node: NodeId, session: SessionToken) {
+        if self.nodes.get(&node).is_some_and(|member| member.session == session) {
+            self.remove_node(node);
         }
     }
 
-    fn forget(&mut self, node: NodeId) {
+    fn remove_node(&mut self, node: NodeId) {
         let Some(member) = self.nodes.remove(&node) else { return };
         for image in &member.images {
-            self.lose(*image, node);
+            self.remove_image(*image, node);
         }
-        for (blob, place) in member.places {
-            self.leave(blob, place);
+        for (blob, position) in member.positions {
+            self.dequeue(blob, position);
         }
     }
 
-    fn lose(&mut self, image: ContentKey, node: NodeId) {
+    fn remove_image(&mut self, image: ContentKey, node: NodeId) {
         if let Some(holders) = self.images.get_mut(&image) {
             holders.remove(&node);
             if holders.is_empty() {
@@ -165,24 +165,25 @@ impl Holders {
     }
 
     /// Records the manifests and indexes that a node has added or removed.
-    pub fn note(
+    pub fn record_images(
         &mut self,
         node: NodeId,
-        told: Told,
+        session: SessionToken,
         added: impl Iterator<Item = ContentKey>,
         removed: impl Iterator<Item = ContentKey>,
     ) {
         for image in removed {
-            let member = self.nodes.get_mut(&node).filter(|member| member.told == told);
+            let member = self.nodes.get_mut(&node).filter(|member| member.session == session);
             if member.is_some_and(|member| member.images.remove(&image)) {
-                self.lose(image, node);
+                self.remove_image(image, node);
             }
         }
-        let Some(member) = self.nodes.get_mut(&node).filter(|member| member.told == told) else {
+        let Some(member) = self.nodes.get_mut(&node).filter(|member| member.session == session)
+        else {
             return;
         };
         for image in added {
-            if member.images.len() < MOST_IMAGES && member.images.insert(image) {
+            if member.images.len() < MAX_IMAGES && member.images.insert(image) {
                 self.images.entry(image).or_default().insert(node);
             }
         }
@@ -191,140 +192,144 @@ impl Holders {
     /// Returns sources for a blob, preferring idle and nearby nodes and breaking ties with
     /// `random`. An empty result means that the node must use the registry. Also queues `node` as a
     /// source for other nodes.
-    pub fn seek(
+    pub fn find_sources(
         &mut self,
         node: NodeId,
-        wanted: &Wanted,
+        query: &BlobQuery,
         random: u128,
         now: Instant,
     ) -> Vec<Source> {
-        self.forget_old(now);
-        if wanted.is_last {
-            self.give_up(node, wanted.blob);
+        self.expire(now);
+        if query.registry_failed {
+            self.cancel(node, query.blob);
         }
-        let Some(place) = self.take_place(node, wanted.blob) else { return Vec::new() };
+        let Some(position) = self.enqueue(node, query.blob) else { return Vec::new() };
         let host = self.nodes.get(&node).and_then(|member| member.host);
-        let mut found: Vec<_> = self.candidates(wanted, place, random).into_iter().collect();
+        let mut found: Vec<_> = self.candidates(query, position, random).into_iter().collect();
         // Prefer an idle distant node to a busy nearby node.
         let weigh = |(node, is_whole): &(NodeId, bool)| {
-            let member = self.nodes.get(node).filter(|_| !wanted.avoid.contains(node))?;
+            let member = self.nodes.get(node).filter(|_| !query.avoid.contains(node))?;
             let is_far = !member.host.zip(host).is_some_and(|(one, other)| is_near(one, other));
-            Some((member.busy / SOURCES, is_far, !is_whole, member.busy))
+            Some((member.active_uploads / MAX_SOURCES, is_far, !is_whole, member.active_uploads))
         };
         found.retain(|found| found.0 != node && weigh(found).is_some());
         // Break ties randomly.
         found.sort_by_key(|found| (weigh(found), found.0.bits() ^ random));
-        found.truncate(SOURCES);
+        found.truncate(MAX_SOURCES);
         let from: Vec<NodeId> = found.into_iter().map(|(node, _)| node).collect();
         let mut sources = Vec::new();
         for node in &from {
             if let Some(member) = self.nodes.get_mut(node) {
-                member.busy += 1;
+                member.active_uploads += 1;
                 sources.push(Source { node: *node, address: member.address.clone() });
             }
         }
-        if let Some(own) = self.lines.get_mut(&wanted.blob).and_then(|line| line.get_mut(&place)) {
+        if let Some(own) =
+            self.queues.get_mut(&query.blob).and_then(|queue| queue.get_mut(&position))
+        {
             own.from = from;
         }
         sources
     }
 
-    /// Samples nodes that have the blob or are ahead of `place` in its queue. The value is whether
-    /// the node has the complete blob.
-    fn candidates(&self, wanted: &Wanted, place: u64, random: u128) -> BTreeMap<NodeId, bool> {
+    /// Samples nodes that have the blob or are ahead of `position` in its queue. The value is
+    /// whether the node has the complete blob.
+    fn candidates(&self, query: &BlobQuery, position: u64, random: u128) -> BTreeMap<NodeId, bool> {
         let mut found = BTreeMap::new();
         let begin = NodeId::from_bits(random);
-        for image in [Some(wanted.blob), wanted.manifest].into_iter().flatten() {
+        for image in [Some(query.blob), query.manifest].into_iter().flatten() {
             let Some(holders) = self.images.get(&image) else { continue };
-            let some = holders.range(begin..).chain(holders.range(..begin)).take(WEIGHED);
+            let some = holders.range(begin..).chain(holders.range(..begin)).take(MAX_CANDIDATES);
             found.extend(some.map(|node| (*node, true)));
         }
-        let Some(line) = self.lines.get(&wanted.blob) else { return found };
-        let first = line.first_key_value().map_or(place, |(first, _)| *first);
-        let begin = first + u64::try_from(random % u128::from(place - first + 1)).unwrap_or(0);
-        let before = line.range(begin..place).chain(line.range(..begin)).take(WEIGHED);
-        let behind = line.range(place..).take(WEIGHED).filter(|(_, other)| other.has);
+        let Some(queue) = self.queues.get(&query.blob) else { return found };
+        let first = queue.first_key_value().map_or(position, |(first, _)| *first);
+        let begin = first + u64::try_from(random % u128::from(position - first + 1)).unwrap_or(0);
+        let before = queue.range(begin..position).chain(queue.range(..begin)).take(MAX_CANDIDATES);
+        let behind =
+            queue.range(position..).take(MAX_CANDIDATES).filter(|(_, other)| other.complete);
         for (_, other) in before.chain(behind) {
-            *found.entry(other.node).or_default() |= other.has;
+            *found.entry(other.node).or_default() |= other.complete;
         }
         found
     }
 
     /// Returns the node's position in the blob's queue, appending the node if necessary.
-    fn take_place(&mut self, node: NodeId, blob: ContentKey) -> Option<u64> {
+    fn enqueue(&mut self, node: NodeId, blob: ContentKey) -> Option<u64> {
         let member = self.nodes.get(&node)?;
-        if let Some(place) = member.places.get(&blob).copied() {
-            let own = self.lines.get_mut(&blob).and_then(|line| line.get_mut(&place));
-            if let Some(own) = own.filter(|own| !own.has) {
+        if let Some(position) = member.positions.get(&blob).copied() {
+            let own = self.queues.get_mut(&blob).and_then(|queue| queue.get_mut(&position));
+            if let Some(own) = own.filter(|own| !own.complete) {
                 let from = std::mem::take(&mut own.from);
-                self.relieve(&from);
-                return Some(place);
+                self.release_sources(&from);
+                return Some(position);
             }
             // The node had the blob but lost it, so it rejoins at the end of the queue.
-            self.give_up(node, blob);
-        } else if member.places.len() >= MOST_BLOBS {
-            let oldest = member.places.iter().min_by_key(|(_, place)| **place);
+            self.cancel(node, blob);
+        } else if member.positions.len() >= MAX_BLOBS {
+            let oldest = member.positions.iter().min_by_key(|(_, position)| **position);
             let oldest = oldest.map(|(blob, _)| *blob);
-            oldest.into_iter().for_each(|blob| self.give_up(node, blob));
+            oldest.into_iter().for_each(|blob| self.cancel(node, blob));
         }
         self.last += 1;
-        let place = Place { node, has: false, from: Vec::new() };
-        self.lines.entry(blob).or_default().insert(self.last, place);
-        self.nodes.get_mut(&node)?.places.insert(blob, self.last);
+        let position = QueueEntry { node, complete: false, from: Vec::new() };
+        self.queues.entry(blob).or_default().insert(self.last, position);
+        self.nodes.get_mut(&node)?.positions.insert(blob, self.last);
         Some(self.last)
     }
 
     /// Records that a node finished or abandoned a blob download.
-    pub fn ended(&mut self, node: NodeId, blob: ContentKey, has: bool, now: Instant) {
-        self.forget_old(now);
-        if !has {
-            return self.give_up(node, blob);
+    pub fn end_search(&mut self, node: NodeId, blob: ContentKey, complete: bool, now: Instant) {
+        self.expire(now);
+        if !complete {
+            return self.cancel(node, blob);
         }
-        let place = self.nodes.get(&node).and_then(|member| member.places.get(&blob)).copied();
-        let Some(place) = place else { return };
-        let own = self.lines.get_mut(&blob).and_then(|line| line.get_mut(&place));
-        let Some(own) = own.filter(|own| !own.has) else { return };
-        own.has = true;
+        let position =
+            self.nodes.get(&node).and_then(|member| member.positions.get(&blob)).copied();
+        let Some(position) = position else { return };
+        let own = self.queues.get_mut(&blob).and_then(|queue| queue.get_mut(&position));
+        let Some(own) = own.filter(|own| !own.complete) else { return };
+        own.complete = true;
         let from = std::mem::take(&mut own.from);
-        self.relieve(&from);
-        self.done.push_back((now, blob, place));
+        self.release_sources(&from);
+        self.done.push_back((now, blob, position));
     }
 
-    fn give_up(&mut self, node: NodeId, blob: ContentKey) {
+    fn cancel(&mut self, node: NodeId, blob: ContentKey) {
         let member = self.nodes.get_mut(&node);
-        if let Some(place) = member.and_then(|member| member.places.remove(&blob)) {
-            self.leave(blob, place);
+        if let Some(position) = member.and_then(|member| member.positions.remove(&blob)) {
+            self.dequeue(blob, position);
         }
     }
 
     /// Removes a queue entry and returns its node.
-    fn leave(&mut self, blob: ContentKey, place: u64) -> Option<NodeId> {
-        let line = self.lines.get_mut(&blob)?;
-        let own = line.remove(&place)?;
-        if line.is_empty() {
-            self.lines.remove(&blob);
+    fn dequeue(&mut self, blob: ContentKey, position: u64) -> Option<NodeId> {
+        let queue = self.queues.get_mut(&blob)?;
+        let own = queue.remove(&position)?;
+        if queue.is_empty() {
+            self.queues.remove(&blob);
         }
-        self.relieve(&own.from);
+        self.release_sources(&own.from);
         Some(own.node)
     }
 
-    fn relieve(&mut self, sources: &[NodeId]) {
+    fn release_sources(&mut self, sources: &[NodeId]) {
         for node in sources {
             if let Some(member) = self.nodes.get_mut(node) {
-                member.busy = member.busy.saturating_sub(1);
+                member.active_uploads = member.active_uploads.saturating_sub(1);
             }
         }
     }
 
-    fn forget_old(&mut self, now: Instant) {
-        while let Some((since, blob, place)) = self.done.front().copied()
-            && since + REMEMBERED <= now
+    fn expire(&mut self, now: Instant) {
+        while let Some((since, blob, position)) = self.done.front().copied()
+            && since + BLOB_SOURCE_TTL <= now
         {
             self.done.pop_front();
-            if let Some(node) = self.leave(blob, place)
+            if let Some(node) = self.dequeue(blob, position)
                 && let Some(member) = self.nodes.get_mut(&node)
             {
-                member.places.remove(&blob);
+                member.positions.remove(&blob);
             }
         }
     }
@@ -335,34 +340,35 @@ impl Holders {
     pub fn is_needed(
         &self,
         node: NodeId,
-        documents: &[ContentKey],
+        manifests: &[ContentKey],
         names: &[String],
-        needed: &Needed,
+        needed: &RequiredImages,
     ) -> bool {
         let is_named = names.iter().any(|name| needed.names.contains(name));
-        let is_meant = |document: &&ContentKey| is_named || needed.documents.contains(document);
-        documents.iter().filter(is_meant).any(|document| {
+        let is_required = |document: &&ContentKey| is_named || needed.manifests.contains(document);
+        manifests.iter().filter(is_required).any(|document| {
             let Some(holders) = self.images.get(document) else { return true };
             // Choose the keepers deterministically, so that two nodes never both delete their copy
             // in reliance on each other.
-            holders.len() <= KEEPERS || holders.iter().take(KEEPERS).any(|keeper| *keeper == node)
+            holders.len() <= MIN_COPIES
+                || holders.iter().take(MIN_COPIES).any(|keeper| *keeper == node)
         })
     }
 }
 
 /// The images used by any retained service revision, so that rollbacks remain possible.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Needed {
+pub struct RequiredImages {
     /// Digests of pinned images.
-    documents: BTreeSet<ContentKey>,
+    manifests: BTreeSet<ContentKey>,
     /// Fully qualified names of unpinned images, which each node resolves locally.
     names: BTreeSet<String>,
 }
 
-impl Needed {
+impl RequiredImages {
     /// Collects the images of all services that are not being removed.
     #[must_use]
-    pub fn of(store: &Store) -> Self {
+    pub fn from_store(store: &Store) -> Self {
         let mut needed = Self::default();
         for service in store.services().filter(|service| !service.removing) {
             let kept = store.revisions(service.id).map(|revision| &revision.spec);
@@ -381,8 +387,8 @@ impl Needed {
 
     fn add(&mut self, name: &str) {
         match name.split_once('@') {
-            Some((_, digest)) => self.documents.extend(ContentKey::of(digest)),
-            None => self.names.extend([image_name::full(name)]),
+            Some((_, digest)) => self.manifests.extend(ContentKey::from_digest(digest)),
+            None => self.names.extend([image_name::fully_qualified(name)]),
         }
     }
 }

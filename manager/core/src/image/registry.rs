@@ -17,11 +17,11 @@ pub const SUBJECT: &str = "subject";
 pub const MANIFESTS: &str = "manifests";
 
 /// Maximum size of a manifest in bytes (distribution-spec 1.1, "Pushing Manifests").
-pub const MANIFEST_MOST: usize = 4 << 20;
+pub const MAX_MANIFEST_BYTES: usize = 4 << 20;
 /// Maximum size of a tag or registry user payload in bytes.
-pub(crate) const MOST: usize = 1024;
+pub(crate) const MAX_RECORD_BYTES: usize = 1024;
 /// Maximum length of a manifest or tag name in bytes.
-const NAME_MOST: usize = 512;
+const MAX_NAME_LEN: usize = 512;
 
 /// Returns whether `name` has the form of a manifest or tag payload name. The registry server
 /// enforces the full reference grammar.
@@ -32,7 +32,7 @@ pub(crate) fn is_name(kind: PayloadKind, name: &str) -> bool {
         !part.is_empty() && part.bytes().all(is_letter)
     };
     let parts = name.split_once(mark);
-    name.len() <= NAME_MOST && parts.is_some_and(|(name, rest)| is_plain(name) && is_plain(rest))
+    name.len() <= MAX_NAME_LEN && parts.is_some_and(|(name, rest)| is_plain(name) && is_plain(rest))
 }
 
 /// Records the removal of manifests that are not referenced by a tag, a current or past service
@@ -54,11 +54,11 @@ pub fn prune(store: &Store, changes: &mut Changes) -> Vec<String> {
         let Some((repository, digest)) = name.split_once('@') else { continue };
         let inner = stays.spec.labels.get(MANIFESTS).map(String::as_str).unwrap_or_default();
         named.extend(inner.split_whitespace().map(|inner| format!("{repository}@{inner}")));
-        let is_about = |one: &Payload| {
+        let is_referrer = |one: &Payload| {
             one.spec.labels.get(SUBJECT).is_some_and(|subject| subject == digest)
                 && one.spec.name.starts_with(&format!("{repository}@"))
         };
-        named.extend(left.values().filter(|one| is_about(one)).map(|one| one.spec.name.clone()));
+        named.extend(left.values().filter(|one| is_referrer(one)).map(|one| one.spec.name.clone()));
     }
     left.values().for_each(|one| changes.delete(&Object::Payload(Arc::clone(one))));
     left.into_keys().map(str::to_owned).collect()
@@ -96,14 +96,20 @@ mod tests {
         format!("sha256:{}", String::from(letter).repeat(64))
     }
 
-    fn keep(cluster: &mut Cluster, kind: PayloadKind, name: &str, label: (&str, &str), data: &str) {
+    fn store_payload(
+        cluster: &mut Cluster,
+        kind: PayloadKind,
+        name: &str,
+        label: (&str, &str),
+        data: &str,
+    ) {
         let labels = [(label.0.to_owned(), label.1.to_owned())].into();
         let name = name.to_owned();
         let spec = PayloadSpec { kind: kind.into(), name, labels, ..PayloadSpec::default() };
-        let (made, changes) = cluster.propose(|store, context, changes| {
+        let (created, changes) = cluster.propose(|store, context, changes| {
             payload::create(store, spec, data.as_bytes(), context, changes)
         });
-        made.unwrap();
+        created.unwrap();
         cluster.apply(changes);
     }
 
@@ -112,7 +118,7 @@ mod tests {
         let mut cluster = Cluster::default();
         let at = |letter| format!("team/app@{}", digest(letter));
         let mut manifest = |letter, label: (&str, &str)| {
-            keep(&mut cluster, PayloadKind::Manifest, &at(letter), label, "{}");
+            store_payload(&mut cluster, PayloadKind::Manifest, &at(letter), label, "{}");
         };
         // a-c: an index, its image and a signature. d: used by an old revision. e-f: unreferenced.
         let inner = format!("{} {}", digest('b'), digest('9'));
@@ -122,16 +128,22 @@ mod tests {
         manifest('d', (MEDIA_TYPE, "x"));
         manifest('e', (MEDIA_TYPE, "x"));
         manifest('f', (SUBJECT, &digest('e')));
-        keep(&mut cluster, PayloadKind::Tag, "team/app:1", (MEDIA_TYPE, "x"), &digest('a'));
+        store_payload(
+            &mut cluster,
+            PayloadKind::Tag,
+            "team/app:1",
+            (MEDIA_TYPE, "x"),
+            &digest('a'),
+        );
         let spec = |image: String| {
             let mut spec = service_spec("web", 1);
             spec.task.get_or_insert_default().container.get_or_insert_default().image = image;
             spec
         };
         let had = spec(format!("registry.lan/app:1@{}", digest('d')));
-        let made =
+        let created =
             cluster.commit(|store, context, changes| create_service(store, had, context, changes));
-        made.unwrap();
+        created.unwrap();
         let has = spec("app:2".to_owned());
         let changed = cluster.commit(|store, context, changes| {
             let service = store.service_by_name("web").unwrap();

@@ -4,18 +4,18 @@
 
 use prost::Message as _;
 use shoal_proto::spec::image_name;
-use shoal_proto::v1::{PayloadKind, PayloadSpec, RegistryLogin};
+use shoal_proto::v1::{PayloadKind, PayloadSpec, RegistryAuth};
 
 use crate::context::Context;
 use crate::payload;
 use crate::store::{Changes, Service, Store};
 
 /// Maximum size of encoded credentials in bytes. Some identity tokens are several kilobytes long.
-pub(crate) const MOST: usize = 64 * 1024;
+pub(crate) const MAX_AUTH_BYTES: usize = 64 * 1024;
 
 /// Returns whether `data` encodes credentials for `registry`, which must be a normalized name.
-pub(crate) fn is_at(registry: &str, data: &[u8]) -> bool {
-    let login = RegistryLogin::decode(data);
+pub(crate) fn is_valid_for(registry: &str, data: &[u8]) -> bool {
+    let login = RegistryAuth::decode(data);
     !registry.is_empty()
         && image_name::registry(registry) == registry
         && login.is_ok_and(|login| login.registry == registry)
@@ -23,27 +23,30 @@ pub(crate) fn is_at(registry: &str, data: &[u8]) -> bool {
 
 /// Sets a service's registry credentials on top of any pending `changes`. `None` keeps the current
 /// credentials.
-pub fn give(
+pub fn set_for_service(
     store: &Store,
     service: &str,
-    login: Option<&RegistryLogin>,
+    registry_auth: Option<&RegistryAuth>,
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) {
-    let Some(login) = login else { return };
+    let Some(registry_auth) = registry_auth else { return };
     let old = store.service_by_name(service);
     let next = changes.service_mut(service).map(|next| &*next).or(old.map(|old| &**old));
-    let Some((id, held)) = next.map(|next| (next.id, next.login)) else { return };
-    let data = login.encode_to_vec();
-    if held.and_then(|held| store.payload(held)).is_some_and(|held| *held.data == *data) {
+    let Some((id, current)) = next.map(|next| (next.id, next.registry_auth)) else { return };
+    let data = registry_auth.encode_to_vec();
+    if current
+        .and_then(|current| store.payload(current))
+        .is_some_and(|current| *current.data == *data)
+    {
         return;
     }
     let mut spec = PayloadSpec { name: id.to_string(), ..PayloadSpec::default() };
     spec.set_kind(PayloadKind::ServiceLogin);
-    let login = Some(payload::add_version(store, spec, &data, None, context, changes));
+    let registry_auth = Some(payload::add_version(store, spec, &data, None, context, changes));
     match (changes.service_mut(service), old) {
-        (Some(next), _) => next.login = login,
-        (None, Some(old)) => changes.update(context, Service { login, ..(**old).clone() }),
+        (Some(next), _) => next.registry_auth = registry_auth,
+        (None, Some(old)) => changes.update(context, Service { registry_auth, ..(**old).clone() }),
         (None, None) => {}
     }
 }
@@ -58,26 +61,26 @@ mod tests {
     use crate::payload::PayloadError;
     use crate::testing::{Agent, Cluster, node, placed, service_spec, task};
 
-    fn login(password: &str) -> RegistryLogin {
-        RegistryLogin {
+    fn login(password: &str) -> RegistryAuth {
+        RegistryAuth {
             registry: "registry.lan".to_owned(),
             username: "ann".to_owned(),
             password: password.to_owned(),
-            ..RegistryLogin::default()
+            ..RegistryAuth::default()
         }
     }
 
     /// Returns the passwords assigned to a node.
-    fn told(cluster: &Cluster, number: u128) -> Vec<String> {
+    fn passwords(cluster: &Cluster, number: u128) -> Vec<String> {
         let agent = Agent::expected(&cluster.store, NodeId::from_bits(number));
         let data = agent.payloads.into_values().map(|payload| payload.data);
-        data.map(|data| RegistryLogin::decode(&*data).unwrap().password).collect()
+        data.map(|data| RegistryAuth::decode(&*data).unwrap().password).collect()
     }
 
-    fn give_web(cluster: &mut Cluster, password: &str) {
+    fn set_web_password(cluster: &mut Cluster, password: &str) {
         let login = login(password);
         cluster.commit(|store, context, changes| {
-            give(store, "web", Some(&login), context, changes);
+            set_for_service(store, "web", Some(&login), context, changes);
         });
         cluster.commit(|store, _, changes| payload::collect(store, changes));
     }
@@ -90,26 +93,29 @@ mod tests {
         let first = login("one");
         cluster.commit(|store, context, changes| {
             create_service(store, service_spec("web", 1), context, changes).unwrap();
-            give(store, "web", Some(&first), context, changes);
+            set_for_service(store, "web", Some(&first), context, changes);
         });
         let web = cluster.store.service_by_name("web").unwrap().clone();
         cluster.put(placed(task(1, &web, 1), 1, TaskState::Preparing));
-        assert_eq!((told(&cluster, 1), told(&cluster, 2)), (vec!["one".to_owned()], vec![]));
-
-        give_web(&mut cluster, "one");
         assert_eq!(
-            cluster.store.service_by_name("web").unwrap().login,
-            web.login,
+            (passwords(&cluster, 1), passwords(&cluster, 2)),
+            (vec!["one".to_owned()], vec![])
+        );
+
+        set_web_password(&mut cluster, "one");
+        assert_eq!(
+            cluster.store.service_by_name("web").unwrap().registry_auth,
+            web.registry_auth,
             "identical credentials reuse the payload"
         );
-        give_web(&mut cluster, "two");
-        assert_eq!(told(&cluster, 1), ["two"]);
+        set_web_password(&mut cluster, "two");
+        assert_eq!(passwords(&cluster, 1), ["two"]);
         let changed = cluster.store.service_by_name("web").unwrap().clone();
         assert_eq!((changed.spec_version, cluster.store.revisions(web.id).count()), (1, 1));
         assert_eq!(cluster.store.payloads().count(), 1, "the old credentials are deleted");
 
         cluster.report(task(1, &web, 1).id, TaskState::Failed);
-        assert_eq!(told(&cluster, 1), [""; 0]);
+        assert_eq!(passwords(&cluster, 1), [""; 0]);
         cluster.delete(crate::store::Key::Service(web.id));
         cluster.commit(|store, _, changes| payload::collect(store, changes));
         assert_eq!(cluster.store.payloads().count(), 0);
@@ -136,6 +142,10 @@ mod tests {
             assert!(matches!(make(name, data), Err(PayloadError::Login { .. })), "{name}");
         }
         make("registry.lan", &data).unwrap();
-        assert_eq!(told(&cluster, 7), ["one"], "nodes that join later also get the credentials");
+        assert_eq!(
+            passwords(&cluster, 7),
+            ["one"],
+            "nodes that join later also get the credentials"
+        );
     }
 }

@@ -11,11 +11,11 @@ use super::LookupError;
 use crate::store::{Store, Task};
 
 /// Maximum number of candidates listed in an ambiguity error.
-const MOST_NAMED: usize = 10;
+const MAX_CANDIDATES: usize = 10;
 
 /// The attributes of a task that are used for name resolution.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Named<'a> {
+pub struct TaskNames<'a> {
     /// The task ID.
     pub id: String,
     /// The full service name.
@@ -31,12 +31,12 @@ pub struct Named<'a> {
     /// The observed state.
     pub state: TaskState,
     /// Raft index at which the task was created.
-    pub made: u64,
+    pub created_version: u64,
 }
 
 /// How a name matches a task, in order of precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Way {
+enum MatchKind {
     Id,
     Name,
     Slot,
@@ -44,8 +44,8 @@ enum Way {
     ShortSlot,
 }
 
-impl Named<'_> {
-    fn way(&self, text: &str) -> Option<Way> {
+impl TaskNames<'_> {
+    fn match_kind(&self, text: &str) -> Option<MatchKind> {
         let in_slot = |name: &str| {
             let slot = text.strip_prefix(name).and_then(|rest| rest.strip_prefix('.'));
             let (slot, id) = match slot.and_then(|slot| slot.split_once('.')) {
@@ -58,22 +58,22 @@ impl Named<'_> {
         let own = [self.service, self.container].into_iter().filter(|name| !name.is_empty());
         let mut own = own.into_iter();
         if self.id == text {
-            Some(Way::Id)
+            Some(MatchKind::Id)
         } else if own.clone().any(|name| name == text) {
-            Some(Way::Name)
+            Some(MatchKind::Name)
         } else if own.any(in_slot) {
-            Some(Way::Slot)
+            Some(MatchKind::Slot)
         } else if self.short == text {
-            Some(Way::ShortName)
+            Some(MatchKind::ShortName)
         } else {
-            in_slot(self.short).then_some(Way::ShortSlot)
+            in_slot(self.short).then_some(MatchKind::ShortSlot)
         }
     }
 
     /// Ranks the tasks of a slot: a running task wins, then the newest task that had a container.
     fn rank(&self) -> impl Ord + use<> {
         let begun = self.state >= TaskState::Starting && self.state != TaskState::Rejected;
-        (self.state == TaskState::Running, begun, self.made)
+        (self.state == TaskState::Running, begun, self.created_version)
     }
 }
 
@@ -82,34 +82,34 @@ impl Named<'_> {
 /// # Errors
 ///
 /// Returns an error unless exactly one slot matches.
-pub fn named<'a, T>(
+pub fn resolve_name<'a, T>(
     text: &str,
-    tasks: impl Iterator<Item = (Named<'a>, T)>,
+    tasks: impl Iterator<Item = (TaskNames<'a>, T)>,
 ) -> Result<T, LookupError> {
-    let meant = tasks.filter_map(|(one, task)| Some((one.way(text)?, one, task)));
-    let mut meant: Vec<(Way, Named<'a>, T)> = meant.collect();
-    let nearest = meant.iter().map(|(way, ..)| *way).min();
-    meant.retain(|(way, ..)| Some(*way) == nearest);
+    let matches = tasks.filter_map(|(one, task)| Some((one.match_kind(text)?, one, task)));
+    let mut matches: Vec<(MatchKind, TaskNames<'a>, T)> = matches.collect();
+    let nearest = matches.iter().map(|(kind, ..)| *kind).min();
+    matches.retain(|(kind, ..)| Some(*kind) == nearest);
     // Prefer active slots to slots that only have task history.
-    let place = |one: &Named<'a>| (one.service, one.slot);
-    let wanted = meant.iter().filter(|(_, one, _)| one.desired <= TaskState::Running);
-    let wanted: BTreeSet<_> = wanted.map(|(_, one, _)| place(one)).collect();
-    meant.retain(|(_, one, _)| wanted.is_empty() || wanted.contains(&place(one)));
-    meant.sort_by_key(|(_, one, _)| Reverse(one.rank()));
+    let slot_key = |one: &TaskNames<'a>| (one.service, one.slot);
+    let active = matches.iter().filter(|(_, one, _)| one.desired <= TaskState::Running);
+    let active: BTreeSet<_> = active.map(|(_, one, _)| slot_key(one)).collect();
+    matches.retain(|(_, one, _)| active.is_empty() || active.contains(&slot_key(one)));
+    matches.sort_by_key(|(_, one, _)| Reverse(one.rank()));
     let mut slots = BTreeMap::new();
-    for (_, one, task) in meant {
-        slots.entry(place(&one)).or_insert(task);
+    for (_, one, task) in matches {
+        slots.entry(slot_key(&one)).or_insert(task);
     }
     let names = slots.keys().map(|(service, slot)| format!("{service}.{slot}"));
-    let mut candidates: Vec<String> = names.take(MOST_NAMED).collect();
-    if slots.len() > MOST_NAMED {
-        candidates.push(format!("{} more", slots.len() - MOST_NAMED));
+    let mut candidates: Vec<String> = names.take(MAX_CANDIDATES).collect();
+    if slots.len() > MAX_CANDIDATES {
+        candidates.push(format!("{} more", slots.len() - MAX_CANDIDATES));
     }
     let name = text.to_owned();
     match (slots.pop_first(), slots.is_empty()) {
         (None, _) => Err(LookupError::Missing { kind: "container", name }),
         (Some((_, task)), true) => Ok(task),
-        (Some(_), false) => Err(LookupError::Several { name, candidates }),
+        (Some(_), false) => Err(LookupError::AmbiguousName { name, candidates }),
     }
 }
 
@@ -119,14 +119,14 @@ pub fn named<'a, T>(
 ///
 /// Returns an error unless exactly one slot matches.
 pub fn container<'a>(store: &'a Store, text: &str) -> Result<&'a Arc<Task>, LookupError> {
-    named(text, store.tasks().map(|task| (of(store, task), task)))
+    resolve_name(text, store.tasks().map(|task| (task_names(store, task), task)))
 }
 
 /// Returns whether `text` is a service's name, short name or container name, even if it has no
 /// tasks. Such a name must never be treated as an ID prefix, because a malicious task could restart
 /// until it gets a matching ID.
 #[must_use]
-pub fn is_services_name(store: &Store, text: &str) -> bool {
+pub fn is_service_name(store: &Store, text: &str) -> bool {
     store.services().any(|service| {
         let container = service.spec.task.as_ref().and_then(|task| task.container.as_ref());
         service.spec.name == text
@@ -135,9 +135,9 @@ pub fn is_services_name(store: &Store, text: &str) -> bool {
     })
 }
 
-fn of<'a>(store: &'a Store, task: &'a Task) -> Named<'a> {
+fn task_names<'a>(store: &'a Store, task: &'a Task) -> TaskNames<'a> {
     let service = store.service(task.service);
-    Named {
+    TaskNames {
         id: task.id.to_string(),
         service: &task.service_name,
         short: service.map_or(&*task.service_name, |service| &service.short_name),
@@ -145,7 +145,7 @@ fn of<'a>(store: &'a Store, task: &'a Task) -> Named<'a> {
         slot: task.slot.0,
         desired: task.desired,
         state: task.state(),
-        made: task.meta.created_version,
+        created_version: task.meta.created_version,
     }
 }
 
@@ -153,10 +153,10 @@ fn of<'a>(store: &'a Store, task: &'a Task) -> Named<'a> {
 mod tests {
     use super::*;
 
-    fn task(service: &'static str, slot: u64, state: TaskState) -> Named<'static> {
+    fn task(service: &'static str, slot: u64, state: TaskState) -> TaskNames<'static> {
         let (_, short) = service.split_once('_').unwrap_or(("", service));
         let container = if service == "shop_db" { "postgres" } else { "" };
-        Named {
+        TaskNames {
             id: format!("{service}{slot}{state}"),
             service,
             short,
@@ -164,12 +164,12 @@ mod tests {
             slot,
             desired: TaskState::Running,
             state,
-            made: 0,
+            created_version: 0,
         }
     }
 
-    fn found(tasks: &[Named<'static>], text: &str) -> String {
-        match named(text, tasks.iter().map(|one| (one.clone(), one.id.clone()))) {
+    fn found(tasks: &[TaskNames<'static>], text: &str) -> String {
+        match resolve_name(text, tasks.iter().map(|one| (one.clone(), one.id.clone()))) {
             Ok(id) => id,
             Err(error) => error.to_string(),
         }

@@ -5,25 +5,25 @@ use std::time::{Duration, SystemTime};
 
 use shoal_proto::Timestamp;
 use shoal_proto::api::time::{system_time, timestamp};
-use shoal_proto::v1::{Inventory, NodeDescription, NodeState, TakenPort, UnschedulableReason};
+use shoal_proto::v1::{Inventory, NodeDescription, NodeState, PortConflict, UnschedulableReason};
 
 use crate::context::Context;
 use crate::dispatch::status_validation::{
-    LONGEST_NAME, LONGEST_TEXT, ObservedError, check_description, cut,
+    MAX_NAME_LEN, MAX_TEXT_LEN, ObservedError, check_description, truncate,
 };
-use crate::store::{Changes, Node, Seen, Store};
+use crate::store::{Changes, Node, Observation, Store};
 
 /// How long a node must stay ready for its down count to be reset.
-const FORGIVEN: Duration = Duration::from_secs(600);
+const FLAP_RESET_PERIOD: Duration = Duration::from_secs(600);
 /// How long a node gets no new tasks after going down twice. Doubles each further time.
-const FIRST_PAUSE: Duration = Duration::from_secs(10);
-const LONGEST_PAUSE: Duration = Duration::from_secs(300);
+const INITIAL_FLAP_BACKOFF: Duration = Duration::from_secs(10);
+const MAX_FLAP_BACKOFF: Duration = Duration::from_secs(300);
 /// Maximum number of port conflicts stored per node.
-const MOST_PORTS: usize = 256;
+const MAX_PORT_CONFLICTS: usize = 256;
 
 /// The information that an agent sends when it opens a session.
 #[derive(Debug, Clone, Default)]
-pub struct Arrival {
+pub struct Registration {
     /// The node's name.
     pub name: String,
     /// The node's advertised address.
@@ -36,16 +36,16 @@ pub struct Arrival {
 
 /// Limits the length of a reason reported by an agent and normalizes an unknown condition.
 fn sanitize(reason: &UnschedulableReason) -> UnschedulableReason {
-    reason.condition().with_message(cut(&reason.message, LONGEST_TEXT))
+    reason.condition().with_message(truncate(&reason.message, MAX_TEXT_LEN))
 }
 
 /// Records the differences between `old` and `new`.
-pub fn note(old: &Node, new: Node, context: &Context<'_>, changes: &mut Changes) {
+pub fn record_changes(old: &Node, new: Node, context: &Context<'_>, changes: &mut Changes) {
     if old.description != new.description {
-        changes.observe(new.id, Seen::Description(Box::new(new.description.clone())));
+        changes.observe(new.id, Observation::Description(Box::new(new.description.clone())));
     }
     if old.status != new.status {
-        changes.observe(new.id, Seen::Status(new.status.clone()));
+        changes.observe(new.id, Observation::Status(new.status.clone()));
     }
     // The node name is part of the spec and must be unique, so it needs a versioned update.
     if old.spec != new.spec {
@@ -55,20 +55,25 @@ pub fn note(old: &Node, new: Node, context: &Context<'_>, changes: &mut Changes)
 
 /// Returns the node marked as ready and updated with the agent's information.
 #[must_use]
-pub fn arrived(store: &Store, node: &Node, arrival: &Arrival, now: SystemTime) -> Node {
+pub fn registered(
+    store: &Store,
+    node: &Node,
+    registration: &Registration,
+    now: SystemTime,
+) -> Node {
     let mut node = node.clone();
     // Ignore a name that equals another node's name or shadows a prefix of its ID.
     let is_taken = |name: &str| {
         let mut others = store.nodes().filter(|other| other.id != node.id);
         others.any(|other| other.spec.name == name || other.id.to_string().starts_with(name))
     };
-    if !arrival.name.is_empty() && !is_taken(&arrival.name) {
-        node.spec.name.clone_from(&arrival.name);
+    if !registration.name.is_empty() && !is_taken(&registration.name) {
+        node.spec.name.clone_from(&registration.name);
     }
-    node.description.clone_from(&arrival.description);
-    node.status.address.clone_from(&arrival.address);
+    node.description.clone_from(&registration.description);
+    node.status.address.clone_from(&registration.address);
     node.status.message.clear();
-    node.status.unschedulable_reason = arrival.unschedulable_reason.as_ref().map(sanitize);
+    node.status.unschedulable_reason = registration.unschedulable_reason.as_ref().map(sanitize);
     if node.status.state() != NodeState::Ready {
         node.status.set_state(NodeState::Ready);
         node.status.changed_at = Some(timestamp(now));
@@ -81,20 +86,23 @@ pub fn arrived(store: &Store, node: &Node, arrival: &Arrival, now: SystemTime) -
 /// # Errors
 ///
 /// Returns an error if the report exceeds the limits for a node description.
-pub fn with_inventory(node: &Node, said: &Inventory) -> Result<Option<Node>, ObservedError> {
+pub fn with_inventory(node: &Node, inventory: &Inventory) -> Result<Option<Node>, ObservedError> {
     let mut new = node.clone();
-    new.description.volumes.clone_from(&said.volumes);
-    new.status.unschedulable_reason = said.unschedulable_reason.as_ref().map(sanitize);
-    let port =
-        |one: &TakenPort| TakenPort { holder: cut(&one.holder, LONGEST_NAME), ..one.clone() };
-    new.status.taken_ports = said.taken_ports.iter().take(MOST_PORTS).map(port).collect();
+    new.description.volumes.clone_from(&inventory.volumes);
+    new.status.unschedulable_reason = inventory.unschedulable_reason.as_ref().map(sanitize);
+    let port = |one: &PortConflict| PortConflict {
+        holder: truncate(&one.holder, MAX_NAME_LEN),
+        ..one.clone()
+    };
+    new.status.port_conflicts =
+        inventory.port_conflicts.iter().take(MAX_PORT_CONFLICTS).map(port).collect();
     check_description(&new.description)?;
     Ok((new != *node).then_some(new))
 }
 
 /// Returns the node marked as ready again, after it was marked down despite having a session.
 #[must_use]
-pub fn revived(node: &Node, now: SystemTime) -> Node {
+pub fn marked_ready(node: &Node, now: SystemTime) -> Node {
     let mut node = node.clone();
     node.status.set_state(NodeState::Ready);
     node.status.message.clear();
@@ -104,15 +112,16 @@ pub fn revived(node: &Node, now: SystemTime) -> Node {
 
 /// Returns the node marked as down after a heartbeat timeout.
 #[must_use]
-pub fn lost(node: &Node, now: SystemTime) -> Node {
+pub fn marked_down(node: &Node, now: SystemTime) -> Node {
     let mut node = node.clone();
     let stayed = node.status.changed_at.as_ref().map(|at| since(at, now));
-    let forgiven = stayed.is_some_and(|stayed| stayed >= FORGIVEN);
-    node.status.losses = if forgiven { 1 } else { node.status.losses.saturating_add(1) };
+    let was_stable = stayed.is_some_and(|stayed| stayed >= FLAP_RESET_PERIOD);
+    node.status.recent_down_count =
+        if was_stable { 1 } else { node.status.recent_down_count.saturating_add(1) };
     node.status.set_state(NodeState::Down);
     node.status.message = "heartbeat timed out".to_owned();
     node.status.unschedulable_reason = None;
-    node.status.taken_ports.clear();
+    node.status.port_conflicts.clear();
     node.status.changed_at = Some(timestamp(now));
     node
 }
@@ -120,13 +129,13 @@ pub fn lost(node: &Node, now: SystemTime) -> Node {
 /// Returns the time until which a flapping node gets no new tasks, or `None` if it is not in
 /// backoff.
 #[must_use]
-pub fn unsteady_until(node: &Node, now: SystemTime) -> Option<SystemTime> {
-    if node.status.state() != NodeState::Ready || node.status.losses < 2 {
+pub fn flapping_until(node: &Node, now: SystemTime) -> Option<SystemTime> {
+    if node.status.state() != NodeState::Ready || node.status.recent_down_count < 2 {
         return None;
     }
     let back = system_time(node.status.changed_at.as_ref()?);
-    let doublings = (node.status.losses - 2).min(16);
-    let until = back + (FIRST_PAUSE * 2u32.pow(doublings)).min(LONGEST_PAUSE);
+    let doublings = (node.status.recent_down_count - 2).min(16);
+    let until = back + (INITIAL_FLAP_BACKOFF * 2u32.pow(doublings)).min(MAX_FLAP_BACKOFF);
     // Ignore future timestamps from a wrong clock, which would extend the backoff.
     (back <= now && until > now).then_some(until)
 }
@@ -145,47 +154,51 @@ mod tests {
     }
 
     fn back(node: &Node, now: SystemTime) -> Node {
-        arrived(&Store::default(), node, &Arrival::default(), now)
+        registered(&Store::default(), node, &Registration::default(), now)
     }
 
     #[test]
     fn flapping_node_backoff_grows() {
-        let node = lost(&node(1), at(0));
+        let node = marked_down(&node(1), at(0));
         let node = back(&node, at(10));
-        assert_eq!(unsteady_until(&node, at(10)), None, "a single outage causes no backoff");
-        let node = back(&lost(&node, at(20)), at(30));
-        assert_eq!(unsteady_until(&node, at(30)), Some(at(40)));
-        assert_eq!(unsteady_until(&node, at(40)), None);
-        let node = back(&lost(&node, at(50)), at(60));
-        assert_eq!(unsteady_until(&node, at(60)), Some(at(80)));
-        assert_eq!(unsteady_until(&node, at(59)), None, "the clock was ahead");
-        let node = back(&lost(&node, at(60 + 600)), at(700));
-        assert_eq!(unsteady_until(&node, at(700)), None, "ten stable minutes reset the backoff");
+        assert_eq!(flapping_until(&node, at(10)), None, "a single outage causes no backoff");
+        let node = back(&marked_down(&node, at(20)), at(30));
+        assert_eq!(flapping_until(&node, at(30)), Some(at(40)));
+        assert_eq!(flapping_until(&node, at(40)), None);
+        let node = back(&marked_down(&node, at(50)), at(60));
+        assert_eq!(flapping_until(&node, at(60)), Some(at(80)));
+        assert_eq!(flapping_until(&node, at(59)), None, "the clock was ahead");
+        let node = back(&marked_down(&node, at(60 + 600)), at(700));
+        assert_eq!(flapping_until(&node, at(700)), None, "ten stable minutes reset the backoff");
     }
 
     #[test]
     fn reconnect_keeps_timestamps() {
-        let node = back(&lost(&node(1), at(0)), at(10));
+        let node = back(&marked_down(&node(1), at(0)), at(10));
         assert_eq!(back(&node, at(20)), node);
     }
 
     #[test]
     fn inventory_is_bounded_and_idempotent() {
-        let taken = TakenPort { port: 8080, holder: "x".repeat(1000), ..TakenPort::default() };
-        let said = Inventory {
+        let taken =
+            PortConflict { port: 8080, holder: "x".repeat(1000), ..PortConflict::default() };
+        let inventory = Inventory {
             volumes: vec!["data".to_owned()],
             unschedulable_reason: Some(shoal_proto::v1::NodeCondition::DiskFull.with_message("0")),
-            taken_ports: vec![taken; 1000],
+            port_conflicts: vec![taken; 1000],
         };
-        let new = with_inventory(&node(1), &said).unwrap().unwrap();
+        let new = with_inventory(&node(1), &inventory).unwrap().unwrap();
         assert_eq!(
             (&new.description.volumes, &new.status.unschedulable_reason),
-            (&said.volumes, &said.unschedulable_reason)
+            (&inventory.volumes, &inventory.unschedulable_reason)
         );
-        let kept = &new.status.taken_ports;
-        assert_eq!((kept.len(), kept[0].holder.len()), (MOST_PORTS, LONGEST_NAME));
-        assert!(lost(&new, at(0)).status.taken_ports.is_empty(), "port conflicts are cleared when a node goes down");
-        assert_eq!(with_inventory(&new, &said), Ok(None));
+        let kept = &new.status.port_conflicts;
+        assert_eq!((kept.len(), kept[0].holder.len()), (MAX_PORT_CONFLICTS, MAX_NAME_LEN));
+        assert!(
+            marked_down(&new, at(0)).status.port_conflicts.is_empty(),
+            "port conflicts are cleared when a node goes down"
+        );
+        assert_eq!(with_inventory(&new, &inventory), Ok(None));
         let all = Inventory { volumes: vec!["x".repeat(1000); 2000], ..Inventory::default() };
         assert!(with_inventory(&new, &all).is_err());
     }
@@ -195,13 +208,14 @@ mod tests {
         let mut cluster = crate::testing::Cluster::default();
         cluster.put(node(1));
         cluster.put(node(2));
-        let arrival = Arrival { name: "node-1".to_owned(), ..Arrival::default() };
+        let registration = Registration { name: "node-1".to_owned(), ..Registration::default() };
         let second = cluster.store.nodes().find(|node| node.spec.name == "node-2").unwrap();
-        assert_eq!(arrived(&cluster.store, second, &arrival, at(0)).spec.name, "node-2");
+        assert_eq!(registered(&cluster.store, second, &registration, at(0)).spec.name, "node-2");
         let first = cluster.store.nodes().find(|node| node.spec.name == "node-1").unwrap();
-        let arrival = Arrival { name: first.id.to_string()[..6].to_owned(), ..Arrival::default() };
-        assert_eq!(arrived(&cluster.store, second, &arrival, at(0)).spec.name, "node-2");
-        let arrival = Arrival { name: "web".to_owned(), ..Arrival::default() };
-        assert_eq!(arrived(&cluster.store, second, &arrival, at(0)).spec.name, "web");
+        let registration =
+            Registration { name: first.id.to_string()[..6].to_owned(), ..Registration::default() };
+        assert_eq!(registered(&cluster.store, second, &registration, at(0)).spec.name, "node-2");
+        let registration = Registration { name: "web".to_owned(), ..Registration::default() };
+        assert_eq!(registered(&cluster.store, second, &registration, at(0)).spec.name, "web");
     }
 }

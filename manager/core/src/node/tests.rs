@@ -13,7 +13,7 @@ fn update_changes_only_labels_and_availability() {
     let mut worker = node(1);
     worker.spec.labels.insert("old".to_owned(), "1".to_owned());
     cluster.put(worker.clone());
-    let wanted = NodeUpdate {
+    let request = NodeUpdate {
         availability: Some(NodeAvailability::Drain),
         role: None,
         add_labels: BTreeMap::from([("zone".to_owned(), "eu".to_owned())]),
@@ -21,15 +21,15 @@ fn update_changes_only_labels_and_availability() {
     };
     cluster
         .commit(|store, context, changes| {
-            update(store, by_name(store, "node-1"), &wanted, context, changes)
+            update(store, by_name(store, "node-1"), &request, context, changes)
         })
         .unwrap();
     let now = by_name(&cluster.store, "node-1");
     assert_eq!(now.spec.availability(), NodeAvailability::Drain);
-    assert_eq!(now.spec.labels, wanted.add_labels);
+    assert_eq!(now.spec.labels, request.add_labels);
     assert_eq!(now.description, worker.description);
     let (done, changes) = cluster.propose(|store, context, changes| {
-        update(store, by_name(store, "node-1"), &wanted, context, changes)
+        update(store, by_name(store, "node-1"), &request, context, changes)
     });
     assert!(done.is_ok() && changes.is_empty(), "nothing is left to change");
 }
@@ -41,14 +41,14 @@ fn forced_removal_deletes_node_and_tasks() {
     cluster.put(node(1));
     cluster.put(web.clone());
     cluster.put(placed(task(1, &web, 1), 1, TaskState::Running));
-    let try_it = |cluster: &mut Cluster, force| {
+    let try_remove = |cluster: &mut Cluster, force| {
         cluster.propose(|store, context, changes| {
             remove(store, by_name(store, "node-1"), force, context, changes)
         })
     };
-    let (refused, changes) = try_it(&mut cluster, false);
+    let (refused, changes) = try_remove(&mut cluster, false);
     assert!(refused.unwrap_err().to_string().contains("--force") && changes.is_empty());
-    let (done, changes) = try_it(&mut cluster, true);
+    let (done, changes) = try_remove(&mut cluster, true);
     done.unwrap();
     cluster.apply(changes);
     assert_eq!((cluster.store.nodes().count(), cluster.store.tasks().count()), (0, 0));
@@ -89,9 +89,9 @@ fn managers(count: u128, down: &[u128]) -> Cluster {
 }
 
 fn set_role(cluster: &mut Cluster, name: &str, role: NodeRole) -> Result<(), NodeError> {
-    let wanted = NodeUpdate { role: Some(role), ..NodeUpdate::default() };
+    let request = NodeUpdate { role: Some(role), ..NodeUpdate::default() };
     cluster.commit(|store, context, changes| {
-        update(store, by_name(store, name), &wanted, context, changes)
+        update(store, by_name(store, name), &request, context, changes)
     })
 }
 
@@ -103,21 +103,21 @@ fn promotion_assigns_and_demotion_clears_raft_id() {
     assert!(id.is_some_and(|id| id.get() > 1));
     set_role(&mut cluster, "node-9", NodeRole::Worker).unwrap();
     let demoted = by_name(&cluster.store, "node-9");
-    assert_eq!(demoted.present_role(), NodeRole::Manager, "the node is still a Raft member");
+    assert_eq!(demoted.effective_role(), NodeRole::Manager, "the node is still a Raft member");
     let members = |ids: &[u64]| ids.iter().copied().collect();
     let still = members(&[1, id.unwrap().get()]);
     let (_, changes) = cluster.propose(|store, context, changes| {
-        let_go(store, &still, context, changes);
+        finish_demotions(store, &still, context, changes);
         Ok::<_, NodeError>(())
     });
     assert!(changes.is_empty());
     cluster
         .commit(|store, context, changes| {
-            let_go(store, &members(&[1]), context, changes);
+            finish_demotions(store, &members(&[1]), context, changes);
             Ok::<_, NodeError>(())
         })
         .unwrap();
-    assert_eq!(by_name(&cluster.store, "node-9").present_role(), NodeRole::Worker);
+    assert_eq!(by_name(&cluster.store, "node-9").effective_role(), NodeRole::Worker);
     set_role(&mut cluster, "node-9", NodeRole::Manager).unwrap();
     assert_ne!(by_name(&cluster.store, "node-9").raft_id, id);
 }
@@ -139,10 +139,10 @@ fn concurrent_promotions_respect_manager_limit() {
     let mut cluster = managers(6, &[]);
     cluster.put(node(8));
     cluster.put(store::Cluster { meta: Meta::default(), state: ClusterState::default() });
-    let wanted = NodeUpdate { role: Some(NodeRole::Manager), ..NodeUpdate::default() };
+    let request = NodeUpdate { role: Some(NodeRole::Manager), ..NodeUpdate::default() };
     let promote = |cluster: &mut Cluster, name| {
         let (done, changes) = cluster.propose(|store, context, changes| {
-            update(store, by_name(store, name), &wanted, context, changes)
+            update(store, by_name(store, name), &request, context, changes)
         });
         done.map(|()| changes)
     };
@@ -155,17 +155,17 @@ fn concurrent_promotions_respect_manager_limit() {
 
 #[test]
 fn manager_removal_requires_force_and_quorum() {
-    let try_it = |cluster: &mut Cluster, name, force| {
+    let try_remove = |cluster: &mut Cluster, name, force| {
         let (done, _) = cluster.propose(|store, context, changes| {
             remove(store, by_name(store, name), force, context, changes)
         });
         done
     };
-    let refused = try_it(&mut managers(3, &[3]), "node-3", false);
+    let refused = try_remove(&mut managers(3, &[3]), "node-3", false);
     assert!(matches!(refused, Err(NodeError::Manager { .. })));
-    let refused = try_it(&mut managers(3, &[3]), "node-1", true);
+    let refused = try_remove(&mut managers(3, &[3]), "node-1", true);
     assert!(matches!(refused, Err(NodeError::Quorum { .. })));
-    try_it(&mut managers(3, &[3]), "node-3", true).unwrap();
-    let refused = try_it(&mut managers(3, &[]), "node-3", true);
+    try_remove(&mut managers(3, &[3]), "node-3", true).unwrap();
+    let refused = try_remove(&mut managers(3, &[]), "node-3", true);
     assert!(matches!(refused, Err(NodeError::LiveManager { .. })));
 }

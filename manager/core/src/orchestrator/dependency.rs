@@ -11,12 +11,12 @@ use crate::store::{Service, ServiceMode, Slot, Store, Task};
 
 /// Describes the first unmet dependency. Returns `None` if the service may start.
 pub(super) fn unmet(store: &Store, service: &Service) -> Option<String> {
-    never(store, service).or_else(|| first_unmet(store, service))
+    unsatisfiable(store, service).or_else(|| first_unmet(store, service))
 }
 
 /// Describes a dependency that can never be met. A missing health check is only detected once a
 /// task of the dependency runs.
-pub(super) fn never(store: &Store, service: &Service) -> Option<String> {
+pub(super) fn unsatisfiable(store: &Store, service: &Service) -> Option<String> {
     let mut required = service.spec.depends_on.iter().filter(|dependency| dependency.required);
     let unchecked = required.find(|dependency| {
         let is_unchecked = |task: &Arc<Task>| {
@@ -24,13 +24,16 @@ pub(super) fn never(store: &Store, service: &Service) -> Option<String> {
         };
         let other = store.service_by_name(&dependency.service);
         dependency.condition() == DependencyCondition::Healthy
-            && other.is_some_and(|other| newest(store, other).any(is_unchecked))
+            && other.is_some_and(|other| current_tasks(store, other).any(is_unchecked))
     })?;
     Some(format!("waiting for {} to be healthy, but it has no health check", unchecked.service))
 }
 
 /// Returns the tasks of the service's current spec version or job run.
-fn newest<'a>(store: &'a Store, service: &'a Service) -> impl Iterator<Item = &'a Arc<Task>> {
+fn current_tasks<'a>(
+    store: &'a Store,
+    service: &'a Service,
+) -> impl Iterator<Item = &'a Arc<Task>> {
     store.service_tasks(service.id).filter(|task| match service.is_job() {
         true => task.job_iteration == service.job.iteration,
         false => task.spec_version == service.spec_version,
@@ -66,14 +69,14 @@ fn is_met(store: &Store, dependency: &Dependency) -> bool {
     // An optional dependency is only awaited until its first failure.
     let has_failed =
         |task: &Arc<Task>| matches!(task.state(), TaskState::Failed | TaskState::Rejected);
-    if !dependency.required && newest(store, other).any(has_failed) {
+    if !dependency.required && current_tasks(store, other).any(has_failed) {
         return true;
     }
     if other.is_job() && dependency.condition() == DependencyCondition::Completed {
         return super::job::has_succeeded(store, other);
     }
     if dependency.condition() == DependencyCondition::Completed {
-        let done = newest(store, other).filter(|task| task.state() == TaskState::Complete);
+        let done = current_tasks(store, other).filter(|task| task.state() == TaskState::Complete);
         let done: BTreeSet<Slot> = done.map(|task| task.slot).collect();
         let wanted = match other.mode() {
             ServiceMode::Replicated(replicas) => replicas,
@@ -81,7 +84,7 @@ fn is_met(store: &Store, dependency: &Dependency) -> bool {
         };
         return !done.is_empty() && done.len() as u64 >= wanted;
     }
-    newest(store, other).any(|task| match (dependency.condition(), task.state()) {
+    current_tasks(store, other).any(|task| match (dependency.condition(), task.state()) {
         (DependencyCondition::Healthy, TaskState::Complete) => {
             task.status.health() == Health::Healthy || !dependency.required
         }

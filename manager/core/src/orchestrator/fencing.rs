@@ -57,8 +57,9 @@ impl Fences {
             return Lost::Gone;
         }
         let since = task.node.and_then(|node| self.down_since.get(&node)).copied();
-        let falls = since.unwrap_or(self.uptime) + Settings::of(store).fencing_lease + MARGIN;
-        match falls.checked_sub(self.uptime) {
+        let expires_at =
+            since.unwrap_or(self.uptime) + Settings::from_store(store).fencing_lease + MARGIN;
+        match expires_at.checked_sub(self.uptime) {
             Some(left) if !left.is_zero() => Lost::Until(now + left),
             _ => Lost::Gone,
         }
@@ -66,13 +67,13 @@ impl Fences {
 }
 
 /// Returns the waiting message for the replacement of a fenced task.
-pub(super) fn words(store: &Store, task: &Task) -> String {
+pub(super) fn waiting_reason(store: &Store, task: &Task) -> String {
     let node = task.node.and_then(|node| store.node(node));
     let name = node.map_or("(unknown)", |node| node.spec.name.as_str());
-    let typed = node.map_or_else(|| "NODE".to_owned(), |node| node.in_a_command());
+    let node_arg = node.map_or_else(|| "NODE".to_owned(), |node| node.shell_safe_name());
     format!(
         "waiting for unreachable node {name} to stop {}.{} when its lease expires (fencing); if \
-         the node is dead, run \"ctl node rm --force {typed}\"",
+         the node is dead, run \"ctl node rm --force {node_arg}\"",
         task.service_name, task.slot
     )
 }

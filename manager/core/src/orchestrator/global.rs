@@ -6,25 +6,25 @@ use std::sync::Arc;
 use shoal_proto::NodeId;
 use shoal_proto::v1::{NodeAvailability, NodeState, TaskState};
 
-use super::slots::{Slots, Wanted};
+use super::slots::{DesiredSlots, Slots};
 use super::{slot_storage, stopped};
-use crate::colocation::Hosts;
+use crate::colocation::ProviderNodes;
 use crate::context::Context;
-use crate::placement::Rules;
+use crate::placement::PlacementRules;
 use crate::store::{Changes, Node, Service, Slot, Store, Task};
 
 /// Determines the nodes that should run a global service: those that meet its placement rules and
 /// host the services that it is co-located with.
 #[derive(Debug, Default)]
-pub(super) struct Eligible<'a> {
-    rules: Rules,
-    hosts: Hosts<'a>,
+pub(super) struct Eligibility<'a> {
+    rules: PlacementRules,
+    hosts: ProviderNodes<'a>,
 }
 
-impl<'a> Eligible<'a> {
-    pub(super) fn of(store: &Store, service: &'a Service) -> Self {
+impl<'a> Eligibility<'a> {
+    pub(super) fn for_service(store: &Store, service: &'a Service) -> Self {
         let Some(task) = &service.spec.task else { return Self::default() };
-        Self { rules: Rules::of(task), hosts: Hosts::of(store, task) }
+        Self { rules: PlacementRules::from_spec(task), hosts: ProviderNodes::for_spec(store, task) }
     }
 
     fn fits(&self, node: &Node, has_task: bool) -> bool {
@@ -33,11 +33,11 @@ impl<'a> Eligible<'a> {
             NodeAvailability::Pause => has_task,
             NodeAvailability::Drain => false,
         };
-        takes && self.rules.broken(node).is_none() && self.hosts.lacking(node.id).is_none()
+        takes && self.rules.violation(node).is_none() && self.hosts.missing_on(node.id).is_none()
     }
 
     /// Returns whether a new task of the service should be created on `node`.
-    pub(super) fn takes_new(&self, node: &Node) -> bool {
+    pub(super) fn accepts_new_task(&self, node: &Node) -> bool {
         // Unreachable nodes get no new tasks.
         node.status.state() == NodeState::Ready && self.fits(node, false)
     }
@@ -45,23 +45,23 @@ impl<'a> Eligible<'a> {
 
 /// Returns the desired slots, one per node with a stable slot number. Slots on down nodes are left
 /// untouched, because their tasks may still be running.
-pub(super) fn wanted(store: &Store, service: &Service, slots: &Slots<'_>) -> Wanted {
-    let eligible = Eligible::of(store, service);
+pub(super) fn desired_slots(store: &Store, service: &Service, slots: &Slots<'_>) -> DesiredSlots {
+    let eligible = Eligibility::for_service(store, service);
     let mut own: BTreeMap<NodeId, Slot> = BTreeMap::new();
     let mut taken: BTreeSet<Slot> = BTreeSet::new();
     for (slot, tasks) in slots {
         taken.insert(*slot);
-        let wanted = tasks.iter().rfind(|task| task.desired < TaskState::Remove);
-        if let Some(node) = wanted.and_then(|task| task.only_node) {
+        let desired = tasks.iter().rfind(|task| task.desired < TaskState::Remove);
+        if let Some(node) = desired.and_then(|task| task.pinned_node) {
             own.entry(node).or_insert(*slot);
         }
     }
-    let mut wanted = Wanted::default();
+    let mut desired = DesiredSlots::default();
     let mut next = 1;
     for node in store.nodes() {
         let slot = own.get(&node.id).copied();
         if node.status.state() == NodeState::Down {
-            wanted.asleep.extend(slot);
+            desired.frozen.extend(slot);
             continue;
         }
         if !eligible.fits(node, slot.is_some()) {
@@ -69,8 +69,8 @@ pub(super) fn wanted(store: &Store, service: &Service, slots: &Slots<'_>) -> Wan
         }
         // A paused node gets no new tasks, so its slot is neither updated nor restarted.
         if node.spec.availability() == NodeAvailability::Pause {
-            wanted.asleep.extend(slot);
-            wanted.paused.extend(slot);
+            desired.frozen.extend(slot);
+            desired.paused.extend(slot);
             continue;
         }
         let slot = slot.unwrap_or_else(|| {
@@ -79,29 +79,29 @@ pub(super) fn wanted(store: &Store, service: &Service, slots: &Slots<'_>) -> Wan
             }
             Slot(next)
         });
-        wanted.slots.insert(slot, Some(node.id));
+        desired.slots.insert(slot, Some(node.id));
     }
-    wanted
+    desired
 }
 
 /// Stops a slot's tasks and marks them dormant if their node is drained or ineligible, so that the
 /// node keeps their storage. Returns whether the slot is dormant.
-pub(super) fn put_by(
+pub(super) fn make_dormant(
     store: &Store,
     service: &Service,
-    eligible: &Eligible<'_>,
+    eligible: &Eligibility<'_>,
     tasks: &[&Arc<Task>],
     context: &Context<'_>,
     changes: &mut Changes,
 ) -> bool {
-    let Some(node) = tasks.last().and_then(|task| store.node(task.only_node?)) else {
+    let Some(node) = tasks.last().and_then(|task| store.node(task.pinned_node?)) else {
         return false;
     };
     if eligible.fits(node, true) || slot_storage::holders(tasks).is_empty() {
         return false;
     }
     for task in tasks.iter().filter(|task| !task.dormant && task.desired < TaskState::Remove) {
-        let reason = || words(store, service, task.only_node);
+        let reason = || stop_reason(store, service, task.pinned_node);
         let stopped = stopped(task, TaskState::Shutdown, reason, context);
         changes.update(context, Task { dormant: true, ..stopped });
     }
@@ -110,23 +110,23 @@ pub(super) fn put_by(
 
 /// Counts the ready nodes that should run a task of the service.
 pub(super) fn count(store: &Store, service: &Service) -> u64 {
-    let eligible = Eligible::of(store, service);
+    let eligible = Eligibility::for_service(store, service);
     let paused: BTreeSet<NodeId> = store
         .service_tasks(service.id)
         .filter(|task| task.is_live())
-        .filter_map(|task| task.only_node)
+        .filter_map(|task| task.pinned_node)
         .collect();
     let nodes = store.nodes().filter(|node| node.status.state() == NodeState::Ready);
     nodes.filter(|node| eligible.fits(node, paused.contains(&node.id))).count() as u64
 }
 
 /// Returns the stop reason for a task whose node is no longer eligible.
-pub(super) fn words(store: &Store, service: &Service, node: Option<NodeId>) -> String {
-    let Eligible { rules, hosts } = Eligible::of(store, service);
+pub(super) fn stop_reason(store: &Store, service: &Service, node: Option<NodeId>) -> String {
+    let Eligibility { rules, hosts } = Eligibility::for_service(store, service);
     let node = node.and_then(|node| store.node(node));
     let is_drained = node.is_some_and(|node| node.spec.availability() == NodeAvailability::Drain);
-    let fit = node.filter(|node| rules.broken(node).is_none());
-    match fit.and_then(|node| hosts.lacking(node.id)) {
+    let fit = node.filter(|node| rules.violation(node).is_none());
+    match fit.and_then(|node| hosts.missing_on(node.id)) {
         _ if is_drained => "node is drained".to_owned(),
         Some(other) => format!("node no longer has a task of co-located service {other}"),
         None => "node no longer meets the placement constraints".to_owned(),
@@ -134,11 +134,11 @@ pub(super) fn words(store: &Store, service: &Service, node: Option<NodeId>) -> S
 }
 
 /// Explains why no node is eligible for the service.
-pub(super) fn nowhere(store: &Store, service: &Service) -> String {
-    let Eligible { rules, hosts } = Eligible::of(store, service);
-    let alone = Eligible { rules, hosts: Hosts::default() };
-    let mut fit = store.nodes().filter(|node| alone.takes_new(node));
-    match fit.find_map(|node| hosts.lacking(node.id)) {
+pub(super) fn no_node_reason(store: &Store, service: &Service) -> String {
+    let Eligibility { rules, hosts } = Eligibility::for_service(store, service);
+    let alone = Eligibility { rules, hosts: ProviderNodes::default() };
+    let mut fit = store.nodes().filter(|node| alone.accepts_new_task(node));
+    match fit.find_map(|node| hosts.missing_on(node.id)) {
         Some(other) => format!("no eligible node has a task of co-located service {other}"),
         None => "no eligible node".to_owned(),
     }

@@ -7,11 +7,12 @@ use std::time::SystemTime;
 use shoal_proto::v1::{ConcurrencyPolicy, RestartCondition, RestartPolicy, TaskSpec, TaskState};
 
 use super::fencing::Lost;
-use super::leader_state::Memory;
-use super::restart::{Decision, brake, decide, hold};
-use super::slots::{Slots, Wanted, by_slot};
+use super::leader_state::LeaderState;
+use super::restart::{Decision, decide, delay_start, preemption_backoff};
+use super::slots::{DesiredSlots, Slots, by_slot};
 use super::{
-    cron, dependency, global, new_task, out_of_reach, reaper, slot_storage, spend, stop, take_away,
+    cron, dependency, global, new_task, reaper, remove_task, slot_storage, stop, supersede_storage,
+    unreachable_reason,
 };
 use crate::colocation;
 use crate::context::{Context, earliest};
@@ -20,16 +21,16 @@ use crate::store::{Changes, Service, ServiceMode, Slot, Store, Task};
 pub(super) fn reconcile(
     store: &Store,
     service: &Service,
-    memory: &Memory,
+    leader_state: &LeaderState,
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Option<SystemTime> {
     let mut slots = by_slot(store, service);
-    let wanted = wanted(store, service, &slots);
-    let mut wake_at = match cron::look(store, service, context) {
-        cron::Look::Wait(at) => at,
+    let wanted = desired_slots(store, service, &slots);
+    let mut wake_at = match cron::evaluate(store, service, context) {
+        cron::CronDecision::Wait(at) => at,
         // The next pass reconciles the updated service.
-        cron::Look::Changed(new) => {
+        cron::CronDecision::Changed(new) => {
             changes.update(context, *new);
             return None;
         }
@@ -44,17 +45,17 @@ pub(super) fn reconcile(
         let is_done_there = has_completed(service, tasks)
             && tasks
                 .iter()
-                .filter_map(|task| task.only_node)
+                .filter_map(|task| task.pinned_node)
                 .any(|node| store.node(node).is_some());
         let is_wanted =
-            wanted.slots.contains_key(slot) || wanted.asleep.contains(slot) || is_done_there;
+            wanted.slots.contains_key(slot) || wanted.frozen.contains(slot) || is_done_there;
         for task in tasks.iter() {
             let is_older = task.job_iteration != service.job.iteration;
             let stays = is_wanted || (is_older && allows_older);
             if !stays {
                 let reason = || "no longer needed by the job run".to_owned();
-                let falls = take_away(store, task, memory, reason, context, changes);
-                wake_at = earliest(wake_at, falls);
+                let expires_at = remove_task(store, task, leader_state, reason, context, changes);
+                wake_at = earliest(wake_at, expires_at);
             } else if is_older && !allows_older && task.is_live() {
                 let reason = || "a newer run has started".to_owned();
                 stop(task, TaskState::Shutdown, reason, context, changes);
@@ -69,8 +70,8 @@ pub(super) fn reconcile(
     let mut run = Run {
         store,
         service,
-        memory,
-        is_alone: service.task_spec().fenced && !allows_older,
+        leader_state,
+        is_exclusive: service.task_spec().fenced && !allows_older,
         spec: service.task_spec(),
         unmet: unmet.as_deref(),
         concurrent: match service.mode() {
@@ -79,7 +80,7 @@ pub(super) fn reconcile(
         },
         live: 0,
         completed: 0,
-        given_up: Vec::new(),
+        errors: Vec::new(),
         wake_at,
     };
     let empty = Vec::new();
@@ -89,7 +90,8 @@ pub(super) fn reconcile(
         let slots = &slots;
         wanted.slots.iter().filter(move |(slot, _)| {
             let tasks = slots.get(slot).map(Vec::as_slice).unwrap_or_default();
-            tasks.iter().any(|task| takes_place(store, service, memory, task, now)) == is_first
+            tasks.iter().any(|task| occupies_slot(store, service, leader_state, task, now))
+                == is_first
         })
     };
     let order: Vec<(Slot, Option<shoal_proto::NodeId>)> =
@@ -103,31 +105,31 @@ pub(super) fn reconcile(
 
 /// Returns whether the task occupies its slot in the current run, even if it is stopping or
 /// unreachable but still fenced.
-fn takes_place(
+fn occupies_slot(
     store: &Store,
     service: &Service,
-    memory: &Memory,
+    leader_state: &LeaderState,
     task: &Task,
     now: SystemTime,
 ) -> bool {
     task.job_iteration == service.job.iteration
         && !task.state().is_terminal()
-        && memory.lost(store, task, now) != Lost::Gone
+        && leader_state.lost(store, task, now) != Lost::Gone
 }
 
 /// Returns whether the task is live, reachable and part of the current run.
-fn run_goes_on(store: &Store, service: &Service, task: &Task) -> bool {
+fn is_active_in_run(store: &Store, service: &Service, task: &Task) -> bool {
     task.job_iteration == service.job.iteration && task.is_live() && !store.is_lost(task)
 }
 
-pub(super) fn wanted(store: &Store, service: &Service, slots: &Slots<'_>) -> Wanted {
+pub(super) fn desired_slots(store: &Store, service: &Service, slots: &Slots<'_>) -> DesiredSlots {
     match service.mode() {
-        ServiceMode::ReplicatedJob { completions, .. } => Wanted {
+        ServiceMode::ReplicatedJob { completions, .. } => DesiredSlots {
             slots: (1..=completions).map(|number| (Slot(number), None)).collect(),
-            ..Wanted::default()
+            ..DesiredSlots::default()
         },
         _ => {
-            let mut wanted = global::wanted(store, service, slots);
+            let mut wanted = global::desired_slots(store, service, slots);
             if service.job.ended_at.is_some() {
                 // A node that joins after the run has finished waits for the next run.
                 let took_part = |slot: &Slot| {
@@ -138,7 +140,7 @@ pub(super) fn wanted(store: &Store, service: &Service, slots: &Slots<'_>) -> Wan
                     wanted.slots.keys().filter(|slot| !took_part(slot)).copied().collect();
                 for slot in late {
                     wanted.slots.remove(&slot);
-                    wanted.asleep.insert(slot);
+                    wanted.frozen.insert(slot);
                 }
             }
             wanted
@@ -149,7 +151,7 @@ pub(super) fn wanted(store: &Store, service: &Service, slots: &Slots<'_>) -> Wan
 /// Returns the number of completed slots and the total number of slots in the latest run.
 pub(super) fn completions(store: &Store, service: &Service) -> (u64, u64) {
     let slots = by_slot(store, service);
-    let wanted = wanted(store, service, &slots).slots;
+    let wanted = desired_slots(store, service, &slots).slots;
     let completed = slots
         .iter()
         .filter(|(slot, tasks)| wanted.contains_key(slot) && has_completed(service, tasks));
@@ -172,16 +174,16 @@ fn has_completed(service: &Service, tasks: &[&Arc<Task>]) -> bool {
 struct Run<'a> {
     store: &'a Store,
     service: &'a Service,
-    memory: &'a Memory,
+    leader_state: &'a LeaderState,
     spec: Arc<TaskSpec>,
     unmet: Option<&'a str>,
     /// Whether a slot must wait until the previous run's task has certainly stopped.
-    is_alone: bool,
+    is_exclusive: bool,
     concurrent: u64,
     live: u64,
     completed: usize,
     /// Last errors of the slots that will not be retried.
-    given_up: Vec<String>,
+    errors: Vec<String>,
     wake_at: Option<SystemTime>,
 }
 
@@ -206,25 +208,29 @@ impl Run<'_> {
                 stop(task, TaskState::Shutdown, reason, context, changes);
             }
             if let Some(done) = tasks.iter().rfind(|task| task.state() == TaskState::Complete) {
-                spend(&slot_storage::passed_by(done, tasks, true), context, changes);
+                supersede_storage(
+                    &slot_storage::superseded_by(done, tasks, true),
+                    context,
+                    changes,
+                );
             }
             return;
         }
         let (of_run, older): (Vec<&&Arc<Task>>, Vec<_>) =
             tasks.iter().partition(|task| task.job_iteration == self.service.job.iteration);
         let mut is_taken = false;
-        for task in older.iter().filter(|task| self.is_alone && !task.state().is_terminal()) {
-            let lost = self.memory.lost(self.store, task, context.now);
+        for task in older.iter().filter(|task| self.is_exclusive && !task.state().is_terminal()) {
+            let lost = self.leader_state.lost(self.store, task, context.now);
             is_taken |= lost != Lost::Gone;
             if let Lost::Until(at) = lost {
                 self.wake_at = earliest(self.wake_at, Some(at));
             }
         }
         for task in &of_run {
-            match self.memory.lost(self.store, task, context.now) {
+            match self.leader_state.lost(self.store, task, context.now) {
                 Lost::No => {}
                 lost => {
-                    stop(task, TaskState::Shutdown, out_of_reach, context, changes);
+                    stop(task, TaskState::Shutdown, unreachable_reason, context, changes);
                     if let Lost::Until(at) = lost {
                         is_taken = true;
                         self.wake_at = earliest(self.wake_at, Some(at));
@@ -239,13 +245,13 @@ impl Run<'_> {
             if !task.is_live() {
                 continue;
             }
-            if self.store.is_leaving(task) {
+            if self.store.is_on_drained_node(task) {
                 let reason = || "node is drained".to_owned();
                 stop(task, TaskState::Shutdown, reason, context, changes);
                 continue;
             }
             self.release(task, context, changes);
-            spend(&slot_storage::passed_by(task, tasks, true), context, changes);
+            supersede_storage(&slot_storage::superseded_by(task, tasks, true), context, changes);
         }
         if is_taken {
             self.live += 1;
@@ -256,7 +262,7 @@ impl Run<'_> {
 
     fn waits_for(&self, task: Option<&Task>) -> Option<String> {
         let unmet = self.unmet.map(str::to_owned);
-        unmet.or_else(|| colocation::unmet(self.store, &self.spec, task))
+        unmet.or_else(|| colocation::waiting_reason(self.store, &self.spec, task))
     }
 
     fn release(&self, task: &Task, context: &Context<'_>, changes: &mut Changes) {
@@ -278,7 +284,7 @@ impl Run<'_> {
         context: &mut Context<'_>,
         changes: &mut Changes,
     ) {
-        let (mut failures, mut not_before) = (0, brake(tasks, context.now));
+        let (mut failures, mut not_before) = (0, preemption_backoff(tasks, context.now));
         let mut of_run =
             tasks.iter().filter(|task| task.job_iteration == self.service.job.iteration);
         // Lost tasks were already marked for shutdown.
@@ -286,9 +292,9 @@ impl Run<'_> {
         let last = last.filter(|last| last.state().is_terminal());
         if let Some(last) = last.filter(|last| last.desired < TaskState::Shutdown) {
             match decide(&policy(&self.spec), last, context.now) {
-                Decision::Leave => {
+                Decision::NoRestart => {
                     let (name, error) = (&last.service_name, &last.status.error);
-                    self.given_up.push(format!("{name}.{slot}: {error}"));
+                    self.errors.push(format!("{name}.{slot}: {error}"));
                     return;
                 }
                 Decision::Restart { failures: more, at } => (failures, not_before) = (more, at),
@@ -308,16 +314,16 @@ impl Run<'_> {
             .copied()
             .collect();
         let spec = (&self.spec, self.service.spec_version);
-        let place = (slot, slot_storage::predecessors(&of_run, self.service.spec_version));
-        let mut task = new_task::task(self.service, spec, place, context);
-        task.only_node = node;
+        let position = (slot, slot_storage::predecessors(&of_run, self.service.spec_version));
+        let mut task = new_task::task(self.service, spec, position, context);
+        task.pinned_node = node;
         task.failures = failures;
         if let Some(until) = not_before {
-            hold(&mut task, last, until);
+            delay_start(&mut task, last, until);
         }
-        if let Some(words) = self.waits_for(None) {
+        if let Some(reason) = self.waits_for(None) {
             task.desired = TaskState::Ready;
-            task.waiting_for = words;
+            task.waiting_for = reason;
         }
         self.wake_at = earliest(self.wake_at, not_before);
         changes.create(context, task);
@@ -328,15 +334,15 @@ impl Run<'_> {
         let is_replicated = matches!(self.service.mode(), ServiceMode::ReplicatedJob { .. });
         // A global run without any slots stays open, because nodes may become eligible later.
         let has_none = slots == 0 && !is_replicated && self.service.job.ended_at.is_none();
-        let is_over = !has_none && self.completed + self.given_up.len() == slots;
+        let is_over = !has_none && self.completed + self.errors.len() == slots;
         if is_over == self.service.job.ended_at.is_some() {
             return;
         }
         let mut service = self.service.clone();
         service.job.ended_at = is_over.then(|| context.stamp());
-        service.job.message = match (is_over, self.given_up.first()) {
+        service.job.message = match (is_over, self.errors.first()) {
             (true, Some(first)) => {
-                format!("{} of {slots} tasks failed; {first}", self.given_up.len())
+                format!("{} of {slots} tasks failed; {first}", self.errors.len())
             }
             _ => String::new(),
         };
@@ -355,8 +361,8 @@ fn policy(spec: &TaskSpec) -> RestartPolicy {
 
 /// Counts the slots with a running task in the latest run.
 pub(super) fn running(store: &Store, service: &Service) -> u64 {
-    let tasks = store
-        .service_tasks(service.id)
-        .filter(|task| task.state() == TaskState::Running && run_goes_on(store, service, task));
+    let tasks = store.service_tasks(service.id).filter(|task| {
+        task.state() == TaskState::Running && is_active_in_run(store, service, task)
+    });
     tasks.map(|task| (task.slot, ())).collect::<BTreeMap<_, _>>().len() as u64
 }

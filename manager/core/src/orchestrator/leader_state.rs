@@ -12,7 +12,7 @@ use crate::store::{Slot, Store, Task};
 
 /// In-memory timers and rebalancing state of the leader.
 #[derive(Debug, Default)]
-pub struct Memory {
+pub struct LeaderState {
     fences: Fences,
     uptime: Duration,
     /// When each task of an updating service was first seen running.
@@ -27,7 +27,7 @@ pub struct Memory {
     moved_from: BTreeMap<ServiceId, Vec<Vec<usize>>>,
 }
 
-impl Memory {
+impl LeaderState {
     /// Advances the clock and drops stale entries. `uptime` must come from a monotonic clock.
     pub fn observe(&mut self, store: &Store, uptime: Duration) {
         self.uptime = uptime;
@@ -47,18 +47,22 @@ impl Memory {
     }
 
     /// Records a rebalancing move and the task counts before it.
-    pub(super) fn moves(&mut self, service: ServiceId, counts: Vec<Vec<usize>>) {
+    pub(super) fn record_move(&mut self, service: ServiceId, counts: Vec<Vec<usize>>) {
         self.moved_at = Some(self.uptime);
         self.moved_from.insert(service, counts);
     }
 
     /// Clears the last move of a service that is now balanced.
-    pub(super) fn is_even(&mut self, service: ServiceId) {
+    pub(super) fn mark_balanced(&mut self, service: ServiceId) {
         self.moved_from.remove(&service);
     }
 
     /// Returns whether the service's last move left the distribution unchanged.
-    pub(super) fn moved_in_vain(&self, service: ServiceId, counts: &[Vec<usize>]) -> bool {
+    pub(super) fn last_move_was_ineffective(
+        &self,
+        service: ServiceId,
+        counts: &[Vec<usize>],
+    ) -> bool {
         self.moved_from.get(&service).is_some_and(|before| before == counts)
     }
 
@@ -81,7 +85,7 @@ impl Memory {
     }
 
     /// Stops tracking the running time of `tasks`.
-    pub(super) fn forget(&mut self, tasks: impl Iterator<Item = TaskId>) {
+    pub(super) fn stop_tracking(&mut self, tasks: impl Iterator<Item = TaskId>) {
         if !self.running_since.is_empty() {
             for task in tasks {
                 self.running_since.remove(&task);
@@ -91,7 +95,7 @@ impl Memory {
 
     /// Returns the time elapsed since a task's timestamp `at`. If clock skew puts `at` in the
     /// future, measures from when this leader first saw it.
-    pub(super) fn passed_since(
+    pub(super) fn elapsed_since(
         &mut self,
         task: TaskId,
         at: SystemTime,

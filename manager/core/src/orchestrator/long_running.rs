@@ -12,14 +12,14 @@ use std::time::SystemTime;
 use shoal_proto::v1::{TaskSpec, TaskState};
 
 use super::fencing::{self, Lost};
-use super::leader_state::Memory;
-use super::restart::{Decision, brake, decide, hold, is_done};
-use super::slots::{self, Fit, Leaving, by_slot};
+use super::leader_state::LeaderState;
+use super::restart::{Decision, decide, delay_start, is_done, preemption_backoff};
+use super::slots::{self, Eviction, EvictionRules, by_slot};
 use super::update_budget::Budget;
 use super::updater::{self, Plan};
 use super::{
-    dependency, global, new_task, out_of_reach, reaper, replicated, slot_storage, spend, stop,
-    take_away,
+    dependency, global, new_task, reaper, remove_task, replicated, slot_storage, stop,
+    supersede_storage, unreachable_reason,
 };
 use crate::context::{Context, earliest};
 use crate::store::{Attachment, Changes, Predecessor, Service, ServiceMode, Slot, Store, Task};
@@ -28,24 +28,24 @@ use crate::{allocator, colocation};
 pub(super) fn reconcile(
     store: &Store,
     service: &Service,
-    memory: &mut Memory,
+    leader_state: &mut LeaderState,
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Option<SystemTime> {
     let mut slots = by_slot(store, service);
     let wanted = match service.mode() {
-        ServiceMode::Replicated(replicas) => replicated::wanted(store, replicas, &slots),
-        _ => global::wanted(store, service, &slots),
+        ServiceMode::Replicated(replicas) => replicated::desired_slots(store, replicas, &slots),
+        _ => global::desired_slots(store, service, &slots),
     };
-    let eligible = std::cell::LazyCell::new(|| global::Eligible::of(store, service));
-    let mut fences_fall = None;
-    let mut resting = wanted.asleep.clone();
+    let eligible = std::cell::LazyCell::new(|| global::Eligibility::for_service(store, service));
+    let mut fence_expiry = None;
+    let mut resting = wanted.frozen.clone();
     for (slot, tasks) in &mut slots {
         let is_wanted = wanted.slots.contains_key(slot)
-            || wanted.asleep.contains(slot)
-            || is_done_there(store, service, tasks);
+            || wanted.frozen.contains(slot)
+            || is_completed_on_node(store, service, tasks);
         let is_dormant =
-            !is_wanted && global::put_by(store, service, &eligible, tasks, context, changes);
+            !is_wanted && global::make_dormant(store, service, &eligible, tasks, context, changes);
         if is_dormant && tasks.iter().all(|task| task.dormant) {
             resting.insert(*slot);
         }
@@ -53,21 +53,25 @@ pub(super) fn reconcile(
         if !is_wanted {
             for task in tasks.iter() {
                 let reason = || match service.is_global() {
-                    true => global::words(store, service, task.only_node),
+                    true => global::stop_reason(store, service, task.pinned_node),
                     false => "scaled down".to_owned(),
                 };
-                let falls = take_away(store, task, memory, reason, context, changes);
-                fences_fall = earliest(fences_fall, falls);
+                let expires_at = remove_task(store, task, leader_state, reason, context, changes);
+                fence_expiry = earliest(fence_expiry, expires_at);
             }
         }
         reaper::reap(tasks, is_wanted, changes);
     }
-    let plan = updater::plan(store, service, &slots, &wanted, memory, context, changes);
+    let plan = updater::plan(store, service, &slots, &wanted, leader_state, context, changes);
     // `None` means that the spec has just changed; the next pass reconciles it.
     let Plan { mut budget, start_first, is_proven, is_updated, mut wake_at } = plan?;
-    wake_at = earliest(wake_at, fences_fall);
+    wake_at = earliest(wake_at, fence_expiry);
     for tasks in resting.iter().filter_map(|slot| slots.get(slot)).filter(|_| is_updated) {
-        spend(&slot_storage::passed_by_last(tasks, service.spec_version), context, changes);
+        supersede_storage(
+            &slot_storage::superseded_by_last(tasks, service.spec_version),
+            context,
+            changes,
+        );
     }
     let unmet = dependency::unmet(store, service);
     let spec = service.task_spec();
@@ -76,8 +80,8 @@ pub(super) fn reconcile(
         service,
         spec: &spec,
         unmet: unmet.as_deref(),
-        fit: &Fit::of(&slots),
-        memory,
+        fit: &EvictionRules::from_slots(&slots),
+        leader_state,
         start_first: start_first && !spec.fenced,
         is_proven,
         is_updated,
@@ -97,20 +101,20 @@ pub(super) fn reconcile(
     }
     for slot in wanted.paused {
         let tasks = slots.get(&slot).map(Vec::as_slice).unwrap_or_default();
-        SlotPass { pass: &pass, slot, node: None, tasks }.let_run(context, changes);
+        SlotPass { pass: &pass, slot, node: None, tasks }.release_newest(context, changes);
     }
     wake_at
 }
 
 /// Returns whether the slot's pinned node has completed a task of the current spec. The task is not
 /// rerun when the node becomes eligible again.
-fn is_done_there(store: &Store, service: &Service, tasks: &[&Arc<Task>]) -> bool {
+fn is_completed_on_node(store: &Store, service: &Service, tasks: &[&Arc<Task>]) -> bool {
     let is_done = |task: &&&Arc<Task>| {
         is_done(task)
             && task.spec_version == service.spec_version
             && task.desired < TaskState::Shutdown
     };
-    let mut nodes = tasks.iter().filter(is_done).filter_map(|task| task.only_node);
+    let mut nodes = tasks.iter().filter(is_done).filter_map(|task| task.pinned_node);
     nodes.any(|node| store.node(node).is_some()) && !tasks.iter().any(|task| task.is_live())
 }
 
@@ -120,8 +124,8 @@ struct Pass<'a> {
     service: &'a Service,
     spec: &'a Arc<TaskSpec>,
     unmet: Option<&'a str>,
-    fit: &'a Fit,
-    memory: &'a Memory,
+    fit: &'a EvictionRules,
+    leader_state: &'a LeaderState,
     start_first: bool,
     /// Whether a task of the current spec is running successfully.
     is_proven: bool,
@@ -149,15 +153,15 @@ impl SlotPass<'_> {
         let is_replaced = self.live().any(|task| task.node.is_some());
         let lost = |task: &&&Arc<Task>| task.is_live() && self.pass.store.is_lost(task);
         for task in self.tasks.iter().filter(lost).filter(|_| is_replaced) {
-            stop(task, TaskState::Shutdown, out_of_reach, context, changes);
+            stop(task, TaskState::Shutdown, unreachable_reason, context, changes);
         }
         let current = self.staying().find(|task| self.is_current(task));
-        if let Some(fallen) = self.fallen(current) {
-            return self.fill((&fallen.spec, fallen.spec_version), context, changes);
+        if let Some(failed) = self.failed_old_task(current) {
+            return self.fill((&failed.spec, failed.spec_version), context, changes);
         }
         let newest = (self.pass.spec, self.pass.service.spec_version);
         if let Some(current) = current {
-            if self.lacks_files(current) {
+            if self.has_stale_storage(current) {
                 let reason = || "a newer task has taken over the slot's storage".to_owned();
                 stop(current, TaskState::Shutdown, reason, context, changes);
                 return self.fill(newest, context, changes);
@@ -166,21 +170,21 @@ impl SlotPass<'_> {
                 changes.update(context, Task { predecessors, ..(**current).clone() });
                 return Some(self.pass.now);
             }
-            return self.settle(current, budget, context, changes);
+            return self.hand_over(current, budget, context, changes);
         }
         let last = slots::last(self.pass.service, self.tasks);
-        let has_begun = |last: &Task| self.is_current(last) || self.stands_in(last);
+        let has_begun = |last: &Task| self.is_current(last) || self.is_stand_in(last);
         let Some(last) = last.filter(|last| !has_begun(last)) else {
             return self.fill(newest, context, changes);
         };
-        if budget.begin() {
+        if budget.try_begin() {
             return self.fill(newest, context, changes);
         }
         // Until the slot may be updated, prefer its running task to any intended replacement.
         let runs = |task: &&Arc<Task>| task.state() == TaskState::Running;
         let running = self.staying().filter(runs).last();
         if let Some(older) = running.or_else(|| self.staying().last()) {
-            return self.settle(older, budget, context, changes);
+            return self.hand_over(older, budget, context, changes);
         }
         // The slot may not be updated yet, so replace its task using the old spec.
         self.fill((&last.spec, last.spec_version), context, changes)
@@ -191,7 +195,7 @@ impl SlotPass<'_> {
     }
 
     /// Returns whether the task was created by the current update.
-    fn is_of_update(&self, task: &Task) -> bool {
+    fn is_from_update(&self, task: &Task) -> bool {
         let began = self.pass.service.update.started_version;
         self.is_current(task) && task.meta.created_version >= began
     }
@@ -202,50 +206,50 @@ impl SlotPass<'_> {
     }
 
     /// Returns whether this is a start-first task that is not running yet.
-    fn is_on_its_way(&self, task: &Task) -> bool {
+    fn is_starting_first(&self, task: &Task) -> bool {
         self.pass.start_first && task.state() < TaskState::Running
     }
 
     /// Returns an old-spec task that exited, was lost or must leave its node before the new spec
     /// has run successfully. It is replaced using the old spec, in case the new spec never works,
     /// while `current` keeps preparing.
-    fn fallen(&self, current: Option<&Arc<Task>>) -> Option<&Arc<Task>> {
+    fn failed_old_task(&self, current: Option<&Arc<Task>>) -> Option<&Arc<Task>> {
         let is_older = |task: &&Arc<Task>| !self.is_current(task);
         // Tasks of intermediate specs that never ran are already marked for shutdown.
         let mut wanted =
             self.tasks.iter().copied().filter(|task| task.desired <= TaskState::Running);
         let last = wanted.rfind(is_older)?;
         let has_begun = match current {
-            Some(current) => self.is_held(current) || self.is_on_its_way(current),
-            None => self.tasks.iter().any(|task| self.is_of_update(task)),
+            Some(current) => self.is_held(current) || self.is_starting_first(current),
+            None => self.tasks.iter().any(|task| self.is_from_update(task)),
         };
         let is_lost = match last.state().is_terminal() {
             true => {
                 let policy = last.spec.restart.unwrap_or_default();
-                decide(&policy, last, self.pass.now) != Decision::Leave
+                decide(&policy, last, self.pass.now) != Decision::NoRestart
             }
             false => self.pass.store.is_lost(last) || self.is_drained(last),
         };
-        let has_like = self.live().any(|task| is_older(&task) && !self.is_drained(task));
-        (has_begun && is_lost && !has_like && !self.pass.is_proven).then_some(last)
+        let has_old_task = self.live().any(|task| is_older(&task) && !self.is_drained(task));
+        (has_begun && is_lost && !has_old_task && !self.pass.is_proven).then_some(last)
     }
 
     /// Returns whether the task is an old-spec replacement created during the update.
-    fn stands_in(&self, task: &Task) -> bool {
+    fn is_stand_in(&self, task: &Task) -> bool {
         let mut earlier = self.tasks.iter().take_while(|one| one.id != task.id);
-        let has_begun = earlier.any(|one| self.is_of_update(one));
+        let has_begun = earlier.any(|one| self.is_from_update(one));
         has_begun && !self.is_current(task) && !self.pass.is_proven
     }
 
     /// Returns whether `current` is about to start but a newer task holds the storage that it
     /// should inherit, so that it must be recreated. Checking earlier would restart its preparation
     /// for every stand-in.
-    fn lacks_files(&self, current: &Task) -> bool {
+    fn has_stale_storage(&self, current: &Task) -> bool {
         let is_next = match current.state() {
             TaskState::Ready => true,
             state => state < TaskState::Ready && !self.live().any(|task| task.id != current.id),
         };
-        let wanted = || slot_storage::wanted_by(self.tasks, current.spec_version);
+        let wanted = || slot_storage::preferred_holders(self.tasks, current.spec_version);
         // A start-first task that is already released gets the volumes from its node.
         let is_lacking = |holder: &&Arc<Task>| {
             let has_them = current.desired == TaskState::Running && holder.node == current.node;
@@ -268,22 +272,22 @@ impl SlotPass<'_> {
         let mut all = slot_storage::predecessors(self.tasks, spec_version);
         for older in all.iter_mut().filter(|one| !one.same_spec) {
             let is_live = self.live().any(|one| one.id == older.task);
-            older.beside =
+            older.start_first =
                 self.pass.start_first && is_live && spec_version == self.pass.service.spec_version;
         }
         all
     }
 
-    fn leaving(&self, task: &Task) -> Option<Leaving> {
-        self.pass.fit.leaving(self.pass.store, task)
+    fn eviction(&self, task: &Task) -> Option<Eviction> {
+        self.pass.fit.eviction(self.pass.store, task)
     }
 
     fn is_drained(&self, task: &Task) -> bool {
-        self.leaving(task) == Some(Leaving::Drained)
+        self.eviction(task) == Some(Eviction::Drained)
     }
 
     /// Returns when the fencing leases of all lost tasks in the slot will have expired.
-    fn fences_fall(&self) -> Option<SystemTime> {
+    fn fence_expiry(&self) -> Option<SystemTime> {
         let times = self.tasks.iter().filter_map(|task| match self.lost(task) {
             Lost::Until(at) => Some(at),
             Lost::No | Lost::Gone => None,
@@ -292,7 +296,7 @@ impl SlotPass<'_> {
     }
 
     fn lost(&self, task: &Task) -> Lost {
-        self.pass.memory.lost(self.pass.store, task, self.pass.now)
+        self.pass.leader_state.lost(self.pass.store, task, self.pass.now)
     }
 
     fn live(&self) -> impl Iterator<Item = &Arc<Task>> {
@@ -302,7 +306,7 @@ impl SlotPass<'_> {
 
     /// Returns the live tasks that need not leave their node.
     fn staying(&self) -> impl Iterator<Item = &Arc<Task>> {
-        self.live().filter(|task| self.leaving(task).is_none())
+        self.live().filter(|task| self.eviction(task).is_none())
     }
 
     /// Returns whether the task has terminated, or is lost and not protected by fencing.
@@ -317,7 +321,7 @@ impl SlotPass<'_> {
 
     /// Hands the slot over to `current`: stops the other tasks once it is ready, and starts it once
     /// they have stopped.
-    fn settle(
+    fn hand_over(
         &self,
         current: &Task,
         budget: &mut Budget,
@@ -329,10 +333,10 @@ impl SlotPass<'_> {
             false => current.state() >= TaskState::Ready,
         };
         let is_ready = is_ready || self.waits_for_address(current);
-        self.take_address(current, context, changes);
-        let has_no_place = current.node.is_none() && !current.status.error.is_empty();
+        self.reclaim_address(current, context, changes);
+        let is_unschedulable = current.node.is_none() && !current.status.error.is_empty();
         let moving = self.live().find(|task| task.id != current.id && task.moving);
-        if let Some(moving) = moving.filter(|_| has_no_place) {
+        if let Some(moving) = moving.filter(|_| is_unschedulable) {
             // No other node has capacity, so cancel the move.
             changes.update(context, Task { moving: false, ..(**moving).clone() });
             let reason = || "no other node has capacity for the move".to_owned();
@@ -341,32 +345,33 @@ impl SlotPass<'_> {
         }
         // A task that is waiting for a dependency must not displace a running task.
         let waits = self.unmet(Some(current), current.spec_version).is_some();
-        let takes_over =
-            is_ready && !waits && (!self.ends_older(current) || budget.take_over(self.slot));
+        let takes_over = is_ready
+            && !waits
+            && (!self.stops_old_task(current) || budget.try_take_over(self.slot));
         // A lost task may have returned; keep the most advanced task.
         let older = self.live().filter(|one| one.id != current.id && !self.is_current(one));
         let older = older.filter(|one| !self.is_drained(one));
-        let stand_in = older.max_by_key(|other| other.state()).filter(|one| self.stands_in(one));
+        let stand_in = older.max_by_key(|other| other.state()).filter(|one| self.is_stand_in(one));
         for other in self.live().filter(|task| task.id != current.id) {
-            let leaving = self.leaving(other);
+            let eviction = self.eviction(other);
             // Urgent evictions, such as drains, proceed even without a ready replacement.
-            let evicted = (has_no_place || waits)
-                && leaving.as_ref().is_some_and(Leaving::is_urgent)
+            let evicted = (is_unschedulable || waits)
+                && eviction.as_ref().is_some_and(Eviction::is_urgent)
                 || stand_in.is_some() && self.is_drained(other);
             let is_kept = stand_in.is_some_and(|kept| kept.id == other.id);
             if takes_over || evicted || (other.state() != TaskState::Running && !is_kept) {
-                let reason = || match leaving {
-                    Some(leaving) => leaving.words(),
+                let reason = || match eviction {
+                    Some(eviction) => eviction.stop_reason(),
                     None if self.is_current(other) => "replaced".to_owned(),
                     None => "replaced by an updated task".to_owned(),
                 };
                 stop(other, TaskState::Shutdown, reason, context, changes);
             }
         }
-        let passed = slot_storage::passed_by(current, self.tasks, self.pass.is_updated);
-        spend(&passed, context, changes);
+        let superseded = slot_storage::superseded_by(current, self.tasks, self.pass.is_updated);
+        supersede_storage(&superseded, context, changes);
         for ended in self.tasks.iter().filter(|task| task.id != current.id) {
-            if ended.state().is_terminal() && passed.iter().all(|one| one.id != ended.id) {
+            if ended.state().is_terminal() && superseded.iter().all(|one| one.id != ended.id) {
                 stop(ended, TaskState::Shutdown, String::new, context, changes);
             }
         }
@@ -374,7 +379,7 @@ impl SlotPass<'_> {
             self.release(stand_in, context, changes);
         }
         self.release(current, context, changes);
-        self.fences_fall()
+        self.fence_expiry()
     }
 
     /// Returns whether `current` needs a static address held by an older task in its slot. That
@@ -382,16 +387,17 @@ impl SlotPass<'_> {
     fn waits_for_address(&self, current: &Task) -> bool {
         let mut others = self.live().filter(|other| other.id != current.id);
         current.state() == TaskState::New
-            && others.any(|other| other.networks.iter().any(|held| self.asks_for(current, held)))
+            && others
+                .any(|other| other.networks.iter().any(|held| self.requests_address(current, held)))
     }
 
     /// Returns whether `task` requests the address of `held` as a static address.
-    fn asks_for(&self, task: &Task, held: &Attachment) -> bool {
+    fn requests_address(&self, task: &Task, held: &Attachment) -> bool {
         task.spec.networks.iter().any(|wanted| {
             let network = wanted.network_id.parse().ok();
             let network = network.and_then(|id| self.pass.store.network(id));
             network.is_some_and(|network| {
-                let address = allocator::wanted(network, wanted);
+                let address = allocator::requested_address(network, wanted);
                 network.id == held.network
                     && address.is_ok_and(|address| address.parse() == Ok(held.address.addr()))
             })
@@ -400,21 +406,21 @@ impl SlotPass<'_> {
 
     /// Releases a lost task's static address for `current`, which would otherwise wait for the node
     /// to return.
-    fn take_address(&self, current: &Task, context: &Context<'_>, changes: &mut Changes) {
+    fn reclaim_address(&self, current: &Task, context: &Context<'_>, changes: &mut Changes) {
         if current.state() != TaskState::New {
             return;
         }
-        let asked = |held: &Attachment| self.asks_for(current, held);
+        let is_requested = |held: &Attachment| self.requests_address(current, held);
         let lost = self.tasks.iter().filter(|task| self.lost(task) == Lost::Gone);
-        for lost in lost.filter(|task| task.networks.iter().any(asked)) {
+        for lost in lost.filter(|task| task.networks.iter().any(is_requested)) {
             let mut left = (***lost).clone();
-            left.networks.retain(|held| !asked(held));
+            left.networks.retain(|held| !is_requested(held));
             changes.update(context, left);
         }
     }
 
     /// Returns whether handing over to `current` would stop a running task of an older spec.
-    fn ends_older(&self, current: &Task) -> bool {
+    fn stops_old_task(&self, current: &Task) -> bool {
         let runs = |task: &&Arc<Task>| task.state() == TaskState::Running;
         let older = |task: &Arc<Task>| !self.is_current(task);
         self.is_current(current) && self.staying().filter(runs).any(older)
@@ -422,7 +428,7 @@ impl SlotPass<'_> {
 
     /// Lets the slot's newest scheduled task start once its predecessors have stopped, regardless
     /// of its spec version.
-    fn let_run(&self, context: &Context<'_>, changes: &mut Changes) {
+    fn release_newest(&self, context: &Context<'_>, changes: &mut Changes) {
         if let Some(newest) = self.live().filter(|task| task.node.is_some()).last() {
             self.release(newest, context, changes);
         }
@@ -440,13 +446,13 @@ impl SlotPass<'_> {
 
     /// Describes what prevents a task of `spec_version` from starting, if anything.
     fn blocked(&self, own: Option<&Task>, spec_version: u64) -> Option<String> {
-        if let Some(words) = self.unmet(own, spec_version) {
-            return Some(words.to_owned());
+        if let Some(reason) = self.unmet(own, spec_version) {
+            return Some(reason.to_owned());
         }
-        if let Some(words) =
-            own.and_then(|own| colocation::unmet(self.pass.store, &own.spec, Some(own)))
+        if let Some(reason) =
+            own.and_then(|own| colocation::waiting_reason(self.pass.store, &own.spec, Some(own)))
         {
-            return Some(words);
+            return Some(reason);
         }
         let others = self.tasks.iter().filter(|other| own.is_none_or(|own| own.id != other.id));
         // New-spec tasks wait for old-spec tasks, never the reverse.
@@ -456,7 +462,7 @@ impl SlotPass<'_> {
             .into_iter()
             .find(|other| !self.is_over(other) && !self.may_overlap(other) && !waits(other));
         blocker.map(|other| match self.lost(other) {
-            Lost::Until(_) => fencing::words(self.pass.store, other),
+            Lost::Until(_) => fencing::waiting_reason(self.pass.store, other),
             Lost::No | Lost::Gone => {
                 format!("waiting for the old {}.{} to stop", other.service_name, other.slot)
             }
@@ -466,8 +472,8 @@ impl SlotPass<'_> {
     /// Starts a held task if it is unblocked, or records what blocks it. An unscheduled replacement
     /// of a lost task is held again if that task returns, and then takes over as in an update.
     fn release(&self, task: &Task, context: &Context<'_>, changes: &mut Changes) {
-        let is_on_its_way = task.desired == TaskState::Running && task.node.is_some();
-        if is_on_its_way || task.desired > TaskState::Running {
+        let is_released = task.desired == TaskState::Running && task.node.is_some();
+        if is_released || task.desired > TaskState::Running {
             return;
         }
         let waiting_for = self.blocked(Some(task), task.spec_version).unwrap_or_default();
@@ -488,11 +494,11 @@ impl SlotPass<'_> {
         let last =
             last.filter(|task| task.desired < TaskState::Shutdown && task.state().is_terminal());
         let (failures, not_before) = match last {
-            None => (0, brake(self.tasks, context.now)),
+            None => (0, preemption_backoff(self.tasks, context.now)),
             Some(last) => {
                 let policy = spec.restart.unwrap_or_default();
                 match decide(&policy, last, context.now) {
-                    Decision::Leave => return None,
+                    Decision::NoRestart => return None,
                     Decision::Restart { failures, at } => (failures, at),
                 }
             }
@@ -500,19 +506,21 @@ impl SlotPass<'_> {
         if let Some(last) = last {
             stop(last, TaskState::Shutdown, String::new, context, changes);
         }
-        let place = (self.slot, self.predecessors(spec_version));
-        let mut task = new_task::task(self.pass.service, (spec, spec_version), place, context);
-        task.only_node = self.node;
+        let position = (self.slot, self.predecessors(spec_version));
+        let mut task = new_task::task(self.pass.service, (spec, spec_version), position, context);
+        task.pinned_node = self.node;
         task.failures = failures;
         if let Some(until) = not_before {
-            hold(&mut task, self.tasks.last().map(|last| &***last), until);
+            delay_start(&mut task, self.tasks.last().map(|last| &***last), until);
         }
-        let words = self.blocked(None, spec_version);
-        if let Some(words) = words.or_else(|| colocation::unmet(self.pass.store, spec, None)) {
+        let reason = self.blocked(None, spec_version);
+        if let Some(reason) =
+            reason.or_else(|| colocation::waiting_reason(self.pass.store, spec, None))
+        {
             task.desired = TaskState::Ready;
-            task.waiting_for = words;
+            task.waiting_for = reason;
         }
         changes.create(context, task);
-        earliest(not_before, self.fences_fall())
+        earliest(not_before, self.fence_expiry())
     }
 }

@@ -41,12 +41,12 @@ pub(super) fn task(
         stop_reason: String::new(),
         preempted: false,
         volume_warning: String::new(),
-        only_node: None,
+        pinned_node: None,
         job_iteration: service.job.iteration,
         moving: false,
         predecessors,
-        spent: false,
+        storage_superseded: false,
         dormant: false,
-        companions: Vec::new(),
+        colocated_tasks: Vec::new(),
     }
 }

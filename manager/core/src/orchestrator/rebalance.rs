@@ -8,10 +8,10 @@ use std::time::SystemTime;
 use shoal_proto::NodeId;
 use shoal_proto::v1::{NodeAvailability, NodeState, PlacementStrategy, TaskState};
 
-use super::leader_state::Memory;
+use super::leader_state::LeaderState;
 use crate::context::Context;
-use crate::node::unsteady_until;
-use crate::placement::{Rules, Subject};
+use crate::node::flapping_until;
+use crate::placement::{PlacementRules, Subject};
 use crate::settings::Settings;
 use crate::store::{Changes, Node, Service, ServiceMode, Store, Task};
 
@@ -19,45 +19,46 @@ use crate::store::{Changes, Node, Service, ServiceMode, Store, Task};
 /// again.
 pub fn rebalance(
     store: &Store,
-    memory: &mut Memory,
+    leader_state: &mut LeaderState,
     context: &Context<'_>,
     changes: &mut Changes,
 ) -> Option<SystemTime> {
-    let settings = Settings::of(store);
+    let settings = Settings::from_store(store);
     let is_busy = store.pending_tasks().next().is_some() || store.new_tasks().next().is_some();
     if !settings.rebalance || is_busy {
         return None;
     }
-    let passed = memory.moved_at.map(|at| memory.uptime().saturating_sub(at));
+    let passed = leader_state.moved_at.map(|at| leader_state.uptime().saturating_sub(at));
     if let Some(left) = passed.and_then(|passed| settings.rebalance_interval.checked_sub(passed))
         && !left.is_zero()
     {
         return Some(context.now + left);
     }
-    for service in store.services().filter(|service| is_at_rest(store, service)) {
-        let places = Places::of(store, service, context.now);
-        let Some(node) = places.fullest(0, &places.nodes.keys().copied().collect::<Vec<_>>())
+    for service in store.services().filter(|service| can_rebalance(store, service)) {
+        let distribution = Distribution::for_service(store, service, context.now);
+        let Some(node) =
+            distribution.fullest(0, &distribution.nodes.keys().copied().collect::<Vec<_>>())
         else {
-            memory.is_even(service.id);
+            leader_state.mark_balanced(service.id);
             continue;
         };
         // Do not repeat an ineffective move until the distribution changes.
-        let counts = places.counts();
-        if memory.moved_in_vain(service.id, &counts) {
+        let counts = distribution.counts();
+        if leader_state.last_move_was_ineffective(service.id, &counts) {
             continue;
         }
-        let Some(task) = places.newest(store, node) else { continue };
-        memory.moves(service.id, counts);
+        let Some(task) = distribution.newest(store, node) else { continue };
+        leader_state.record_move(service.id, counts);
         changes.update(context, Task { moving: true, ..(*task).clone() });
         return Some(context.now + settings.rebalance_interval);
     }
     // Check again when the backoff of a flapping node expires.
     let ready = store.nodes().filter(|node| node.status.state() == NodeState::Ready);
-    ready.filter_map(|node| unsteady_until(node, context.now)).min()
+    ready.filter_map(|node| flapping_until(node, context.now)).min()
 }
 
 /// Returns whether all of the service's tasks are running, up to date and movable.
-fn is_at_rest(store: &Store, service: &Service) -> bool {
+fn can_rebalance(store: &Store, service: &Service) -> bool {
     let ServiceMode::Replicated(replicas) = service.mode() else { return false };
     let placement = service.spec.task.as_ref().and_then(|task| task.placement.as_ref());
     let is_even = placement.is_none_or(|placement| {
@@ -68,7 +69,7 @@ fn is_at_rest(store: &Store, service: &Service) -> bool {
         container.mounts.iter().any(|mount| !mount.source.is_empty() && !mount.movable)
     });
     // Co-located tasks cannot move independently.
-    let has_companions = service.spec.task.iter().any(|task| !task.companions().is_empty());
+    let has_companions = service.spec.task.iter().any(|task| !task.colocated_services().is_empty());
     let mut running = 0;
     for task in store.service_tasks(service.id).filter(|task| !task.state().is_terminal()) {
         let is_settled = task.state() == TaskState::Running
@@ -85,21 +86,21 @@ fn is_at_rest(store: &Store, service: &Service) -> bool {
 }
 
 /// The number of a service's tasks on each eligible node.
-struct Places<'a> {
+struct Distribution<'a> {
     nodes: BTreeMap<NodeId, (&'a Arc<Node>, usize)>,
     service: &'a Service,
     levels: Vec<Subject>,
 }
 
-impl<'a> Places<'a> {
-    fn of(store: &'a Store, service: &'a Service, now: SystemTime) -> Self {
-        let rules = Rules::of(&service.task_spec());
+impl<'a> Distribution<'a> {
+    fn for_service(store: &'a Store, service: &'a Service, now: SystemTime) -> Self {
+        let rules = PlacementRules::from_spec(&service.task_spec());
         let fits = |node: &&Arc<Node>| {
             node.status.state() == NodeState::Ready
                 && node.spec.availability() == NodeAvailability::Active
-                && unsteady_until(node, now).is_none()
+                && flapping_until(node, now).is_none()
                 && node.condition().is_none()
-                && rules.broken(node).is_none()
+                && rules.violation(node).is_none()
         };
         let nodes = store.nodes().filter(fits);
         let mut nodes: BTreeMap<_, _> = nodes.map(|node| (node.id, (node, 0))).collect();
@@ -117,7 +118,7 @@ impl<'a> Places<'a> {
     /// Returns the node's topology value at `level`, or its ID beyond the last level.
     fn value(&self, level: usize, node: &Node) -> String {
         match self.levels.get(level) {
-            Some(subject) => subject.of(node).unwrap_or_default(),
+            Some(subject) => subject.value(node).unwrap_or_default(),
             None => node.id.to_string(),
         }
     }
@@ -157,9 +158,9 @@ impl<'a> Places<'a> {
     fn fullest(&self, level: usize, nodes: &[NodeId]) -> Option<NodeId> {
         let groups = self.groups(level, nodes);
         let sums = || groups.iter().map(|nodes| (self.sum(nodes), nodes));
-        let (most, fullest) = sums().max_by_key(|(sum, _)| *sum)?;
-        let (least, _) = sums().min_by_key(|(sum, _)| *sum)?;
-        if most >= least + 2 {
+        let (max, fullest) = sums().max_by_key(|(sum, _)| *sum)?;
+        let (min, _) = sums().min_by_key(|(sum, _)| *sum)?;
+        if max >= min + 2 {
             return self.fullest_of(level + 1, fullest);
         }
         if level >= self.levels.len() {

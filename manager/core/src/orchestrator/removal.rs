@@ -8,7 +8,7 @@ use shoal_proto::NetworkId;
 use shoal_proto::v1::TaskState;
 
 use super::fencing::Lost;
-use super::leader_state::Memory;
+use super::leader_state::LeaderState;
 use super::stop;
 use crate::context::{Context, earliest};
 use crate::revision;
@@ -16,21 +16,21 @@ use crate::store::{Attachment, Changes, Key, Network, Object, Payload, Service, 
 
 /// Maximum bytes of payloads rewritten per pass. A Raft entry is limited to 16 MiB and also holds
 /// other changes.
-const MOST_HANDED_OVER: usize = 2 << 20;
+const MAX_RELEASED_BYTES: usize = 2 << 20;
 
 /// Stops the service's tasks, deletes each once it has terminated, and finally deletes the service.
 /// Returns when to check again.
 pub(super) fn reconcile_service(
     store: &Store,
     service: &Service,
-    memory: &Memory,
+    leader_state: &LeaderState,
     context: &Context<'_>,
     changes: &mut Changes,
 ) -> Option<SystemTime> {
     let mut left = false;
     let mut wake_at = None;
     for task in store.service_tasks(service.id) {
-        let lost = memory.lost(store, task, context.now);
+        let lost = leader_state.lost(store, task, context.now);
         if let Lost::Until(at) = lost {
             wake_at = earliest(wake_at, Some(at));
         }
@@ -55,8 +55,8 @@ pub(super) fn reconcile_service(
 pub fn reconcile_stack(store: &Store, stack: &Stack, context: &Context<'_>, changes: &mut Changes) {
     let services: Vec<&Arc<Service>> = store.stack_services(stack.id).collect();
     if stack.removing {
-        for service in next_to_go(&services).filter(|service| !service.removing) {
-            changes.update(context, service.leaving());
+        for service in next_to_remove(&services).filter(|service| !service.removing) {
+            changes.update(context, service.marked_for_removal());
         }
     }
     let networks = store.stack_networks(stack.id);
@@ -79,8 +79,8 @@ pub fn reconcile_stack(store: &Store, stack: &Stack, context: &Context<'_>, chan
         .partition(|payload| revision::needed_by(store, Key::Payload(payload.id)).is_empty());
     let keys = gone.iter().map(|network| Key::Network(network.id));
     let keys = keys.chain(unused.iter().map(|payload| Key::Payload(payload.id)));
-    revision::forget(store, &keys.collect(), changes);
-    leave(store, &gone.iter().map(|network| network.id).collect(), context, changes);
+    revision::delete_referencing(store, &keys.collect(), changes);
+    detach_containers(store, &gone.iter().map(|network| network.id).collect(), context, changes);
     for network in gone {
         changes.delete(&Object::Network(Arc::clone(network)));
     }
@@ -96,7 +96,7 @@ pub fn reconcile_stack(store: &Store, stack: &Stack, context: &Context<'_>, chan
     }
     let mut written = 0;
     for payload in used {
-        if written > MOST_HANDED_OVER {
+        if written > MAX_RELEASED_BYTES {
             // Committing this batch requeues the stack.
             return;
         }
@@ -108,18 +108,23 @@ pub fn reconcile_stack(store: &Store, stack: &Stack, context: &Context<'_>, chan
 
 /// Returns the services that no other service depends on (compose specification, "depends_on"), or
 /// all services if there is a cycle.
-fn next_to_go<'a>(services: &[&'a Arc<Service>]) -> impl Iterator<Item = &'a Arc<Service>> {
+fn next_to_remove<'a>(services: &[&'a Arc<Service>]) -> impl Iterator<Item = &'a Arc<Service>> {
     let dependencies = services.iter().flat_map(|service| &service.spec.depends_on);
     let needed: BTreeSet<&str> = dependencies.map(|one| one.service.as_str()).collect();
-    let is_circle = services.iter().all(|service| needed.contains(service.spec.name.as_str()));
+    let is_cycle = services.iter().all(|service| needed.contains(service.spec.name.as_str()));
     services
         .iter()
         .copied()
-        .filter(move |service| is_circle || !needed.contains(service.spec.name.as_str()))
+        .filter(move |service| is_cycle || !needed.contains(service.spec.name.as_str()))
 }
 
 /// Detaches standalone containers from the networks being deleted.
-fn leave(store: &Store, gone: &BTreeSet<NetworkId>, context: &Context<'_>, changes: &mut Changes) {
+fn detach_containers(
+    store: &Store,
+    gone: &BTreeSet<NetworkId>,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
     let is_gone = |held: &Attachment| gone.contains(&held.network);
     for container in store.containers().filter(|one| one.networks.iter().any(is_gone)) {
         let mut left = (**container).clone();

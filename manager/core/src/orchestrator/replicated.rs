@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use shoal_proto::v1::TaskState;
 
-use super::slots::{Slots, Wanted};
+use super::slots::{DesiredSlots, Slots};
 use crate::store::{Slot, Store, Task};
 
 /// Returns the slots to fill. Prefers slots with a running task, then with any live task, then with
 /// only history, then new slots. Lower numbers win ties.
-pub(super) fn wanted(store: &Store, replicas: u64, slots: &Slots<'_>) -> Wanted {
+pub(super) fn desired_slots(store: &Store, replicas: u64, slots: &Slots<'_>) -> DesiredSlots {
     let rank = |tasks: &[&Arc<Task>]| {
         let live = tasks.iter().filter(|task| task.is_live() && !store.is_lost(task));
         match live.map(|task| task.state()).max() {
@@ -24,12 +24,12 @@ pub(super) fn wanted(store: &Store, replicas: u64, slots: &Slots<'_>) -> Wanted 
         slots.iter().filter_map(|(slot, tasks)| rank(tasks).map(|rank| (rank, *slot))).collect();
     ranked.sort_unstable();
     let replicas = usize::try_from(replicas).unwrap_or(usize::MAX);
-    let mut wanted: BTreeMap<Slot, _> =
+    let mut desired: BTreeMap<Slot, _> =
         ranked.into_iter().take(replicas).map(|(_, slot)| (slot, None)).collect();
     let mut number = 1;
-    while wanted.len() < replicas {
-        wanted.insert(Slot(number), None);
+    while desired.len() < replicas {
+        desired.insert(Slot(number), None);
         number += 1;
     }
-    Wanted { slots: wanted, ..Wanted::default() }
+    DesiredSlots { slots: desired, ..DesiredSlots::default() }
 }

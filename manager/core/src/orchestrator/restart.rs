@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use shoal_proto::api::time::{apart, std_duration, system_time, timestamp};
+use shoal_proto::api::time::{abs_diff, std_duration, system_time, timestamp};
 use shoal_proto::v1::{Health, RestartCondition, RestartPolicy, TaskState};
 
 use crate::context::Context;
@@ -13,17 +13,17 @@ use crate::store::{Changes, Service, Store, Task};
 /// Default lifetime after which a task resets its slot's consecutive failure count.
 const DEFAULT_WINDOW: Duration = Duration::from_secs(10);
 /// Backoff after the second consecutive failure, if the policy specifies no delay.
-const FIRST_DELAY: Duration = Duration::from_secs(1);
+const INITIAL_DELAY: Duration = Duration::from_secs(1);
 /// Maximum backoff, unless the policy's own delay is longer.
 const MAX_DELAY: Duration = Duration::from_secs(300);
 /// Window within which consecutive preemptions of a slot count toward backoff.
-const LATELY: Duration = Duration::from_secs(300);
+const PREEMPTION_WINDOW: Duration = Duration::from_secs(300);
 
 /// The restart decision for a slot.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Decision {
     /// Do not restart.
-    Leave,
+    NoRestart,
     /// Create a new task that starts no earlier than `at`.
     Restart {
         /// Number of consecutive failures, including the last task.
@@ -41,7 +41,7 @@ pub(super) fn is_done(task: &Task) -> bool {
 
 /// Immediately retries the slots that have exhausted their restarts or are in backoff. Redeploying
 /// an unchanged spec suggests that the user has fixed the cause or wants to test it again.
-pub(crate) fn try_again(
+pub(crate) fn retry_now(
     store: &Store,
     service: &Service,
     context: &Context<'_>,
@@ -52,14 +52,20 @@ pub(crate) fn try_again(
         task.state().is_terminal()
             && task.desired < TaskState::Shutdown
             && !is_done(task)
-            && decide(&policy, task, context.now) == Decision::Leave
+            && decide(&policy, task, context.now) == Decision::NoRestart
     };
     for task in store.service_tasks(service.id).filter(is_given_up) {
         changes.update(context, Task { desired: TaskState::Shutdown, ..(**task).clone() });
     }
     let pauses = |task: &&Arc<Task>| task.is_live() && task.held_until(context.now).is_some();
     for task in store.service_tasks(service.id).filter(pauses) {
-        super::stop(task, TaskState::Remove, || "retrying immediately".to_owned(), context, changes);
+        super::stop(
+            task,
+            TaskState::Remove,
+            || "retrying immediately".to_owned(),
+            context,
+            changes,
+        );
     }
 }
 
@@ -68,7 +74,7 @@ pub(super) fn decide(policy: &RestartPolicy, last: &Task, now: SystemTime) -> De
     // A user stopped or restarted the container directly on its node, which is not a failure.
     if last.state() == TaskState::Shutdown {
         // Rate-limit this case, because a malicious node could report it repeatedly.
-        let at = system_time(&last.meta.created_at).min(now) + FIRST_DELAY;
+        let at = system_time(&last.meta.created_at).min(now) + INITIAL_DELAY;
         return Decision::Restart { failures: 0, at: (at > now).then_some(at) };
     }
     let failed = last.state() != TaskState::Complete;
@@ -78,7 +84,7 @@ pub(super) fn decide(policy: &RestartPolicy, last: &Task, now: SystemTime) -> De
         RestartCondition::None => false,
     };
     if !wanted {
-        return Decision::Leave;
+        return Decision::NoRestart;
     }
     let window = policy.window.as_ref().map(std_duration).filter(|window| !window.is_zero());
     // Clamp the end time between creation and now, so that a wrong clock can neither extend nor
@@ -94,7 +100,7 @@ pub(super) fn decide(policy: &RestartPolicy, last: &Task, now: SystemTime) -> De
     let stable = !never_ran && lived >= window.unwrap_or(DEFAULT_WINDOW);
     let failures = if stable { 1 } else { last.failures.saturating_add(1) };
     if policy.max_attempts > 0 && failures > policy.max_attempts {
-        return Decision::Leave;
+        return Decision::NoRestart;
     }
     let delay = delay(policy, failures);
     let at = ended + delay;
@@ -105,7 +111,7 @@ fn delay(policy: &RestartPolicy, failures: u32) -> Duration {
     match (policy.delay.as_ref(), failures) {
         (Some(delay), _) => doubled(std_duration(delay), failures.saturating_sub(1)),
         (None, 0 | 1) => Duration::ZERO,
-        (None, _) => doubled(FIRST_DELAY, failures - 2),
+        (None, _) => doubled(INITIAL_DELAY, failures - 2),
     }
 }
 
@@ -116,34 +122,36 @@ fn doubled(first: Duration, times: u32) -> Duration {
 
 /// Returns the backoff deadline for a slot that was preempted repeatedly, or `None` for no delay.
 /// This prevents tight preemption loops.
-pub(super) fn brake(tasks: &[&Arc<Task>], now: SystemTime) -> Option<SystemTime> {
+pub(super) fn preemption_backoff(tasks: &[&Arc<Task>], now: SystemTime) -> Option<SystemTime> {
     let is_of_series = |task: &&&Arc<Task>| {
-        task.preempted && apart(now, system_time(&task.meta.created_at)) < LATELY
+        task.preempted && abs_diff(now, system_time(&task.meta.created_at)) < PREEMPTION_WINDOW
     };
     let times = tasks.iter().rev().take_while(is_of_series).count();
     let again = u32::try_from(times).unwrap_or(u32::MAX).checked_sub(2)?;
-    Some(now + doubled(FIRST_DELAY, again))
+    Some(now + doubled(INITIAL_DELAY, again))
 }
 
 /// Number of consecutive exits in a slot after which the service counts as failing to start.
-pub(super) const MAX_ENDS: u32 = 3;
+pub(super) const MAX_CONSECUTIVE_EXITS: u32 = 3;
 
 /// Returns the message for a slot whose tasks repeatedly exit with code 0, typically because the
 /// command is a shell or daemonizes.
-pub(super) fn ended_well(times: u32) -> String {
-    format!("exited {times} times in a row with exit code 0; does it have a long-running foreground \
-         command?")
+pub(super) fn clean_exit_message(times: u32) -> String {
+    format!(
+        "exited {times} times in a row with exit code 0; does it have a long-running foreground \
+         command?"
+    )
 }
 
 /// Delays a new task and sets its status message to the restart time and the cause.
-pub(super) fn hold(task: &mut Task, last: Option<&Task>, until: SystemTime) {
+pub(super) fn delay_start(task: &mut Task, last: Option<&Task>, until: SystemTime) {
     task.not_before = Some(timestamp(until));
     let clock = jiff::Timestamp::try_from(until);
     let clock = clock.map(|at| at.strftime("%H:%M:%S").to_string()).unwrap_or_default();
     let after = match (last, task.failures) {
         (Some(last), _) if last.preempted => " after being preempted".to_owned(),
         (Some(last), ends) if last.state() == TaskState::Complete => match ends {
-            MAX_ENDS.. => format!(": {}", ended_well(ends)),
+            MAX_CONSECUTIVE_EXITS.. => format!(": {}", clean_exit_message(ends)),
             _ => String::new(),
         },
         (_, 0 | 1) => " after a failure".to_owned(),

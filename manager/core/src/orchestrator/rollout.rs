@@ -12,14 +12,14 @@ use shoal_proto::ServiceId;
 use shoal_proto::api::time::system_time;
 use shoal_proto::v1::{RestartCondition, TaskState, UpdateState};
 
-use super::restart::{Decision, MAX_ENDS, decide, ended_well, is_done};
-use super::slots::{Slots, Wanted, by_slot};
+use super::restart::{Decision, MAX_CONSECUTIVE_EXITS, clean_exit_message, decide, is_done};
+use super::slots::{DesiredSlots, Slots, by_slot};
 use super::{dependency, global, job, replicated};
 use crate::store::{Service, ServiceMode, Slot, Store, Task};
 
 /// The service state to wait for, captured immediately after a change.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Awaited {
+pub struct RolloutTarget {
     /// The service ID.
     pub service: ServiceId,
     /// The full service name, for messages after the service is deleted.
@@ -37,13 +37,13 @@ pub struct Awaited {
 
 /// The current outcome of a rollout.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Outlook {
+pub enum RolloutOutcome {
     /// The service has converged.
-    There,
+    Converged,
     /// The rollout is in progress. Lists any known blockers.
-    OnTheWay(Vec<String>),
+    InProgress(Vec<String>),
     /// The rollout has failed. Lists the reasons.
-    Hopeless(Vec<String>),
+    Failed(Vec<String>),
 }
 
 /// The progress of one service's rollout.
@@ -52,29 +52,33 @@ pub struct Progress {
     /// Number of tasks in the target state.
     pub up: usize,
     /// Desired number of tasks.
-    pub wanted: usize,
+    pub desired: usize,
     /// The target task state.
     pub state: TaskState,
     /// Current activity of the slowest task.
-    pub doing: String,
+    pub activity: String,
 }
 
 /// Evaluates a service's rollout. The progress is `None` if there is nothing to show, such as for a
 /// removed service or a scheduled job.
 #[must_use]
-pub fn judge(store: &Store, awaited: &Awaited, now: SystemTime) -> (Outlook, Option<Progress>) {
+pub fn evaluate(
+    store: &Store,
+    awaited: &RolloutTarget,
+    now: SystemTime,
+) -> (RolloutOutcome, Option<Progress>) {
     let name = &awaited.name;
-    let hopeless = |words: String| (Outlook::Hopeless(vec![words]), None);
+    let failure = |text: String| (RolloutOutcome::Failed(vec![text]), None);
     let Some(service) = store.service(awaited.service).filter(|service| !service.removing) else {
-        return hopeless(format!("service {name} was removed during the rollout"));
+        return failure(format!("service {name} was removed during the rollout"));
     };
     if service.spec.schedule.is_some() {
-        return (Outlook::There, None);
+        return (RolloutOutcome::Converged, None);
     }
-    let view = View::of(store, service, awaited, now);
+    let view = View::new(store, service, awaited, now);
     match service.is_job() {
         true if service.job.iteration > awaited.job_iteration => {
-            hopeless(format!("job {name} was restarted by another request"))
+            failure(format!("job {name} was restarted by another request"))
         }
         true => view.job(),
         false => view.service(),
@@ -84,9 +88,9 @@ pub fn judge(store: &Store, awaited: &Awaited, now: SystemTime) -> (Outlook, Opt
 /// Returns when the most recent of the service's current tasks started running, or `None` if none
 /// is running. Reported times are clamped to the task's creation time.
 #[must_use]
-pub fn up_since(store: &Store, awaited: &Awaited) -> Option<SystemTime> {
+pub fn up_since(store: &Store, awaited: &RolloutTarget) -> Option<SystemTime> {
     let service = store.service(awaited.service)?;
-    let view = View::of(store, service, awaited, SystemTime::UNIX_EPOCH);
+    let view = View::new(store, service, awaited, SystemTime::UNIX_EPOCH);
     let tasks = view.wanted.slots.keys().flat_map(|slot| view.in_slot(*slot));
     let up = tasks.filter(|task| view.is_newest(task) && task.state() == TaskState::Running);
     let since = |task: &Arc<Task>| {
@@ -99,22 +103,27 @@ pub fn up_since(store: &Store, awaited: &Awaited) -> Option<SystemTime> {
 struct View<'a> {
     store: &'a Store,
     service: &'a Service,
-    awaited: &'a Awaited,
+    awaited: &'a RolloutTarget,
     now: SystemTime,
     slots: Slots<'a>,
-    wanted: Wanted,
+    wanted: DesiredSlots,
     /// Whether the update remains paused, so that tasks of all spec versions count.
     is_left_paused: bool,
 }
 
 impl<'a> View<'a> {
-    fn of(store: &'a Store, service: &'a Service, awaited: &'a Awaited, now: SystemTime) -> Self {
+    fn new(
+        store: &'a Store,
+        service: &'a Service,
+        awaited: &'a RolloutTarget,
+        now: SystemTime,
+    ) -> Self {
         let slots = by_slot(store, service);
         let wanted = match service.mode() {
-            ServiceMode::Replicated(replicas) => replicated::wanted(store, replicas, &slots),
-            ServiceMode::Global => global::wanted(store, service, &slots),
+            ServiceMode::Replicated(replicas) => replicated::desired_slots(store, replicas, &slots),
+            ServiceMode::Global => global::desired_slots(store, service, &slots),
             ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob => {
-                job::wanted(store, service, &slots)
+                job::desired_slots(store, service, &slots)
             }
         };
         let state = service.update.state();
@@ -136,7 +145,7 @@ impl<'a> View<'a> {
     }
 
     /// Returns whether the task is neither terminated nor lost.
-    fn is_there(&self, task: &Task) -> bool {
+    fn is_active(&self, task: &Task) -> bool {
         !task.state().is_terminal() && !self.store.is_lost(task)
     }
 
@@ -167,49 +176,51 @@ impl<'a> View<'a> {
     fn has_leftovers(&self) -> bool {
         self.slots.iter().any(|(slot, tasks)| {
             let is_wanted = self.wanted.slots.contains_key(slot);
-            let mut there = tasks.iter().filter(|task| self.is_there(task));
-            !self.wanted.asleep.contains(slot)
+            let mut there = tasks.iter().filter(|task| self.is_active(task));
+            !self.wanted.frozen.contains(slot)
                 && there.any(|task| !is_wanted || !task.is_live() || !self.is_newest(task))
         })
     }
 
-    fn service(&self) -> (Outlook, Option<Progress>) {
-        let wanted = self.wanted.slots.len();
+    fn service(&self) -> (RolloutOutcome, Option<Progress>) {
+        let desired = self.wanted.slots.len();
         let up = self.wanted.slots.keys().filter(|slot| self.is_filled(**slot)).count();
-        let progress = (wanted > 0 || !self.service.is_global()).then(|| Progress {
+        let progress = (desired > 0 || !self.service.is_global()).then(|| Progress {
             up,
-            wanted,
+            desired,
             state: if self.is_done() { TaskState::Complete } else { TaskState::Running },
-            doing: self.doing(),
+            activity: self.activity(),
         });
-        (self.outlook(up == wanted), progress)
+        (self.outcome(up == desired), progress)
     }
 
-    fn outlook(&self, all_filled: bool) -> Outlook {
+    fn outcome(&self, all_filled: bool) -> RolloutOutcome {
         let (name, update) = (self.name(), &self.service.update);
-        let told = |what: &str| match update.message.as_str() {
+        let describe = |what: &str| match update.message.as_str() {
             "" => format!("service {name} {what}"),
             message => format!("service {name} {what}: {message}"),
         };
-        let is_another = self.service.spec_version != self.awaited.spec_version;
+        let is_superseded = self.service.spec_version != self.awaited.spec_version;
         if !all_filled
-            && !is_another
-            && let Some(why) = dependency::never(self.store, self.service)
+            && !is_superseded
+            && let Some(reason) = dependency::unsatisfiable(self.store, self.service)
         {
-            return Outlook::Hopeless(vec![format!("{name}: {why}")]);
+            return RolloutOutcome::Failed(vec![format!("{name}: {reason}")]);
         }
         match update.state() {
-            UpdateState::Updating | UpdateState::RollingBack if !is_another => {
-                return Outlook::OnTheWay(self.reasons());
+            UpdateState::Updating | UpdateState::RollingBack if !is_superseded => {
+                return RolloutOutcome::InProgress(self.reasons());
             }
             // The failure is reported once the rollback finishes.
-            UpdateState::RollingBack => return Outlook::OnTheWay(vec![told("is rolling back")]),
-            UpdateState::RolledBack if is_another => {
-                return Outlook::Hopeless(vec![told("was rolled back")]);
+            UpdateState::RollingBack => {
+                return RolloutOutcome::InProgress(vec![describe("is rolling back")]);
             }
-            UpdateState::Paused if !is_another && !self.is_left_paused => {
-                return Outlook::Hopeless(vec![
-                    told("update is paused"),
+            UpdateState::RolledBack if is_superseded => {
+                return RolloutOutcome::Failed(vec![describe("was rolled back")]);
+            }
+            UpdateState::Paused if !is_superseded && !self.is_left_paused => {
+                return RolloutOutcome::Failed(vec![
+                    describe("update is paused"),
                     format!(
                         "run \"ctl service update {name}\" to resume or \"ctl service rollback \
                          {name}\" to roll back"
@@ -217,14 +228,15 @@ impl<'a> View<'a> {
                 ]);
             }
             UpdateState::RollbackPaused if !self.is_left_paused => {
-                return Outlook::Hopeless(vec![
-                    told("rollback is paused"),
+                return RolloutOutcome::Failed(vec![
+                    describe("rollback is paused"),
                     format!("run \"ctl service update {name}\" to resume"),
                 ]);
             }
-            _ if is_another => {
-                let words = format!("service {name} was modified by another request during the rollout");
-                return Outlook::Hopeless(vec![words]);
+            _ if is_superseded => {
+                let text =
+                    format!("service {name} was modified by another request during the rollout");
+                return RolloutOutcome::Failed(vec![text]);
             }
             _ => {}
         }
@@ -234,136 +246,138 @@ impl<'a> View<'a> {
             && self.service.is_global()
             && update.state() == UpdateState::None;
         if has_none {
-            let why = global::nowhere(self.store, self.service);
-            return Outlook::OnTheWay(vec![format!("{name}: {why}")]);
+            let reason = global::no_node_reason(self.store, self.service);
+            return RolloutOutcome::InProgress(vec![format!("{name}: {reason}")]);
         }
         if all_filled && !self.has_leftovers() {
-            return Outlook::There;
+            return RolloutOutcome::Converged;
         }
-        match self.broken() {
-            broken if broken.is_empty() => Outlook::OnTheWay(self.reasons()),
-            broken => Outlook::Hopeless(broken),
+        match self.failures() {
+            broken if broken.is_empty() => RolloutOutcome::InProgress(self.reasons()),
+            broken => RolloutOutcome::Failed(broken),
         }
     }
 
-    fn job(&self) -> (Outlook, Option<Progress>) {
+    fn job(&self) -> (RolloutOutcome, Option<Progress>) {
         let job = &self.service.job;
         let (completed, wanted) = job::completions(self.store, self.service);
         let count = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
         let progress = (wanted > 0 || !self.service.is_global()).then(|| Progress {
             up: count(completed),
-            wanted: count(wanted),
+            desired: count(wanted),
             state: TaskState::Complete,
-            doing: self.doing(),
+            activity: self.activity(),
         });
         let ended = job.ended_at.as_ref().map(system_time);
-        let outlook = if ended.is_some_and(|at| at >= self.awaited.since) && !job.message.is_empty()
+        let outcome = if ended.is_some_and(|at| at >= self.awaited.since) && !job.message.is_empty()
         {
-            Outlook::Hopeless(vec![format!("job {}: {}", self.name(), job.message)])
+            RolloutOutcome::Failed(vec![format!("job {}: {}", self.name(), job.message)])
         } else if ended.is_some() && completed < wanted && !job.message.is_empty() {
             let name = self.name();
-            Outlook::Hopeless(vec![
+            RolloutOutcome::Failed(vec![
                 format!("job {name}: {}", job.message),
                 format!("run \"ctl service update --force {name}\" to rerun the job"),
             ])
         } else if job.iteration > 0 && (ended.is_some() || (completed == wanted && wanted > 0)) {
-            Outlook::There
+            RolloutOutcome::Converged
         } else {
             // A job with bounded retries reports its failure when the run finishes.
             let policy = self.service.task_spec().restart.unwrap_or_default();
             let is_bounded =
                 policy.condition() == RestartCondition::None || policy.max_attempts > 0;
-            match if is_bounded { Vec::new() } else { self.broken() } {
-                broken if broken.is_empty() => Outlook::OnTheWay(self.reasons()),
-                broken => Outlook::Hopeless(broken),
+            match if is_bounded { Vec::new() } else { self.failures() } {
+                broken if broken.is_empty() => RolloutOutcome::InProgress(self.reasons()),
+                broken => RolloutOutcome::Failed(broken),
             }
         };
-        (outlook, progress)
+        (outcome, progress)
     }
 
     /// Returns the errors of slots that are not expected to recover soon.
-    fn broken(&self) -> Vec<String> {
+    fn failures(&self) -> Vec<String> {
         let empty = self.wanted.slots.keys().filter(|slot| !self.is_filled(**slot));
-        self.told(empty.filter_map(|slot| Some((*slot, self.why_broken(*slot)?))))
+        self.group_messages(empty.filter_map(|slot| Some((*slot, self.slot_failure(*slot)?))))
     }
 
-    fn why_broken(&self, slot: Slot) -> Option<String> {
+    fn slot_failure(&self, slot: Slot) -> Option<String> {
         let newest = || self.in_slot(slot).filter(|task| self.is_newest(task));
-        if newest().any(|task| task.state() == TaskState::Running && self.is_there(task)) {
+        if newest().any(|task| task.state() == TaskState::Running && self.is_active(task)) {
             return None;
         }
-        let last = newest().rfind(|task| has_ended_by_itself(task))?;
-        let is_news = system_time(&last.meta.created_at) >= self.awaited.since;
+        let last = newest().rfind(|task| has_exited(task))?;
+        let is_recent = system_time(&last.meta.created_at) >= self.awaited.since;
         let policy = last.spec.restart.unwrap_or_default();
-        let words = |otherwise: &str| match last.status.error.as_str() {
+        let text = |otherwise: &str| match last.status.error.as_str() {
             "" => otherwise.to_owned(),
             error => error.to_owned(),
         };
         match decide(&policy, last, self.now) {
             // A slot that will not restart has failed, however long ago, unless a retry was just
             // requested.
-            Decision::Leave if last.desired >= TaskState::Shutdown => None,
-            Decision::Leave if !newest().any(|task| self.is_there(task)) => {
-                Some(words("exited and will not be restarted"))
+            Decision::NoRestart if last.desired >= TaskState::Shutdown => None,
+            Decision::NoRestart if !newest().any(|task| self.is_active(task)) => {
+                Some(text("exited and will not be restarted"))
             }
-            Decision::Restart { failures, .. } if is_news && failures >= MAX_ENDS => {
-                Some(words(&ended_well(failures)))
+            Decision::Restart { failures, .. }
+                if is_recent && failures >= MAX_CONSECUTIVE_EXITS =>
+            {
+                Some(text(&clean_exit_message(failures)))
             }
             // Retrying is unlikely to fix a rejection.
-            _ if is_news && last.state() == TaskState::Rejected => Some(words("was rejected")),
-            Decision::Leave | Decision::Restart { .. } => None,
+            _ if is_recent && last.state() == TaskState::Rejected => Some(text("was rejected")),
+            Decision::NoRestart | Decision::Restart { .. } => None,
         }
     }
 
     /// Returns the status of unfilled slots, to be shown if the wait times out.
     fn reasons(&self) -> Vec<String> {
         let empty = self.wanted.slots.keys().filter(|slot| !self.is_filled(**slot));
-        let reasons = self.told(empty.filter_map(|slot| {
+        let reasons = self.group_messages(empty.filter_map(|slot| {
             let newest = || self.in_slot(*slot).filter(|task| self.is_newest(task));
-            let current = newest().rfind(|task| self.is_there(task));
+            let current = newest().rfind(|task| self.is_active(task));
             // The replacement task reports the restart time; the previous task has the error.
-            let failed = newest().rfind(|task| has_ended_by_itself(task));
+            let failed = newest().rfind(|task| has_exited(task));
             let failed = failed.map(|task| task.status.error.clone());
-            let words = failed.into_iter().chain(current.map(|task| task.says().to_owned()));
-            let words: Vec<String> = words.filter(|words| !words.is_empty()).collect();
-            (!words.is_empty()).then(|| (*slot, words.join("; ")))
+            let text = failed.into_iter().chain(current.map(|task| task.status_text().to_owned()));
+            let text: Vec<String> = text.filter(|text| !text.is_empty()).collect();
+            (!text.is_empty()).then(|| (*slot, text.join("; ")))
         }));
-        let is_going = !self.service.is_updated() && !self.is_left_paused;
-        if reasons.is_empty() && is_going {
+        let in_progress = !self.service.is_updated() && !self.is_left_paused;
+        if reasons.is_empty() && in_progress {
             return vec![format!("{}: {}", self.name(), self.service.update.state())];
         }
         reasons
     }
 
     /// Formats slot messages, merging identical messages into one line.
-    fn told(&self, slots: impl Iterator<Item = (Slot, String)>) -> Vec<String> {
-        let mut by_words: BTreeMap<String, Vec<Slot>> = BTreeMap::new();
-        for (slot, words) in slots {
-            by_words.entry(words).or_default().push(slot);
+    fn group_messages(&self, slots: impl Iterator<Item = (Slot, String)>) -> Vec<String> {
+        let mut by_text: BTreeMap<String, Vec<Slot>> = BTreeMap::new();
+        for (slot, text) in slots {
+            by_text.entry(text).or_default().push(slot);
         }
         let name = self.name();
-        let lines = by_words.into_iter().map(|(words, slots)| match slots[..] {
-            [slot] => format!("{name}.{slot}: {words}"),
-            _ => format!("{name} ({} tasks): {words}", slots.len()),
+        let lines = by_text.into_iter().map(|(text, slots)| match slots[..] {
+            [slot] => format!("{name}.{slot}: {text}"),
+            _ => format!("{name} ({} tasks): {text}", slots.len()),
         });
         lines.collect()
     }
 
-    fn doing(&self) -> String {
+    fn activity(&self) -> String {
         let tasks = self.slots.values().flatten();
         let busy = tasks
             .filter(|task| task.is_live() && task.state() < TaskState::Running)
             .filter(|task| !self.store.is_lost(task))
             .min_by_key(|task| task.state());
         match busy {
-            Some(task) => task.says().to_owned(),
+            Some(task) => task.status_text().to_owned(),
             None if self.service.is_updated() || self.is_left_paused => String::new(),
             None => self.service.update.state().to_string(),
         }
     }
 }
 
-fn has_ended_by_itself(task: &Task) -> bool {
+fn has_exited(task: &Task) -> bool {
     matches!(task.state(), TaskState::Complete | TaskState::Failed | TaskState::Rejected)
 }
 

@@ -13,15 +13,15 @@ use crate::store::{Predecessor, Task};
 
 /// Maximum number of lineages kept per slot: the established lineage and the latest provisional
 /// ones. Failures on successive nodes each add a lineage.
-const MOST_LINEAGES: usize = 4;
+const MAX_LINEAGES: usize = 4;
 
 /// Returns the tasks that hold reusable storage, oldest lineage first. `tasks` must be one slot's
 /// tasks, oldest first.
 pub(super) fn holders<'a>(tasks: &[&'a Arc<Task>]) -> Vec<&'a Arc<Task>> {
-    let all = last_of_each(tasks);
-    let mut holders: Vec<_> = all.iter().copied().filter(|one| !is_outlived(one, &all)).collect();
-    if holders.len() > MOST_LINEAGES {
-        holders.drain(1..=holders.len() - MOST_LINEAGES);
+    let all = lineage_heads(tasks);
+    let mut holders: Vec<_> = all.iter().copied().filter(|one| !is_abandoned(one, &all)).collect();
+    if holders.len() > MAX_LINEAGES {
+        holders.drain(1..=holders.len() - MAX_LINEAGES);
     }
     holders
 }
@@ -29,7 +29,10 @@ pub(super) fn holders<'a>(tasks: &[&'a Arc<Task>]) -> Vec<&'a Arc<Task>> {
 /// Returns the storage holders in order of preference for a task of `spec_version`. Storage that
 /// this spec has used comes first, so that it resumes after a crash or rollback; storage in active
 /// use comes next. If the first choice is still running, there is no fallback to older storage.
-pub(super) fn wanted_by<'a>(tasks: &[&'a Arc<Task>], spec_version: u64) -> Vec<&'a Arc<Task>> {
+pub(super) fn preferred_holders<'a>(
+    tasks: &[&'a Arc<Task>],
+    spec_version: u64,
+) -> Vec<&'a Arc<Task>> {
     let has_had = |holder: &Task| {
         let mut own = tasks.iter().filter(|task| task.spec_version == spec_version);
         own.any(|task| task.had_container() && task.status.lineage == holder.status.lineage)
@@ -46,62 +49,62 @@ pub(super) fn wanted_by<'a>(tasks: &[&'a Arc<Task>], spec_version: u64) -> Vec<&
 /// Returns the tasks whose storage a new task may inherit: the known holders, then tasks that may
 /// have acquired storage without reporting it.
 pub(super) fn predecessors(tasks: &[&Arc<Task>], spec_version: u64) -> Vec<Predecessor> {
-    let holders = wanted_by(tasks, spec_version);
+    let holders = preferred_holders(tasks, spec_version);
     let first = holders.iter().map(|holder| holder.order()).min();
-    let placed = kept(tasks).iter().rev().copied().filter(|task| task.node.is_some());
+    let placed = since_last_removal(tasks).iter().rev().copied().filter(|task| task.node.is_some());
     let unknown = placed.filter(|task| !task.had_container() && Some(task.order()) > first);
     let all = holders.iter().copied().chain(unknown);
     all.map(|task| Predecessor {
         task: task.id,
         same_spec: task.spec_version == spec_version,
-        beside: false,
+        start_first: false,
     })
     .collect()
 }
 
 /// Returns the latest task of each lineage that is not superseded, oldest lineage first.
-fn last_of_each<'a>(tasks: &[&'a Arc<Task>]) -> Vec<&'a Arc<Task>> {
-    let begun = kept(tasks).iter().copied().filter(|task| task.had_container());
+fn lineage_heads<'a>(tasks: &[&'a Arc<Task>]) -> Vec<&'a Arc<Task>> {
+    let begun = since_last_removal(tasks).iter().copied().filter(|task| task.had_container());
     let last: BTreeMap<u64, _> = begun.map(|task| (task.status.lineage, task)).collect();
-    last.into_values().filter(|task| !task.spent).collect()
+    last.into_values().filter(|task| !task.storage_superseded).collect()
 }
 
 /// Returns whether the slot abandoned this provisional lineage and continued with older storage.
-fn is_outlived(holder: &Task, all: &[&Arc<Task>]) -> bool {
+fn is_abandoned(holder: &Task, all: &[&Arc<Task>]) -> bool {
     let mut older = all.iter().filter(|one| one.status.lineage < holder.status.lineage);
     older.any(|one| one.is_live() || one.order() > holder.order())
 }
 
 /// Returns the tasks after the last task marked for removal. Removal deletes that task's storage,
 /// including what it inherited.
-fn kept<'t, 'a>(tasks: &'t [&'a Arc<Task>]) -> &'t [&'a Arc<Task>] {
+fn since_last_removal<'t, 'a>(tasks: &'t [&'a Arc<Task>]) -> &'t [&'a Arc<Task>] {
     let is_removed = |task: &&Arc<Task>| task.node.is_some() && task.desired == TaskState::Remove;
     &tasks[tasks.iter().rposition(is_removed).map_or(0, |last| last + 1)..]
 }
 
 /// Returns whether the task is no longer live but its node may still hold its storage for a
 /// successor.
-pub(super) fn keeps_files(task: &Task) -> bool {
-    !task.is_live() && task.had_container() && !task.spent
+pub(super) fn retains_storage(task: &Task) -> bool {
+    !task.is_live() && task.had_container() && !task.storage_superseded
 }
 
 /// Returns the tasks whose storage is superseded by `current`. `is_updated` means that no update is
 /// in progress or paused.
-pub(super) fn passed_by<'a>(
+pub(super) fn superseded_by<'a>(
     current: &Task,
     tasks: &[&'a Arc<Task>],
     is_updated: bool,
 ) -> Vec<&'a Arc<Task>> {
     let mut others = tasks.to_vec();
-    others.retain(|task| keeps_files(task) && task.status.lineage != current.status.lineage);
+    others.retain(|task| retains_storage(task) && task.status.lineage != current.status.lineage);
     if others.is_empty() {
         return others;
     }
     let has_run = current.state() >= TaskState::Running && current.had_container();
     let mut stay = holders(tasks);
     stay.retain(|holder| {
-        let may_be_gone_back_to = holder.spec_version != current.spec_version && !is_updated;
-        !has_run || may_be_gone_back_to
+        let is_rollback_target = holder.spec_version != current.spec_version && !is_updated;
+        !has_run || is_rollback_target
     });
     others.retain(|task| stay.iter().all(|holder| holder.status.lineage != task.status.lineage));
     others
@@ -109,14 +112,17 @@ pub(super) fn passed_by<'a>(
 
 /// Returns the tasks with superseded storage in a slot that has no current task after an update.
 /// Without this, its lineage would stay provisional.
-pub(super) fn passed_by_last<'a>(tasks: &[&'a Arc<Task>], spec_version: u64) -> Vec<&'a Arc<Task>> {
+pub(super) fn superseded_by_last<'a>(
+    tasks: &[&'a Arc<Task>],
+    spec_version: u64,
+) -> Vec<&'a Arc<Task>> {
     let has_come_up = |task: &Task| {
         matches!(task.state(), TaskState::Running | TaskState::Shutdown | TaskState::Complete)
             && task.status.health() != Health::Starting
     };
     let last = tasks.iter().rfind(|task| task.had_container() && task.spec_version == spec_version);
     last.filter(|last| has_come_up(last))
-        .map(|last| passed_by(last, tasks, true))
+        .map(|last| superseded_by(last, tasks, true))
         .unwrap_or_default()
 }
 
@@ -132,7 +138,7 @@ mod tests {
     /// 0 means that the task had no container.
     fn slot(tasks: &[(u64, u64, TaskState)]) -> Vec<Arc<Task>> {
         let web = service(1, "web", 1);
-        let made = tasks.iter().zip(1..).map(|(&(spec_version, lineage, state), number)| {
+        let created = tasks.iter().zip(1..).map(|(&(spec_version, lineage, state), number)| {
             let node = Some(NodeId::from_bits(1));
             let mut task = Task { spec_version, node, ..task(number, &web, 1) };
             task.status.set_state(state);
@@ -142,7 +148,7 @@ mod tests {
             }
             Arc::new(task)
         });
-        made.collect()
+        created.collect()
     }
 
     fn before(spec_version: u64, tasks: &[(u64, u64, TaskState)]) -> Vec<u128> {
@@ -152,9 +158,10 @@ mod tests {
     }
 
     /// Returns the tasks whose storage is superseded by the last task.
-    fn spent(is_updated: bool, tasks: &[(u64, u64, TaskState)]) -> Vec<u128> {
+    fn superseded(is_updated: bool, tasks: &[(u64, u64, TaskState)]) -> Vec<u128> {
         let tasks = slot(tasks);
-        let found = passed_by(tasks.last().unwrap(), &tasks.iter().collect::<Vec<_>>(), is_updated);
+        let found =
+            superseded_by(tasks.last().unwrap(), &tasks.iter().collect::<Vec<_>>(), is_updated);
         found.iter().map(|one| one.id.bits()).collect()
     }
 
@@ -186,16 +193,16 @@ mod tests {
         assert_eq!(before(2, &[(1, 1, Running), (2, 2, Failed)]), [1]);
         let back = [(1, 1, Shutdown), (2, 2, Failed), (1, 1, Failed)];
         assert_eq!(before(2, &back), [3]);
-        assert_eq!(spent(false, &back), [2]);
+        assert_eq!(superseded(false, &back), [2]);
     }
 
     #[test]
     fn old_storage_is_superseded_once_new_lineage_is_confirmed() {
         let updated = [(1, 1, Failed), (1, 1, Shutdown), (2, 3, Running)];
-        assert!(spent(false, &updated).is_empty());
-        assert_eq!(spent(true, &updated), [1, 2]);
-        assert_eq!(spent(false, &[(1, 1, Shutdown), (1, 2, Running)]), [1], "it has moved");
-        assert!(spent(true, &[(1, 1, Shutdown), (1, 2, Starting)]).is_empty());
+        assert!(superseded(false, &updated).is_empty());
+        assert_eq!(superseded(true, &updated), [1, 2]);
+        assert_eq!(superseded(false, &[(1, 1, Shutdown), (1, 2, Running)]), [1], "it has moved");
+        assert!(superseded(true, &[(1, 1, Shutdown), (1, 2, Starting)]).is_empty());
     }
 
     #[test]

@@ -7,7 +7,7 @@ use shoal_proto::NodeId;
 use shoal_proto::v1::TaskState;
 
 use crate::colocation;
-use crate::placement::{Broken, Rules};
+use crate::placement::{PlacementRules, Violation};
 use crate::store::{Service, Slot, Store, Task};
 
 /// A service's tasks by slot, the oldest first.
@@ -26,11 +26,11 @@ pub(super) fn by_slot<'a>(store: &'a Store, service: &Service) -> Slots<'a> {
 
 /// The slots that a service should have.
 #[derive(Debug, Default)]
-pub(super) struct Wanted {
+pub(super) struct DesiredSlots {
     /// The slots to fill, each with the node that it is pinned to, if any.
     pub(super) slots: BTreeMap<Slot, Option<NodeId>>,
     /// Slots that are left untouched, for example because their node is down.
-    pub(super) asleep: BTreeSet<Slot>,
+    pub(super) frozen: BTreeSet<Slot>,
     /// The untouched slots on paused nodes. Their existing tasks continue.
     pub(super) paused: BTreeSet<Slot>,
 }
@@ -48,29 +48,29 @@ pub(super) fn last<'t>(service: &Service, tasks: &[&'t Arc<Task>]) -> Option<&'t
 
 /// The reason why a task must leave its node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Leaving {
+pub(super) enum Eviction {
     /// The node is being drained.
     Drained,
     /// The node no longer meets the given constraint.
-    Unfit(String),
+    ConstraintViolated(String),
     /// The task is being moved by rebalancing.
     Moving,
     /// The container of the given service, whose namespaces or volumes the task shares, is gone.
-    Alone(String),
+    ProviderGone(String),
 }
 
-impl Leaving {
+impl Eviction {
     /// Returns whether the task must stop even if no replacement can run.
     pub(super) fn is_urgent(&self) -> bool {
         *self != Self::Moving
     }
 
-    pub(super) fn words(&self) -> String {
+    pub(super) fn stop_reason(&self) -> String {
         match self {
             Self::Drained => "node is drained".to_owned(),
-            Self::Unfit(rule) => format!("node no longer meets constraint {rule}"),
+            Self::ConstraintViolated(rule) => format!("node no longer meets constraint {rule}"),
             Self::Moving => "moved to rebalance the service".to_owned(),
-            Self::Alone(service) => {
+            Self::ProviderGone(service) => {
                 format!("recreated with {service}, whose namespaces or volumes it shares")
             }
         }
@@ -78,34 +78,34 @@ impl Leaving {
 }
 
 /// Placement rules for each spec version of a service, parsed once per pass.
-pub(super) struct Fit {
-    rules: BTreeMap<u64, Rules>,
+pub(super) struct EvictionRules {
+    rules: BTreeMap<u64, PlacementRules>,
 }
 
-impl Fit {
-    pub(super) fn of(slots: &Slots<'_>) -> Self {
+impl EvictionRules {
+    pub(super) fn from_slots(slots: &Slots<'_>) -> Self {
         let mut rules = BTreeMap::new();
         for task in slots.values().flatten().filter(|task| task.is_live()) {
-            rules.entry(task.spec_version).or_insert_with(|| Rules::of(&task.spec));
+            rules.entry(task.spec_version).or_insert_with(|| PlacementRules::from_spec(&task.spec));
         }
         Self { rules }
     }
 
-    pub(super) fn leaving(&self, store: &Store, task: &Task) -> Option<Leaving> {
-        if store.is_leaving(task) {
-            return Some(Leaving::Drained);
+    pub(super) fn eviction(&self, store: &Store, task: &Task) -> Option<Eviction> {
+        if store.is_on_drained_node(task) {
+            return Some(Eviction::Drained);
         }
-        if let Some(service) = colocation::lost(store, task) {
-            return Some(Leaving::Alone(service.to_owned()));
+        if let Some(service) = colocation::stale_provider(store, task) {
+            return Some(Eviction::ProviderGone(service.to_owned()));
         }
         if task.moving {
-            return Some(Leaving::Moving);
+            return Some(Eviction::Moving);
         }
         let rules = self.rules.get(&task.spec_version).filter(|rules| !rules.is_empty())?;
-        match rules.broken(store.node(task.node?)?)? {
-            Broken::Constraint(text) => Some(Leaving::Unfit(text)),
+        match rules.violation(store.node(task.node?)?)? {
+            Violation::Constraint(text) => Some(Eviction::ConstraintViolated(text)),
             // A task that is already on the node is not evicted for its platform.
-            Broken::Platform => None,
+            Violation::Platform => None,
         }
     }
 }

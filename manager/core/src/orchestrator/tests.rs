@@ -18,7 +18,7 @@ use shoal_proto::{ServiceId, TaskId};
 
 use std::time::SystemTime;
 
-use super::{Memory, reconcile_service, reconcile_stack};
+use super::{LeaderState, reconcile_service, reconcile_stack};
 use crate::deploy::scale_service;
 use crate::lookup;
 use crate::store::{Service, Stack, Task};
@@ -28,12 +28,12 @@ const WEB: ServiceId = ServiceId::from_bits(1);
 
 /// Runs the orchestrator until it makes no more changes.
 fn reconcile(cluster: &mut Cluster) {
-    reconcile_with(cluster, &mut Memory::default());
+    reconcile_with(cluster, &mut LeaderState::default());
 }
 
 /// Runs the orchestrator to convergence with the given leader state. The monotonic clock follows
 /// the wall clock.
-fn reconcile_with(cluster: &mut Cluster, memory: &mut Memory) {
+fn reconcile_with(cluster: &mut Cluster, memory: &mut LeaderState) {
     for _ in 0..20 {
         let uptime = cluster.now.duration_since(SystemTime::UNIX_EPOCH).unwrap();
         memory.observe(&cluster.store, uptime);
@@ -60,10 +60,10 @@ fn reconcile_with(cluster: &mut Cluster, memory: &mut Memory) {
             return;
         }
     }
-    panic!("the cluster did not converge: {}", picture(cluster));
+    panic!("the cluster did not converge: {}", render_tasks(cluster));
 }
 
-fn picture(cluster: &Cluster) -> String {
+fn render_tasks(cluster: &Cluster) -> String {
     let mut tasks: Vec<&Arc<Task>> = cluster.store.tasks().collect();
     tasks.sort_by_key(|task| (task.slot, task.id));
     let line = |task: &Arc<Task>| {
@@ -102,7 +102,7 @@ fn act(cluster: &mut Cluster, action: &str) {
     match words[..] {
         ["agents"] => {
             place(cluster);
-            cluster.agents();
+            cluster.run_agents();
         }
         ["place"] => place(cluster),
         ["update"] => {
@@ -130,7 +130,7 @@ fn play(steps: &[(&str, &str)]) {
     cluster.put(service(1, "web", 0));
     for (action, expected) in steps {
         act(&mut cluster, action);
-        assert_eq!(picture(&cluster), *expected, "after {action:?}");
+        assert_eq!(render_tasks(&cluster), *expected, "after {action:?}");
     }
 }
 

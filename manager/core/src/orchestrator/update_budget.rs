@@ -19,27 +19,27 @@ pub(super) struct Budget {
 
 impl Budget {
     /// Consumes budget to start updating one slot. Returns `false` if none is left.
-    pub(super) fn begin(&mut self) -> bool {
-        let may = self.begin > 0;
-        if may {
+    pub(super) fn try_begin(&mut self) -> bool {
+        let allowed = self.begin > 0;
+        if allowed {
             self.begin -= 1;
             self.retry = self.retry.saturating_sub(1);
         }
-        may
+        allowed
     }
 
     /// Consumes budget for the slot's new task to replace its running old task. Returns `false` if
     /// none is left.
-    pub(super) fn take_over(&mut self, slot: Slot) -> bool {
+    pub(super) fn try_take_over(&mut self, slot: Slot) -> bool {
         let has_failed = self.failed.contains(&slot);
-        let may = self.take_over > 0 && !(has_failed && self.retry == 0);
-        if may {
+        let allowed = self.take_over > 0 && !(has_failed && self.retry == 0);
+        if allowed {
             self.take_over -= 1;
         }
-        if may && has_failed {
+        if allowed && has_failed {
             self.retry -= 1;
             self.begin = self.begin.saturating_sub(1);
         }
-        may
+        allowed
     }
 }

@@ -17,16 +17,16 @@ use shoal_proto::v1::{
     TaskState, UpdateConfig, UpdateFailureAction, UpdateOrder, UpdateState, UpdateStatus,
 };
 
-use super::leader_state::Memory;
+use super::leader_state::LeaderState;
 use super::restart::{Decision, decide, is_done};
-use super::slots::{self, Slots, Wanted};
+use super::slots::{self, DesiredSlots, Slots};
 use super::update_budget::Budget;
 use crate::allocator;
 use crate::context::{Context, earliest};
 use crate::revision;
 use crate::store::{Changes, Revision, Service, Slot, Store, Task, container_name};
 
-const MONITOR: Duration = Duration::from_secs(5);
+const DEFAULT_MONITOR: Duration = Duration::from_secs(5);
 const PROGRESS_DEADLINE: Duration = Duration::from_secs(600);
 
 /// The reason why a failed update cannot be rolled back automatically.
@@ -55,7 +55,7 @@ pub(super) struct Plan {
 }
 
 /// An update config with defaults applied.
-struct Rules {
+struct UpdateRules {
     parallelism: usize,
     /// How long a slot still counts against the parallelism after its new task starts running.
     pace: Duration,
@@ -66,13 +66,13 @@ struct Rules {
     start_first: bool,
 }
 
-impl Rules {
-    fn of(config: Option<&UpdateConfig>) -> Self {
+impl UpdateRules {
+    fn from_config(config: Option<&UpdateConfig>) -> Self {
         let config = config.copied().unwrap_or_default();
         let or = |set: &Option<shoal_proto::ProtoDuration>, default| {
             set.as_ref().map_or(default, std_duration)
         };
-        let monitor = or(&config.monitor, MONITOR);
+        let monitor = or(&config.monitor, DEFAULT_MONITOR);
         Self {
             parallelism: match config.parallelism {
                 None => 1,
@@ -109,7 +109,7 @@ enum Stage {
 
 /// Update progress summed over all slots.
 #[derive(Debug, Default)]
-struct Census {
+struct SlotSummary {
     slots: usize,
     old: usize,
     busy: usize,
@@ -131,10 +131,10 @@ struct Census {
 struct Updater<'a> {
     store: &'a Store,
     service: &'a Service,
-    rules: Rules,
+    rules: UpdateRules,
     began: Option<SystemTime>,
     now: SystemTime,
-    is_going: bool,
+    in_progress: bool,
 }
 
 /// Plans the next update step and records changes to the update status. Returns `None` if it starts
@@ -143,40 +143,40 @@ pub(super) fn plan(
     store: &Store,
     service: &Service,
     slots: &Slots<'_>,
-    wanted: &Wanted,
-    memory: &mut Memory,
+    wanted: &DesiredSlots,
+    leader_state: &mut LeaderState,
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Option<Plan> {
     let state = service.update.state();
-    let is_back = matches!(state, UpdateState::RollingBack | UpdateState::RollbackPaused);
-    let config = if is_back { &service.spec.rollback } else { &service.spec.update };
-    let rules = Rules::of(config.as_ref());
+    let is_rollback = matches!(state, UpdateState::RollingBack | UpdateState::RollbackPaused);
+    let config = if is_rollback { &service.spec.rollback } else { &service.spec.update };
+    let rules = UpdateRules::from_config(config.as_ref());
     let began = service.update.started_at.as_ref().map(system_time);
-    let is_going = matches!(state, UpdateState::Updating | UpdateState::RollingBack);
-    let updater = Updater { store, service, rules, began, now: context.now, is_going };
-    if !is_going {
-        memory.forget(slots.values().flatten().map(|task| task.id));
+    let in_progress = matches!(state, UpdateState::Updating | UpdateState::RollingBack);
+    let updater = Updater { store, service, rules, began, now: context.now, in_progress };
+    if !in_progress {
+        leader_state.stop_tracking(slots.values().flatten().map(|task| task.id));
     }
-    let census = updater.census(slots, wanted, memory);
+    let summary = updater.summarize(slots, wanted, leader_state);
     match state {
         UpdateState::None | UpdateState::Completed | UpdateState::RolledBack => {
-            Some(updater.at_rest(&census, context, changes))
+            Some(updater.plan_idle(&summary, context, changes))
         }
         UpdateState::Paused | UpdateState::RollbackPaused => {
-            let is_updated = census.is_all_good();
+            let is_updated = summary.is_all_good();
             if is_updated {
-                updater.end(is_back, &census, context, changes);
+                updater.finish(is_rollback, &summary, context, changes);
             }
-            Some(Plan { is_updated, ..updater.hold(&census) })
+            Some(Plan { is_updated, ..updater.paused_plan(&summary) })
         }
         UpdateState::Updating | UpdateState::RollingBack => {
-            updater.go_on(is_back, &census, context, changes)
+            updater.advance(is_rollback, &summary, context, changes)
         }
     }
 }
 
-impl Census {
+impl SlotSummary {
     fn is_all_good(&self) -> bool {
         self.old + self.busy + self.empty + self.failures() == 0
     }
@@ -190,7 +190,7 @@ impl Census {
         failed > 0 && failed as f64 > ratio * self.slots as f64
     }
 
-    fn words(&self) -> String {
+    fn failure_message(&self) -> String {
         let first = self.failed.iter().chain(&self.overdue).next().map_or("", String::as_str);
         match self.failures() {
             0 | 1 => first.to_owned(),
@@ -200,55 +200,60 @@ impl Census {
 }
 
 impl Updater<'_> {
-    fn census(&self, slots: &Slots<'_>, wanted: &Wanted, memory: &mut Memory) -> Census {
-        let mut census = Census { slots: wanted.slots.len(), ..Census::default() };
+    fn summarize(
+        &self,
+        slots: &Slots<'_>,
+        wanted: &DesiredSlots,
+        leader_state: &mut LeaderState,
+    ) -> SlotSummary {
+        let mut summary = SlotSummary { slots: wanted.slots.len(), ..SlotSummary::default() };
         let mut failing = BTreeSet::new();
         for slot in wanted.slots.keys() {
             let tasks = slots.get(slot).map(Vec::as_slice).unwrap_or_default();
             let older_runs = tasks.iter().any(|task| self.is_older_and_runs(task));
-            match self.stage(tasks, memory) {
-                Stage::Empty => census.empty += 1,
-                Stage::Old => census.old += 1,
+            match self.stage(tasks, leader_state) {
+                Stage::Empty => summary.empty += 1,
+                Stage::Old => summary.old += 1,
                 Stage::Busy(until) => {
-                    census.busy += 1;
+                    summary.busy += 1;
                     match older_runs {
-                        true => census.preparing += 1,
-                        false => census.down += 1,
+                        true => summary.preparing += 1,
+                        false => summary.down += 1,
                     }
-                    census.wake_at = earliest(census.wake_at, Some(until));
+                    summary.wake_at = earliest(summary.wake_at, Some(until));
                 }
                 Stage::Good => {
-                    census.good += 1;
-                    if let Some(until) = self.pacing(tasks, memory) {
-                        census.pacing += 1;
-                        census.wake_at = earliest(census.wake_at, Some(until));
+                    summary.good += 1;
+                    if let Some(until) = self.pacing(tasks, leader_state) {
+                        summary.pacing += 1;
+                        summary.wake_at = earliest(summary.wake_at, Some(until));
                     }
                 }
-                Stage::Failed(words, until) => {
-                    census.failed.push(words);
-                    census.wake_at = earliest(census.wake_at, until);
+                Stage::Failed(text, until) => {
+                    summary.failed.push(text);
+                    summary.wake_at = earliest(summary.wake_at, until);
                     if older_runs {
-                        census.retrying.insert(*slot);
-                    } else if !self.gets_no_other(tasks) {
+                        summary.retrying.insert(*slot);
+                    } else if !self.is_exhausted(tasks) {
                         failing.insert(*slot);
                     }
                 }
-                Stage::Overdue(words) => {
-                    census.overdue.push(words);
+                Stage::Overdue(text) => {
+                    summary.overdue.push(text);
                     if older_runs {
-                        census.retrying.insert(*slot);
+                        summary.retrying.insert(*slot);
                     }
                 }
             }
         }
-        for passed in memory.failing_for(self.service.id, &failing) {
-            let left = self.rules.deadline.saturating_sub(passed);
+        for elapsed in leader_state.failing_for(self.service.id, &failing) {
+            let left = self.rules.deadline.saturating_sub(elapsed);
             if !left.is_zero() {
-                census.down += 1;
-                census.wake_at = earliest(census.wake_at, Some(self.now + left));
+                summary.down += 1;
+                summary.wake_at = earliest(summary.wake_at, Some(self.now + left));
             }
         }
-        census
+        summary
     }
 
     fn is_older_and_runs(&self, task: &Task) -> bool {
@@ -263,7 +268,7 @@ impl Updater<'_> {
     }
 
     /// Returns whether the task was created by this update.
-    fn is_of_update(&self, task: &Task) -> bool {
+    fn is_from_update(&self, task: &Task) -> bool {
         task.meta.created_version >= self.service.update.started_version
     }
 
@@ -274,15 +279,16 @@ impl Updater<'_> {
         tasks.iter().rfind(live).copied()
     }
 
-    fn stage(&self, tasks: &[&Arc<Task>], memory: &mut Memory) -> Stage {
+    fn stage(&self, tasks: &[&Arc<Task>], leader_state: &mut LeaderState) -> Stage {
         let wanted = || tasks.iter().filter(|task| task.desired < TaskState::Remove);
-        let of_update = || wanted().filter(|task| self.is_current(task) && self.is_of_update(task));
+        let of_update =
+            || wanted().filter(|task| self.is_current(task) && self.is_from_update(task));
         let failed = of_update()
             .rfind(|task| matches!(task.state(), TaskState::Failed | TaskState::Rejected));
         let failure = || failed.map(|task| explain(task));
         let Some(current) = self.current(tasks) else {
-            if let Some(words) = failure() {
-                return Stage::Failed(words, None);
+            if let Some(text) = failure() {
+                return Stage::Failed(text, None);
             }
             return match slots::last(self.service, tasks) {
                 None => Stage::Empty,
@@ -297,14 +303,14 @@ impl Updater<'_> {
             };
         };
         if current.state() == TaskState::Running {
-            let ran = match self.is_going && self.is_of_update(current) {
-                true => memory.running_for(current),
+            let ran = match self.in_progress && self.is_from_update(current) {
+                true => leader_state.running_for(current),
                 false => self.rules.monitor,
             };
             if ran < self.rules.monitor {
                 let until = self.now + (self.rules.monitor - ran);
                 return failure()
-                    .map_or(Stage::Busy(until), |words| Stage::Failed(words, Some(until)));
+                    .map_or(Stage::Busy(until), |text| Stage::Failed(text, Some(until)));
             }
             let has_older = tasks.iter().any(|task| {
                 task.id != current.id && !task.state().is_terminal() && !self.store.is_lost(task)
@@ -314,8 +320,8 @@ impl Updater<'_> {
                 false => Stage::Good,
             };
         }
-        if let Some(words) = failure() {
-            return Stage::Failed(words, None);
+        if let Some(text) = failure() {
+            return Stage::Failed(text, None);
         }
         // Consecutive short-lived tasks share one deadline.
         let mut first = current;
@@ -327,8 +333,8 @@ impl Updater<'_> {
         }
         let created = system_time(&first.meta.created_at);
         let since = self.began.map_or(created, |began| began.max(created));
-        let passed = memory.passed_since(first.id, since, self.now);
-        let left = self.rules.deadline.saturating_sub(passed);
+        let elapsed = leader_state.elapsed_since(first.id, since, self.now);
+        let left = self.rules.deadline.saturating_sub(elapsed);
         if !left.is_zero() {
             return Stage::Busy(self.now + left);
         }
@@ -337,7 +343,7 @@ impl Updater<'_> {
     }
 
     /// Returns whether the slot has no current task and will not be restarted.
-    fn gets_no_other(&self, tasks: &[&Arc<Task>]) -> bool {
+    fn is_exhausted(&self, tasks: &[&Arc<Task>]) -> bool {
         let last = slots::last(self.service, tasks);
         self.current(tasks).is_none() && last.is_some_and(|last| self.is_given_up(last))
     }
@@ -347,32 +353,32 @@ impl Updater<'_> {
         let policy = last.spec.restart.unwrap_or_default();
         last.state().is_terminal()
             && last.desired < TaskState::Shutdown
-            && decide(&policy, last, self.now) == Decision::Leave
+            && decide(&policy, last, self.now) == Decision::NoRestart
     }
 
     /// Returns the time until which an updated slot still counts against the parallelism.
-    fn pacing(&self, tasks: &[&Arc<Task>], memory: &mut Memory) -> Option<SystemTime> {
-        let current = self.current(tasks).filter(|current| self.is_of_update(current))?;
-        if !self.is_going {
+    fn pacing(&self, tasks: &[&Arc<Task>], leader_state: &mut LeaderState) -> Option<SystemTime> {
+        let current = self.current(tasks).filter(|current| self.is_from_update(current))?;
+        if !self.in_progress {
             return None;
         }
-        let left = self.rules.pace.checked_sub(memory.running_for(current))?;
+        let left = self.rules.pace.checked_sub(leader_state.running_for(current))?;
         (!left.is_zero()).then(|| self.now + left)
     }
 
     /// Returns the plan for an update in progress.
-    fn go(&self, census: &Census) -> Plan {
-        let take_over = self.rules.parallelism.saturating_sub(census.down + census.pacing);
-        let free = take_over.saturating_sub(census.preparing);
-        let failed = census.retrying.clone();
+    fn active_plan(&self, summary: &SlotSummary) -> Plan {
+        let take_over = self.rules.parallelism.saturating_sub(summary.down + summary.pacing);
+        let free = take_over.saturating_sub(summary.preparing);
+        let failed = summary.retrying.clone();
         let budget = Budget { begin: free, take_over, retry: free, failed };
-        let (start_first, is_proven) = (self.rules.start_first, census.good > 0);
-        Plan { budget, start_first, is_proven, is_updated: false, wake_at: census.wake_at }
+        let (start_first, is_proven) = (self.rules.start_first, summary.good > 0);
+        Plan { budget, start_first, is_proven, is_updated: false, wake_at: summary.wake_at }
     }
 
     /// Returns a plan in which no further slot starts updating.
-    fn hold(&self, census: &Census) -> Plan {
-        let mut plan = self.go(census);
+    fn paused_plan(&self, summary: &SlotSummary) -> Plan {
+        let mut plan = self.active_plan(summary);
         plan.budget.begin = 0;
         plan
     }
@@ -385,8 +391,13 @@ impl Updater<'_> {
 
     /// Handles a service with no active update: starts an update if tasks are outdated, and reports
     /// a new service that misses its progress deadline.
-    fn at_rest(&self, census: &Census, context: &Context<'_>, changes: &mut Changes) -> Plan {
-        if census.old > 0 {
+    fn plan_idle(
+        &self,
+        summary: &SlotSummary,
+        context: &Context<'_>,
+        changes: &mut Changes,
+    ) -> Plan {
+        if summary.old > 0 {
             let state = UpdateState::Updating.into();
             let started_at = Some(context.stamp());
             self.put(
@@ -394,66 +405,69 @@ impl Updater<'_> {
                 context,
                 changes,
             );
-            return self.go(census);
+            return self.active_plan(summary);
         }
         let is_new = self.service.update.state() == UpdateState::None;
-        if let Some(words) = census.overdue.first().filter(|_| is_new) {
+        if let Some(text) = summary.overdue.first().filter(|_| is_new) {
             let update = UpdateStatus {
                 state: UpdateState::Paused.into(),
                 ended_at: Some(context.stamp()),
-                message: words.clone(),
+                message: text.clone(),
                 ..UpdateStatus::default()
             };
             self.put(update, context, changes);
         }
-        let mut plan = Plan { is_updated: true, ..self.go(census) };
+        let mut plan = Plan { is_updated: true, ..self.active_plan(summary) };
         plan.budget.begin = usize::MAX;
         // No timer is needed in other cases.
-        let has_older = census.preparing > 0 || !census.retrying.is_empty();
+        let has_older = summary.preparing > 0 || !summary.retrying.is_empty();
         plan.wake_at = plan.wake_at.filter(|_| is_new || has_older);
         plan
     }
 
-    fn go_on(
+    fn advance(
         &self,
-        is_back: bool,
-        census: &Census,
+        is_rollback: bool,
+        summary: &SlotSummary,
         context: &mut Context<'_>,
         changes: &mut Changes,
     ) -> Option<Plan> {
-        if census.exceeds(self.rules.max_failure_ratio) {
+        if summary.exceeds(self.rules.max_failure_ratio) {
             match self.rules.action {
                 UpdateFailureAction::Continue => {}
-                UpdateFailureAction::Rollback if !is_back => match self.way_back() {
+                UpdateFailureAction::Rollback if !is_rollback => match self.rollback_target() {
                     Ok(earlier) => {
-                        let (store, words) = (self.store, census.words());
-                        let back = revision::back_to(store, self.service, earlier, &words, context);
+                        let (store, text) = (self.store, summary.failure_message());
+                        let back =
+                            revision::roll_back_to(store, self.service, earlier, &text, context);
                         back.put(store, context, changes);
                         return None;
                     }
-                    Err(why) => {
-                        let why = format!("; cannot roll back: {why}");
-                        return Some(self.pause(is_back, census, &why, context, changes));
+                    Err(reason) => {
+                        let reason = format!("; cannot roll back: {reason}");
+                        return Some(self.pause(is_rollback, summary, &reason, context, changes));
                     }
                 },
                 UpdateFailureAction::Pause | UpdateFailureAction::Rollback => {
-                    return Some(self.pause(is_back, census, "", context, changes));
+                    return Some(self.pause(is_rollback, summary, "", context, changes));
                 }
             }
         }
-        let is_updated = census.old + census.busy + census.empty == 0;
+        let is_updated = summary.old + summary.busy + summary.empty == 0;
         if is_updated {
-            self.end(is_back, census, context, changes);
+            self.finish(is_rollback, summary, context, changes);
         }
-        Some(Plan { is_updated, ..self.go(census) })
+        Some(Plan { is_updated, ..self.active_plan(summary) })
     }
 
     /// Returns the revision to roll back to, or the reason why a rollback is impossible.
-    fn way_back(&self) -> Result<&Revision, RollbackBlocked> {
+    fn rollback_target(&self) -> Result<&Revision, RollbackBlocked> {
         let (store, service) = (self.store, self.service);
-        let earlier = revision::before_update(store, service);
+        let earlier = revision::rollback_target(store, service);
         let earlier = earlier.ok_or(RollbackBlocked::NoEarlierRevision)?;
-        if let Some(clash) = allocator::clash(store, &service.spec.name, &earlier.spec.ports) {
+        if let Some(clash) =
+            allocator::find_port_conflict(store, &service.spec.name, &earlier.spec.ports)
+        {
             return Err(RollbackBlocked::PortInUse { port: clash.port, owner: clash.owner });
         }
         if let Some(name) = container_name(&earlier.spec)
@@ -470,32 +484,38 @@ impl Updater<'_> {
 
     fn pause(
         &self,
-        is_back: bool,
-        census: &Census,
+        is_rollback: bool,
+        summary: &SlotSummary,
         more: &str,
         context: &Context<'_>,
         changes: &mut Changes,
     ) -> Plan {
         let mut update = self.service.update.clone();
-        update.set_state(match is_back {
+        update.set_state(match is_rollback {
             true => UpdateState::RollbackPaused,
             false => UpdateState::Paused,
         });
         update.ended_at = Some(context.stamp());
-        update.message = census.words() + more;
+        update.message = summary.failure_message() + more;
         self.put(update, context, changes);
-        self.hold(census)
+        self.paused_plan(summary)
     }
 
-    fn end(&self, is_back: bool, census: &Census, context: &Context<'_>, changes: &mut Changes) {
+    fn finish(
+        &self,
+        is_rollback: bool,
+        summary: &SlotSummary,
+        context: &Context<'_>,
+        changes: &mut Changes,
+    ) {
         let mut update = self.service.update.clone();
         update.ended_at = Some(context.stamp());
-        match is_back {
+        match is_rollback {
             // Keep the message, which explains the rollback.
             true => update.set_state(UpdateState::RolledBack),
             false => {
                 update.set_state(UpdateState::Completed);
-                update.message = census.words();
+                update.message = summary.failure_message();
             }
         }
         self.put(update, context, changes);
@@ -503,15 +523,15 @@ impl Updater<'_> {
 }
 
 fn explain(task: &Task) -> String {
-    let words = match task.status.error.as_str() {
+    let text = match task.status.error.as_str() {
         "" => "exited and will not be restarted",
         error => error,
     };
-    format!("{}.{}: {words}", task.service_name, task.slot)
+    format!("{}.{}: {text}", task.service_name, task.slot)
 }
 
 /// Describes a task that has not reached the running state.
 fn stuck(task: &Task) -> String {
-    let words = task.says();
-    format!("{}.{}: {words}: did not reach the running state", task.service_name, task.slot)
+    let text = task.status_text();
+    format!("{}.{}: {text}: did not reach the running state", task.service_name, task.slot)
 }

@@ -7,11 +7,11 @@ use shoal_proto::v1::{
 };
 
 use super::{
-    CONFIG_MOST, PayloadError, PayloadUpdate, SECRET_MOST, check, collect, create, remove, update,
-    users,
+    MAX_CONFIG_BYTES, MAX_SECRET_BYTES, PayloadError, PayloadUpdate, check, collect, create,
+    remove, update, users,
 };
 use crate::deploy::{create_service, roll_back_service, update_service};
-use crate::revision::KEPT;
+use crate::revision::MAX_REVISIONS;
 use crate::store::{Service, Store};
 use crate::testing::{Cluster, placed, service_spec, task};
 
@@ -19,16 +19,16 @@ fn spec(kind: PayloadKind, name: &str) -> PayloadSpec {
     PayloadSpec { kind: kind.into(), name: name.to_owned(), ..PayloadSpec::default() }
 }
 
-fn make(
+fn create_payload(
     cluster: &mut Cluster,
     kind: PayloadKind,
     name: &str,
     data: &[u8],
 ) -> Result<(), PayloadError> {
-    let (made, changes) = cluster
+    let (created, changes) = cluster
         .propose(|store, context, changes| create(store, spec(kind, name), data, context, changes));
     cluster.apply(changes);
-    made.map(drop)
+    created.map(drop)
 }
 
 fn change(cluster: &mut Cluster, data: &[u8]) -> Vec<String> {
@@ -50,7 +50,7 @@ fn using(name: &str, secret: &str) -> ServiceSpec {
 /// Creates a cluster with secret `key` and a service web that uses it.
 fn used() -> Cluster {
     let mut cluster = Cluster::default();
-    make(&mut cluster, PayloadKind::Secret, "key", b"one").unwrap();
+    create_payload(&mut cluster, PayloadKind::Secret, "key", b"one").unwrap();
     cluster
         .commit(|store, context, changes| {
             create_service(store, using("web", "key"), context, changes)
@@ -76,32 +76,38 @@ fn versions(store: &Store) -> Vec<u64> {
 #[test]
 fn rejects_invalid_payloads() {
     let mut cluster = Cluster::default();
-    for (kind, name, size, words) in [
-        (PayloadKind::Secret, "key", SECRET_MOST, ""),
+    for (kind, name, size, expected) in [
+        (PayloadKind::Secret, "key", MAX_SECRET_BYTES, ""),
         (PayloadKind::Secret, "key", 1, "secret key already exists; to change its data"),
-        (PayloadKind::Config, "key", CONFIG_MOST, ""),
-        (PayloadKind::Secret, "big", SECRET_MOST + 1, "a secret is limited to 512000 bytes"),
-        (PayloadKind::Config, "big", CONFIG_MOST + 1, "a config is limited to 1024000 bytes"),
+        (PayloadKind::Config, "key", MAX_CONFIG_BYTES, ""),
+        (PayloadKind::Secret, "big", MAX_SECRET_BYTES + 1, "a secret is limited to 512000 bytes"),
+        (PayloadKind::Config, "big", MAX_CONFIG_BYTES + 1, "a config is limited to 1024000 bytes"),
         (PayloadKind::Config, "none", 0, "config none is empty"),
         (PayloadKind::Secret, "a b", 1, "invalid name: expected up to 128 letters"),
     ] {
-        let made = make(&mut cluster, kind, name, &vec![0; size]);
-        let said = made.err().map(|error| error.to_string()).unwrap_or_default();
-        assert!(said.contains(words) && words.is_empty() == said.is_empty(), "{name}: {said}");
+        let created = create_payload(&mut cluster, kind, name, &vec![0; size]);
+        let message = created.err().map(|error| error.to_string()).unwrap_or_default();
+        assert!(
+            message.contains(expected) && expected.is_empty() == message.is_empty(),
+            "{name}: {message}"
+        );
     }
 }
 
 #[test]
 fn validates_template_placeholders() {
-    for (data, is_template, words) in [
+    for (data, is_template, expected) in [
         (&b"{{.Task.Slot}} {{secret \"key\"}}"[..], true, ""),
         (&b"{{.Task.Colour}}"[..], false, ""),
         (&b"{{.Task.Colour}}"[..], true, "config page: template: {{.Task.Colour}} is unknown"),
         (&b"\xff"[..], true, "config page: a template must be valid UTF-8"),
     ] {
         let page = PayloadSpec { is_template, ..spec(PayloadKind::Config, "page") };
-        let said = check(&page, data).err().map(|error| error.to_string()).unwrap_or_default();
-        assert!(said.contains(words) && words.is_empty() == said.is_empty(), "{said}");
+        let message = check(&page, data).err().map(|error| error.to_string()).unwrap_or_default();
+        assert!(
+            message.contains(expected) && expected.is_empty() == message.is_empty(),
+            "{message}"
+        );
     }
 }
 
@@ -141,12 +147,16 @@ fn old_version_is_deleted_with_last_reference() {
     let mut cluster = used();
     let first = web(&cluster.store);
     cluster.put(placed(task(1, &first, 1), 1, TaskState::Running));
-    for number in 2..=KEPT as u64 + 1 {
+    for number in 2..=MAX_REVISIONS as u64 + 1 {
         change(&mut cluster, format!("data {number}").as_bytes());
-        assert_eq!(collected(&mut cluster), (1..=number).collect::<Vec<_>>(), "a task still uses version 1");
+        assert_eq!(
+            collected(&mut cluster),
+            (1..=number).collect::<Vec<_>>(),
+            "a task still uses version 1"
+        );
     }
     cluster.report(shoal_proto::TaskId::from_bits(1), TaskState::Shutdown);
-    assert_eq!(collected(&mut cluster), (2..=KEPT as u64 + 1).collect::<Vec<_>>());
+    assert_eq!(collected(&mut cluster), (2..=MAX_REVISIONS as u64 + 1).collect::<Vec<_>>());
 }
 
 #[test]
@@ -166,7 +176,10 @@ fn removal_deletes_referencing_revisions() {
         removed.map_err(|error| error.to_string())
     };
     let refused = remove(&mut cluster).unwrap_err();
-    assert!(refused.contains("is used by web"), "the update may still roll back to the secret: {refused}");
+    assert!(
+        refused.contains("is used by web"),
+        "the update may still roll back to the secret: {refused}"
+    );
     let update = UpdateStatus { state: UpdateState::Completed.into(), ..UpdateStatus::default() };
     let done = Service { update, ..web(&cluster.store) };
     cluster.put(done);

@@ -130,7 +130,7 @@ impl FromStr for Subject {
 impl Subject {
     /// Returns the node's value for this attribute, or `None` if it has none.
     #[must_use]
-    pub fn of(&self, node: &Node) -> Option<String> {
+    pub fn value(&self, node: &Node) -> Option<String> {
         let platform = || node.description.platform.clone().unwrap_or_default();
         match self {
             Self::Id => Some(node.id.to_string()),
@@ -190,7 +190,7 @@ impl FromStr for Constraint {
             value: value.to_owned(),
             wanted,
         };
-        let one = |value: &str| match subject {
+        let parse_value = |value: &str| match subject {
             Subject::Ip => {
                 let range = value.parse::<IpNet>().ok();
                 let range = range.or_else(|| value.parse::<IpAddr>().ok().map(IpNet::from));
@@ -203,11 +203,13 @@ impl FromStr for Constraint {
             value.parse::<f64>().map_err(|_| wrong(value, "a number to compare with"))
         };
         let rule = match symbol {
-            "==" | "!=" => Rule::OneOf { values: vec![one(value)?], wanted: symbol == "==" },
+            "==" | "!=" => {
+                Rule::OneOf { values: vec![parse_value(value)?], wanted: symbol == "==" }
+            }
             "in" | "not in" => {
                 let values = value.split(',').map(str::trim);
                 let is_empty = value.trim().is_empty();
-                let values = values.filter(|_| !is_empty).map(one);
+                let values = values.filter(|_| !is_empty).map(parse_value);
                 Rule::OneOf { values: values.collect::<Result<_, _>>()?, wanted: symbol == "in" }
             }
             "<" => Rule::Less(number(value)?),
@@ -233,7 +235,7 @@ impl Constraint {
     /// than or greater than any value.
     #[must_use]
     pub fn matches(&self, node: &Node) -> bool {
-        self.holds(self.subject.of(node).as_deref())
+        self.holds(self.subject.value(node).as_deref())
     }
 
     /// Evaluates the constraint against an attribute value.
@@ -316,7 +318,7 @@ mod tests {
 
     #[test]
     fn reports_parse_errors() {
-        for (text, words) in [
+        for (text, expected) in [
             ("node.labels.zone", "has no operator"),
             ("node.labels.zone in eu", "has no operator"),
             ("node.zone==eu", "unknown subject \"node.zone\""),
@@ -325,7 +327,7 @@ mod tests {
             ("node.labels.cores > many", "\"many\" is not a number"),
         ] {
             let error = text.parse::<Constraint>().unwrap_err().to_string();
-            assert!(error.contains(words), "{text}: {error}");
+            assert!(error.contains(expected), "{text}: {error}");
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use proptest::prelude::any;
 use shoal_proto::ServiceId;
 
-use super::{KEPT, back_to, but_for_replicas, first, set_replicas, with_spec};
+use super::{MAX_REVISIONS, initial, roll_back_to, set_replicas, with_spec, without_replicas};
 use crate::store::{ServiceMode, Store};
 use crate::testing::{Cluster, Lcg, for_any, service_spec};
 
@@ -14,11 +14,11 @@ const WEB: ServiceId = ServiceId::from_bits(1);
 fn assert_kept(store: &Store) {
     let service = store.service(WEB).unwrap();
     let revisions: Vec<_> = store.revisions(WEB).collect();
-    assert!((1..=KEPT).contains(&revisions.len()), "{} are kept", revisions.len());
+    assert!((1..=MAX_REVISIONS).contains(&revisions.len()), "{} are kept", revisions.len());
     let current = revisions.last().unwrap();
     assert_eq!(
-        but_for_replicas(&current.spec),
-        but_for_replicas(&service.spec),
+        without_replicas(&current.spec),
+        without_replicas(&service.spec),
         "the last revision matches the current spec"
     );
     assert_eq!(current.spec_version, service.spec_version);
@@ -27,8 +27,8 @@ fn assert_kept(store: &Store) {
         assert!(one.spec_version <= service.last_spec_version);
         for other in &revisions {
             let are_same = one.spec.task == other.spec.task;
-            let words = "task specs and spec versions must map one-to-one";
-            assert_eq!(are_same, one.spec_version == other.spec_version, "{words}");
+            let message = "task specs and spec versions must map one-to-one";
+            assert_eq!(are_same, one.spec_version == other.spec_version, "{message}");
         }
     }
 }
@@ -40,7 +40,7 @@ fn keeps_latest_ten_revisions_with_current_last() {
         let mut cluster = Cluster::default();
         cluster.commit(|store, context, changes| {
             let spec = service_spec("web", 1);
-            first(WEB, spec, None, "web", context).put(store, context, changes);
+            initial(WEB, spec, None, "web", context).put(store, context, changes);
         });
         let mut replicas = 1;
         for step in 0..40 {
@@ -69,7 +69,7 @@ fn keeps_latest_ten_revisions_with_current_last() {
             }
             cluster.commit(|store, context, changes| {
                 let revised = match &back {
-                    Some(revision) => back_to(store, &old, revision, "", context),
+                    Some(revision) => roll_back_to(store, &old, revision, "", context),
                     None => with_spec(store, &old, spec, "updated", context),
                 };
                 revised.put(store, context, changes);
@@ -79,7 +79,11 @@ fn keeps_latest_ten_revisions_with_current_last() {
             assert_eq!(service.mode(), ServiceMode::Replicated(replicas), "step {step}");
             assert!(service.last_spec_version >= old.last_spec_version);
             if let Some(revision) = back {
-                assert_eq!(service.spec.task, revision.spec.task, "the spec should match revision {}", revision.id);
+                assert_eq!(
+                    service.spec.task, revision.spec.task,
+                    "the spec should match revision {}",
+                    revision.id
+                );
             }
         }
     });

@@ -2,13 +2,13 @@
 
 use shoal_proto::v1::{GenericResource, Resources};
 
-use super::generic_resources::Held;
+use super::generic_resources::GenericAllocations;
 use super::node_usage::Amounts;
 use crate::store::{Node, Store};
 
 /// A node's reserved and free resources.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Room {
+pub struct NodeCapacity {
     /// Resources reserved by the node's tasks.
     pub reserved: Resources,
     /// Unreserved resources. PIDs are 0 if the host has no PID limit.
@@ -19,8 +19,8 @@ pub struct Room {
 
 /// Computes the reserved and free resources of `node`.
 #[must_use]
-pub fn room(store: &Store, node: &Node) -> Room {
-    let (mut reserved, mut held) = (Amounts::default(), Held::default());
+pub fn node_capacity(store: &Store, node: &Node) -> NodeCapacity {
+    let (mut reserved, mut held) = (Amounts::default(), GenericAllocations::default());
     for task in store.node_tasks(node.id).filter(|task| task.holds_resources()) {
         reserved = reserved.plus(Amounts::reserved(&task.spec));
         held.add(&task.generic_resources);
@@ -36,7 +36,11 @@ pub fn room(store: &Store, node: &Node) -> Room {
         memory_bytes: amounts.memory_bytes.max(0),
         pids: amounts.pids.max(0),
     };
-    Room { reserved: resources(reserved), free: resources(free), free_generic: generic.collect() }
+    NodeCapacity {
+        reserved: resources(reserved),
+        free: resources(free),
+        free_generic: generic.collect(),
+    }
 }
 
 #[cfg(test)]
@@ -67,6 +71,9 @@ mod tests {
         }
         let free = Resources { nano_cpus: 3_000_000_000, memory_bytes: 3 * GIB, pids: 0 };
         let free_generic = vec![gpus(&["b"])];
-        assert_eq!(room(&cluster.store, &node), Room { reserved, free, free_generic });
+        assert_eq!(
+            node_capacity(&cluster.store, &node),
+            NodeCapacity { reserved, free, free_generic }
+        );
     }
 }

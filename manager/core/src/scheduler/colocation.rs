@@ -13,36 +13,37 @@ use shoal_proto::{NodeId, ServiceId};
 
 use super::filter;
 use super::node_usage::{Amounts, Loads, NodeLoad, sources};
-use crate::placement::Rules;
+use crate::placement::PlacementRules;
 use crate::store::{Service, ServiceMode, Slot, Store, Task};
 
 /// The node requirements of a co-located service.
-pub(super) struct Sharer {
+pub(super) struct ColocatedService {
     service: ServiceId,
     /// Number of slots, or `None` for a global service.
     slots: Option<u64>,
     /// Whether this service follows the service being scheduled, rather than the reverse.
     follows: bool,
-    rules: Rules,
+    rules: PlacementRules,
     /// For each existing volume of this service, the nodes that have it.
     volumes: Vec<BTreeSet<NodeId>>,
     reserved: Amounts,
     generic: Vec<GenericReservation>,
     /// Node of this service's task that is paired with the task being scheduled.
-    place: Option<NodeId>,
+    node: Option<NodeId>,
 }
 
-impl Sharer {
+impl ColocatedService {
     /// Locates this service's task that is paired with `slot`. `placed` holds the tasks scheduled
     /// in this run.
-    pub(super) fn look(&mut self, store: &Store, placed: &[Task], slot: Slot) {
+    pub(super) fn locate_task(&mut self, store: &Store, placed: &[Task], slot: Slot) {
         // If this service has fewer slots, they are paired round-robin.
-        let turn = self.slots.and_then(|slots| slot.0.saturating_sub(1).checked_rem(slots));
-        self.place = turn.and_then(|turn| {
+        let index = self.slots.and_then(|slots| slot.0.saturating_sub(1).checked_rem(slots));
+        self.node = index.and_then(|index| {
             let known = store.service_tasks(self.service).map(|task| &**task);
             let placed = placed.iter().filter(|task| task.service == self.service);
-            let is_it =
-                |task: &&Task| task.slot == Slot(turn + 1) && task.node.is_some() && task.is_live();
+            let is_it = |task: &&Task| {
+                task.slot == Slot(index + 1) && task.node.is_some() && task.is_live()
+            };
             placed.chain(known).find(is_it)?.node
         });
     }
@@ -50,24 +51,28 @@ impl Sharer {
     fn is_on(&self, load: &NodeLoad) -> bool {
         match self.slots {
             Some(0) => true,
-            Some(_) => self.place == Some(load.node.id),
-            None => load.of_service(self.service) > 0,
+            Some(_) => self.node == Some(load.node.id),
+            None => load.service_task_count(self.service) > 0,
         }
     }
 
     /// Returns whether this service's task could run on the node, considered on its own.
     pub(super) fn fits(&self, load: &NodeLoad) -> bool {
-        let is_elsewhere = !self.follows && self.place.is_some_and(|node| node != load.node.id);
+        let is_elsewhere = !self.follows && self.node.is_some_and(|node| node != load.node.id);
         let mut generic = self.generic.iter();
         !is_elsewhere
-            && self.rules.broken(&load.node).is_none()
+            && self.rules.violation(&load.node).is_none()
             && self.volumes.iter().all(|nodes| nodes.contains(&load.node.id))
-            && (self.is_on(load) || generic.all(|one| load.generic_part(one, &[]).is_some()))
+            && (self.is_on(load) || generic.all(|one| load.pick_generic(one, &[]).is_some()))
     }
 }
 
 /// Returns whether the node has capacity for `task` and all co-located tasks that will follow it.
-pub(super) fn have_room(sharers: &[Sharer], task: &TaskSpec, load: &NodeLoad) -> bool {
+pub(super) fn have_capacity(
+    sharers: &[ColocatedService],
+    task: &TaskSpec,
+    load: &NodeLoad,
+) -> bool {
     let to_come = sharers.iter().filter(|sharer| !sharer.is_on(load));
     let own = Amounts::reserved(task);
     let wanted = to_come.fold(own, |wanted, sharer| wanted.plus(sharer.reserved));
@@ -75,7 +80,11 @@ pub(super) fn have_room(sharers: &[Sharer], task: &TaskSpec, load: &NodeLoad) ->
 }
 
 /// Returns the services in the same stack that are transitively co-located with `service`.
-pub(super) fn of(store: &Store, service: ServiceId, loads: &Loads) -> Vec<Sharer> {
+pub(super) fn for_service(
+    store: &Store,
+    service: ServiceId,
+    loads: &Loads,
+) -> Vec<ColocatedService> {
     let Some((first, stack)) = store.service(service).and_then(|one| Some((one, one.stack?)))
     else {
         return Vec::new();
@@ -85,13 +94,13 @@ pub(super) fn of(store: &Store, service: ServiceId, loads: &Loads) -> Vec<Sharer
     while let Some(one) = known.get(next).copied() {
         next += 1;
         for other in store.stack_services(stack).filter(|other| !other.removing) {
-            if known.iter().all(|known| known.id != other.id) && are_together(one, other) {
+            if known.iter().all(|known| known.id != other.id) && are_colocated(one, other) {
                 known.push(other);
             }
         }
     }
     let followers = followers(&known);
-    let place = |name: &str| {
+    let locate = |name: &str| {
         let there = loads.iter().filter(|load| load.has_volume(name));
         there.map(|load| load.node.id).collect::<BTreeSet<_>>()
     };
@@ -102,15 +111,15 @@ pub(super) fn of(store: &Store, service: ServiceId, loads: &Loads) -> Vec<Sharer
             ServiceMode::ReplicatedJob { completions, .. } => Some(completions),
             ServiceMode::Global | ServiceMode::GlobalJob => None,
         };
-        Some(Sharer {
+        Some(ColocatedService {
             service: sharer.id,
             slots,
             follows: followers.contains(sharer.spec.name.as_str()),
-            rules: Rules::of(task),
-            volumes: volumes(task).map(place).filter(|nodes| !nodes.is_empty()).collect(),
+            rules: PlacementRules::from_spec(task),
+            volumes: volumes(task).map(locate).filter(|nodes| !nodes.is_empty()).collect(),
             reserved: Amounts::reserved(task),
             generic: task.generic_reservations.clone(),
-            place: None,
+            node: None,
         })
     });
     sharers.collect()
@@ -121,7 +130,7 @@ fn followers<'a>(known: &[&'a Arc<Service>]) -> BTreeSet<&'a str> {
     let mut followers: BTreeSet<&str> =
         known.first().map(|first| first.spec.name.as_str()).into_iter().collect();
     let follows = |service: &Service, followers: &BTreeSet<&str>| {
-        let mut companions = service.spec.task.iter().flat_map(TaskSpec::companions);
+        let mut companions = service.spec.task.iter().flat_map(TaskSpec::colocated_services);
         companions.any(|other| followers.contains(other))
     };
     while let Some(next) = known.iter().find(|service| {
@@ -132,10 +141,10 @@ fn followers<'a>(known: &[&'a Arc<Service>]) -> BTreeSet<&'a str> {
     followers
 }
 
-fn are_together(one: &Arc<Service>, other: &Arc<Service>) -> bool {
+fn are_colocated(one: &Arc<Service>, other: &Arc<Service>) -> bool {
     let (Some(task), Some(theirs)) = (&one.spec.task, &other.spec.task) else { return false };
-    task.companions().contains(&other.spec.name.as_str())
-        || theirs.companions().contains(&one.spec.name.as_str())
+    task.colocated_services().contains(&other.spec.name.as_str())
+        || theirs.colocated_services().contains(&one.spec.name.as_str())
         || volumes(task).any(|name| volumes(theirs).any(|their| their == name))
 }
 

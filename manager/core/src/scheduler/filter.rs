@@ -5,42 +5,44 @@ use std::sync::Arc;
 use shoal_proto::v1::{NodeAvailability, NodeCondition, NodeState};
 
 use super::node_usage::{Amounts, NodeLoad};
-use super::task_group::{HandedOver, Kind};
-use crate::placement::Broken;
+use super::task_group::{HandedOver, TaskGroup};
+use crate::placement::Violation;
 use crate::store::Task;
 
 /// The reason why a node was filtered out.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Refusal {
+pub(super) enum Rejection {
     Down,
     NotActive(&'static str),
-    Trouble(NodeCondition),
+    Unschedulable(NodeCondition),
     Platform,
     Cpu,
     Memory,
     Pids,
     Generic(String),
     HostPort,
-    Full(u64),
+    MaxReplicas(u64),
     Volume(String),
     Affinity { service: String, topology: String },
     AntiAffinity { service: String, topology: String },
     Constraint(String),
-    Companion(String),
+    Colocation(String),
 }
 
-impl Refusal {
+impl Rejection {
     /// Describes this reason for `count` nodes, such as "2 lack memory".
     pub(super) fn describe(&self, count: usize) -> String {
         let verb = |one: &str, many: &str| (if count == 1 { one } else { many }).to_owned();
-        let place = |topology: &str| match topology {
+        let scope = |topology: &str| match topology {
             "" => "on it".to_owned(),
             topology => format!("in its {topology}"),
         };
         match self {
             Self::Down => format!("{count} {} down", verb("is", "are")),
             Self::NotActive(state) => format!("{count} {} {state}", verb("is", "are")),
-            Self::Trouble(what) => format!("{count} {} unschedulable ({what})", verb("is", "are")),
+            Self::Unschedulable(what) => {
+                format!("{count} {} unschedulable ({what})", verb("is", "are"))
+            }
             Self::Platform => format!("{count} {} on an unsupported platform", verb("is", "are")),
             Self::Cpu => format!("{count} {} cpu", verb("lacks", "lack")),
             Self::Memory => format!("{count} {} memory", verb("lacks", "lack")),
@@ -51,7 +53,7 @@ impl Refusal {
             Self::HostPort => {
                 format!("{count} {} the host port in use", verb("has", "have"))
             }
-            Self::Full(bound) => {
+            Self::MaxReplicas(bound) => {
                 let (its, replicas) = match (count, bound) {
                     (1, 1) => ("its", "replica"),
                     (1, _) => ("its", "replicas"),
@@ -62,14 +64,14 @@ impl Refusal {
             }
             Self::Volume(name) => format!("{count} {} volume {name}", verb("lacks", "lack")),
             Self::Affinity { service, topology } => {
-                let place = place(topology);
-                format!("{count} {} no task of {service} {place}", verb("has", "have"))
+                let scope = scope(topology);
+                format!("{count} {} no task of {service} {scope}", verb("has", "have"))
             }
             Self::AntiAffinity { service, topology } => {
-                let place = place(topology);
-                format!("{count} {} a task of {service} {place}", verb("has", "have"))
+                let scope = scope(topology);
+                format!("{count} {} a task of {service} {scope}", verb("has", "have"))
             }
-            Self::Companion(service) => {
+            Self::Colocation(service) => {
                 format!("{count} {} no task of {service} to share with", verb("has", "have"))
             }
             Self::Constraint(text) => {
@@ -79,38 +81,38 @@ impl Refusal {
     }
 
     /// Returns whether the reason is insufficient capacity, which preemption could fix.
-    pub(super) fn is_for_want_of_room(&self) -> bool {
+    pub(super) fn is_capacity(&self) -> bool {
         matches!(self, Self::Cpu | Self::Memory | Self::Pids | Self::Generic(_))
     }
 }
 
 /// Returns the first filter that the node fails, or `None` if it can run the task. Resources of the
 /// tasks that it will replace count as free.
-pub(super) fn refusal(
-    kind: &Kind,
+pub(super) fn rejection(
+    kind: &TaskGroup,
     task: &Task,
     load: &NodeLoad,
     handed_over: Option<&HandedOver>,
-) -> Option<Refusal> {
-    standing(kind, task, load, handed_over).or_else(|| room(task, load, handed_over))
+) -> Option<Rejection> {
+    eligibility(kind, task, load, handed_over).or_else(|| capacity(task, load, handed_over))
 }
 
 /// Applies the filters that do not concern capacity and are not resolved by preemption.
-pub(super) fn standing(
-    kind: &Kind,
+pub(super) fn eligibility(
+    kind: &TaskGroup,
     task: &Task,
     load: &NodeLoad,
     handed_over: Option<&HandedOver>,
-) -> Option<Refusal> {
+) -> Option<Rejection> {
     ready(load)
         .or_else(|| available(load))
-        .or_else(|| load.node.condition().map(Refusal::Trouble))
+        .or_else(|| load.node.condition().map(Rejection::Unschedulable))
         .or_else(|| rules(kind, load))
-        .or_else(|| companion(kind, load))
+        .or_else(|| colocation(kind, load))
         .or_else(|| volume(kind, task, load))
         .or_else(|| full(kind, load, handed_over))
         .or_else(|| kind.affinity_refusal(load, handed_over))
-        .or_else(|| load.has_host_port(task, older(handed_over)).then_some(Refusal::HostPort))
+        .or_else(|| load.has_host_port(task, older(handed_over)).then_some(Rejection::HostPort))
 }
 
 /// Returns the tasks on this node that the new task will replace.
@@ -118,73 +120,73 @@ pub(super) fn older(handed_over: Option<&HandedOver>) -> &[Arc<Task>] {
     handed_over.map(|handed_over| handed_over.older.as_slice()).unwrap_or_default()
 }
 
-fn ready(load: &NodeLoad) -> Option<Refusal> {
-    (load.node.status.state() != NodeState::Ready).then_some(Refusal::Down)
+fn ready(load: &NodeLoad) -> Option<Rejection> {
+    (load.node.status.state() != NodeState::Ready).then_some(Rejection::Down)
 }
 
-fn available(load: &NodeLoad) -> Option<Refusal> {
+fn available(load: &NodeLoad) -> Option<Rejection> {
     match load.node.spec.availability() {
         NodeAvailability::Active => None,
-        NodeAvailability::Pause => Some(Refusal::NotActive("paused")),
-        NodeAvailability::Drain => Some(Refusal::NotActive("drained")),
+        NodeAvailability::Pause => Some(Rejection::NotActive("paused")),
+        NodeAvailability::Drain => Some(Rejection::NotActive("drained")),
     }
 }
 
-fn rules(kind: &Kind, load: &NodeLoad) -> Option<Refusal> {
-    Some(match kind.rules.broken(&load.node)? {
-        Broken::Constraint(text) => Refusal::Constraint(text),
-        Broken::Platform => Refusal::Platform,
+fn rules(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
+    Some(match kind.rules.violation(&load.node)? {
+        Violation::Constraint(text) => Rejection::Constraint(text),
+        Violation::Platform => Rejection::Platform,
     })
 }
 
 /// Requires the node to host the tasks whose namespaces or volumes are shared.
-fn companion(kind: &Kind, load: &NodeLoad) -> Option<Refusal> {
+fn colocation(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
     let is_here = |other: &Arc<Task>| other.node == Some(load.node.id);
-    let mut companions = kind.companions.iter();
+    let mut companions = kind.providers.iter();
     let (service, _) = companions.find(|(_, other)| !other.as_ref().is_some_and(is_here))?;
-    Some(Refusal::Companion(service.clone()))
+    Some(Rejection::Colocation(service.clone()))
 }
 
 /// Requires a node that has the task's existing volumes. Global services are exempt, because they
 /// use a separate volume on each node.
-fn volume(kind: &Kind, task: &Task, load: &NodeLoad) -> Option<Refusal> {
-    if task.only_node.is_some() {
+fn volume(kind: &TaskGroup, task: &Task, load: &NodeLoad) -> Option<Rejection> {
+    if task.pinned_node.is_some() {
         return None;
     }
     let lacking = kind.volumes.iter().find(|volume| !volume.is_on(load.node.id))?;
-    Some(Refusal::Volume(lacking.name.clone()))
+    Some(Rejection::Volume(lacking.name.clone()))
 }
 
-fn full(kind: &Kind, load: &NodeLoad, handed_over: Option<&HandedOver>) -> Option<Refusal> {
+fn full(kind: &TaskGroup, load: &NodeLoad, handed_over: Option<&HandedOver>) -> Option<Rejection> {
     let bound = kind.max_per_node?;
     let own = older(handed_over).len();
-    let others = load.of_service(kind.service).saturating_sub(own) as u64;
-    (others >= bound).then_some(Refusal::Full(bound))
+    let others = load.service_task_count(kind.service).saturating_sub(own) as u64;
+    (others >= bound).then_some(Rejection::MaxReplicas(bound))
 }
 
 /// Requires enough free capacity for the task's reservations.
-pub(super) fn room(
+pub(super) fn capacity(
     task: &Task,
     load: &NodeLoad,
     handed_over: Option<&HandedOver>,
-) -> Option<Refusal> {
+) -> Option<Rejection> {
     let freed = handed_over.map(|handed_over| handed_over.amounts).unwrap_or_default();
     lacking(Amounts::reserved(&task.spec), load.available().plus(freed)).or_else(|| {
         let older = older(handed_over);
         let mut wanted = task.spec.generic_reservations.iter();
-        let lacking = wanted.find(|wanted| load.generic_part(wanted, older).is_none())?;
-        Some(Refusal::Generic(lacking.kind.clone()))
+        let lacking = wanted.find(|wanted| load.pick_generic(wanted, older).is_none())?;
+        Some(Rejection::Generic(lacking.kind.clone()))
     })
 }
 
-pub(super) fn lacking(wanted: Amounts, available: Amounts) -> Option<Refusal> {
+pub(super) fn lacking(wanted: Amounts, available: Amounts) -> Option<Rejection> {
     // A task without a reservation fits even on an overcommitted node.
     let lacks = |wanted: i64, available: i64| wanted > 0 && wanted > available;
     if lacks(wanted.nano_cpus, available.nano_cpus) {
-        return Some(Refusal::Cpu);
+        return Some(Rejection::Cpu);
     }
     if lacks(wanted.memory_bytes, available.memory_bytes) {
-        return Some(Refusal::Memory);
+        return Some(Rejection::Memory);
     }
-    lacks(wanted.pids, available.pids).then_some(Refusal::Pids)
+    lacks(wanted.pids, available.pids).then_some(Rejection::Pids)
 }

@@ -8,7 +8,7 @@ use super::node_usage::count_down;
 
 /// The allocated generic resources of one node, by kind.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct Held {
+pub(super) struct GenericAllocations {
     kinds: BTreeMap<String, Kind>,
 }
 
@@ -21,7 +21,7 @@ struct Kind {
     names: BTreeMap<String, usize>,
 }
 
-impl Held {
+impl GenericAllocations {
     pub(super) fn add(&mut self, resources: &[GenericResource]) {
         for resource in resources {
             let kind = self.kinds.entry(resource.kind.clone()).or_default();

@@ -4,24 +4,24 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use shoal_proto::api::time::{apart, system_time};
+use shoal_proto::api::time::{abs_diff, system_time};
 use shoal_proto::v1::{
     GenericReservation, GenericResource, MountType, Resources, TaskSpec, TaskState,
 };
 use shoal_proto::{NodeId, ServiceId, Timestamp};
 
-use super::generic_resources::Held;
+use super::generic_resources::GenericAllocations;
 use crate::store::{Node, Store, Task};
 
 /// Number of recent failures after which a node is deprioritized for a task group.
-const FAILURES: usize = 3;
+const FAILURE_THRESHOLD: usize = 3;
 /// Window in which failures count as recent.
-const LATELY: Duration = Duration::from_secs(300);
+const FAILURE_WINDOW: Duration = Duration::from_secs(300);
 
 /// The loads of all nodes, sorted by node ID.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Loads {
-    places: BTreeMap<NodeId, usize>,
+    indexes: BTreeMap<NodeId, usize>,
     loads: Vec<NodeLoad>,
 }
 
@@ -32,8 +32,8 @@ pub(super) struct NodeLoad {
     /// Number of non-terminal tasks.
     pub(super) tasks: usize,
     by_service: BTreeMap<ServiceId, usize>,
-    promised: Amounts,
-    generic: Held,
+    reserved: Amounts,
+    generic: GenericAllocations,
     /// Number of tasks that use each (protocol, port).
     host_ports: BTreeMap<(i32, u32), usize>,
     volumes: BTreeMap<String, usize>,
@@ -82,12 +82,12 @@ impl From<Resources> for Amounts {
 }
 
 impl Loads {
-    pub(super) fn of(store: &Store) -> Self {
+    pub(super) fn from_store(store: &Store) -> Self {
         let mut loads = Self::default();
-        for (place, node) in store.nodes().enumerate() {
+        for (index, node) in store.nodes().enumerate() {
             let mut load = NodeLoad::new(node);
             store.node_tasks(node.id).for_each(|task| load.add(task));
-            loads.places.insert(node.id, place);
+            loads.indexes.insert(node.id, index);
             loads.loads.push(load);
         }
         loads
@@ -102,39 +102,39 @@ impl Loads {
     }
 
     pub(super) fn index_of(&self, node: NodeId) -> Option<usize> {
-        self.places.get(&node).copied()
+        self.indexes.get(&node).copied()
     }
 
-    fn of_task(&mut self, task: &Task) -> Option<&mut NodeLoad> {
-        let place = self.index_of(task.node?)?;
-        self.loads.get_mut(place)
+    fn for_task(&mut self, task: &Task) -> Option<&mut NodeLoad> {
+        let index = self.index_of(task.node?)?;
+        self.loads.get_mut(index)
     }
 
     pub(super) fn add(&mut self, task: &Task) {
-        if let Some(load) = self.of_task(task) {
+        if let Some(load) = self.for_task(task) {
             load.add(task);
         }
     }
 
     pub(super) fn remove(&mut self, task: &Task) {
-        if let Some(load) = self.of_task(task) {
+        if let Some(load) = self.for_task(task) {
             load.remove(task);
         }
     }
 
     pub(super) fn put_node(&mut self, node: &Arc<Node>) {
-        if let Some(place) = self.index_of(node.id) {
-            self.loads[place].node = Arc::clone(node);
+        if let Some(index) = self.index_of(node.id) {
+            self.loads[index].node = Arc::clone(node);
             return;
         }
-        let place = self.loads.partition_point(|load| load.node.id < node.id);
-        self.loads.insert(place, NodeLoad::new(node));
-        self.number();
+        let index = self.loads.partition_point(|load| load.node.id < node.id);
+        self.loads.insert(index, NodeLoad::new(node));
+        self.reindex();
     }
 
     pub(super) fn remove_node(&mut self, node: NodeId) {
         self.loads.retain(|load| load.node.id != node);
-        self.number();
+        self.reindex();
     }
 
     /// Returns a copy in canonical order, for comparisons.
@@ -148,9 +148,9 @@ impl Loads {
         sorted
     }
 
-    fn number(&mut self) {
-        let places = self.loads.iter().enumerate().map(|(place, load)| (load.node.id, place));
-        self.places = places.collect();
+    fn reindex(&mut self) {
+        let indexes = self.loads.iter().enumerate().map(|(index, load)| (load.node.id, index));
+        self.indexes = indexes.collect();
     }
 }
 
@@ -169,8 +169,8 @@ impl NodeLoad {
             node: Arc::clone(node),
             tasks: 0,
             by_service: BTreeMap::new(),
-            promised: Amounts::default(),
-            generic: Held::default(),
+            reserved: Amounts::default(),
+            generic: GenericAllocations::default(),
             host_ports: BTreeMap::new(),
             volumes: BTreeMap::new(),
             failures: BTreeMap::new(),
@@ -186,7 +186,7 @@ impl NodeLoad {
         }
         self.tasks += 1;
         *self.by_service.entry(task.service).or_default() += 1;
-        self.promised = self.promised.plus(Amounts::reserved(&task.spec));
+        self.reserved = self.reserved.plus(Amounts::reserved(&task.spec));
         self.generic.add(&task.generic_resources);
         for port in host_ports(task) {
             *self.host_ports.entry(port).or_default() += 1;
@@ -201,8 +201,8 @@ impl NodeLoad {
         if let Some(at) = failed_at(task) {
             let kind = (task.service, task.spec_version);
             if let Some(times) = self.failures.get_mut(&kind) {
-                if let Some(place) = times.iter().position(|time| *time == at) {
-                    times.swap_remove(place);
+                if let Some(index) = times.iter().position(|time| *time == at) {
+                    times.swap_remove(index);
                 }
                 if times.is_empty() {
                     self.failures.remove(&kind);
@@ -214,7 +214,7 @@ impl NodeLoad {
         }
         self.tasks = self.tasks.saturating_sub(1);
         count_down(&mut self.by_service, &task.service);
-        self.promised = self.promised.minus(Amounts::reserved(&task.spec));
+        self.reserved = self.reserved.minus(Amounts::reserved(&task.spec));
         self.generic.remove(&task.generic_resources);
         for port in host_ports(task) {
             count_down(&mut self.host_ports, &port);
@@ -224,14 +224,14 @@ impl NodeLoad {
         }
     }
 
-    pub(super) fn of_service(&self, service: ServiceId) -> usize {
+    pub(super) fn service_task_count(&self, service: ServiceId) -> usize {
         self.by_service.get(&service).copied().unwrap_or(0)
     }
 
     /// Returns the unreserved resources. PIDs are unlimited if the host has no PID limit.
     pub(super) fn available(&self) -> Amounts {
         let total = Amounts::from(self.node.description.resources.unwrap_or_default());
-        let mut left = total.minus(self.promised);
+        let mut left = total.minus(self.reserved);
         if total.pids == 0 {
             left.pids = i64::MAX;
         }
@@ -245,13 +245,13 @@ impl NodeLoad {
             (Ok(used), Ok(total)) if total > 0 => used.saturating_mul(1000) / total,
             _ => 0,
         };
-        let cpu = part(self.promised.nano_cpus, total.nano_cpus);
-        cpu.max(part(self.promised.memory_bytes, total.memory_bytes))
+        let cpu = part(self.reserved.nano_cpus, total.nano_cpus);
+        cpu.max(part(self.reserved.memory_bytes, total.memory_bytes))
     }
 
     /// Selects generic resources for one reservation, or returns `None` if too few are free.
     /// Resources of the `older` tasks being replaced count as free.
-    pub(super) fn generic_part(
+    pub(super) fn pick_generic(
         &self,
         wanted: &GenericReservation,
         older: &[Arc<Task>],
@@ -286,10 +286,10 @@ impl NodeLoad {
     }
 
     /// Returns whether the task group has failed repeatedly on this node in the recent past.
-    pub(super) fn fails(&self, kind: (ServiceId, u64), now: SystemTime) -> bool {
+    pub(super) fn keeps_failing(&self, kind: (ServiceId, u64), now: SystemTime) -> bool {
         let times = self.failures.get(&kind).map(Vec::as_slice).unwrap_or_default();
-        let lately = times.iter().filter(|time| apart(now, system_time(time)) < LATELY);
-        lately.count() >= FAILURES
+        let lately = times.iter().filter(|time| abs_diff(now, system_time(time)) < FAILURE_WINDOW);
+        lately.count() >= FAILURE_THRESHOLD
     }
 }
 
@@ -320,7 +320,7 @@ pub(super) fn volumes(task: &Task) -> Vec<String> {
 }
 
 /// Returns whether any volume name is templated and may differ per task.
-pub(super) fn has_own_volumes(spec: &TaskSpec) -> bool {
+pub(super) fn has_templated_volumes(spec: &TaskSpec) -> bool {
     sources(spec).any(|name| name.contains("{{"))
 }
 

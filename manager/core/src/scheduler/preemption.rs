@@ -12,7 +12,7 @@ use shoal_proto::{NodeId, TaskId};
 
 use super::filter;
 use super::node_usage::{Amounts, Loads, NodeLoad};
-use super::task_group::Kind;
+use super::task_group::TaskGroup;
 use crate::store::{Store, Task};
 
 /// Preemption state for one scheduler run. Tracks claims, by node and kind, on generic resources
@@ -23,50 +23,50 @@ pub(super) struct Preemption {
     /// Resources claimed in this run that older tasks will hand over. The loads count them twice.
     handed_over: BTreeMap<NodeId, Amounts>,
     /// Tasks preempted in this run, which the store does not reflect yet.
-    told: BTreeSet<TaskId>,
+    preempted: BTreeSet<TaskId>,
 }
 
 /// Cost of a preemption: the highest victim priority, the number of victims and the node ID.
 type Cost = (i32, usize, NodeId);
 
 /// A preemption option: its cost, its victims and the older tasks that hand over resources.
-type Way = (Cost, Vec<Arc<Task>>, Vec<Arc<Task>>);
+type Candidate = (Cost, Vec<Arc<Task>>, Vec<Arc<Task>>);
 
 /// A plan to free capacity for a task.
-pub(super) struct Room {
+pub(super) struct PreemptionPlan {
     /// Tasks to stop.
     pub(super) victims: Vec<Arc<Task>>,
     /// The task as it will be assigned, including the generic resources that are already free.
     pub(super) promised: Task,
     /// Status message for the waiting task.
-    pub(super) words: String,
+    pub(super) message: String,
 }
 
 impl Preemption {
     /// Plans the cheapest preemption for `task`. Returns `None` if preemption cannot help.
-    pub(super) fn make_room(
+    pub(super) fn plan(
         &mut self,
         store: &Store,
-        kind: &mut Kind,
+        kind: &mut TaskGroup,
         task: &Task,
         loads: &Loads,
-    ) -> Option<Room> {
-        let mut best: Option<Way> = None;
+    ) -> Option<PreemptionPlan> {
+        let mut best: Option<Candidate> = None;
         for load in loads.iter() {
-            if task.only_node.is_some_and(|node| node != load.node.id) {
+            if task.pinned_node.is_some_and(|node| node != load.node.id) {
                 continue;
             }
             let handed_over = kind.handed_over(store, task, load.node.id);
-            let is_room = filter::room(task, load, handed_over.as_ref());
-            if !is_room.is_some_and(|refusal| refusal.is_for_want_of_room())
-                || filter::standing(kind, task, load, handed_over.as_ref()).is_some()
+            let shortage = filter::capacity(task, load, handed_over.as_ref());
+            if !shortage.is_some_and(|refusal| refusal.is_capacity())
+                || filter::eligibility(kind, task, load, handed_over.as_ref()).is_some()
             {
                 continue;
             }
-            let is_told = |older: &&Arc<Task>| self.told.contains(&older.id);
+            let is_preempted = |older: &&Arc<Task>| self.preempted.contains(&older.id);
             let older = filter::older(handed_over.as_ref());
             let older: Vec<Arc<Task>> =
-                older.iter().filter(|older| !is_told(older)).cloned().collect();
+                older.iter().filter(|older| !is_preempted(older)).cloned().collect();
             let Some(victims) = self.victims(store, task, load, &older) else { continue };
             let highest = victims.iter().map(|victim| victim.spec.priority).max();
             let cost = (highest.unwrap_or(i32::MIN), victims.len(), load.node.id);
@@ -75,7 +75,7 @@ impl Preemption {
             }
         }
         let ((_, _, node), victims, older) = best?;
-        self.told.extend(victims.iter().map(|victim| victim.id));
+        self.preempted.extend(victims.iter().map(|victim| victim.id));
         let handed_over = self.handed_over.entry(node).or_default();
         for older in &older {
             *handed_over = handed_over.plus(Amounts::reserved(&older.spec));
@@ -89,15 +89,15 @@ impl Preemption {
             let free = u64::try_from(load.generic_free(&wanted.kind)).unwrap_or(0);
             let count = free.min(wanted.count);
             let part = GenericReservation { count, ..wanted.clone() };
-            promised.generic_resources.extend(load.generic_part(&part, &[]));
+            promised.generic_resources.extend(load.pick_generic(&part, &[]));
             let taken_over: i64 = older.iter().map(|older| held(older, &wanted.kind)).sum();
             let taken_over = u64::try_from(taken_over).unwrap_or(0);
             *claims.entry(wanted.kind.clone()).or_default() +=
                 (wanted.count - count).saturating_sub(taken_over);
         }
         let name = &load.node.spec.name;
-        let words = format!("waiting for lower-priority tasks to stop on {name}");
-        Some(Room { victims, promised, words })
+        let message = format!("waiting for lower-priority tasks to stop on {name}");
+        Some(PreemptionPlan { victims, promised, message })
     }
 
     /// Selects the tasks to stop so that `task` fits on the node. The list is empty if tasks that
@@ -116,12 +116,14 @@ impl Preemption {
             .node_tasks(load.node.id)
             .filter(|other| !other.state().is_terminal())
             .filter(|other| older.iter().all(|older| older.id != other.id))
-            .partition(|other| other.desired > TaskState::Running || self.told.contains(&other.id));
+            .partition(|other| {
+                other.desired > TaskState::Running || self.preempted.contains(&other.id)
+            });
         running.retain(lower);
         running.sort_by_key(|other| {
             (other.spec.priority, std::cmp::Reverse(other.meta.created_version), other.id)
         });
-        let mut free = Free::of(load, task, self.claims.get(&load.node.id));
+        let mut free = Free::new(load, task, self.claims.get(&load.node.id));
         let handed_over = self.handed_over.get(&load.node.id).copied().unwrap_or_default();
         free.amounts = free.amounts.plus(handed_over);
         ending.drain(..).chain(older).for_each(|other| free.add(other));
@@ -160,7 +162,7 @@ fn held(task: &Task, kind: &str) -> i64 {
 }
 
 impl Free {
-    fn of(load: &NodeLoad, task: &Task, claims: Option<&BTreeMap<String, u64>>) -> Self {
+    fn new(load: &NodeLoad, task: &Task, claims: Option<&BTreeMap<String, u64>>) -> Self {
         let generic = task.spec.generic_reservations.iter().map(|wanted| {
             let free = load.generic_free(&wanted.kind);
             let claimed = claims.and_then(|claims| claims.get(&wanted.kind)).copied();

@@ -19,7 +19,7 @@ pub(super) struct Groups {
 
 impl Groups {
     /// Builds the counts, using `count` for the number of tasks on each node.
-    pub(super) fn of(
+    pub(super) fn new(
         levels: Vec<Subject>,
         loads: &Loads,
         count: impl Fn(&NodeLoad) -> usize,
@@ -33,7 +33,7 @@ impl Groups {
 
     /// Returns the node's value at each level. A missing label counts as an empty value.
     fn path(&self, load: &NodeLoad) -> Vec<String> {
-        self.levels.iter().map(|level| level.of(&load.node).unwrap_or_default()).collect()
+        self.levels.iter().map(|level| level.value(&load.node).unwrap_or_default()).collect()
     }
 
     pub(super) fn add(&mut self, load: &NodeLoad, tasks: usize) {
@@ -107,14 +107,14 @@ impl Tree {
                 None
             }
             Self::Leaf(nodes) => {
-                while let Some(Reverse((noted, index))) = nodes.pop() {
+                while let Some(Reverse((cached, index))) = nodes.pop() {
                     if refused(index) {
                         continue;
                     }
                     let current = rank(index);
                     nodes.push(Reverse((current, index)));
                     // With packing, a node's rank improves as it fills, so it stays the best.
-                    if current <= noted {
+                    if current <= cached {
                         return Some(index);
                     }
                 }

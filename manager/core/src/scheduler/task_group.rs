@@ -10,12 +10,12 @@ use shoal_proto::v1::{
 };
 use shoal_proto::{NodeId, ServiceId};
 
-use super::colocation::{self, Sharer};
-use super::filter::{self, Refusal};
-use super::node_usage::{Amounts, Loads, NodeLoad, has_own_volumes, volumes};
+use super::colocation::{self, ColocatedService};
+use super::filter::{self, Rejection};
+use super::node_usage::{Amounts, Loads, NodeLoad, has_templated_volumes, volumes};
 use super::spread::{self, Groups, Tree};
-use crate::node::unsteady_until;
-use crate::placement::{Rules, Subject};
+use crate::node::flapping_until;
+use crate::placement::{PlacementRules, Subject};
 use crate::store::{Node, Slot, Store, Task};
 
 /// Sort key for candidate nodes; lower is better. In order: whether the node is flapping; whether
@@ -31,34 +31,34 @@ pub(super) enum Unschedulable {
     NodeRemoved,
     /// The filters rejected every node. Holds the number of nodes for each reason.
     #[error("{}", explain(.0))]
-    Filtered(BTreeMap<Refusal, usize>),
+    Filtered(BTreeMap<Rejection, usize>),
     /// The filters rejected every node, some because they lack a volume that `nodes` have.
     #[error("{}; volume {volume} is on {}", explain(.refusals), .nodes.join(", "))]
-    VolumeElsewhere { refusals: BTreeMap<Refusal, usize>, volume: String, nodes: Vec<String> },
+    VolumeElsewhere { refusals: BTreeMap<Rejection, usize>, volume: String, nodes: Vec<String> },
 }
 
 /// A task group and its cached state for one scheduler run.
-pub(super) struct Kind {
+pub(super) struct TaskGroup {
     pub(super) service: ServiceId,
     spec_version: u64,
     spec: Arc<TaskSpec>,
     ports: Vec<PortSpec>,
-    pub(super) rules: Rules,
+    pub(super) rules: PlacementRules,
     pub(super) max_per_node: Option<u64>,
     /// Named volumes that already exist on some node. Recomputed for each task if the names are
     /// templated.
     pub(super) volumes: Vec<PlacedVolume>,
-    has_own_volumes: bool,
+    has_templated_volumes: bool,
     /// The services whose namespaces or volumes are shared, each with the provider for the current
     /// task.
-    pub(super) companions: Vec<(String, Option<Arc<Task>>)>,
+    pub(super) providers: Vec<(String, Option<Arc<Task>>)>,
     /// Services that must be co-located with this group.
-    sharers: Vec<Sharer>,
-    near: Vec<Near>,
+    colocated: Vec<ColocatedService>,
+    affinities: Vec<AffinityRule>,
     packs: bool,
     groups: Groups,
     /// Number of the service's tasks on each node that are stopping or being replaced.
-    going: BTreeMap<NodeId, usize>,
+    departing: BTreeMap<NodeId, usize>,
     /// Ranked candidate nodes, built lazily for the first task without task-specific requirements.
     tree: Option<Tree>,
     /// The service's live tasks by slot.
@@ -68,7 +68,7 @@ pub(super) struct Kind {
 }
 
 /// An affinity or anti-affinity rule with its current task counts.
-struct Near {
+struct AffinityRule {
     service: String,
     /// Topology key, or `None` for the node itself.
     topology: Option<Subject>,
@@ -85,19 +85,19 @@ struct Near {
 pub(super) struct HandedOver {
     pub(super) older: Vec<Arc<Task>>,
     pub(super) amounts: Amounts,
-    /// For each rule in [`Kind::near`], the number of the slot's older tasks that it counts for
-    /// this node.
-    near: Vec<usize>,
+    /// For each rule in [`TaskGroup::affinities`], the number of the slot's older tasks that it
+    /// counts for this node.
+    affinities: Vec<usize>,
 }
 
-impl Kind {
+impl TaskGroup {
     pub(super) fn new(store: &Store, task: &Task, loads: &Loads) -> Self {
         let placement = task.spec.placement.clone().unwrap_or_default();
         let own = store.service(task.service).map(|service| service.spec.name.clone());
-        let near = placement.affinities.iter().map(|affinity| {
+        let affinities = placement.affinities.iter().map(|affinity| {
             let topology = affinity.topology.parse::<Subject>().ok();
             let target = store.service_by_name(&affinity.service).map(|service| service.id);
-            let mut near = Near {
+            let mut affinities = AffinityRule {
                 service: affinity.service.clone(),
                 topology,
                 text: affinity.topology.clone(),
@@ -107,40 +107,40 @@ impl Kind {
                 counts: BTreeMap::new(),
             };
             for load in loads.iter() {
-                let count = target.map_or(0, |target| load.of_service(target));
-                if let Some(value) = near.value(&load.node).filter(|_| count > 0) {
-                    *near.counts.entry(value).or_default() += count;
+                let count = target.map_or(0, |target| load.service_task_count(target));
+                if let Some(value) = affinities.value(&load.node).filter(|_| count > 0) {
+                    *affinities.counts.entry(value).or_default() += count;
                 }
             }
-            near
+            affinities
         });
-        let going = going(store, task.service);
+        let departing = departing_counts(store, task.service);
         let levels = spread::levels(&placement.spread);
         Self {
             service: task.service,
             spec_version: task.spec_version,
             spec: Arc::clone(&task.spec),
             ports: task.ports.clone(),
-            rules: Rules::of(&task.spec),
+            rules: PlacementRules::from_spec(&task.spec),
             max_per_node: match placement.max_replicas_per_node {
                 0 => None,
                 bound => Some(bound),
             },
             volumes: placed_volumes(store, task, loads),
-            has_own_volumes: has_own_volumes(&task.spec),
-            companions: companions(store, task),
-            sharers: colocation::of(store, task.service, loads),
-            near: near.collect(),
+            has_templated_volumes: has_templated_volumes(&task.spec),
+            providers: companions(store, task),
+            colocated: colocation::for_service(store, task.service, loads),
+            affinities: affinities.collect(),
             packs: placement.strategy() == PlacementStrategy::Pack,
-            groups: Groups::of(levels, loads, |load| staying(load, task.service, &going)),
-            going,
+            groups: Groups::new(levels, loads, |load| staying(load, task.service, &departing)),
+            departing,
             tree: None,
             by_slot: None,
             refusal: None,
         }
     }
 
-    pub(super) fn is_of(&self, task: &Task) -> bool {
+    pub(super) fn contains(&self, task: &Task) -> bool {
         self.service == task.service
             && self.spec_version == task.spec_version
             && (Arc::ptr_eq(&self.spec, &task.spec) || self.spec == task.spec)
@@ -156,22 +156,23 @@ impl Kind {
         loads: &Loads,
         now: SystemTime,
     ) -> Result<usize, Unschedulable> {
-        if self.has_own_volumes {
+        if self.has_templated_volumes {
             self.volumes = placed_volumes(store, task, loads);
         }
-        let has_companions = !self.companions.is_empty();
+        let has_companions = !self.providers.is_empty();
         if has_companions {
-            self.companions = companions(store, task);
+            self.providers = companions(store, task);
         }
-        self.sharers.iter_mut().for_each(|one| one.look(store, placed, task.slot));
-        if let Some(node) = task.only_node {
-            return self.only(store, task, loads.index_of(node), loads);
+        self.colocated.iter_mut().for_each(|one| one.locate_task(store, placed, task.slot));
+        if let Some(node) = task.pinned_node {
+            return self.check_pinned_node(store, task, loads.index_of(node), loads);
         }
-        if let Some(index) = self.home(store, task, loads, now) {
+        if let Some(index) = self.storage_node(store, task, loads, now) {
             return Ok(index);
         }
         // A held task may inherit resources from its slot, so it cannot use the shared ranking.
-        let is_like_others = !self.has_own_volumes && !has_companions && self.sharers.is_empty();
+        let is_like_others =
+            !self.has_templated_volumes && !has_companions && self.colocated.is_empty();
         if task.desired < TaskState::Running || !is_like_others {
             return self.scan(store, task, loads, now);
         }
@@ -182,12 +183,13 @@ impl Kind {
             Some(tree) => tree,
             None => {
                 let fit = loads.iter().enumerate();
-                let fit = fit.filter(|(_, load)| filter::refusal(self, task, load, None).is_none());
+                let fit =
+                    fit.filter(|(_, load)| filter::rejection(self, task, load, None).is_none());
                 let ranked = fit.map(|(index, load)| (self.rank(load, now), index)).collect();
                 Tree::new(&self.groups, ranked, loads)
             }
         };
-        let refused = |index: usize| filter::refusal(self, task, loads.at(index), None).is_some();
+        let refused = |index: usize| filter::rejection(self, task, loads.at(index), None).is_some();
         let found = tree.take(&refused, &|index| self.rank(loads.at(index), now));
         self.tree = Some(tree);
         match found {
@@ -202,7 +204,7 @@ impl Kind {
     /// Returns the node that has a predecessor's writable layer and anonymous volumes, if the task
     /// can run there. Skips a node that the slot was moved or preempted from, and a node that keeps
     /// rejecting the task unless it has anonymous volumes.
-    fn home(
+    fn storage_node(
         &mut self,
         store: &Store,
         task: &Task,
@@ -216,16 +218,17 @@ impl Kind {
             // Never abandon anonymous volumes because of changed preferences or a rejection: any
             // local user can cause a rejection by binding a port.
             let may_leave = !last.status.has_anonymous_volumes;
-            let is_placed_anew = may_leave && last.spec.placement != task.spec.placement;
-            if last.moving || last.preempted || is_placed_anew {
+            let placement_changed = may_leave && last.spec.placement != task.spec.placement;
+            if last.moving || last.preempted || placement_changed {
                 return None;
             }
             let index = loads.index_of(last.node?)?;
             let load = loads.at(index);
-            let refuses =
-                may_leave && was_refused && load.fails((self.service, self.spec_version), now);
+            let refuses = may_leave
+                && was_refused
+                && load.keeps_failing((self.service, self.spec_version), now);
             let handed_over = self.handed_over(store, task, load.node.id);
-            let fits = filter::refusal(self, task, load, handed_over.as_ref()).is_none();
+            let fits = filter::rejection(self, task, load, handed_over.as_ref()).is_none();
             (fits && !refuses).then_some(index)
         })
     }
@@ -233,19 +236,19 @@ impl Kind {
     /// Returns a waiting reason if the node with the slot's anonymous volumes is unschedulable. The
     /// task waits rather than lose its data, because the condition is temporary and any container
     /// can fill a disk.
-    pub(super) fn waits_for_home(&self, store: &Store, task: &Task) -> Option<String> {
+    pub(super) fn waits_for_storage_node(&self, store: &Store, task: &Task) -> Option<String> {
         let last = store.task(task.predecessors.first()?.task)?;
         let node = store.node(last.node?)?;
-        let (name, trouble) = (&node.spec.name, node.condition()?);
+        let (name, condition) = (&node.spec.name, node.condition()?);
         let is_bound = last.status.has_anonymous_volumes && !last.moving && !last.preempted;
         let is_in_service = node.status.state() == NodeState::Ready
             && node.spec.availability() == NodeAvailability::Active;
-        let may_stay = task.only_node.is_none() && self.rules.broken(node).is_none();
+        let may_stay = task.pinned_node.is_none() && self.rules.violation(node).is_none();
         (is_bound && is_in_service && may_stay)
-            .then(|| format!("its volumes are on {name}, which is unschedulable ({trouble})"))
+            .then(|| format!("its volumes are on {name}, which is unschedulable ({condition})"))
     }
 
-    fn only(
+    fn check_pinned_node(
         &mut self,
         store: &Store,
         task: &Task,
@@ -257,7 +260,7 @@ impl Kind {
         };
         let load = loads.at(index);
         let handed_over = self.handed_over(store, task, load.node.id);
-        match filter::refusal(self, task, load, handed_over.as_ref()) {
+        match filter::rejection(self, task, load, handed_over.as_ref()) {
             None => Ok(index),
             Some(refusal) => Err(Unschedulable::Filtered(BTreeMap::from([(refusal, 1)]))),
         }
@@ -271,11 +274,11 @@ impl Kind {
         loads: &Loads,
         now: SystemTime,
     ) -> Result<usize, Unschedulable> {
-        let mut refusals: BTreeMap<Refusal, usize> = BTreeMap::new();
+        let mut refusals: BTreeMap<Rejection, usize> = BTreeMap::new();
         let mut best: Option<((Vec<usize>, Rank), usize)> = None;
         for (index, load) in loads.iter().enumerate() {
             let handed_over = self.handed_over(store, task, load.node.id);
-            if let Some(refusal) = filter::refusal(self, task, load, handed_over.as_ref()) {
+            if let Some(refusal) = filter::rejection(self, task, load, handed_over.as_ref()) {
                 *refusals.entry(refusal).or_default() += 1;
                 continue;
             }
@@ -291,35 +294,41 @@ impl Kind {
     }
 
     fn rank(&self, load: &NodeLoad, now: SystemTime) -> Rank {
-        let unsteady = unsteady_until(&load.node, now).is_some();
-        let fails = load.fails((self.service, self.spec_version), now);
-        let unmet = self.near.iter().filter(|near| near.preferred && !near.is_met(load, 0));
-        let is_tight =
-            !self.sharers.is_empty() && !colocation::have_room(&self.sharers, &self.spec, load);
+        let is_flapping = flapping_until(&load.node, now).is_some();
+        let fails = load.keeps_failing((self.service, self.spec_version), now);
+        let unmet = self
+            .affinities
+            .iter()
+            .filter(|affinities| affinities.preferred && !affinities.is_met(load, 0));
+        let is_tight = !self.colocated.is_empty()
+            && !colocation::have_capacity(&self.colocated, &self.spec, load);
         let unmet = unmet.count()
-            + self.sharers.iter().filter(|one| !one.fits(load)).count()
+            + self.colocated.iter().filter(|one| !one.fits(load)).count()
             + usize::from(is_tight);
-        let going = self.going.get(&load.node.id).copied().unwrap_or(0);
-        let staying = staying(load, self.service, &self.going);
+        let departing = self.departing.get(&load.node.id).copied().unwrap_or(0);
+        let staying = staying(load, self.service, &self.departing);
         let (first, second) = match self.packs {
-            false => (staying as u64, load.tasks.saturating_sub(going) as u64),
+            false => (staying as u64, load.tasks.saturating_sub(departing) as u64),
             true => (u64::MAX - load.fullness(), u64::MAX - load.tasks as u64),
         };
-        (unsteady, fails, unmet, first, second, load.node.id)
+        (is_flapping, fails, unmet, first, second, load.node.id)
     }
 
     pub(super) fn affinity_refusal(
         &self,
         load: &NodeLoad,
         handed_over: Option<&HandedOver>,
-    ) -> Option<Refusal> {
-        let own = |place: usize| handed_over.map_or(0, |handed_over| handed_over.near[place]);
-        let mut required = self.near.iter().enumerate().filter(|(_, near)| !near.preferred);
-        let (_, near) = required.find(|(place, near)| !near.is_met(load, own(*place)))?;
-        let (service, topology) = (near.service.clone(), near.text.clone());
-        Some(match near.anti {
-            true => Refusal::AntiAffinity { service, topology },
-            false => Refusal::Affinity { service, topology },
+    ) -> Option<Rejection> {
+        let own =
+            |position: usize| handed_over.map_or(0, |handed_over| handed_over.affinities[position]);
+        let mut required =
+            self.affinities.iter().enumerate().filter(|(_, affinities)| !affinities.preferred);
+        let (_, affinities) =
+            required.find(|(position, affinities)| !affinities.is_met(load, own(*position)))?;
+        let (service, topology) = (affinities.service.clone(), affinities.text.clone());
+        Some(match affinities.anti {
+            true => Rejection::AntiAffinity { service, topology },
+            false => Rejection::Affinity { service, topology },
         })
     }
 
@@ -348,36 +357,38 @@ impl Kind {
         if of_slot.is_empty() {
             return None;
         }
-        let value = |near: &Near, node| near.value(store.node(node)?);
-        let near = self.near.iter().map(|near| match (near.is_own, value(near, node)) {
-            (true, Some(here)) => {
-                let nodes = of_slot.iter().filter_map(|older| older.node);
-                nodes.filter(|node| value(near, *node).as_ref() == Some(&here)).count()
+        let value = |affinities: &AffinityRule, node| affinities.value(store.node(node)?);
+        let affinities = self.affinities.iter().map(|affinities| {
+            match (affinities.is_own, value(affinities, node)) {
+                (true, Some(here)) => {
+                    let nodes = of_slot.iter().filter_map(|older| older.node);
+                    nodes.filter(|node| value(affinities, *node).as_ref() == Some(&here)).count()
+                }
+                _ => 0,
             }
-            _ => 0,
         });
-        let near = near.collect();
+        let affinities = affinities.collect();
         let here = of_slot.into_iter().filter(|older| older.node == Some(node));
         let older: Vec<Arc<Task>> = here.cloned().collect();
         let amounts = older.iter().fold(Amounts::default(), |amounts, older| {
             amounts.plus(Amounts::reserved(&older.spec))
         });
-        Some(HandedOver { older, amounts, near })
+        Some(HandedOver { older, amounts, affinities })
     }
 
     /// Records that a task of this group was assigned to the node.
     pub(super) fn placed(&mut self, load: &NodeLoad) {
         self.groups.add(load, 1);
-        for near in self.near.iter_mut().filter(|near| near.is_own) {
-            if let Some(value) = near.value(&load.node) {
-                *near.counts.entry(value).or_default() += 1;
+        for affinities in self.affinities.iter_mut().filter(|affinities| affinities.is_own) {
+            if let Some(value) = affinities.value(&load.node) {
+                *affinities.counts.entry(value).or_default() += 1;
             }
         }
     }
 
-    fn explain(&self, refusals: BTreeMap<Refusal, usize>, loads: &Loads) -> Unschedulable {
+    fn explain(&self, refusals: BTreeMap<Rejection, usize>, loads: &Loads) -> Unschedulable {
         let lacking = refusals.keys().find_map(|refusal| match refusal {
-            Refusal::Volume(name) => Some(name.clone()),
+            Rejection::Volume(name) => Some(name.clone()),
             _ => None,
         });
         let Some(name) = lacking else { return Unschedulable::Filtered(refusals) };
@@ -391,27 +402,27 @@ impl Kind {
 
 /// Counts the service's tasks per node that are stopping or being replaced. They still hold
 /// resources but do not count toward spreading.
-fn going(store: &Store, service: ServiceId) -> BTreeMap<NodeId, usize> {
+fn departing_counts(store: &Store, service: ServiceId) -> BTreeMap<NodeId, usize> {
     let slot = |task: &Task| (task.slot, task.job_iteration);
     let mut newest = BTreeMap::new();
     for task in store.service_tasks(service).filter(|task| task.is_live()) {
         let newest = newest.entry(slot(task)).or_insert_with(|| task.order());
         *newest = (*newest).max(task.order());
     }
-    let mut going = BTreeMap::new();
+    let mut departing = BTreeMap::new();
     for task in store.service_tasks(service).filter(|task| task.holds_resources()) {
         let stays = task.is_live() && newest.get(&slot(task)) == Some(&task.order());
         if let Some(node) = task.node.filter(|_| !stays) {
-            *going.entry(node).or_default() += 1;
+            *departing.entry(node).or_default() += 1;
         }
     }
-    going
+    departing
 }
 
 /// Returns the number of the service's tasks that will remain on the node.
-fn staying(load: &NodeLoad, service: ServiceId, going: &BTreeMap<NodeId, usize>) -> usize {
-    let going = going.get(&load.node.id).copied().unwrap_or(0);
-    load.of_service(service).saturating_sub(going)
+fn staying(load: &NodeLoad, service: ServiceId, departing: &BTreeMap<NodeId, usize>) -> usize {
+    let departing = departing.get(&load.node.id).copied().unwrap_or(0);
+    load.service_task_count(service).saturating_sub(departing)
 }
 
 /// A named volume and the nodes that have it.
@@ -447,11 +458,11 @@ fn companions(store: &Store, task: &Task) -> Vec<(String, Option<Arc<Task>>)> {
     of.map(|(service, other)| (service.to_owned(), other.cloned())).collect()
 }
 
-impl Near {
+impl AffinityRule {
     fn value(&self, node: &Node) -> Option<String> {
         match &self.topology {
             None => Some(node.id.to_string()),
-            Some(subject) => subject.of(node),
+            Some(subject) => subject.value(node),
         }
     }
 
@@ -469,7 +480,7 @@ impl Near {
     }
 }
 
-fn explain(refusals: &BTreeMap<Refusal, usize>) -> String {
+fn explain(refusals: &BTreeMap<Rejection, usize>) -> String {
     if refusals.is_empty() {
         return "no suitable node (the cluster has none)".to_owned();
     }

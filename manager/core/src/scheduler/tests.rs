@@ -49,7 +49,7 @@ fn label(node: &mut Node, name: &str, value: &str) {
 }
 
 /// Returns the node number of each task in ID order, or 0 if it is unscheduled.
-fn places(cluster: &Cluster, service: &Service) -> Vec<u128> {
+fn task_nodes(cluster: &Cluster, service: &Service) -> Vec<u128> {
     let tasks = cluster.store.service_tasks(service.id);
     tasks.map(|task| task.node.map_or(0, |node| node.bits())).collect()
 }
@@ -192,7 +192,7 @@ fn tasks_of_a_service_spread_over_the_nodes() {
         cluster.put(pending(task(number, &web, 1)));
     }
     schedule(&mut cluster);
-    assert_eq!(places(&cluster, &web), [1, 2, 3, 1, 2, 3]);
+    assert_eq!(task_nodes(&cluster, &web), [1, 2, 3, 1, 2, 3]);
 }
 
 #[test]
@@ -217,7 +217,7 @@ fn ties_go_to_least_loaded_node() {
         cluster.put(pending(task(number, &web, 1)));
     }
     schedule(&mut cluster);
-    assert_eq!(places(&cluster, &web), [3, 2, 1, 3]);
+    assert_eq!(task_nodes(&cluster, &web), [3, 2, 1, 3]);
 }
 
 fn host_port_of(published: u32, protocol: PortProtocol) -> PortSpec {
@@ -240,12 +240,12 @@ fn host_port_is_exclusive_per_node() {
         cluster.put(Task { ports, ..pending(task(number, &web, 1)) });
     }
     schedule(&mut cluster);
-    assert_eq!(places(&cluster, &web), [1, 2, 0, 1]);
+    assert_eq!(task_nodes(&cluster, &web), [1, 2, 0, 1]);
     let reason = "no suitable node (2 have the host port in use)";
     assert_eq!(cluster.task(3).status.error, reason);
     cluster.report(TaskId::from_bits(2), TaskState::Failed);
     schedule(&mut cluster);
-    assert_eq!(places(&cluster, &web), [1, 2, 2, 1]);
+    assert_eq!(task_nodes(&cluster, &web), [1, 2, 2, 1]);
 }
 
 #[test]
@@ -258,7 +258,7 @@ fn dynamic_host_ports_do_not_conflict() {
         cluster.put(Task { ports, ..pending(task(number, &web, 1)) });
     }
     schedule(&mut cluster);
-    assert_eq!(places(&cluster, &web), [1, 1]);
+    assert_eq!(task_nodes(&cluster, &web), [1, 1]);
 }
 
 #[test]
@@ -276,10 +276,10 @@ fn fixed_host_port_avoids_node_assigned_port() {
         cluster.put(Task { ports, ..pending(task(number, &api, number as u64)) });
     }
     schedule(&mut cluster);
-    assert_eq!(places(&cluster, &api), [2, 0]);
+    assert_eq!(task_nodes(&cluster, &api), [2, 0]);
     cluster.report(TaskId::from_bits(1), TaskState::Complete);
     schedule(&mut cluster);
-    assert_eq!(places(&cluster, &api), [2, 1]);
+    assert_eq!(task_nodes(&cluster, &api), [2, 1]);
 }
 
 #[test]
@@ -294,13 +294,13 @@ fn task_is_not_scheduled_before_its_delay() {
         cluster.put(Task { not_before, ..pending(task(number, &web, 1)) });
     }
     assert_eq!(schedule(&mut cluster), Some(first));
-    assert_eq!(places(&cluster, &web), [0, 0]);
+    assert_eq!(task_nodes(&cluster, &web), [0, 0]);
     cluster.now = first;
     assert_eq!(schedule(&mut cluster), Some(second));
-    assert_eq!(places(&cluster, &web), [0, 1]);
+    assert_eq!(task_nodes(&cluster, &web), [0, 1]);
     cluster.now = second;
     assert_eq!(schedule(&mut cluster), None);
-    assert_eq!(places(&cluster, &web), [1, 1]);
+    assert_eq!(task_nodes(&cluster, &web), [1, 1]);
 }
 
 /// Returns the node's unreserved CPU and memory.
@@ -358,35 +358,35 @@ fn never_overcommits_or_leaves_fitting_task_pending() {
 fn flapping_node_is_last_resort() {
     let mut cluster = Cluster::default();
     let web = service(1, "web", 2);
-    let mut unsteady = node(1);
-    unsteady.status.losses = 3;
-    unsteady.status.changed_at = Some(timestamp(cluster.now));
-    cluster.put(unsteady);
+    let mut flapping = node(1);
+    flapping.status.recent_down_count = 3;
+    flapping.status.changed_at = Some(timestamp(cluster.now));
+    cluster.put(flapping);
     cluster.put(node(2));
     cluster.put(web.clone());
     for number in 1..=2 {
         cluster.put(pending(task(number, &web, number as u64)));
     }
     schedule(&mut cluster);
-    assert_eq!(places(&cluster, &web), [2, 2]);
+    assert_eq!(task_nodes(&cluster, &web), [2, 2]);
     let mut alone = node(2);
     alone.spec.set_availability(NodeAvailability::Pause);
     cluster.put(alone);
     cluster.put(pending(task(3, &web, 3)));
     schedule(&mut cluster);
-    assert_eq!(places(&cluster, &web), [2, 2, 1]);
+    assert_eq!(task_nodes(&cluster, &web), [2, 2, 1]);
 }
 
 /// Creates a pending task whose predecessor is `earlier`.
 fn after(number: u128, service: &Service, earlier: &Task) -> Task {
-    let predecessor = Predecessor { task: earlier.id, same_spec: true, beside: false };
+    let predecessor = Predecessor { task: earlier.id, same_spec: true, start_first: false };
     Task { predecessors: vec![predecessor], ..pending(task(number, service, earlier.slot.0)) }
 }
 
 #[test]
 fn replacement_prefers_node_with_its_storage() {
     let web = service(1, "web", 1);
-    let place = |change: &dyn Fn(&mut Cluster, &mut Task, &mut Task)| {
+    let node_after = |change: &dyn Fn(&mut Cluster, &mut Task, &mut Task)| {
         let mut cluster = Cluster::default();
         (1..=3).for_each(|number| drop(cluster.put(node(number))));
         let mut failed = placed(task(1, &web, 1), 2, TaskState::Failed);
@@ -401,19 +401,27 @@ fn replacement_prefers_node_with_its_storage() {
         schedule(&mut cluster);
         cluster.task(2).node.map(|node| node.bits())
     };
-    assert_eq!(place(&|_, _, _| {}), Some(2));
-    assert_ne!(place(&|_, _, next| next.predecessors.clear()), Some(2));
+    assert_eq!(node_after(&|_, _, _| {}), Some(2));
+    assert_ne!(node_after(&|_, _, next| next.predecessors.clear()), Some(2));
     let down = |cluster: &mut Cluster, _: &mut Task, _: &mut Task| {
         let mut away = node(2);
         away.status.set_state(NodeState::Down);
         cluster.put(away);
     };
-    assert_ne!(place(&down), Some(2), "the node is down");
-    assert_ne!(place(&|_, _, next| reserve(next, 5_000_000_000, 0)), Some(2), "the node lacks capacity");
-    assert_ne!(place(&|_, failed, _| failed.moving = true), Some(2), "the task is being moved");
+    assert_ne!(node_after(&down), Some(2), "the node is down");
+    assert_ne!(
+        node_after(&|_, _, next| reserve(next, 5_000_000_000, 0)),
+        Some(2),
+        "the node lacks capacity"
+    );
+    assert_ne!(
+        node_after(&|_, failed, _| failed.moving = true),
+        Some(2),
+        "the task is being moved"
+    );
     for has_volumes in [false, true] {
         let with_full_disk = |availability| {
-            place(&|cluster, failed, _| {
+            node_after(&|cluster, failed, _| {
                 let mut full = node(2);
                 full.status.unschedulable_reason =
                     Some(shoal_proto::v1::NodeCondition::DiskFull.with_message(""));
@@ -424,7 +432,7 @@ fn replacement_prefers_node_with_its_storage() {
         };
         assert_eq!(with_full_disk(NodeAvailability::Active).is_none(), has_volumes);
         assert!(with_full_disk(NodeAvailability::Pause).is_some());
-        let with_a_further_rule = place(&|_, failed, next| {
+        let with_a_further_rule = node_after(&|_, failed, next| {
             failed.status.has_anonymous_volumes = has_volumes;
             std::sync::Arc::make_mut(&mut next.spec)
                 .placement

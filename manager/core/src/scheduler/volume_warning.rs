@@ -3,7 +3,8 @@
 use super::node_usage::{NodeLoad, volumes};
 use crate::store::{Store, Task};
 
-/// Returns a warning if `task` starts with empty volumes on `target` because its data is on another node.
+/// Returns a warning if `task` starts with empty volumes on `target` because its data is on another
+/// node.
 pub(super) fn for_placement(store: &Store, task: &Task, target: &NodeLoad) -> Option<String> {
     let predecessors = task.predecessors.iter().filter_map(|earlier| store.task(earlier.task));
     let predecessors: Vec<_> = predecessors.filter(|earlier| earlier.had_container()).collect();

@@ -49,16 +49,16 @@ pub enum Change {
         /// The node ID.
         node: NodeId,
         /// The new observed state.
-        seen: Seen,
+        seen: Observation,
     },
     /// Appends a node event to the history without changing any object. The entry is numbered on
     /// commit.
-    Tell(Box<HistoryEntry>),
+    RecordEvent(Box<HistoryEntry>),
 }
 
 /// A part of a node's observed state.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Seen {
+pub enum Observation {
     /// The host description reported by the agent.
     Description(Box<NodeDescription>),
     /// Only the volume list of the description.
@@ -74,7 +74,7 @@ impl Change {
         match self {
             Self::Put { object, .. } => Some(object.key()),
             Self::Delete { key, .. } => Some(*key),
-            Self::Expect { .. } | Self::Tell(_) => None,
+            Self::Expect { .. } | Self::RecordEvent(_) => None,
             Self::Report { task, .. } => Some(Key::Task(*task)),
             Self::Observe { node, .. } => Some(Key::Node(*node)),
         }
@@ -219,13 +219,13 @@ impl Changes {
     }
 
     /// Records an update to a node's observed state.
-    pub fn observe(&mut self, node: NodeId, seen: Seen) {
+    pub fn observe(&mut self, node: NodeId, seen: Observation) {
         self.list.push(Change::Observe { node, seen });
     }
 
     /// Records an event in the history without changing any object.
-    pub fn tell(&mut self, entry: HistoryEntry) {
-        self.list.push(Change::Tell(Box::new(entry)));
+    pub fn record_event(&mut self, entry: HistoryEntry) {
+        self.list.push(Change::RecordEvent(Box::new(entry)));
     }
 
     /// Adds a precondition that `object` is unchanged.

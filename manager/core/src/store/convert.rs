@@ -6,10 +6,10 @@ use std::sync::Arc;
 use shoal_proto::v1;
 use shoal_proto::{IdError, StackId};
 
-use super::change::{Change, Seen};
+use super::change::{Change, Observation};
 use super::object::{
-    Attachment, Cluster, Companion, Container, Meta, Network, Node, Payload, Predecessor, Revision,
-    RevisionId, Service, Slot, Stack, Task, Vip,
+    Attachment, Cluster, ColocatedTask, Container, Meta, Network, Node, Payload, Predecessor,
+    Revision, RevisionId, Service, Slot, Stack, Task, Vip,
 };
 
 /// Error returned when a message is not a valid object or change.
@@ -130,7 +130,7 @@ impl From<&Service> for v1::Service {
             last_spec_version: service.last_spec_version,
             update: Some(service.update.clone()),
             job: Some(service.job.clone()),
-            login_id: text_of(&service.login),
+            registry_auth_id: text_of(&service.registry_auth),
         }
     }
 }
@@ -155,7 +155,7 @@ impl TryFrom<v1::Service> for Service {
             last_spec_version: service.last_spec_version,
             update: service.update.unwrap_or_default(),
             job: service.job.unwrap_or_default(),
-            login: optional(&service.login_id, |text| Ok(text.parse()?))?,
+            registry_auth: optional(&service.registry_auth_id, |text| Ok(text.parse()?))?,
         })
     }
 }
@@ -248,34 +248,38 @@ impl From<&Task> for v1::Task {
             stop_reason: task.stop_reason.clone(),
             preempted: task.preempted,
             volume_warning: task.volume_warning.clone(),
-            only_node_id: text_of(&task.only_node),
+            pinned_node_id: text_of(&task.pinned_node),
             job_iteration: task.job_iteration,
             moving: task.moving,
             predecessors: task.predecessors.iter().map(Into::into).collect(),
-            spent: task.spent,
+            storage_superseded: task.storage_superseded,
             dormant: task.dormant,
-            companions: task.companions.iter().map(Into::into).collect(),
+            colocated_tasks: task.colocated_tasks.iter().map(Into::into).collect(),
         }
     }
 }
 
-impl From<&Companion> for v1::Companion {
-    fn from(one: &Companion) -> Self {
+impl From<&ColocatedTask> for v1::ColocatedTask {
+    fn from(one: &ColocatedTask) -> Self {
         Self { service: one.service.clone(), task_id: one.task.to_string(), slot: one.slot.0 }
     }
 }
 
-impl TryFrom<v1::Companion> for Companion {
+impl TryFrom<v1::ColocatedTask> for ColocatedTask {
     type Error = ConvertError;
 
-    fn try_from(one: v1::Companion) -> Result<Self, ConvertError> {
+    fn try_from(one: v1::ColocatedTask) -> Result<Self, ConvertError> {
         Ok(Self { service: one.service, task: one.task_id.parse()?, slot: Slot(one.slot) })
     }
 }
 
 impl From<&Predecessor> for v1::Predecessor {
     fn from(one: &Predecessor) -> Self {
-        Self { task_id: one.task.to_string(), same_spec: one.same_spec, beside: one.beside }
+        Self {
+            task_id: one.task.to_string(),
+            same_spec: one.same_spec,
+            start_first: one.start_first,
+        }
     }
 }
 
@@ -283,7 +287,11 @@ impl TryFrom<v1::Predecessor> for Predecessor {
     type Error = ConvertError;
 
     fn try_from(one: v1::Predecessor) -> Result<Self, ConvertError> {
-        Ok(Self { task: one.task_id.parse()?, same_spec: one.same_spec, beside: one.beside })
+        Ok(Self {
+            task: one.task_id.parse()?,
+            same_spec: one.same_spec,
+            start_first: one.start_first,
+        })
     }
 }
 
@@ -315,7 +323,7 @@ impl TryFrom<v1::Task> for Task {
             stop_reason: task.stop_reason,
             preempted: task.preempted,
             volume_warning: task.volume_warning,
-            only_node: optional(&task.only_node_id, |text| Ok(text.parse()?))?,
+            pinned_node: optional(&task.pinned_node_id, |text| Ok(text.parse()?))?,
             job_iteration: task.job_iteration,
             moving: task.moving,
             predecessors: task
@@ -323,10 +331,10 @@ impl TryFrom<v1::Task> for Task {
                 .into_iter()
                 .map(TryInto::try_into)
                 .collect::<Result<_, ConvertError>>()?,
-            spent: task.spent,
+            storage_superseded: task.storage_superseded,
             dormant: task.dormant,
-            companions: task
-                .companions
+            colocated_tasks: task
+                .colocated_tasks
                 .into_iter()
                 .map(TryInto::try_into)
                 .collect::<Result<_, ConvertError>>()?,
@@ -476,15 +484,17 @@ impl From<&Change> for v1::Change {
             Change::Observe { node, seen } => {
                 use v1::node_report::Seen as Wired;
                 let seen = match seen {
-                    Seen::Description(description) => Wired::Description((**description).clone()),
-                    Seen::Status(status) => Wired::Status(status.clone()),
-                    Seen::Volumes(names) => {
+                    Observation::Description(description) => {
+                        Wired::Description((**description).clone())
+                    }
+                    Observation::Status(status) => Wired::Status(status.clone()),
+                    Observation::Volumes(names) => {
                         Wired::Volumes(v1::NamedVolumes { names: names.clone() })
                     }
                 };
                 (0, Wire::Node(v1::NodeReport { node_id: node.to_string(), seen: Some(seen) }))
             }
-            Change::Tell(entry) => (0, Wire::Told((**entry).clone())),
+            Change::RecordEvent(entry) => (0, Wire::Event((**entry).clone())),
         };
         Self { expected_version, change: Some(change) }
     }
@@ -504,13 +514,15 @@ impl TryFrom<v1::Change> for Change {
                 task: report.task_id.parse()?,
                 status: report.status.unwrap_or_default(),
             },
-            Wire::Told(entry) => Self::Tell(Box::new(entry)),
+            Wire::Event(entry) => Self::RecordEvent(Box::new(entry)),
             Wire::Node(report) => {
                 use v1::node_report::Seen as Wired;
                 let seen = match report.seen.ok_or(ConvertError::Unknown { what: "report" })? {
-                    Wired::Description(description) => Seen::Description(Box::new(description)),
-                    Wired::Status(status) => Seen::Status(status),
-                    Wired::Volumes(volumes) => Seen::Volumes(volumes.names),
+                    Wired::Description(description) => {
+                        Observation::Description(Box::new(description))
+                    }
+                    Wired::Status(status) => Observation::Status(status),
+                    Wired::Volumes(volumes) => Observation::Volumes(volumes.names),
                 };
                 Self::Observe { node: report.node_id.parse()?, seen }
             }

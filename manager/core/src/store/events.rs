@@ -2,7 +2,7 @@
 //! included in snapshots, but no decision depends on it.
 //!
 //! Events are kept for one hour, and the latest user changes are kept longer. Each category is
-//! capped at [`MOST`] entries, because every manager holds the history in memory.
+//! capped at [`MAX_ENTRIES`] entries, because every manager holds the history in memory.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -19,22 +19,22 @@ use super::change::Event;
 use super::kind::Object;
 use super::object::{Network, Node, Payload, Service, Stack, Task};
 use super::{ServiceMode, Store};
-use crate::dispatch::status_validation::cut;
+use crate::dispatch::status_validation::truncate;
 use crate::payload;
 
 /// Retention period for events.
-const KEPT: Duration = Duration::from_secs(3600);
+const RETENTION: Duration = Duration::from_secs(3600);
 /// Maximum number of entries in each category.
-const MOST: usize = 50_000;
+const MAX_ENTRIES: usize = 50_000;
 /// Number of user changes that are kept regardless of age.
-const LEAST: usize = 1000;
+const MIN_USER_ENTRIES: usize = 1000;
 
 /// Event kind of the image events that nodes report.
 const IMAGE: &str = "image";
 
 /// Maximum length of an attribute value in bytes. Kept small because there can be tens of thousands
 /// of entries.
-const LONGEST: usize = 256;
+const MAX_VALUE_LEN: usize = 256;
 
 /// The time and author of a proposal.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -48,7 +48,7 @@ pub struct Origin {
 /// History entries by category, each in order of increasing number.
 #[derive(Debug, Clone, Default)]
 pub(super) struct History {
-    asked: Vector<Arc<HistoryEntry>>,
+    user: Vector<Arc<HistoryEntry>>,
     others: Vector<Arc<HistoryEntry>>,
     /// Image events from nodes. Stored separately so that a noisy node cannot evict other events.
     images: Vector<Arc<HistoryEntry>>,
@@ -60,12 +60,12 @@ impl History {
     /// in order.
     pub(super) fn push(&mut self, entry: HistoryEntry) {
         self.last = entry.number;
-        let line = match &entry.author {
-            Some(_) => &mut self.asked,
+        let queue = match &entry.author {
+            Some(_) => &mut self.user,
             None if entry.kind == IMAGE => &mut self.images,
             None => &mut self.others,
         };
-        line.push_back(Arc::new(entry));
+        queue.push_back(Arc::new(entry));
     }
 
     /// Numbers an entry and appends it.
@@ -73,17 +73,19 @@ impl History {
         self.push(HistoryEntry { number: self.last + 1, ..entry });
     }
 
-    fn forget(&mut self, now: &Timestamp) {
+    fn expire(&mut self, now: &Timestamp) {
         let now = system_time(now);
-        for (line, least) in
-            [(&mut self.asked, LEAST), (&mut self.others, 0), (&mut self.images, 0)]
+        for (queue, min_len) in
+            [(&mut self.user, MIN_USER_ENTRIES), (&mut self.others, 0), (&mut self.images, 0)]
         {
             let is_old = |entry: &Arc<HistoryEntry>| {
                 let time = entry.time.as_ref().map(system_time);
-                time.is_none_or(|time| now.duration_since(time).unwrap_or_default() > KEPT)
+                time.is_none_or(|time| now.duration_since(time).unwrap_or_default() > RETENTION)
             };
-            while line.len() > MOST || (line.len() > least && line.front().is_some_and(is_old)) {
-                line.pop_front();
+            while queue.len() > MAX_ENTRIES
+                || (queue.len() > min_len && queue.front().is_some_and(is_old))
+            {
+                queue.pop_front();
             }
         }
     }
@@ -91,13 +93,13 @@ impl History {
     /// Returns all entries after `number`, in order.
     fn after(&self, number: u64) -> Vec<Arc<HistoryEntry>> {
         let mut entries = Vec::new();
-        for line in [&self.asked, &self.others, &self.images] {
+        for queue in [&self.user, &self.others, &self.images] {
             let is_after = |entry: &Arc<HistoryEntry>| match entry.number > number {
                 true => Ordering::Greater,
                 false => Ordering::Less,
             };
-            let (Ok(first) | Err(first)) = line.binary_search_by(is_after);
-            entries.extend(line.skip(first));
+            let (Ok(first) | Err(first)) = queue.binary_search_by(is_after);
+            entries.extend(queue.skip(first));
         }
         entries.sort_by_key(|entry| entry.number);
         entries
@@ -112,16 +114,16 @@ impl Store {
     }
 
     /// Adds history entries for a commit's events and expires old entries.
-    pub fn remember(&mut self, origin: &Origin, events: &[Event]) {
+    pub fn record_history(&mut self, origin: &Origin, events: &[Event]) {
         for event in events {
-            let Some(Told(entry)) = tell(self, event) else { continue };
+            let Some(EntryBuilder(entry)) = describe_event(self, event) else { continue };
             self.history.add(HistoryEntry {
                 time: Some(origin.time),
                 author: origin.author.clone(),
                 ..entry
             });
         }
-        self.history.forget(&origin.time);
+        self.history.expire(&origin.time);
     }
 }
 
@@ -132,21 +134,21 @@ pub fn removed_image(
     image: &RemovedImage,
     time: Timestamp,
 ) -> impl Iterator<Item = HistoryEntry> {
-    let told = move |action: &str, name: &str| {
-        let (id, name) = (cut(&image.id, LONGEST), cut(name, LONGEST));
-        let Told(entry) = Told::new(IMAGE, action, id, name)
+    let builder = move |action: &str, name: &str| {
+        let (id, name) = (truncate(&image.id, MAX_VALUE_LEN), truncate(name, MAX_VALUE_LEN));
+        let EntryBuilder(entry) = EntryBuilder::new(IMAGE, action, id, name)
             .with("node", &node.spec.name)
-            .with("reason", cut(&image.reason, LONGEST));
+            .with("reason", truncate(&image.reason, MAX_VALUE_LEN));
         HistoryEntry { time: Some(time), ..entry }
     };
-    let untagged = image.untagged.iter().map(move |name| told("untag", name));
-    untagged.chain(image.deleted.then(|| told("delete", "")))
+    let untagged = image.untagged.iter().map(move |name| builder("untag", name));
+    untagged.chain(image.deleted.then(|| builder("delete", "")))
 }
 
 /// Builder for a history entry.
-struct Told(HistoryEntry);
+struct EntryBuilder(HistoryEntry);
 
-impl Told {
+impl EntryBuilder {
     fn new(kind: &str, action: &str, id: impl ToString, name: impl Into<String>) -> Self {
         Self(HistoryEntry {
             kind: kind.to_owned(),
@@ -159,7 +161,7 @@ impl Told {
 
     /// Adds an attribute unless its value is empty.
     fn with(mut self, name: &str, value: impl ToString) -> Self {
-        let value = cut(&value.to_string(), LONGEST);
+        let value = truncate(&value.to_string(), MAX_VALUE_LEN);
         if !value.is_empty() {
             self.0.attributes.push(HistoryAttribute { name: name.to_owned(), value });
         }
@@ -181,7 +183,7 @@ impl Told {
     }
 }
 
-fn tell(store: &Store, event: &Event) -> Option<Told> {
+fn describe_event(store: &Store, event: &Event) -> Option<EntryBuilder> {
     match event {
         Event::Put { old, new } => match (old, new) {
             (None, Object::Task(new)) => Some(task(store, "create", new)),
@@ -190,21 +192,21 @@ fn tell(store: &Store, event: &Event) -> Option<Told> {
             (old, Object::Node(new)) => node(node_of(old.as_ref()), new),
             (old, Object::Stack(new)) => stack(stack_of(old.as_ref()), new),
             (None, Object::Network(new)) => Some(network("create", new)),
-            (None, Object::Payload(new)) if payload::is_told(new.kind()) => {
+            (None, Object::Payload(new)) if payload::emits_events(new.kind()) => {
                 let action = if new.number == 1 { "create" } else { "update" };
-                Some(told_payload(action, new).with("version", new.number))
+                Some(payload_entry(action, new).with("version", new.number))
             }
             (Some(Object::Cluster(old)), Object::Cluster(new)) => cluster(&old.state, &new.state),
             _ => None,
         },
         Event::Deleted(object) => match object {
-            Object::Node(old) => Some(Told::new("node", "remove", old.id, &old.spec.name)),
+            Object::Node(old) => Some(EntryBuilder::new("node", "remove", old.id, &old.spec.name)),
             Object::Network(old) => Some(network("remove", old)),
             // Garbage collection of an old version is not reported.
-            Object::Payload(old) if payload::is_told(old.kind()) => store
+            Object::Payload(old) if payload::emits_events(old.kind()) => store
                 .newest_payload(old.kind(), &old.spec.name)
                 .is_none()
-                .then(|| told_payload("remove", old)),
+                .then(|| payload_entry("remove", old)),
             Object::Task(old) if !old.state().is_terminal() => Some(task(store, "destroy", old)),
             _ => None,
         },
@@ -232,39 +234,40 @@ fn stack_of(object: Option<&Object>) -> Option<&Stack> {
     }
 }
 
-fn task(store: &Store, action: &str, task: &Task) -> Told {
+fn task(store: &Store, action: &str, task: &Task) -> EntryBuilder {
     let node = task.node.and_then(|node| store.node(node));
     let name = format!("{}.{}", task.service_name, task.slot);
-    let told = Told::new("task", action, task.id, name).with("service", &task.service_name);
-    told.with("node", node.map_or("", |node| &node.spec.name))
+    let builder =
+        EntryBuilder::new("task", action, task.id, name).with("service", &task.service_name);
+    builder.with("node", node.map_or("", |node| &node.spec.name))
 }
 
-fn task_changed(store: &Store, old: &Task, new: &Task) -> Option<Told> {
+fn task_changed(store: &Store, old: &Task, new: &Task) -> Option<EntryBuilder> {
     let (before, now) = (old.state(), new.state());
     if now.is_terminal() && !before.is_terminal() {
-        let told = task(store, "die", new).with("state", now);
+        let builder = task(store, "die", new).with("state", now);
         // The attribute names match Docker's.
         let code = new.status.exit_code.map(|code| code.to_string()).unwrap_or_default();
         let reason = match new.status.error.as_str() {
             "" => &new.stop_reason,
             error => error,
         };
-        return Some(told.with("exitCode", code).with("error", reason));
+        return Some(builder.with("exitCode", code).with("error", reason));
     }
     if now == TaskState::Running && before < now {
         return Some(task(store, "start", new));
     }
     let health = new.status.health();
-    let is_told = now == TaskState::Running && health != old.status.health();
+    let is_reported = now == TaskState::Running && health != old.status.health();
     // The action format matches Docker's.
-    is_told.then(|| task(store, &format!("health_status: {health}"), new))
+    is_reported.then(|| task(store, &format!("health_status: {health}"), new))
 }
 
-fn service(old: Option<&Service>, new: &Service) -> Option<Told> {
-    let told = |action| Told::new("service", action, new.id, &new.spec.name);
-    let Some(old) = old else { return Some(told("create").with("image", image(new))) };
+fn service(old: Option<&Service>, new: &Service) -> Option<EntryBuilder> {
+    let builder = |action| EntryBuilder::new("service", action, new.id, &new.spec.name);
+    let Some(old) = old else { return Some(builder("create").with("image", image(new))) };
     if new.removing {
-        return (!old.removing).then(|| told("remove"));
+        return (!old.removing).then(|| builder("remove"));
     }
     let state = |service: &Service| match service.update.state() {
         UpdateState::None => String::new(),
@@ -273,7 +276,7 @@ fn service(old: Option<&Service>, new: &Service) -> Option<Told> {
     let is_same = old.spec == new.spec && old.update == new.update;
     let message = if old.update == new.update { "" } else { &new.update.message };
     (!is_same).then(|| {
-        told("update")
+        builder("update")
             .change("image", image(old), image(new))
             .change("replicas", replicas(old), replicas(new))
             .change("updatestate", state(old), state(new))
@@ -294,15 +297,15 @@ fn replicas(service: &Service) -> String {
     }
 }
 
-fn node(old: Option<&Node>, new: &Node) -> Option<Told> {
-    let told = |action| Told::new("node", action, new.id, &new.spec.name);
-    let Some(old) = old else { return Some(told("create").with("role", new.spec.role())) };
+fn node(old: Option<&Node>, new: &Node) -> Option<EntryBuilder> {
+    let builder = |action| EntryBuilder::new("node", action, new.id, &new.spec.name);
+    let Some(old) = old else { return Some(builder("create").with("role", new.spec.role())) };
     let labels = |node: &Node| {
         let labels: Vec<String> =
             node.spec.labels.iter().map(|(name, value)| format!("{name}={value}")).collect();
         labels.join(",")
     };
-    told("update")
+    builder("update")
         .change("state", old.status.state(), new.status.state())
         .change("availability", old.spec.availability(), new.spec.availability())
         .change("role", old.spec.role(), new.spec.role())
@@ -310,19 +313,19 @@ fn node(old: Option<&Node>, new: &Node) -> Option<Told> {
         .if_any()
 }
 
-fn stack(old: Option<&Stack>, new: &Stack) -> Option<Told> {
-    let told = |action| Told::new("stack", action, new.id, &new.spec.name);
+fn stack(old: Option<&Stack>, new: &Stack) -> Option<EntryBuilder> {
+    let builder = |action| EntryBuilder::new("stack", action, new.id, &new.spec.name);
     match old {
-        None => Some(told("create").with("source", &new.spec.source)),
-        Some(old) if new.removing => (!old.removing).then(|| told("remove")),
+        None => Some(builder("create").with("source", &new.spec.source)),
+        Some(old) if new.removing => (!old.removing).then(|| builder("remove")),
         Some(old) => (old.revision != new.revision).then(|| {
-            told("update").with("revision", new.revision).with("source", &new.spec.source)
+            builder("update").with("revision", new.revision).with("source", &new.spec.source)
         }),
     }
 }
 
 /// Reports which parts of the cluster state changed, without their values, which may be secret.
-fn cluster(old: &ClusterState, new: &ClusterState) -> Option<Told> {
+fn cluster(old: &ClusterState, new: &ClusterState) -> Option<EntryBuilder> {
     let root = |state: &ClusterState| state.root.as_ref().map(|root| root.cert_pem.clone());
     let parts = [
         ("settings", old.spec != new.spec),
@@ -332,16 +335,16 @@ fn cluster(old: &ClusterState, new: &ClusterState) -> Option<Told> {
         ("root", root(old) != root(new)),
     ];
     let changed: Vec<&str> =
-        parts.iter().filter(|(_, is_another)| *is_another).map(|(part, _)| *part).collect();
-    Told::new("cluster", "update", &new.id, "").with("changed", changed.join(", ")).if_any()
+        parts.iter().filter(|(_, differs)| *differs).map(|(part, _)| *part).collect();
+    EntryBuilder::new("cluster", "update", &new.id, "").with("changed", changed.join(", ")).if_any()
 }
 
-fn network(action: &str, network: &Network) -> Told {
-    Told::new("network", action, network.id, &network.spec.name)
+fn network(action: &str, network: &Network) -> EntryBuilder {
+    EntryBuilder::new("network", action, network.id, &network.spec.name)
 }
 
-fn told_payload(action: &str, payload: &Payload) -> Told {
-    Told::new(&payload.kind().to_string(), action, payload.id, &payload.spec.name)
+fn payload_entry(action: &str, payload: &Payload) -> EntryBuilder {
+    EntryBuilder::new(&payload.kind().to_string(), action, payload.id, &payload.spec.name)
 }
 
 #[cfg(test)]

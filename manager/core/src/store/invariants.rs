@@ -26,15 +26,21 @@ impl Store {
     }
 
     /// Indexes the claims and references of an object restored from a snapshot.
-    pub(super) fn note(&mut self, object: &Object) {
+    pub(super) fn index_object(&mut self, object: &Object) {
         let key = object.key();
-        unique_keys::of(object).into_iter().for_each(|claim| self.claims.insert(claim, key));
-        reference::of(object).into_iter().for_each(|used| self.used_by.insert(used, key));
+        unique_keys::for_object(object)
+            .into_iter()
+            .for_each(|claim| self.claims.insert(claim, key));
+        reference::for_object(object).into_iter().for_each(|used| self.used_by.insert(used, key));
     }
 
     /// Updates the claim and reference indexes for `events` and checks the invariants. `before` is
     /// the store before the events.
-    pub(super) fn keep_rules(&mut self, before: &Self, events: &[Event]) -> Result<(), Conflict> {
+    pub(super) fn check_invariants(
+        &mut self,
+        before: &Self,
+        events: &[Event],
+    ) -> Result<(), Conflict> {
         let changed = events.iter().filter(|event| event.progress().is_none());
         let changed: BTreeSet<Key> = changed.map(Event::key).collect();
         let (mut claimed, mut referred) = (Vec::new(), Vec::new());
@@ -75,9 +81,9 @@ impl Store {
 }
 
 fn claims_of(object: Option<&Object>) -> Vec<unique_keys::Claim> {
-    object.map(unique_keys::of).unwrap_or_default()
+    object.map(unique_keys::for_object).unwrap_or_default()
 }
 
 fn references_of(object: Option<&Object>) -> Vec<Key> {
-    object.map(reference::of).unwrap_or_default()
+    object.map(reference::for_object).unwrap_or_default()
 }

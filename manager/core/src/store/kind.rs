@@ -18,15 +18,15 @@ use super::object::{
 
 /// The ID of a singleton object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Only;
+pub struct SingletonId;
 
-impl fmt::Display for Only {
+impl fmt::Display for SingletonId {
     fn fmt(&self, _: &mut fmt::Formatter<'_>) -> fmt::Result {
         Ok(())
     }
 }
 
-impl FromStr for Only {
+impl FromStr for SingletonId {
     type Err = IdError;
 
     fn from_str(text: &str) -> Result<Self, IdError> {
@@ -177,7 +177,7 @@ macro_rules! kinds {
 // Each kind must come after the kinds that it references.
 kinds! {
     /// The cluster.
-    Cluster(_one: Only = Only) cluster "the cluster";
+    Cluster(_one: SingletonId = SingletonId) cluster "the cluster";
     /// A node.
     Node(one: NodeId = one.id) nodes "node ";
     /// A stack.

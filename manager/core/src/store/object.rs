@@ -10,7 +10,7 @@ use std::time::SystemTime;
 
 use ipnet::{IpNet, Ipv6Net};
 use shoal_proto::api::time::system_time;
-use shoal_proto::net::dual_stack::Pairs;
+use shoal_proto::net::dual_stack::AddressPairs;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
     ClusterState, GenericResource, JobStatus, NodeCondition, NodeDescription, NodeRole, NodeSpec,
@@ -57,7 +57,7 @@ impl Node {
     /// Returns a shell-safe reference to the node for suggested commands. Nodes choose their own
     /// names, so a name with special characters is replaced by the ID.
     #[must_use]
-    pub fn in_a_command(&self) -> String {
+    pub fn shell_safe_name(&self) -> String {
         let name = &self.spec.name;
         let is_plain = name.chars().all(|one| one.is_ascii_alphanumeric() || "-_.".contains(one));
         if is_plain && !name.starts_with('-') { name.clone() } else { self.id.to_string() }
@@ -72,7 +72,7 @@ impl Node {
     /// Returns the node's effective role. A demoted node remains a manager until it has left the
     /// Raft group, because its vote may be needed for that change.
     #[must_use]
-    pub fn present_role(&self) -> NodeRole {
+    pub fn effective_role(&self) -> NodeRole {
         match self.raft_id {
             Some(_) => NodeRole::Manager,
             None => NodeRole::Worker,
@@ -116,8 +116,9 @@ pub struct Service {
     pub update: UpdateStatus,
     /// Status of the most recent run, for jobs.
     pub job: JobStatus,
-    /// Its login at its image's registry, where it has one of its own. See [`crate::image::registry_auth`].
-    pub login: Option<PayloadId>,
+    /// Its login at its image's registry, where it has one of its own. See
+    /// [`crate::image::registry_auth`].
+    pub registry_auth: Option<PayloadId>,
 }
 
 /// See [`Service::container_name`].
@@ -190,20 +191,20 @@ impl Service {
 
     /// Returns the service marked for removal. Its published ports are released immediately.
     #[must_use]
-    pub fn leaving(&self) -> Self {
+    pub fn marked_for_removal(&self) -> Self {
         Self { removing: true, ports: Vec::new(), ..self.clone() }
     }
 
     /// Returns the number allocated to the dynamic port at `index` in the spec, if the allocation
     /// still matches the spec.
     #[must_use]
-    pub fn given_port(&self, index: usize) -> Option<u32> {
-        let (wanted, given) = self.spec.ports.get(index).zip(self.ports.get(index))?;
+    pub fn allocated_port(&self, index: usize) -> Option<u32> {
+        let (wanted, allocated) = self.spec.ports.get(index).zip(self.ports.get(index))?;
         let is_its = wanted.published_port == 0
-            && !wanted.is_left_to_node()
-            && wanted.candidates().contains(&given.published_port)
-            && (wanted.protocol, wanted.target_port) == (given.protocol, given.target_port);
-        is_its.then_some(given.published_port)
+            && !wanted.is_node_assigned()
+            && wanted.candidates().contains(&allocated.published_port)
+            && (wanted.protocol, wanted.target_port) == (allocated.protocol, allocated.target_port);
+        is_its.then_some(allocated.published_port)
     }
 
     /// Returns the published ports that the service claims, with their numbers resolved.
@@ -211,7 +212,7 @@ impl Service {
         let ports = self.spec.ports.iter().enumerate().filter(|_| !self.removing);
         ports.filter_map(|(index, port)| {
             let number = match port.published_port {
-                0 => self.given_port(index)?,
+                0 => self.allocated_port(index)?,
                 number => number,
             };
             Some(PortSpec {
@@ -337,7 +338,7 @@ pub struct Task {
     /// Warning for the operator if the task was placed away from its slot's volumes.
     pub volume_warning: String,
     /// The node that the task is pinned to, if any.
-    pub only_node: Option<NodeId>,
+    pub pinned_node: Option<NodeId>,
     /// The job run that the task belongs to.
     pub job_iteration: u64,
     /// Whether the task is to be replaced by a task on another node.
@@ -347,12 +348,12 @@ pub struct Task {
     pub predecessors: Vec<Predecessor>,
     /// Whether the slot has moved on to other storage, so that this task's storage will not be
     /// reused.
-    pub spent: bool,
+    pub storage_superseded: bool,
     /// Whether this task of a global service was stopped because its node is drained or ineligible.
     /// The node keeps its storage.
     pub dormant: bool,
     /// Tasks whose namespaces or volumes this task shares, once scheduled.
-    pub companions: Vec<Companion>,
+    pub colocated_tasks: Vec<ColocatedTask>,
 }
 
 impl Stack {
@@ -369,7 +370,7 @@ impl Stack {
 
 /// A co-located task whose namespaces or volumes another task shares.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Companion {
+pub struct ColocatedTask {
     /// The full name of the task's service.
     pub service: String,
     /// The task ID.
@@ -387,7 +388,7 @@ pub struct Predecessor {
     pub same_spec: bool,
     /// Whether the successor starts while this task still runs. If this task exits in the meantime,
     /// its storage is kept for a task with the same spec.
-    pub beside: bool,
+    pub start_first: bool,
 }
 
 impl Task {
@@ -426,13 +427,13 @@ impl Task {
     /// Returns the most relevant status text: the error, the waiting reason or the status message.
     /// The error comes first because a replacement task always has a waiting reason.
     #[must_use]
-    pub fn says(&self) -> &str {
+    pub fn status_text(&self) -> &str {
         // The previous task is only stopped after the pull, so the pull is the real delay.
         if self.status.activity() == TaskActivity::PullingImage {
             return &self.status.message;
         }
-        let words = [&self.status.error, &self.waiting_for, &self.status.message];
-        words.into_iter().find(|words| !words.is_empty()).map_or("", String::as_str)
+        let text = [&self.status.error, &self.waiting_for, &self.status.message];
+        text.into_iter().find(|text| !text.is_empty()).map_or("", String::as_str)
     }
 
     /// Returns whether the task still holds its addresses and resources, which it does until it
@@ -477,10 +478,10 @@ impl Network {
     /// Returns the IPv6 address paired with an IPv4 address, if the network has IPv6. Both
     /// addresses have the same holder.
     #[must_use]
-    pub fn second(&self, address: IpAddr) -> Option<Ipv6Addr> {
+    pub fn ipv6_for(&self, address: IpAddr) -> Option<Ipv6Addr> {
         match (self.subnet?, address) {
             (IpNet::V4(subnet), IpAddr::V4(address)) => {
-                self.pairs().second(subnet, self.subnet6?, address)
+                self.pairs().to_ipv6(subnet, self.subnet6?, address)
             }
             _ => None,
         }
@@ -488,9 +489,9 @@ impl Network {
 
     /// Returns the IPv4 address paired with an IPv6 address.
     #[must_use]
-    pub fn first(&self, second: Ipv6Addr) -> Option<Ipv4Addr> {
+    pub fn ipv4_for(&self, ipv6: Ipv6Addr) -> Option<Ipv4Addr> {
         match self.subnet? {
-            IpNet::V4(subnet) => self.pairs().first(subnet, self.subnet6?, second),
+            IpNet::V4(subnet) => self.pairs().to_ipv4(subnet, self.subnet6?, ipv6),
             IpNet::V6(_) => None,
         }
     }
@@ -500,12 +501,12 @@ impl Network {
         let (Some(IpNet::V4(subnet)), Some(subnet6)) = (self.subnet, self.subnet6) else {
             return Vec::new();
         };
-        self.pairs().moved(subnet, subnet6).into_iter().map(IpAddr::V4).collect()
+        self.pairs().remapped(subnet, subnet6).into_iter().map(IpAddr::V4).collect()
     }
 
     /// Returns the explicit address pairs, which were validated on creation.
-    fn pairs(&self) -> Pairs {
-        Pairs::of(&self.spec).unwrap_or_default()
+    fn pairs(&self) -> AddressPairs {
+        AddressPairs::from_spec(&self.spec).unwrap_or_default()
     }
 }
 

@@ -6,7 +6,7 @@ use shoal_proto::v1::{ServiceSpec, TaskSpec};
 use super::kind::{Key, Object};
 
 /// Returns the keys of all objects that `object` references.
-pub(super) fn of(object: &Object) -> Vec<Key> {
+pub(super) fn for_object(object: &Object) -> Vec<Key> {
     match object {
         Object::Cluster(_) | Object::Node(_) | Object::Stack(_) => Vec::new(),
         Object::Network(network) => network.stack.map(Key::Stack).into_iter().collect(),
@@ -19,7 +19,7 @@ pub(super) fn of(object: &Object) -> Vec<Key> {
                 .into_iter()
                 .chain(spec(&service.spec))
                 .chain(vips)
-                .chain(service.login.map(Key::Payload))
+                .chain(service.registry_auth.map(Key::Payload))
                 .collect()
         }
         Object::Revision(revision) => {
@@ -66,7 +66,7 @@ impl UsedBy {
     }
 
     pub(super) fn insert(&mut self, used: Key, by: Key) {
-        if !is_known(used, by) {
+        if !is_indexed_elsewhere(used, by) {
             self.0.entry(used).or_default().insert(by);
         }
     }
@@ -81,6 +81,6 @@ impl UsedBy {
     }
 }
 
-fn is_known(used: Key, by: Key) -> bool {
+fn is_indexed_elsewhere(used: Key, by: Key) -> bool {
     matches!(by, Key::Task(_)) && !matches!(used, Key::Payload(_))
 }

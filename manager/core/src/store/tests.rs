@@ -24,7 +24,8 @@ fn refused(cluster: &mut Cluster, changes: Vec<Change>) -> Conflict {
         |store: &Store| format!("{:?} {:?} {:?}", store.indexes, store.claims, store.used_by);
     let known = derived(&cluster.store);
     let index = cluster.store.version() + 1;
-    let conflict = cluster.store.apply(index, changes).expect_err("the changes violate an invariant");
+    let conflict =
+        cluster.store.apply(index, changes).expect_err("the changes violate an invariant");
     assert_eq!(cluster.store.objects().collect::<Vec<_>>(), before);
     assert_eq!(derived(&cluster.store), known);
     conflict
@@ -134,7 +135,7 @@ fn address_is_exclusive_until_holder_terminates() {
 }
 
 /// Returns two conflicting objects, and a variant of the first that does not conflict.
-fn rivals() -> [(Object, Object, Object); 4] {
+fn conflicting_objects() -> [(Object, Object, Object); 4] {
     let subnet = |number, range: &str| -> Object {
         let mut one = network(number, &format!("net-{number}"), "");
         one.subnet = Some(range.parse().unwrap());
@@ -162,7 +163,7 @@ fn rivals() -> [(Object, Object, Object); 4] {
 
 #[test]
 fn claim_can_be_transferred_within_change_set() {
-    for (first, second, moved) in rivals() {
+    for (first, second, moved) in conflicting_objects() {
         let mut cluster = Cluster::default();
         cluster.put(first.clone());
         let put = Change::Put { expected: 0, object: second };
@@ -186,7 +187,7 @@ fn host_mode_ports_and_removed_services_do_not_conflict() {
     }
     let mut web = service(3, "web-3", 1);
     spec_of(&mut web).ports = vec![port(81)];
-    cluster.put(web.leaving());
+    cluster.put(web.marked_for_removal());
     let mut next = service(4, "web-4", 1);
     spec_of(&mut next).ports = vec![port(81)];
     cluster.put(next);
@@ -237,7 +238,10 @@ fn task_state_is_monotonic_and_terminal_state_is_final() {
         assert_eq!(cluster.task(1).state(), seen, "after a report of {reported}");
         assert_eq!(events.is_empty(), reported != seen, "after a report of {reported}");
     }
-    assert!(cluster.report(TaskId::from_bits(2), Running).is_empty(), "reports for unknown tasks are dropped");
+    assert!(
+        cluster.report(TaskId::from_bits(2), Running).is_empty(),
+        "reports for unknown tasks are dropped"
+    );
 }
 
 #[test]
@@ -246,7 +250,11 @@ fn manager_update_preserves_newer_agent_status() {
     cluster.put(placed(task(1, &service(1, "web", 1), 1), 1, TaskState::Assigned));
     let mut read = cluster.task(1).clone();
     cluster.report(read.id, TaskState::Running);
-    assert_eq!(cluster.task(1).meta.version, read.meta.version, "a report must not change the version");
+    assert_eq!(
+        cluster.task(1).meta.version,
+        read.meta.version,
+        "a report must not change the version"
+    );
 
     read.desired = TaskState::Shutdown;
     cluster.apply(vec![Change::Put { expected: read.meta.version, object: read.into() }]);

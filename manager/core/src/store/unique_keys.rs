@@ -43,7 +43,7 @@ pub enum Claim {
     },
     /// A subnet. Conflicts with any overlapping subnet.
     Range(IpNet),
-    /// A published port. Conflicts are defined by [`PortSpec::excludes`].
+    /// A published port. Conflicts are defined by [`PortSpec::conflicts_with`].
     Port(Box<PortSpec>),
 }
 
@@ -64,7 +64,7 @@ impl fmt::Display for Claim {
 }
 
 /// Returns all claims of an object.
-pub(super) fn of(object: &Object) -> Vec<Claim> {
+pub(super) fn for_object(object: &Object) -> Vec<Claim> {
     let name = |kind, name: &String| Claim::Name { kind, name: name.clone() };
     let address = |network, address| Claim::Address { network, address };
     match object {
@@ -147,7 +147,8 @@ impl Claims {
     /// Returns the holders of published ports that conflict with `port`.
     pub(super) fn port(&self, port: &PortSpec) -> impl Iterator<Item = Key> {
         let others = self.ports.get(&(port.protocol, port.published_port));
-        let others = others.into_iter().flatten().filter(move |(other, _)| other.excludes(port));
+        let others =
+            others.into_iter().flatten().filter(move |(other, _)| other.conflicts_with(port));
         others.map(|(_, holder)| *holder)
     }
 
@@ -208,11 +209,11 @@ impl Claims {
             }
             Claim::Range(range) => drop(self.ranges.remove(&range.network())),
             Claim::Port(port) => {
-                let place = (port.protocol, port.published_port);
-                if let Some(ports) = self.ports.get_mut(&place) {
+                let bucket = (port.protocol, port.published_port);
+                if let Some(ports) = self.ports.get_mut(&bucket) {
                     ports.retain(|(other, holder)| *holder != key || *other != **port);
                     if ports.is_empty() {
-                        self.ports.remove(&place);
+                        self.ports.remove(&bucket);
                     }
                 }
             }
@@ -221,14 +222,14 @@ impl Claims {
 }
 
 fn remove_from<P: Ord + Clone, K: Ord + Clone + Borrow<Q>, Q: Ord + ?Sized>(
-    places: &mut OrdMap<P, OrdMap<K, Key>>,
-    place: &P,
+    buckets: &mut OrdMap<P, OrdMap<K, Key>>,
+    bucket: &P,
     key: &Q,
 ) {
-    if let Some(held) = places.get_mut(place) {
+    if let Some(held) = buckets.get_mut(bucket) {
         held.remove(key);
         if held.is_empty() {
-            places.remove(place);
+            buckets.remove(bucket);
         }
     }
 }

@@ -23,11 +23,11 @@ pub(crate) struct Agent {
 
 impl Agent {
     /// Applies a message, asserting that every removed entry existed.
-    pub(crate) fn take(&mut self, told: v1::Assignments) {
-        if told.full {
+    pub(crate) fn apply(&mut self, message: v1::Assignments) {
+        if message.full {
             *self = Self::default();
         }
-        let changes = told.unpacked().unwrap().changes;
+        let changes = message.decode_shared().unwrap().changes;
         for change in changes {
             match change.change.expect("no change is empty") {
                 Change::Task(mut task) => {
@@ -73,7 +73,7 @@ impl Agent {
         let used = live().flat_map(|task| &task.spec.container).flat_map(|one| &one.payloads);
         let used = used.filter_map(|used| used.payload_id.parse().ok());
         let wanted = live().filter(|task| task.desired <= v1::TaskState::Running);
-        let logins = wanted.filter_map(|task| store.service(task.service)?.login);
+        let logins = wanted.filter_map(|task| store.service(task.service)?.registry_auth);
         let payloads = used.chain(logins).filter_map(|id| store.payload(id));
         let logins = store.payloads().filter(|one| one.kind() == PayloadKind::Login);
         let payloads = payloads.chain(logins);
@@ -106,7 +106,7 @@ impl Agent {
                 .map(|node| v1::Peer {
                     node_id: node.id.to_string(),
                     address: node.status.address.clone(),
-                    silent: node.status.state() == NodeState::Down,
+                    heartbeat_expired: node.status.state() == NodeState::Down,
                 })
                 .map(|peer| (peer.node_id.clone(), peer))
                 .collect(),
@@ -115,8 +115,8 @@ impl Agent {
     }
 
     /// Counts the endpoints that accept connections.
-    pub(crate) fn answering(&self) -> usize {
-        self.endpoints.values().filter(|endpoint| endpoint.takes_connections).count()
+    pub(crate) fn serving_count(&self) -> usize {
+        self.endpoints.values().filter(|endpoint| endpoint.accepts_connections).count()
     }
 }
 
@@ -144,20 +144,21 @@ fn frontend(service: &Service) -> v1::ServiceFrontend {
 
 fn endpoints(store: &Store, service: &Service) -> Vec<v1::Endpoint> {
     let runs = |task: &Task| task.state() == TaskState::Running;
-    let is_sure =
+    let is_serving =
         |task: &Task| runs(task) && task.desired <= TaskState::Running && !store.is_lost(task);
-    let none_is_sure = !store.service_tasks(service.id).any(|task| is_sure(task));
+    let none_serving = !store.service_tasks(service.id).any(|task| is_serving(task));
     let placed = store.service_tasks(service.id).filter(|task| task.node.is_some());
     let placed = placed.filter(|task| task.holds_resources());
     let endpoint = |task: &std::sync::Arc<Task>| {
-        let may_answer = runs(task) && task.desired <= TaskState::Shutdown && store.is_lost(task);
+        let may_be_serving =
+            runs(task) && task.desired <= TaskState::Shutdown && store.is_lost(task);
         v1::Endpoint {
             task_id: task.id.to_string(),
             node_id: task.node.map(|node| node.to_string()).unwrap_or_default(),
             slot: task.slot.0,
             networks: task.networks.iter().map(Into::into).collect(),
             service_id: service.id.to_string(),
-            takes_connections: is_sure(task) || (none_is_sure && may_answer),
+            accepts_connections: is_serving(task) || (none_serving && may_be_serving),
         }
     };
     placed.map(endpoint).collect()

@@ -8,7 +8,7 @@ use super::super::storage::LogStorage;
 use super::*;
 
 /// Creates a Raft directory with `count` stacks, each in a separate write.
-async fn written(count: u64) -> Scratch {
+async fn dir_with_stacks(count: u64) -> Scratch {
     let scratch = Scratch::new();
     let raft = open(scratch.config()).await;
     for number in 0..count {
@@ -21,7 +21,7 @@ async fn written(count: u64) -> Scratch {
 /// Creates a Raft directory whose log has been compacted, and returns it with its store.
 async fn compacted() -> (Scratch, Store) {
     let scratch = Scratch::new();
-    let raft = open(often(&scratch)).await;
+    let raft = open(frequent_snapshot_config(&scratch)).await;
     let mut seen = BTreeSet::new();
     // By the third snapshot, the log has been compacted up to the first.
     for number in 0..1000 {
@@ -38,7 +38,7 @@ async fn compacted() -> (Scratch, Store) {
     (scratch, store)
 }
 
-fn often(scratch: &Scratch) -> RaftConfig {
+fn frequent_snapshot_config(scratch: &Scratch) -> RaftConfig {
     RaftConfig { snapshot_every: 10, ..scratch.config() }
 }
 
@@ -52,14 +52,14 @@ fn flip(path: &Path, at: usize) {
     fs::write(path, bytes).unwrap();
 }
 
-async fn refusal(scratch: &Scratch) -> RaftError {
+async fn start_error(scratch: &Scratch) -> RaftError {
     start(scratch.config(), Box::new(drop)).await.err().expect("opening the directory should fail")
 }
 
 #[tokio::test]
 async fn torn_tail_loses_only_last_write() {
     for cut in [1, 7, 40] {
-        let scratch = written(5).await;
+        let scratch = dir_with_stacks(5).await;
         let log = fs::File::options().write(true).open(last_log(&scratch)).unwrap();
         log.set_len(log.metadata().unwrap().len() - cut).unwrap();
 
@@ -76,7 +76,7 @@ async fn torn_tail_loses_only_last_write() {
 #[tokio::test]
 async fn trailing_garbage_is_discarded() {
     for tail in [vec![0u8; 5000], vec![0xaa; 50], vec![0; 3]] {
-        let scratch = written(5).await;
+        let scratch = dir_with_stacks(5).await;
         let mut log = fs::File::options().append(true).open(last_log(&scratch)).unwrap();
         log.write_all(&tail).unwrap();
         let raft = open(scratch.config()).await;
@@ -87,14 +87,14 @@ async fn trailing_garbage_is_discarded() {
 
 #[tokio::test]
 async fn corruption_before_valid_records_is_reported() {
-    let whole = written(10).await;
-    let half = fs::metadata(last_log(&whole)).unwrap().len() / 2;
+    let intact = dir_with_stacks(10).await;
+    let half = fs::metadata(last_log(&intact)).unwrap().len() / 2;
     for at in (0..usize::try_from(half).unwrap()).step_by(37) {
-        let scratch = whole.copy();
+        let scratch = intact.copy();
         let log = last_log(&scratch);
         flip(&log, at);
         let damaged = fs::read(&log).unwrap();
-        let error = refusal(&scratch).await;
+        let error = start_error(&scratch).await;
         assert!(
             matches!(&error, RaftError::Corrupt { path, .. } if *path == log),
             "byte {at}: {error}"
@@ -111,10 +111,13 @@ async fn compacted_log_and_snapshot_restore_store() {
     let newest = snapshots.newest().unwrap().unwrap().0;
     let found = Some((newest, Members::default()));
     let log = LogStorage::open(&scratch.0.join("log"), &key, Some(1), found).unwrap();
-    assert!(log.mark().index > 0, "the log was not compacted");
-    assert!(log.mark().index < newest.index, "the log was compacted up to the newest snapshot");
+    assert!(log.last_compacted().index > 0, "the log was not compacted");
+    assert!(
+        log.last_compacted().index < newest.index,
+        "the log was compacted up to the newest snapshot"
+    );
     drop(log);
-    let raft = open(often(&scratch)).await;
+    let raft = open(frequent_snapshot_config(&scratch)).await;
     assert_eq!(raft.store().snapshot(), store.snapshot());
     raft.shutdown().await;
 }
@@ -124,7 +127,7 @@ async fn corrupt_snapshot_falls_back_to_previous() {
     let (scratch, store) = compacted().await;
     let snapshots = scratch.files("snapshots", "snap");
     flip(snapshots.last().unwrap(), 100);
-    let raft = open(often(&scratch)).await;
+    let raft = open(frequent_snapshot_config(&scratch)).await;
     assert_eq!(raft.store().snapshot(), store.snapshot());
     raft.shutdown().await;
 }
@@ -135,14 +138,14 @@ async fn rejects_compacted_log_without_valid_snapshot() {
     for snapshot in scratch.files("snapshots", "snap") {
         flip(&snapshot, 100);
     }
-    assert!(matches!(refusal(&scratch).await, RaftError::Corrupt { .. }));
+    assert!(matches!(start_error(&scratch).await, RaftError::Corrupt { .. }));
 }
 
 #[tokio::test]
 async fn rejects_snapshot_without_log() {
     let (scratch, _) = compacted().await;
     fs::remove_dir_all(scratch.0.join("log")).unwrap();
-    assert!(matches!(refusal(&scratch).await, RaftError::Corrupt { .. }));
+    assert!(matches!(start_error(&scratch).await, RaftError::Corrupt { .. }));
 }
 
 #[tokio::test]
@@ -153,7 +156,7 @@ async fn files_are_encrypted_and_wrong_key_fails() {
         let bytes = fs::read(&file).unwrap();
         assert!(!bytes.windows(6).any(|part| part == b"stack-"), "{}", file.display());
     }
-    let mut config = often(&scratch);
+    let mut config = frequent_snapshot_config(&scratch);
     config.key = DataKey::generate();
     assert!(start(config, Box::new(drop)).await.is_err());
 }

@@ -15,7 +15,7 @@ struct Network {
 #[derive(Default)]
 struct Links {
     members: BTreeMap<u64, Raft>,
-    cut: BTreeSet<u64>,
+    partitioned: BTreeSet<u64>,
     snapshots: usize,
 }
 
@@ -24,11 +24,11 @@ impl Network {
         let shared = self.shared.clone();
         Box::new(move |message| {
             let mut links = shared.lock().unwrap();
-            let lost = links.cut.contains(&from) || links.cut.contains(&message.to);
+            let lost = links.partitioned.contains(&from) || links.partitioned.contains(&message.to);
             if message.is_snapshot() {
                 links.snapshots += usize::from(!lost);
                 let shared = shared.clone();
-                std::thread::spawn(move || carry_snapshot(&shared, from, message, lost));
+                std::thread::spawn(move || deliver_snapshot(&shared, from, message, lost));
                 return;
             }
             match links.members.get(&message.to) {
@@ -38,17 +38,17 @@ impl Network {
         })
     }
 
-    fn cut(&self, member: u64, cut: bool) {
+    fn set_partitioned(&self, member: u64, partitioned: bool) {
         let mut links = self.shared.lock().unwrap();
-        if cut {
-            links.cut.insert(member)
+        if partitioned {
+            links.partitioned.insert(member)
         } else {
-            links.cut.remove(&member)
+            links.partitioned.remove(&member)
         };
     }
 }
 
-fn carry_snapshot(links: &Mutex<Links>, from: u64, message: Outgoing, lost: bool) {
+fn deliver_snapshot(links: &Mutex<Links>, from: u64, message: Outgoing, lost: bool) {
     let to = message.to;
     let read = message.complete().ok().filter(|_| !lost);
     let links = links.lock().unwrap();
@@ -62,7 +62,7 @@ fn carry_snapshot(links: &Mutex<Links>, from: u64, message: Outgoing, lost: bool
 
 struct Group {
     network: Network,
-    scratches: BTreeMap<u64, Scratch>,
+    dirs: BTreeMap<u64, Scratch>,
     members: BTreeMap<u64, Raft>,
     snapshot_every: u64,
 }
@@ -71,7 +71,7 @@ impl Group {
     fn empty(snapshot_every: u64) -> Self {
         Self {
             network: Network::default(),
-            scratches: BTreeMap::new(),
+            dirs: BTreeMap::new(),
             members: BTreeMap::new(),
             snapshot_every,
         }
@@ -79,20 +79,20 @@ impl Group {
 
     async fn start(size: u64, snapshot_every: u64) -> Self {
         let mut group = Self::empty(snapshot_every);
-        group.open(1, Begin::Found).await;
+        group.open(1, BootstrapMode::New).await;
         assert!(group.members[&1].leadership_until(is_leader).await);
         for member in 2..=size {
-            group.take_in(member).await;
+            group.add_member(member).await;
         }
         group
     }
 
-    async fn open(&mut self, member: u64, begin: Begin) {
-        let scratch = self.scratches.entry(member).or_insert_with(Scratch::new);
+    async fn open(&mut self, member: u64, bootstrap_mode: BootstrapMode) {
+        let scratch = self.dirs.entry(member).or_insert_with(Scratch::new);
         let config = RaftConfig {
             raft_id: member,
             snapshot_every: self.snapshot_every,
-            begin,
+            bootstrap_mode,
             ..scratch.config()
         };
         let raft = raft_start(config, self.network.outbox(member)).await;
@@ -101,12 +101,14 @@ impl Group {
     }
 
     /// Adds a member as a learner and promotes it to voter once it has caught up.
-    async fn take_in(&mut self, member: u64) {
-        self.open(member, Begin::Join).await;
+    async fn add_member(&mut self, member: u64) {
+        self.open(member, BootstrapMode::Join).await;
         let leader = self.leader().await;
         leader.change_members(MemberChange::Learner(member)).await.unwrap();
-        until("the learner has caught up", async || leader.caught_up().await.unwrap().contains(&member))
-            .await;
+        wait_until("the learner has caught up", async || {
+            leader.caught_up().await.unwrap().contains(&member)
+        })
+        .await;
         leader.change_members(MemberChange::Voter(member)).await.unwrap();
     }
 
@@ -119,8 +121,8 @@ impl Group {
     async fn leader(&self) -> Raft {
         let deadline = Instant::now() + Duration::from_secs(20);
         loop {
-            let cut = self.network.shared.lock().unwrap().cut.clone();
-            let leading = self.members.iter().filter(|(id, _)| !cut.contains(id));
+            let partitioned = self.network.shared.lock().unwrap().partitioned.clone();
+            let leading = self.members.iter().filter(|(id, _)| !partitioned.contains(id));
             let leading = leading.filter(|(_, raft)| is_leader(raft.leadership()));
             if let Some((_, raft)) = leading.max_by_key(|(_, raft)| raft.status().term) {
                 return raft.clone();
@@ -148,9 +150,12 @@ impl Group {
         }
     }
 
-    async fn until_all_have(&self, wanted: &[u64]) {
+    async fn wait_for_stacks(&self, expected: &[u64]) {
         for (id, raft) in &self.members {
-            until(&format!("member {id} has all stacks"), async || stacks(&raft.store()) == wanted).await;
+            wait_until(&format!("member {id} has all stacks"), async || {
+                stacks(&raft.store()) == expected
+            })
+            .await;
         }
     }
 }
@@ -159,7 +164,7 @@ async fn raft_start(config: RaftConfig, outbox: Outbox) -> Raft {
     super::super::start(config, outbox).await.unwrap()
 }
 
-async fn until(what: &str, condition: impl AsyncFn() -> bool) {
+async fn wait_until(what: &str, condition: impl AsyncFn() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(20);
     while !condition().await {
         assert!(Instant::now() < deadline, "timed out waiting until {what}");
@@ -178,9 +183,12 @@ async fn writes_replicate_to_joined_members() {
         group.write(number).await;
     }
     let all: Vec<u64> = (0..50).collect();
-    group.until_all_have(&all).await;
+    group.wait_for_stacks(&all).await;
     for raft in group.members.values() {
-        until("the member sees all three voters", async || raft.members() == voters(&[1, 2, 3])).await;
+        wait_until("the member sees all three voters", async || {
+            raft.members() == voters(&[1, 2, 3])
+        })
+        .await;
     }
     let followers = group.members.values().filter(|raft| !is_leader(raft.leadership())).count();
     assert_eq!(followers, 2);
@@ -198,9 +206,9 @@ async fn acknowledged_writes_survive_leader_loss() {
         group.write(number).await;
     }
     assert_ne!(group.leader().await.status().id, lost);
-    group.open(lost, Begin::Found).await;
+    group.open(lost, BootstrapMode::New).await;
     let all: Vec<u64> = (0..40).collect();
-    group.until_all_have(&all).await;
+    group.wait_for_stacks(&all).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -208,7 +216,7 @@ async fn partitioned_leader_fails_writes_and_steps_down() {
     let group = Group::start(3, 1000).await;
     group.write(0).await;
     let old = group.leader().await;
-    group.network.cut(old.status().id, true);
+    group.network.set_partitioned(old.status().id, true);
     let alone = tokio::spawn({
         let old = old.clone();
         async move { old.propose(create(900)).await }
@@ -219,9 +227,9 @@ async fn partitioned_leader_fails_writes_and_steps_down() {
     let refused = alone.await.unwrap();
     assert!(matches!(refused, Err(ProposeError::LeaderChanged)), "{refused:?}");
     assert!(!is_leader(old.leadership()), "the old leader should have stepped down");
-    group.network.cut(old.status().id, false);
+    group.network.set_partitioned(old.status().id, false);
     let all: Vec<u64> = (0..10).collect();
-    group.until_all_have(&all).await;
+    group.wait_for_stacks(&all).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -230,17 +238,17 @@ async fn nothing_is_acknowledged_without_quorum() {
     group.write(0).await;
     let leader = group.leader().await.status().id;
     for member in group.members.keys().filter(|member| **member != leader) {
-        group.network.cut(*member, true);
+        group.network.set_partitioned(*member, true);
     }
     let raft = &group.members[&leader];
     assert!(raft.propose(create(1)).await.is_err());
     let read = tokio::time::timeout(Duration::from_millis(500), raft.read_barrier()).await;
     assert!(!matches!(read, Ok(Ok(_))), "reads should fail without a leader");
     for member in group.members.keys() {
-        group.network.cut(*member, false);
+        group.network.set_partitioned(*member, false);
     }
     group.write(2).await;
-    until("all members have the new write", async || {
+    wait_until("all members have the new write", async || {
         group.members.values().all(|raft| stacks(&raft.store()).contains(&2))
     })
     .await;
@@ -249,21 +257,21 @@ async fn nothing_is_acknowledged_without_quorum() {
 #[tokio::test(flavor = "multi_thread")]
 async fn lagging_member_installs_and_persists_snapshot() {
     let mut group = Group::start(3, 20).await;
-    let away = (1..=3).find(|id| !is_leader(group.members[id].leadership())).unwrap();
-    group.crash(away).await;
+    let offline = (1..=3).find(|id| !is_leader(group.members[id].leadership())).unwrap();
+    group.crash(offline).await;
     for number in 0..150 {
         group.write(number).await;
     }
     let before = group.network.shared.lock().unwrap().snapshots;
-    group.open(away, Begin::Found).await;
+    group.open(offline, BootstrapMode::New).await;
     let all: Vec<u64> = (0..150).collect();
-    group.until_all_have(&all).await;
+    group.wait_for_stacks(&all).await;
     assert!(group.network.shared.lock().unwrap().snapshots > before, "no snapshot was sent");
-    group.crash(away).await;
-    group.open(away, Begin::Found).await;
+    group.crash(offline).await;
+    group.open(offline, BootstrapMode::New).await;
     group.write(150).await;
     let all: Vec<u64> = (0..151).collect();
-    group.until_all_have(&all).await;
+    group.wait_for_stacks(&all).await;
 }
 
 /// A guard that blocks reads of a directory's snapshots until it is dropped.
@@ -275,8 +283,8 @@ impl SlowDisk {
     fn new(scratch: &Scratch) -> Self {
         let pipe = |path: PathBuf| {
             fs::rename(&path, path.with_extension("held")).unwrap();
-            let made = std::process::Command::new("mkfifo").arg(&path).status().unwrap();
-            assert!(made.success());
+            let status = std::process::Command::new("mkfifo").arg(&path).status().unwrap();
+            assert!(status.success());
             let held = fs::File::options().read(true).write(true).open(&path).unwrap();
             (path, held)
         };
@@ -295,25 +303,32 @@ impl Drop for SlowDisk {
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_snapshot_read_does_not_block_leader() {
     let mut group = Group::start(3, 20).await;
-    let away = (1..=3).find(|id| !is_leader(group.members[id].leadership())).unwrap();
-    group.crash(away).await;
+    let offline = (1..=3).find(|id| !is_leader(group.members[id].leadership())).unwrap();
+    group.crash(offline).await;
     for number in 0..150 {
         group.write(number).await;
     }
     let leader = group.leader().await;
     let (id, term) = (leader.status().id, leader.status().term);
-    let slow = SlowDisk::new(&group.scratches[&id]);
+    let slow = SlowDisk::new(&group.dirs[&id]);
     let before = group.network.shared.lock().unwrap().snapshots;
-    group.open(away, Begin::Found).await;
+    group.open(offline, BootstrapMode::New).await;
     let network = group.network.clone();
-    until("a snapshot transfer starts", async || network.shared.lock().unwrap().snapshots > before).await;
+    wait_until("a snapshot transfer starts", async || {
+        network.shared.lock().unwrap().snapshots > before
+    })
+    .await;
     for number in 150..155 {
         group.write(number).await;
     }
-    assert_eq!((leader.status().leader, leader.status().term), (id, term), "the leader and term should be unchanged");
+    assert_eq!(
+        (leader.status().leader, leader.status().term),
+        (id, term),
+        "the leader and term should be unchanged"
+    );
     drop(slow);
     let all: Vec<u64> = (0..155).collect();
-    group.until_all_have(&all).await;
+    group.wait_for_stacks(&all).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -326,11 +341,11 @@ async fn group_recovers_after_all_members_restart() {
         group.crash(member).await;
     }
     for member in 1..=3 {
-        group.open(member, Begin::Found).await;
+        group.open(member, BootstrapMode::New).await;
     }
     group.write(50).await;
     let all: Vec<u64> = (0..51).collect();
-    group.until_all_have(&all).await;
+    group.wait_for_stacks(&all).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -338,20 +353,20 @@ async fn member_with_rolled_back_disk_catches_up() {
     for (snapshot_every, more) in [(1000, 20), (20, 150)] {
         let mut group = Group::start(3, snapshot_every).await;
         group.write(0).await;
-        group.until_all_have(&[0]).await;
+        group.wait_for_stacks(&[0]).await;
         let leader = group.leader().await.status().id;
         let member = (1..=3).find(|id| *id != leader).unwrap();
-        let older = group.scratches[&member].copy();
+        let older = group.dirs[&member].copy();
         for number in 1..more {
             group.write(number).await;
         }
         let all: Vec<u64> = (0..more).collect();
-        group.until_all_have(&all).await;
+        group.wait_for_stacks(&all).await;
         group.crash(member).await;
-        group.scratches.insert(member, older);
-        group.open(member, Begin::Found).await;
+        group.dirs.insert(member, older);
+        group.open(member, BootstrapMode::New).await;
         // The member must catch up without further writes.
-        group.until_all_have(&all).await;
+        group.wait_for_stacks(&all).await;
     }
 }
 
@@ -381,7 +396,8 @@ async fn transfers_leadership_to_requested_member() {
     let leader = group.leader().await;
     let next = (1..=3).find(|member| *member != leader.status().id).unwrap();
     leader.transfer_leadership(next);
-    until("the target is the leader", async || is_leader(group.members[&next].leadership())).await;
+    wait_until("the target is the leader", async || is_leader(group.members[&next].leadership()))
+        .await;
     group.write(1).await;
 }
 
@@ -395,7 +411,7 @@ async fn malformed_messages_are_ignored() {
         }
     }
     group.write(1).await;
-    group.until_all_have(&[0, 1]).await;
+    group.wait_for_stacks(&[0, 1]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -416,7 +432,7 @@ async fn reads_wait_for_the_next_leader() {
     let lost = group.leader().await.status().id;
     group.crash(lost).await;
     for raft in group.members.values() {
-        until("the read succeeds", async || {
+        wait_until("the read succeeds", async || {
             let read = tokio::time::timeout(Duration::from_millis(500), raft.read_barrier()).await;
             matches!(read, Ok(Ok(store)) if stacks(&store) == [0])
         })
@@ -431,22 +447,22 @@ async fn survivor_forces_new_cluster_with_its_state() {
         group.write(number).await;
     }
     let all: Vec<u64> = (0..50).collect();
-    group.until_all_have(&all).await;
+    group.wait_for_stacks(&all).await;
     for member in 1..=3 {
         group.crash(member).await;
     }
-    group.open(2, Begin::Alone).await;
+    group.open(2, BootstrapMode::ForceNewCluster).await;
     let alone = group.members[&2].clone();
-    until("the survivor is the leader", async || is_leader(alone.leadership())).await;
+    wait_until("the survivor is the leader", async || is_leader(alone.leadership())).await;
     assert_eq!((stacks(&alone.store()), alone.members()), (all, voters(&[2])));
     group.write(50).await;
     // The new membership survives a restart, and other members can join.
     group.crash(2).await;
-    group.open(2, Begin::Join).await;
+    group.open(2, BootstrapMode::Join).await;
     assert_eq!(group.members[&2].members(), voters(&[2]));
-    group.take_in(4).await;
+    group.add_member(4).await;
     let all: Vec<u64> = (0..51).collect();
-    group.until_all_have(&all).await;
+    group.wait_for_stacks(&all).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -457,12 +473,12 @@ async fn restores_group_from_existing_store() {
     }
     let store = group.members[&1].store();
     let mut restored = Group::empty(1000);
-    restored.open(1, Begin::Restore(Box::new(store.clone()))).await;
+    restored.open(1, BootstrapMode::Restore(Box::new(store.clone()))).await;
     restored.write(5).await;
     // Restarting in restore mode must not discard later writes.
     restored.crash(1).await;
-    restored.open(1, Begin::Restore(Box::new(store))).await;
+    restored.open(1, BootstrapMode::Restore(Box::new(store))).await;
     restored.write(6).await;
-    restored.take_in(2).await;
-    restored.until_all_have(&[0, 1, 2, 3, 4, 5, 6]).await;
+    restored.add_member(2).await;
+    restored.wait_for_stacks(&[0, 1, 2, 3, 4, 5, 6]).await;
 }

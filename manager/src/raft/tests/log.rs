@@ -3,7 +3,7 @@
 use raft::Storage as _;
 use raft::eraftpb::Entry;
 
-use super::super::storage::{LogStorage, Mark};
+use super::super::storage::{LogPosition, LogStorage};
 use super::*;
 
 fn entry(index: u64, term: u64, size: usize) -> Entry {
@@ -22,11 +22,11 @@ fn term_lookup_does_not_read_large_entry() {
     // Simulate a restart.
     drop(log);
     let log = open_log(&scratch);
-    let begun = Instant::now();
+    let start_time = Instant::now();
     for _ in 0..2000 {
         assert_eq!(log.term(2).unwrap(), 5);
     }
-    assert!(begun.elapsed() < Duration::from_secs(2), "{:?}", begun.elapsed());
+    assert!(start_time.elapsed() < Duration::from_secs(2), "{:?}", start_time.elapsed());
 }
 
 #[test]
@@ -37,8 +37,8 @@ fn terms_follow_append_compact_and_reset() {
     log.append(&[entry(1, 1, 9), entry(2, 1, 9), entry(3, 2, 9), entry(4, 2, 9)], None).unwrap();
     log.append(&[entry(4, 3, 9), entry(5, 3, 9)], None).unwrap();
     assert_eq!(terms(&log), [Some(0), Some(1), Some(1), Some(2), Some(3), Some(3), None]);
-    log.compact(Mark { index: 2, term: 1 }).unwrap();
+    log.compact(LogPosition { index: 2, term: 1 }).unwrap();
     assert_eq!(terms(&log), [None, None, Some(1), Some(2), Some(3), Some(3), None]);
-    log.replace(Mark { index: 5, term: 4 }, &Members::default()).unwrap();
+    log.reset_to_snapshot(LogPosition { index: 5, term: 4 }, &Members::default()).unwrap();
     assert_eq!(terms(&log), [None, None, None, None, None, Some(4), None]);
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_proto::Timestamp;
 use shoal_proto::v1::{ContainerStatus, ContainerSummary, PortSpec};
 
-use super::{Filter, FilterError, has_label, pass, pattern, truth};
+use super::{Filter, FilterError, has_label, parse_bool, passes_filters, pattern};
 use crate::status::{health_name, status_name};
 use crate::text::port_range;
 
@@ -48,7 +48,7 @@ fn ports(text: &str) -> Option<(u16, u16, &str)> {
 }
 
 /// Returns whether the filters imply `--all`.
-pub fn is_about_all(filters: &[Filter]) -> bool {
+pub fn implies_all(filters: &[Filter]) -> bool {
     filters.iter().any(|filter| ["status", "exited"].contains(&filter.key))
 }
 
@@ -57,7 +57,7 @@ pub fn is_about_all(filters: &[Filter]) -> bool {
 /// # Errors
 ///
 /// Returns an error if a `before` or `since` filter names an unknown container.
-pub fn keep(
+pub fn retain_matching(
     filters: &[Filter],
     built: &Built,
     containers: &mut Vec<ContainerSummary>,
@@ -76,7 +76,8 @@ pub fn keep(
         }
     }
     let time_of = |name: &str| times.iter().find(|(own, _)| own == name).map(|(_, at)| *at);
-    containers.retain(|one| pass(filters, |filter| matches(one, filter, built, &time_of)));
+    containers
+        .retain(|one| passes_filters(filters, |filter| matches(one, filter, built, &time_of)));
     Ok(())
 }
 
@@ -108,7 +109,7 @@ fn matches(
         "status" => status_name(state.status()) == value,
         "label" => has_label(&one.labels, value),
         "ancestor" => {
-            is_made_of(one, value)
+            uses_image(one, value)
                 || built.get(value).is_some_and(|images| images.contains(&one.image_id))
         }
         "health" => health_name(state.health()) == value,
@@ -124,19 +125,19 @@ fn matches(
         "expose" => one.ports.iter().any(|port| has_port(port, port.target_port)),
         "before" => time_of(value).is_some_and(|time| created < time),
         "since" => time_of(value).is_some_and(|time| created > time),
-        _ => truth(value) == Some(!one.task_id.is_empty()),
+        _ => parse_bool(value) == Some(!one.task_id.is_empty()),
     }
 }
 
 /// Returns whether the container uses `image`, given as a name (default tag `latest`) or an ID
 /// prefix.
-fn is_made_of(one: &ContainerSummary, image: &str) -> bool {
+fn uses_image(one: &ContainerSummary, image: &str) -> bool {
     let id = |text: &str| text.strip_prefix("sha256:").unwrap_or(text).to_owned();
-    whole(&one.image) == whole(image)
+    normalize_image(&one.image) == normalize_image(image)
         || (image.len() >= 4 && id(&one.image_id).starts_with(&id(image)))
 }
 
-fn whole(image: &str) -> String {
+fn normalize_image(image: &str) -> String {
     let name = image.strip_prefix("docker.io/").unwrap_or(image);
     let name = name.strip_prefix("library/").unwrap_or(name);
     let last = name.rsplit('/').next().unwrap_or_default();
@@ -175,7 +176,7 @@ mod tests {
         let filters: Vec<Filter> = filters.iter().map(|text| parse(text).unwrap()).collect();
         let mut all = vec![one("myweb1", 3), one("web1", 2), one("db", 1)];
         let built = [("base".to_owned(), ["sha256:0123456".to_owned()].into())].into();
-        keep(&filters, &built, &mut all).unwrap();
+        retain_matching(&filters, &built, &mut all).unwrap();
         all.into_iter().map(|one| one.name).collect::<Vec<_>>().join(" ")
     }
 
@@ -215,7 +216,7 @@ mod tests {
 
     #[test]
     fn invalid_filter_error_lists_valid_values() {
-        for (text, said) in [
+        for (text, fragment) in [
             ("status=up", "one of created, running"),
             ("health=ill", "unhealthy"),
             ("exited=a", "an exit code"),
@@ -224,10 +225,10 @@ mod tests {
             ("nme=a", "name, id"),
         ] {
             let error = parse(text).unwrap_err().to_string();
-            assert!(error.contains(said), "{error}");
+            assert!(error.contains(fragment), "{error}");
         }
         assert!(
-            keep(&[parse("since=x").unwrap()], &Built::new(), &mut Vec::new())
+            retain_matching(&[parse("since=x").unwrap()], &Built::new(), &mut Vec::new())
                 .unwrap_err()
                 .to_string()
                 .contains("no such")

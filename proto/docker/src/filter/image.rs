@@ -2,7 +2,7 @@
 
 use shoal_proto::v1::ImageSummary;
 
-use super::{Filter, FilterError, pass, truth, wildcard};
+use super::{Filter, FilterError, parse_bool, passes_filters, wildcard};
 
 /// The key of the filter that matches image names.
 pub const REFERENCE: &str = "reference";
@@ -27,12 +27,15 @@ pub fn labels(filters: &[Filter]) -> Vec<String> {
 /// # Errors
 ///
 /// Returns an error if a `before` or `since` filter names an unknown image.
-pub fn keep(filters: &[Filter], images: &mut Vec<ImageSummary>) -> Result<(), FilterError> {
+pub fn retain_matching(
+    filters: &[Filter],
+    images: &mut Vec<ImageSummary>,
+) -> Result<(), FilterError> {
     let time = |image: &ImageSummary| image.created.map(|at| (at.seconds, at.nanos));
     let mut times = Vec::new();
     for Filter { key, value } in filters.iter().filter(|one| ["before", "since"].contains(&one.key))
     {
-        let found = images.iter().find(|image| is_called(image, value));
+        let found = images.iter().find(|image| matches_name(image, value));
         let found = found.ok_or_else(|| FilterError::NotFound {
             key,
             kind: "image",
@@ -44,7 +47,9 @@ pub fn keep(filters: &[Filter], images: &mut Vec<ImageSummary>) -> Result<(), Fi
     images.retain_mut(|image| {
         let references: Vec<&Filter> = filters.iter().filter(|one| one.key == REFERENCE).collect();
         if !references.is_empty() {
-            image.tags.retain(|tag| references.iter().any(|one| refers(&one.value, tag)));
+            image
+                .tags
+                .retain(|tag| references.iter().any(|one| matches_reference(&one.value, tag)));
             // Match digests by repository.
             image.digests.retain(|digest| {
                 let repository = digest.split('@').next().unwrap_or_default();
@@ -55,8 +60,8 @@ pub fn keep(filters: &[Filter], images: &mut Vec<ImageSummary>) -> Result<(), Fi
             }
         }
         let created = time(image);
-        pass(filters, |Filter { key, value }| match *key {
-            "dangling" => truth(value) == Some(image.tags.is_empty()),
+        passes_filters(filters, |Filter { key, value }| match *key {
+            "dangling" => parse_bool(value) == Some(image.tags.is_empty()),
             "before" => created < time_of(value),
             "since" => created > time_of(value),
             _ => true,
@@ -65,14 +70,14 @@ pub fn keep(filters: &[Filter], images: &mut Vec<ImageSummary>) -> Result<(), Fi
     Ok(())
 }
 
-fn is_called(image: &ImageSummary, name: &str) -> bool {
+fn matches_name(image: &ImageSummary, name: &str) -> bool {
     let id = image.id.strip_prefix("sha256:").unwrap_or(&image.id);
     let by_id = name.len() >= 4 && id.starts_with(name.strip_prefix("sha256:").unwrap_or(name));
-    by_id || image.tags.iter().any(|tag| refers(name, tag))
+    by_id || image.tags.iter().any(|tag| matches_reference(name, tag))
 }
 
 /// Returns whether `pattern` matches `tag`. A pattern without a tag matches every tag.
-fn refers(pattern: &str, tag: &str) -> bool {
+fn matches_reference(pattern: &str, tag: &str) -> bool {
     let name = tag.rsplit_once(':').map_or(tag, |(name, _)| name);
     wildcard(pattern, tag) || wildcard(pattern, name)
 }
@@ -98,7 +103,7 @@ mod tests {
                 image("bbbb", &["localhost:5000/web:1"], 2),
                 image("cccc", &[], 1),
             ];
-            keep(&filters, &mut images).unwrap();
+            retain_matching(&filters, &mut images).unwrap();
             images.iter().map(|image| image.tags.join("+")).collect::<Vec<_>>().join(" ")
         };
         assert_eq!(shown(&["reference=app"]), "app:1+app:2");
@@ -108,10 +113,10 @@ mod tests {
         assert_eq!(shown(&["dangling=true"]), "");
         assert_eq!(shown(&["dangling=false"]), "app:1+app:2 localhost:5000/web:1");
         assert_eq!(shown(&["since=bbbb"]), "app:1+app:2");
-        assert!(keep(&[parse("since=x").unwrap()], &mut Vec::new()).is_err());
+        assert!(retain_matching(&[parse("since=x").unwrap()], &mut Vec::new()).is_err());
         let digest = "app@sha256:0".to_owned();
         let mut images = vec![ImageSummary { digests: vec![digest], ..image("aaaa", &["x:1"], 3) }];
-        keep(&[parse("reference=x").unwrap()], &mut images).unwrap();
+        retain_matching(&[parse("reference=x").unwrap()], &mut images).unwrap();
         assert!(images[0].digests.is_empty(), "the digest belongs to another repository");
     }
 }

@@ -2,7 +2,7 @@
 
 use shoal_proto::v1::{Health, Task, TaskState};
 
-use super::{Filter, FilterError, pass};
+use super::{Filter, FilterError, passes_filters};
 use crate::status::{desired, health, health_name, name_of, state};
 
 const KEYS: [&str; 6] = ["name", "id", "node", "desired-state", "state", "health"];
@@ -56,7 +56,7 @@ pub fn matches(
     node: &str,
     is_node: impl Fn(&str) -> bool,
 ) -> bool {
-    pass(filters, |Filter { key, value }| match *key {
+    passes_filters(filters, |Filter { key, value }| match *key {
         "name" => name_of(task).starts_with(value.as_str()),
         "id" => task.id.starts_with(value.as_str()),
         "node" if is_node(value) => node == value,

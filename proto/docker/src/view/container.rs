@@ -36,8 +36,8 @@ pub fn container(found: &InspectContainerResponse) -> Value {
         "Driver": "overlay2",
         "Platform": "linux",
         "HostConfig": host_config(&config, &spec),
-        "SizeRw": size(summary.own_size),
-        "SizeRootFs": size(summary.whole_size),
+        "SizeRw": size(summary.size_rw),
+        "SizeRootFs": size(summary.size_root_fs),
         "Mounts": found.mounts.iter().map(|mount| self::mount(mount, &spec)).collect::<Vec<_>>(),
         "Config": self::config(&summary.id, &config, &spec, &image["config"]),
         "NetworkSettings": network_settings(found, &summary.ports, state.pid),
@@ -203,8 +203,9 @@ fn host_config(config: &ContainerConfig, spec: &ContainerSpec) -> Value {
         ("", Some(network)) => network.network.clone(),
         (mode, _) => mode.to_owned(),
     };
-    let or =
-        |mode: &str, usual: &str| if mode.is_empty() { usual.to_owned() } else { mode.to_owned() };
+    let or = |mode: &str, fallback: &str| {
+        if mode.is_empty() { fallback.to_owned() } else { mode.to_owned() }
+    };
     let ulimit = |limit: &shoal_proto::v1::Ulimit| {
         object! { "Name": &limit.name, "Hard": limit.hard, "Soft": limit.soft }
     };

@@ -9,7 +9,7 @@ use crate::{Value, object};
 
 /// Converts a cluster network to Docker's `types.NetworkResource`.
 pub fn network(found: &GetNetworkResponse) -> Value {
-    shape(found, "overlay", "swarm")
+    network_resource(found, "overlay", "swarm")
 }
 
 /// Converts a node's `bridge`, `host` or `none` network to Docker's `types.NetworkResource`.
@@ -19,10 +19,10 @@ pub fn node_network(found: &GetNetworkResponse) -> Value {
         "none" => "null",
         name => name,
     };
-    shape(found, driver, "local")
+    network_resource(found, driver, "local")
 }
 
-fn shape(found: &GetNetworkResponse, driver: &str, scope: &str) -> Value {
+fn network_resource(found: &GetNetworkResponse, driver: &str, scope: &str) -> Value {
     let network = found.network.clone().unwrap_or_default();
     let spec = network.spec.clone().unwrap_or_default();
     let meta = network.meta.unwrap_or_default();
@@ -51,7 +51,7 @@ fn shape(found: &GetNetworkResponse, driver: &str, scope: &str) -> Value {
         Some((_, length)) if !address.is_empty() => format!("{address}/{length}"),
         _ => address.to_owned(),
     };
-    let held = found.held.iter().map(|held| {
+    let held = found.allocated.iter().map(|held| {
         let entry = object! {
             "Name": &held.name,
             "IPv4Address": within(&held.address, &network.subnet),

@@ -12,51 +12,54 @@ use tokio::sync::Semaphore;
 use tonic::body::Body;
 
 /// Number of tracked callers at which idle ones start to be pruned.
-const MANY: usize = 1024;
+const PRUNE_THRESHOLD: usize = 1024;
 
 /// One semaphore per caller, kept alive while it or one of its permits is held. Clones share state.
 #[derive(Debug, Clone)]
-pub struct Turns<K>(Arc<Mutex<BTreeMap<K, Weak<Semaphore>>>>);
+pub struct ConcurrencyLimiter<K>(Arc<Mutex<BTreeMap<K, Weak<Semaphore>>>>);
 
-impl<K> Default for Turns<K> {
+impl<K> Default for ConcurrencyLimiter<K> {
     fn default() -> Self {
         Self(Arc::default())
     }
 }
 
-impl<K: Ord> Turns<K> {
-    /// Returns the semaphore for `caller`, creating it with `most` permits if needed.
-    pub fn of(&self, caller: K, most: usize) -> Arc<Semaphore> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if all.len() >= MANY && all.len() == all.len().next_power_of_two() {
-            all.retain(|_, turns| turns.strong_count() > 0);
+impl<K: Ord> ConcurrencyLimiter<K> {
+    /// Returns the semaphore for `caller`, creating it with `limit` permits if needed.
+    pub fn semaphore_for(&self, caller: K, limit: usize) -> Arc<Semaphore> {
+        let mut semaphores = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if semaphores.len() >= PRUNE_THRESHOLD
+            && semaphores.len() == semaphores.len().next_power_of_two()
+        {
+            semaphores.retain(|_, permits| permits.strong_count() > 0);
         }
-        let known = all.entry(caller).or_default();
-        known.upgrade().unwrap_or_else(|| {
-            let turns = Arc::new(Semaphore::new(most));
-            *known = Arc::downgrade(&turns);
-            turns
+        let entry = semaphores.entry(caller).or_default();
+        entry.upgrade().unwrap_or_else(|| {
+            let permits = Arc::new(Semaphore::new(limit));
+            *entry = Arc::downgrade(&permits);
+            permits
         })
     }
 }
 
-/// Wraps a response body so that it holds `turn` until all its data has been written to the
+/// Wraps a response body so that it holds `permit` until all its data has been written to the
 /// connection or discarded.
 ///
 /// The server drops the body itself earlier, because it queues data that exceeds the peer's
 /// flow-control window (RFC 9113, section 5.2).
-pub fn holding<T: Send + Sync + 'static>(answer: Body, turn: T) -> Body {
-    let turn = Arc::new(turn);
-    let held = move |bytes| Bytes::from_owner(Held { bytes, _turn: Arc::clone(&turn) });
-    Body::new(answer.map_frame(move |frame| frame.map_data(&held)))
+pub fn with_permit<T: Send + Sync + 'static>(body: Body, permit: T) -> Body {
+    let permit = Arc::new(permit);
+    let attach_permit =
+        move |bytes| Bytes::from_owner(BytesWithPermit { bytes, _permit: Arc::clone(&permit) });
+    Body::new(body.map_frame(move |frame| frame.map_data(&attach_permit)))
 }
 
-struct Held<T> {
+struct BytesWithPermit<T> {
     bytes: Bytes,
-    _turn: Arc<T>,
+    _permit: Arc<T>,
 }
 
-impl<T> AsRef<[u8]> for Held<T> {
+impl<T> AsRef<[u8]> for BytesWithPermit<T> {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
@@ -70,11 +73,11 @@ mod tests {
 
     #[tokio::test]
     async fn permit_is_released_when_last_response_frame_is_dropped() {
-        let turns = Turns::default();
-        let take = |caller| turns.of(caller, 1).try_acquire_owned();
-        let mut answer = holding(Body::new(Full::new(Bytes::from("all"))), take(1).unwrap());
-        let queued = answer.frame().await;
-        drop(answer);
+        let permits = ConcurrencyLimiter::default();
+        let take = |caller| permits.semaphore_for(caller, 1).try_acquire_owned();
+        let mut body = with_permit(Body::new(Full::new(Bytes::from("all"))), take(1).unwrap());
+        let queued = body.frame().await;
+        drop(body);
         assert!(take(1).is_err() && take(2).is_ok());
         drop(queued);
         assert!(take(1).is_ok());

@@ -18,18 +18,18 @@ use crate::method::Method;
 /// Size of the compression flag and length prefix (gRPC over HTTP2, "Length-Prefixed-Message").
 const PREFIX: usize = 5;
 /// Maximum size of one message in bytes, matching tonic's default.
-pub const LONGEST: u32 = 4 << 20;
+pub const MAX_MESSAGE_BYTES: u32 = 4 << 20;
 /// Maximum total size of unprocessed messages in bytes.
-pub const ROOM: usize = 16 * LONGEST as usize;
+pub const MAX_BUFFERED_BYTES: usize = 16 * MAX_MESSAGE_BYTES as usize;
 
 /// Limits on a message's size and on its number of length-delimited fields, counted down to a given
 /// depth.
 #[derive(Debug, Clone, Copy)]
-pub struct Parts {
-    /// Maximum message size in bytes. Must not exceed [`ROOM`].
-    pub longest: u32,
+pub struct DecodeLimits {
+    /// Maximum message size in bytes. Must not exceed [`MAX_BUFFERED_BYTES`].
+    pub max_bytes: u32,
     /// Maximum number of length-delimited fields.
-    pub most: usize,
+    pub max_fields: usize,
     /// Nesting depth down to which fields are counted.
     pub depth: usize,
 }
@@ -38,31 +38,31 @@ pub struct Parts {
 pub type Pace = Box<dyn Fn(u32) -> Duration + Send>;
 
 /// Wraps a gRPC body so that it yields only complete messages within the limits. Each message holds
-/// permits from `room` until the next frame is polled.
-pub fn checked(body: Body, parts: Parts, room: Arc<Semaphore>, pace: Pace) -> Body {
+/// permits from `budget` until the next frame is polled.
+pub fn checked(body: Body, parts: DecodeLimits, budget: Arc<Semaphore>, pace: Pace) -> Body {
     let messages = async_stream::try_stream! {
         let (mut pieces, mut buffer) = (BodyStream::new(body), BytesMut::new());
         let mut taken = None;
         loop {
             if let Some([_, length @ ..]) = buffer.first_chunk::<PREFIX>() {
                 let length = u32::from_be_bytes(*length);
-                if length > parts.longest {
-                    Err(Status::out_of_range(format!("message exceeds the limit of {} bytes", parts.longest)))?;
+                if length > parts.max_bytes {
+                    Err(Status::out_of_range(format!("message exceeds the limit of {} bytes", parts.max_bytes)))?;
                 }
                 if taken.is_none() {
                     pause(pace(length)).await;
-                    taken = room.acquire_many(length).await.ok();
+                    taken = budget.acquire_many(length).await.ok();
                 }
-                if let Some(first) = whole_one(&buffer) {
-                    if count(first, parts) > parts.most {
-                        Err(Status::out_of_range(format!("message exceeds the limit of {} fields", parts.most)))?;
+                if let Some(first) = first_message(&buffer) {
+                    if count(first, parts) > parts.max_fields {
+                        Err(Status::out_of_range(format!("message exceeds the limit of {} fields", parts.max_fields)))?;
                     }
                     // Batch the other buffered messages into this frame, because receivers close
                     // connections that send many small frames.
                     let (mut whole, mut wait) = (PREFIX + first.len(), Duration::ZERO);
-                    while let Some(next) = whole_one(&buffer[whole..])
-                        && next.len() <= parts.longest as usize
-                        && count(next, parts) <= parts.most
+                    while let Some(next) = first_message(&buffer[whole..])
+                        && next.len() <= parts.max_bytes as usize
+                        && count(next, parts) <= parts.max_fields
                     {
                         (whole, wait) = (whole + PREFIX + next.len(), wait.max(pace(next.len() as u32)));
                     }
@@ -90,7 +90,7 @@ pub fn checked(body: Body, parts: Parts, room: Arc<Semaphore>, pace: Pace) -> Bo
 }
 
 /// Returns the first message in `bytes` if it is complete.
-fn whole_one(bytes: &[u8]) -> Option<&[u8]> {
+fn first_message(bytes: &[u8]) -> Option<&[u8]> {
     let ([_, length @ ..], rest) = bytes.split_first_chunk::<PREFIX>()?;
     rest.get(..u32::from_be_bytes(*length) as usize)
 }
@@ -104,18 +104,25 @@ async fn pause(time: Duration) {
 /// Applies decode limits to another node's response to a proxied call at `path`. This protects the
 /// client, which trusts the proxying node.
 #[must_use]
-pub fn checked_answer(path: &str, answer: Body) -> Body {
+pub fn checked_response(path: &str, response: Body) -> Body {
     let limit = Method::lookup(path).ok().and_then(|method| method.field_limit);
-    let (most, depth) = limit.unwrap_or((300_000, 8));
-    let parts = Parts { longest: ROOM as u32, most, depth };
-    let answer =
-        checked(answer, parts, Arc::new(Semaphore::new(ROOM)), Box::new(|_| Duration::ZERO));
+    let (max_fields, depth) = limit.unwrap_or((300_000, 8));
+    let parts = DecodeLimits { max_bytes: MAX_BUFFERED_BYTES as u32, max_fields, depth };
+    let response = checked(
+        response,
+        parts,
+        Arc::new(Semaphore::new(MAX_BUFFERED_BYTES)),
+        Box::new(|_| Duration::ZERO),
+    );
     // Report the error in trailers; a body error would only look like a broken connection.
-    Body::new(StreamBody::new(BodyStream::new(answer).map(|frame| match frame {
+    Body::new(StreamBody::new(BodyStream::new(response).map(|frame| match frame {
         Err(refusal) if refusal.code() == Code::OutOfRange => {
             let mut trailers = http::HeaderMap::new();
-            Status::out_of_range(format!("the node's response is too large: {}", refusal.message()))
-                .add_header(&mut trailers)?;
+            Status::out_of_range(format!(
+                "the node's response is too large: {}",
+                refusal.message()
+            ))
+            .add_header(&mut trailers)?;
             Ok(http_body::Frame::trailers(trailers))
         }
         frame => frame,
@@ -124,10 +131,10 @@ pub fn checked_answer(path: &str, answer: Body) -> Body {
 
 /// Counts length-delimited fields, stopping once the limit is exceeded. Strings are scanned as if
 /// they were messages, which rarely adds much.
-fn count(mut message: &[u8], Parts { longest, most, depth }: Parts) -> usize {
+fn count(mut message: &[u8], DecodeLimits { max_bytes, max_fields, depth }: DecodeLimits) -> usize {
     let mut parts = 0;
     while depth > 0
-        && parts <= most
+        && parts <= max_fields
         && let Ok((tag, kind)) = decode_key(&mut message)
     {
         if kind != WireType::LengthDelimited {
@@ -141,7 +148,10 @@ fn count(mut message: &[u8], Parts { longest, most, depth }: Parts) -> usize {
         let Some((inner, rest)) = length.and_then(|length| message.split_at_checked(length)) else {
             break;
         };
-        parts += 1 + count(inner, Parts { longest, most: most - parts, depth: depth - 1 });
+        parts += 1 + count(
+            inner,
+            DecodeLimits { max_bytes, max_fields: max_fields - parts, depth: depth - 1 },
+        );
         message = rest;
     }
     parts
@@ -161,20 +171,22 @@ mod tests {
             .concat()
     }
 
-    fn body(bytes: Vec<u8>, room: &Arc<Semaphore>) -> Body {
+    fn body(bytes: Vec<u8>, budget: &Arc<Semaphore>) -> Body {
         let whole = Body::new(Full::new(Bytes::from(bytes)));
         checked(
             whole,
-            Parts { longest: LONGEST, most: 10, depth: 2 },
-            Arc::clone(room),
+            DecodeLimits { max_bytes: MAX_MESSAGE_BYTES, max_fields: 10, depth: 2 },
+            Arc::clone(budget),
             Box::new(|_| Duration::ZERO),
         )
     }
 
     #[tokio::test]
     async fn rejects_request_with_too_many_fields() {
-        let mut body =
-            body([message(9), message(0), message(10)].concat(), &Arc::new(Semaphore::new(ROOM)));
+        let mut body = body(
+            [message(9), message(0), message(10)].concat(),
+            &Arc::new(Semaphore::new(MAX_BUFFERED_BYTES)),
+        );
         let together = body.frame().await.unwrap().unwrap().into_data().unwrap();
         assert_eq!(together, [message(9), message(0)].concat());
         assert!(body.frame().await.unwrap().is_err());
@@ -182,22 +194,22 @@ mod tests {
 
     #[tokio::test]
     async fn rejects_response_with_too_many_fields() {
-        let answer = |path, parts: u32| {
+        let response = |path, parts: u32| {
             let message = [&[0][..], &(2 * parts).to_be_bytes(), &[0x0a, 0].repeat(parts as usize)];
             let status = async { Some(Ok(http::HeaderMap::new())) };
             let body = Full::new(Bytes::from(message.concat())).with_trailers(status);
-            checked_answer(path, Body::new(body)).collect()
+            checked_response(path, Body::new(body)).collect()
         };
-        assert!(answer("/Containers/Top", 1000).await.unwrap().trailers().is_some());
-        let refused = answer("/Containers/Top", 500_000).await.unwrap();
+        assert!(response("/Containers/Top", 1000).await.unwrap().trailers().is_some());
+        let refused = response("/Containers/Top", 500_000).await.unwrap();
         let status = Status::from_header_map(refused.trailers().unwrap()).unwrap();
         assert!(status.code() == Code::OutOfRange && refused.to_bytes().is_empty());
     }
 
     #[tokio::test]
     async fn message_waits_for_byte_budget() {
-        let room = Arc::new(Semaphore::new(30));
-        let [mut first, mut second] = [(); 2].map(|()| body(message(9), &room));
+        let budget = Arc::new(Semaphore::new(30));
+        let [mut first, mut second] = [(); 2].map(|()| body(message(9), &budget));
         assert!(first.frame().await.is_some() && second.frame().now_or_never().is_none());
         assert!(first.frame().await.is_none() && second.frame().await.is_some());
     }

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::concurrency::Turns;
+use super::concurrency::ConcurrencyLimiter;
 
 /// A pool of permits with a limit per client. Clones share the pool.
 #[derive(Debug, Clone)]
 pub struct Quota<K> {
     total: Arc<Semaphore>,
-    clients: Turns<K>,
+    clients: ConcurrencyLimiter<K>,
     per_client: usize,
 }
 
@@ -25,12 +25,16 @@ impl<K: Ord> Quota<K> {
     /// Creates a pool of `total` permits, of which one client may hold `per_client`.
     #[must_use]
     pub fn new(total: usize, per_client: usize) -> Self {
-        Self { total: Arc::new(Semaphore::new(total)), clients: Turns::default(), per_client }
+        Self {
+            total: Arc::new(Semaphore::new(total)),
+            clients: ConcurrencyLimiter::default(),
+            per_client,
+        }
     }
 
     /// Waits for a permit. A client that is at its own limit does not queue ahead of other clients.
     pub async fn acquire(&self, client: K) -> Permit {
-        let client = self.clients.of(client, self.per_client).acquire_owned().await;
+        let client = self.clients.semaphore_for(client, self.per_client).acquire_owned().await;
         let total = Arc::clone(&self.total).acquire_owned().await;
         let (_client, _total) =
             client.ok().zip(total.ok()).expect("the semaphores are never closed");
@@ -39,7 +43,8 @@ impl<K: Ord> Quota<K> {
 
     /// Returns a permit, or `None` if either limit is reached.
     pub fn try_acquire(&self, client: K) -> Option<Permit> {
-        let _client = self.clients.of(client, self.per_client).try_acquire_owned().ok()?;
+        let _client =
+            self.clients.semaphore_for(client, self.per_client).try_acquire_owned().ok()?;
         Some(Permit { _client, _total: Arc::clone(&self.total).try_acquire_owned().ok()? })
     }
 }

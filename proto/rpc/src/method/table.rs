@@ -108,12 +108,12 @@ const DISPATCHER: &[Method] = &[
     // A message can hold thousands of task states, or all volume names.
     rpc("Session", Permission::Node, Manager).max_fields(200_000, 6),
     rpc("PublishLogs", Permission::Node, Manager).raw_bytes(),
-    rpc("PlaceContainer", Permission::Node, Manager),
+    rpc("SetContainerNetworks", Permission::Node, Manager),
     rpc("FindBlob", Permission::Node, Manager),
     rpc("EndSearch", Permission::Node, Manager),
     // These two requests can list thousands of images.
     rpc("CheckImages", Permission::Node, Manager).max_fields(30_000, 2),
-    rpc("TellRemovedImages", Permission::Node, Manager).max_fields(30_000, 2),
+    rpc("ReportRemovedImages", Permission::Node, Manager).max_fields(30_000, 2),
 ];
 
 const IMAGES: &[Method] = &[

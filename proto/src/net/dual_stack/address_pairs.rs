@@ -7,94 +7,109 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use ipnet::{Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 
-use super::{DualStackError, asked, first, second};
+use super::{DualStackError, requested_subnet, to_ipv4, to_ipv6};
 use crate::net::ip_range;
 use crate::v1::{AddressPair, NetworkSpec};
 
 /// Overrides for a network's offset-based IPv4-to-IPv6 mapping. An IPv4 address displaced by an
 /// override gets the IPv6 address that the override freed, so the mapping stays one-to-one.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pairs(BTreeMap<Ipv4Addr, Ipv6Addr>);
+pub struct AddressPairs(BTreeMap<Ipv4Addr, Ipv6Addr>);
 
-impl Pairs {
+impl AddressPairs {
     /// Parses the address pairs in a network spec.
     ///
     /// # Errors
     ///
     /// Returns an error if an address is outside its subnet, appears in two pairs, or is the IPv6
     /// gateway.
-    pub fn of(spec: &NetworkSpec) -> Result<Self, DualStackError> {
+    pub fn from_spec(spec: &NetworkSpec) -> Result<Self, DualStackError> {
         let mut pairs = BTreeMap::new();
         let Some(one) = spec.pairs.first() else { return Ok(Self(pairs)) };
-        let Some((subnet, subnet6)) = spec.subnet.parse::<Ipv4Net>().ok().zip(asked(spec)?) else {
-            return Err(refused(one, "the network's subnets are not specified".to_owned()));
+        let Some((subnet, subnet6)) =
+            spec.subnet.parse::<Ipv4Net>().ok().zip(requested_subnet(spec)?)
+        else {
+            return Err(pair_error(one, "the network's subnets are not specified".to_owned()));
         };
         for pair in &spec.pairs {
-            let wrong = |rule| refused(pair, rule);
-            let Some(first) = pair.address.parse().ok().filter(|one| subnet.contains(one)) else {
-                return Err(wrong(format!("{} is not in {subnet}", pair.address)));
+            let invalid = |rule| pair_error(pair, rule);
+            let Some(ipv4) = pair.address.parse().ok().filter(|one| subnet.contains(one)) else {
+                return Err(invalid(format!("{} is not in {subnet}", pair.address)));
             };
             let is_host = |one: &Ipv6Addr| subnet6.contains(one) && *one != subnet6.network();
-            let Some(second) = pair.address6.parse().ok().filter(is_host) else {
-                return Err(wrong(format!("{} is not a host address in {subnet6}", pair.address6)));
+            let Some(ipv6) = pair.address6.parse().ok().filter(is_host) else {
+                return Err(invalid(format!(
+                    "{} is not a host address in {subnet6}",
+                    pair.address6
+                )));
             };
-            let mut others = pairs.iter().filter(|(other, _)| **other != first);
-            if let Some((other, _)) = others.find(|(_, taken)| **taken == second) {
-                return Err(wrong(format!("{second} is already paired with {other}")));
+            let mut others = pairs.iter().filter(|(other, _)| **other != ipv4);
+            if let Some((other, _)) = others.find(|(_, taken)| **taken == ipv6) {
+                return Err(invalid(format!("{ipv6} is already paired with {other}")));
             }
-            if let Some(other) = pairs.insert(first, second).filter(|other| *other != second) {
-                return Err(wrong(format!("{first} is already paired with {other}")));
+            if let Some(other) = pairs.insert(ipv4, ipv6).filter(|other| *other != ipv6) {
+                return Err(invalid(format!("{ipv4} is already paired with {other}")));
             }
         }
         // The nodes use the gateway address, so no pair may displace it.
         let gateway = ip_range::gateway(spec, subnet).filter(|own| !pairs.contains_key(own));
-        let gateway6 = gateway.and_then(|gateway| second(subnet, subnet6, gateway));
+        let gateway6 = gateway.and_then(|gateway| to_ipv6(subnet, subnet6, gateway));
         let taken = pairs.iter().find(|(_, taken)| Some(**taken) == gateway6);
         if let Some((address, taken)) = taken {
             let pair = AddressPair { address: address.to_string(), address6: taken.to_string() };
-            return Err(refused(&pair, format!("{taken} is the gateway address")));
+            return Err(pair_error(&pair, format!("{taken} is the gateway address")));
         }
         Ok(Self(pairs))
     }
 
-    /// Maps an IPv4 address to its IPv6 address like [`second`], applying the overrides.
+    /// Maps an IPv4 address to its IPv6 address like [`to_ipv6`], applying the overrides.
     #[must_use]
-    pub fn second(&self, subnet: Ipv4Net, subnet6: Ipv6Net, address: Ipv4Addr) -> Option<Ipv6Addr> {
+    pub fn to_ipv6(
+        &self,
+        subnet: Ipv4Net,
+        subnet6: Ipv6Net,
+        address: Ipv4Addr,
+    ) -> Option<Ipv6Addr> {
         if let Some(own) = self.0.get(&address) {
             return Some(*own);
         }
-        let mut found = second(subnet, subnet6, address)?;
+        let mut found = to_ipv6(subnet, subnet6, address)?;
         // If a pair has claimed this address, use the address that the pair freed, which may itself
         // be claimed.
         while let Some((taker, _)) = self.0.iter().find(|(_, taken)| **taken == found) {
-            found = second(subnet, subnet6, *taker)?;
+            found = to_ipv6(subnet, subnet6, *taker)?;
         }
         Some(found)
     }
 
     /// Maps an IPv6 address to its IPv4 address, applying the overrides. This is the inverse of
-    /// [`Self::second`].
+    /// [`Self::to_ipv6`].
     #[must_use]
-    pub fn first(&self, subnet: Ipv4Net, subnet6: Ipv6Net, address: Ipv6Addr) -> Option<Ipv4Addr> {
-        if let Some((own, _)) = self.0.iter().find(|(_, second)| **second == address) {
+    pub fn to_ipv4(
+        &self,
+        subnet: Ipv4Net,
+        subnet6: Ipv6Net,
+        address: Ipv6Addr,
+    ) -> Option<Ipv4Addr> {
+        if let Some((own, _)) = self.0.iter().find(|(_, ipv6)| **ipv6 == address) {
             return Some(*own);
         }
-        let mut found = first(subnet, subnet6, address)?;
+        let mut found = to_ipv4(subnet, subnet6, address)?;
         while let Some(other) = self.0.get(&found) {
-            found = first(subnet, subnet6, *other)?;
+            found = to_ipv4(subnet, subnet6, *other)?;
         }
         Some(found)
     }
 
     /// Returns the IPv4 addresses whose mapping is affected by the overrides.
     #[must_use]
-    pub fn moved(&self, subnet: Ipv4Net, subnet6: Ipv6Net) -> Vec<Ipv4Addr> {
-        let losers = self.0.values().filter_map(|second| first(subnet, subnet6, *second));
-        self.0.keys().copied().chain(losers).collect()
+    pub fn remapped(&self, subnet: Ipv4Net, subnet6: Ipv6Net) -> Vec<Ipv4Addr> {
+        let displaced = self.0.values().filter_map(|ipv6| to_ipv4(subnet, subnet6, *ipv6));
+        self.0.keys().copied().chain(displaced).collect()
     }
 }
 
-fn refused(pair: &AddressPair, rule: String) -> DualStackError {
+fn pair_error(pair: &AddressPair, rule: String) -> DualStackError {
     let AddressPair { address, address6 } = pair.clone();
     DualStackError::Pair { address, address6, rule }
 }
@@ -108,9 +123,9 @@ pub fn pair(
     address: Ipv4Addr,
     address6: Ipv6Addr,
 ) -> Option<AddressPair> {
-    let follows = second(subnet, subnet6, address) == Some(address6);
+    let same_offset = to_ipv6(subnet, subnet6, address) == Some(address6);
     let pair = || AddressPair { address: address.to_string(), address6: address6.to_string() };
-    (!follows).then(pair)
+    (!same_offset).then(pair)
 }
 
 #[cfg(test)]
@@ -145,29 +160,29 @@ mod tests {
             &[("10.1.0.2", "fd00:1::ffff"), ("10.1.0.3", "fd00:1::2")],
             &[("10.1.0.2", "fd00:1::2")],
         ] {
-            let read = Pairs::of(&spec(pairs)).unwrap();
+            let read = AddressPairs::from_spec(&spec(pairs)).unwrap();
             let mut seen = BTreeSet::new();
-            let moved = read.moved(subnet, subnet6);
+            let moved = read.remapped(subnet, subnet6);
             for address in subnet.hosts() {
-                let own = read.second(subnet, subnet6, address).unwrap();
+                let own = read.to_ipv6(subnet, subnet6, address).unwrap();
                 assert!(seen.insert(own), "{pairs:?}: {own} is assigned twice");
-                assert_eq!(read.first(subnet, subnet6, own), Some(address), "{pairs:?}: {own}");
-                let is_moved = second(subnet, subnet6, address) != Some(own);
+                assert_eq!(read.to_ipv4(subnet, subnet6, own), Some(address), "{pairs:?}: {own}");
+                let is_moved = to_ipv6(subnet, subnet6, address) != Some(own);
                 assert!(!is_moved || moved.contains(&address), "{pairs:?}: {address}");
             }
             for (address, address6) in pairs {
-                let own = read.second(subnet, subnet6, address.parse().unwrap());
+                let own = read.to_ipv6(subnet, subnet6, address.parse().unwrap());
                 assert_eq!(own, address6.parse().ok());
             }
         }
-        let read = Pairs::of(&spec(&[("10.1.0.2", "fd00:1::ffff")])).unwrap();
-        let nobodys = read.first(subnet, subnet6, "fd00:1::2".parse().unwrap());
-        assert_eq!(nobodys, None, "no address was displaced, so the freed address is unused");
+        let read = AddressPairs::from_spec(&spec(&[("10.1.0.2", "fd00:1::ffff")])).unwrap();
+        let unmapped = read.to_ipv4(subnet, subnet6, "fd00:1::2".parse().unwrap());
+        assert_eq!(unmapped, None, "no address was displaced, so the freed address is unused");
     }
 
     #[test]
     fn rejects_invalid_pairs() {
-        for (pairs, words) in [
+        for (pairs, expected) in [
             (&[("10.2.0.1", "fd00:1::5")][..], "10.2.0.1 is not in 10.1.0.0/26"),
             (&[("10.1.0.1", "fd00:2::5")], "fd00:2::5 is not a host address in fd00:1::/64"),
             (&[("10.1.0.1", "fd00:1::")], "fd00:1:: is not a host address"),
@@ -181,13 +196,15 @@ mod tests {
                 "10.1.0.1 is already paired with fd00:1::5",
             ),
         ] {
-            let error = Pairs::of(&spec(pairs)).unwrap_err().to_string();
-            assert!(error.contains(words), "{error}");
+            let error = AddressPairs::from_spec(&spec(pairs)).unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
         }
         // Remapping the gateway frees its default IPv6 address.
         let moved = spec(&[("10.1.0.1", "fd00:1::5"), ("10.1.0.9", "fd00:1::1")]);
-        assert!(Pairs::of(&moved).is_ok());
+        assert!(AddressPairs::from_spec(&moved).is_ok());
         let without = NetworkSpec { subnet: String::new(), ..spec(&[("10.1.0.1", "fd00:1::5")]) };
-        assert!(Pairs::of(&without).unwrap_err().to_string().contains("not specified"));
+        assert!(
+            AddressPairs::from_spec(&without).unwrap_err().to_string().contains("not specified")
+        );
     }
 }

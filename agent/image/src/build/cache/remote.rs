@@ -15,59 +15,59 @@ use shoal_proto::spec::platform::Platform;
 use shoal_proto::v1::{BuildSpec, BuildWarning};
 
 use crate::build::error::BuildError;
-use crate::build::output::Finished;
-use crate::build::progress::Report;
+use crate::build::output::BuiltImage;
+use crate::build::progress::Reporter;
 use crate::build::solve::builtin_args;
 use crate::error::ImageError;
 use crate::oci::digest::Digest;
 use crate::oci::image::Image;
 use crate::oci::manifest::MAX_LAYERS;
 use crate::oci::reference::Reference;
-use crate::registry::Logins;
-use crate::store::assemble::{Documents, configuration_for};
-use crate::store::{ImageStore, Inner, Lease, Made};
+use crate::registry::RegistryCredentials;
+use crate::store::assemble::{Documents, base_config};
+use crate::store::{ImageStore, Inner, Lease, StepResult};
 
 /// The image config key that holds the cache records.
-const KEY: &str = "shoal.build.steps";
+const CONFIG_KEY: &str = "shoal.build.steps";
 
 /// A step result and its cache keys.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(in crate::build) struct Told {
+pub(in crate::build) struct CacheRecord {
     pub(in crate::build) keys: Vec<Digest>,
-    pub(in crate::build) made: Made,
+    pub(in crate::build) result: StepResult,
 }
 
 /// The cache records collected during a build.
-pub(in crate::build) type Steps = Arc<Mutex<Vec<Told>>>;
+pub(in crate::build) type CacheRecords = Arc<Mutex<Vec<CacheRecord>>>;
 
 /// Step results imported from cache images. They cannot be verified, so only the importing build
 /// uses them. This prevents cache poisoning of other builds.
 #[derive(Default)]
-pub(in crate::build) struct Imported {
-    made: BTreeMap<Digest, Arc<Made>>,
-    about: BTreeSet<Digest>,
+pub(in crate::build) struct ImportedCache {
+    results: BTreeMap<Digest, Arc<StepResult>>,
+    operations: BTreeSet<Digest>,
     /// Leases that protect the imported layers from garbage collection.
     leases: Vec<Lease>,
 }
 
-impl Imported {
+impl ImportedCache {
     /// Returns the result for the first key that has one.
-    pub(in crate::build) fn find(&self, keys: &[Digest]) -> Option<Made> {
-        keys.iter().find_map(|key| self.made.get(key).map(|made| Made::clone(made)))
+    pub(in crate::build) fn find(&self, keys: &[Digest]) -> Option<StepResult> {
+        keys.iter().find_map(|key| self.results.get(key).map(|result| StepResult::clone(result)))
     }
 
     /// Returns whether this operation was imported for any inputs.
-    pub(in crate::build) fn knows_step(&self, about: &Digest) -> bool {
-        self.about.contains(about)
+    pub(in crate::build) fn knows_step(&self, operation: &Digest) -> bool {
+        self.operations.contains(operation)
     }
 
     /// Adds the records of a cache image. Existing entries take precedence.
-    fn add(&mut self, (steps, lease): (Vec<Told>, Lease)) {
-        for Told { keys, made } in steps {
-            self.about.insert(made.about.clone());
-            let made = Arc::new(made);
+    fn add(&mut self, (steps, lease): (Vec<CacheRecord>, Lease)) {
+        for CacheRecord { keys, result } in steps {
+            self.operations.insert(result.about.clone());
+            let result = Arc::new(result);
             for key in keys {
-                self.made.entry(key).or_insert_with(|| Arc::clone(&made));
+                self.results.entry(key).or_insert_with(|| Arc::clone(&result));
             }
         }
         self.leases.push(lease);
@@ -76,7 +76,7 @@ impl Imported {
 
 /// The remote cache sources and destinations of a build.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(in crate::build) struct Exchange {
+pub(in crate::build) struct RemoteCache {
     from: Vec<Reference>,
     to: Vec<Target>,
     inline: bool,
@@ -90,52 +90,56 @@ struct Target {
     is_optional: bool,
 }
 
-impl Exchange {
+impl RemoteCache {
     /// Parses `--cache-from` and `--cache-to`.
     pub(in crate::build) fn read(spec: &BuildSpec) -> Result<Self, BuildError> {
-        let mut exchange = Self { inline: builtin_args::is_inline(spec), ..Self::default() };
+        let mut cache = Self { inline: builtin_args::uses_inline_cache(spec), ..Self::default() };
         for text in &spec.cache_from {
             match Entry::read(text)? {
                 Entry { kind, name: Some(name), .. } if kind != "inline" => {
-                    exchange.from.push(name);
+                    cache.from.push(name);
                 }
                 _ => {
-                    return Err(refused("--cache-from", text, "type=registry,ref=NAME or an image name"));
+                    return Err(unsupported(
+                        "--cache-from",
+                        text,
+                        "type=registry,ref=NAME or an image name",
+                    ));
                 }
             }
         }
         for text in &spec.cache_to {
             match Entry::read(text)? {
-                Entry { kind: "inline", name: None, .. } => exchange.inline = true,
+                Entry { kind: "inline", name: None, .. } => cache.inline = true,
                 Entry { kind: "registry", name: Some(name), is_optional } => {
-                    exchange.to.push(Target { name, is_optional });
+                    cache.to.push(Target { name, is_optional });
                 }
                 _ => {
-                    let want = "type=inline or type=registry,ref=NAME";
-                    return Err(refused("--cache-to", text, want));
+                    let expected = "type=inline or type=registry,ref=NAME";
+                    return Err(unsupported("--cache-to", text, expected));
                 }
             }
         }
-        Ok(exchange)
+        Ok(cache)
     }
 
     /// Pulls and loads the `--cache-from` images. Failures are reported as warnings.
     pub(in crate::build) async fn import(
         &self,
         store: &ImageStore,
-        logins: &Logins,
-        report: &Report,
-    ) -> Imported {
-        let mut imported = Imported::default();
+        credentials: &RegistryCredentials,
+        report: &Reporter,
+    ) -> ImportedCache {
+        let mut imported = ImportedCache::default();
         for name in &self.from {
-            let pulled = store.pull(name, &Platform::host(), logins, |_| ()).await;
-            let taken = match pulled {
+            let pulled = store.pull(name, &Platform::host(), credentials, |_| ()).await;
+            let loaded = match pulled {
                 Ok(image) => {
                     store.blocking("the build cache", move |store| read(store, &image)).await
                 }
                 Err(error) => Err(error),
             };
-            match taken {
+            match loaded {
                 Ok(steps) => imported.add(steps),
                 Err(error) => {
                     let message = format!("--cache-from {}: {error}", name.familiar());
@@ -147,16 +151,16 @@ impl Exchange {
     }
 
     /// Embeds the cache records for the image's layers in its config, if inline caching is enabled.
-    pub(in crate::build) fn add_inline(&self, image: &mut Finished, told: &Steps) {
+    pub(in crate::build) fn add_inline(&self, image: &mut BuiltImage, records: &CacheRecords) {
         if !self.inline {
             return;
         }
-        let mut own = all(told);
+        let mut own = sorted_records(records);
         own.retain(|step| {
-            step.made.layer.as_ref().is_none_or(|layer| image.layers.contains(layer))
+            step.result.layer.as_ref().is_none_or(|layer| image.layers.contains(layer))
         });
         if let Ok(Value::Object(mut config)) = serde_json::from_slice(&image.config.1) {
-            config.insert(KEY.to_owned(), json!(own));
+            config.insert(CONFIG_KEY.to_owned(), json!(own));
             let bytes: Bytes = Value::from(config).to_string().into();
             image.config = (Digest::of(&bytes), bytes);
         }
@@ -166,16 +170,16 @@ impl Exchange {
     pub(in crate::build) async fn export(
         &self,
         store: &ImageStore,
-        logins: &Logins,
-        told: &Steps,
-        report: &Report,
+        credentials: &RegistryCredentials,
+        records: &CacheRecords,
+        report: &Reporter,
     ) -> Result<(), BuildError> {
         for Target { name, is_optional } in &self.to {
-            let (steps, own) = (all(told), name.clone());
-            let keep = move |store: &Arc<Inner>| keep(store, steps, &own);
+            let (steps, own) = (sorted_records(records), name.clone());
+            let keep = move |store: &Arc<Inner>| store_cache_image(store, steps, &own);
             let sent = async {
                 store.blocking("the build cache", keep).await?;
-                store.push(name, logins, |_| ()).await
+                store.push(name, credentials, |_| ()).await
             };
             let Err(source) = sent.await else { continue };
             let error = BuildError::Cache { name: name.familiar(), source: Box::new(source) };
@@ -190,8 +194,8 @@ impl Exchange {
 }
 
 /// Returns the records sorted and deduplicated, so that the order does not depend on stage timing.
-fn all(told: &Steps) -> Vec<Told> {
-    let mut all = told.lock().unwrap_or_else(PoisonError::into_inner).clone();
+fn sorted_records(records: &CacheRecords) -> Vec<CacheRecord> {
+    let mut all = records.lock().unwrap_or_else(PoisonError::into_inner).clone();
     all.sort_by(|a, b| a.keys.cmp(&b.keys));
     all.dedup_by(|a, b| a.keys == b.keys);
     all
@@ -218,7 +222,11 @@ impl<'a> Entry<'a> {
                 // Accepted for BuildKit compatibility. Shoal always exports all steps with gzip.
                 "mode" | "compression" | "compression-level" | "force-compression"
                 | "oci-mediatypes" | "image-manifest" => {}
-                _ => return Err(BuildError::Request(format!("invalid cache option {text:?}: unknown key {key:?}"))),
+                _ => {
+                    return Err(BuildError::Request(format!(
+                        "invalid cache option {text:?}: unknown key {key:?}"
+                    )));
+                }
             }
         }
         let name = name.map(str::parse).transpose().map_err(ImageError::from)?;
@@ -226,26 +234,31 @@ impl<'a> Entry<'a> {
     }
 }
 
-fn refused(option: &str, text: &str, want: &str) -> BuildError {
-    BuildError::Request(format!("{option} {text:?} is not supported: expected {want}"))
+fn unsupported(option: &str, text: &str, expected: &str) -> BuildError {
+    BuildError::Request(format!("{option} {text:?} is not supported: expected {expected}"))
 }
 
 /// Reads the cache records of an image and leases its layers. Records that refer to layers outside
 /// the image are dropped.
-fn read(store: &Arc<Inner>, image: &Image) -> Result<(Vec<Told>, Lease), ImageError> {
+fn read(store: &Arc<Inner>, image: &Image) -> Result<(Vec<CacheRecord>, Lease), ImageError> {
     let lease = Lease::new(store, image.layers.clone());
     let config: Map<String, Value> =
         serde_json::from_slice(&store.content.read_blob(&image.id)?).unwrap_or_default();
-    let steps = config.get(KEY).cloned().unwrap_or_default();
-    let mut steps: Vec<Told> = serde_json::from_value(steps).unwrap_or_default();
-    steps.retain(|step| step.made.layer.as_ref().is_none_or(|layer| image.layers.contains(layer)));
+    let steps = config.get(CONFIG_KEY).cloned().unwrap_or_default();
+    let mut steps: Vec<CacheRecord> = serde_json::from_value(steps).unwrap_or_default();
+    steps
+        .retain(|step| step.result.layer.as_ref().is_none_or(|layer| image.layers.contains(layer)));
     Ok((steps, lease))
 }
 
 /// Stores the steps' layers as a cache image that can be pushed.
-fn keep(store: &Arc<Inner>, mut steps: Vec<Told>, name: &Reference) -> Result<(), ImageError> {
+fn store_cache_image(
+    store: &Arc<Inner>,
+    mut steps: Vec<CacheRecord>,
+    name: &Reference,
+) -> Result<(), ImageError> {
     let mut layers = Vec::new();
-    steps.retain(|step| match &step.made.layer {
+    steps.retain(|step| match &step.result.layer {
         Some(layer) if layers.contains(layer) => true,
         Some(layer) if layers.len() < MAX_LAYERS => {
             layers.push(layer.clone());
@@ -255,14 +268,14 @@ fn keep(store: &Arc<Inner>, mut steps: Vec<Told>, name: &Reference) -> Result<()
         None => true,
     });
     let platform = Platform::host();
-    let mut config = configuration_for(&platform);
+    let mut config = base_config(&platform);
     config.insert("rootfs".to_owned(), json!({"type": "layers", "diff_ids": layers}));
-    config.insert(KEY.to_owned(), json!(steps));
+    config.insert(CONFIG_KEY.to_owned(), json!(steps));
     let bytes: Bytes = Value::from(config).to_string().into();
     let config = (Digest::of(&bytes), bytes);
     let _lease = Lease::new(store, layers);
     let documents = Documents { config, manifests: Vec::new(), platform };
-    store.keep_image(documents, std::slice::from_ref(name), None).map(drop)
+    store.register_image(documents, std::slice::from_ref(name), None).map(drop)
 }
 
 #[cfg(test)]
@@ -274,10 +287,10 @@ mod tests {
     use super::*;
     use crate::registry::RegistryConfig;
 
-    fn parse(from: &[&str], to: &[&str]) -> Result<Exchange, BuildError> {
+    fn parse(from: &[&str], to: &[&str]) -> Result<RemoteCache, BuildError> {
         let texts = |all: &[&str]| all.iter().map(|&text| text.to_owned()).collect();
         let (cache_from, cache_to) = (texts(from), texts(to));
-        Exchange::read(&BuildSpec { cache_from, cache_to, ..BuildSpec::default() })
+        RemoteCache::read(&BuildSpec { cache_from, cache_to, ..BuildSpec::default() })
     }
 
     #[test]
@@ -288,8 +301,8 @@ mod tests {
             &["type=inline", "type=registry,ref=registry.lan/cache:1,mode=max,ignore-error=true"],
         );
         let to = vec![Target { name: name.clone(), is_optional: true }];
-        let want = Exchange { from: vec![name.clone(), name], to, inline: true };
-        assert_eq!(both.unwrap(), want);
+        let expected = RemoteCache { from: vec![name.clone(), name], to, inline: true };
+        assert_eq!(both.unwrap(), expected);
         for (from, to) in [
             (&["type=gha"][..], &[][..]),
             (&[], &["type=local,dest=x"]),
@@ -307,18 +320,18 @@ mod tests {
         let digests =
             ["own", "other", "own step", "other step"].map(|text| Digest::of(text.as_bytes()));
         let [own, other, first, second] = digests;
-        let step = |key: &Digest, layer: &Digest| Told {
+        let step = |key: &Digest, layer: &Digest| CacheRecord {
             keys: vec![key.clone()],
-            made: Made {
+            result: StepResult {
                 description: "RUN make".to_owned(),
                 layer: Some(layer.clone()),
                 created: SystemTime::UNIX_EPOCH,
                 about: key.clone(),
             },
         };
-        let mut config = configuration_for(&Platform::host());
+        let mut config = base_config(&Platform::host());
         config.insert("rootfs".to_owned(), json!({"type": "layers", "diff_ids": [own]}));
-        config.insert(KEY.to_owned(), json!([step(&first, &own), step(&second, &other)]));
+        config.insert(CONFIG_KEY.to_owned(), json!([step(&first, &own), step(&second, &other)]));
         let config = Value::from(config).to_string();
         let id = Digest::of(config.as_bytes());
         store.inner.content.write_blob(&id, config.as_bytes()).unwrap();
@@ -333,11 +346,14 @@ mod tests {
             digests: Vec::new(),
             size: 0,
         };
-        let mut imported = Imported::default();
+        let mut imported = ImportedCache::default();
         imported.add(read(&store.inner, &image).unwrap());
         let found = imported.find(&[second.clone(), first.clone()]).unwrap();
         assert_eq!(found.layer, Some(own));
         assert!(imported.knows_step(&first) && !imported.knows_step(&second));
-        assert!(store.inner.find_step(&[first]).is_none(), "imported records must not enter the shared cache");
+        assert!(
+            store.inner.find_step(&[first]).is_none(),
+            "imported records must not enter the shared cache"
+        );
     }
 }

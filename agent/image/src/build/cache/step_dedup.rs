@@ -8,60 +8,67 @@ use std::time::Duration;
 
 use tokio::sync::{Mutex, MutexGuard};
 
-use crate::build::copy::layer::Done;
+use crate::build::copy::layer::StepOutcome;
 use crate::oci::digest::Digest;
-use crate::task::cancel::{Stop, Stopped};
+use crate::task::cancel::{CancelToken, Cancelled};
 
 /// Interval at which a blocking thread retries the lock.
-const PAUSE: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The result of a step, once available. The lock holder runs the step. If it fails or is
 /// cancelled, the next waiter takes over.
-pub(in crate::build) type Twin = Mutex<Option<Done>>;
+pub(in crate::build) type InflightStep = Mutex<Option<StepOutcome>>;
 
 /// The in-flight steps of all builds, keyed by operation and inputs.
 #[derive(Default)]
-pub(crate) struct Twins(sync::Mutex<BTreeMap<Digest, Weak<Twin>>>);
+pub(crate) struct InflightSteps(sync::Mutex<BTreeMap<Digest, Weak<InflightStep>>>);
 
-impl Twins {
-    fn of(&self, step: &Digest) -> Arc<Twin> {
+impl InflightSteps {
+    fn entry(&self, step: &Digest) -> Arc<InflightStep> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(twin) = all.get(step).and_then(Weak::upgrade) {
-            return twin;
+        if let Some(entry) = all.get(step).and_then(Weak::upgrade) {
+            return entry;
         }
-        all.retain(|_, twin| twin.strong_count() > 0);
-        let twin = Arc::default();
-        all.insert(step.clone(), Arc::downgrade(&twin));
-        twin
+        all.retain(|_, entry| entry.strong_count() > 0);
+        let entry = Arc::default();
+        all.insert(step.clone(), Arc::downgrade(&entry));
+        entry
     }
 }
 
 /// The steps of one build. Their results stay available to other builds until this build ends,
 /// after which the cache provides them.
 #[derive(Default)]
-pub(in crate::build) struct OwnTwins(sync::Mutex<BTreeMap<(Digest, bool), Arc<Twin>>>);
+pub(in crate::build) struct BuildInflightSteps(
+    sync::Mutex<BTreeMap<(Digest, bool), Arc<InflightStep>>>,
+);
 
-impl OwnTwins {
-    /// Returns the entry for `step`. If `is_fresh` is set, it is not shared with other builds.
-    pub(in crate::build) fn of(&self, step: Digest, is_fresh: bool, all: &Twins) -> Arc<Twin> {
-        let mut own = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let twin = own.entry((step, is_fresh));
+impl BuildInflightSteps {
+    /// Returns the entry for `step`. If `no_cache` is set, it is not shared with other builds.
+    pub(in crate::build) fn entry(
+        &self,
+        step: Digest,
+        no_cache: bool,
+        all: &InflightSteps,
+    ) -> Arc<InflightStep> {
+        let mut steps = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let entry = steps.entry((step, no_cache));
         let find =
-            |(step, _): &(Digest, bool)| if is_fresh { Arc::default() } else { all.of(step) };
-        Arc::clone(twin.or_insert_with_key(find))
+            |(step, _): &(Digest, bool)| if no_cache { Arc::default() } else { all.entry(step) };
+        Arc::clone(entry.or_insert_with_key(find))
     }
 }
 
-/// Locks `twin` from a blocking thread, polling so that the wait can be cancelled.
+/// Locks `entry` from a blocking thread, polling so that the wait can be cancelled.
 pub(in crate::build) fn wait<'a>(
-    twin: &'a Twin,
-    stop: &Stop,
-) -> Result<MutexGuard<'a, Option<Done>>, Stopped> {
+    entry: &'a InflightStep,
+    stop: &CancelToken,
+) -> Result<MutexGuard<'a, Option<StepOutcome>>, Cancelled> {
     loop {
         stop.check()?;
-        if let Ok(held) = twin.try_lock() {
-            return Ok(held);
+        if let Ok(guard) = entry.try_lock() {
+            return Ok(guard);
         }
-        thread::sleep(PAUSE);
+        thread::sleep(POLL_INTERVAL);
     }
 }

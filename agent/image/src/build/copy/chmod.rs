@@ -17,14 +17,14 @@ pub(in crate::build) struct Change {
     /// The mask of mode bits selected by `u`, `g`, `o` or `a`.
     who: u32,
     operator: char,
-    rights: String,
+    permissions: String,
 }
 
 /// An error for a mode that is neither octal nor symbolic.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::build) struct NoMode(String);
+pub(in crate::build) struct ParseModeError(String);
 
-impl fmt::Display for NoMode {
+impl fmt::Display for ParseModeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -35,35 +35,35 @@ impl fmt::Display for NoMode {
 }
 
 impl FromStr for Chmod {
-    type Err = NoMode;
+    type Err = ParseModeError;
 
-    fn from_str(text: &str) -> Result<Self, NoMode> {
-        let wrong = || NoMode(text.to_owned());
+    fn from_str(text: &str) -> Result<Self, ParseModeError> {
+        let invalid = || ParseModeError(text.to_owned());
         if text.starts_with(|c: char| c.is_ascii_digit()) {
             let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o7777);
-            return mode.map(Self::Octal).ok_or_else(wrong);
+            return mode.map(Self::Octal).ok_or_else(invalid);
         }
         let mut changes = Vec::new();
         for clause in text.split(',') {
-            let start = clause.find(['=', '+', '-']).ok_or_else(wrong)?;
-            let (whose, mut rest) = clause.split_at(start);
-            let mut who = if whose.is_empty() { 0o7777 } else { 0 };
-            for one in whose.chars() {
+            let start = clause.find(['=', '+', '-']).ok_or_else(invalid)?;
+            let (classes, mut rest) = clause.split_at(start);
+            let mut who = if classes.is_empty() { 0o7777 } else { 0 };
+            for one in classes.chars() {
                 who |= match one {
                     'u' => 0o4700,
                     'g' => 0o2070,
                     'o' => 0o1007,
                     'a' => 0o7777,
-                    _ => return Err(wrong()),
+                    _ => return Err(invalid()),
                 };
             }
             while let Some(operator) = rest.chars().next() {
                 let end = rest[1..].find(['=', '+', '-']).map_or(rest.len(), |end| end + 1);
-                let rights = &rest[1..end];
-                if !rights.chars().all(|right| "rwxXstugo".contains(right)) {
-                    return Err(wrong());
+                let permissions = &rest[1..end];
+                if !permissions.chars().all(|permission| "rwxXstugo".contains(permission)) {
+                    return Err(invalid());
                 }
-                changes.push(Change { who, operator, rights: rights.to_owned() });
+                changes.push(Change { who, operator, permissions: permissions.to_owned() });
                 rest = &rest[end..];
             }
         }
@@ -73,20 +73,20 @@ impl FromStr for Chmod {
 
 impl Chmod {
     /// Returns `mode` with the changes applied.
-    pub(in crate::build) fn apply(&self, mode: u32, is_folder: bool) -> u32 {
+    pub(in crate::build) fn apply(&self, mode: u32, is_dir: bool) -> u32 {
         let changes = match self {
             Self::Octal(mode) => return *mode,
             Self::Symbolic(changes) => changes,
         };
         changes.iter().fold(mode & 0o7777, |mode, change| {
-            let bits = change.rights.chars().fold(0, |bits, right| {
-                bits | match right {
+            let bits = change.permissions.chars().fold(0, |bits, permission| {
+                bits | match permission {
                     'r' => 0o444,
                     'w' => 0o222,
                     'x' => 0o111,
                     // `X` applies only to directories and to files that already have an execute
                     // bit.
-                    'X' if is_folder || mode & 0o111 != 0 => 0o111,
+                    'X' if is_dir || mode & 0o111 != 0 => 0o111,
                     // Copy the current permissions of another class.
                     'u' => ((mode >> 6) & 7) * 0o111,
                     'g' => ((mode >> 3) & 7) * 0o111,
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn applies_modes_like_chmod() {
-        for (text, from, is_folder, to) in [
+        for (text, from, is_dir, to) in [
             ("755", 0o600, false, 0o755),
             ("04711", 0o600, false, 0o4711),
             ("u=rwX,go=rX", 0o640, false, 0o644),
@@ -124,10 +124,10 @@ mod tests {
             ("go=u-w", 0o751, true, 0o755),
             ("o+g", 0o750, false, 0o755),
         ] {
-            assert_eq!(text.parse::<Chmod>().unwrap().apply(from, is_folder), to, "{text}");
+            assert_eq!(text.parse::<Chmod>().unwrap().apply(from, is_dir), to, "{text}");
         }
-        for wrong in ["", "888", "17777", "x", "u~r", "g=a"] {
-            assert!(wrong.parse::<Chmod>().is_err(), "{wrong}");
+        for invalid in ["", "888", "17777", "x", "u~r", "g=a"] {
+            assert!(invalid.parse::<Chmod>().is_err(), "{invalid}");
         }
     }
 }

@@ -8,31 +8,31 @@ use crate::build::layered_tree::Tree;
 
 /// Resolves `USER[:GROUP]` to a UID and GID. The group defaults to a named user's primary group, or
 /// to the same number as a numeric UID.
-pub(in crate::build) fn find(text: &str, image: &Tree) -> io::Result<(u32, u32)> {
+pub(in crate::build) fn resolve(text: &str, image: &Tree) -> io::Result<(u32, u32)> {
     let (user, group) = match text.split_once(':') {
         Some((user, group)) => (user, Some(group).filter(|group| !group.is_empty())),
         None => (text, None),
     };
-    let (uid, own) = match (user.parse(), user) {
+    let (uid, default_gid) = match (user.parse(), user) {
         (Ok(number), _) => (number, number),
         (_, "") => (0, 0),
         _ => {
-            let passwd = image.bytes(Path::new("etc/passwd"))?.unwrap_or_default();
+            let passwd = image.read(Path::new("etc/passwd"))?.unwrap_or_default();
             let passwd = String::from_utf8_lossy(&passwd);
             let found = passwd.lines().find_map(|line| {
                 let mut fields = line.split(':');
-                let is_it = fields.next() == Some(user);
+                let is_match = fields.next() == Some(user);
                 let mut number = || fields.next().and_then(|field| field.parse::<u32>().ok());
-                is_it.then(|| number().or_else(&mut number).zip(number())).flatten()
+                is_match.then(|| number().or_else(&mut number).zip(number())).flatten()
             });
             found.ok_or_else(|| missing("user", user, "/etc/passwd"))?
         }
     };
     let gid = match group.map(|group| (group.parse(), group)) {
-        None => own,
+        None => default_gid,
         Some((Ok(number), _)) => number,
         Some((_, group)) => {
-            let groups = image.bytes(Path::new("etc/group"))?.unwrap_or_default();
+            let groups = image.read(Path::new("etc/group"))?.unwrap_or_default();
             let groups = String::from_utf8_lossy(&groups);
             let found = groups.lines().find_map(|line| {
                 let mut fields = line.split(':');
@@ -52,7 +52,7 @@ fn missing(what: &str, name: &str, file: &str) -> io::Error {
 mod tests {
     use std::fs;
 
-    use shoal_files::Folder;
+    use shoal_files::SafeDir;
 
     use super::*;
 
@@ -63,7 +63,7 @@ mod tests {
         let passwd = "root:x:0:0:root:/root:/bin/sh\nweb:x:33:34::/var/www:/bin/false\n";
         fs::write(dir.path().join("etc/passwd"), passwd).unwrap();
         fs::write(dir.path().join("etc/group"), "root:x:0:\nlogs:x:4:web\n").unwrap();
-        let tree = Tree::of_context(Folder::at(dir.path()).unwrap());
+        let tree = Tree::from_context(SafeDir::from_path(dir.path()).unwrap());
         for (text, want) in [
             ("web", (33, 34)),
             ("web:logs", (33, 4)),
@@ -72,10 +72,10 @@ mod tests {
             (":logs", (0, 4)),
             ("1234:", (1234, 1234)),
         ] {
-            assert_eq!(find(text, &tree).unwrap(), want, "{text}");
+            assert_eq!(resolve(text, &tree).unwrap(), want, "{text}");
         }
-        assert!(find("ann", &tree).unwrap_err().to_string().contains("no user \"ann\""));
-        assert!(find("web:x", &tree).unwrap_err().to_string().contains("no group \"x\""));
-        assert!(find("ann", &Tree::empty()).is_err());
+        assert!(resolve("ann", &tree).unwrap_err().to_string().contains("no user \"ann\""));
+        assert!(resolve("web:x", &tree).unwrap_err().to_string().contains("no group \"x\""));
+        assert!(resolve("ann", &Tree::empty()).is_err());
     }
 }

@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use shoal_dockerfile::{Ignore, Matches};
 
-use crate::task::cancel::{Stop, Stopped};
+use crate::task::cancel::{CancelToken, Cancelled};
 
 /// Whether a file or directory is copied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::build) enum Verdict {
-    In,
-    Out,
+    Include,
+    Exclude,
     /// An excluded directory that may contain re-included files.
-    Within,
+    Descend,
 }
 
 /// The match state of all exclusion rules for one directory.
@@ -38,16 +38,16 @@ impl Filter {
         ignore: &Arc<Ignore>,
         top: &Path,
         path: &Path,
-        stop: &Stop,
-    ) -> Result<(), Stopped> {
+        stop: &CancelToken,
+    ) -> Result<(), Cancelled> {
         if ignore.is_empty() {
             return Ok(());
         }
-        let below = path.strip_prefix(top).unwrap_or(path);
-        let folders: Vec<&Path> = below.ancestors().collect();
-        let mut folders = folders.into_iter().rev().filter(|folder| !folder.as_os_str().is_empty());
-        let matches = folders.try_fold(Matches::default(), |above, folder| {
-            stop.check().map(|()| ignore.matches(&folder.to_string_lossy(), &above))
+        let relative = path.strip_prefix(top).unwrap_or(path);
+        let dirs: Vec<&Path> = relative.ancestors().collect();
+        let mut dirs = dirs.into_iter().rev().filter(|dir| !dir.as_os_str().is_empty());
+        let matches = dirs.try_fold(Matches::default(), |parent, dir| {
+            stop.check().map(|()| ignore.matches(&dir.to_string_lossy(), &parent))
         })?;
         self.rules.push(Rules { ignore: Arc::clone(ignore), top: top.to_owned(), matches });
         Ok(())
@@ -55,18 +55,18 @@ impl Filter {
 
     /// Evaluates a child of the current directory. Returns its verdict and, for a directory, the
     /// filter for its contents.
-    pub(in crate::build) fn see(&self, path: &Path, is_folder: bool) -> (Verdict, Self) {
+    pub(in crate::build) fn check_child(&self, path: &Path, is_dir: bool) -> (Verdict, Self) {
         let mut inner = Self::default();
-        let mut verdict = Verdict::In;
+        let mut verdict = Verdict::Include;
         for rules in &self.rules {
-            let below = path.strip_prefix(&rules.top).unwrap_or(path).to_string_lossy();
-            let matches = rules.ignore.matches(&below, &rules.matches);
-            match judge(&rules.ignore, &below, &matches, is_folder) {
-                Verdict::Out => return (Verdict::Out, Self::default()),
-                Verdict::Within => verdict = Verdict::Within,
-                Verdict::In => {}
+            let relative = path.strip_prefix(&rules.top).unwrap_or(path).to_string_lossy();
+            let matches = rules.ignore.matches(&relative, &rules.matches);
+            match judge(&rules.ignore, &relative, &matches, is_dir) {
+                Verdict::Exclude => return (Verdict::Exclude, Self::default()),
+                Verdict::Descend => verdict = Verdict::Descend,
+                Verdict::Include => {}
             }
-            if is_folder {
+            if is_dir {
                 inner.rules.push(Rules { matches, ..rules.clone() });
             }
         }
@@ -74,23 +74,23 @@ impl Filter {
     }
 
     /// Returns the verdict for the path that this filter was created for.
-    pub(in crate::build) fn own(&self, path: &Path, is_folder: bool) -> Verdict {
-        let own = self.rules.iter().map(|rules| {
-            let below = path.strip_prefix(&rules.top).unwrap_or(path).to_string_lossy();
-            judge(&rules.ignore, &below, &rules.matches, is_folder)
+    pub(in crate::build) fn verdict(&self, path: &Path, is_dir: bool) -> Verdict {
+        let verdicts = self.rules.iter().map(|rules| {
+            let relative = path.strip_prefix(&rules.top).unwrap_or(path).to_string_lossy();
+            judge(&rules.ignore, &relative, &rules.matches, is_dir)
         });
-        own.fold(Verdict::In, |all, one| match (all, one) {
-            (Verdict::Out, _) | (_, Verdict::Out) => Verdict::Out,
-            (Verdict::Within, _) | (_, Verdict::Within) => Verdict::Within,
-            _ => Verdict::In,
+        verdicts.fold(Verdict::Include, |all, one| match (all, one) {
+            (Verdict::Exclude, _) | (_, Verdict::Exclude) => Verdict::Exclude,
+            (Verdict::Descend, _) | (_, Verdict::Descend) => Verdict::Descend,
+            _ => Verdict::Include,
         })
     }
 }
 
-fn judge(ignore: &Ignore, path: &str, matches: &Matches, is_folder: bool) -> Verdict {
+fn judge(ignore: &Ignore, path: &str, matches: &Matches, is_dir: bool) -> Verdict {
     match matches.is_ignored() {
-        false => Verdict::In,
-        true if is_folder && !ignore.ignores_all_in(path, matches) => Verdict::Within,
-        true => Verdict::Out,
+        false => Verdict::Include,
+        true if is_dir && !ignore.ignores_all_in(path, matches) => Verdict::Descend,
+        true => Verdict::Exclude,
     }
 }

@@ -17,24 +17,24 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::fs::{Stat, fstat};
 use sha2::{Digest as _, Sha256};
-use shoal_files::{Attributes, Folder, has_holes, next_data, tells_changes};
+use shoal_files::{SafeDir, XattrReader, has_holes, has_reliable_ctime, next_data};
 
-use crate::task::cancel::Stop;
+use crate::task::cancel::CancelToken;
 
 /// Maximum number of entries per generation. Both generations together use about 30 MB.
-const MOST: usize = 200_000;
+const MAX_ENTRIES: usize = 200_000;
 /// Minimum age of a ctime for the hash to be cached. File timestamps are coarse and clocks differ
 /// between hosts, so two quick changes can get the same ctime.
-const RECENT: Duration = Duration::from_secs(2);
-const PIECE: usize = 128 << 10;
-static ZEROS: [u8; PIECE] = [0; PIECE];
+const MIN_CTIME_AGE: Duration = Duration::from_secs(2);
+const CHUNK_SIZE: usize = 128 << 10;
+static ZEROS: [u8; CHUNK_SIZE] = [0; CHUNK_SIZE];
 
 /// SHA-256 of a file's content and attributes.
-pub(in crate::build) type Sum = [u8; 32];
+pub(in crate::build) type FileHash = [u8; 32];
 
 /// Metadata that identifies one version of one file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(in crate::build) struct Identity {
+pub(in crate::build) struct FileVersion {
     device: u64,
     inode: u64,
     size: i64,
@@ -42,9 +42,9 @@ pub(in crate::build) struct Identity {
     changed: (i64, i64),
 }
 
-impl Identity {
+impl FileVersion {
     #[allow(clippy::unnecessary_cast)] // the stat field types vary by platform
-    pub(in crate::build) fn of(stat: &Stat) -> Self {
+    pub(in crate::build) fn from_stat(stat: &Stat) -> Self {
         Self {
             device: stat.st_dev as u64,
             inode: stat.st_ino as u64,
@@ -64,18 +64,18 @@ impl Identity {
         let (seconds, nanos) = self.changed;
         let changed = Duration::new(seconds.max(0).unsigned_abs(), nanos as u32);
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        now.saturating_sub(changed) > RECENT
+        now.saturating_sub(changed) > MIN_CTIME_AGE
     }
 }
 
 /// A file hash cache with two generations. When the young generation is full, it replaces the old.
 #[derive(Default)]
-pub(crate) struct Hashes {
-    known: Mutex<(HashMap<Identity, Sum>, HashMap<Identity, Sum>)>,
+pub(crate) struct HashCache {
+    known: Mutex<(HashMap<FileVersion, FileHash>, HashMap<FileVersion, FileHash>)>,
 }
 
-impl Hashes {
-    pub(in crate::build) fn find(&self, identity: &Identity) -> Option<Sum> {
+impl HashCache {
+    pub(in crate::build) fn find(&self, identity: &FileVersion) -> Option<FileHash> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         let (young, old) = &mut *known;
         if let Some(sum) = young.get(identity) {
@@ -88,43 +88,48 @@ impl Hashes {
 
     /// Hashes a file, including its xattrs if `attributes` is given, and caches the result if that
     /// is safe.
-    pub(in crate::build) fn read(
+    pub(in crate::build) fn hash_file(
         &self,
         file: &File,
-        attributes: Option<&mut Attributes>,
-        stop: &Stop,
-    ) -> io::Result<Sum> {
-        let before = Identity::of(&fstat(file)?);
-        let is_telling = before.is_old() && tells_changes(file)?;
+        attributes: Option<&mut XattrReader>,
+        stop: &CancelToken,
+    ) -> io::Result<FileHash> {
+        let before = FileVersion::from_stat(&fstat(file)?);
+        let is_cacheable = before.is_old() && has_reliable_ctime(file)?;
         let mut hasher = Sha256::new();
         add_content(&mut hasher, file, stop)?;
         if let Some(attributes) = attributes {
             add_attributes(&mut hasher, file, attributes)?;
         }
         let sum = hasher.finalize().into();
-        if is_telling && Identity::of(&fstat(file)?) == before {
+        if is_cacheable && FileVersion::from_stat(&fstat(file)?) == before {
             self.insert(before, sum);
         }
         Ok(sum)
     }
 
     /// Caches the hash of a file that is not being modified.
-    pub(in crate::build) fn insert(&self, identity: Identity, sum: Sum) {
+    pub(in crate::build) fn insert(&self, identity: FileVersion, sum: FileHash) {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if known.0.len() >= MOST {
+        if known.0.len() >= MAX_ENTRIES {
             known.1 = std::mem::take(&mut known.0);
         }
         known.0.insert(identity, sum);
     }
 
     /// Re-keys a cached hash after a new hard link changed the file's ctime.
-    pub(in crate::build) fn renew(&self, before: &Identity, identity: Identity, sum: Sum) {
-        self.forget(before);
+    pub(in crate::build) fn rekey(
+        &self,
+        before: &FileVersion,
+        identity: FileVersion,
+        sum: FileHash,
+    ) {
+        self.invalidate(before);
         self.insert(identity, sum);
     }
 
     /// Removes a stale hash so that the file is read again.
-    pub(in crate::build) fn forget(&self, identity: &Identity) {
+    pub(in crate::build) fn invalidate(&self, identity: &FileVersion) {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         known.0.remove(identity);
         known.1.remove(identity);
@@ -132,47 +137,48 @@ impl Hashes {
 }
 
 /// Hashes a file's contents without xattrs, bypassing the cache.
-pub(in crate::build) fn of_content(file: &File, stop: &Stop) -> io::Result<Sum> {
+pub(in crate::build) fn hash_content(file: &File, stop: &CancelToken) -> io::Result<FileHash> {
     let mut hasher = Sha256::new();
     add_content(&mut hasher, file, stop)?;
     Ok(hasher.finalize().into())
 }
 
 /// Hashes a symlink target.
-pub(in crate::build) fn of_link(target: &Path) -> Sum {
+pub(in crate::build) fn hash_symlink(target: &Path) -> FileHash {
     Sha256::digest(target.as_os_str().as_bytes()).into()
 }
 
 /// Hashes a directory's xattrs.
-pub(in crate::build) fn of_folder(
-    folder: &Folder,
-    attributes: Option<&mut Attributes>,
-) -> io::Result<Sum> {
+pub(in crate::build) fn hash_dir(
+    dir: &SafeDir,
+    attributes: Option<&mut XattrReader>,
+) -> io::Result<FileHash> {
     let mut hasher = Sha256::new();
     if let Some(attributes) = attributes {
-        add_attributes(&mut hasher, folder, attributes)?;
+        add_attributes(&mut hasher, dir, attributes)?;
     }
     Ok(hasher.finalize().into())
 }
 
 /// Hashes each non-zero chunk with its offset. Holes and explicit zeros therefore hash the same,
 /// and both are cheap.
-fn add_content(hasher: &mut Sha256, file: &File, stop: &Stop) -> io::Result<()> {
-    let found = fstat(file)?;
-    let size = u64::try_from(found.st_size).unwrap_or(0);
-    let is_sparse = has_holes(&found);
+fn add_content(hasher: &mut Sha256, file: &File, stop: &CancelToken) -> io::Result<()> {
+    let stat = fstat(file)?;
+    let size = u64::try_from(stat.st_size).unwrap_or(0);
+    let is_sparse = has_holes(&stat);
     // The extra byte lets the first iteration detect the end of a small file.
-    let mut piece = vec![0; usize::try_from(size).map_or(PIECE, |size| PIECE.min(size + 1))];
+    let mut chunk =
+        vec![0; usize::try_from(size).map_or(CHUNK_SIZE, |size| CHUNK_SIZE.min(size + 1))];
     let mut at = 0;
     loop {
         stop.check().map_err(io::Error::other)?;
         if is_sparse {
             let next = next_data(file, at, size).start;
             // Align chunks as they would be in a file without holes.
-            at = (next - next % PIECE as u64).max(at);
+            at = (next - next % CHUNK_SIZE as u64).max(at);
         }
-        let length = fill(file, &mut piece, at)?;
-        let data = &piece[..length];
+        let length = fill(file, &mut chunk, at)?;
+        let data = &chunk[..length];
         if data != &ZEROS[..length] {
             for number in [at, length as u64] {
                 hasher.update(number.to_le_bytes());
@@ -180,7 +186,7 @@ fn add_content(hasher: &mut Sha256, file: &File, stop: &Stop) -> io::Result<()> 
             hasher.update(data);
         }
         at += length as u64;
-        if length < piece.len() {
+        if length < chunk.len() {
             break;
         }
     }
@@ -190,11 +196,11 @@ fn add_content(hasher: &mut Sha256, file: &File, stop: &Stop) -> io::Result<()> 
     Ok(())
 }
 
-/// Reads until `piece` is full or the file ends.
-fn fill(file: &File, piece: &mut [u8], at: u64) -> io::Result<usize> {
+/// Reads until `chunk` is full or the file ends.
+fn fill(file: &File, chunk: &mut [u8], at: u64) -> io::Result<usize> {
     let mut length = 0;
-    while length < piece.len() {
-        match file.read_at(&mut piece[length..], at + length as u64) {
+    while length < chunk.len() {
+        match file.read_at(&mut chunk[length..], at + length as u64) {
             Ok(0) => break,
             Ok(count) => length += count,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -207,9 +213,9 @@ fn fill(file: &File, piece: &mut [u8], at: u64) -> io::Result<usize> {
 fn add_attributes(
     hasher: &mut Sha256,
     file: impl AsFd,
-    attributes: &mut Attributes,
+    attributes: &mut XattrReader,
 ) -> io::Result<()> {
-    for (name, value) in attributes.of(file)? {
+    for (name, value) in attributes.read(file)? {
         for part in [name, value] {
             hasher.update((part.len() as u64).to_le_bytes());
             hasher.update(part);
@@ -234,42 +240,46 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         let own = file(&path, "one");
-        let identity = |file: &File| Identity::of(&fstat(file).unwrap());
-        let hashes = Hashes::default();
-        let read = |file: &File| hashes.read(file, None, &Stop::default()).unwrap();
+        let identity = |file: &File| FileVersion::from_stat(&fstat(file).unwrap());
+        let hashes = HashCache::default();
+        let read = |file: &File| hashes.hash_file(file, None, &CancelToken::default()).unwrap();
         let first = read(&own);
         assert_eq!(hashes.find(&identity(&own)), None, "recently changed files must not be cached");
         let memory = tempfile::tempdir_in("/dev/shm").ok();
         let mapped = memory.as_ref().map(|memory| file(&memory.path().join("file"), "one"));
-        std::thread::sleep(RECENT + Duration::from_millis(100));
+        std::thread::sleep(MIN_CTIME_AGE + Duration::from_millis(100));
         if let Some(mapped) = mapped {
             assert_eq!((read(&mapped), hashes.find(&identity(&mapped))), (first, None));
         }
-        if !tells_changes(&own).unwrap() {
+        if !has_reliable_ctime(&own).unwrap() {
             return;
         }
         assert_eq!((read(&own), hashes.find(&identity(&own))), (first, Some(first)));
         let times = fs::metadata(&path).unwrap().modified().unwrap();
         fs::write(&path, "two").unwrap();
         own.set_modified(times).unwrap();
-        assert_eq!(hashes.find(&identity(&own)), None, "restoring the mtime must not hide a change");
+        assert_eq!(
+            hashes.find(&identity(&own)),
+            None,
+            "restoring the mtime must not hide a change"
+        );
         assert_ne!(read(&own), first);
     }
 
     #[test]
     fn holes_hash_like_zeros() {
         let dir = tempfile::tempdir().unwrap();
-        let sum = |file: &File| of_content(file, &Stop::default()).unwrap();
+        let sum = |file: &File| hash_content(file, &CancelToken::default()).unwrap();
         let (holes, zeros) = (file(&dir.path().join("a"), ""), file(&dir.path().join("b"), ""));
-        let length = 3 * PIECE + 5;
+        let length = 3 * CHUNK_SIZE + 5;
         zeros.write_all_at(&vec![0; length], 0).unwrap();
         holes.set_len(length as u64).unwrap();
         for file in [&holes, &zeros] {
-            file.write_all_at(b"data", PIECE as u64 + 7).unwrap();
+            file.write_all_at(b"data", CHUNK_SIZE as u64 + 7).unwrap();
         }
         assert_eq!(sum(&holes), sum(&zeros));
         let first = sum(&holes);
-        holes.write_all_at(b"data", 2 * PIECE as u64 + 7).unwrap();
+        holes.write_all_at(b"data", 2 * CHUNK_SIZE as u64 + 7).unwrap();
         assert_ne!(sum(&holes), first);
         zeros.set_len(length as u64 + 1).unwrap();
         assert_ne!(sum(&zeros), first);
@@ -281,8 +291,8 @@ mod tests {
     #[test]
     fn hashing_can_be_cancelled() {
         let dir = tempfile::tempdir().unwrap();
-        let stop = Stop::default();
-        drop(stop.when_dropped());
-        assert!(of_content(&file(&dir.path().join("a"), "text"), &stop).is_err());
+        let stop = CancelToken::default();
+        drop(stop.drop_guard());
+        assert!(hash_content(&file(&dir.path().join("a"), "text"), &stop).is_err());
     }
 }

@@ -8,32 +8,32 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustix::fs::FileType;
 use shoal_dockerfile::Ignore;
-use shoal_files::{Memory, kind};
+use shoal_files::{MemoryBudget, kind};
 
 use super::filter::{Filter, Verdict};
-use super::plan::{Manner, Origin, Plan};
+use super::plan::{CopyOptions, CopyPlan, Origin};
 use super::source_match::{Source, find, is_pattern};
 use crate::build::error::CopyError;
-use crate::build::layered_tree::{Found, Tree};
-use crate::build::source::context::{Opened, extract};
+use crate::build::layered_tree::{Tree, TreeEntry};
+use crate::build::source::context::{OpenContext, extract};
 use crate::layer::{Archive, decompress};
 use crate::store::Inner;
-use crate::task::cancel::Stop;
+use crate::task::cancel::CancelToken;
 
 /// Maximum bytes of paths that one source may match, about half a million files. Symlinks can make
 /// the same files match repeatedly.
-const ROOM: usize = 128 << 20;
+const MAX_MATCH_BYTES: usize = 128 << 20;
 
 /// Maximum number of archives, and of URLs, per ADD. Each keeps a directory open until the layer is
 /// written.
-pub(in crate::build) const MOST_OPENED: usize = 1000;
+pub(in crate::build) const MAX_OPEN_SOURCES: usize = 1000;
 
 /// Maximum bytes to decompress when checking whether a file is a tar archive.
-const BEGINNING: u64 = 16 << 20;
+const MAX_PROBE_BYTES: u64 = 16 << 20;
 
 /// One source argument of COPY or ADD.
 #[derive(Clone)]
-pub(in crate::build) struct Wanted {
+pub(in crate::build) struct CopySource {
     pub(in crate::build) from: Origin,
     pub(in crate::build) ignore: Arc<Ignore>,
     /// A path or pattern within the source tree.
@@ -41,20 +41,20 @@ pub(in crate::build) struct Wanted {
     /// Whether archives are extracted.
     pub(in crate::build) unpacks: bool,
     /// Keeps the source's backing storage alive.
-    pub(in crate::build) _held: Option<Opened>,
+    pub(in crate::build) _storage: Option<OpenContext>,
 }
 
 /// A resolved COPY or ADD instruction.
 #[derive(Clone)]
-pub(in crate::build) struct Put {
+pub(in crate::build) struct CopyRequest {
     /// The destination image, or `None` if the layer is independent of its base.
     pub(in crate::build) image: Option<Tree>,
-    pub(in crate::build) sources: Vec<Wanted>,
+    pub(in crate::build) sources: Vec<CopySource>,
     /// Heredocs as `(name, contents)`.
-    pub(in crate::build) texts: Vec<(String, String)>,
+    pub(in crate::build) heredocs: Vec<(String, String)>,
     /// The absolute destination path.
     pub(in crate::build) destination: String,
-    pub(in crate::build) manner: Manner,
+    pub(in crate::build) options: CopyOptions,
     pub(in crate::build) exclude: Arc<Ignore>,
     /// Whether to preserve the parent directories of the sources (`--parents`).
     pub(in crate::build) parents: bool,
@@ -63,23 +63,23 @@ pub(in crate::build) struct Put {
 }
 
 /// A layer plan and the temporary files it refers to.
-pub(in crate::build) struct Planned {
-    pub(in crate::build) plan: Plan,
+pub(in crate::build) struct PlannedLayer {
+    pub(in crate::build) plan: CopyPlan,
     /// The directories into which archives were extracted.
-    pub(in crate::build) held: Vec<Opened>,
+    pub(in crate::build) extracted: Vec<OpenContext>,
 }
 
-impl Put {
+impl CopyRequest {
     /// Creates a request that copies a whole context into an independent layer.
-    pub(in crate::build) fn all(context: Opened, now: SystemTime) -> Self {
+    pub(in crate::build) fn whole_context(context: OpenContext, now: SystemTime) -> Self {
         let now = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let ignore = Arc::clone(&context.ignore);
         Self {
             image: None,
-            sources: vec![Wanted { ignore, ..all_of(context) }],
-            texts: Vec::new(),
+            sources: vec![CopySource { ignore, ..whole_source(context) }],
+            heredocs: Vec::new(),
             destination: "/".to_owned(),
-            manner: Manner::default(),
+            options: CopyOptions::default(),
             exclude: Arc::default(),
             parents: false,
             now: i64::try_from(now).unwrap_or(0),
@@ -87,86 +87,96 @@ impl Put {
     }
 
     /// Plans the layer, extracting archives as needed.
-    pub(in crate::build) fn plan(&self, store: &Inner, stop: &Stop) -> Result<Planned, CopyError> {
-        let mut plan = Plan::new(self.image.clone(), stop.clone(), self.now)?;
+    pub(in crate::build) fn plan(
+        &self,
+        store: &Inner,
+        stop: &CancelToken,
+    ) -> Result<PlannedLayer, CopyError> {
+        let mut plan = CopyPlan::new(self.image.clone(), stop.clone(), self.now)?;
         let destination = Path::new(&self.destination);
-        let mut held = Vec::new();
-        for wanted in &self.sources {
-            let tree = &wanted.from.tree;
-            for (pivot, source) in self.sources(wanted, stop)? {
+        let mut extracted = Vec::new();
+        for input in &self.sources {
+            let tree = &input.from.tree;
+            for (pivot, source) in self.sources(input, stop)? {
                 let stopped = |_| CopyError::Stopped;
                 stop.check().map_err(stopped)?;
-                let (place, name) = (source.open(tree)?, source.name);
-                let is_folder = place.dir.is_some();
+                let (resolved, name) = (source.open(tree)?, source.name);
+                let is_dir = resolved.dir.is_some();
                 let mut filter = Filter::default();
-                filter.add(&wanted.ignore, Path::new(""), &place.path, stop).map_err(stopped)?;
-                if filter.own(&place.path, is_folder) == Verdict::Out {
-                    let is_named = clean(&wanted.path) == place.path;
+                filter.add(&input.ignore, Path::new(""), &resolved.path, stop).map_err(stopped)?;
+                if filter.verdict(&resolved.path, is_dir) == Verdict::Exclude {
+                    let is_named = clean(&input.path) == resolved.path;
                     if is_named {
-                        return Err(CopyError::Ignored(place.path));
+                        return Err(CopyError::Ignored(resolved.path));
                     }
                     continue;
                 }
                 // `--exclude` can match a source file itself, but only the contents of a source
                 // directory.
-                if !is_folder && self.exclude.ignores(&name.to_string_lossy()) {
+                if !is_dir && self.exclude.ignores(&name.to_string_lossy()) {
                     continue;
                 }
-                if is_folder {
-                    let below = if self.parents { &pivot } else { &place.path };
-                    filter.add(&self.exclude, below, &place.path, stop).map_err(stopped)?;
+                if is_dir {
+                    let below = if self.parents { &pivot } else { &resolved.path };
+                    filter.add(&self.exclude, below, &resolved.path, stop).map_err(stopped)?;
                 }
                 if self.parents {
-                    let (from, manner) = (&wanted.from, &self.manner);
-                    plan.copy_with_parents(from, place, &pivot, destination, manner, filter)?;
+                    let (from, options) = (&input.from, &self.options);
+                    plan.copy_with_parents(from, resolved, &pivot, destination, options, filter)?;
                     continue;
                 }
                 // Only probe regular files, because opening a device can have side effects.
-                let is_regular = |found: &&Found| kind(&found.stat) == FileType::RegularFile;
-                let file = match place.found.as_ref().filter(is_regular) {
-                    Some(found) if wanted.unpacks => archive(tree, found.layer, &place.path)?,
+                let is_regular = |found: &&TreeEntry| kind(&found.stat) == FileType::RegularFile;
+                let file = match resolved.found.as_ref().filter(is_regular) {
+                    Some(found) if input.unpacks => {
+                        open_if_archive(tree, found.layer, &resolved.path)?
+                    }
                     _ => None,
                 };
                 let Some(file) = file else {
-                    plan.copy(&wanted.from, place, &name, destination, &self.manner, filter)?;
+                    plan.copy(&input.from, resolved, &name, destination, &self.options, filter)?;
                     continue;
                 };
-                if held.len() == MOST_OPENED {
-                    let why = format!("ADD can extract at most {MOST_OPENED} archives");
-                    return Err(CopyError::at(&place.path)(io::Error::other(why)));
+                if extracted.len() == MAX_OPEN_SOURCES {
+                    let message = format!("ADD can extract at most {MAX_OPEN_SOURCES} archives");
+                    return Err(CopyError::at(&resolved.path)(io::Error::other(message)));
                 }
-                let archive = unpack_file(store, stop, file, &place.path)?;
-                let root = archive.origin.tree.root().map_err(CopyError::at(&place.path))?;
+                let archive = unpack_file(store, stop, file, &resolved.path)?;
+                let root = archive.origin.tree.root().map_err(CopyError::at(&resolved.path))?;
                 let all = root.resolve(Path::new(""), &archive.origin.tree, true);
-                let all = all.map_err(CopyError::at(&place.path))?;
+                let all = all.map_err(CopyError::at(&resolved.path))?;
                 // The destination of an archive is always a directory, even without a trailing
                 // slash.
-                let folder = PathBuf::from(format!("{}/", self.destination));
+                let dir = PathBuf::from(format!("{}/", self.destination));
                 // `--chmod` does not apply to extracted files.
-                let manner = Manner { chmod: None, ..self.manner.clone() };
-                plan.copy(&archive.origin, all, &name, &folder, &manner, Filter::default())?;
-                held.push(archive);
+                let options = CopyOptions { chmod: None, ..self.options.clone() };
+                plan.copy(&archive.origin, all, &name, &dir, &options, Filter::default())?;
+                extracted.push(archive);
             }
         }
-        for (name, text) in &self.texts {
-            plan.add_text(name, text, destination, &self.manner)?;
+        for (name, text) in &self.heredocs {
+            plan.add_text(name, text, destination, &self.options)?;
         }
-        plan.link();
-        Ok(Planned { plan, held })
+        plan.resolve_hard_links();
+        Ok(PlannedLayer { plan, extracted })
     }
 
     /// Returns the matches of a source, each with its `--parents` pivot: the directory before
     /// `/./`.
-    fn sources(&self, wanted: &Wanted, stop: &Stop) -> Result<Vec<(PathBuf, Source)>, CopyError> {
-        let (tree, root) = (&wanted.from.tree, Path::new(""));
-        let memory = &mut Memory::new(ROOM);
-        let Some((pivot, rest)) = wanted.path.split_once("/./").filter(|_| self.parents) else {
+    fn sources(
+        &self,
+        input: &CopySource,
+        stop: &CancelToken,
+    ) -> Result<Vec<(PathBuf, Source)>, CopyError> {
+        let (tree, root) = (&input.from.tree, Path::new(""));
+        let memory = &mut MemoryBudget::new(MAX_MATCH_BYTES);
+        let Some((pivot, rest)) = input.path.split_once("/./").filter(|_| self.parents) else {
             let mut find = |path| find(tree, root, path, self.parents, memory, stop);
             // `../a` means `a` (Dockerfile reference, "COPY, Source"). If that fails, retry so that
             // the error shows the original path.
-            let found = match wanted.path.trim_start_matches("../") {
-                within if within == wanted.path => find(within)?,
-                within => find(within).or_else(|_| find(&wanted.path))?,
+            let found = match input.path.trim_start_matches("../") {
+                within if within == input.path => find(within)?,
+                within => find(within).or_else(|_| find(&input.path))?,
             };
             let found = found.into_iter();
             return Ok(found.map(|source| (PathBuf::new(), source)).collect());
@@ -175,15 +185,17 @@ impl Put {
         let mut all = Vec::new();
         for source in find(tree, root, pivot, false, memory, stop)? {
             stop.check().map_err(|_| CopyError::Stopped)?;
-            let place = source.open(tree)?;
+            let resolved = source.open(tree)?;
             // With a wildcard pivot, not every match has to contain the rest of the path.
-            match find(tree, &place.path, rest, true, memory, stop) {
-                _ if is_pattern && place.dir.is_none() => {}
+            match find(tree, &resolved.path, rest, true, memory, stop) {
+                _ if is_pattern && resolved.dir.is_none() => {}
                 Err(CopyError::Missing(_)) if is_pattern => {}
                 found => {
                     for one in found? {
-                        memory.take::<PathBuf>(&place.path).map_err(CopyError::at(&place.path))?;
-                        all.push((place.path.clone(), one));
+                        memory
+                            .reserve::<PathBuf>(&resolved.path)
+                            .map_err(CopyError::at(&resolved.path))?;
+                        all.push((resolved.path.clone(), one));
                     }
                 }
             }
@@ -197,7 +209,12 @@ fn clean(path: &str) -> PathBuf {
 }
 
 /// Extracts an archive into a source tree that preserves ownership.
-fn unpack_file(store: &Inner, stop: &Stop, file: File, path: &Path) -> Result<Opened, CopyError> {
+fn unpack_file(
+    store: &Inner,
+    stop: &CancelToken,
+    file: File,
+    path: &Path,
+) -> Result<OpenContext, CopyError> {
     let mut opened = extract(store, file, stop).map_err(CopyError::at(path))?;
     opened.origin.keeps_owners = true;
     opened.origin.replaces = true;
@@ -205,30 +222,30 @@ fn unpack_file(store: &Inner, stop: &Stop, file: File, path: &Path) -> Result<Op
 }
 
 /// Opens a file and returns it if it is a tar archive, compressed or not.
-pub(in crate::build) fn archive(
+pub(in crate::build) fn open_if_archive(
     tree: &Tree,
     layer: usize,
     path: &Path,
 ) -> Result<Option<File>, CopyError> {
     let io = |error| CopyError::at(path)(error);
     let Some(mut file) = tree.file(layer, path).map_err(io)? else { return Ok(None) };
-    let is_one = match decompress(&file) {
+    let is_archive = match decompress(&file) {
         Ok(plain) => {
-            matches!(Archive::new(BufReader::new(plain.take(BEGINNING))).next(), Ok(Some(_)))
+            matches!(Archive::new(BufReader::new(plain.take(MAX_PROBE_BYTES))).next(), Ok(Some(_)))
         }
         Err(_) => false,
     };
     file.rewind().map_err(io)?;
-    Ok(is_one.then_some(file))
+    Ok(is_archive.then_some(file))
 }
 
 /// Creates a source that covers all of `opened`.
-pub(in crate::build) fn all_of(opened: Opened) -> Wanted {
-    Wanted {
+pub(in crate::build) fn whole_source(opened: OpenContext) -> CopySource {
+    CopySource {
         from: opened.origin.clone(),
         ignore: Arc::default(),
         path: "/".to_owned(),
         unpacks: false,
-        _held: Some(opened),
+        _storage: Some(opened),
     }
 }

@@ -6,104 +6,107 @@ use std::sync::{Arc, PoisonError};
 use std::time::SystemTime;
 
 use serde_json::json;
-use shoal_files::Folder;
+use shoal_files::SafeDir;
 use tokio::sync::Semaphore;
 
 use super::chown;
-use super::instruction::Put;
-use super::plan::Plan;
-use super::write::Older;
+use super::instruction::CopyRequest;
+use super::plan::CopyPlan;
+use super::write::PreviousLayer;
 use crate::build::SharedState;
-use crate::build::cache::remote::{Imported, Steps, Told};
-use crate::build::cache::step_dedup::{OwnTwins, wait};
+use crate::build::cache::remote::{CacheRecord, CacheRecords, ImportedCache};
+use crate::build::cache::step_dedup::{BuildInflightSteps, wait};
 use crate::build::error::CopyError;
-use crate::build::solve::stage_rootfs::{Files, Layer};
-use crate::build::source::context::Opened;
+use crate::build::solve::stage_rootfs::{Layer, StageRootfs};
+use crate::build::source::context::OpenContext;
 use crate::oci::digest::Digest;
-use crate::store::{Inner, Made};
-use crate::task::cancel::Stop;
+use crate::store::{Inner, StepResult};
+use crate::task::cancel::CancelToken;
 
 /// Maximum number of files that a layer shares with its previous version through hard links.
-const MOST_SHARED: usize = 100_000;
+const MAX_SHARED_FILES: usize = 100_000;
 
 /// The outcome of a build step.
 #[derive(Clone)]
-pub(in crate::build) struct Done {
+pub(in crate::build) struct StepOutcome {
     /// The new layer, or `None` if the step changed nothing.
     pub(in crate::build) layer: Option<Arc<Layer>>,
     pub(in crate::build) created: SystemTime,
     /// Whether the result came from the cache or from an identical concurrent step.
     pub(in crate::build) is_cached: bool,
     /// Whether the result is already recorded in the build cache.
-    pub(in crate::build) is_kept: bool,
+    pub(in crate::build) is_recorded: bool,
 }
 
 /// Builds the layer for one COPY, ADD or WORKDIR step.
 #[derive(Clone)]
-pub(in crate::build) struct Mason {
+pub(in crate::build) struct CopyLayerBuilder {
     pub(in crate::build) store: Arc<Inner>,
-    pub(in crate::build) stop: Stop,
+    pub(in crate::build) stop: CancelToken,
     /// `SOURCE_DATE_EPOCH`, in seconds since the Unix epoch.
     pub(in crate::build) epoch: Option<i64>,
     pub(in crate::build) created: SystemTime,
     /// Whether cached results are ignored.
-    pub(in crate::build) is_fresh: bool,
+    pub(in crate::build) no_cache: bool,
     /// The cache keys of the step.
     pub(in crate::build) keys: Vec<Digest>,
-    pub(in crate::build) told: Steps,
+    pub(in crate::build) cache_records: CacheRecords,
     /// Results imported with `--cache-from`.
-    pub(in crate::build) imported: Arc<Imported>,
-    pub(in crate::build) twins: Arc<OwnTwins>,
+    pub(in crate::build) imported: Arc<ImportedCache>,
+    pub(in crate::build) inflight: Arc<BuildInflightSteps>,
     pub(in crate::build) shared: Arc<SharedState>,
     pub(in crate::build) hashing: Arc<Semaphore>,
     /// The digest of the instruction, independent of its inputs.
-    pub(in crate::build) about: Digest,
+    pub(in crate::build) operation: Digest,
 }
 
-impl Mason {
+impl CopyLayerBuilder {
     /// Looks up the step's keys in the local and imported caches.
-    pub(in crate::build) fn find(&self) -> Option<Done> {
-        if self.is_fresh || self.keys.is_empty() {
+    pub(in crate::build) fn find_cached(&self) -> Option<StepOutcome> {
+        if self.no_cache || self.keys.is_empty() {
             return None;
         }
-        let made = self.store.find_step(&self.keys);
-        let made = made.or_else(|| self.imported.find(&self.keys))?;
-        let Made { layer, created, .. } = made.clone();
+        let result = self.store.find_step(&self.keys);
+        let result = result.or_else(|| self.imported.find(&self.keys))?;
+        let StepResult { layer, created, .. } = result.clone();
         let layer = match layer {
             // The layer may just have been garbage collected.
-            Some(layer) => Some(Layer::known(&self.store, &layer)?),
+            Some(layer) => Some(Layer::existing(&self.store, &layer)?),
             None => None,
         };
-        let told = Told { keys: self.keys.clone(), made };
-        self.told.lock().unwrap_or_else(PoisonError::into_inner).push(told);
-        Some(Done { layer, created, is_cached: true, is_kept: true })
+        let record = CacheRecord { keys: self.keys.clone(), result };
+        self.cache_records.lock().unwrap_or_else(PoisonError::into_inner).push(record);
+        Some(StepOutcome { layer, created, is_cached: true, is_recorded: true })
     }
 
     /// Builds the layer for COPY or ADD. Archives are keyed by their contents after extraction to a
     /// private directory.
-    pub(in crate::build) fn put(self, put: &Put) -> Result<(Done, Self), CopyError> {
-        let planned = put.plan(&self.store, &self.stop)?;
-        self.lay(planned.plan, planned.held)
+    pub(in crate::build) fn copy(
+        self,
+        request: &CopyRequest,
+    ) -> Result<(StepOutcome, Self), CopyError> {
+        let planned = request.plan(&self.store, &self.stop)?;
+        self.build_layer(planned.plan, planned.extracted)
     }
 
     /// Builds a layer that creates the directory `path`, owned by the image's user `user`.
-    pub(in crate::build) fn folder(
+    pub(in crate::build) fn create_dir(
         self,
-        image: &Files,
+        image: &StageRootfs,
         path: &Path,
         user: &str,
         now: i64,
-    ) -> Result<(Done, Self), CopyError> {
+    ) -> Result<(StepOutcome, Self), CopyError> {
         let tree = image.tree(&self.store)?;
-        let place = tree.root().and_then(|root| root.resolve(path, &tree, true));
-        let owner = match place.is_ok_and(|place| place.dir.is_some()) {
+        let resolved = tree.root().and_then(|root| root.resolve(path, &tree, true));
+        let owner = match resolved.is_ok_and(|resolved| resolved.dir.is_some()) {
             // The directory exists, so the user does not have to exist yet.
             true => (0, 0),
-            false => chown::find(user, &tree).map_err(CopyError::at(path))?,
+            false => chown::resolve(user, &tree).map_err(CopyError::at(path))?,
         };
-        let mut plan = Plan::new(Some(tree), self.stop.clone(), now)?;
-        plan.make_folder(path, owner)?;
-        self.lay(plan, Vec::new())
+        let mut plan = CopyPlan::new(Some(tree), self.stop.clone(), now)?;
+        plan.create_dir(path, owner)?;
+        self.build_layer(plan, Vec::new())
     }
 
     fn add_key(&mut self, key: &serde_json::Value) -> Digest {
@@ -113,33 +116,39 @@ impl Mason {
         key
     }
 
-    fn lay(mut self, plan: Plan, held: Vec<Opened>) -> Result<(Done, Self), CopyError> {
-        if !plan.is_needed() {
-            return Ok((self.made(None), self));
+    fn build_layer(
+        mut self,
+        plan: CopyPlan,
+        extracted: Vec<OpenContext>,
+    ) -> Result<(StepOutcome, Self), CopyError> {
+        if !plan.has_changes() {
+            return Ok((self.outcome(None), self));
         }
         let key = self.add_key(&json!({"files": plan.key(&self.shared.hashes)?}));
-        let twin = self.twins.of(key, self.is_fresh, &self.shared.inflight_steps);
-        let mut first = wait(&twin, &self.stop).map_err(|_| CopyError::Stopped)?;
+        let entry = self.inflight.entry(key, self.no_cache, &self.shared.inflight_steps);
+        let mut first = wait(&entry, &self.stop).map_err(|_| CopyError::Stopped)?;
         if let Some(done) = first.clone() {
-            return Ok((Done { is_cached: true, ..done }, self));
+            return Ok((StepOutcome { is_cached: true, ..done }, self));
         }
-        if let Some(done) = self.find() {
+        if let Some(done) = self.find_cached() {
             return Ok((done, self));
         }
         let staging = self.store.content.staging()?;
         let root = staging.path().join("fs");
-        let layer = self.store.last_layer(&self.about).and_then(|path| Folder::at(&path).ok());
-        let older = Older { layer, hashes: &self.shared.hashes, room: MOST_SHARED };
-        plan.write(&root, self.epoch, Some(&older))?;
-        drop(held);
-        let (name, lease) = self.store.take_layer(&root)?;
+        let layer =
+            self.store.last_layer(&self.operation).and_then(|path| SafeDir::from_path(&path).ok());
+        let previous =
+            PreviousLayer { layer, hashes: &self.shared.hashes, max_links: MAX_SHARED_FILES };
+        plan.write(&root, self.epoch, Some(&previous))?;
+        drop(extracted);
+        let (name, lease) = self.store.adopt_layer(&root)?;
         let done =
-            self.made(Some(Layer::made(&self.store, name, lease, Arc::clone(&self.hashing))));
+            self.outcome(Some(Layer::pending(&self.store, name, lease, Arc::clone(&self.hashing))));
         *first = Some(done.clone());
         Ok((done, self))
     }
 
-    fn made(&self, layer: Option<Arc<Layer>>) -> Done {
-        Done { layer, created: self.created, is_cached: false, is_kept: false }
+    fn outcome(&self, layer: Option<Arc<Layer>>) -> StepOutcome {
+        StepOutcome { layer, created: self.created, is_cached: false, is_recorded: false }
     }
 }

@@ -3,65 +3,67 @@
 
 use std::collections::BTreeMap;
 
-use shoal_dockerfile::{Files, Instruction, Kind, StageState};
+use shoal_dockerfile::{CopyArgs, Instruction, Kind, StageState};
 use tokio::sync::oneshot;
 
-use super::layer::Done;
+use super::layer::StepOutcome;
 use crate::build::error::BuildError;
-use crate::build::solve::stage::{Work, is_step};
+use crate::build::solve::stage::{StageBuilder, is_step};
 use crate::oci::manifest::MAX_LAYERS;
 
 /// Estimated memory in bytes for a started step, excluding its variables and config.
-const BEGUN: usize = 8 << 10;
+const STEP_OVERHEAD: usize = 8 << 10;
 
 /// The pending result of a step that was started early.
-pub(in crate::build) type Coming = oneshot::Receiver<Done>;
+pub(in crate::build) type PendingStep = oneshot::Receiver<StepOutcome>;
 
-impl<'a> Work<'a> {
+impl<'a> StageBuilder<'a> {
     /// Prepares the steps that can start early. Returns their pending results by instruction index,
     /// and the futures that produce them.
-    pub(in crate::build) fn begin_early<'i>(
+    pub(in crate::build) fn start_linked_steps<'i>(
         &self,
         all: &[&'i Instruction],
-    ) -> (BTreeMap<usize, Coming>, Vec<impl Future<Output = Result<(), BuildError>> + use<'a, 'i>>)
-    {
-        let (mut coming, mut work) = (BTreeMap::new(), Vec::new());
+    ) -> (
+        BTreeMap<usize, PendingStep>,
+        Vec<impl Future<Output = Result<(), BuildError>> + use<'a, 'i>>,
+    ) {
+        let (mut pending, mut work) = (BTreeMap::new(), Vec::new());
         let Some(last) = all.iter().rposition(|one| linked(one).is_some()) else {
-            return (coming, work);
+            return (pending, work);
         };
         let (mut state, mut names) = (self.state.clone(), self.names.clone());
         for (number, &instruction) in all[..=last].iter().enumerate() {
             // Errors are reported when the instruction is reached in order.
-            if state.apply(instruction).is_err() || coming.len() >= MAX_LAYERS {
+            if state.apply(instruction).is_err() || pending.len() >= MAX_LAYERS {
                 break;
             }
             if !is_step(instruction) {
                 continue;
             }
             let name = names.next(&instruction.original);
-            if !stands_alone(instruction, &state) {
+            if !is_independent(instruction, &state) {
                 continue;
             }
             // Each step copies the stage state. Once the memory budget is exhausted, the remaining
             // steps run in order.
-            if state.count(BEGUN, &instruction.place).is_err() {
+            if state.count(STEP_OVERHEAD, &instruction.location).is_err() {
                 break;
             }
             let (sender, done) = oneshot::channel();
-            coming.insert(number, done);
-            let own = self.bare(state.clone());
+            pending.insert(number, done);
+            let detached = self.detached(state.clone());
             work.push(async move {
                 // The receiver is only dropped if the stage has already failed.
-                let _ = sender.send(own.step(instruction, name).await?);
+                let _ = sender.send(detached.step(instruction, name).await?);
                 Ok::<_, BuildError>(())
             });
         }
-        (coming, work)
+        (pending, work)
     }
 }
 
 /// Returns the arguments of a COPY or ADD that uses `--link`.
-fn linked(instruction: &Instruction) -> Option<&Files> {
+fn linked(instruction: &Instruction) -> Option<&CopyArgs> {
     let files = match &instruction.kind {
         Kind::Copy(copy) => &copy.files,
         Kind::Add(add) => &add.files,
@@ -72,7 +74,7 @@ fn linked(instruction: &Instruction) -> Option<&Files> {
 
 /// Returns whether the instruction is independent of earlier layers. `--chown` with a user or group
 /// name is not.
-fn stands_alone(instruction: &Instruction, state: &StageState) -> bool {
+fn is_independent(instruction: &Instruction, state: &StageState) -> bool {
     let Some(files) = linked(instruction) else { return false };
     let is_number = |part: &str| part.is_empty() || part.parse::<u32>().is_ok();
     let are_numbers = |owner: String| owner.split(':').all(is_number);

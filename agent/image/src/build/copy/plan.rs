@@ -14,24 +14,24 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use rustix::fs::{FileType, Stat};
-use shoal_files::{Memory, kind};
+use shoal_files::{MemoryBudget, kind};
 
 use super::chmod::Chmod;
-use super::hash_cache::{Identity, Sum};
+use super::hash_cache::{FileHash, FileVersion};
 use crate::build::error::CopyError;
-use crate::build::layered_tree::{Dir, Found, Place, Tree};
-use crate::task::cancel::Stop;
+use crate::build::layered_tree::{Dir, ResolvedPath, Tree, TreeEntry};
+use crate::task::cancel::CancelToken;
 
 /// Maximum memory for a plan in bytes, enough for about two million files.
-const ROOM: usize = 1 << 30;
+const MAX_PLAN_BYTES: usize = 1 << 30;
 /// Default mode of implicitly created directories.
-const FOLDER: u32 = 0o755;
+const DEFAULT_DIR_MODE: u32 = 0o755;
 /// The `--chmod` bits that apply to implicitly created directories.
 const PERMISSIONS: u32 = 0o777;
 
 /// Ownership and mode overrides for all files of a step.
 #[derive(Debug, Clone, Default)]
-pub(in crate::build) struct Manner {
+pub(in crate::build) struct CopyOptions {
     /// The UID and GID from `--chown`, if specified.
     pub(in crate::build) owner: Option<(u32, u32)>,
     pub(in crate::build) chmod: Option<Chmod>,
@@ -64,17 +64,17 @@ pub(in crate::build) struct Item {
 #[derive(Debug, Clone)]
 pub(in crate::build) enum Content {
     /// An implicitly created directory.
-    Nothing,
+    ImplicitDir,
     /// A copy of an entry in a source tree.
-    Of { origin: usize, layer: usize, path: PathBuf, identity: Identity },
-    /// A hard link to an earlier entry of this layer (see [`Plan::link`]).
-    Name(PathBuf),
+    Copied { origin: usize, layer: usize, path: PathBuf, identity: FileVersion },
+    /// A hard link to an earlier entry of this layer (see [`CopyPlan::resolve_hard_links`]).
+    HardLink(PathBuf),
     /// Inline contents, such as a heredoc.
-    Text(Arc<[u8]>),
+    Inline(Arc<[u8]>),
 }
 
 /// The contents of a layer that has not been written yet.
-pub(in crate::build) struct Plan {
+pub(in crate::build) struct CopyPlan {
     /// The entries by relative path. Directories sort before their contents.
     pub(in crate::build) items: BTreeMap<PathBuf, Item>,
     /// The source trees. Index 0 is the destination image.
@@ -83,20 +83,20 @@ pub(in crate::build) struct Plan {
     linked: HashSet<(usize, (u64, u64))>,
     /// The root directory of the destination image.
     root: Dir,
-    memory: Memory,
-    stop: Stop,
+    memory: MemoryBudget,
+    stop: CancelToken,
     /// The timestamp for entries that have no source mtime.
     pub(in crate::build) now: i64,
     /// Content hashes by item index, once computed.
-    pub(in crate::build) sums: OnceLock<HashMap<usize, Sum>>,
+    pub(in crate::build) sums: OnceLock<HashMap<usize, FileHash>>,
 }
 
-impl Plan {
+impl CopyPlan {
     /// Creates an empty plan on top of `image`. Pass `None` for a layer that is independent of its
     /// base (`--link`).
     pub(in crate::build) fn new(
         image: Option<Tree>,
-        stop: Stop,
+        stop: CancelToken,
         now: i64,
     ) -> Result<Self, CopyError> {
         let tree = image.unwrap_or_else(Tree::empty);
@@ -106,7 +106,7 @@ impl Plan {
             origins: vec![Origin { tree, keeps_owners: true, replaces: false }],
             linked: HashSet::new(),
             root,
-            memory: Memory::new(ROOM),
+            memory: MemoryBudget::new(MAX_PLAN_BYTES),
             stop,
             now,
             sums: OnceLock::new(),
@@ -114,12 +114,12 @@ impl Plan {
     }
 
     /// Returns whether the layer would change the image.
-    pub(in crate::build) fn is_needed(&self) -> bool {
-        let is_images = |item: &Item| matches!(item.content, Content::Of { origin: 0, .. });
-        !self.items.values().all(is_images)
+    pub(in crate::build) fn has_changes(&self) -> bool {
+        let is_from_image = |item: &Item| matches!(item.content, Content::Copied { origin: 0, .. });
+        !self.items.values().all(is_from_image)
     }
 
-    pub(in crate::build) fn stop(&self) -> &Stop {
+    pub(in crate::build) fn stop(&self) -> &CancelToken {
         &self.stop
     }
 
@@ -132,20 +132,24 @@ impl Plan {
     }
 
     /// Returns the entry to use for implicitly created parent directories.
-    pub(in crate::build) fn made(&self, manner: &Manner, modified: (i64, i64)) -> Item {
+    pub(in crate::build) fn implicit_dir(
+        &self,
+        options: &CopyOptions,
+        modified: (i64, i64),
+    ) -> Item {
         Item {
             kind: FileType::Directory,
             // As in BuildKit, a symbolic mode is ignored because there is no existing mode to
             // modify.
-            mode: match manner.chmod {
+            mode: match options.chmod {
                 Some(Chmod::Octal(mode)) => mode & PERMISSIONS,
-                Some(Chmod::Symbolic(_)) | None => FOLDER,
+                Some(Chmod::Symbolic(_)) | None => DEFAULT_DIR_MODE,
             },
-            owner: manner.owner.unwrap_or((0, 0)),
+            owner: options.owner.unwrap_or((0, 0)),
             modified,
             device: 0,
             size: 0,
-            content: Content::Nothing,
+            content: Content::ImplicitDir,
         }
     }
 
@@ -154,80 +158,87 @@ impl Plan {
     pub(in crate::build) fn destination(
         &mut self,
         text: &Path,
-        made: &Item,
+        dir_item: &Item,
     ) -> Result<(PathBuf, bool), CopyError> {
         let tree = &self.origins[0].tree;
-        let place = self.root.resolve(text, tree, true).map_err(CopyError::at(text))?;
+        let entry = self.root.resolve(text, tree, true).map_err(CopyError::at(text))?;
         if text.as_os_str().as_bytes().ends_with(b"/") {
-            self.ensure(&place.path, made)?;
-            return Ok((place.path, true));
+            self.ensure_dir(&entry.path, dir_item)?;
+            return Ok((entry.path, true));
         }
         let is_planned =
-            self.items.get(&place.path).is_some_and(|item| item.kind == FileType::Directory);
-        Ok((place.path, is_planned || place.dir.is_some()))
+            self.items.get(&entry.path).is_some_and(|item| item.kind == FileType::Directory);
+        Ok((entry.path, is_planned || entry.dir.is_some()))
     }
 
     /// Looks up a symlink-free path in the destination image.
-    pub(in crate::build) fn beneath(&self, path: &Path) -> Result<Place, CopyError> {
+    pub(in crate::build) fn lookup_lower(&self, path: &Path) -> Result<ResolvedPath, CopyError> {
         match self.root.resolve(path, &self.origins[0].tree, false) {
             // A path below a regular file does not exist.
             Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
-                Ok(Place { path: path.to_owned(), found: None, dir: None })
+                Ok(ResolvedPath { path: path.to_owned(), found: None, dir: None })
             }
-            place => place.map_err(CopyError::at(path)),
+            entry => entry.map_err(CopyError::at(path)),
         }
     }
 
     /// Adds a directory and its parents to the plan. Directories that exist in the image keep their
     /// metadata.
-    pub(in crate::build) fn ensure(&mut self, path: &Path, made: &Item) -> Result<(), CopyError> {
+    pub(in crate::build) fn ensure_dir(
+        &mut self,
+        path: &Path,
+        dir_item: &Item,
+    ) -> Result<(), CopyError> {
         let mut missing = Vec::new();
-        for folder in path.ancestors() {
-            match self.items.get(folder) {
+        for dir in path.ancestors() {
+            match self.items.get(dir) {
                 Some(item) if item.kind == FileType::Directory => break,
-                Some(_) => return Err(CopyError::File(Path::new("/").join(folder))),
-                None => missing.push(folder.to_owned()),
+                Some(_) => return Err(CopyError::File(Path::new("/").join(dir))),
+                None => missing.push(dir.to_owned()),
             }
         }
-        for folder in missing.into_iter().rev() {
+        for dir in missing.into_iter().rev() {
             self.stop.check().map_err(|_| CopyError::Stopped)?;
-            let place = self.beneath(&folder)?;
-            let item = match place.found {
-                None => made.clone(),
-                Some(found) if place.dir.is_some() => {
-                    self.item(0, &found, &folder, &Manner::default())
+            let entry = self.lookup_lower(&dir)?;
+            let item = match entry.found {
+                None => dir_item.clone(),
+                Some(found) if entry.dir.is_some() => {
+                    self.item(0, &found, &dir, &CopyOptions::default())
                 }
-                Some(_) => return Err(CopyError::File(Path::new("/").join(folder))),
+                Some(_) => return Err(CopyError::File(Path::new("/").join(dir))),
             };
-            self.insert(folder, item)?;
+            self.insert(dir, item)?;
         }
         Ok(())
     }
 
     /// Returns the file type at a symlink-free path in the destination image.
-    pub(in crate::build) fn there(&self, path: &Path) -> Result<Option<FileType>, CopyError> {
-        Ok(self.beneath(path)?.found.map(|found| kind(&found.stat)))
+    pub(in crate::build) fn existing_type(
+        &self,
+        path: &Path,
+    ) -> Result<Option<FileType>, CopyError> {
+        Ok(self.lookup_lower(path)?.found.map(|found| kind(&found.stat)))
     }
 
     /// Fails if a directory would replace a non-directory, or vice versa.
     pub(in crate::build) fn check(
         &self,
         path: &Path,
-        is_folder: bool,
-        there: Option<FileType>,
+        is_dir: bool,
+        existing: Option<FileType>,
     ) -> Result<(), CopyError> {
-        check_kind(path, is_folder, self.items.get(path).map(|item| item.kind).or(there))
+        check_kind(path, is_dir, self.items.get(path).map(|item| item.kind).or(existing))
     }
 
     pub(in crate::build) fn item(
         &self,
         origin: usize,
-        found: &Found,
+        found: &TreeEntry,
         path: &Path,
-        manner: &Manner,
+        options: &CopyOptions,
     ) -> Item {
         let stat = &found.stat;
-        let is_folder = kind(stat) == FileType::Directory;
+        let is_dir = kind(stat) == FileType::Directory;
         // As in BuildKit, a socket is copied as an empty file.
         let is_socket = kind(stat) == FileType::Socket;
         let mode = stat.st_mode & 0o7777;
@@ -237,18 +248,18 @@ impl Plan {
         };
         Item {
             kind: if is_socket { FileType::RegularFile } else { kind(stat) },
-            mode: manner.chmod.as_ref().map_or(mode, |chmod| chmod.apply(mode, is_folder)),
-            owner: manner.owner.unwrap_or(own),
+            mode: options.chmod.as_ref().map_or(mode, |chmod| chmod.apply(mode, is_dir)),
+            owner: options.owner.unwrap_or(own),
             modified: modified(stat),
             device: stat.st_rdev,
             size: u64::try_from(stat.st_size).unwrap_or(0),
             content: match is_socket {
-                true => Content::Text([].into()),
-                false => Content::Of {
+                true => Content::Inline([].into()),
+                false => Content::Copied {
                     origin,
                     layer: found.layer,
                     path: path.to_owned(),
-                    identity: Identity::of(stat),
+                    identity: FileVersion::from_stat(stat),
                 },
             },
         }
@@ -256,35 +267,34 @@ impl Plan {
 
     /// Adds a copied entry. Fails on a file/directory conflict unless the source is allowed to
     /// replace entries.
-    pub(in crate::build) fn put(
+    pub(in crate::build) fn add_copy(
         &mut self,
         path: PathBuf,
         item: Item,
-        found: &Found,
+        found: &TreeEntry,
         origin: usize,
-        there: Option<FileType>,
+        existing: Option<FileType>,
     ) -> Result<(), CopyError> {
-        let (is_folder, replaces) =
-            (item.kind == FileType::Directory, self.origins[origin].replaces);
-        if replaces && !is_folder {
+        let (is_dir, replaces) = (item.kind == FileType::Directory, self.origins[origin].replaces);
+        if replaces && !is_dir {
             self.clear(&path);
         }
-        if !is_folder && found.stat.st_nlink > 1 {
-            // Account for the extra copy of the path that `link` stores.
-            self.take_room(&path)?;
-            self.linked.insert((origin, Identity::of(&found.stat).file()));
+        if !is_dir && found.stat.st_nlink > 1 {
+            // Account for the extra copy of the path that `resolve_hard_links` stores.
+            self.reserve(&path)?;
+            self.linked.insert((origin, FileVersion::from_stat(&found.stat).file()));
         }
-        self.take_room_of(&path, &item)?;
+        self.reserve_item(&path, &item)?;
         // Use the entry API: a lookup among thousands of paths costs about as much as a stat call.
-        let place = self.items.entry(path);
+        let entry = self.items.entry(path);
         if !replaces {
-            let there = match &place {
+            let existing = match &entry {
                 btree_map::Entry::Occupied(own) => Some(own.get().kind),
-                btree_map::Entry::Vacant(_) => there,
+                btree_map::Entry::Vacant(_) => existing,
             };
-            check_kind(place.key(), is_folder, there)?;
+            check_kind(entry.key(), is_dir, existing)?;
         }
-        match place {
+        match entry {
             btree_map::Entry::Occupied(mut own) => {
                 own.insert(item);
             }
@@ -305,40 +315,40 @@ impl Plan {
     }
 
     pub(in crate::build) fn insert(&mut self, path: PathBuf, item: Item) -> Result<(), CopyError> {
-        self.take_room_of(&path, &item)?;
+        self.reserve_item(&path, &item)?;
         self.items.insert(path, item);
         Ok(())
     }
 
-    fn take_room_of(&mut self, path: &Path, item: &Item) -> Result<(), CopyError> {
-        self.take_room(path)?;
+    fn reserve_item(&mut self, path: &Path, item: &Item) -> Result<(), CopyError> {
+        self.reserve(path)?;
         match &item.content {
-            Content::Of { path: from, .. } | Content::Name(from) => self.take_room(from),
-            Content::Nothing | Content::Text(_) => Ok(()),
+            Content::Copied { path: from, .. } | Content::HardLink(from) => self.reserve(from),
+            Content::ImplicitDir | Content::Inline(_) => Ok(()),
         }
     }
 
     /// Charges a stored path and its entry to the memory budget.
-    fn take_room(&mut self, path: &Path) -> Result<(), CopyError> {
-        let taken = self.memory.take::<(PathBuf, Item)>(path);
+    fn reserve(&mut self, path: &Path) -> Result<(), CopyError> {
+        let reserved = self.memory.reserve::<(PathBuf, Item)>(path);
         let full = || io::Error::other("too many files to copy in one instruction");
-        taken.map_err(|_| CopyError::at(path)(full()))
+        reserved.map_err(|_| CopyError::at(path)(full()))
     }
 
     /// Converts entries that share a source inode into hard links. Must be called last, because any
     /// of them could still be overwritten before then.
-    pub(in crate::build) fn link(&mut self) {
+    pub(in crate::build) fn resolve_hard_links(&mut self) {
         let mut first: HashMap<_, PathBuf> = HashMap::new();
         for (path, item) in &mut self.items {
-            let Content::Of { origin, identity, .. } = &item.content else { continue };
+            let Content::Copied { origin, identity, .. } = &item.content else { continue };
             let own = (*origin, identity.file());
             if item.kind == FileType::Directory || !self.linked.contains(&own) {
                 continue;
             }
             match first.entry(own) {
-                Entry::Occupied(first) => item.content = Content::Name(first.get().clone()),
-                Entry::Vacant(place) => {
-                    place.insert(path.clone());
+                Entry::Occupied(first) => item.content = Content::HardLink(first.get().clone()),
+                Entry::Vacant(entry) => {
+                    entry.insert(path.clone());
                 }
             }
         }
@@ -346,10 +356,10 @@ impl Plan {
 }
 
 /// Fails if a directory would replace a non-directory, or vice versa.
-fn check_kind(path: &Path, is_folder: bool, there: Option<FileType>) -> Result<(), CopyError> {
-    match there.map(|kind| kind == FileType::Directory) {
-        Some(true) if !is_folder => Err(CopyError::Folder(Path::new("/").join(path))),
-        Some(false) if is_folder => Err(CopyError::File(Path::new("/").join(path))),
+fn check_kind(path: &Path, is_dir: bool, existing: Option<FileType>) -> Result<(), CopyError> {
+    match existing.map(|kind| kind == FileType::Directory) {
+        Some(true) if !is_dir => Err(CopyError::Dir(Path::new("/").join(path))),
+        Some(false) if is_dir => Err(CopyError::File(Path::new("/").join(path))),
         _ => Ok(()),
     }
 }

@@ -18,14 +18,14 @@ use rustix::fs::{
     mknodat, symlinkat, utimensat,
 };
 use rustix::io::Errno;
-use shoal_files::{Attributes, Folder, Source, device, has_holes, kind, next_data, split};
+use shoal_files::{SafeDir, Source, XattrReader, device, has_holes, kind, next_data, split};
 
-use super::hash_cache::{self, Hashes, Identity, Sum};
-use super::plan::{Content, Item, Plan, modified};
+use super::hash_cache::{self, FileHash, FileVersion, HashCache};
+use super::plan::{Content, CopyPlan, Item, modified};
 use crate::build::error::CopyError;
-use crate::layer::Room;
+use crate::layer::FreeSpaceGuard;
 
-impl Plan {
+impl CopyPlan {
     /// Writes the layer into the new directory `at`. Timestamps are clamped to `latest`, in seconds
     /// since the Unix epoch.
     ///
@@ -37,34 +37,34 @@ impl Plan {
         &self,
         at: &Path,
         latest: Option<i64>,
-        older: Option<&Older<'_>>,
+        previous: Option<&PreviousLayer<'_>>,
     ) -> Result<(), CopyError> {
         DirBuilder::new().mode(0o700).create(at).map_err(CopyError::at(at))?;
-        let root = Folder::at(at).map_err(CopyError::at(at))?;
-        let (mut folders, mut files, mut names) = (Vec::new(), Vec::new(), Vec::new());
+        let root = SafeDir::from_path(at).map_err(CopyError::at(at))?;
+        let (mut dirs, mut files, mut hard_links) = (Vec::new(), Vec::new(), Vec::new());
         for (number, (path, item)) in self.items.iter().enumerate() {
             let list = match (item.kind, &item.content) {
-                (FileType::Directory, _) => &mut folders,
-                (_, Content::Name(_)) => &mut names,
+                (FileType::Directory, _) => &mut dirs,
+                (_, Content::HardLink(_)) => &mut hard_links,
                 _ => &mut files,
             };
             list.push((number, path, item));
         }
         let cores = thread::available_parallelism().map_or(1, usize::from);
-        let parts = if files.len() < FEW { 1 } else { cores };
+        let parts = if files.len() < MIN_PARALLEL_FILES { 1 } else { cores };
         let writer = || Writer {
             plan: self,
             root: &root,
             last: None,
             latest,
-            older,
-            beside: None,
-            names: older.map_or(0, |older| older.room / parts),
-            attributes: Attributes::new(),
-            room: Room::new(),
+            previous,
+            previous_dir: None,
+            links_left: previous.map_or(0, |previous| previous.max_links / parts),
+            attributes: XattrReader::new(),
+            space: FreeSpaceGuard::new(),
         };
         let mut own = writer();
-        own.write(&folders)?;
+        own.write(&dirs)?;
         if parts == 1 {
             own.write(&files)?;
         } else {
@@ -77,11 +77,11 @@ impl Plan {
                 parts.try_for_each(|part| part.join().unwrap_or(Err(CopyError::Stopped)))
             })?;
         }
-        own.write(&names)?;
+        own.write(&hard_links)?;
         // Set directory metadata last: creating entries changes the mtime, and the final mode may
         // deny access to non-root users.
-        for (_, path, item) in folders.iter().rev() {
-            own.finish_folder(path, item)?;
+        for (_, path, item) in dirs.iter().rev() {
+            own.finish_dir(path, item)?;
         }
         Ok(())
     }
@@ -89,36 +89,36 @@ impl Plan {
 
 /// The layer that the same instruction produced previously. Unchanged files are hard-linked from
 /// it, which is ten times cheaper than copying and safe because layers are immutable.
-pub(in crate::build) struct Older<'a> {
+pub(in crate::build) struct PreviousLayer<'a> {
     /// The previous layer's directory, if there is one.
-    pub(in crate::build) layer: Option<Folder>,
-    pub(in crate::build) hashes: &'a Hashes,
+    pub(in crate::build) layer: Option<SafeDir>,
+    pub(in crate::build) hashes: &'a HashCache,
     /// Maximum number of files to hard-link. Packing a layer needs memory for each of them.
-    pub(in crate::build) room: usize,
+    pub(in crate::build) max_links: usize,
 }
 
 /// Minimum number of files for copying in parallel.
-const FEW: usize = 500;
+const MIN_PARALLEL_FILES: usize = 500;
 /// Bytes copied between free space and cancellation checks. Kept small because a small disk has
 /// little reserve.
-const PIECE: u64 = 1 << 20;
+const CHUNK_SIZE: u64 = 1 << 20;
 /// Resolve flags that forbid symlinks and escapes.
-const PLAIN: ResolveFlags = ResolveFlags::BENEATH.union(ResolveFlags::NO_SYMLINKS);
+const CONFINED: ResolveFlags = ResolveFlags::BENEATH.union(ResolveFlags::NO_SYMLINKS);
 
 struct Writer<'a> {
-    plan: &'a Plan,
+    plan: &'a CopyPlan,
     /// The root directory of the new layer.
-    root: &'a Folder,
+    root: &'a SafeDir,
     /// The most recently used parent directory and its path.
-    last: Option<(PathBuf, Arc<Folder>)>,
+    last: Option<(PathBuf, Arc<SafeDir>)>,
     latest: Option<i64>,
-    older: Option<&'a Older<'a>>,
+    previous: Option<&'a PreviousLayer<'a>>,
     /// The corresponding directory in the previous layer, if it exists.
-    beside: Option<(PathBuf, Option<Arc<Folder>>)>,
+    previous_dir: Option<(PathBuf, Option<Arc<SafeDir>>)>,
     /// The number of files that may still be hard-linked.
-    names: usize,
-    attributes: Attributes,
-    room: Room,
+    links_left: usize,
+    attributes: XattrReader,
+    space: FreeSpaceGuard,
 }
 
 impl Writer<'_> {
@@ -126,7 +126,7 @@ impl Writer<'_> {
         for (number, path, item) in items {
             self.plan.stop().check().map_err(|_| CopyError::Stopped)?;
             let sum = self.plan.sum(*number).copied();
-            if !self.share(path, item, sum) {
+            if !self.try_reuse(path, item, sum) {
                 self.add(path, item, sum)?;
             }
         }
@@ -135,137 +135,138 @@ impl Writer<'_> {
 
     /// Hard-links the file from the previous layer if its contents and metadata are identical.
     /// Returns whether it did.
-    fn share(&mut self, path: &Path, item: &Item, sum: Option<Sum>) -> bool {
-        let Content::Of { origin, .. } = &item.content else { return false };
+    fn try_reuse(&mut self, path: &Path, item: &Item, sum: Option<FileHash>) -> bool {
+        let Content::Copied { origin, .. } = &item.content else { return false };
         // Skip files from images, because only they carry xattrs.
         if self.plan.origins[*origin].keeps_owners || item.kind != FileType::RegularFile {
             return false;
         }
         let times = self.time(item);
-        let Ok((folder, name)) = self.place(path) else { return false };
-        let (Some(older), Some(sum)) = (self.older, sum) else { return false };
-        let Some((own, found)) = self.beside(path) else { return false };
-        let before = Identity::of(&found);
-        let is_same = (found.st_mode & 0o7777, found.st_uid, found.st_gid)
+        let Ok((dir, name)) = self.open_parent(path) else { return false };
+        let (Some(previous), Some(sum)) = (self.previous, sum) else { return false };
+        let Some((own, stat)) = self.lookup_previous(path) else { return false };
+        let before = FileVersion::from_stat(&stat);
+        let is_same = (stat.st_mode & 0o7777, stat.st_uid, stat.st_gid)
             == (item.mode, item.owner.0, item.owner.1)
-            && modified(&found) == times
-            && self.names > 0
-            && older.hashes.find(&before) == Some(sum);
-        if !is_same || linkat(&own, name, &folder, name, AtFlags::empty()).is_err() {
+            && modified(&stat) == times
+            && self.links_left > 0
+            && previous.hashes.find(&before) == Some(sum);
+        if !is_same || linkat(&own, name, &dir, name, AtFlags::empty()).is_err() {
             return false;
         }
-        self.names -= 1;
-        if let Ok(found) = own.look(name) {
-            older.hashes.renew(&before, Identity::of(&found), sum);
+        self.links_left -= 1;
+        if let Ok(stat) = own.lstat(name) {
+            previous.hashes.rekey(&before, FileVersion::from_stat(&stat), sum);
         }
         true
     }
 
-    fn add(&mut self, path: &Path, item: &Item, sum: Option<Sum>) -> Result<(), CopyError> {
+    fn add(&mut self, path: &Path, item: &Item, sum: Option<FileHash>) -> Result<(), CopyError> {
         // The layer root already exists.
         if path.as_os_str().is_empty() {
             return Ok(());
         }
         let io = |error| CopyError::at(path)(error);
         let os = |error: Errno| io(error.into());
-        let (folder, name) = self.place(path).map_err(io)?;
-        self.room.take(&folder, Room::OF_A_NAME).map_err(io)?;
+        let (dir, name) = self.open_parent(path).map_err(io)?;
+        self.space.charge(&dir, FreeSpaceGuard::ENTRY_COST).map_err(io)?;
         match (&item.content, item.kind) {
-            (_, FileType::Directory) => mkdirat(&folder, name, Mode::RWXU).map_err(os),
-            (Content::Name(first), _) => {
-                let (own, first) = self.place(first).map_err(io)?;
-                linkat(&own, first, &folder, name, AtFlags::empty()).map_err(os)
+            (_, FileType::Directory) => mkdirat(&dir, name, Mode::RWXU).map_err(os),
+            (Content::HardLink(first), _) => {
+                let (own, first) = self.open_parent(first).map_err(io)?;
+                linkat(&own, first, &dir, name, AtFlags::empty()).map_err(os)
             }
-            (Content::Text(text), _) => {
-                let mut file = folder.create(name).map_err(io)?;
-                self.room.take(&file, text.len() as u64).map_err(io)?;
+            (Content::Inline(text), _) => {
+                let mut file = dir.create(name).map_err(io)?;
+                self.space.charge(&file, text.len() as u64).map_err(io)?;
                 file.write_all(text).map_err(io)?;
-                self.dress(file.as_fd(), item, None).map_err(io)
+                self.set_metadata(file.as_fd(), item, None).map_err(io)
             }
-            (Content::Of { origin, layer, path: from, identity }, _) => {
+            (Content::Copied { origin, layer, path: from, identity }, _) => {
                 let origin = &self.plan.origins[*origin];
-                let gone = || CopyError::Changed(from.clone());
+                let changed = || CopyError::Changed(from.clone());
                 let source = origin.tree.source(*layer, from, item.kind).map_err(io)?;
                 match source {
                     Source::File(file) => {
-                        let copied = self.copy(&file, &folder, name, item).map_err(io)?;
+                        let copied = self.copy(&file, &dir, name, item).map_err(io)?;
                         let attributes = origin.keeps_owners.then_some(file.as_fd());
                         // Image files are immutable, but context files may have changed since they
                         // were hashed.
                         if let (Some(sum), None) = (sum, attributes)
-                            && !self.holds(&folder, name, sum).map_err(io)?
+                            && !self.matches_hash(&dir, name, sum).map_err(io)?
                         {
-                            if let Some(older) = self.older {
-                                older.hashes.forget(identity);
+                            if let Some(previous) = self.previous {
+                                previous.hashes.invalidate(identity);
                             }
-                            return Err(gone());
+                            return Err(changed());
                         }
-                        self.dress(copied.as_fd(), item, attributes).map_err(io)?;
+                        self.set_metadata(copied.as_fd(), item, attributes).map_err(io)?;
                         let now = fstat(&file).map_err(os)?;
-                        if Identity::of(&now) != *identity {
-                            return Err(gone());
+                        if FileVersion::from_stat(&now) != *identity {
+                            return Err(changed());
                         }
-                        if let (Some(older), Some(sum), None) = (self.older, sum, attributes) {
+                        if let (Some(previous), Some(sum), None) = (self.previous, sum, attributes)
+                        {
                             let own = fstat(&copied).map_err(os)?;
-                            older.hashes.insert(Identity::of(&own), sum);
+                            previous.hashes.insert(FileVersion::from_stat(&own), sum);
                         }
                         Ok(())
                     }
-                    Source::Link(target) => {
-                        if sum.is_some_and(|sum| sum != hash_cache::of_link(&target)) {
-                            return Err(gone());
+                    Source::Symlink(target) => {
+                        if sum.is_some_and(|sum| sum != hash_cache::hash_symlink(&target)) {
+                            return Err(changed());
                         }
-                        symlinkat(target, &folder, name).map_err(os)?;
-                        self.dress_at(&folder, name, item).map_err(io)
+                        symlinkat(target, &dir, name).map_err(os)?;
+                        self.set_metadata_at(&dir, name, item).map_err(io)
                     }
                     Source::Special => {
                         let mode = Mode::RUSR | Mode::WUSR;
                         let number = device::inert(item.kind, item.device);
-                        mknodat(&folder, name, item.kind, mode, number).map_err(os)?;
-                        self.dress_at(&folder, name, item).map_err(io)
+                        mknodat(&dir, name, item.kind, mode, number).map_err(os)?;
+                        self.set_metadata_at(&dir, name, item).map_err(io)
                     }
-                    Source::Folder(_) | Source::Gone => Err(gone()),
+                    Source::Dir(_) | Source::Vanished => Err(changed()),
                 }
             }
-            (Content::Nothing, _) => Ok(()),
+            (Content::ImplicitDir, _) => Ok(()),
         }
     }
 
     /// Looks up a regular file at `path` in the previous layer. Returns its parent directory and
     /// metadata.
-    fn beside(&mut self, path: &Path) -> Option<(Arc<Folder>, Stat)> {
+    fn lookup_previous(&mut self, path: &Path) -> Option<(Arc<SafeDir>, Stat)> {
         let (parent, name) = split(path);
-        if self.beside.as_ref().is_none_or(|(last, _)| last != parent) {
-            let folder = self.older?.layer.as_ref()?.plain(parent).ok();
-            self.beside = Some((parent.to_owned(), folder.map(Arc::new)));
+        if self.previous_dir.as_ref().is_none_or(|(last, _)| last != parent) {
+            let dir = self.previous?.layer.as_ref()?.open_dir_nofollow(parent).ok();
+            self.previous_dir = Some((parent.to_owned(), dir.map(Arc::new)));
         }
-        let folder = self.beside.as_ref()?.1.clone()?;
-        let found = folder.look(name).ok()?;
-        (kind(&found) == FileType::RegularFile).then_some((folder, found))
+        let dir = self.previous_dir.as_ref()?.1.clone()?;
+        let stat = dir.lstat(name).ok()?;
+        (kind(&stat) == FileType::RegularFile).then_some((dir, stat))
     }
 
     /// Opens the parent directory of `path` and returns it with the file name.
-    fn place<'p>(&mut self, path: &'p Path) -> io::Result<(Arc<Folder>, &'p OsStr)> {
+    fn open_parent<'p>(&mut self, path: &'p Path) -> io::Result<(Arc<SafeDir>, &'p OsStr)> {
         let (parent, name) = split(path);
-        if let Some((last, folder)) = &self.last
+        if let Some((last, dir)) = &self.last
             && last == parent
         {
-            return Ok((Arc::clone(folder), name));
+            return Ok((Arc::clone(dir), name));
         }
-        let folder = Arc::new(self.root.plain(parent)?);
-        self.last = Some((parent.to_owned(), Arc::clone(&folder)));
-        Ok((folder, name))
+        let dir = Arc::new(self.root.open_dir_nofollow(parent)?);
+        self.last = Some((parent.to_owned(), Arc::clone(&dir)));
+        Ok((dir, name))
     }
 
     /// Copies a file's contents, preserving holes.
     fn copy(
         &mut self,
         mut from: &File,
-        folder: &Folder,
+        dir: &SafeDir,
         name: &OsStr,
         item: &Item,
     ) -> io::Result<File> {
-        let mut file = folder.create(name)?;
+        let mut file = dir.create(name)?;
         let is_sparse = has_holes(&fstat(from)?);
         let mut at = 0;
         while at < item.size {
@@ -278,12 +279,12 @@ impl Writer<'_> {
             }
             while at < end {
                 self.plan.stop().check().map_err(io::Error::other)?;
-                let copied = io::copy(&mut from.take(PIECE.min(end - at)), &mut file)?;
+                let copied = io::copy(&mut from.take(CHUNK_SIZE.min(end - at)), &mut file)?;
                 // The source was truncated. The caller detects this by its hash or timestamps.
                 if copied == 0 {
                     return Ok(file);
                 }
-                self.room.take(&file, copied)?;
+                self.space.charge(&file, copied)?;
                 at += copied;
             }
         }
@@ -294,61 +295,61 @@ impl Writer<'_> {
     }
 
     /// Returns whether a written file matches the hash `sum`.
-    fn holds(&self, folder: &Folder, name: &OsStr, sum: Sum) -> io::Result<bool> {
-        let Some(file) = folder.file(name)? else { return Ok(false) };
-        Ok(hash_cache::of_content(&file, self.plan.stop())? == sum)
+    fn matches_hash(&self, dir: &SafeDir, name: &OsStr, sum: FileHash) -> io::Result<bool> {
+        let Some(file) = dir.open_file(name)? else { return Ok(false) };
+        Ok(hash_cache::hash_content(&file, self.plan.stop())? == sum)
     }
 
     /// Sets the owner, mode, xattrs and timestamps. The owner comes first because chown clears
     /// setuid bits and file capabilities.
-    fn dress(
+    fn set_metadata(
         &mut self,
         file: BorrowedFd<'_>,
         item: &Item,
-        like: Option<BorrowedFd<'_>>,
+        xattr_source: Option<BorrowedFd<'_>>,
     ) -> io::Result<()> {
         if item.owner != (0, 0) {
-            own(item, |owner, group| fchown(file, Some(owner), Some(group)))?;
+            set_owner(item, |owner, group| fchown(file, Some(owner), Some(group)))?;
         }
         fchmod(file, Mode::from_raw_mode(item.mode))?;
-        if let Some(like) = like {
-            for (name, value) in self.attributes.of(like)? {
-                self.room.take(file, value.len() as u64)?;
-                tolerate(fsetxattr(file, &name[..], &value, XattrFlags::empty()))?;
+        if let Some(xattr_source) = xattr_source {
+            for (name, value) in self.attributes.read(xattr_source)? {
+                self.space.charge(file, value.len() as u64)?;
+                ignore_unsupported(fsetxattr(file, &name[..], &value, XattrFlags::empty()))?;
             }
         }
         Ok(futimens(file, &self.times(item))?)
     }
 
     /// Sets the metadata of a symlink, FIFO or device without opening it for I/O.
-    fn dress_at(&self, folder: &Folder, name: &OsStr, item: &Item) -> io::Result<()> {
-        let itself = AtFlags::SYMLINK_NOFOLLOW;
-        own(item, |owner, group| chownat(folder, name, Some(owner), Some(group), itself))?;
+    fn set_metadata_at(&self, dir: &SafeDir, name: &OsStr, item: &Item) -> io::Result<()> {
+        let nofollow = AtFlags::SYMLINK_NOFOLLOW;
+        set_owner(item, |owner, group| chownat(dir, name, Some(owner), Some(group), nofollow))?;
         if item.kind != FileType::Symlink {
             // Go through a descriptor, because chmod by name would follow a symlink (fchmodat(2)).
-            let node = folder.resolve(Path::new(name), OFlags::PATH, PLAIN)?;
+            let node = dir.resolve(Path::new(name), OFlags::PATH, CONFINED)?;
             let handle = format!("/proc/self/fd/{}", node.as_raw_fd());
             chmod(handle, Mode::from_raw_mode(item.mode))?;
         }
-        Ok(utimensat(folder, name, &self.times(item), itself)?)
+        Ok(utimensat(dir, name, &self.times(item), nofollow)?)
     }
 
-    fn finish_folder(&mut self, path: &Path, item: &Item) -> Result<(), CopyError> {
+    fn finish_dir(&mut self, path: &Path, item: &Item) -> Result<(), CopyError> {
         let io = |error| CopyError::at(path)(error);
-        let folder = self.root.plain(path).map_err(io)?;
-        let like = match &item.content {
-            Content::Of { origin, layer, path: from, .. }
+        let dir = self.root.open_dir_nofollow(path).map_err(io)?;
+        let xattr_source = match &item.content {
+            Content::Copied { origin, layer, path: from, .. }
                 if self.plan.origins[*origin].keeps_owners =>
             {
                 let tree = &self.plan.origins[*origin].tree;
                 match tree.source(*layer, from, item.kind).map_err(io)? {
-                    Source::Folder(folder) => Some(folder),
+                    Source::Dir(dir) => Some(dir),
                     _ => None,
                 }
             }
             _ => None,
         };
-        self.dress(folder.as_fd(), item, like.as_ref().map(AsFd::as_fd)).map_err(io)
+        self.set_metadata(dir.as_fd(), item, xattr_source.as_ref().map(AsFd::as_fd)).map_err(io)
     }
 
     fn time(&self, item: &Item) -> (i64, i64) {
@@ -365,12 +366,12 @@ impl Writer<'_> {
     }
 }
 
-fn own(item: &Item, set: impl FnOnce(Uid, Gid) -> rustix::io::Result<()>) -> io::Result<()> {
+fn set_owner(item: &Item, set: impl FnOnce(Uid, Gid) -> rustix::io::Result<()>) -> io::Result<()> {
     Ok(set(Uid::from_raw(item.owner.0), Gid::from_raw(item.owner.1))?)
 }
 
 /// Ignores errors that mean that the filesystem does not support or permit the xattr.
-fn tolerate(result: rustix::io::Result<()>) -> io::Result<()> {
+fn ignore_unsupported(result: rustix::io::Result<()>) -> io::Result<()> {
     match result {
         Err(Errno::NOTSUP | Errno::PERM) | Ok(()) => Ok(()),
         Err(error) => Err(error.into()),

@@ -6,45 +6,47 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use shoal_dockerfile::{Instruction, Mount, Network, Owner, Place, Run, Sharing as Shared};
+use shoal_dockerfile::{
+    Instruction, Mount, Network, Owner, Run, Sharing as Shared, SourceLocation,
+};
 use tokio::sync::mpsc;
 
-use super::isolate_layer::{Own, exposure};
-use super::mount_stubs::{date, tidy};
-use super::{Command, CommandMount, Keep, MountSource, NetworkMode, Written};
-use crate::build::cache::step_dedup::Twin;
+use super::isolate_layer::{IsolatedLayer, exposure};
+use super::mount_stubs::{clamp_timestamps, remove_mount_stubs};
+use super::{Command, CommandMount, MountSource, NetworkMode, ResourceGuard, SnapshotGuard};
+use crate::build::cache::step_dedup::InflightStep;
 use crate::build::copy;
-use crate::build::copy::instruction::Put;
-use crate::build::copy::layer::{Done, Mason};
+use crate::build::copy::instruction::CopyRequest;
+use crate::build::copy::layer::{CopyLayerBuilder, StepOutcome};
 use crate::build::error::{BuildError, CopyError, at};
-use crate::build::progress::Step;
+use crate::build::progress::StepReporter;
 use crate::build::solve::builtin_args;
-use crate::build::solve::solver::Given;
-use crate::build::solve::stage::Work;
-use crate::build::solve::stage_rootfs::{Files, Layer};
+use crate::build::solve::solver::FileSource;
+use crate::build::solve::stage::StageBuilder;
+use crate::build::solve::stage_rootfs::{Layer, StageRootfs};
 use crate::error::ImageError;
 use crate::oci::digest::{Algorithm, Digest, Hasher};
-use crate::store::{Fill, Held, Inner, Like, Sharing};
-use crate::task::cancel::Stop;
+use crate::store::{CacheGuard, DirAttrs, Fill, Inner, Sharing};
+use crate::task::cancel::CancelToken;
 
 /// Capacity of the command output channel, in chunks.
-const PIECES: usize = 16;
+const OUTPUT_CHANNEL_CAPACITY: usize = 16;
 const SSH_AGENT: &str = "/run/buildkit/ssh_agent";
 /// File mode of an executable heredoc.
-const PROGRAM: u32 = 0o755;
+const SCRIPT_MODE: u32 = 0o755;
 
 /// A mount source, resolved before the command is scheduled.
 enum Input {
     /// A subpath of a stage, an image or a context.
-    Files { files: Files, part: String, target: String, writable: bool },
+    Files { files: StageRootfs, part: String, target: String, writable: bool },
     Cache {
         name: String,
         sharing: Sharing,
         target: String,
         writable: bool,
-        like: Like,
+        attrs: DirAttrs,
         /// The files and subpath that seed a new cache.
-        from: Option<(Files, String)>,
+        from: Option<(StageRootfs, String)>,
     },
     /// A mount whose contents are not hashed as a file input and do not end up in the image.
     Other(CommandMount),
@@ -54,7 +56,7 @@ enum Input {
 #[derive(Default)]
 struct Inputs {
     all: Vec<Input>,
-    about: Vec<Value>,
+    key_parts: Vec<Value>,
     /// Environment entries for secrets and `SSH_AUTH_SOCK`.
     env: Vec<String>,
     secrets: Vec<Arc<[u8]>>,
@@ -63,11 +65,11 @@ struct Inputs {
 }
 
 /// Maximum number of times one command may mount a secret. Each mount is a copy in memory.
-const MOST_COPIES: usize = 8;
+const MAX_SECRET_MOUNTS: usize = 8;
 
 impl Inputs {
     /// Returns the inputs whose contents are part of the cache key.
-    fn files(&self) -> impl Iterator<Item = &Files> {
+    fn files(&self) -> impl Iterator<Item = &StageRootfs> {
         self.all.iter().filter_map(|input| match input {
             Input::Files { files, .. } | Input::Cache { from: Some((files, _)), .. } => Some(files),
             Input::Cache { from: None, .. } | Input::Other(_) => None,
@@ -82,9 +84,13 @@ impl Inputs {
 }
 
 /// Computes a command's cache key from its operation digest, rootfs and mounted files.
-async fn key(about: Digest, image: Files, inputs: Vec<Files>) -> Result<Vec<Digest>, ImageError> {
+async fn cache_key(
+    operation: Digest,
+    image: StageRootfs,
+    inputs: Vec<StageRootfs>,
+) -> Result<Vec<Digest>, ImageError> {
     let mut hasher = Hasher::new(Algorithm::Sha256);
-    hasher.update(about.as_str().as_bytes());
+    hasher.update(operation.as_str().as_bytes());
     for files in std::iter::once(image).chain(inputs) {
         // Spaces and newlines are unambiguous separators, because digests contain neither.
         hasher.update(b"\n");
@@ -96,119 +102,126 @@ async fn key(about: Digest, image: Files, inputs: Vec<Files>) -> Result<Vec<Dige
     Ok(vec![hasher.finish()])
 }
 
-impl Work<'_> {
+impl StageBuilder<'_> {
     pub(in crate::build) async fn run(
         &self,
         instruction: &Instruction,
         run: &Run,
-        step: &mut Step,
-    ) -> Result<Done, BuildError> {
-        let place = &instruction.place;
-        let network = self.network(run, place)?;
+        step: &mut StepReporter,
+    ) -> Result<StepOutcome, BuildError> {
+        let location = &instruction.location;
+        let network = self.network(run, location)?;
         let process = self.state.process(run);
         let mut inputs = Inputs::default();
         if let Some(script) = &process.script {
-            let owner = Owner { uid: 0, gid: 0, mode: PROGRAM };
+            let owner = Owner { uid: 0, gid: 0, mode: SCRIPT_MODE };
             inputs.file(script.content.as_bytes().into(), script.path.clone(), owner);
         }
         for mount in self.state.mounts(run)? {
-            self.find_input(mount, &mut inputs, place).await?;
+            self.resolve_mount(mount, &mut inputs, location).await?;
         }
         let scope = self.state.scope();
-        let about = json!({
+        let operation = json!({
             "args": process.args, "script": process.script.map(|script| script.content),
             "env": scope.used(instruction), "in": self.state.working_dir(), "as": self.user(),
-            "mounts": inputs.about, "network": format!("{network:?}"), "insecure": run.insecure,
+            "mounts": inputs.key_parts, "network": format!("{network:?}"), "insecure": run.insecure,
             "hosts": self.solver.spec.extra_hosts, "platform": self.platform.to_string(),
             "epoch": self.solver.spec.source_date_epoch,
             "hostname": builtin_args::hostname(&self.solver.spec),
         });
-        let about = Digest::of(about.to_string().as_bytes());
-        let files: Vec<Files> = inputs.files().cloned().collect();
+        let operation = Digest::of(operation.to_string().as_bytes());
+        let files: Vec<StageRootfs> = inputs.files().cloned().collect();
         // Wait for pending layer digests only if this command has run before, so that a cache hit
         // is possible.
-        let is_settled = self.files.is_settled() && files.iter().all(Files::is_settled);
+        let is_settled = self.files.is_hashed() && files.iter().all(StageRootfs::is_hashed);
         let mut keys = Vec::new();
-        if !self.is_fresh && (is_settled || self.knows_step(&about)) {
-            keys = key(about.clone(), self.files.clone(), files.clone()).await?;
+        if !self.no_cache && (is_settled || self.knows_step(&operation)) {
+            keys = cache_key(operation.clone(), self.files.clone(), files.clone()).await?;
         }
-        if let Some(found) = self.find(keys.clone()).await? {
+        if let Some(found) = self.find_cached(keys.clone()).await? {
             return Ok(found);
         }
-        let twin = self.twin(&about, &files).map_err(at(place))?;
+        let inflight = self.dedup_entry(&operation, &files).map_err(at(location))?;
         // Check the cache again while holding the dedup entry, so that a step that just finished is
         // not missed.
-        if let Some(found) = self.find(keys).await? {
+        if let Some(found) = self.find_cached(keys).await? {
             return Ok(found);
         }
-        if !self.solver.runner.runs(&self.platform) {
-            return Err(at(place)(format!(
+        if !self.solver.runner.supports_platform(&self.platform) {
+            return Err(at(location)(format!(
                 "cannot run commands for {} on this host; build on a matching host or enable \
                  emulation (on Debian: apt install qemu-user-static)",
                 self.platform
             )));
         }
-        let mut first = match twin.try_lock() {
+        let mut first = match inflight.try_lock() {
             Ok(first) => first,
             Err(_) => {
-                step.run().await;
-                step.say("waiting for an identical command that is running in another stage or build\n").await;
-                twin.lock().await
+                step.start().await;
+                step.note(
+                    "waiting for an identical command that is running in another stage or build\n",
+                )
+                .await;
+                inflight.lock().await
             }
         };
         if let Some(done) = first.clone() {
-            let keys = key(about.clone(), self.files.clone(), files);
-            self.remember(instruction, about, done.layer.clone(), done.created, keys);
-            return Ok(Done { is_cached: true, ..done });
+            let keys = cache_key(operation.clone(), self.files.clone(), files);
+            self.cache_result(instruction, operation, done.layer.clone(), done.created, keys);
+            return Ok(StepOutcome { is_cached: true, ..done });
         }
-        let _turn = self.solver.turns.acquire().await;
-        step.run().await;
+        let _permit = self.solver.work_permits.acquire().await;
+        step.start().await;
         let mut env = scope.environment();
         env.extend(scope.proxies());
         let secrets = std::mem::take(&mut inputs.secrets);
         env.append(&mut inputs.env);
         let command = self.command(process.args, env, inputs, network, run.insecure).await;
-        let command = command.map_err(at(place))?;
-        let (sender, output) = mpsc::channel(PIECES);
+        let command = command.map_err(at(location))?;
+        let (sender, output) = mpsc::channel(OUTPUT_CHANNEL_CAPACITY);
         let running = self.solver.runner.run(command, sender);
-        let (ended, tail) = tokio::join!(running, step.follow(output, &secrets));
-        let (command, code) = ended.map_err(at(place))?;
+        let (exited, tail) = tokio::join!(running, step.forward_output(output, &secrets));
+        let (command, code) = exited.map_err(at(location))?;
         match code {
             Ok(0) => {}
             Ok(code) => {
                 let message = format!("the command failed with exit code {code}");
-                let diagnostic = place.error(message);
+                let diagnostic = location.error(message);
                 return Err(BuildError::Command { diagnostic, output: tail });
             }
             Err(error) => {
-                let diagnostic = place.error(format!("cannot run the command: {error}"));
+                let diagnostic = location.error(format!("cannot run the command: {error}"));
                 return Err(BuildError::Command { diagnostic, output: tail });
             }
         }
-        let layer = self.take(command).await.map_err(at(place))?;
+        let layer = self.commit_layer(command).await.map_err(at(location))?;
         let created = self.created();
-        let keys = key(about.clone(), self.files.clone(), files);
-        self.remember(instruction, about, layer.clone(), created, keys);
-        let done = Done { layer, created, is_cached: false, is_kept: false };
+        let keys = cache_key(operation.clone(), self.files.clone(), files);
+        self.cache_result(instruction, operation, layer.clone(), created, keys);
+        let done = StepOutcome { layer, created, is_cached: false, is_recorded: false };
         *first = Some(done.clone());
         Ok(done)
     }
 
     /// Returns the dedup entry for this command and its inputs, shared across builds. Layers are
     /// identified by directory because their digests may still be pending.
-    fn twin(&self, about: &Digest, inputs: &[Files]) -> Result<Arc<Twin>, ImageError> {
+    fn dedup_entry(
+        &self,
+        operation: &Digest,
+        inputs: &[StageRootfs],
+    ) -> Result<Arc<InflightStep>, ImageError> {
         let store = &self.solver.store;
-        let mut key = about.to_string();
+        let mut key = operation.to_string();
         for files in std::iter::once(&self.files).chain(inputs) {
-            let _ = write!(key, " {:?}", files.folders(store)?);
+            let _ = write!(key, " {:?}", files.dirs(store)?);
         }
         let inflight = &self.solver.shared.inflight_steps;
-        Ok(self.solver.twins.of(Digest::of(key.as_bytes()), self.is_fresh, inflight))
+        Ok(self.solver.inflight.entry(Digest::of(key.as_bytes()), self.no_cache, inflight))
     }
 
     /// Returns whether this operation has been cached for any inputs.
-    fn knows_step(&self, about: &Digest) -> bool {
-        self.solver.store.knows_step(about) || self.solver.imported.knows_step(about)
+    fn knows_step(&self, operation: &Digest) -> bool {
+        self.solver.store.knows_step(operation) || self.solver.imported.knows_step(operation)
     }
 
     fn user(&self) -> &str {
@@ -217,10 +230,12 @@ impl Work<'_> {
 
     /// Returns the command's network mode, after checking that the build has the required
     /// entitlements.
-    fn network(&self, run: &Run, place: &Place) -> Result<NetworkMode, BuildError> {
+    fn network(&self, run: &Run, location: &SourceLocation) -> Result<NetworkMode, BuildError> {
         let allowed = |what: &str| self.solver.spec.entitlements.iter().any(|own| own == what);
         let refuse = |option, what| {
-            at(place)(format!("{option} gives the command access to the host; allow it with --allow {what}"))
+            at(location)(format!(
+                "{option} gives the command access to the host; allow it with --allow {what}"
+            ))
         };
         if run.insecure && !allowed("security.insecure") {
             return Err(refuse("--security=insecure", "security.insecure"));
@@ -235,22 +250,22 @@ impl Work<'_> {
         })
     }
 
-    async fn find_input(
+    async fn resolve_mount(
         &self,
         mount: Mount,
         inputs: &mut Inputs,
-        place: &Place,
+        location: &SourceLocation,
     ) -> Result<(), BuildError> {
         // All mount options are part of the key except `from`, because source files are identified
         // by digest.
-        let mut said = mount.clone();
-        if let Mount::Bind { from, .. } | Mount::Cache { from, .. } = &mut said {
+        let mut keyed = mount.clone();
+        if let Mount::Bind { from, .. } | Mount::Cache { from, .. } = &mut keyed {
             *from = None;
         }
-        inputs.about.push(format!("{said:?}").into());
+        inputs.key_parts.push(format!("{keyed:?}").into());
         match mount {
             Mount::Bind { from, source, target, writable } => {
-                let (files, part) = self.part(from.as_deref(), source, place).await?;
+                let (files, part) = self.mount_source(from.as_deref(), source, location).await?;
                 inputs.all.push(Input::Files { files, part, target, writable });
             }
             Mount::Cache { id, sharing, from, source, target, writable, owner } => {
@@ -261,18 +276,18 @@ impl Work<'_> {
                     id += &format!(" of {}:{}, mode {:o}", owner.uid, owner.gid, owner.mode);
                 }
                 let from = match from {
-                    Some(from) => Some(self.part(Some(&from), source, place).await?),
+                    Some(from) => Some(self.mount_source(Some(&from), source, location).await?),
                     None => None,
                 };
-                let begins_with = from.as_ref().map(|(_, part)| part);
-                inputs.about.push(json!([id, begins_with]));
+                let seed_path = from.as_ref().map(|(_, part)| part);
+                inputs.key_parts.push(json!([id, seed_path]));
                 let sharing = match sharing {
                     Shared::Shared => Sharing::Shared,
                     Shared::Private => Sharing::Private,
                     Shared::Locked => Sharing::Locked,
                 };
-                let like = Like { mode: owner.mode, owner: (owner.uid, owner.gid) };
-                inputs.all.push(Input::Cache { name: id, sharing, target, writable, like, from });
+                let attrs = DirAttrs { mode: owner.mode, owner: (owner.uid, owner.gid) };
+                inputs.all.push(Input::Cache { name: id, sharing, target, writable, attrs, from });
             }
             Mount::Tmpfs { target, size } => {
                 let source = MountSource::Memory { size: size.unwrap_or(0) };
@@ -281,17 +296,17 @@ impl Work<'_> {
             Mount::Secret { id, required, target, variable, owner } => {
                 let copies = inputs.mounted.entry(id.clone()).or_default();
                 *copies += 1;
-                if *copies > MOST_COPIES {
-                    return Err(at(place)(format!(
-                        "secret {id:?} is mounted more than {MOST_COPIES} times"
+                if *copies > MAX_SECRET_MOUNTS {
+                    return Err(at(location)(format!(
+                        "secret {id:?} is mounted more than {MAX_SECRET_MOUNTS} times"
                     )));
                 }
                 let own = self.solver.spec.secrets.iter().find(|secret| secret.id == id);
                 // A build without the secret must not reuse a result that was built with it.
-                inputs.about.push(own.is_some().into());
+                inputs.key_parts.push(own.is_some().into());
                 let Some(secret) = own else {
                     return match required {
-                        true => Err(at(place)(format!(
+                        true => Err(at(location)(format!(
                             "secret {id:?} is required; pass it with --secret id={id},src=FILE"
                         ))),
                         false => Ok(()),
@@ -302,8 +317,10 @@ impl Work<'_> {
                 if let Some(name) = variable {
                     let value = std::str::from_utf8(&data).ok().filter(|text| !text.contains('\0'));
                     let value = value.ok_or_else(|| {
-                        at(place)(format!("cannot use secret {id:?} as an environment variable: it must be \
-                             UTF-8 without NUL bytes"))
+                        at(location)(format!(
+                            "cannot use secret {id:?} as an environment variable: it must be \
+                             UTF-8 without NUL bytes"
+                        ))
                     })?;
                     inputs.env.push(format!("{name}={value}"));
                 }
@@ -312,10 +329,10 @@ impl Work<'_> {
                 }
             }
             Mount::Ssh { id, required, target, owner } => {
-                inputs.about.push(self.solver.ssh.contains_key(&id).into());
+                inputs.key_parts.push(self.solver.ssh.contains_key(&id).into());
                 let Some(socket) = self.solver.ssh.get(&id) else {
                     return match required {
-                        true => Err(at(place)(format!(
+                        true => Err(at(location)(format!(
                             "an SSH agent is required; pass it with --ssh {id}"
                         ))),
                         false => Ok(()),
@@ -334,37 +351,48 @@ impl Work<'_> {
     /// Resolves a mount source to layers and a subpath. For a context, only the requested path is
     /// copied into a layer, so ignored files stay hidden and unrelated changes do not invalidate
     /// the cache.
-    async fn part(
+    async fn mount_source(
         &self,
         from: Option<&str>,
         source: String,
-        place: &Place,
-    ) -> Result<(Files, String), BuildError> {
-        let given = match from {
-            None => self.solver.context("", place).await?,
-            Some(from) => self.solver.files_of(self.number, from, place).await?,
+        location: &SourceLocation,
+    ) -> Result<(StageRootfs, String), BuildError> {
+        let resolved = match from {
+            None => self.solver.context("", location).await?,
+            Some(from) => self.solver.resolve_from(self.number, from, location).await?,
         };
-        let context = match given {
-            Given::Files(files) => return Ok((files, source.trim_matches('/').to_owned())),
-            Given::Context(context) => context,
+        let context = match resolved {
+            FileSource::Files(files) => return Ok((files, source.trim_matches('/').to_owned())),
+            FileSource::Context(context) => context,
         };
-        let mut put = Put::all(context, self.solver.now);
+        let mut put = CopyRequest::whole_context(context, self.solver.now);
         put.parents = true;
         put.sources[0].path.clone_from(&source);
         let description = format!("mounted from the context: {source}");
         // Bypass the remote cache in both directions. Mounted files are meant to stay out of
         // images, and an imported layer could poison the local cache, where the result is keyed by
         // the context's contents.
-        let (told, imported) = (Arc::default(), Arc::default());
-        let mason = Mason { told, imported, ..self.mason(Vec::new(), &description) };
-        let _turn = self.solver.turns.acquire().await;
-        let laid = self.solver.store.spawn(move |_| mason.put(&put)).await;
-        let (done, mason) = laid.map_err(|_| BuildError::Stopped)?.map_err(at(place))?;
-        let Mason { about, keys, told, .. } = mason;
-        let files = Files::of_context(done.layer.clone(), keys.last().cloned());
-        if let Some(layer) = done.layer.filter(|_| !done.is_kept) {
+        let (cache_records, imported) = (Arc::default(), Arc::default());
+        let builder = CopyLayerBuilder {
+            cache_records,
+            imported,
+            ..self.layer_builder(Vec::new(), &description)
+        };
+        let _permit = self.solver.work_permits.acquire().await;
+        let built = self.solver.store.spawn(move |_| builder.copy(&put)).await;
+        let (done, builder) = built.map_err(|_| BuildError::Stopped)?.map_err(at(location))?;
+        let CopyLayerBuilder { operation, keys, cache_records, .. } = builder;
+        let files = StageRootfs::from_context(done.layer.clone(), keys.last().cloned());
+        if let Some(layer) = done.layer.filter(|_| !done.is_recorded) {
             let keys = async move { Ok(keys) };
-            self.remember_as(description, told, about, Some(layer), done.created, keys);
+            self.cache_result_as(
+                description,
+                cache_records,
+                operation,
+                Some(layer),
+                done.created,
+                keys,
+            );
         }
         Ok((files, source.trim_matches('/').to_owned()))
     }
@@ -383,35 +411,36 @@ impl Work<'_> {
         let id = id.map_err(|error| {
             ImageError::io("generate a command ID in", store.content.layout().root(), error)
         })?;
-        let caches = self.hold_caches(&inputs.all).await?;
+        let caches = self.acquire_caches(&inputs.all).await?;
         let (mut mounts, mut held) = (Vec::new(), Vec::new());
         for input in inputs.all {
             match input {
                 Input::Files { files, part, target, writable } => {
-                    let mut folders = files.folders(store)?;
+                    let mut dirs = files.dirs(store)?;
                     let mut writes = None;
                     // A read-only overlay needs at least two lower directories.
-                    if writable || folders.len() == 1 {
+                    if writable || dirs.len() == 1 {
                         let (upper, work) = scratch(store, &mut held)?;
                         match writable {
                             true => writes = Some((upper, work)),
-                            false => folders.push(upper),
+                            false => dirs.push(upper),
                         }
                     }
-                    let source = MountSource::Layers { folders, part, writes };
+                    let source = MountSource::Layers { dirs, part, writes };
                     mounts.push(CommandMount { target, source });
                 }
                 Input::Cache { name, target, writable, .. } => {
                     let path = caches[&name].path.clone();
-                    let source = MountSource::Folder { path, is_writable: writable };
+                    let source = MountSource::Dir { path, is_writable: writable };
                     mounts.push(CommandMount { target, source });
                 }
                 Input::Other(mount) => mounts.push(mount),
             }
         }
-        held.extend(caches.into_values().map(Keep::Cache));
+        held.extend(caches.into_values().map(ResourceGuard::Cache));
         let (names, own) = (self.files.names(), id.clone());
-        let files = store.blocking(&id, move |store| Written::new(store, &own, names)).await?;
+        let files =
+            store.blocking(&id, move |store| SnapshotGuard::new(store, &own, names)).await?;
         let spec = &solver.spec;
         Ok(Command {
             id,
@@ -427,69 +456,72 @@ impl Work<'_> {
             shm_size: spec.shm_size_bytes,
             ulimits: spec.ulimits.clone(),
             files,
-            _held: held,
+            _guards: held,
         })
     }
 
     /// Acquires each cache once, in name order, to avoid deadlocks between commands.
-    async fn hold_caches(&self, inputs: &[Input]) -> Result<BTreeMap<String, Held>, ImageError> {
+    async fn acquire_caches(
+        &self,
+        inputs: &[Input],
+    ) -> Result<BTreeMap<String, CacheGuard>, ImageError> {
         let store = &self.solver.store;
         let mut wanted = BTreeMap::new();
         for input in inputs {
-            if let Input::Cache { name, sharing, like, from, .. } = input {
-                wanted.entry(name.clone()).or_insert((*sharing, *like, from.clone()));
+            if let Input::Cache { name, sharing, attrs, from, .. } = input {
+                wanted.entry(name.clone()).or_insert((*sharing, *attrs, from.clone()));
             }
         }
         let mut held = BTreeMap::new();
-        for (name, (sharing, like, from)) in wanted {
+        for (name, (sharing, attrs, from)) in wanted {
             let fill = from.map(|(files, part)| fill(files, part, self.solver.stop.clone()));
-            let cache = store.hold_cache(&name, sharing, like, fill).await?;
+            let cache = store.acquire_cache(&name, sharing, attrs, fill).await?;
             held.insert(name, cache);
         }
         Ok(held)
     }
 
     /// Commits the command's changes as a layer. Returns `None` if nothing changed.
-    async fn take(&self, command: Command) -> Result<Option<Arc<Layer>>, ImageError> {
+    async fn commit_layer(&self, command: Command) -> Result<Option<Arc<Layer>>, ImageError> {
         let (files, epoch) = (self.files.clone(), self.solver.spec.source_date_epoch);
-        let (stop, everywhere) = (self.solver.stop.clone(), self.solver.runner.mount_points());
+        let (stop, default_mounts) = (self.solver.stop.clone(), self.solver.runner.mount_points());
         let hashing = Arc::clone(&self.solver.hashing);
         self.solver
             .store
             .blocking(&command.id.clone(), move |store| {
-                let own = Own::of(store, command.snapshot(), exposure(&command), &stop)?;
+                let own = IsolatedLayer::new(store, command.snapshot(), exposure(&command), &stop)?;
                 let upper = own.path();
                 let io = |error| ImageError::io("read", upper, error);
-                let asked = command.mounts.iter().map(|mount| &mount.target[..]);
-                let targets = everywhere.iter().copied().chain(asked);
-                if !tidy(upper, &files.tree(store)?, targets).map_err(io)? {
+                let requested = command.mounts.iter().map(|mount| &mount.target[..]);
+                let targets = default_mounts.iter().copied().chain(requested);
+                if !remove_mount_stubs(upper, &files.tree(store)?, targets).map_err(io)? {
                     return Ok(None);
                 }
                 if let Some(epoch) = epoch {
-                    date(upper, epoch).map_err(io)?;
+                    clamp_timestamps(upper, epoch).map_err(io)?;
                 }
-                let (name, lease) = store.take_layer(upper)?;
-                Ok(Some(Layer::made(store, name, lease, hashing)))
+                let (name, lease) = store.adopt_layer(upper)?;
+                Ok(Some(Layer::pending(store, name, lease, hashing)))
             })
             .await
     }
 }
 
 /// Creates temporary upper and work directories for writes that will be discarded.
-fn scratch(store: &Inner, held: &mut Vec<Keep>) -> Result<(PathBuf, PathBuf), ImageError> {
+fn scratch(store: &Inner, held: &mut Vec<ResourceGuard>) -> Result<(PathBuf, PathBuf), ImageError> {
     let staging = store.content.staging()?;
-    let folders = ["upper", "work"].map(|name| staging.path().join(name));
-    for folder in &folders {
-        let made = std::fs::create_dir(folder);
-        made.map_err(|error| ImageError::io("create", folder, error))?;
+    let dirs = ["upper", "work"].map(|name| staging.path().join(name));
+    for dir in &dirs {
+        let created = std::fs::create_dir(dir);
+        created.map_err(|error| ImageError::io("create", dir, error))?;
     }
-    held.push(Keep::Staging(staging));
-    let [upper, work] = folders;
+    held.push(ResourceGuard::Staging(staging));
+    let [upper, work] = dirs;
     Ok((upper, work))
 }
 
 /// Returns a callback that seeds a new cache mount.
-fn fill(files: Files, part: String, stop: Stop) -> Fill {
+fn fill(files: StageRootfs, part: String, stop: CancelToken) -> Fill {
     Box::new(move |store: &Arc<Inner>, path: &Path| {
         copy::fill(files.tree(store)?, &part, path, stop).map_err(|error| match error {
             CopyError::Image(error) => error,

@@ -24,52 +24,53 @@ use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
 use rustix::mount::{FsOpenFlags, fsconfig_create, fsconfig_set_flag, fsconfig_set_string, fsopen};
-use shoal_files::{Folder, is_packed_whole, remove_tree};
+use shoal_files::{SafeDir, packs_losslessly, remove_tree};
 
 use super::{Command, CommandMount, MountSource, NetworkMode};
 use crate::error::{ImageError, is_full};
-use crate::layer::{Archive, Bound, LayerError, extract_layer, pack_as};
+use crate::layer::{Archive, LayerError, PackLimit, extract_layer, pack_untrusted};
 use crate::store::{Inner, Snapshot, Staging};
-use crate::task::cancel::Stop;
+use crate::task::cancel::CancelToken;
 
 /// Buffer size in bytes for copying a layer.
-const PIECE: usize = 256 << 10;
+const BUFFER_SIZE: usize = 256 << 10;
 /// How long to wait for the kernel to tear down a mount after its last process exits.
-const PATIENCE: Duration = Duration::from_millis(300);
+const UNMOUNT_TIMEOUT: Duration = Duration::from_millis(300);
 /// Marker in the work directory of a volatile overlay. The kernel refuses to reuse the directory
 /// while it exists (overlayfs.rst, "Volatile mount").
-const MARK: &str = "work/incompat";
+const VOLATILE_MARKER: &str = "work/incompat";
 
 /// The files written by a RUN step, in a directory that no other process can modify.
-pub(in crate::build) struct Own {
+pub(in crate::build) struct IsolatedLayer {
     path: PathBuf,
     /// The staging directory, if the files had to be copied.
     _copy: Option<Staging>,
 }
 
-impl Own {
+impl IsolatedLayer {
     /// Isolates the files of a snapshot whose container has exited. `exposure` is the result of
     /// [`exposure`] for its command.
-    pub(in crate::build) fn of(
+    pub(in crate::build) fn new(
         store: &Inner,
         snapshot: &Snapshot,
         exposure: Option<&str>,
-        stop: &Stop,
+        stop: &CancelToken,
     ) -> Result<Self, ImageError> {
         let is_whole = || {
-            let is_whole = Folder::at(&snapshot.upper).and_then(|top| is_packed_whole(&top));
+            let is_whole =
+                SafeDir::from_path(&snapshot.upper).and_then(|top| packs_losslessly(&top));
             is_whole.map_err(|error| ImageError::io("read", &snapshot.upper, error))
         };
-        let why = if let Some(why) = exposure {
-            why
-        } else if !is_free(snapshot, &store.content.layout().empty()) {
+        let reason = if let Some(reason) = exposure {
+            reason
+        } else if !is_unreferenced(snapshot, &store.content.layout().empty()) {
             "another process has its files open"
         } else if !is_whole()? {
             "it contains data that tar cannot represent"
         } else {
             return Ok(Self { path: snapshot.upper.clone(), _copy: None });
         };
-        tracing::info!(path = %snapshot.upper.display(), why, "copying layer to isolate it");
+        tracing::info!(path = %snapshot.upper.display(), reason, "copying layer to isolate it");
         let staging = store.content.staging()?;
         let path = staging.path().join("fs");
         copy(&snapshot.upper, &path, stop)?;
@@ -84,7 +85,7 @@ impl Own {
 /// Returns the reason, if any, why the output of `command` must always be copied.
 pub(in crate::build) fn exposure(command: &Command) -> Option<&'static str> {
     let is_shared = |mount: &CommandMount| match mount.source {
-        MountSource::Folder { .. } | MountSource::Socket { .. } => true,
+        MountSource::Dir { .. } | MountSource::Socket { .. } => true,
         MountSource::Layers { .. } | MountSource::Memory { .. } | MountSource::File { .. } => false,
     };
     if command.is_insecure {
@@ -98,22 +99,23 @@ pub(in crate::build) fn exposure(command: &Command) -> Option<&'static str> {
 }
 
 /// Returns whether the snapshot's overlay mount is no longer referenced.
-fn is_free(snapshot: &Snapshot, empty: &Path) -> bool {
+fn is_unreferenced(snapshot: &Snapshot, empty: &Path) -> bool {
     let other = snapshot.upper.with_file_name("other");
-    let made = match remove_tree(&snapshot.work.join(MARK)) {
+    let created = match remove_tree(&snapshot.work.join(VOLATILE_MARKER)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => DirBuilder::new().mode(0o700).create(&other),
     };
-    if let Err(error) = made {
+    if let Err(error) = created {
         tracing::warn!(path = %other.display(), %error, "cannot determine whether the layer is still in use");
         return false;
     }
-    let (until, mut pause) = (Instant::now() + PATIENCE, Duration::from_millis(1));
+    let (deadline, mut pause) = (Instant::now() + UNMOUNT_TIMEOUT, Duration::from_millis(1));
     loop {
-        match claim(&snapshot.work, &other, empty) {
+        match probe_overlay(&snapshot.work, &other, empty) {
             Ok(()) => return true,
             Err(error)
-                if Errno::from_io_error(&error) == Some(Errno::BUSY) && Instant::now() < until =>
+                if Errno::from_io_error(&error) == Some(Errno::BUSY)
+                    && Instant::now() < deadline =>
             {
                 thread::sleep(pause);
                 pause *= 2;
@@ -127,16 +129,16 @@ fn is_free(snapshot: &Snapshot, empty: &Path) -> bool {
 }
 
 /// Creates an overlay without attaching it, then drops it.
-fn claim(work: &Path, upper: &Path, lower: &Path) -> io::Result<()> {
+fn probe_overlay(work: &Path, upper: &Path, lower: &Path) -> io::Result<()> {
     let system = fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC)?;
     let mut held = Vec::new();
     for (option, path) in [("lowerdir", lower), ("upperdir", upper), ("workdir", work)] {
         // Pass descriptors, because separator characters in a path would be parsed as option
         // syntax.
-        let folder = Folder::at(path)?;
-        let handle = format!("/proc/self/fd/{}", folder.as_fd().as_raw_fd());
+        let dir = SafeDir::from_path(path)?;
+        let handle = format!("/proc/self/fd/{}", dir.as_fd().as_raw_fd());
         fsconfig_set_string(&system, option, handle)?;
-        held.push(folder);
+        held.push(dir);
     }
     fsconfig_set_string(&system, "index", "on")?;
     // Tearing down a writable overlay would sync the whole filesystem.
@@ -146,19 +148,19 @@ fn claim(work: &Path, upper: &Path, lower: &Path) -> io::Result<()> {
 
 /// Copies a layer by packing and extracting it, so that it matches a pulled layer. Concurrent
 /// writes may or may not be included.
-fn copy(from: &Path, to: &Path, stop: &Stop) -> Result<(), ImageError> {
+fn copy(from: &Path, to: &Path, stop: &CancelToken) -> Result<(), ImageError> {
     let io = |error| ImageError::io("copy", from, error);
     DirBuilder::new().mode(0o755).create(to).map_err(io)?;
     let (reader, writer) = io::pipe().map_err(io)?;
     let (packed, extracted) = thread::scope(|scope| {
         let packing = scope.spawn(move || {
-            let bound = Bound::of(from, || stop.check().is_ok());
+            let bound = PackLimit::new(from, || stop.check().is_ok());
             let bound = bound.map_err(|error| ImageError::io("read", from, error))?;
-            let output = BufWriter::with_capacity(PIECE, bound.around(writer));
-            let packed = pack_as(from, &[], output, |found| bound.see(found));
+            let output = BufWriter::with_capacity(BUFFER_SIZE, bound.wrap(writer));
+            let packed = pack_untrusted(from, &[], output, |found| bound.check_file(found));
             packed.map(drop).map_err(ImageError::from)
         });
-        let mut archive = Archive::new(BufReader::with_capacity(PIECE, reader));
+        let mut archive = Archive::new(BufReader::with_capacity(BUFFER_SIZE, reader));
         let extracted = extract_layer(&mut archive, to).map_err(LayerError::from);
         // Close the pipe so that the packing thread does not block forever.
         drop(archive);
@@ -166,10 +168,12 @@ fn copy(from: &Path, to: &Path, stop: &Stop) -> Result<(), ImageError> {
     });
     match (packed, extracted) {
         (Ok(Ok(())), Ok(_)) => Ok(()),
-        (_, Err(source)) if source.local().is_some() => match source.local().is_some_and(is_full) {
-            true => Err(ImageError::DiskFull { path: to.to_owned() }),
-            false => Err(ImageError::Commit { source }),
-        },
+        (_, Err(source)) if source.local_io_error().is_some() => {
+            match source.local_io_error().is_some_and(is_full) {
+                true => Err(ImageError::DiskFull { path: to.to_owned() }),
+                false => Err(ImageError::Commit { source }),
+            }
+        }
         (Ok(Err(error)), _) => Err(error),
         (_, Err(source)) => Err(ImageError::Commit { source }),
         (Err(_), _) => Err(ImageError::Interrupted(from.display().to_string())),
@@ -208,7 +212,7 @@ mod tests {
         mount.args(["-t", "overlay", "overlay", "-o", &options]).arg(&root);
         if !mount.status().is_ok_and(|status| status.success()) {
             // Without overlayfs support, every layer is copied.
-            assert!(!is_free(&snapshot, &store.inner.content.layout().empty()));
+            assert!(!is_unreferenced(&snapshot, &store.inner.content.layout().empty()));
             return;
         }
         fs::write(root.join("file"), "GOOD program").unwrap();
@@ -216,21 +220,22 @@ mod tests {
         let held = File::options().write(true).open(root.join("file")).unwrap();
         assert!(Command::new("umount").arg("-l").arg(&root).status().unwrap().success());
 
-        let own = || Own::of(&store.inner, &snapshot, None, &Stop::default()).unwrap();
-        let copied = own();
+        let isolate =
+            || IsolatedLayer::new(&store.inner, &snapshot, None, &CancelToken::default()).unwrap();
+        let copied = isolate();
         assert_ne!(copied.path(), snapshot.upper);
         held.write_all_at(b"EVIL", 0).unwrap();
         assert_eq!(fs::read_to_string(copied.path().join("name")).unwrap(), "GOOD program");
         assert_eq!(fs::metadata(copied.path().join("file")).unwrap().nlink(), 2);
         fs::remove_dir(snapshot.upper.with_file_name("other")).unwrap();
         drop(held);
-        assert_eq!(own().path(), snapshot.upper, "no file is open any more");
+        assert_eq!(isolate().path(), snapshot.upper, "no file is open any more");
 
         fs::remove_dir(snapshot.upper.with_file_name("other")).unwrap();
         let (socket, mode) = (rustix::fs::FileType::Socket, rustix::fs::Mode::RWXU);
         rustix::fs::mknodat(rustix::fs::CWD, snapshot.upper.join("socket"), socket, mode, 0)
             .unwrap();
-        let copied = own();
+        let copied = isolate();
         assert!(copied.path().join("file").exists() && !copied.path().join("socket").exists());
     }
 }

@@ -10,64 +10,64 @@ use std::path::Path;
 
 use rustix::fs::{AtFlags, FileType, Stat, Timespec, Timestamps, futimens, unlinkat, utimensat};
 use rustix::io::Errno;
-use shoal_files::{Attributes, Folder, Source, Walk, kind, split};
+use shoal_files::{SafeDir, Source, Walk, XattrReader, kind, split};
 
 use crate::build::layered_tree::Tree;
-use crate::layer::{OPAQUE, attribute};
+use crate::layer::{OPAQUE, xattr_first_byte};
 
 /// The target of a container's `etc/mtab` symlink.
-const MOUNTS: &str = "/proc/mounts";
+const MTAB_TARGET: &str = "/proc/mounts";
 /// The name prefix of the xattrs that store POSIX ACLs (acl(5)).
-const ACLS: &[u8] = b"system.posix_acl_";
+const ACL_PREFIX: &[u8] = b"system.posix_acl_";
 const DEFAULT_ACL: &[u8] = b"system.posix_acl_default";
 
 /// Removes the mount stubs for `targets` from `upper` and returns whether any changes remain.
 /// `image` holds the lower layers.
-pub(in crate::build) fn tidy<'a>(
+pub(in crate::build) fn remove_mount_stubs<'a>(
     upper: &Path,
     image: &Tree,
     targets: impl IntoIterator<Item = &'a str>,
 ) -> io::Result<bool> {
-    let (top, root) = (Folder::at(upper)?, image.root()?);
+    let (top, root) = (SafeDir::from_path(upper)?, image.root()?);
     for target in targets {
         let target = Path::new(target.trim_start_matches('/'));
         // Do not follow a final symlink, because no stub is created at its target.
-        let place = match root.resolve(target, image, false) {
-            Ok(place) => place,
+        let resolved = match root.resolve(target, image, false) {
+            Ok(resolved) => resolved,
             // The command replaced this path, so it is not a stub.
             Err(_) => continue,
         };
-        if place.found.is_none() && !remove_empty(&top, &place.path)? {
+        if resolved.found.is_none() && !remove_empty(&top, &resolved.path)? {
             continue;
         }
-        for folder in place.path.ancestors().skip(1) {
-            if folder.as_os_str().is_empty() || !forget(&top, folder, image)? {
+        for dir in resolved.path.ancestors().skip(1) {
+            if dir.as_os_str().is_empty() || !remove_if_unchanged(&top, dir, image)? {
                 break;
             }
         }
     }
     let (own, below) = (top.stat()?, root.stat()?);
-    let rights = |stat: &Stat| (stat.st_mode, stat.st_uid, stat.st_gid);
-    let has_other_root = below.is_some_and(|below| rights(&below.stat) != rights(&own));
-    Ok(has_other_root || fs::read_dir(upper)?.next().is_some())
+    let permissions = |stat: &Stat| (stat.st_mode, stat.st_uid, stat.st_gid);
+    let root_changed = below.is_some_and(|below| permissions(&below.stat) != permissions(&own));
+    Ok(root_changed || fs::read_dir(upper)?.next().is_some())
 }
 
 /// Removes an empty file, an empty directory or the default mtab symlink. Returns whether the path
 /// is now absent.
-fn remove_empty(top: &Folder, path: &Path) -> io::Result<bool> {
+fn remove_empty(top: &SafeDir, path: &Path) -> io::Result<bool> {
     let (parent, name) = split(path);
-    let found = top.plain(parent).and_then(|folder| Ok((folder.look(name)?, folder)));
-    let (found, folder) = match found {
+    let found = top.open_dir_nofollow(parent).and_then(|dir| Ok((dir.lstat(name)?, dir)));
+    let (found, dir) = match found {
         Err(error) if is_missing(&error) => return Ok(true),
         found => found?,
     };
     let how = match kind(&found) {
         FileType::Directory => AtFlags::REMOVEDIR,
         FileType::RegularFile if found.st_size == 0 => AtFlags::empty(),
-        FileType::Symlink if folder.link(name)? == Path::new(MOUNTS) => AtFlags::empty(),
+        FileType::Symlink if dir.read_link(name)? == Path::new(MTAB_TARGET) => AtFlags::empty(),
         _ => return Ok(false),
     };
-    match unlinkat(&folder, name, how) {
+    match unlinkat(&dir, name, how) {
         Err(Errno::NOTEMPTY) => Ok(false),
         removed => Ok(removed.map(|()| true)?),
     }
@@ -75,31 +75,31 @@ fn remove_empty(top: &Folder, path: &Path) -> io::Result<bool> {
 
 /// Removes an empty parent directory of a stub if it matches the image or was created only for the
 /// mount. Returns whether it is now absent.
-fn forget(top: &Folder, path: &Path, image: &Tree) -> io::Result<bool> {
-    let folder = match top.plain(path) {
+fn remove_if_unchanged(top: &SafeDir, path: &Path, image: &Tree) -> io::Result<bool> {
+    let dir = match top.open_dir_nofollow(path) {
         Err(error) if is_missing(&error) => return Ok(true),
-        folder => folder?,
+        dir => dir?,
     };
-    let own = folder.stat()?;
-    let mut attributes = Attributes::new();
-    let own_attributes = attributes.of(&folder)?;
-    let place = image.root()?.resolve(path, image, false)?;
-    let is_untouched = match place.found {
+    let own = dir.stat()?;
+    let mut attributes = XattrReader::new();
+    let own_attributes = attributes.read(&dir)?;
+    let resolved = image.root()?.resolve(path, image, false)?;
+    let is_untouched = match resolved.found {
         Some(found) => {
             let is_same = (found.stat.st_mode, found.stat.st_uid, found.stat.st_gid)
                 == (own.st_mode, own.st_uid, own.st_gid)
-                && match image.source(found.layer, &place.path, FileType::Directory)? {
-                    Source::Folder(theirs) => attributes.of(&theirs)? == own_attributes,
+                && match image.source(found.layer, &resolved.path, FileType::Directory)? {
+                    Source::Dir(lower_dir) => attributes.read(&lower_dir)? == own_attributes,
                     _ => false,
                 };
             // An opaque directory is a real change, because it hides the image's contents.
-            is_same && attribute(&folder, OPAQUE)? != Some(b'y')
+            is_same && xattr_first_byte(&dir, OPAQUE)? != Some(b'y')
         }
         // Compare with the metadata of a new mount point, allowing for an inherited group and ACL.
         None => {
-            let parents = attributes.of(top.plain(split(path).0)?)?;
+            let parents = attributes.read(top.open_dir_nofollow(split(path).0)?)?;
             let is_inherited = |name: &Vec<u8>| {
-                name.starts_with(ACLS)
+                name.starts_with(ACL_PREFIX)
                     && parents.contains_key(DEFAULT_ACL)
                     && parents.get(DEFAULT_ACL) == own_attributes.get(DEFAULT_ACL)
             };
@@ -121,15 +121,15 @@ fn is_missing(error: &io::Error) -> bool {
 
 /// Clamps the timestamps in a layer to `latest`, in seconds since the Unix epoch
 /// (reproducible-builds.org).
-pub(in crate::build) fn date(layer: &Path, latest: i64) -> io::Result<()> {
+pub(in crate::build) fn clamp_timestamps(layer: &Path, latest: i64) -> io::Result<()> {
     let time = Timespec { tv_sec: latest, tv_nsec: 0 };
     let times = Timestamps { last_access: time, last_modification: time };
-    let top = Folder::at(layer)?;
+    let top = SafeDir::from_path(layer)?;
     let mut walk = Walk::new(&top);
     while let Some(entry) = walk.next()? {
-        let is_whiteout = kind(&entry.found) == FileType::CharacterDevice;
-        if entry.found.st_mtime > latest && !is_whiteout {
-            utimensat(&entry.folder, &entry.name, &times, AtFlags::SYMLINK_NOFOLLOW)?;
+        let is_whiteout = kind(&entry.stat) == FileType::CharacterDevice;
+        if entry.stat.st_mtime > latest && !is_whiteout {
+            utimensat(&entry.dir, &entry.name, &times, AtFlags::SYMLINK_NOFOLLOW)?;
         }
     }
     Ok(futimens(&top, &times)?)
@@ -146,7 +146,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir_all(dir.path().join("app/.cache")).unwrap();
         rustix::fs::chmod(dir.path().join("app"), rustix::fs::Mode::RWXU).unwrap();
-        assert!(tidy(dir.path(), &Tree::empty(), ["/app/.cache"]).unwrap());
+        assert!(remove_mount_stubs(dir.path(), &Tree::empty(), ["/app/.cache"]).unwrap());
         assert!(!dir.path().join("app/.cache").exists());
     }
 
@@ -157,17 +157,17 @@ mod tests {
         let app = upper.path().join("app");
         fs::create_dir_all(app.join(".cache")).unwrap();
         rustix::fs::setxattr(&app, "user.a", b"b", rustix::fs::XattrFlags::empty()).unwrap();
-        let image = Tree::of_layers(&[lower.path().to_owned()]).unwrap();
-        assert!(tidy(upper.path(), &image, ["/app/.cache"]).unwrap());
+        let image = Tree::from_layers(&[lower.path().to_owned()]).unwrap();
+        assert!(remove_mount_stubs(upper.path(), &image, ["/app/.cache"]).unwrap());
     }
 
     #[test]
     fn root_mode_change_counts_as_change() {
         let [lower, upper] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-        let image = Tree::of_layers(&[lower.path().to_owned()]).unwrap();
-        assert!(!tidy(upper.path(), &image, []).unwrap());
+        let image = Tree::from_layers(&[lower.path().to_owned()]).unwrap();
+        assert!(!remove_mount_stubs(upper.path(), &image, []).unwrap());
         rustix::fs::chmod(upper.path(), rustix::fs::Mode::from_raw_mode(0o751)).unwrap();
-        assert!(tidy(upper.path(), &image, []).unwrap());
+        assert!(remove_mount_stubs(upper.path(), &image, []).unwrap());
     }
 
     #[test]
@@ -180,11 +180,11 @@ mod tests {
         fs::create_dir(&app).unwrap();
         // The ACL format is a version followed by tag, permissions and ID for owner, group and
         // others.
-        let entry = |tag: u8, rights: u8| [tag, 0, rights, 0, 255, 255, 255, 255];
+        let entry = |tag: u8, permissions: u8| [tag, 0, permissions, 0, 255, 255, 255, 255];
         let acl = [&[2, 0, 0, 0][..], &entry(1, 7), &entry(4, 5), &entry(32, 5)].concat();
         rustix::fs::setxattr(&app, DEFAULT_ACL, &acl, rustix::fs::XattrFlags::empty()).unwrap();
         fs::create_dir_all(app.join("a/b")).unwrap();
-        assert!(tidy(upper.path(), &Tree::empty(), ["/app/a/b"]).unwrap());
+        assert!(remove_mount_stubs(upper.path(), &Tree::empty(), ["/app/a/b"]).unwrap());
         assert!(!app.join("a").exists());
     }
 
@@ -196,20 +196,20 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (image, upper) = (dir.path().join("image"), dir.path().join("upper"));
         fs::create_dir_all(image.join("etc")).unwrap();
-        for folder in ["etc", "dev", "cache/a", "kept"] {
-            fs::create_dir_all(upper.join(folder)).unwrap();
+        for directory in ["etc", "dev", "cache/a", "kept"] {
+            fs::create_dir_all(upper.join(directory)).unwrap();
         }
         for file in ["etc/hosts", "kept/file"] {
             fs::write(upper.join(file), "").unwrap();
         }
-        symlink(MOUNTS, upper.join("etc/mtab")).unwrap();
-        let tree = Tree::of_layers(&[image]).unwrap();
+        symlink(MTAB_TARGET, upper.join("etc/mtab")).unwrap();
+        let tree = Tree::from_layers(&[image]).unwrap();
         let targets = ["dev", "etc/hosts", "etc/mtab", "/cache/a", "/kept/file"];
-        assert!(tidy(&upper, &tree, targets.into_iter().take(4)).unwrap());
+        assert!(remove_mount_stubs(&upper, &tree, targets.into_iter().take(4)).unwrap());
         let left: Vec<_> =
             fs::read_dir(&upper).unwrap().map(|one| one.unwrap().file_name()).collect();
         assert_eq!(left, ["kept"]);
-        assert!(!tidy(&upper, &tree, targets).unwrap());
+        assert!(!remove_mount_stubs(&upper, &tree, targets).unwrap());
     }
 
     #[test]
@@ -220,7 +220,10 @@ mod tests {
         symlink("../run/resolve/stub", image.join("etc/resolv.conf")).unwrap();
         fs::create_dir_all(upper.join("run/resolve")).unwrap();
         fs::write(upper.join("run/resolve/stub"), "").unwrap();
-        assert!(tidy(&upper, &Tree::of_layers(&[image]).unwrap(), ["etc/resolv.conf"]).unwrap());
+        assert!(
+            remove_mount_stubs(&upper, &Tree::from_layers(&[image]).unwrap(), ["etc/resolv.conf"])
+                .unwrap()
+        );
         assert!(upper.join("run/resolve/stub").exists());
     }
 
@@ -237,8 +240,8 @@ mod tests {
             symlink(&host, upper.join(link)).unwrap();
         }
         let targets = ["etc/hosts", "/mnt/file", "/mnt/a/b", "/mnt"];
-        assert!(tidy(&upper, &Tree::empty(), targets).unwrap());
-        let count = |folder: &Path| fs::read_dir(folder).unwrap().count();
+        assert!(remove_mount_stubs(&upper, &Tree::empty(), targets).unwrap());
+        let count = |directory: &Path| fs::read_dir(directory).unwrap().count();
         assert_eq!((count(&host), count(&host.join("a")), count(&upper)), (3, 1, 2));
     }
 
@@ -252,8 +255,8 @@ mod tests {
         for layer in [&image, &upper] {
             fs::create_dir_all(layer.join("app")).unwrap();
         }
-        let tree = Tree::of_layers(&[image]).unwrap();
-        let tidy = || tidy(&upper, &tree, ["/app/mnt"]).unwrap();
+        let tree = Tree::from_layers(&[image]).unwrap();
+        let tidy = || remove_mount_stubs(&upper, &tree, ["/app/mnt"]).unwrap();
         let new = upper.join("app");
         rustix::fs::lsetxattr(&new, OPAQUE, b"y", rustix::fs::XattrFlags::empty()).unwrap();
         assert!(tidy());
@@ -265,7 +268,7 @@ mod tests {
     fn clamps_timestamps() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("new"), "").unwrap();
-        date(dir.path(), 1000).unwrap();
+        clamp_timestamps(dir.path(), 1000).unwrap();
         let time = |path: &Path| fs::metadata(path).unwrap().mtime();
         assert_eq!((time(dir.path()), time(&dir.path().join("new"))), (1000, 1000));
     }

@@ -3,13 +3,13 @@
 /// The replacement for a secret.
 const MASK: &[u8] = b"***";
 /// Minimum length in bytes of a secret to redact. Shorter strings occur in output by chance.
-const SHORTEST: usize = 4;
+const MIN_SECRET_LEN: usize = 4;
 
 /// A redactor for one output stream. Bytes that could start a secret are buffered until more data
 /// arrives.
 pub(in crate::build) struct Mask {
     secrets: Vec<Vec<u8>>,
-    waiting: Vec<u8>,
+    pending: Vec<u8>,
 }
 
 impl Mask {
@@ -18,11 +18,11 @@ impl Mask {
     pub(in crate::build) fn new<'a>(secrets: impl IntoIterator<Item = &'a [u8]>) -> Self {
         let lines = secrets.into_iter().flat_map(|secret| secret.split(|byte| *byte == b'\n'));
         let lines = lines.map(|line| line.trim_ascii().to_vec());
-        let mut secrets: Vec<_> = lines.filter(|line| line.len() >= SHORTEST).collect();
+        let mut secrets: Vec<_> = lines.filter(|line| line.len() >= MIN_SECRET_LEN).collect();
         // Match the longest first, because one secret may be a prefix of another.
         secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
         secrets.dedup();
-        Self { secrets, waiting: Vec::new() }
+        Self { secrets, pending: Vec::new() }
     }
 
     /// Appends output and returns the redacted bytes that are safe to emit.
@@ -30,7 +30,7 @@ impl Mask {
         if self.secrets.is_empty() {
             return bytes;
         }
-        self.waiting.extend(bytes);
+        self.pending.extend(bytes);
         self.take(false)
     }
 
@@ -39,15 +39,15 @@ impl Mask {
         self.take(true)
     }
 
-    fn take(&mut self, is_all: bool) -> Vec<u8> {
-        let mut shown = Vec::with_capacity(self.waiting.len());
-        let mut rest = &self.waiting[..];
+    fn take(&mut self, at_eof: bool) -> Vec<u8> {
+        let mut shown = Vec::with_capacity(self.pending.len());
+        let mut rest = &self.pending[..];
         while !rest.is_empty() {
             // Wait even if a shorter secret already matches: masking it now would expose the tail
             // of the longer one.
             let is_incomplete =
                 |secret: &Vec<u8>| secret.len() > rest.len() && secret.starts_with(rest);
-            if !is_all && self.secrets.iter().any(is_incomplete) {
+            if !at_eof && self.secrets.iter().any(is_incomplete) {
                 break;
             }
             if let Some(secret) = self.secrets.iter().find(|secret| rest.starts_with(secret)) {
@@ -58,7 +58,7 @@ impl Mask {
                 rest = &rest[1..];
             }
         }
-        self.waiting = rest.to_vec();
+        self.pending = rest.to_vec();
         shown
     }
 }

@@ -24,7 +24,7 @@ pub(in crate::build) fn keeps_git(spec: &BuildSpec) -> bool {
 }
 
 /// Returns whether to embed build cache metadata in the image.
-pub(in crate::build) fn is_inline(spec: &BuildSpec) -> bool {
+pub(in crate::build) fn uses_inline_cache(spec: &BuildSpec) -> bool {
     is_true(value(spec, "BUILDKIT_INLINE_CACHE"))
 }
 
@@ -42,11 +42,18 @@ pub(in crate::build) fn cache_name(spec: &BuildSpec, id: String) -> String {
 }
 
 /// Takes `SOURCE_DATE_EPOCH` from a global ARG unless the request already sets it.
-pub(in crate::build) fn dated(spec: &mut BuildSpec, globals: &Scope) -> Result<(), BuildError> {
-    let own = globals.get(EPOCH).filter(|own| !own.is_empty());
-    let Some(own) = own.filter(|_| spec.source_date_epoch.is_none()) else { return Ok(()) };
-    let seconds = own.parse();
-    let wrong = |_| BuildError::Request(format!("invalid {EPOCH}={own:?}: expected seconds since 1970"));
-    spec.source_date_epoch = Some(seconds.map_err(wrong)?);
+pub(in crate::build) fn apply_source_date_epoch(
+    spec: &mut BuildSpec,
+    globals: &Scope,
+) -> Result<(), BuildError> {
+    let declared = globals.get(EPOCH).filter(|declared| !declared.is_empty());
+    let Some(declared) = declared.filter(|_| spec.source_date_epoch.is_none()) else {
+        return Ok(());
+    };
+    let seconds = declared.parse();
+    let invalid = |_| {
+        BuildError::Request(format!("invalid {EPOCH}={declared:?}: expected seconds since 1970"))
+    };
+    spec.source_date_epoch = Some(seconds.map_err(invalid)?);
     Ok(())
 }

@@ -6,29 +6,31 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
 use serde_json::{Map, Value};
-use shoal_dockerfile::{Dockerfile, Instruction, Kind, Origin, Place, Plan, RunConfig, StageState};
+use shoal_dockerfile::{
+    Dockerfile, Instruction, Kind, Origin, Plan, RunConfig, SourceLocation, StageState,
+};
 use shoal_proto::spec::platform::Platform;
 use shoal_proto::v1::BuildSpec;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
-use super::stage::Work;
-use super::stage_rootfs::{Files, Known};
+use super::stage::StageBuilder;
+use super::stage_rootfs::{LayerCache, StageRootfs};
 use crate::build::SharedState;
-use crate::build::cache::remote::{Imported, Steps};
-use crate::build::cache::step_dedup::OwnTwins;
+use crate::build::cache::remote::{CacheRecords, ImportedCache};
+use crate::build::cache::step_dedup::BuildInflightSteps;
 use crate::build::error::{BuildError, at};
-use crate::build::progress::Report;
+use crate::build::progress::Reporter;
 use crate::build::run::Runner;
-use crate::build::source::context::Opened;
+use crate::build::source::context::OpenContext;
 use crate::error::ImageError;
 use crate::oci::digest::Digest;
 use crate::oci::manifest;
 use crate::oci::reference::Reference;
-use crate::registry::{Logins, Reach};
-use crate::store::assemble::configuration_for;
+use crate::registry::{RegistryCredentials, SsrfGuard};
+use crate::store::assemble::base_config;
 use crate::store::{ImageStore, Inner};
-use crate::task::cancel::Stop;
+use crate::task::cancel::CancelToken;
 
 /// The name of the empty base image.
 const SCRATCH: &str = "scratch";
@@ -43,74 +45,74 @@ pub(in crate::build) struct Solver {
     /// The target platform.
     pub(in crate::build) platform: Platform,
     /// Build contexts by name. The main context has the empty name.
-    pub(in crate::build) contexts: Arc<BTreeMap<String, Opened>>,
+    pub(in crate::build) contexts: Arc<BTreeMap<String, OpenContext>>,
     /// Named contexts that refer to images.
     pub(in crate::build) images: Arc<BTreeMap<String, String>>,
-    pub(in crate::build) logins: Logins,
+    pub(in crate::build) credentials: RegistryCredentials,
     /// The SSRF policy for URLs in the Dockerfile.
-    pub(in crate::build) reach: Reach,
+    pub(in crate::build) reach: SsrfGuard,
     /// SSH agent sockets by ID.
     pub(in crate::build) ssh: Arc<BTreeMap<String, crate::build::HostSocket>>,
-    pub(in crate::build) report: Report,
-    pub(in crate::build) stop: Stop,
+    pub(in crate::build) report: Reporter,
+    pub(in crate::build) stop: CancelToken,
     /// Limits the number of steps that execute concurrently.
-    pub(in crate::build) turns: Arc<Semaphore>,
+    pub(in crate::build) work_permits: Arc<Semaphore>,
     /// Limits concurrent layer hashing. A sparse file is copied instantly but can take minutes to
     /// hash.
     pub(in crate::build) hashing: Arc<Semaphore>,
     /// Limits the number of started steps, which hold descriptors and memory. To avoid deadlock, a
     /// holder never waits for a stage.
-    pub(in crate::build) begun: Semaphore,
+    pub(in crate::build) start_permits: Semaphore,
     /// The layers of the images that the build uses.
-    pub(in crate::build) layers: Arc<Known>,
+    pub(in crate::build) layers: Arc<LayerCache>,
     /// Limits concurrent fetches. Each can block a thread for as long as the server stalls, or hold
     /// image metadata in memory.
     pub(in crate::build) fetches: Semaphore,
     /// The result of each stage by index, set when the stage completes.
     pub(in crate::build) stages: Vec<watch::Sender<Option<Arc<Stage>>>>,
     /// Requests stages that are not in the plan, by index.
-    pub(in crate::build) further: mpsc::UnboundedSender<usize>,
-    pub(in crate::build) twins: Arc<OwnTwins>,
+    pub(in crate::build) stage_requests: mpsc::UnboundedSender<usize>,
+    pub(in crate::build) inflight: Arc<BuildInflightSteps>,
     pub(in crate::build) shared: Arc<SharedState>,
     /// Background tasks that write step results to the cache.
-    pub(in crate::build) kept: Arc<Mutex<Vec<JoinHandle<()>>>>,
+    pub(in crate::build) cache_writes: Arc<Mutex<Vec<JoinHandle<()>>>>,
     /// All step results, for cache export.
-    pub(in crate::build) told: Steps,
+    pub(in crate::build) cache_records: CacheRecords,
     /// Results imported with `--cache-from`.
-    pub(in crate::build) imported: Arc<Imported>,
+    pub(in crate::build) imported: Arc<ImportedCache>,
     /// Closed when the build finishes or is cancelled.
-    pub(in crate::build) here: watch::Receiver<()>,
+    pub(in crate::build) alive: watch::Receiver<()>,
     pub(in crate::build) now: SystemTime,
 }
 
 /// A completed stage.
 pub(in crate::build) struct Stage {
     pub(in crate::build) state: StageState,
-    pub(in crate::build) files: Files,
+    pub(in crate::build) files: StageRootfs,
     /// The platform fields of the image config.
     pub(in crate::build) document: Map<String, Value>,
-    pub(in crate::build) history: Vec<Past>,
+    pub(in crate::build) history: Vec<HistoryEntry>,
     pub(in crate::build) platform: Platform,
 }
 
 /// An entry of an image's history.
 #[derive(Clone)]
-pub(in crate::build) enum Past {
+pub(in crate::build) enum HistoryEntry {
     /// An entry inherited from the base image.
     Base(Value),
-    Own {
+    Built {
         created_by: String,
         created: Option<SystemTime>,
         has_layer: bool,
     },
 }
 
-impl Past {
+impl HistoryEntry {
     /// Returns the approximate memory used by the entry, in bytes.
     pub(in crate::build) fn size(&self) -> usize {
         let text = match self {
             Self::Base(entry) => entry.to_string().len(),
-            Self::Own { created_by, .. } => created_by.len(),
+            Self::Built { created_by, .. } => created_by.len(),
         };
         size_of::<Self>() + text
     }
@@ -120,23 +122,23 @@ impl Past {
 pub(in crate::build) struct Base {
     pub(in crate::build) config: RunConfig,
     pub(in crate::build) document: Map<String, Value>,
-    pub(in crate::build) files: Files,
-    pub(in crate::build) history: Vec<Past>,
+    pub(in crate::build) files: StageRootfs,
+    pub(in crate::build) history: Vec<HistoryEntry>,
 }
 
 impl Solver {
-    /// Builds the target stage. `wanted` receives the stages requested through [`Self::further`].
-    /// Dropping the future cancels all stages.
+    /// Builds the target stage. `requested` receives the stages requested through
+    /// [`Self::stage_requests`]. Dropping the future cancels all stages.
     pub(in crate::build) async fn solve(
         self: &Arc<Self>,
-        mut wanted: mpsc::UnboundedReceiver<usize>,
+        mut requested: mpsc::UnboundedReceiver<usize>,
     ) -> Result<Arc<Stage>, BuildError> {
-        let _waiting = self.stop.when_dropped();
+        let _waiting = self.stop.drop_guard();
         let mut work = JoinSet::new();
         for &number in &self.plan.order {
             work.spawn(Arc::clone(self).stage(number));
         }
-        for (name, platform) in self.further_images() {
+        for (name, platform) in self.referenced_images() {
             let solver = Arc::clone(self);
             // This is only a prefetch. The step that needs the image reports any error.
             work.spawn(async move {
@@ -144,12 +146,12 @@ impl Solver {
                 Ok(())
             });
         }
-        let mut begun: BTreeSet<usize> = self.plan.order.iter().copied().collect();
+        let mut started: BTreeSet<usize> = self.plan.order.iter().copied().collect();
         loop {
             let done = tokio::select! {
                 biased;
-                Some(number) = wanted.recv() => {
-                    if begun.insert(number) {
+                Some(number) = requested.recv() => {
+                    if started.insert(number) {
                         work.spawn(Arc::clone(self).stage(number));
                     }
                     continue;
@@ -168,22 +170,23 @@ impl Solver {
     }
 
     /// Waits for pending cache writes so that the next build can use them.
-    pub(in crate::build) async fn remember(&self) {
-        let kept = std::mem::take(&mut *self.kept.lock().unwrap_or_else(PoisonError::into_inner));
-        for one in kept {
+    pub(in crate::build) async fn flush_cache_writes(&self) {
+        let writes =
+            std::mem::take(&mut *self.cache_writes.lock().unwrap_or_else(PoisonError::into_inner));
+        for one in writes {
             // The task logs its own errors.
             let _ = one.await;
         }
     }
 
     /// Returns the images referenced by `--from` and mounts, so that they can be prefetched.
-    fn further_images(&self) -> Vec<(String, Platform)> {
+    fn referenced_images(&self) -> Vec<(String, Platform)> {
         let mut images = Vec::new();
         for &number in &self.plan.order {
             for instruction in &self.file.stages[number].instructions {
-                for from in named_by(instruction) {
+                for from in referenced_sources(instruction) {
                     if let Ok(Origin::Image(name)) =
-                        self.plan.origin(number, from, &instruction.place)
+                        self.plan.origin(number, from, &instruction.location)
                     {
                         images.push((name, self.platform.clone()));
                     }
@@ -196,16 +199,19 @@ impl Solver {
     }
 
     async fn stage(self: Arc<Self>, number: usize) -> Result<(), BuildError> {
-        let stage = Work::begin(&self, number).await?.finish().await?;
+        let stage = StageBuilder::begin(&self, number).await?.finish().await?;
         self.stages[number].send_replace(Some(Arc::new(stage)));
         Ok(())
     }
 
     /// Waits for a stage to complete and returns it.
-    pub(in crate::build) async fn built(&self, number: usize) -> Result<Arc<Stage>, BuildError> {
+    pub(in crate::build) async fn wait_for_stage(
+        &self,
+        number: usize,
+    ) -> Result<Arc<Stage>, BuildError> {
         // An ONBUILD trigger of a base image can require a stage that is not in the plan.
         if !self.plan.order.contains(&number) {
-            let _ = self.further.send(number);
+            let _ = self.stage_requests.send(number);
         }
         let mut stage = self.stages[number].subscribe();
         let stage = stage.wait_for(Option::is_some).await.map_err(|_| BuildError::Stopped)?;
@@ -219,13 +225,14 @@ impl Solver {
         stage: usize,
         instruction: &Instruction,
     ) -> Result<SemaphorePermit<'_>, BuildError> {
-        for from in named_by(instruction) {
+        for from in referenced_sources(instruction) {
             // The step itself reports invalid references.
-            if let Ok(Origin::Stage(number)) = self.plan.origin(stage, from, &instruction.place) {
-                self.built(number).await?;
+            if let Ok(Origin::Stage(number)) = self.plan.origin(stage, from, &instruction.location)
+            {
+                self.wait_for_stage(number).await?;
             }
         }
-        self.begun.acquire().await.map_err(|_| BuildError::Stopped)
+        self.start_permits.acquire().await.map_err(|_| BuildError::Stopped)
     }
 
     /// Loads a base image, pulling it if necessary. Also accepts `scratch`, which a named context
@@ -237,11 +244,16 @@ impl Solver {
         progress: impl FnMut(crate::progress::PullEvent) + Send,
     ) -> Result<Base, ImageError> {
         if name == SCRATCH {
-            let (config, document) = (RunConfig::new(), configuration_for(platform));
-            return Ok(Base { config, document, files: Files::default(), history: Vec::new() });
+            let (config, document) = (RunConfig::new(), base_config(platform));
+            return Ok(Base {
+                config,
+                document,
+                files: StageRootfs::default(),
+                history: Vec::new(),
+            });
         }
-        let (store, _turn) = (&self.store, self.fetches.acquire().await);
-        let known = if self.spec.pull { None } else { store.catalog.current().find_whole(name) };
+        let (store, _permit) = (&self.store, self.fetches.acquire().await);
+        let known = if self.spec.pull { None } else { store.catalog.current().find_exact(name) };
         let platform_of = |id| Some(store.catalog.current().images.get(id)?.platform.clone());
         let own = known.as_ref().and_then(platform_of);
         let id = match (known, own) {
@@ -253,53 +265,64 @@ impl Solver {
                 // Pull by digest so that the tag is neither moved to another platform's image nor
                 // taken from a locally built image.
                 let is_other = own.is_some() || Platform::host().rank(platform).is_none();
-                let is_made =
+                let is_local_build =
                     !is_pulled && store.catalog.current().by_reference(&reference).is_some();
                 let pull = async {
-                    let reference = match (is_other || is_made) && reference.digest().is_none() {
-                        true if is_pulled => {
-                            reference.at(images.pin(&reference, &self.logins).await?.digest)
-                        }
-                        true => reference.at(images.ask_digest(&reference, &self.logins).await?),
+                    let reference = match (is_other || is_local_build)
+                        && reference.digest().is_none()
+                    {
+                        true if is_pulled => reference
+                            .with_digest(images.pin(&reference, &self.credentials).await?.digest),
+                        true => reference.with_digest(
+                            images.resolve_remote(&reference, &self.credentials).await?,
+                        ),
                         false => reference.clone(),
                     };
-                    images.pull(&reference, platform, &self.logins, progress).await
+                    images.pull(&reference, platform, &self.credentials, progress).await
                 };
                 let pulled = pull.await;
-                let told = |source| match own {
+                let described = |source| match own {
                     Some(own) => {
-                        let (image, own, wanted) =
+                        let (image, own, requested) =
                             (name.to_owned(), own.to_string(), platform.to_string());
-                        ImageError::OtherPlatform { image, own, wanted, source: Box::new(source) }
+                        ImageError::OtherPlatform {
+                            image,
+                            own,
+                            wanted: requested,
+                            source: Box::new(source),
+                        }
                     }
                     None => source,
                 };
-                pulled.map_err(told)?.id
+                pulled.map_err(described)?.id
             }
         };
         let layers = Arc::clone(&self.layers);
-        store.blocking(name, move |store| base(store, &id, &layers)).await
+        store.blocking(name, move |store| load_base(store, &id, &layers)).await
     }
 
     /// Resolves a `--from` or mount `from=` value to its files.
-    pub(in crate::build) async fn files_of(
+    pub(in crate::build) async fn resolve_from(
         &self,
         stage: usize,
         from: &str,
-        place: &Place,
-    ) -> Result<Given, BuildError> {
-        match self.plan.origin(stage, from, place)? {
-            Origin::Stage(number) => Ok(Given::Files(self.built(number).await?.files.clone())),
-            Origin::Scratch => Ok(Given::Files(Files::default())),
-            Origin::Context(name) => self.context(&name, place).await,
+        location: &SourceLocation,
+    ) -> Result<FileSource, BuildError> {
+        match self.plan.origin(stage, from, location)? {
+            Origin::Stage(number) => {
+                Ok(FileSource::Files(self.wait_for_stage(number).await?.files.clone()))
+            }
+            Origin::Scratch => Ok(FileSource::Files(StageRootfs::default())),
+            Origin::Context(name) => self.context(&name, location).await,
             Origin::Image(name) => {
                 let image = self.image(&name, &self.platform, |_| {}).await;
                 let image = image.map_err(|error| {
-                    let near = self.plan.stage_like(&name);
-                    let hint = near.map(|near| format!("; did you mean the stage {near}?"));
-                    at(place)(format!("{error}{}", hint.unwrap_or_default()))
+                    let similar = self.plan.similar_stage(&name);
+                    let hint =
+                        similar.map(|similar| format!("; did you mean the stage {similar}?"));
+                    at(location)(format!("{error}{}", hint.unwrap_or_default()))
                 })?;
-                Ok(Given::Files(image.files))
+                Ok(FileSource::Files(image.files))
             }
         }
     }
@@ -308,23 +331,24 @@ impl Solver {
     pub(in crate::build) async fn context(
         &self,
         name: &str,
-        place: &Place,
-    ) -> Result<Given, BuildError> {
+        location: &SourceLocation,
+    ) -> Result<FileSource, BuildError> {
         if let Some(image) = self.images.get(name) {
-            let image = self.image(image, &self.platform, |_| {}).await.map_err(at(place))?;
-            return Ok(Given::Files(image.files));
+            let image = self.image(image, &self.platform, |_| {}).await.map_err(at(location))?;
+            return Ok(FileSource::Files(image.files));
         }
         let context = self.contexts.get(name).cloned();
-        let context = context.ok_or_else(|| at(place)(format!("unknown build context {name:?}")))?;
-        match context.wrong {
+        let context =
+            context.ok_or_else(|| at(location)(format!("unknown build context {name:?}")))?;
+        match context.ignore_errors {
             Some(errors) => Err(errors.into()),
-            None => Ok(Given::Context(context)),
+            None => Ok(FileSource::Context(context)),
         }
     }
 }
 
 /// Returns the stages, images and contexts that `instruction` reads from.
-fn named_by(instruction: &Instruction) -> Vec<&String> {
+fn referenced_sources(instruction: &Instruction) -> Vec<&String> {
     match &instruction.kind {
         Kind::Copy(copy) => copy.from.iter().collect(),
         Kind::Run(run) => run.mounts.iter().filter_map(|one| one.from.as_ref()).collect(),
@@ -333,13 +357,13 @@ fn named_by(instruction: &Instruction) -> Vec<&String> {
 }
 
 /// Files to copy from, or to mount.
-pub(in crate::build) enum Given {
-    Files(Files),
-    Context(Opened),
+pub(in crate::build) enum FileSource {
+    Files(StageRootfs),
+    Context(OpenContext),
 }
 
 /// Loads a locally stored image as a stage base.
-fn base(store: &Arc<Inner>, id: &Digest, known: &Known) -> Result<Base, ImageError> {
+fn load_base(store: &Arc<Inner>, id: &Digest, known: &LayerCache) -> Result<Base, ImageError> {
     let bytes = store.content.read_blob(id)?;
     let broken =
         |source| ImageError::Manifest { image: id.to_string(), what: "configuration", source };
@@ -347,10 +371,10 @@ fn base(store: &Arc<Inner>, id: &Digest, known: &Known) -> Result<Base, ImageErr
     let whole: Value = serde_json::from_slice(&bytes)
         .map_err(|error| broken(crate::oci::manifest::ManifestError::Json(error.to_string())))?;
     let files = known.files(store, &layers);
-    let files = files.ok_or_else(|| ImageError::ContentGone { content: id.clone() })?;
-    store.content.use_now(id);
+    let files = files.ok_or_else(|| ImageError::ContentMissing { content: id.clone() })?;
+    store.content.mark_used(id);
     let Value::Object(mut document) = whole else {
-        return Err(ImageError::ContentGone { content: id.clone() });
+        return Err(ImageError::ContentMissing { content: id.clone() });
     };
     let config = match document.remove("config") {
         Some(Value::Object(config)) => config,
@@ -364,20 +388,20 @@ fn base(store: &Arc<Inner>, id: &Digest, known: &Known) -> Result<Base, ImageErr
     document.retain(|name, _| {
         matches!(name.as_str(), "os" | "architecture" | "variant" | "os.version" | "os.features")
     });
-    Ok(Base { config, document, files, history: matching(history, created, layers.len()) })
+    Ok(Base { config, document, files, history: align_history(history, created, layers.len()) })
 }
 
 /// Pads or replaces the history so that it matches the number of layers. Some tools omit it.
-fn matching(history: Vec<Value>, created: Option<Value>, layers: usize) -> Vec<Past> {
+fn align_history(history: Vec<Value>, created: Option<Value>, layers: usize) -> Vec<HistoryEntry> {
     let has_layer =
         |entry: &&Value| entry.get("empty_layer").and_then(Value::as_bool) != Some(true);
-    let told = history.iter().filter(has_layer).count();
-    let mut history = if told > layers { Vec::new() } else { history };
-    let missing = layers - if told > layers { 0 } else { told };
+    let described = history.iter().filter(has_layer).count();
+    let mut history = if described > layers { Vec::new() } else { history };
+    let missing = layers - if described > layers { 0 } else { described };
     for _ in 0..missing {
         let mut entry = Map::new();
         entry.extend(created.clone().map(|created| ("created".to_owned(), created)));
         history.push(entry.into());
     }
-    history.into_iter().map(Past::Base).collect()
+    history.into_iter().map(HistoryEntry::Base).collect()
 }

@@ -7,58 +7,59 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures_util::future::try_join_all;
 use serde_json::{Map, Value, json};
 use shoal_dockerfile::{
-    Add, Copy, Files as Copied, Ignore, Instruction, Kind, Origin, Place, RunConfig, StageState,
+    Add, Copy, CopyArgs as Copied, Ignore, Instruction, Kind, Origin, RunConfig, SourceLocation,
+    StageState,
 };
 use shoal_proto::spec::platform::Platform;
 
-use super::solver::{Given, Past, Solver, Stage};
-use super::stage_rootfs::{Files, Layer};
-use crate::build::cache::remote::{Steps, Told};
+use super::solver::{FileSource, HistoryEntry, Solver, Stage};
+use super::stage_rootfs::{Layer, StageRootfs};
+use crate::build::cache::remote::{CacheRecord, CacheRecords};
 use crate::build::copy::chmod::Chmod;
 use crate::build::copy::chown;
-use crate::build::copy::instruction::{MOST_OPENED, Put, Wanted, all_of};
-use crate::build::copy::layer::{Done, Mason};
-use crate::build::copy::link_flag::Coming;
-use crate::build::copy::plan::{self, Manner};
+use crate::build::copy::instruction::{CopyRequest, CopySource, MAX_OPEN_SOURCES, whole_source};
+use crate::build::copy::layer::{CopyLayerBuilder, StepOutcome};
+use crate::build::copy::link_flag::PendingStep;
+use crate::build::copy::plan::{self, CopyOptions};
 use crate::build::error::{BuildError, CopyError, at};
-use crate::build::progress::Step;
-use crate::build::source::context::Opened;
+use crate::build::progress::StepReporter;
+use crate::build::source::context::OpenContext;
 use crate::build::source::fetch;
 use crate::build::source::git::{self, Repository};
 use crate::error::ImageError;
 use crate::oci::digest::Digest;
 use crate::oci::manifest::MAX_LAYERS;
-use crate::store::Made;
-use crate::store::assemble::configuration_for;
-use crate::task::blocking::aside;
+use crate::store::StepResult;
+use crate::store::assemble::base_config;
+use crate::task::blocking::run_blocking;
 
 /// How long a cancelled build waits for layer digests in order to cache its completed steps.
-const PATIENCE: Duration = Duration::from_secs(5);
+const CACHE_WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A stage that is being built.
-pub(in crate::build) struct Work<'a> {
+pub(in crate::build) struct StageBuilder<'a> {
     pub(in crate::build) solver: &'a Arc<Solver>,
     pub(in crate::build) number: usize,
     pub(in crate::build) state: StageState,
-    pub(in crate::build) files: Files,
+    pub(in crate::build) files: StageRootfs,
     pub(in crate::build) platform: Platform,
     /// Whether the stage ignores cached results.
-    pub(in crate::build) is_fresh: bool,
+    pub(in crate::build) no_cache: bool,
     document: Map<String, Value>,
-    history: Vec<Past>,
+    history: Vec<HistoryEntry>,
     triggers: Vec<Instruction>,
-    pub(in crate::build) names: Names,
+    pub(in crate::build) names: StepNamer,
 }
 
 /// Generates step names such as `[build 2/5] RUN make`.
 #[derive(Clone)]
-pub(in crate::build) struct Names {
+pub(in crate::build) struct StepNamer {
     stage: String,
     next: usize,
     total: usize,
 }
 
-impl Names {
+impl StepNamer {
     pub(in crate::build) fn next(&mut self, text: &str) -> String {
         let Self { stage, next, total } = self;
         *next += 1;
@@ -71,16 +72,16 @@ pub(in crate::build) fn is_step(instruction: &Instruction) -> bool {
     matches!(instruction.kind, Kind::Run(_) | Kind::Copy(_) | Kind::Add(_) | Kind::Workdir(_))
 }
 
-impl<'a> Work<'a> {
+impl<'a> StageBuilder<'a> {
     /// Resolves the stage's base and creates its initial state.
     pub(in crate::build) async fn begin(
         solver: &'a Arc<Solver>,
         number: usize,
     ) -> Result<Self, BuildError> {
         let (stage, planned) = (&solver.file.stages[number], &solver.plan.stages[number]);
-        let place = &stage.place;
+        let location = &stage.location;
         let platform = match &planned.platform {
-            Some(platform) => platform.parse().map_err(at(place))?,
+            Some(platform) => platform.parse().map_err(at(location))?,
             None => solver.platform.clone(),
         };
         let own =
@@ -92,8 +93,8 @@ impl<'a> Work<'a> {
             (None, _) => format!("stage-{number} "),
         };
         let total = own(&stage.instructions) + usize::from(has_image);
-        let mut names = Names { stage: name, next: 0, total };
-        let is_fresh = solver.spec.no_cache
+        let mut names = StepNamer { stage: name, next: 0, total };
+        let no_cache = solver.spec.no_cache
             || solver.spec.no_cache_filter.iter().any(|one| {
                 stage.name.as_ref().is_some_and(|name| name.eq_ignore_ascii_case(one))
                     || one.parse() == Ok(number)
@@ -102,36 +103,37 @@ impl<'a> Work<'a> {
         let (mut state, files, document, history) = match &planned.base {
             Origin::Scratch => {
                 let state = StageState::new(globals, RunConfig::new());
-                (state, Files::default(), configuration_for(&platform), Vec::new())
+                (state, StageRootfs::default(), base_config(&platform), Vec::new())
             }
             Origin::Stage(base) => {
-                let base = solver.built(*base).await?;
+                let base = solver.wait_for_stage(*base).await?;
                 let history = base.history.clone();
                 (base.state.inherit(), base.files.clone(), base.document.clone(), history)
             }
             Origin::Image(name) => {
                 let mut step = solver.report.step(names.next(&stage.original));
-                step.run().await;
-                let image = solver.image(name, &platform, step.pulled()).await;
+                step.start().await;
+                let image = solver.image(name, &platform, step.pull_progress()).await;
                 let base = match image {
                     Ok(base) => base,
                     Err(error) => {
-                        let near = solver.plan.stage_like(name);
-                        let hint = near.map(|near| format!("; did you mean the stage {near}?"));
+                        let similar = solver.plan.similar_stage(name);
+                        let hint =
+                            similar.map(|similar| format!("; did you mean the stage {similar}?"));
                         let error = format!("{error}{}", hint.unwrap_or_default());
                         step.fail(&error).await;
-                        return Err(at(place)(error));
+                        return Err(at(location)(error));
                     }
                 };
-                step.end(false).await;
+                step.finish(false).await;
                 (StageState::new(globals, base.config), base.files, base.document, base.history)
             }
             Origin::Context(name) => {
                 let step = solver.report.step(names.next(&stage.original));
-                let begun = begin_with_context(solver, name, &platform, place).await;
+                let begun = begin_with_context(solver, name, &platform, location).await;
                 match begun {
                     Ok(begun) => {
-                        step.end(false).await;
+                        step.finish(false).await;
                         begun
                     }
                     Err(error) => {
@@ -142,9 +144,12 @@ impl<'a> Work<'a> {
             }
         };
         let rest = serde_json::to_vec(&document).map_or(0, |text| text.len());
-        state.count(rest + history.iter().map(Past::size).sum::<usize>(), place)?;
-        let triggers =
-            if planned.is_replaced { Vec::new() } else { aside(|| state.take_triggers(stage))? };
+        state.count(rest + history.iter().map(HistoryEntry::size).sum::<usize>(), location)?;
+        let triggers = if planned.is_replaced {
+            Vec::new()
+        } else {
+            run_blocking(|| state.take_triggers(stage))?
+        };
         names.total += own(&triggers);
         Ok(Self {
             solver,
@@ -152,7 +157,7 @@ impl<'a> Work<'a> {
             state,
             files,
             platform,
-            is_fresh,
+            no_cache,
             document,
             history,
             triggers,
@@ -169,27 +174,27 @@ impl<'a> Work<'a> {
             false => &solver.file.stages[self.number].instructions[..],
         };
         let all: Vec<&Instruction> = triggers.iter().chain(own).collect();
-        let (mut early, work) = aside(|| self.begin_early(&all));
-        let follow = async {
+        let (mut early, work) = run_blocking(|| self.start_linked_steps(&all));
+        let execute = async {
             for (number, instruction) in all.iter().enumerate() {
-                self.follow(instruction, early.remove(&number)).await?;
+                self.execute(instruction, early.remove(&number)).await?;
             }
             Ok::<_, BuildError>(())
         };
-        tokio::try_join!(follow, try_join_all(work))?;
+        tokio::try_join!(execute, try_join_all(work))?;
         let Self { state, files, document, history, platform, .. } = self;
         Ok(Stage { state, files, document, history, platform })
     }
 
     /// Returns a copy of this stage with the given state and no layers.
-    pub(in crate::build) fn bare(&self, state: StageState) -> Self {
+    pub(in crate::build) fn detached(&self, state: StageState) -> Self {
         Self {
             solver: self.solver,
             number: self.number,
             state,
-            files: Files::default(),
+            files: StageRootfs::default(),
             platform: self.platform.clone(),
-            is_fresh: self.is_fresh,
+            no_cache: self.no_cache,
             document: Map::new(),
             history: Vec::new(),
             triggers: Vec::new(),
@@ -197,18 +202,18 @@ impl<'a> Work<'a> {
         }
     }
 
-    async fn follow(
+    async fn execute(
         &mut self,
         instruction: &Instruction,
-        early: Option<Coming>,
+        early: Option<PendingStep>,
     ) -> Result<(), BuildError> {
-        aside(|| self.state.apply(instruction))?;
+        run_blocking(|| self.state.apply(instruction))?;
         // Yield so that a long run of metadata instructions cannot starve other tasks or delay
         // cancellation.
         tokio::task::yield_now().await;
         let created_by = instruction.original.clone();
         if !is_step(instruction) {
-            self.history.push(Past::Own { created_by, created: None, has_layer: false });
+            self.history.push(HistoryEntry::Built { created_by, created: None, has_layer: false });
             return Ok(());
         }
         let name = self.names.next(&instruction.original);
@@ -219,18 +224,18 @@ impl<'a> Work<'a> {
         let has_layer = done.layer.is_some();
         if let Some(layer) = done.layer {
             if self.files.is_full() {
-                let why = format!(
+                let message = format!(
                     "an image can have at most {MAX_LAYERS} layers; combine steps, or copy the \
                      result into a new stage"
                 );
-                return Err(instruction.place.error(why).into());
+                return Err(instruction.location.error(message).into());
             }
             self.files = self.files.with(layer);
         }
         // A step without changes may not be cached, so a timestamp would give every build a
         // different image ID.
         let created = has_layer.then_some(done.created);
-        self.history.push(Past::Own { created_by, created, has_layer });
+        self.history.push(HistoryEntry::Built { created_by, created, has_layer });
         Ok(())
     }
 
@@ -239,17 +244,17 @@ impl<'a> Work<'a> {
         &self,
         instruction: &Instruction,
         name: String,
-    ) -> Result<Done, BuildError> {
+    ) -> Result<StepOutcome, BuildError> {
         let mut step = self.solver.report.step(name);
-        let _begun = self.solver.admit(self.number, instruction).await?;
+        let _start_permit = self.solver.admit(self.number, instruction).await?;
         let done = match &instruction.kind {
             Kind::Run(run) => self.run(instruction, run, &mut step).await,
             Kind::Copy(copy) => self.copy(instruction, copy, &mut step).await,
             Kind::Add(add) => self.add(instruction, add, &mut step).await,
-            _ => self.make_working_dir(instruction, &mut step).await,
+            _ => self.create_working_dir(instruction, &mut step).await,
         };
         match &done {
-            Ok(done) => step.end(done.is_cached).await,
+            Ok(done) => step.finish(done.is_cached).await,
             Err(BuildError::Stopped) => {}
             Err(error) => step.fail(&error.reason()).await,
         }
@@ -260,121 +265,127 @@ impl<'a> Work<'a> {
         &self,
         instruction: &Instruction,
         copy: &Copy,
-        step: &mut Step,
-    ) -> Result<Done, BuildError> {
-        let place = &instruction.place;
-        let given = match &copy.from {
-            None => self.solver.context("", place).await?,
-            Some(from) => self.solver.files_of(self.number, from, place).await?,
+        step: &mut StepReporter,
+    ) -> Result<StepOutcome, BuildError> {
+        let location = &instruction.location;
+        let resolved = match &copy.from {
+            None => self.solver.context("", location).await?,
+            Some(from) => self.solver.resolve_from(self.number, from, location).await?,
         };
-        let (from, ignore, held, content) = self.origin(given, place).await?;
+        let (from, ignore, storage, content) = self.origin(resolved, location).await?;
         let mut sources = Vec::new();
         for text in &copy.files.sources {
             let path = text.expand(self.state.scope())?;
-            let (from, ignore, held) = (from.clone(), Arc::clone(&ignore), held.clone());
-            sources.push(Wanted { from, ignore, path, unpacks: false, _held: held });
+            let (from, ignore, storage) = (from.clone(), Arc::clone(&ignore), storage.clone());
+            sources.push(CopySource { from, ignore, path, unpacks: false, _storage: storage });
         }
-        let put = self.put(&copy.files, sources, copy.parents, place)?;
-        self.copy_files(instruction, put, content, step).await
+        let request = self.copy_request(&copy.files, sources, copy.parents, location)?;
+        self.copy_files(instruction, request, content, step).await
     }
 
     async fn add(
         &self,
         instruction: &Instruction,
         add: &Add,
-        step: &mut Step,
-    ) -> Result<Done, BuildError> {
-        let (place, scope, store) = (&instruction.place, self.state.scope(), &self.solver.store);
+        step: &mut StepReporter,
+    ) -> Result<StepOutcome, BuildError> {
+        let (location, scope, store) =
+            (&instruction.location, self.state.scope(), &self.solver.store);
         let reach = &self.solver.reach;
         let checksum = add.checksum.as_ref().map(|text| text.expand(scope)).transpose()?;
         let (mut sources, mut fetched) = (Vec::new(), 0);
         for text in &add.files.sources {
-            if fetched == MOST_OPENED {
-                let why = format!("ADD supports at most {MOST_OPENED} URLs; split it into several instructions");
-                return Err(at(text.place())(why));
+            if fetched == MAX_OPEN_SOURCES {
+                let message = format!(
+                    "ADD supports at most {MAX_OPEN_SOURCES} URLs; split it into several instructions"
+                );
+                return Err(at(text.location())(message));
             }
             let path = text.expand(scope)?;
-            let failed = |error: std::io::Error| text.place().error(format!("{path}: {error}"));
+            let failed = |error: std::io::Error| text.location().error(format!("{path}: {error}"));
             if let Some(mut repository) = Repository::parse(&path) {
-                step.run().await;
+                step.start().await;
                 if let Some(commit) = &checksum {
                     repository.commit.clone_from(commit);
                 }
                 let keep_git = add.keep_git_dir.unwrap_or(false);
-                let _turn = self.solver.fetches.acquire().await;
+                let _permit = self.solver.fetches.acquire().await;
                 let cloned = git::clone(store, &repository, keep_git, reach).await;
-                sources.push(all_of(cloned.map_err(failed)?));
+                sources.push(whole_source(cloned.map_err(failed)?));
                 fetched += 1;
                 continue;
             }
-            if fetch::is_address(&path) {
-                step.run().await;
+            if fetch::is_remote(&path) {
+                step.start().await;
                 let checksum: Option<Digest> = match &checksum {
-                    Some(text) => Some(text.parse().map_err(at(place))?),
+                    Some(text) => Some(text.parse().map_err(at(location))?),
                     None => None,
                 };
-                let _turn = self.solver.fetches.acquire().await;
+                let _permit = self.solver.fetches.acquire().await;
                 let got = fetch::download(store, &path, None, checksum.as_ref(), reach).await;
                 let (opened, name) = got.map_err(failed)?;
                 // Neutralize glob characters in the file name.
                 let path = name.replace(['*', '?', '[', '\\'], "?");
                 let unpacks = add.unpack.unwrap_or(false);
-                sources.push(Wanted { path, unpacks, ..all_of(opened) });
+                sources.push(CopySource { path, unpacks, ..whole_source(opened) });
                 fetched += 1;
                 continue;
             }
             if checksum.is_some() {
-                let why = "--checksum is only supported for URL and Git sources";
-                return Err(at(text.place())(why));
+                let message = "--checksum is only supported for URL and Git sources";
+                return Err(at(text.location())(message));
             }
-            let given = self.solver.context("", place).await?;
-            let (from, ignore, held, _) = self.origin(given, place).await?;
+            let resolved = self.solver.context("", location).await?;
+            let (from, ignore, storage, _) = self.origin(resolved, location).await?;
             let unpacks = add.unpack.unwrap_or(true);
-            sources.push(Wanted { from, ignore, path, unpacks, _held: held });
+            sources.push(CopySource { from, ignore, path, unpacks, _storage: storage });
         }
-        let put = self.put(&add.files, sources, false, place)?;
-        self.copy_files(instruction, put, None, step).await
+        let request = self.copy_request(&add.files, sources, false, location)?;
+        self.copy_files(instruction, request, None, step).await
     }
 
     /// Creates the WORKDIR directory, owned by the current user.
-    async fn make_working_dir(
+    async fn create_working_dir(
         &self,
         instruction: &Instruction,
-        step: &mut Step,
-    ) -> Result<Done, BuildError> {
+        step: &mut StepReporter,
+    ) -> Result<StepOutcome, BuildError> {
         let path = self.state.working_dir().to_owned();
         let user = self.state.config().get("User").and_then(Value::as_str).unwrap_or_default();
         let (user, files, now) = (user.to_owned(), self.files.clone(), self.seconds());
-        let work = move |mason: Mason| mason.folder(&files, Path::new(&path), &user, now);
-        self.lay(instruction, Vec::new(), step, work).await
+        let work = move |builder: CopyLayerBuilder| {
+            builder.create_dir(&files, Path::new(&path), &user, now)
+        };
+        self.build_layer(instruction, Vec::new(), step, work).await
     }
 
     /// Opens a COPY source. Also returns its layers if it is an image or a stage.
     pub(in crate::build) async fn origin(
         &self,
-        given: Given,
-        place: &Place,
-    ) -> Result<(plan::Origin, Arc<Ignore>, Option<Opened>, Option<Files>), BuildError> {
-        match given {
-            Given::Context(context) => {
+        resolved: FileSource,
+        location: &SourceLocation,
+    ) -> Result<(plan::Origin, Arc<Ignore>, Option<OpenContext>, Option<StageRootfs>), BuildError>
+    {
+        match resolved {
+            FileSource::Context(context) => {
                 let (from, ignore) = (context.origin.clone(), Arc::clone(&context.ignore));
                 Ok((from, ignore, Some(context), None))
             }
-            Given::Files(files) => {
-                let tree = files.tree(&self.solver.store).map_err(at(place))?;
+            FileSource::Files(files) => {
+                let tree = files.tree(&self.solver.store).map_err(at(location))?;
                 let from = plan::Origin { tree, keeps_owners: true, replaces: false };
                 Ok((from, Arc::default(), None, Some(files)))
             }
         }
     }
 
-    fn put(
+    fn copy_request(
         &self,
         files: &Copied,
-        sources: Vec<Wanted>,
+        sources: Vec<CopySource>,
         parents: bool,
-        place: &Place,
-    ) -> Result<Put, BuildError> {
+        location: &SourceLocation,
+    ) -> Result<CopyRequest, BuildError> {
         let scope = self.state.scope();
         let mut destination = files.destination.expand(scope)?;
         if destination.is_empty() {
@@ -386,25 +397,25 @@ impl<'a> Work<'a> {
         if !destination.starts_with('/') {
             destination = format!("{}/{destination}", self.state.working_dir());
         }
-        let tree = self.files.tree(&self.solver.store).map_err(at(place))?;
+        let tree = self.files.tree(&self.solver.store).map_err(at(location))?;
         let owner = match &files.chown {
             None => None,
             Some(text) => {
-                let found = chown::find(&text.expand(scope)?, &tree);
-                Some(found.map_err(at(text.place()))?)
+                let found = chown::resolve(&text.expand(scope)?, &tree);
+                Some(found.map_err(at(text.location()))?)
             }
         };
         let chmod = match &files.chmod {
             None => None,
-            Some(text) => Some(text.expand(scope)?.parse::<Chmod>().map_err(at(text.place()))?),
+            Some(text) => Some(text.expand(scope)?.parse::<Chmod>().map_err(at(text.location()))?),
         };
         let texts = files.heredocs.iter().map(|one| Ok((one.name.clone(), one.expand(scope)?)));
-        Ok(Put {
+        Ok(CopyRequest {
             image: (!files.link).then_some(tree),
             sources,
-            texts: texts.collect::<Result<_, BuildError>>()?,
+            heredocs: texts.collect::<Result<_, BuildError>>()?,
             destination,
-            manner: Manner { owner, chmod },
+            options: CopyOptions { owner, chmod },
             exclude: Arc::new(files.exclude.clone()),
             parents,
             now: self.seconds(),
@@ -416,106 +427,121 @@ impl<'a> Work<'a> {
     async fn copy_files(
         &self,
         instruction: &Instruction,
-        put: Put,
-        content: Option<Files>,
-        step: &mut Step,
-    ) -> Result<Done, BuildError> {
+        request: CopyRequest,
+        content: Option<StageRootfs>,
+        step: &mut StepReporter,
+    ) -> Result<StepOutcome, BuildError> {
         // Keep the source layers leased in case their image is removed.
         let _held = content.clone();
         // If the source and destination digests are known, the cache can be checked without reading
         // any files.
         let mut keys = Vec::new();
-        let image = if put.image.is_none() { Files::default() } else { self.files.clone() };
-        if let Some(content) = content.filter(Files::is_settled)
-            && image.is_settled()
+        let image =
+            if request.image.is_none() { StageRootfs::default() } else { self.files.clone() };
+        if let Some(content) = content.filter(StageRootfs::is_hashed)
+            && image.is_hashed()
         {
             let (from, to) = (content.diff_ids().await?, image.diff_ids().await?);
-            let paths: Vec<&String> = put.sources.iter().map(|source| &source.path).collect();
+            let paths: Vec<&String> = request.sources.iter().map(|source| &source.path).collect();
             let key = json!({
-                "from": from, "to": to, "paths": paths, "at": put.destination, "texts": put.texts,
-                "manner": format!("{:?} {:?} {}", put.manner, put.exclude, put.parents),
+                "from": from, "to": to, "paths": paths, "at": request.destination, "texts": request.heredocs,
+                "manner": format!("{:?} {:?} {}", request.options, request.exclude, request.parents),
                 "epoch": self.solver.spec.source_date_epoch,
             });
             keys.push(Digest::of(key.to_string().as_bytes()));
         }
-        if let Some(found) = self.find(keys.clone()).await? {
+        if let Some(found) = self.find_cached(keys.clone()).await? {
             return Ok(found);
         }
-        self.lay(instruction, keys, step, move |mason| mason.put(&put)).await
+        self.build_layer(instruction, keys, step, move |builder| builder.copy(&request)).await
     }
 
-    pub(in crate::build) fn mason(&self, keys: Vec<Digest>, about: &str) -> Mason {
-        Mason {
+    pub(in crate::build) fn layer_builder(
+        &self,
+        keys: Vec<Digest>,
+        operation: &str,
+    ) -> CopyLayerBuilder {
+        CopyLayerBuilder {
             store: Arc::clone(&self.solver.store),
             stop: self.solver.stop.clone(),
             epoch: self.solver.spec.source_date_epoch,
             created: self.created(),
-            is_fresh: self.is_fresh,
+            no_cache: self.no_cache,
             keys,
-            told: Arc::clone(&self.solver.told),
+            cache_records: Arc::clone(&self.solver.cache_records),
             imported: Arc::clone(&self.solver.imported),
-            twins: Arc::clone(&self.solver.twins),
+            inflight: Arc::clone(&self.solver.inflight),
             shared: Arc::clone(&self.solver.shared),
             hashing: Arc::clone(&self.solver.hashing),
-            about: Digest::of(about.as_bytes()),
+            operation: Digest::of(operation.as_bytes()),
         }
     }
 
     /// Looks up a cached step result.
-    pub(in crate::build) async fn find(
+    pub(in crate::build) async fn find_cached(
         &self,
         keys: Vec<Digest>,
-    ) -> Result<Option<Done>, BuildError> {
-        let (mason, store) = (self.mason(keys, ""), &self.solver.store);
+    ) -> Result<Option<StepOutcome>, BuildError> {
+        let (builder, store) = (self.layer_builder(keys, ""), &self.solver.store);
         // The lookup is cheaper than a thread handoff unless a cache write is in progress.
-        if !store.writes_step() {
-            return Ok(mason.find());
+        if !store.is_build_cache_busy() {
+            return Ok(builder.find_cached());
         }
-        Ok(store.blocking("the build cache", move |_| Ok(mason.find())).await?)
+        Ok(store.blocking("the build cache", move |_| Ok(builder.find_cached())).await?)
     }
 
     /// Builds a layer on a blocking thread and caches the result.
-    async fn lay(
+    async fn build_layer(
         &self,
         instruction: &Instruction,
         keys: Vec<Digest>,
-        step: &mut Step,
-        work: impl FnOnce(Mason) -> Result<(Done, Mason), CopyError> + Send + 'static,
-    ) -> Result<Done, BuildError> {
-        step.run().await;
-        let _turn = self.solver.turns.acquire().await;
-        let mason = self.mason(keys, &instruction.original);
-        let laid = self.solver.store.spawn(move |_| work(mason)).await;
-        let laid = laid.map_err(|_| BuildError::Stopped)?;
-        let (done, mason) = laid.map_err(at(&instruction.place))?;
-        if let Some(layer) = done.layer.clone().filter(|_| !done.is_kept) {
-            let (about, keys) = (mason.about, mason.keys);
+        step: &mut StepReporter,
+        work: impl FnOnce(CopyLayerBuilder) -> Result<(StepOutcome, CopyLayerBuilder), CopyError>
+        + Send
+        + 'static,
+    ) -> Result<StepOutcome, BuildError> {
+        step.start().await;
+        let _permit = self.solver.work_permits.acquire().await;
+        let builder = self.layer_builder(keys, &instruction.original);
+        let built = self.solver.store.spawn(move |_| work(builder)).await;
+        let built = built.map_err(|_| BuildError::Stopped)?;
+        let (done, builder) = built.map_err(at(&instruction.location))?;
+        if let Some(layer) = done.layer.clone().filter(|_| !done.is_recorded) {
+            let (operation, keys) = (builder.operation, builder.keys);
             let keys = async move { Ok(keys) };
-            self.remember(instruction, about, Some(layer), done.created, keys);
+            self.cache_result(instruction, operation, Some(layer), done.created, keys);
         }
         Ok(done)
     }
 
     /// Caches a result in the background once its digest is known. The build waits for this before
     /// it returns.
-    pub(in crate::build) fn remember(
+    pub(in crate::build) fn cache_result(
         &self,
         instruction: &Instruction,
-        about: Digest,
+        operation: Digest,
         layer: Option<Arc<Layer>>,
         created: SystemTime,
         keys: impl Future<Output = Result<Vec<Digest>, ImageError>> + Send + 'static,
     ) {
-        let told = Arc::clone(&self.solver.told);
-        self.remember_as(instruction.original.clone(), told, about, layer, created, keys);
+        let cache_records = Arc::clone(&self.solver.cache_records);
+        self.cache_result_as(
+            instruction.original.clone(),
+            cache_records,
+            operation,
+            layer,
+            created,
+            keys,
+        );
     }
 
-    /// Caches a result in the background under a custom description, and adds its record to `told`.
-    pub(in crate::build) fn remember_as(
+    /// Caches a result in the background under a custom description, and adds its record to
+    /// `cache_records`.
+    pub(in crate::build) fn cache_result_as(
         &self,
         description: String,
-        told: Steps,
-        about: Digest,
+        cache_records: CacheRecords,
+        operation: Digest,
         layer: Option<Arc<Layer>>,
         created: SystemTime,
         keys: impl Future<Output = Result<Vec<Digest>, ImageError>> + Send + 'static,
@@ -526,16 +552,17 @@ impl<'a> Work<'a> {
                 Some(layer) => Some(layer.diff_id().await?),
                 None => None,
             };
-            let (keys, made) = (keys.await?, Made { description, layer, created, about });
-            let one = Told { keys: keys.clone(), made: made.clone() };
-            told.lock().unwrap_or_else(PoisonError::into_inner).push(one);
-            store.blocking("the build cache", move |store| store.keep_step(&keys, made)).await
+            let (keys, result) =
+                (keys.await?, StepResult { description, layer, created, about: operation });
+            let one = CacheRecord { keys: keys.clone(), result: result.clone() };
+            cache_records.lock().unwrap_or_else(PoisonError::into_inner).push(one);
+            store.blocking("the build cache", move |store| store.cache_step(&keys, result)).await
         };
-        let mut here = self.solver.here.clone();
+        let mut alive = self.solver.alive.clone();
         // Nothing is sent on this channel. It closes when the build ends.
-        let given_up = async move {
-            while here.changed().await.is_ok() {}
-            tokio::time::sleep(PATIENCE).await;
+        let deadline = async move {
+            while alive.changed().await.is_ok() {}
+            tokio::time::sleep(CACHE_WRITE_TIMEOUT).await;
         };
         let task = tokio::spawn(async move {
             tokio::select! {
@@ -544,10 +571,10 @@ impl<'a> Work<'a> {
                         tracing::warn!(%error, "cannot cache build step result");
                     }
                 }
-                () = given_up => {}
+                () = deadline => {}
             }
         });
-        self.solver.kept.lock().unwrap_or_else(PoisonError::into_inner).push(task);
+        self.solver.cache_writes.lock().unwrap_or_else(PoisonError::into_inner).push(task);
     }
 
     /// Returns the creation time for new layers: `SOURCE_DATE_EPOCH` if set, otherwise the current
@@ -572,42 +599,44 @@ async fn begin_with_context(
     solver: &Arc<Solver>,
     name: &str,
     platform: &Platform,
-    place: &Place,
-) -> Result<Beginning, BuildError> {
+    location: &SourceLocation,
+) -> Result<InitialState, BuildError> {
     let globals = &solver.plan.globals;
     if let Some(image) = solver.images.get(name) {
-        let base = solver.image(image, platform, |_| {}).await.map_err(at(place))?;
+        let base = solver.image(image, platform, |_| {}).await.map_err(at(location))?;
         let state = StageState::new(globals, base.config);
         return Ok((state, base.files, base.document, base.history));
     }
-    let Given::Context(context) = solver.context(name, place).await? else {
+    let FileSource::Context(context) = solver.context(name, location).await? else {
         return Err(BuildError::Stopped);
     };
     let (store, stop) = (Arc::clone(&solver.store), solver.stop.clone());
-    let put = Put::all(context, solver.now);
-    let mason = Mason {
+    let request = CopyRequest::whole_context(context, solver.now);
+    let builder = CopyLayerBuilder {
         store,
         stop,
         epoch: solver.spec.source_date_epoch,
         created: solver.now,
-        is_fresh: false,
+        no_cache: false,
         keys: Vec::new(),
-        told: Arc::clone(&solver.told),
+        cache_records: Arc::clone(&solver.cache_records),
         imported: Arc::clone(&solver.imported),
-        twins: Arc::clone(&solver.twins),
+        inflight: Arc::clone(&solver.inflight),
         shared: Arc::clone(&solver.shared),
         hashing: Arc::clone(&solver.hashing),
-        about: Digest::of(name.as_bytes()),
+        operation: Digest::of(name.as_bytes()),
     };
-    let _turn = solver.turns.acquire().await;
-    let laid = solver.store.spawn(move |_| mason.put(&put)).await;
-    let (done, _) = laid.map_err(|_| BuildError::Stopped)?.map_err(at(place))?;
+    let _permit = solver.work_permits.acquire().await;
+    let built = solver.store.spawn(move |_| builder.copy(&request)).await;
+    let (done, _) = built.map_err(|_| BuildError::Stopped)?.map_err(at(location))?;
     let has_layer = done.layer.is_some();
-    let files = done.layer.map_or_else(Files::default, |layer| Files::default().with(layer));
+    let files =
+        done.layer.map_or_else(StageRootfs::default, |layer| StageRootfs::default().with(layer));
     let state = StageState::new(globals, RunConfig::new());
     let created_by = format!("FROM {name}");
-    let past = Past::Own { created_by, created: has_layer.then_some(done.created), has_layer };
-    Ok((state, files, configuration_for(platform), vec![past]))
+    let entry =
+        HistoryEntry::Built { created_by, created: has_layer.then_some(done.created), has_layer };
+    Ok((state, files, base_config(platform), vec![entry]))
 }
 
-type Beginning = (StageState, Files, Map<String, Value>, Vec<Past>);
+type InitialState = (StageState, StageRootfs, Map<String, Value>, Vec<HistoryEntry>);

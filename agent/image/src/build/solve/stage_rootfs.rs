@@ -16,7 +16,7 @@ use crate::store::{Inner, Lease};
 
 /// A stack of layers. Cheap to clone.
 #[derive(Clone, Default)]
-pub(in crate::build) struct Files {
+pub(in crate::build) struct StageRootfs {
     /// The layers, lowest first.
     layers: Vec<Arc<Layer>>,
     /// For files mounted from a context, a content key that ignores timestamps.
@@ -28,49 +28,50 @@ pub(in crate::build) struct Layer {
     /// The layer's ID in the store, available before its diff ID.
     name: Digest,
     /// The diff ID and a lease on it, once hashing has finished.
-    settled: watch::Receiver<Option<Settled>>,
+    hashed: watch::Receiver<Option<HashResult>>,
     _lease: Lease,
 }
 
-type Settled = Result<(Digest, Option<Arc<Lease>>), ImageError>;
+type HashResult = Result<(Digest, Option<Arc<Lease>>), ImageError>;
 
 impl Layer {
     /// Leases an existing layer. Returns `None` if it is no longer in the store.
-    pub(in crate::build) fn known(store: &Arc<Inner>, diff_id: &Digest) -> Option<Arc<Self>> {
+    pub(in crate::build) fn existing(store: &Arc<Inner>, diff_id: &Digest) -> Option<Arc<Self>> {
         let lease = Lease::new(store, vec![diff_id.clone()]);
         store.content.layer_size(diff_id)?;
-        let settled = watch::channel(Some(Ok((diff_id.clone(), None)))).1;
-        Some(Arc::new(Self { name: diff_id.clone(), settled, _lease: lease }))
+        let hashed = watch::channel(Some(Ok((diff_id.clone(), None)))).1;
+        Some(Arc::new(Self { name: diff_id.clone(), hashed, _lease: lease }))
     }
 
     /// Wraps a new layer and computes its diff ID in the background under a `hashing` permit.
     /// Hashing stops if the layer is dropped.
-    pub(in crate::build) fn made(
+    pub(in crate::build) fn pending(
         store: &Arc<Inner>,
         name: Digest,
         lease: Lease,
         hashing: Arc<Semaphore>,
     ) -> Arc<Self> {
-        let (sender, settled) = watch::channel(None);
+        let (sender, hashed) = watch::channel(None);
         let (store, own) = (Arc::clone(store), name.clone());
         let settle = move || {
-            let found = store.settle_layer(&own, || !sender.is_closed());
-            sender.send_replace(Some(found.map(|(digest, lease)| (digest, Some(Arc::new(lease))))));
+            let result = store.hash_layer(&own, || !sender.is_closed());
+            sender
+                .send_replace(Some(result.map(|(digest, lease)| (digest, Some(Arc::new(lease))))));
         };
         tokio::spawn(async move {
-            let _turn = hashing.acquire().await;
+            let _permit = hashing.acquire().await;
             tokio::task::spawn_blocking(settle).await
         });
-        Arc::new(Self { name, settled, _lease: lease })
+        Arc::new(Self { name, hashed, _lease: lease })
     }
 
     pub(in crate::build) async fn diff_id(&self) -> Result<Digest, ImageError> {
-        if let Some(found) = &*self.settled.borrow() {
-            return found.clone().map(|(digest, _)| digest);
+        if let Some(result) = &*self.hashed.borrow() {
+            return result.clone().map(|(digest, _)| digest);
         }
-        let mut settled = self.settled.clone();
-        match settled.wait_for(Option::is_some).await.as_deref() {
-            Ok(Some(found)) => found.clone().map(|(digest, _)| digest),
+        let mut hashed = self.hashed.clone();
+        match hashed.wait_for(Option::is_some).await.as_deref() {
+            Ok(Some(result)) => result.clone().map(|(digest, _)| digest),
             _ => Err(ImageError::Interrupted(self.name.to_string())),
         }
     }
@@ -78,23 +79,30 @@ impl Layer {
 
 /// The image layers used by a build, deduplicated by diff ID.
 #[derive(Default)]
-pub(in crate::build) struct Known(Mutex<BTreeMap<Digest, Arc<Layer>>>);
+pub(in crate::build) struct LayerCache(Mutex<BTreeMap<Digest, Arc<Layer>>>);
 
-impl Known {
+impl LayerCache {
     /// Leases the given layers. Returns `None` if any of them is no longer in the store.
-    pub(in crate::build) fn files(&self, store: &Arc<Inner>, diff_ids: &[Digest]) -> Option<Files> {
+    pub(in crate::build) fn files(
+        &self,
+        store: &Arc<Inner>,
+        diff_ids: &[Digest],
+    ) -> Option<StageRootfs> {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let layer = |diff_id: &Digest| match known.entry(diff_id.clone()) {
             Entry::Occupied(own) => Some(Arc::clone(own.get())),
-            Entry::Vacant(own) => Some(Arc::clone(own.insert(Layer::known(store, diff_id)?))),
+            Entry::Vacant(own) => Some(Arc::clone(own.insert(Layer::existing(store, diff_id)?))),
         };
-        Some(Files { layers: diff_ids.iter().map(layer).collect::<Option<_>>()?, contents: None })
+        Some(StageRootfs {
+            layers: diff_ids.iter().map(layer).collect::<Option<_>>()?,
+            contents: None,
+        })
     }
 }
 
-impl Files {
+impl StageRootfs {
     /// Wraps a layer of context files that this node created for the content key `contents`.
-    pub(in crate::build) fn of_context(
+    pub(in crate::build) fn from_context(
         layer: Option<Arc<Layer>>,
         contents: Option<Digest>,
     ) -> Self {
@@ -118,8 +126,8 @@ impl Files {
     }
 
     /// Returns whether [`Self::key`] would return without waiting.
-    pub(in crate::build) fn is_settled(&self) -> bool {
-        self.contents.is_some() || self.layers.iter().all(|layer| layer.settled.borrow().is_some())
+    pub(in crate::build) fn is_hashed(&self) -> bool {
+        self.contents.is_some() || self.layers.iter().all(|layer| layer.hashed.borrow().is_some())
     }
 
     /// Returns the digests that identify these files in cache keys, waiting for pending hashes.
@@ -140,23 +148,23 @@ impl Files {
     }
 
     /// Returns the layer directories, topmost first.
-    pub(in crate::build) fn folders(&self, store: &Inner) -> Result<Vec<PathBuf>, ImageError> {
+    pub(in crate::build) fn dirs(&self, store: &Inner) -> Result<Vec<PathBuf>, ImageError> {
         let mut seen = BTreeSet::new();
         let distinct = self.layers.iter().rev().filter(|layer| seen.insert(&layer.name));
-        let folder = |layer: &Arc<Layer>| {
-            let folder = store.content.layer_files(&layer.name);
-            folder.ok_or_else(|| ImageError::ContentGone { content: layer.name.clone() })
+        let dir = |layer: &Arc<Layer>| {
+            let dir = store.content.layer_files(&layer.name);
+            dir.ok_or_else(|| ImageError::ContentMissing { content: layer.name.clone() })
         };
-        let mut folders = distinct.map(folder).collect::<Result<Vec<_>, _>>()?;
-        if folders.is_empty() {
-            folders.push(store.content.layout().empty());
+        let mut dirs = distinct.map(dir).collect::<Result<Vec<_>, _>>()?;
+        if dirs.is_empty() {
+            dirs.push(store.content.layout().empty());
         }
-        Ok(folders)
+        Ok(dirs)
     }
 
     pub(in crate::build) fn tree(&self, store: &Inner) -> Result<Tree, ImageError> {
-        let folders = self.folders(store)?;
+        let dirs = self.dirs(store)?;
         let root = store.content.layout().root();
-        Tree::of_layers(&folders).map_err(|error| ImageError::io("read", root, error))
+        Tree::from_layers(&dirs).map_err(|error| ImageError::io("read", root, error))
     }
 }

@@ -7,36 +7,36 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use shoal_dockerfile::{Errors, Ignore};
-use shoal_files::Folder;
-use shoal_files::writable_dirs::Written;
+use shoal_files::SafeDir;
+use shoal_files::writable_dirs::WritableDirs;
 use shoal_proto::v1::BuildSpec;
 use tokio::io::AsyncRead;
 use tokio::sync::mpsc;
 
-use super::context_sync::{self, Listed};
+use super::context_sync::{self, RemoteContext};
 use super::fetch;
 use crate::archive::import::send;
-use crate::archive::load::Incoming;
+use crate::archive::load::ChannelReader;
 use crate::build::copy::plan::Origin;
 use crate::build::error::BuildError;
 use crate::build::layered_tree::Tree;
-use crate::build::progress::Report;
+use crate::build::progress::Reporter;
 use crate::build::solve::builtin_args;
 use crate::error::{ImageError, is_full};
 use crate::layer::{Archive, LayerError, decompress, extract_files};
-use crate::registry::Reach;
+use crate::registry::SsrfGuard;
 use crate::store::{Inner, Staging};
-use crate::task::cancel::Stop;
+use crate::task::cancel::CancelToken;
 
-const PIECE: usize = 256 << 10;
-const PIECES: usize = 8;
-const IGNORE: &str = ".dockerignore";
+const BUFFER_SIZE: usize = 256 << 10;
+const CHANNEL_CAPACITY: usize = 8;
+const IGNORE_FILE: &str = ".dockerignore";
 
 /// A build context as supplied by the client.
 pub enum Context {
     /// A directory that a local client holds open. Only the files that the build needs are read, in
     /// place.
-    Held {
+    Local {
         /// The path of the client's descriptor: `/proc/PID/fd/N`.
         path: PathBuf,
         /// The expected device number of the directory (stat(2)).
@@ -46,10 +46,10 @@ pub enum Context {
         /// The directory name to show in messages.
         name: String,
         /// The host directories that containers have had write access to.
-        written: Written,
+        written: WritableDirs,
     },
     /// A directory on another host.
-    Listed(Listed),
+    Remote(RemoteContext),
     /// An archive, plain or compressed with gzip, bzip2, xz or zstd.
     Archive(Box<dyn AsyncRead + Send + Unpin>),
     /// The URL of an archive or a Git repository, such as `https://….git#BRANCH:DIR`.
@@ -60,52 +60,63 @@ pub enum Context {
 
 /// A build context that is ready to be read.
 #[derive(Clone)]
-pub(in crate::build) struct Opened {
+pub(in crate::build) struct OpenContext {
     pub(in crate::build) origin: Origin,
     pub(in crate::build) ignore: Arc<Ignore>,
     /// Errors in `.dockerignore`, reported when the context is used.
-    pub(in crate::build) wrong: Option<Errors>,
+    pub(in crate::build) ignore_errors: Option<Errors>,
     /// Whether the context consists of only a Dockerfile.
-    pub(in crate::build) is_script: bool,
+    pub(in crate::build) is_dockerfile_only: bool,
     /// Keeps the context's backing storage alive until dropped.
-    _held: Option<Arc<dyn Any + Send + Sync>>,
+    _storage: Option<Arc<dyn Any + Send + Sync>>,
 }
 
-impl Opened {
+impl OpenContext {
     /// Creates an empty context.
     pub(in crate::build) fn empty() -> Self {
         let origin = Origin { tree: Tree::empty(), keeps_owners: false, replaces: false };
-        Self { origin, ignore: Arc::default(), wrong: None, is_script: false, _held: None }
+        Self {
+            origin,
+            ignore: Arc::default(),
+            ignore_errors: None,
+            is_dockerfile_only: false,
+            _storage: None,
+        }
     }
 
-    pub(in crate::build) fn of(folder: Folder, held: Option<Arc<dyn Any + Send + Sync>>) -> Self {
-        let origin =
-            Origin { tree: Tree::of_context(folder), keeps_owners: false, replaces: false };
-        Self { origin, ignore: Arc::default(), wrong: None, is_script: false, _held: held }
+    pub(in crate::build) fn new(dir: SafeDir, storage: Option<Arc<dyn Any + Send + Sync>>) -> Self {
+        let origin = Origin { tree: Tree::from_context(dir), keeps_owners: false, replaces: false };
+        Self {
+            origin,
+            ignore: Arc::default(),
+            ignore_errors: None,
+            is_dockerfile_only: false,
+            _storage: storage,
+        }
     }
 
     /// Loads the ignore rules from `text`, `<dockerfile>.dockerignore` or `.dockerignore`, in that
     /// order.
-    pub(in crate::build) fn ignoring(
+    pub(in crate::build) fn with_ignore_rules(
         mut self,
         text: Option<&str>,
         dockerfile: &str,
     ) -> Result<Self, BuildError> {
-        let own = format!("{dockerfile}{IGNORE}");
-        let given = text.map(|text| (IGNORE, text.to_owned()));
-        let found = [own.as_str(), IGNORE].into_iter().map(|name| {
-            let text = self.origin.tree.text(Path::new(name));
+        let specific = format!("{dockerfile}{IGNORE_FILE}");
+        let supplied = text.map(|text| (IGNORE_FILE, text.to_owned()));
+        let found = [specific.as_str(), IGNORE_FILE].into_iter().map(|name| {
+            let text = self.origin.tree.read_to_string(Path::new(name));
             let text = text.map_err(|error| BuildError::Context(format!("{name}: {error}")))?;
             Ok::<_, BuildError>(text.map(|text| (name, text)))
         });
-        let found = match given {
-            Some(given) => Some(given),
+        let found = match supplied {
+            Some(supplied) => Some(supplied),
             None => found.collect::<Result<Vec<_>, _>>()?.into_iter().flatten().next(),
         };
         if let Some((name, text)) = found {
             match Ignore::parse(name, &text) {
                 Ok(ignore) => self.ignore = Arc::new(ignore),
-                Err(errors) => self.wrong = Some(errors),
+                Err(errors) => self.ignore_errors = Some(errors),
             }
         }
         Ok(self)
@@ -118,46 +129,52 @@ pub(in crate::build) async fn open(
     name: &str,
     context: Context,
     spec: &BuildSpec,
-    reach: &Reach,
-    report: &Report,
-) -> Result<Opened, BuildError> {
+    reach: &SsrfGuard,
+    report: &Reporter,
+) -> Result<OpenContext, BuildError> {
     match context {
-        Context::Held { path, device, inode, name, written } => {
-            hold(&path, (device, inode), &name, &written)
+        Context::Local { path, device, inode, name, written } => {
+            open_local(&path, (device, inode), &name, &written)
         }
-        Context::Listed(folder) => {
-            let copied = context_sync::open(store, name, folder, &spec.secrets, report).await;
-            copied.map_err(|error| BuildError::Context(format!("cannot sync the build context: {error}")))
+        Context::Remote(dir) => {
+            let copied = context_sync::open(store, name, dir, &spec.secrets, report).await;
+            copied.map_err(|error| {
+                BuildError::Context(format!("cannot sync the build context: {error}"))
+            })
         }
         Context::Archive(reader) => {
             let unpacked = unpack(store, reader).await;
-            unpacked.map_err(|error| BuildError::Context(format!("cannot extract the build context archive: {error}")))
+            unpacked.map_err(|error| {
+                BuildError::Context(format!("cannot extract the build context archive: {error}"))
+            })
         }
         Context::Url(url) => {
             let fetched = fetch::context(store, &url, builtin_args::keeps_git(spec), reach).await;
-            fetched.map_err(|error| BuildError::Context(format!("cannot fetch build context {url}: {error}")))
+            fetched.map_err(|error| {
+                BuildError::Context(format!("cannot fetch build context {url}: {error}"))
+            })
         }
         Context::Image(name) => Err(BuildError::Context(format!("{name} is an image"))),
     }
 }
 
-fn hold(
+fn open_local(
     path: &Path,
     identity: (u64, u64),
     name: &str,
-    written: &Written,
-) -> Result<Opened, BuildError> {
-    let not_held = |_| BuildError::NotHeld(name.to_owned());
-    let folder = Folder::at(path).map_err(not_held)?;
+    written: &WritableDirs,
+) -> Result<OpenContext, BuildError> {
+    let not_local = |_| BuildError::ContextNotLocal(name.to_owned());
+    let dir = SafeDir::from_path(path).map_err(not_local)?;
     // The PID may have been reused, or the client may have closed the descriptor.
-    let found = folder.stat().map_err(not_held)?;
+    let found = dir.stat().map_err(not_local)?;
     if (found.st_dev, found.st_ino) != identity {
-        return Err(BuildError::NotHeld(name.to_owned()));
+        return Err(BuildError::ContextNotLocal(name.to_owned()));
     }
-    let real = std::fs::read_link(format!("/proc/self/fd/{}", folder.as_fd().as_raw_fd()));
-    let written = written.within(&real.map_err(not_held)?);
-    let mut opened = Opened::of(folder, None);
-    opened.origin.tree = opened.origin.tree.with_written(written);
+    let real = std::fs::read_link(format!("/proc/self/fd/{}", dir.as_fd().as_raw_fd()));
+    let written = written.within(&real.map_err(not_local)?);
+    let mut opened = OpenContext::new(dir, None);
+    opened.origin.tree = opened.origin.tree.with_writable_dirs(written);
     Ok(opened)
 }
 
@@ -165,7 +182,7 @@ fn hold(
 pub(in crate::build) async fn unpack(
     store: &Arc<Inner>,
     reader: impl AsyncRead + Unpin + Send,
-) -> io::Result<Opened> {
+) -> io::Result<OpenContext> {
     receive(store, reader, extract).await
 }
 
@@ -173,12 +190,12 @@ pub(in crate::build) async fn unpack(
 pub(in crate::build) async fn receive<T: Send + 'static>(
     store: &Arc<Inner>,
     reader: impl AsyncRead + Unpin + Send,
-    work: impl FnOnce(&Inner, Incoming, &Stop) -> io::Result<T> + Send + 'static,
+    work: impl FnOnce(&Inner, ChannelReader, &CancelToken) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    let stop = Stop::default();
-    let _waiting = stop.when_dropped();
-    let (feed, source) = mpsc::channel(PIECES);
-    let working = store.spawn(move |store| work(store, Incoming::new(source), &stop));
+    let stop = CancelToken::default();
+    let _waiting = stop.drop_guard();
+    let (feed, source) = mpsc::channel(CHANNEL_CAPACITY);
+    let working = store.spawn(move |store| work(store, ChannelReader::new(source), &stop));
     let read = send(reader, &feed).await;
     drop(feed);
     let done = working.await.unwrap_or_else(|error| Err(io::Error::other(error)));
@@ -191,8 +208,8 @@ pub(in crate::build) async fn receive<T: Send + 'static>(
 pub(in crate::build) fn extract(
     store: &Inner,
     packed: impl Read,
-    stop: &Stop,
-) -> io::Result<Opened> {
+    stop: &CancelToken,
+) -> io::Result<OpenContext> {
     let staging = store.content.staging().map_err(io::Error::other)?;
     let root = staging.path().join("files");
     std::fs::create_dir(&root)?;
@@ -205,13 +222,13 @@ pub(in crate::build) fn extract_to(
     store: &Inner,
     plain: impl Read,
     root: &Path,
-    stop: &Stop,
+    stop: &CancelToken,
 ) -> io::Result<()> {
     // Keep the read cancellable: a tiny archive can take hours to decompress.
-    let plain = stop.around(plain);
-    let mut archive = Archive::new(BufReader::with_capacity(PIECE, plain));
+    let plain = stop.wrap(plain);
+    let mut archive = Archive::new(BufReader::with_capacity(BUFFER_SIZE, plain));
     let extracted = extract_files(&mut archive, root).map(drop).map_err(LayerError::from);
-    extracted.map_err(|error| match error.local().is_some_and(is_full) {
+    extracted.map_err(|error| match error.local_io_error().is_some_and(is_full) {
         true => {
             let path = store.content.layout().root().to_owned();
             io::Error::other(ImageError::DiskFull { path })
@@ -221,6 +238,6 @@ pub(in crate::build) fn extract_to(
 }
 
 /// Creates a context from a staging directory, which is removed when the context is dropped.
-pub(in crate::build) fn staged(staging: Staging, folder: &Path) -> io::Result<Opened> {
-    Ok(Opened::of(Folder::at(folder)?, Some(Arc::new(staging))))
+pub(in crate::build) fn staged(staging: Staging, dir: &Path) -> io::Result<OpenContext> {
+    Ok(OpenContext::new(SafeDir::from_path(dir)?, Some(Arc::new(staging))))
 }

@@ -14,25 +14,25 @@ use reqwest::{Response, Url};
 use tokio::io::AsyncRead;
 use tokio_util::io::StreamReader;
 
-use super::context::{Opened, extract, receive, staged};
+use super::context::{OpenContext, extract, receive, staged};
 use super::git::{Repository, clone};
-use crate::build::copy::instruction::archive;
+use crate::build::copy::instruction::open_if_archive;
 use crate::error::{ImageError, is_full};
-use crate::layer::Room;
+use crate::layer::FreeSpaceGuard;
 use crate::oci::digest::{Digest, Hasher};
-use crate::registry::{Reach, url_fetch};
+use crate::registry::{SsrfGuard, url_fetch};
 use crate::store::Inner;
-use crate::task::cancel::Stop;
+use crate::task::cancel::CancelToken;
 
 /// File mode of downloaded files, as in Docker.
-const DOWNLOADED: u32 = 0o600;
-const PIECE: usize = 256 << 10;
+const DOWNLOAD_MODE: u32 = 0o600;
+const BUFFER_SIZE: usize = 256 << 10;
 const UNNAMED: &str = "__unnamed__";
 /// File name given to a downloaded context that is not an archive.
 const DOCKERFILE: &str = "Dockerfile";
 
 /// Returns whether an ADD source is a URL or a Git repository.
-pub(in crate::build) fn is_address(text: &str) -> bool {
+pub(in crate::build) fn is_remote(text: &str) -> bool {
     text.starts_with("http://") || text.starts_with("https://") || Repository::parse(text).is_some()
 }
 
@@ -41,25 +41,30 @@ pub(in crate::build) async fn context(
     store: &Arc<Inner>,
     url: &str,
     keeps_git: bool,
-    reach: &Reach,
-) -> io::Result<Opened> {
-    if let Some(repository) = Repository::of_context(url) {
+    reach: &SsrfGuard,
+) -> io::Result<OpenContext> {
+    if let Some(repository) = Repository::parse_context(url) {
         return clone(store, &repository, keeps_git, reach).await;
     }
     let (found, name) = download(store, url, Some(DOCKERFILE), None, reach).await?;
-    let stop = Stop::default();
-    let _waiting = stop.when_dropped();
+    let stop = CancelToken::default();
+    let _waiting = stop.drop_guard();
     let own = stop.clone();
     let opened = store.spawn(move |store| as_context(store, &own, found, Path::new(&name))).await;
     opened.map_err(io::Error::other)?
 }
 
 /// Extracts a downloaded file if it is an archive, and otherwise treats it as a Dockerfile.
-fn as_context(store: &Inner, stop: &Stop, mut found: Opened, name: &Path) -> io::Result<Opened> {
-    match archive(&found.origin.tree, 0, name).map_err(io::Error::other)? {
+fn as_context(
+    store: &Inner,
+    stop: &CancelToken,
+    mut found: OpenContext,
+    name: &Path,
+) -> io::Result<OpenContext> {
+    match open_if_archive(&found.origin.tree, 0, name).map_err(io::Error::other)? {
         Some(file) => extract(store, file, stop),
         None => {
-            found.is_script = true;
+            found.is_dockerfile_only = true;
             Ok(found)
         }
     }
@@ -86,8 +91,8 @@ pub(in crate::build) async fn download(
     url: &str,
     name: Option<&str>,
     checksum: Option<&Digest>,
-    reach: &Reach,
-) -> io::Result<(Opened, String)> {
+    reach: &SsrfGuard,
+) -> io::Result<(OpenContext, String)> {
     let response = url_fetch::get(url, reach).await.map_err(io::Error::other)?;
     let name = name.map_or_else(|| name_of(url), str::to_owned);
     let modified = response.headers().get("last-modified").and_then(|time| time.to_str().ok());
@@ -96,11 +101,11 @@ pub(in crate::build) async fn download(
     });
     let modified = modified.unwrap_or(UNIX_EPOCH + Duration::from_secs(1));
     let (own, checksum) = (name.clone(), checksum.cloned());
-    let kept = receive(store, body(response), move |store, source, _| {
+    let stored = receive(store, body(response), move |store, source, _| {
         let staging = store.content.staging().map_err(io::Error::other)?;
-        let folder = staging.path().join("files");
-        fs::create_dir(&folder)?;
-        let file = File::create_new(folder.join(own))?;
+        let dir = staging.path().join("files");
+        fs::create_dir(&dir)?;
+        let file = File::create_new(dir.join(own))?;
         let got =
             copy(source, &file, checksum.as_ref()).map_err(|error| match is_full(&error) {
                 true => io::Error::other(ImageError::io(
@@ -110,30 +115,30 @@ pub(in crate::build) async fn download(
                 )),
                 false => error,
             })?;
-        if let Some(want) = checksum.filter(|want| *want != got) {
+        if let Some(expected) = checksum.filter(|expected| *expected != got) {
             return Err(io::Error::other(format!(
-                "--checksum mismatch: expected {want}, got {got}"
+                "--checksum mismatch: expected {expected}, got {got}"
             )));
         }
-        file.set_permissions(fs::Permissions::from_mode(DOWNLOADED))?;
+        file.set_permissions(fs::Permissions::from_mode(DOWNLOAD_MODE))?;
         file.set_modified(modified)?;
-        staged(staging, &folder)
+        staged(staging, &dir)
     });
-    Ok((kept.await?, name))
+    Ok((stored.await?, name))
 }
 
-/// Copies `source` to `file` and returns its digest, using the algorithm of `like`.
-fn copy(mut source: impl Read, mut file: &File, like: Option<&Digest>) -> io::Result<Digest> {
-    let (mut hasher, mut room) = (Hasher::for_digest(like), Room::new());
-    let mut piece = vec![0; PIECE];
+/// Copies `source` to `file` and returns its digest, using the algorithm of `reference`.
+fn copy(mut source: impl Read, mut file: &File, reference: Option<&Digest>) -> io::Result<Digest> {
+    let (mut hasher, mut space) = (Hasher::for_digest(reference), FreeSpaceGuard::new());
+    let mut buffer = vec![0; BUFFER_SIZE];
     loop {
-        let length = source.read(&mut piece)?;
+        let length = source.read(&mut buffer)?;
         if length == 0 {
             return Ok(hasher.finish());
         }
-        hasher.update(&piece[..length]);
-        room.take(file, length as u64)?;
-        file.write_all(&piece[..length])?;
+        hasher.update(&buffer[..length]);
+        space.charge(file, length as u64)?;
+        file.write_all(&buffer[..length])?;
     }
 }
 
@@ -168,8 +173,8 @@ mod tests {
                 let _ = stream.read(&mut [0; 4096]).await;
                 let length = text.len();
                 let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n");
-                let answer = format!("{head}Connection: close\r\n\r\n{text}");
-                let _ = stream.write_all(answer.as_bytes()).await;
+                let response = format!("{head}Connection: close\r\n\r\n{text}");
+                let _ = stream.write_all(response.as_bytes()).await;
             }
         });
         address
@@ -179,13 +184,13 @@ mod tests {
     async fn download_verifies_checksum_and_cleans_up() {
         let dir = tempfile::tempdir().unwrap();
         let store = ImageStore::open(dir.path(), RegistryConfig::default()).await.unwrap();
-        let (url, reach) = (serve("text").await, Reach::new("127.0.0.1", Arc::new(|_| false)));
+        let (url, reach) = (serve("text").await, SsrfGuard::new("127.0.0.1", Arc::new(|_| false)));
         let get = async |content: &str| {
             let checksum = Digest::of(content.as_bytes());
             download(&store.inner, &url, None, Some(&checksum), &reach).await
         };
         let (opened, name) = get("text").await.unwrap();
-        let text = opened.origin.tree.text(Path::new("file")).unwrap();
+        let text = opened.origin.tree.read_to_string(Path::new("file")).unwrap();
         assert_eq!((&*name, text.as_deref()), ("file", Some("text")));
         let wrong = get("other").await.err().unwrap();
         assert!(wrong.to_string().contains("--checksum"), "{wrong}");

@@ -2,7 +2,7 @@
 //!
 //! Repositories are untrusted, and their contents influence what Git does. Git therefore runs as an
 //! unprivileged user in an empty directory, without hooks or host configuration, and connects
-//! through a [`Gate`].
+//! through a [`GitProxy`].
 
 use std::fs;
 use std::io::{self, Read};
@@ -15,26 +15,26 @@ use percent_encoding::percent_decode_str;
 use reqwest::Url;
 use rustix::fs::ResolveFlags;
 use shoal_files::truncate::excerpt;
-use shoal_files::{Folder, remove_tree};
+use shoal_files::{SafeDir, remove_tree};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::Command;
 
-use super::context::Opened;
-use super::git_proxy::Gate;
-use super::git_workdir::Workshop;
+use super::context::OpenContext;
+use super::git_proxy::GitProxy;
+use super::git_workdir::GitWorkdir;
 use crate::build::solve::builtin_args::is_true;
-use crate::layer::has_room;
-use crate::registry::Reach;
+use crate::layer::has_free_space;
+use crate::registry::SsrfGuard;
 use crate::store::Inner;
 
 /// Maximum bytes of Git's stderr to keep. The server can produce unlimited output.
-const MOST_SAID: u64 = 64 << 10;
+const MAX_STDERR_BYTES: u64 = 64 << 10;
 /// Shell wrapper that limits each Git process to 2 GiB. In a "Git bomb", a few nested trees expand
 /// to millions of files.
-const GIT: &str = r#"ulimit -d 2097152 2>/dev/null
+const GIT_WRAPPER: &str = r#"ulimit -d 2097152 2>/dev/null
 command -v git >/dev/null && exec git "$@"
 echo "git not found on this host; install it" >&2; exit 1"#;
-const LOOK_AT_DISK: Duration = Duration::from_millis(100);
+const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// An invalid query string in a Git URL.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -56,15 +56,15 @@ pub(in crate::build) struct Repository {
     /// The branch, tag or commit. Empty for the default branch.
     pub(in crate::build) reference: String,
     /// The subdirectory to use. Empty for the repository root.
-    folder: String,
+    dir: String,
     /// The expected commit hash or a prefix of it. Empty to accept any commit.
     pub(in crate::build) commit: String,
     /// Whether to keep the `.git` directory.
     keeps_git: bool,
     /// Whether to fetch submodules.
-    has_parts: bool,
+    submodules: bool,
     /// An error in the URL's query string, reported when cloning.
-    wrong: Option<QueryError>,
+    query_error: Option<QueryError>,
 }
 
 impl Repository {
@@ -77,37 +77,37 @@ impl Repository {
             true => remote.trim_end_matches('/').ends_with(".git"),
             false => ["git://", "ssh://", "git@"].iter().any(|scheme| remote.starts_with(scheme)),
         };
-        if is_git { Self::at(text) } else { None }
+        if is_git { Self::parse_url(text) } else { None }
     }
 
     /// Parses a build context URL, also accepting the `github.com/…` shorthand.
-    pub(in crate::build) fn of_context(text: &str) -> Option<Self> {
+    pub(in crate::build) fn parse_context(text: &str) -> Option<Self> {
         match text.starts_with("github.com/") {
-            true => Self::at(&format!("https://{text}")),
+            true => Self::parse_url(&format!("https://{text}")),
             false => Self::parse(text),
         }
     }
 
     /// Parses the options in the URL's fragment and query (docs.docker.com, "Build context", "URL
     /// queries").
-    fn at(text: &str) -> Option<Self> {
+    fn parse_url(text: &str) -> Option<Self> {
         let (address, fragment) = text.split_once('#').unwrap_or((text, ""));
         let (remote, query) = address.split_once('?').unwrap_or((address, ""));
-        let (reference, folder) = fragment.split_once(':').unwrap_or((fragment, ""));
+        let (reference, dir) = fragment.split_once(':').unwrap_or((fragment, ""));
         let mut own = Self {
             remote: remote.to_owned(),
             reference: reference.to_owned(),
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
             commit: String::new(),
             keeps_git: false,
-            has_parts: true,
-            wrong: None,
+            submodules: true,
+            query_error: None,
         };
         for part in query.split('&').filter(|part| !part.is_empty()) {
             let (name, value) = part.split_once('=').unwrap_or((part, "true"));
             let value = percent_decode_str(value).decode_utf8_lossy().into_owned();
-            if let Err(wrong) = own.ask(name, value) {
-                own.wrong = Some(wrong);
+            if let Err(query_error) = own.set_query_param(name, value) {
+                own.query_error = Some(query_error);
             }
         }
         if own.reference.is_empty() {
@@ -118,19 +118,19 @@ impl Repository {
     }
 
     /// Applies a query parameter. Fails if it is unknown or conflicts with an earlier value.
-    fn ask(&mut self, name: &str, value: String) -> Result<(), QueryError> {
+    fn set_query_param(&mut self, name: &str, value: String) -> Result<(), QueryError> {
         let (field, value) = match name {
             "ref" => (&mut self.reference, value),
             "branch" => (&mut self.reference, format!("refs/heads/{value}")),
             "tag" => (&mut self.reference, format!("refs/tags/{value}")),
-            "subdir" => (&mut self.folder, value),
+            "subdir" => (&mut self.dir, value),
             "commit" | "checksum" => (&mut self.commit, value),
             "keep-git-dir" => {
                 self.keeps_git = is_true(&value);
                 return Ok(());
             }
             "submodules" => {
-                self.has_parts = is_true(&value);
+                self.submodules = is_true(&value);
                 return Ok(());
             }
             _ => return Err(QueryError::UnknownParameter(name.to_owned())),
@@ -144,10 +144,10 @@ impl Repository {
 
     /// Returns the URL to fetch and any credentials removed from it.
     ///
-    /// HTTP goes through a [`Gate`]. Other protocols connect directly, so their host is checked
+    /// HTTP goes through a [`GitProxy`]. Other protocols connect directly, so their host is checked
     /// here. For `git://`, the host is replaced with its IP address to prevent DNS rebinding. SSH
     /// keeps the name for host key verification.
-    async fn remote(&self, reach: &Reach) -> io::Result<(String, Option<Login>)> {
+    async fn remote(&self, reach: &SsrfGuard) -> io::Result<(String, Option<GitCredentials>)> {
         if self.remote.starts_with("http") {
             let mut url = Url::parse(&self.remote).map_err(io::Error::other)?;
             // The host becomes part of a config key, where a `=` would allow config injection.
@@ -158,13 +158,16 @@ impl Repository {
                      allowed",
                 ));
             }
-            let login = Login::take(&mut url);
-            return Ok((if login.is_some() { url.into() } else { self.remote.clone() }, login));
+            let credentials = GitCredentials::take(&mut url);
+            return Ok((
+                if credentials.is_some() { url.into() } else { self.remote.clone() },
+                credentials,
+            ));
         }
-        Ok((self.elsewhere(reach).await?, None))
+        Ok((self.checked_direct_remote(reach).await?, None))
     }
 
-    async fn elsewhere(&self, reach: &Reach) -> io::Result<String> {
+    async fn checked_direct_remote(&self, reach: &SsrfGuard) -> io::Result<String> {
         // Git percent-decodes the URL before extracting the host.
         if self.remote.contains('%') {
             return Err(io::Error::other("a git:// or SSH URL must not contain %"));
@@ -179,7 +182,7 @@ impl Repository {
         if self.remote.matches('[').count() > own {
             return Err(io::Error::other("a Git URL may contain [ only at the start of the host"));
         }
-        let found = reach.find(url.host_str().unwrap_or_default()).await?;
+        let found = reach.lookup(url.host_str().unwrap_or_default()).await?;
         match found.first() {
             Some(address) if self.remote.starts_with("git://") => {
                 let set = url.set_ip_host(address.ip());
@@ -193,14 +196,14 @@ impl Repository {
 
 /// Credentials taken from a URL. They are passed to Git in environment variables because local
 /// users can read command lines.
-struct Login {
+struct GitCredentials {
     /// The server's origin, without credentials.
     server: String,
     user: String,
     password: String,
 }
 
-impl Login {
+impl GitCredentials {
     /// A credential helper that reads the environment variables (gitcredentials(7)).
     const HELPER: &str = "!f() { test \"$1\" = get && printf 'username=%s\\npassword=%s\\n' \"$LOGIN_USER\" \
                           \"$LOGIN_PASSWORD\"; }; f";
@@ -219,15 +222,15 @@ impl Login {
 
 /// The sandbox in which Git commands run.
 struct Git {
-    workshop: Workshop,
-    gate: Gate,
-    login: Option<Login>,
+    workdir: GitWorkdir,
+    proxy: GitProxy,
+    credentials: Option<GitCredentials>,
 }
 
 impl Git {
     async fn run(&self, args: &[&str]) -> io::Result<()> {
         let mut command = Command::new("/bin/sh");
-        command.args(["-c", GIT, "git"]);
+        command.args(["-c", GIT_WRAPPER, "git"]);
         command.args(["-c", "core.hooksPath=/dev/null", "-c", "core.fsmonitor=false"]);
         command.args(["-c", "protocol.allow=never"]);
         // Only the main remote has been checked, so submodules must use HTTP and go through the
@@ -239,13 +242,13 @@ impl Git {
         for protocol in protocols {
             command.arg("-c").arg(format!("protocol.{protocol}.allow=always"));
         }
-        if let Some(Login { server, .. }) = &self.login {
-            command.arg("-c").arg(format!("credential.{server}.helper={}", Login::HELPER));
+        if let Some(GitCredentials { server, .. }) = &self.credentials {
+            command.arg("-c").arg(format!("credential.{server}.helper={}", GitCredentials::HELPER));
         }
         command.args(args).env_clear();
         command.envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
-        command.env("ALL_PROXY", self.gate.url());
-        if let Some(Login { user, password, .. }) = &self.login {
+        command.env("ALL_PROXY", self.proxy.url());
+        if let Some(GitCredentials { user, password, .. }) = &self.credentials {
             command.env("LOGIN_USER", user).env("LOGIN_PASSWORD", password);
         }
         // HOME must not be the checkout: Git before 2.32 ignores GIT_CONFIG_GLOBAL and would load
@@ -254,46 +257,46 @@ impl Git {
         command.env("GIT_CONFIG_NOSYSTEM", "1").env("GIT_CONFIG_GLOBAL", "/dev/null");
         command.env("GIT_SSH_COMMAND", "ssh -o BatchMode=yes -o StrictHostKeyChecking=yes");
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
-        let mut git = self.workshop.spawn(command.kill_on_drop(true))?;
+        let mut git = self.workdir.spawn(command.kill_on_drop(true))?;
         // Make Git the first OOM victim instead of inheriting the agent's protection. It may
         // already have exited.
         let _ = git.id().map(|pid| fs::write(format!("/proc/{pid}/oom_score_adj"), "1000"));
-        let ended = async {
-            let said = match git.stderr.take() {
-                Some(stderr) => beginning(stderr).await?,
+        let exited = async {
+            let output = match git.stderr.take() {
+                Some(stderr) => read_truncated(stderr).await?,
                 None => Vec::new(),
             };
-            io::Result::Ok((git.wait().await?, said))
+            io::Result::Ok((git.wait().await?, output))
         };
-        let (status, said) = tokio::select! {
-            ended = ended => ended?,
-            full = until_full(self.workshop.path()) => return Err(full),
+        let (status, output) = tokio::select! {
+            exited = exited => exited?,
+            full = until_full(self.workdir.path()) => return Err(full),
         };
         match status.success() {
             true => Ok(()),
-            false => Err(io::Error::other(match self.gate.refused() {
-                Some(why) => excerpt(&why),
-                None => excerpt(String::from_utf8_lossy(&said).trim()),
+            false => Err(io::Error::other(match self.proxy.last_error() {
+                Some(reason) => excerpt(&reason),
+                None => excerpt(String::from_utf8_lossy(&output).trim()),
             })),
         }
     }
 
     /// Runs a fetch with `--depth 1`, falling back to a full fetch for dumb HTTP servers.
-    async fn run_shallow(&self, args: &[&str], further: &[&str]) -> io::Result<()> {
-        match self.run(&[args, &["--depth", "1"], further].concat()).await {
+    async fn run_shallow(&self, args: &[&str], trailing: &[&str]) -> io::Result<()> {
+        match self.run(&[args, &["--depth", "1"], trailing].concat()).await {
             Err(error) if error.to_string().contains("does not support shallow") => {
-                self.run(&[args, further].concat()).await
+                self.run(&[args, trailing].concat()).await
             }
             ran => ran,
         }
     }
 }
 
-/// Waits until free space on the filesystem of `folder` drops below the reserve.
-async fn until_full(folder: &Path) -> io::Error {
+/// Waits until free space on the filesystem of `dir` drops below the reserve.
+async fn until_full(dir: &Path) -> io::Error {
     loop {
-        tokio::time::sleep(LOOK_AT_DISK).await;
-        if rustix::fs::statvfs(folder).is_ok_and(|disk| !has_room(&disk)) {
+        tokio::time::sleep(DISK_CHECK_INTERVAL).await;
+        if rustix::fs::statvfs(dir).is_ok_and(|disk| !has_free_space(&disk)) {
             return io::Error::other(
                 "no space left for the Git repository on the image store's disk",
             );
@@ -303,20 +306,20 @@ async fn until_full(folder: &Path) -> io::Error {
 
 /// Returns the start of a process's output and discards the rest so that the process does not
 /// block.
-async fn beginning(mut words: impl AsyncRead + Unpin) -> io::Result<Vec<u8>> {
-    let mut said = Vec::new();
-    (&mut words).take(MOST_SAID).read_to_end(&mut said).await?;
-    tokio::io::copy(&mut words, &mut tokio::io::sink()).await?;
-    Ok(said)
+async fn read_truncated(mut reader: impl AsyncRead + Unpin) -> io::Result<Vec<u8>> {
+    let mut output = Vec::new();
+    (&mut reader).take(MAX_STDERR_BYTES).read_to_end(&mut output).await?;
+    tokio::io::copy(&mut reader, &mut tokio::io::sink()).await?;
+    Ok(output)
 }
 
 /// Reads the checked-out commit without following symlinks, because the unprivileged Git user could
 /// point HEAD at a root-only file.
-fn head(workshop: &Path) -> io::Result<String> {
-    const LONGEST: u64 = 128;
+fn head(workdir: &Path) -> io::Result<String> {
+    const MAX_HEAD_BYTES: u64 = 128;
     let plain = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
-    let file = Folder::at(workshop)?.regular_of_host(Path::new(".git/HEAD"), plain)?;
-    io::read_to_string(file.ok_or(io::ErrorKind::InvalidData)?.take(LONGEST))
+    let file = SafeDir::from_path(workdir)?.resolve_file_checked(Path::new(".git/HEAD"), plain)?;
+    io::read_to_string(file.ok_or(io::ErrorKind::InvalidData)?.take(MAX_HEAD_BYTES))
 }
 
 /// Clones a repository as a build context. The `.git` directory is kept only on request.
@@ -324,64 +327,64 @@ pub(in crate::build) async fn clone(
     store: &Inner,
     repository: &Repository,
     keep_git: bool,
-    reach: &Reach,
-) -> io::Result<Opened> {
-    if let Some(wrong) = &repository.wrong {
-        return Err(io::Error::other(wrong.clone()));
+    reach: &SsrfGuard,
+) -> io::Result<OpenContext> {
+    if let Some(query_error) = &repository.query_error {
+        return Err(io::Error::other(query_error.clone()));
     }
-    let (remote, login) = repository.remote(reach).await?;
-    let workshop = Workshop::new(&store.content.workshops())?;
-    let git = Git { workshop, gate: Gate::open(reach.clone()).await?, login };
-    let Repository { reference, folder, commit, .. } = repository;
-    let wanted = if reference.is_empty() { "HEAD" } else { reference };
+    let (remote, credentials) = repository.remote(reach).await?;
+    let workdir = GitWorkdir::new(&store.content.git_workdirs())?;
+    let git = Git { workdir, proxy: GitProxy::open(reach.clone()).await?, credentials };
+    let Repository { reference, dir, commit, .. } = repository;
+    let revision = if reference.is_empty() { "HEAD" } else { reference };
     git.run(&["init", "-q", "."]).await?;
-    let fetched = git.run_shallow(&["fetch", "-q"], &["--", &remote, wanted]).await;
+    let fetched = git.run_shallow(&["fetch", "-q"], &["--", &remote, revision]).await;
     match fetched {
         Ok(()) => git.run(&["checkout", "-q", "FETCH_HEAD"]).await?,
         // Some servers do not allow fetching a commit by hash.
-        Err(_) if wanted.len() >= 7 && wanted.bytes().all(|byte| byte.is_ascii_hexdigit()) => {
+        Err(_) if revision.len() >= 7 && revision.bytes().all(|byte| byte.is_ascii_hexdigit()) => {
             let all = "+refs/*:refs/remotes/origin/*";
             git.run(&["fetch", "-q", "--", &remote, all]).await?;
-            git.run(&["checkout", "-q", wanted, "--"]).await?
+            git.run(&["checkout", "-q", revision, "--"]).await?
         }
         Err(error) => return Err(error),
     };
     if !commit.is_empty() {
-        let own = head(git.workshop.path())?;
+        let own = head(git.workdir.path())?;
         if !own.starts_with(&commit.to_ascii_lowercase()) {
             let own = excerpt(own.trim());
             return Err(io::Error::other(format!("commit mismatch: expected {commit}, got {own}")));
         }
     }
-    if repository.has_parts && git.workshop.path().join(".gitmodules").exists() {
+    if repository.submodules && git.workdir.path().join(".gitmodules").exists() {
         // Submodule URLs may be relative to the origin.
         git.run(&["config", "remote.origin.url", &remote]).await?;
         git.run_shallow(&["submodule", "-q", "update", "--checkout", "--init", "--recursive"], &[])
             .await?;
     }
-    let Git { workshop, .. } = git;
+    let Git { workdir, .. } = git;
     if !keep_git && !repository.keeps_git {
-        remove_tree(&workshop.path().join(".git"))?;
+        remove_tree(&workdir.path().join(".git"))?;
     }
-    let top = Folder::at(workshop.path())?;
-    let folder = match folder.trim_matches('/') {
+    let top = SafeDir::from_path(workdir.path())?;
+    let dir = match dir.trim_matches('/') {
         "" => top,
         // Do not follow symlinks, which could escape the checkout.
-        folder => top.plain(Path::new(folder))?,
+        dir => top.open_dir_nofollow(Path::new(dir))?,
     };
-    Ok(Opened::of(folder, Some(Arc::new(workshop))))
+    Ok(OpenContext::new(dir, Some(Arc::new(workdir))))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::build::source::fetch::is_address;
+    use crate::build::source::fetch::is_remote;
 
     #[tokio::test]
     async fn host_name_cannot_inject_git_config() {
         let repository = Repository::parse("http://u:p@a.helper=!sh;.example/a.git").unwrap();
         let error =
-            repository.remote(&Reach::of_strangers(Arc::new(|_| false))).await.err().unwrap();
+            repository.remote(&SsrfGuard::for_untrusted(Arc::new(|_| false))).await.err().unwrap();
         assert!(error.to_string().contains("letters, digits"), "{error}");
     }
 
@@ -400,45 +403,45 @@ mod tests {
     #[test]
     fn parses_git_urls_and_rejects_others() {
         let read = |text: &str| {
-            let Repository { remote, reference, folder, .. } = Repository::parse(text)?;
-            Some((remote, reference, folder))
+            let Repository { remote, reference, dir, .. } = Repository::parse(text)?;
+            Some((remote, reference, dir))
         };
-        let of = |remote: &str, reference: &str, folder: &str| {
-            Some((remote.to_owned(), reference.to_owned(), folder.to_owned()))
+        let of = |remote: &str, reference: &str, dir: &str| {
+            Some((remote.to_owned(), reference.to_owned(), dir.to_owned()))
         };
         let app = "https://git.lan/app.git";
         assert_eq!(read(app), of(app, "", ""));
         assert_eq!(read("https://git.lan/app.git#v1:src/web"), of(app, "v1", "src/web"));
         assert_eq!(read("git@git.lan:team/app#:src"), of("git@git.lan:team/app", "", "src"));
-        let asked = read("https://git.lan/app.git?tag=v1&subdir=src%2Fweb");
-        assert_eq!(asked, of(app, "refs/tags/v1", "src/web"));
+        let with_query = read("https://git.lan/app.git?tag=v1&subdir=src%2Fweb");
+        assert_eq!(with_query, of(app, "refs/tags/v1", "src/web"));
         assert_eq!(read("https://git.lan/app.git?commit=0123abc"), of(app, "0123abc", ""));
-        for (asked, is_wrong) in
+        for (with_query, is_wrong) in
             [("?to=x", true), ("?tag=a#b", true), ("?tag=a#refs/tags/a", false), ("?ref=a", false)]
         {
-            let repository = Repository::parse(&format!("{app}{asked}")).unwrap();
-            assert_eq!(repository.wrong.is_some(), is_wrong, "{asked}");
+            let repository = Repository::parse(&format!("{app}{with_query}")).unwrap();
+            assert_eq!(repository.query_error.is_some(), is_wrong, "{with_query}");
         }
-        let context = Repository::of_context("github.com/team/app#v1").unwrap();
+        let context = Repository::parse_context("github.com/team/app#v1").unwrap();
         assert_eq!((&*context.remote, &*context.reference), ("https://github.com/team/app", "v1"));
         assert_eq!(read("github.com/team/app"), None);
         assert_eq!(read("https://git.lan/app.tar.gz"), None);
         assert_eq!(read("https://git.lan/app.git#--upload-pack=x"), None);
         assert_eq!(read("app.git"), None);
-        assert!(is_address("http://git.lan/file") && !is_address("http"));
+        assert!(is_remote("http://git.lan/file") && !is_remote("http"));
     }
 
     #[tokio::test]
     async fn long_stderr_is_drained_and_truncated() {
-        let mut words = tokio::io::repeat(b'x').take(3 * MOST_SAID);
-        assert_eq!(beginning(&mut words).await.unwrap().len() as u64, MOST_SAID);
-        assert_eq!(words.limit(), 0);
+        let mut reader = tokio::io::repeat(b'x').take(3 * MAX_STDERR_BYTES);
+        assert_eq!(read_truncated(&mut reader).await.unwrap().len() as u64, MAX_STDERR_BYTES);
+        assert_eq!(reader.limit(), 0);
     }
 
     #[tokio::test]
     async fn rejects_remotes_on_local_host() {
-        let reach = Reach::of_strangers(Arc::new(|_| false));
-        for near in [
+        let reach = SsrfGuard::for_untrusted(Arc::new(|_| false));
+        for local in [
             "git://127.0.0.1/app",
             "git://localhost:9418/app",
             "git://[::1]/app",
@@ -449,26 +452,30 @@ mod tests {
             "git@localhost:app",
             "git@192.0.2.1@127.0.0.1:app",
         ] {
-            let repository = Repository::parse(near).unwrap();
-            assert!(repository.remote(&reach).await.is_err(), "{near}");
+            let repository = Repository::parse(local).unwrap();
+            assert!(repository.remote(&reach).await.is_err(), "{local}");
         }
-        for far in ["git://192.0.2.1/app", "ssh://git@192.0.2.1:2222/app", "git@192.0.2.1:app"] {
-            assert_eq!(Repository::parse(far).unwrap().remote(&reach).await.unwrap().0, far);
+        for external in ["git://192.0.2.1/app", "ssh://git@192.0.2.1:2222/app", "git@192.0.2.1:app"]
+        {
+            assert_eq!(
+                Repository::parse(external).unwrap().remote(&reach).await.unwrap().0,
+                external
+            );
         }
     }
 
     #[tokio::test]
     async fn credentials_stay_off_command_line() {
-        let reach = Reach::of_strangers(Arc::new(|_| false));
+        let reach = SsrfGuard::for_untrusted(Arc::new(|_| false));
         let repository = Repository::parse("https://ann:p%40ss@git.lan:8443/app.git#v1").unwrap();
-        let (remote, login) = repository.remote(&reach).await.unwrap();
+        let (remote, credentials) = repository.remote(&reach).await.unwrap();
         assert_eq!(remote, "https://git.lan:8443/app.git");
-        let Login { server, user, password } = login.unwrap();
+        let GitCredentials { server, user, password } = credentials.unwrap();
         assert_eq!((&*server, &*user, &*password), ("https://git.lan:8443", "ann", "p@ss"));
         // Run the helper the way Git would.
-        let mut ask = std::process::Command::new("sh");
-        ask.args(["-c", &format!("{} get", &Login::HELPER[1..])]);
-        ask.env("LOGIN_USER", user).env("LOGIN_PASSWORD", password);
-        assert_eq!(ask.output().unwrap().stdout, b"username=ann\npassword=p@ss\n");
+        let mut helper = std::process::Command::new("sh");
+        helper.args(["-c", &format!("{} get", &GitCredentials::HELPER[1..])]);
+        helper.env("LOGIN_USER", user).env("LOGIN_PASSWORD", password);
+        assert_eq!(helper.output().unwrap().stdout, b"username=ann\npassword=p@ss\n");
     }
 }

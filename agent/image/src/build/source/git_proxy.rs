@@ -18,34 +18,34 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, JoinSet};
 
-use crate::registry::{Near, Reach};
+use crate::registry::{BlockedHost, SsrfGuard};
 
 /// Maximum number of unauthenticated connections. The oldest is dropped when the limit is reached,
 /// which is safe because Git authenticates immediately.
-const MOST_STRANGERS: usize = 64;
+const MAX_UNAUTHENTICATED: usize = 64;
 /// Delay after a failed accept, for example when descriptors are exhausted.
-const AFTER_ERROR: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 const VERSION: u8 = 5;
 /// The only supported SOCKS command.
 const CONNECT: u8 = 1;
 /// Reply codes (RFC 1928, section 6).
-const DONE: u8 = 0;
+const SUCCEEDED: u8 = 0;
 const FAILED: u8 = 1;
 /// The username/password authentication method (RFC 1929).
-const BY_PASSWORD: u8 = 2;
-const LOGIN_VERSION: u8 = 1;
-const NO_WAY: u8 = 0xff;
+const METHOD_PASSWORD: u8 = 2;
+const AUTH_VERSION: u8 = 1;
+const NO_ACCEPTABLE_METHOD: u8 = 0xff;
 /// Timeout for each handshake step and for connecting to a server.
-const PATIENCE: Duration = Duration::from_secs(20);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum size in bytes of an upstream proxy's response header.
-const LONGEST: usize = 8 << 10;
+const MAX_HEADER_BYTES: usize = 8 << 10;
 
 /// A failure to connect to the destination that Git requested.
 #[derive(Debug, thiserror::Error)]
 enum ConnectError {
     #[error(transparent)]
-    Blocked(#[from] Near),
+    Blocked(#[from] BlockedHost),
     #[error("invalid host {host:?}")]
     InvalidHost { host: String },
     #[error("timed out connecting to {host}")]
@@ -61,47 +61,48 @@ enum ConnectError {
 }
 
 /// A running proxy, which stops when dropped.
-pub(in crate::build) struct Gate {
+pub(in crate::build) struct GitProxy {
     port: u16,
-    way: Arc<Way>,
+    state: Arc<ProxyState>,
     _work: JoinSet<()>,
 }
 
-struct Way {
+struct ProxyState {
     /// The randomly generated username and password.
-    login: [String; 2],
-    reach: Reach,
+    credentials: [String; 2],
+    reach: SsrfGuard,
     /// The upstream proxies configured by the operator.
     proxies: Matcher,
-    refused: Mutex<Option<ConnectError>>,
+    last_error: Mutex<Option<ConnectError>>,
 }
 
-impl Gate {
-    pub(in crate::build) async fn open(reach: Reach) -> io::Result<Self> {
+impl GitProxy {
+    pub(in crate::build) async fn open(reach: SsrfGuard) -> io::Result<Self> {
         Self::with(reach, Matcher::from_env()).await
     }
 
-    async fn with(reach: Reach, proxies: Matcher) -> io::Result<Self> {
+    async fn with(reach: SsrfGuard, proxies: Matcher) -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let port = listener.local_addr()?.port();
-        let login = [word()?, word()?];
-        let way = Arc::new(Way { login, reach, proxies, refused: Mutex::default() });
+        let credentials = [random_token()?, random_token()?];
+        let state =
+            Arc::new(ProxyState { credentials, reach, proxies, last_error: Mutex::default() });
         let mut work = JoinSet::new();
-        work.spawn(serve(listener, Arc::clone(&way)));
-        Ok(Self { port, way, _work: work })
+        work.spawn(serve(listener, Arc::clone(&state)));
+        Ok(Self { port, state, _work: work })
     }
 
     /// Returns the proxy URL for `ALL_PROXY` (curl(1)), with DNS resolution by the proxy. The URL
     /// contains the credentials.
     pub(in crate::build) fn url(&self) -> String {
-        let [user, password] = &self.way.login;
+        let [user, password] = &self.state.credentials;
         format!("socks5h://{user}:{password}@{}:{}", Ipv4Addr::LOCALHOST, self.port)
     }
 
     /// Returns the reason for the most recent connection failure, which SOCKS cannot convey to Git.
-    pub(in crate::build) fn refused(&self) -> Option<String> {
-        self.way
-            .refused
+    pub(in crate::build) fn last_error(&self) -> Option<String> {
+        self.state
+            .last_error
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .as_ref()
@@ -110,7 +111,7 @@ impl Gate {
 }
 
 /// Generates a random URL-safe token.
-fn word() -> io::Result<String> {
+fn random_token() -> io::Result<String> {
     let mut random = [0; 16];
     SystemRandom::new()
         .fill(&mut random)
@@ -118,32 +119,32 @@ fn word() -> io::Result<String> {
     Ok(URL_SAFE_NO_PAD.encode(random))
 }
 
-async fn serve(listener: TcpListener, way: Arc<Way>) {
-    let (mut greetings, mut connections) = (JoinSet::new(), JoinSet::new());
-    let mut strangers: VecDeque<AbortHandle> = VecDeque::new();
+async fn serve(listener: TcpListener, state: Arc<ProxyState>) {
+    let (mut handshakes, mut connections) = (JoinSet::new(), JoinSet::new());
+    let mut unauthenticated: VecDeque<AbortHandle> = VecDeque::new();
     loop {
         tokio::select! {
             biased;
             Some(_) = connections.join_next() => {}
-            Some(greeted) = greetings.join_next() => {
+            Some(greeted) = handshakes.join_next() => {
                 if let Ok(Some(client)) = greeted {
-                    let way = Arc::clone(&way);
+                    let state = Arc::clone(&state);
                     // The client and server report their own connection errors.
-                    connections.spawn(async move { way.pass(client).await.ok() });
+                    connections.spawn(async move { state.relay(client).await.ok() });
                 }
             }
             accepted = listener.accept() => {
                 let Ok((mut client, _)) = accepted else {
-                    tokio::time::sleep(AFTER_ERROR).await;
+                    tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
                     continue;
                 };
-                if strangers.len() >= MOST_STRANGERS && let Some(oldest) = strangers.pop_front() {
+                if unauthenticated.len() >= MAX_UNAUTHENTICATED && let Some(oldest) = unauthenticated.pop_front() {
                     oldest.abort();
                 }
-                let way = Arc::clone(&way);
-                strangers.push_back(greetings.spawn(async move {
+                let state = Arc::clone(&state);
+                unauthenticated.push_back(handshakes.spawn(async move {
                     // Drop clients that do not authenticate in time.
-                    let admitted = tokio::time::timeout(PATIENCE, way.admit(&mut client)).await;
+                    let admitted = tokio::time::timeout(CONNECT_TIMEOUT, state.authenticate(&mut client)).await;
                     matches!(admitted, Ok(Ok(()))).then_some(client)
                 }));
             }
@@ -151,35 +152,36 @@ async fn serve(listener: TcpListener, way: Arc<Way>) {
     }
 }
 
-impl Way {
-    async fn pass(&self, mut client: TcpStream) -> io::Result<()> {
-        let (host, port) = tokio::time::timeout(PATIENCE, wanted(&mut client)).await??;
-        let connected = tokio::time::timeout(PATIENCE, self.connect(&host, port)).await;
+impl ProxyState {
+    async fn relay(&self, mut client: TcpStream) -> io::Result<()> {
+        let (host, port) =
+            tokio::time::timeout(CONNECT_TIMEOUT, read_request(&mut client)).await??;
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, self.connect(&host, port)).await;
         match connected.unwrap_or_else(|_| Err(ConnectError::Timeout { host: host.clone() })) {
             Ok(mut server) => {
-                client.write_all(&answer(DONE)).await?;
+                client.write_all(&encode_reply(SUCCEEDED)).await?;
                 copy_bidirectional(&mut client, &mut server).await.map(drop)
             }
-            Err(why) => {
-                *self.refused.lock().unwrap_or_else(PoisonError::into_inner) = Some(why);
-                client.write_all(&answer(FAILED)).await
+            Err(reason) => {
+                *self.last_error.lock().unwrap_or_else(PoisonError::into_inner) = Some(reason);
+                client.write_all(&encode_reply(FAILED)).await
             }
         }
     }
 
     /// Authenticates a client (RFC 1928, section 3; RFC 1929).
-    async fn admit(&self, client: &mut TcpStream) -> io::Result<()> {
+    async fn authenticate(&self, client: &mut TcpStream) -> io::Result<()> {
         let _version = client.read_u8().await?;
-        if !field(client).await?.contains(&BY_PASSWORD) {
-            client.write_all(&[VERSION, NO_WAY]).await?;
+        if !field(client).await?.contains(&METHOD_PASSWORD) {
+            client.write_all(&[VERSION, NO_ACCEPTABLE_METHOD]).await?;
             return Err(io::ErrorKind::PermissionDenied.into());
         }
-        client.write_all(&[VERSION, BY_PASSWORD]).await?;
+        client.write_all(&[VERSION, METHOD_PASSWORD]).await?;
         let _version = client.read_u8().await?;
-        let login = [field(client).await?, field(client).await?];
-        let is_git =
-            self.login.each_ref().map(String::as_bytes) == login.each_ref().map(Vec::as_slice);
-        client.write_all(&[LOGIN_VERSION, if is_git { DONE } else { FAILED }]).await?;
+        let credentials = [field(client).await?, field(client).await?];
+        let is_git = self.credentials.each_ref().map(String::as_bytes)
+            == credentials.each_ref().map(Vec::as_slice);
+        client.write_all(&[AUTH_VERSION, if is_git { SUCCEEDED } else { FAILED }]).await?;
         if is_git { Ok(()) } else { Err(io::ErrorKind::PermissionDenied.into()) }
     }
 
@@ -195,12 +197,12 @@ impl Way {
         if let Some(proxy) = self.proxies.intercept(&url) {
             return tunnel(&proxy, &target).await;
         }
-        let say = |source| ConnectError::Server { host: host.to_owned(), source };
-        let found = self.reach.find(host).await.map_err(say)?;
+        let describe = |source| ConnectError::Server { host: host.to_owned(), source };
+        let found = self.reach.lookup(host).await.map_err(describe)?;
         let addresses: Vec<SocketAddr> =
             found.iter().map(|address| SocketAddr::new(address.ip(), port)).collect();
-        let server = TcpStream::connect(&addresses[..]).await.map_err(say)?;
-        let peer = server.peer_addr().map_err(say)?;
+        let server = TcpStream::connect(&addresses[..]).await.map_err(describe)?;
+        let peer = server.peer_addr().map_err(describe)?;
         self.reach.check_peer(Some(peer))?;
         Ok(server)
     }
@@ -214,7 +216,7 @@ async fn field(client: &mut TcpStream) -> io::Result<Vec<u8>> {
 }
 
 /// Reads a CONNECT request and returns its host and port (RFC 1928, section 4).
-async fn wanted(client: &mut TcpStream) -> io::Result<(String, u16)> {
+async fn read_request(client: &mut TcpStream) -> io::Result<(String, u16)> {
     let mut request = [0; 4];
     client.read_exact(&mut request).await?;
     let [VERSION, CONNECT, _, kind] = request else {
@@ -238,30 +240,30 @@ async fn wanted(client: &mut TcpStream) -> io::Result<(String, u16)> {
 }
 
 /// Builds a reply with an all-zero bound address.
-fn answer(code: u8) -> [u8; 10] {
+fn encode_reply(code: u8) -> [u8; 10] {
     [VERSION, code, 0, 1, 0, 0, 0, 0, 0, 0]
 }
 
 /// Opens a CONNECT tunnel through the upstream proxy (RFC 9110, section 9.3.6).
 async fn tunnel(proxy: &Intercept, target: &str) -> Result<TcpStream, ConnectError> {
-    let own = proxy.uri();
-    let (Some("http"), Some(host)) = (own.scheme_str(), own.host()) else {
+    let uri = proxy.uri();
+    let (Some("http"), Some(host)) = (uri.scheme_str(), uri.host()) else {
         return Err(ConnectError::UnsupportedProxy);
     };
-    let say = |source| ConnectError::Proxy { host: host.to_owned(), source };
-    let address = (host.trim_matches(['[', ']']), own.port_u16().unwrap_or(80));
-    let mut server = TcpStream::connect(address).await.map_err(say)?;
+    let describe = |source| ConnectError::Proxy { host: host.to_owned(), source };
+    let address = (host.trim_matches(['[', ']']), uri.port_u16().unwrap_or(80));
+    let mut server = TcpStream::connect(address).await.map_err(describe)?;
     let mut request = format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n").into_bytes();
-    if let Some(login) = proxy.basic_auth() {
+    if let Some(credentials) = proxy.basic_auth() {
         request.extend_from_slice(b"Proxy-Authorization: ");
-        request.extend_from_slice(login.as_bytes());
+        request.extend_from_slice(credentials.as_bytes());
         request.extend_from_slice(b"\r\n");
     }
     request.extend_from_slice(b"\r\n");
-    server.write_all(&request).await.map_err(say)?;
+    server.write_all(&request).await.map_err(describe)?;
     let mut head = Vec::new();
-    while !head.ends_with(b"\r\n\r\n") && head.len() < LONGEST {
-        head.push(server.read_u8().await.map_err(say)?);
+    while !head.ends_with(b"\r\n\r\n") && head.len() < MAX_HEADER_BYTES {
+        head.push(server.read_u8().await.map_err(describe)?);
     }
     // The status code follows `HTTP/1.1 `.
     let status = String::from_utf8_lossy(head.get(9..12).unwrap_or_default()).into_owned();
@@ -279,16 +281,16 @@ async fn tunnel(proxy: &Intercept, target: &str) -> Result<TcpStream, ConnectErr
 mod tests {
     use super::*;
 
-    /// Starts a server that sends each of `words` after receiving an HTTP request header.
-    async fn server(words: &'static [&'static str]) -> u16 {
+    /// Starts a server that sends each of `responses` after receiving an HTTP request header.
+    async fn server(responses: &'static [&'static str]) -> u16 {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let port = listener.local_addr().unwrap().port();
         tokio::spawn(async move {
             while let Ok((mut client, _)) = listener.accept().await {
-                for one in words {
-                    let mut heard = Vec::new();
-                    while !heard.ends_with(b"\r\n\r\n") {
-                        heard.push(client.read_u8().await.unwrap());
+                for one in responses {
+                    let mut received = Vec::new();
+                    while !received.ends_with(b"\r\n\r\n") {
+                        received.push(client.read_u8().await.unwrap());
                     }
                     client.write_all(one.as_bytes()).await.unwrap();
                 }
@@ -297,61 +299,63 @@ mod tests {
         port
     }
 
-    fn strangers() -> Reach {
-        Reach::of_strangers(Arc::new(|_| false))
+    fn untrusted_policy() -> SsrfGuard {
+        SsrfGuard::for_untrusted(Arc::new(|_| false))
     }
 
     /// Performs the SOCKS handshake as curl does and returns the last reply.
-    async fn greet(gate: &Gate, login: Option<[&str; 2]>) -> (TcpStream, [u8; 2]) {
-        let mut client = TcpStream::connect((Ipv4Addr::LOCALHOST, gate.port)).await.unwrap();
-        let ways: &[u8] = if login.is_some() { &[VERSION, 2, 0, 2] } else { &[VERSION, 1, 0] };
-        client.write_all(ways).await.unwrap();
-        let mut answer = [0; 2];
-        client.read_exact(&mut answer).await.unwrap();
-        if let Some(login) = login {
-            assert_eq!(answer, [VERSION, BY_PASSWORD]);
-            let mut message = vec![LOGIN_VERSION];
-            for word in login {
+    async fn greet(git_proxy: &GitProxy, credentials: Option<[&str; 2]>) -> (TcpStream, [u8; 2]) {
+        let mut client = TcpStream::connect((Ipv4Addr::LOCALHOST, git_proxy.port)).await.unwrap();
+        let methods: &[u8] =
+            if credentials.is_some() { &[VERSION, 2, 0, 2] } else { &[VERSION, 1, 0] };
+        client.write_all(methods).await.unwrap();
+        let mut reply = [0; 2];
+        client.read_exact(&mut reply).await.unwrap();
+        if let Some(credentials) = credentials {
+            assert_eq!(reply, [VERSION, METHOD_PASSWORD]);
+            let mut message = vec![AUTH_VERSION];
+            for word in credentials {
                 message.push(word.len() as u8);
                 message.extend(word.as_bytes());
             }
             client.write_all(&message).await.unwrap();
-            client.read_exact(&mut answer).await.unwrap();
+            client.read_exact(&mut reply).await.unwrap();
         }
-        (client, answer)
+        (client, reply)
     }
 
     /// Sends a request to `host` through the proxy. Returns the SOCKS reply code and the server's
     /// response.
-    async fn ask(gate: &Gate, host: &str, port: u16) -> (u8, String) {
-        let login = gate.way.login.each_ref().map(String::as_str);
-        let (mut client, answer) = greet(gate, Some(login)).await;
-        assert_eq!(answer, [LOGIN_VERSION, DONE]);
+    async fn send_request(git_proxy: &GitProxy, host: &str, port: u16) -> (u8, String) {
+        let credentials = git_proxy.state.credentials.each_ref().map(String::as_str);
+        let (mut client, reply) = greet(git_proxy, Some(credentials)).await;
+        assert_eq!(reply, [AUTH_VERSION, SUCCEEDED]);
         let mut request = vec![VERSION, CONNECT, 0, 3, host.len() as u8];
         request.extend(host.as_bytes());
         request.extend(port.to_be_bytes());
         client.write_all(&request).await.unwrap();
-        let mut answer = [0; 10];
-        client.read_exact(&mut answer).await.unwrap();
+        let mut reply = [0; 10];
+        client.read_exact(&mut reply).await.unwrap();
         let mut text = String::new();
-        if answer[1] == DONE {
+        if reply[1] == SUCCEEDED {
             client.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
             client.read_to_string(&mut text).await.unwrap();
         }
-        (answer[1], text)
+        (reply[1], text)
     }
 
     #[tokio::test]
     async fn blocks_local_addresses_unless_allowed() {
         let port = server(&["hello"]).await;
         let none = || Matcher::builder().build();
-        let open = Gate::with(Reach::new("127.0.0.1", Arc::new(|_| false)), none()).await.unwrap();
-        assert_eq!(ask(&open, "127.0.0.1", port).await, (DONE, "hello".to_owned()));
-        let gate = Gate::with(strangers(), none()).await.unwrap();
+        let open =
+            GitProxy::with(SsrfGuard::new("127.0.0.1", Arc::new(|_| false)), none()).await.unwrap();
+        assert_eq!(send_request(&open, "127.0.0.1", port).await, (SUCCEEDED, "hello".to_owned()));
+        let git_proxy = GitProxy::with(untrusted_policy(), none()).await.unwrap();
         for host in ["127.0.0.1", "localhost", "::1", "169.254.169.254", "2130706433"] {
-            assert_eq!(ask(&gate, host, port).await.0, FAILED, "{host}");
-            let why = gate.refused().unwrap();
-            assert!(why.contains("is this machine, a link-local address"), "{host}: {why}");
+            assert_eq!(send_request(&git_proxy, host, port).await.0, FAILED, "{host}");
+            let reason = git_proxy.last_error().unwrap();
+            assert!(reason.contains("is this machine, a link-local address"), "{host}: {reason}");
         }
     }
 
@@ -359,25 +363,33 @@ mod tests {
     async fn tunnels_through_upstream_proxy() {
         let port = server(&["HTTP/1.1 200 OK\r\n\r\n", "from there"]).await;
         let proxies = Matcher::builder().all(format!("http://ann:pw@127.0.0.1:{port}")).build();
-        let gate = Gate::with(strangers(), proxies).await.unwrap();
-        assert_eq!(ask(&gate, "git.lan", 443).await, (DONE, "from there".to_owned()));
-        assert_eq!(ask(&gate, "127.0.0.1", port).await.0, FAILED);
+        let git_proxy = GitProxy::with(untrusted_policy(), proxies).await.unwrap();
+        assert_eq!(
+            send_request(&git_proxy, "git.lan", 443).await,
+            (SUCCEEDED, "from there".to_owned())
+        );
+        assert_eq!(send_request(&git_proxy, "127.0.0.1", port).await.0, FAILED);
     }
 
     #[tokio::test]
     async fn idle_connections_are_evicted_and_do_not_block_git() {
         let port = server(&["hello"]).await;
-        let gate =
-            Gate::with(Reach::new("127.0.0.1", Arc::new(|_| false)), Matcher::builder().build())
-                .await
-                .unwrap();
-        let mut silent = Vec::new();
-        for _ in 0..=MOST_STRANGERS {
-            silent.push(TcpStream::connect((Ipv4Addr::LOCALHOST, gate.port)).await.unwrap());
+        let git_proxy = GitProxy::with(
+            SsrfGuard::new("127.0.0.1", Arc::new(|_| false)),
+            Matcher::builder().build(),
+        )
+        .await
+        .unwrap();
+        let mut idle = Vec::new();
+        for _ in 0..=MAX_UNAUTHENTICATED {
+            idle.push(TcpStream::connect((Ipv4Addr::LOCALHOST, git_proxy.port)).await.unwrap());
         }
-        let ended = tokio::time::timeout(PATIENCE / 2, silent[0].read(&mut [0])).await;
+        let ended = tokio::time::timeout(CONNECT_TIMEOUT / 2, idle[0].read(&mut [0])).await;
         assert_eq!(ended.unwrap().unwrap(), 0);
-        assert_eq!(ask(&gate, "127.0.0.1", port).await, (DONE, "hello".to_owned()));
+        assert_eq!(
+            send_request(&git_proxy, "127.0.0.1", port).await,
+            (SUCCEEDED, "hello".to_owned())
+        );
     }
 
     /// Every local user and every host-network container can reach the port.
@@ -385,17 +397,17 @@ mod tests {
     async fn rejects_clients_without_valid_credentials() {
         let port = server(&["HTTP/1.1 200 OK\r\n\r\n", "from there"]).await;
         let proxies = Matcher::builder().all(format!("http://ann:pw@127.0.0.1:{port}")).build();
-        let gate = Gate::with(strangers(), proxies).await.unwrap();
-        let [user, password] = gate.way.login.each_ref().map(String::as_str);
-        for (login, refusal) in [
-            (None, [VERSION, NO_WAY]),
-            (Some([user, ""]), [LOGIN_VERSION, FAILED]),
-            (Some([password, user]), [LOGIN_VERSION, FAILED]),
+        let git_proxy = GitProxy::with(untrusted_policy(), proxies).await.unwrap();
+        let [user, password] = git_proxy.state.credentials.each_ref().map(String::as_str);
+        for (credentials, refusal) in [
+            (None, [VERSION, NO_ACCEPTABLE_METHOD]),
+            (Some([user, ""]), [AUTH_VERSION, FAILED]),
+            (Some([password, user]), [AUTH_VERSION, FAILED]),
         ] {
-            let (mut client, answer) = greet(&gate, login).await;
-            assert_eq!(answer, refusal);
+            let (mut client, reply) = greet(&git_proxy, credentials).await;
+            assert_eq!(reply, refusal);
             assert_eq!(client.read(&mut [0]).await.unwrap(), 0, "the connection should be closed");
         }
-        assert!(gate.url().contains(&format!("{user}:{password}@")));
+        assert!(git_proxy.url().contains(&format!("{user}:{password}@")));
     }
 }

@@ -7,16 +7,16 @@ use std::os::unix::net::UnixListener;
 
 use super::*;
 
-impl Bench {
+impl Fixture {
     /// Returns the metadata of `path` from the topmost layer that contains it.
-    async fn look(&self, path: &str) -> Option<Metadata> {
+    async fn stat(&self, path: &str) -> Option<Metadata> {
         let image = self.store.resolve("app:1").await.unwrap().unwrap();
         let snapshot = self.store.prepare_snapshot("look", &image).await.unwrap();
         self.store.remove_snapshot("look").await.unwrap();
         snapshot.lower.iter().find_map(|layer| fs::symlink_metadata(layer.join(path)).ok())
     }
 
-    async fn must(&self, dockerfile: &str) {
+    async fn build_ok(&self, dockerfile: &str) {
         let built = tokio::time::timeout(Duration::from_secs(60), self.build(dockerfile)).await;
         built.expect("the build should finish in time").0.unwrap();
     }
@@ -24,32 +24,32 @@ impl Bench {
 
 #[tokio::test]
 async fn octal_chmod_applies_to_created_parent_dirs() {
-    let Some(bench) = Bench::new().await else { return };
-    bench.write("foo", "text");
-    for (copy, folder, mode) in [
+    let Some(fixture) = Fixture::new().await else { return };
+    fixture.write("foo", "text");
+    for (copy, dir, mode) in [
         ("COPY foo /a/foo", "a", 0o755),
         ("COPY --chmod=777 foo /a/foo", "a", 0o777),
         ("COPY --chmod=4770 foo /a/b/foo", "a/b", 0o770),
         ("COPY --chmod=go= foo /a/foo", "a", 0o755),
     ] {
-        bench.must(&format!("FROM scratch\n{copy}\n")).await;
-        let found = bench.look(folder).await.unwrap();
+        fixture.build_ok(&format!("FROM scratch\n{copy}\n")).await;
+        let found = fixture.stat(dir).await.unwrap();
         assert_eq!(found.mode() & 0o7777, mode, "{copy}");
     }
 }
 
 #[tokio::test]
 async fn extracted_files_keep_their_mode() {
-    let Some(bench) = Bench::new().await else { return };
+    let Some(fixture) = Fixture::new().await else { return };
     let mut archive = tar::Builder::new(Vec::new());
     let mut header = tar::Header::new_gnu();
     header.set_size(4);
     header.set_mode(0o640);
     archive.append_data(&mut header, "tool", &b"tool"[..]).unwrap();
-    fs::write(bench.context().join("app.tar"), archive.into_inner().unwrap()).unwrap();
-    bench.must("FROM scratch\nADD --chmod=777 --chown=5:6 app.tar /out/\n").await;
+    fs::write(fixture.context().join("app.tar"), archive.into_inner().unwrap()).unwrap();
+    fixture.build_ok("FROM scratch\nADD --chmod=777 --chown=5:6 app.tar /out/\n").await;
     for (path, mode) in [("out", 0o755), ("out/tool", 0o640)] {
-        let found = bench.look(path).await.unwrap();
+        let found = fixture.stat(path).await.unwrap();
         let own = (found.mode() & 0o7777, found.uid(), found.gid());
         assert_eq!(own, (mode, 5, 6), "{path}");
     }
@@ -57,35 +57,35 @@ async fn extracted_files_keep_their_mode() {
 
 #[tokio::test]
 async fn destination_is_relative_to_workdir() {
-    let Some(bench) = Bench::new().await else { return };
-    bench.write("foo", "text");
+    let Some(fixture) = Fixture::new().await else { return };
+    fixture.write("foo", "text");
     for (copy, path) in [
         ("COPY foo $NONE", "a/b/foo"),
         ("COPY --link foo $NONE", "a/b/foo"),
         ("COPY foo ..", "a/foo"),
         ("COPY foo ../c/.", "a/c/foo"),
     ] {
-        bench.must(&format!("FROM scratch\nWORKDIR /a/b\n{copy}\n")).await;
-        assert_eq!(bench.read("app:1", path).await.as_deref(), Some("text"), "{copy}");
+        fixture.build_ok(&format!("FROM scratch\nWORKDIR /a/b\n{copy}\n")).await;
+        assert_eq!(fixture.read("app:1", path).await.as_deref(), Some("text"), "{copy}");
     }
 }
 
 #[tokio::test]
 async fn socket_is_copied_as_empty_file() {
-    let Some(bench) = Bench::new().await else { return };
-    let _listener = UnixListener::bind(bench.context().join("socket")).unwrap();
-    bench.must("FROM scratch\nCOPY . /all/\nCOPY socket /\n").await;
+    let Some(fixture) = Fixture::new().await else { return };
+    let _listener = UnixListener::bind(fixture.context().join("socket")).unwrap();
+    fixture.build_ok("FROM scratch\nCOPY . /all/\nCOPY socket /\n").await;
     for path in ["all/socket", "socket"] {
-        let found = bench.look(path).await.unwrap();
+        let found = fixture.stat(path).await.unwrap();
         assert!(found.is_file() && found.len() == 0, "{path}: {found:?}");
     }
 }
 
 #[tokio::test]
 async fn parents_are_preserved_from_pivot() {
-    let Some(bench) = Bench::new().await else { return };
+    let Some(fixture) = Fixture::new().await else { return };
     for path in ["a/b/c/d/e", "a/b2/c/d/e", "a/b2/c/d/k/e", "a/b3/x", "a/b4"] {
-        bench.write(path, path);
+        fixture.write(path, path);
     }
     for (sources, want) in [
         ("a/b*/./c/**/e", &["c/d/e", "c/d/k/e"][..]),
@@ -93,70 +93,70 @@ async fn parents_are_preserved_from_pivot() {
         ("a/b2/./c/d/k", &["c/d/k/e"]),
         ("a/*/x", &["a/b3/x"]),
     ] {
-        bench.must(&format!("FROM scratch\nCOPY --parents {sources} /out/\n")).await;
+        fixture.build_ok(&format!("FROM scratch\nCOPY --parents {sources} /out/\n")).await;
         for path in want {
             let path = format!("out/{path}");
-            assert!(bench.look(&path).await.is_some(), "{sources}: {path}");
+            assert!(fixture.stat(&path).await.is_some(), "{sources}: {path}");
         }
     }
-    let (missing, _) = bench.build("FROM scratch\nCOPY --parents a/b3/./c/d /out/\n").await;
+    let (missing, _) = fixture.build("FROM scratch\nCOPY --parents a/b3/./c/d /out/\n").await;
     let missing = missing.unwrap_err().to_string();
     assert!(missing.contains("\"a/b3/c/d\" not found"), "{missing}");
 }
 
 #[tokio::test]
 async fn onbuild_trigger_can_require_unplanned_stage() {
-    let Some(bench) = Bench::new().await else { return };
-    bench.must("FROM scratch\nONBUILD COPY --from=tools /tool /bin/tool\n").await;
+    let Some(fixture) = Fixture::new().await else { return };
+    fixture.build_ok("FROM scratch\nONBUILD COPY --from=tools /tool /bin/tool\n").await;
     let stages =
         "FROM scratch AS first\nRUN write tool T\nFROM first AS tools\nRUN append tool !\n";
-    bench.must(&format!("{stages}FROM app:1\n")).await;
-    assert_eq!(bench.read("app:1", "bin/tool").await.as_deref(), Some("T!"));
+    fixture.build_ok(&format!("{stages}FROM app:1\n")).await;
+    assert_eq!(fixture.read("app:1", "bin/tool").await.as_deref(), Some("T!"));
 }
 
 #[tokio::test]
 async fn dockerfile_can_set_source_date_epoch() {
-    let Some(bench) = Bench::new().await else { return };
+    let Some(fixture) = Fixture::new().await else { return };
     let dockerfile = "ARG SOURCE_DATE_EPOCH=42\nFROM scratch\nWORKDIR /new\nCOPY <<a /new/\na\n";
-    bench.must(dockerfile).await;
+    fixture.build_ok(dockerfile).await;
     for path in ["new", "new/a"] {
-        assert_eq!(bench.look(path).await.unwrap().mtime(), 42, "{path}");
+        assert_eq!(fixture.stat(path).await.unwrap().mtime(), 42, "{path}");
     }
-    let image = bench.store.resolve("app:1").await.unwrap().unwrap();
+    let image = fixture.store.resolve("app:1").await.unwrap().unwrap();
     assert_eq!(image.config.created().as_deref(), Some("1970-01-01T00:00:42Z"));
-    let wrong = bench.build("ARG SOURCE_DATE_EPOCH=now\nFROM scratch\n").await.0.unwrap_err();
+    let wrong = fixture.build("ARG SOURCE_DATE_EPOCH=now\nFROM scratch\n").await.0.unwrap_err();
     assert!(wrong.to_string().contains("seconds since 1970"), "{wrong}");
 }
 
 #[tokio::test]
 async fn invalid_dockerignore_fails_only_if_context_is_used() {
-    let Some(bench) = Bench::new().await else { return };
-    bench.write(".dockerignore", "a\n[\n");
-    bench.must("FROM scratch\nRUN write a 1\n").await;
-    let error = bench.build("FROM scratch\nCOPY . /\n").await.0.unwrap_err().to_string();
+    let Some(fixture) = Fixture::new().await else { return };
+    fixture.write(".dockerignore", "a\n[\n");
+    fixture.build_ok("FROM scratch\nRUN write a 1\n").await;
+    let error = fixture.build("FROM scratch\nCOPY . /\n").await.0.unwrap_err().to_string();
     assert!(error.contains(".dockerignore:2"), "{error}");
 }
 
 #[tokio::test]
 async fn named_context_can_be_scratch() {
-    let Some(bench) = Bench::new().await else { return };
+    let Some(fixture) = Fixture::new().await else { return };
     let scratch = |name: &str| (name.to_owned(), Context::Image("scratch".to_owned()));
     let dockerfile = "FROM docker.io/library/busybox:latest\nCOPY --from=none / /\nCOPY <<a /\na\n";
     let request = BuildRequest {
         spec: spec(dockerfile),
         contexts: ["busybox", "none"].map(scratch).into(),
-        logins: Logins::default(),
+        credentials: RegistryCredentials::default(),
         ssh: BTreeMap::new(),
     };
-    let (told, _heard) = mpsc::channel(64);
-    bench.builder.build(bench.words.clone(), request, told).await.unwrap();
-    assert_eq!(bench.read("app:1", "a").await.as_deref(), Some(""));
+    let (sender, _receiver) = mpsc::channel(64);
+    fixture.builder.build(fixture.runner.clone(), request, sender).await.unwrap();
+    assert_eq!(fixture.read("app:1", "a").await.as_deref(), Some(""));
 }
 
 #[tokio::test]
 async fn no_op_step_keeps_image_reproducible() {
-    let Some(bench) = Bench::new().await else { return };
+    let Some(fixture) = Fixture::new().await else { return };
     let dockerfile = "FROM scratch\nWORKDIR /app\nWORKDIR /app\n";
-    let first = bench.build(dockerfile).await.0.unwrap();
-    assert_eq!(bench.build(dockerfile).await.0.unwrap().id, first.id);
+    let first = fixture.build(dockerfile).await.0.unwrap();
+    assert_eq!(fixture.build(dockerfile).await.0.unwrap().id, first.id);
 }

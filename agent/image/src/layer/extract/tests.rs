@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use tempfile::TempDir;
 
 use super::*;
-use crate::layer::pack_own;
+use crate::layer::pack_trusted;
 
 /// Returns whether the test runs as root, which owners, devices and overlay xattrs require.
 #[allow(clippy::print_stdout)]
@@ -71,44 +71,44 @@ impl Raw {
 
     /// Extracts into a `layer` subdirectory and asserts that nothing outside it changed.
     fn unpack(self) -> (TempDir, Result<u64, ExtractError>) {
-        let folder = tempfile::tempdir().unwrap();
-        let layer = folder.path().join("layer");
+        let dir = tempfile::tempdir().unwrap();
+        let layer = dir.path().join("layer");
         fs::create_dir(&layer).unwrap();
-        fs::write(folder.path().join("victim"), "untouched").unwrap();
+        fs::write(dir.path().join("victim"), "untouched").unwrap();
         let result = extract(&mut Archive::new(&self.0[..]), &layer);
         let around: Vec<_> =
-            fs::read_dir(folder.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+            fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         assert_eq!(around.len(), 2, "a file was created outside the layer: {around:?}");
-        let victim = fs::metadata(folder.path().join("victim")).unwrap();
+        let victim = fs::metadata(dir.path().join("victim")).unwrap();
         assert_eq!((victim.len(), victim.nlink()), (9, 1), "the file outside was touched");
-        (folder, result)
+        (dir, result)
     }
 
     fn unpacked(self) -> TempDir {
-        let (folder, result) = self.unpack();
+        let (dir, result) = self.unpack();
         result.unwrap();
-        folder
+        dir
     }
 }
 
-fn read(folder: &TempDir, path: &str) -> String {
-    fs::read_to_string(folder.path().join("layer").join(path)).unwrap()
+fn read(dir: &TempDir, path: &str) -> String {
+    fs::read_to_string(dir.path().join("layer").join(path)).unwrap()
 }
 
-fn stat(folder: &TempDir, path: &str) -> fs::Metadata {
-    fs::symlink_metadata(folder.path().join("layer").join(path)).unwrap()
+fn stat(dir: &TempDir, path: &str) -> fs::Metadata {
+    fs::symlink_metadata(dir.path().join("layer").join(path)).unwrap()
 }
 
-fn xattr(folder: &TempDir, path: &str, name: &str) -> Option<Vec<u8>> {
+fn xattr(dir: &TempDir, path: &str, name: &str) -> Option<Vec<u8>> {
     let mut value = vec![0; 256];
-    let path = folder.path().join("layer").join(path);
+    let path = dir.path().join("layer").join(path);
     let length = rustix::fs::lgetxattr(path, name, &mut value[..]).ok()?;
     value.truncate(length);
     Some(value)
 }
 
-fn is_whiteout(folder: &TempDir, path: &str) -> bool {
-    let stat = stat(folder, path);
+fn is_whiteout(dir: &TempDir, path: &str) -> bool {
+    let stat = stat(dir, path);
     stat.file_type().is_char_device() && stat.rdev() == 0
 }
 
@@ -135,7 +135,7 @@ fn extracts_all_file_types_with_metadata() {
     device.set_size(0);
     device.set_device_major(1).unwrap();
     device.set_device_minor(3).unwrap();
-    let folder = Raw::default()
+    let dir = Raw::default()
         .dir("./")
         .dir("bin/")
         .raw(header, b"su")
@@ -145,20 +145,17 @@ fn extracts_all_file_types_with_metadata() {
         .entry(b'6', b"run/pipe", b"", b"")
         .file("bin/sh", "shell")
         .unpacked();
-    let su = stat(&folder, "bin/su");
+    let su = stat(&dir, "bin/su");
     assert_eq!((su.mode() & 0o7777, su.uid(), su.gid()), (0o4755, 7, 8));
-    assert_eq!((su.mtime(), su.ino()), (1_234_567_890, stat(&folder, "bin/sudo").ino()));
-    let null = stat(&folder, "dev/null");
+    assert_eq!((su.mtime(), su.ino()), (1_234_567_890, stat(&dir, "bin/sudo").ino()));
+    let null = stat(&dir, "dev/null");
     assert!(null.file_type().is_char_device());
     assert_eq!((null.rdev(), null.gid(), null.mode() & 0o777), (0x103, 5, 0o666));
-    assert!(stat(&folder, "run/pipe").file_type().is_fifo());
-    assert_eq!(fs::read_link(folder.path().join("layer/sbin")).unwrap().as_os_str(), "/bin");
-    assert_eq!(read(&folder, "bin/sh"), "shell");
+    assert!(stat(&dir, "run/pipe").file_type().is_fifo());
+    assert_eq!(fs::read_link(dir.path().join("layer/sbin")).unwrap().as_os_str(), "/bin");
+    assert_eq!(read(&dir, "bin/sh"), "shell");
     // Directory times are set last, because creating files changes them.
-    assert_eq!(
-        (stat(&folder, "bin").mtime(), stat(&folder, "").mtime()),
-        (1_000_000_000, 1_000_000_000)
-    );
+    assert_eq!((stat(&dir, "bin").mtime(), stat(&dir, "").mtime()), (1_000_000_000, 1_000_000_000));
 }
 
 #[test]
@@ -176,11 +173,11 @@ fn host_devices_are_neutralized_and_restored_when_packed() {
     disk.set_size(0);
     disk.set_device_major(8).unwrap();
     disk.set_device_minor(1).unwrap();
-    let folder = Raw::default().dir("./").raw(disk, b"").unpacked();
-    let found = stat(&folder, "disk");
+    let dir = Raw::default().dir("./").raw(disk, b"").unpacked();
+    let found = stat(&dir, "disk");
     assert!(found.file_type().is_block_device());
     assert_eq!(found.rdev(), rustix::fs::makedev(0, 8 * 512 + 1));
-    let packed = pack_own(&folder.path().join("layer"), Vec::new(), |_| ()).unwrap();
+    let packed = pack_trusted(&dir.path().join("layer"), Vec::new(), |_| ()).unwrap();
     let mut packed = tar::Archive::new(&packed[..]);
     let last = packed.entries().unwrap().last().unwrap().unwrap();
     let (major, minor) = (last.header().device_major(), last.header().device_minor());
@@ -193,7 +190,7 @@ fn capabilities_survive_and_overlay_attributes_do_not() {
         return;
     }
     let capability = [1, 0, 0, 2, 0, 0x20, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
-    let folder = Raw::default()
+    let dir = Raw::default()
         .pax("SCHILY.xattr.security.capability", &capability)
         .file("ping", "x")
         .pax("SCHILY.xattr.trusted.overlay.redirect", b"/etc")
@@ -201,9 +198,9 @@ fn capabilities_survive_and_overlay_attributes_do_not() {
         .pax("SCHILY.xattr.user.note", b"line\nline")
         .file("a/b", "x")
         .unpacked();
-    assert_eq!(xattr(&folder, "ping", "security.capability").unwrap(), capability);
-    assert_eq!(xattr(&folder, "a", "trusted.overlay.redirect"), None);
-    assert_eq!(xattr(&folder, "a/b", "user.note").unwrap(), b"line\nline");
+    assert_eq!(xattr(&dir, "ping", "security.capability").unwrap(), capability);
+    assert_eq!(xattr(&dir, "a", "trusted.overlay.redirect"), None);
+    assert_eq!(xattr(&dir, "a/b", "user.note").unwrap(), b"line\nline");
 }
 
 #[test]
@@ -218,11 +215,11 @@ fn extracted_files_do_not_inherit_default_acl() {
         acl.extend([&tag.to_le_bytes()[..], &7_u16.to_le_bytes(), &id.to_le_bytes()].concat());
     }
     let archive = Raw::default().pax("SCHILY.xattr.system.posix_acl_default", &acl).dir("s");
-    let folder = archive.file("s/key", "x").dir("s/d").entry(b'6', b"s/pipe", b"", b"").unpacked();
-    assert_eq!(xattr(&folder, "s", "system.posix_acl_default"), Some(acl));
-    assert_eq!(xattr(&folder, "s/d", "system.posix_acl_default"), None);
+    let dir = archive.file("s/key", "x").dir("s/d").entry(b'6', b"s/pipe", b"", b"").unpacked();
+    assert_eq!(xattr(&dir, "s", "system.posix_acl_default"), Some(acl));
+    assert_eq!(xattr(&dir, "s/d", "system.posix_acl_default"), None);
     for path in ["s/key", "s/d", "s/pipe"] {
-        assert_eq!(xattr(&folder, path, "system.posix_acl_access"), None, "{path}");
+        assert_eq!(xattr(&dir, path, "system.posix_acl_access"), None, "{path}");
     }
 }
 
@@ -231,7 +228,7 @@ fn converts_whiteouts_to_overlayfs_format() {
     if !root() {
         return;
     }
-    let folder = Raw::default()
+    let dir = Raw::default()
         .file("etc/.wh.passwd", "")
         .file("var/.wh..wh..opq", "")
         .file("var/new", "x")
@@ -244,15 +241,15 @@ fn converts_whiteouts_to_overlayfs_format() {
         .file("own", "x")
         .file(".wh.own", "")
         .unpacked();
-    assert!(is_whiteout(&folder, "etc/passwd"));
-    assert_eq!(xattr(&folder, "var", "trusted.overlay.opaque").unwrap(), b"y");
-    assert_eq!(read(&folder, "var/new"), "x");
+    assert!(is_whiteout(&dir, "etc/passwd"));
+    assert_eq!(xattr(&dir, "var", "trusted.overlay.opaque").unwrap(), b"y");
+    assert_eq!(read(&dir, "var/new"), "x");
     for directory in ["dir", "late"] {
-        assert!(stat(&folder, directory).is_dir());
-        assert_eq!(xattr(&folder, directory, "trusted.overlay.opaque").unwrap(), b"y");
+        assert!(stat(&dir, directory).is_dir());
+        assert_eq!(xattr(&dir, directory, "trusted.overlay.opaque").unwrap(), b"y");
     }
-    assert_eq!(read(&folder, "own"), "x");
-    assert!(!folder.path().join("layer/etc/.wh.passwd").exists());
+    assert_eq!(read(&dir, "own"), "x");
+    assert!(!dir.path().join("layer/etc/.wh.passwd").exists());
 }
 
 #[test]
@@ -285,7 +282,7 @@ fn links_cannot_escape_layer() {
             .file("a/victim", "x")
             .hard_link("b", "missing"),
     ] {
-        let (_folder, result) = bad.unpack();
+        let (_dir, result) = bad.unpack();
         assert!(result.is_err());
     }
 }
@@ -306,15 +303,15 @@ fn limits_symlink_resolution_time() {
 
 #[test]
 fn hard_link_to_symlink_does_not_follow_it() {
-    let folder =
+    let dir =
         Raw::default().symlink("a", "../victim").hard_link("b", "a").file("b", "x").unpacked();
-    assert!(stat(&folder, "a").is_symlink());
-    assert_eq!(read(&folder, "b"), "x");
+    assert!(stat(&dir, "a").is_symlink());
+    assert_eq!(read(&dir, "b"), "x");
 }
 
 #[test]
 fn a_later_entry_replaces_an_earlier_one() {
-    let folder = Raw::default()
+    let dir = Raw::default()
         .file("a", "old")
         .file("a", "new")
         .dir("d")
@@ -330,12 +327,12 @@ fn a_later_entry_replaces_an_earlier_one() {
         .file("l/own", "y")
         .hard_link("a", "./a")
         .unpacked();
-    assert_eq!(read(&folder, "a"), "new");
-    assert_eq!(read(&folder, "d"), "now a file");
-    assert_eq!(read(&folder, "e/inside"), "y");
-    assert_eq!(read(&folder, "real/through"), "x");
-    assert_eq!(read(&folder, "l/own"), "y");
-    assert!(!folder.path().join("layer/real/own").exists());
+    assert_eq!(read(&dir, "a"), "new");
+    assert_eq!(read(&dir, "d"), "now a file");
+    assert_eq!(read(&dir, "e/inside"), "y");
+    assert_eq!(read(&dir, "real/through"), "x");
+    assert_eq!(read(&dir, "l/own"), "y");
+    assert!(!dir.path().join("layer/real/own").exists());
 }
 
 #[test]
@@ -348,19 +345,19 @@ fn reads_gnu_pax_and_v7_headers() {
     header.set_uid(0);
     header.set_gid(0);
     builder.append_data(&mut header, &long, &b"x"[..]).unwrap();
-    let folder = Raw(builder.into_inner().unwrap()).unpacked();
-    assert_eq!(read(&folder, &long), "x");
-    let folder = Raw::default()
+    let dir = Raw(builder.into_inner().unwrap()).unpacked();
+    assert_eq!(read(&dir, &long), "x");
+    let dir = Raw::default()
         .pax("path", "p/\u{fc}".repeat(60).as_bytes())
         .pax("mtime", b"12.5")
         .file("short", "y")
         .entry(b'\0', b"old/", b"", b"")
         .entry(b'g', b"global", b"", b"19 comment=anything"[..18].as_ref())
         .unpack();
-    assert!(folder.1.is_err(), "a malformed global header must be rejected");
-    assert_eq!(read(&folder.0, &"p/\u{fc}".repeat(60)), "y");
-    assert_eq!(stat(&folder.0, &"p/\u{fc}".repeat(60)).mtime_nsec(), 500_000_000);
-    assert!(stat(&folder.0, "old").is_dir());
+    assert!(dir.1.is_err(), "a malformed global header must be rejected");
+    assert_eq!(read(&dir.0, &"p/\u{fc}".repeat(60)), "y");
+    assert_eq!(stat(&dir.0, &"p/\u{fc}".repeat(60)).mtime_nsec(), 500_000_000);
+    assert!(stat(&dir.0, "old").is_dir());
 }
 
 #[test]
@@ -381,18 +378,18 @@ fn holes_stay_holes() {
     let mut map = b"2\n4096\n3\n1048576\n2\n".to_vec();
     map.resize(512, 0);
     map.extend_from_slice(b"abcde");
-    let folder = Raw::default()
+    let dir = Raw::default()
         .raw(old, b"ABCDEF")
         .pax("GNU.sparse.major", b"1")
         .pax("GNU.sparse.name", b"new")
         .pax("GNU.sparse.realsize", b"2097152")
         .entry(b'0', b"GNUSparseFile.0/new", b"", &map)
         .unpacked();
-    let old = fs::read(folder.path().join("layer/old")).unwrap();
+    let old = fs::read(dir.path().join("layer/old")).unwrap();
     assert_eq!((&old[..3], &old[5 << 20..(5 << 20) + 5]), (&b"AB\0"[..], &b"CDEF\0"[..]));
     assert_eq!(old.len(), 10 << 20);
-    assert!(stat(&folder, "old").blocks() * 512 < 1 << 20, "holes take space");
-    let new = fs::read(folder.path().join("layer/new")).unwrap();
+    assert!(stat(&dir, "old").blocks() * 512 < 1 << 20, "holes take space");
+    let new = fs::read(dir.path().join("layer/new")).unwrap();
     assert_eq!((&new[4096..4099], &new[1 << 20..(1 << 20) + 2]), (&b"abc"[..], &b"de"[..]));
     assert_eq!(new.len(), 2 << 20);
 }
@@ -405,8 +402,8 @@ fn preserves_length_of_files_with_zero_pages() {
         [&[0; PAGE][..], b"x"].concat(),
         Vec::new(),
     ] {
-        let folder = Raw::default().entry(b'0', b"a", b"", &data).unpacked();
-        assert_eq!(fs::read(folder.path().join("layer/a")).unwrap(), data);
+        let dir = Raw::default().entry(b'0', b"a", b"", &data).unpacked();
+        assert_eq!(fs::read(dir.path().join("layer/a")).unwrap(), data);
     }
 }
 
@@ -428,7 +425,7 @@ fn damaged_archives_are_refused() {
         (Raw::default().pax("path", b"a\0b").file("x", "").0, "outside"),
         (Raw::default().pax("path", b"x").0, "ends in the middle"),
     ] {
-        let (_folder, result) = Raw(bytes).unpack();
+        let (_dir, result) = Raw(bytes).unpack();
         let error = result.unwrap_err().to_string();
         assert!(error.contains(word), "{word}: {error}");
     }

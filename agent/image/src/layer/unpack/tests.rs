@@ -38,10 +38,10 @@ fn run(
     end: bool,
     expected: Expected,
 ) -> (Result<Unpacked, LayerError>, TempDir) {
-    let folder = tempfile::tempdir().unwrap();
-    let root = folder.path().join("fs");
+    let dir = tempfile::tempdir().unwrap();
+    let root = dir.path().join("fs");
     fs::create_dir(&root).unwrap();
-    let blob = File::create(folder.path().join("blob")).unwrap();
+    let blob = File::create(dir.path().join("blob")).unwrap();
     let (feed, source) = mpsc::channel(2);
     let pieces: Vec<Bytes> = bytes.chunks(piece).map(Bytes::copy_from_slice).collect();
     let sender = std::thread::spawn(move || {
@@ -56,7 +56,7 @@ fn run(
     });
     let result = unpack(source, blob, &root, expected);
     sender.join().unwrap();
-    (result, folder)
+    (result, dir)
 }
 
 fn expected(blob: &[u8], tar: &[u8]) -> Expected {
@@ -83,12 +83,12 @@ fn every_compression_gives_the_same_layer_and_keeps_its_own_blob() {
         (zstd::encode_all(&tar[..], 1).unwrap(), Compression::Zstd, 5000),
         (skippable, Compression::Zstd, 9999),
     ] {
-        let (result, folder) = run(&blob, piece, true, expected(&blob, &tar));
+        let (result, dir) = run(&blob, piece, true, expected(&blob, &tar));
         let unpacked = result.unwrap();
         assert_eq!((unpacked.compression, unpacked.content), (compression, data.len() as u64));
         assert_eq!((&unpacked.blob, unpacked.diff_id), (&Digest::of(&blob), Digest::of(&tar)));
-        assert_eq!(fs::read(folder.path().join("fs/file")).unwrap(), data);
-        assert_eq!(fs::read(folder.path().join("blob")).unwrap(), blob);
+        assert_eq!(fs::read(dir.path().join("fs/file")).unwrap(), data);
+        assert_eq!(fs::read(dir.path().join("blob")).unwrap(), blob);
     }
 }
 
@@ -99,7 +99,7 @@ fn corruption_is_reported_as_digest_mismatch() {
     for at in [0, 1, 20, blob.len() / 2, blob.len() - 1] {
         let mut damaged = blob.clone();
         damaged[at] ^= 0xff;
-        let (result, _folder) = run(&damaged, 4096, true, expected(&blob, &tar));
+        let (result, _dir) = run(&damaged, 4096, true, expected(&blob, &tar));
         assert!(matches!(result, Err(LayerError::Digest { .. })), "byte {at}: {result:?}");
     }
 }
@@ -108,9 +108,9 @@ fn corruption_is_reported_as_digest_mismatch() {
 fn lengths_are_checked() {
     let tar = archive(b"x");
     let longer = [&tar[..], b"more"].concat();
-    let (result, _folder) = run(&longer, 600, true, expected(&tar, &tar));
+    let (result, _dir) = run(&longer, 600, true, expected(&tar, &tar));
     assert!(matches!(result, Err(LayerError::TooLong { .. })), "{result:?}");
-    let (result, _folder) = run(&tar[..700], 600, true, expected(&tar, &tar));
+    let (result, _dir) = run(&tar[..700], 600, true, expected(&tar, &tar));
     assert!(matches!(result, Err(LayerError::TooShort { got: 700, .. })), "{result:?}");
 }
 
@@ -118,7 +118,7 @@ fn lengths_are_checked() {
 fn rejects_diff_id_mismatch() {
     let tar = archive(b"x");
     let wrong = Expected { diff_id: Some(Digest::of(b"other")), ..expected(&tar, &tar) };
-    let (result, _folder) = run(&tar, 600, true, wrong);
+    let (result, _dir) = run(&tar, 600, true, wrong);
     assert!(matches!(result, Err(LayerError::DiffId { .. })), "{result:?}");
 }
 
@@ -126,7 +126,7 @@ fn rejects_diff_id_mismatch() {
 fn rejects_stream_without_end_marker() {
     let tar = archive(&noise(1 << 20));
     for bytes in [&tar[..], &tar[..9000], &[]] {
-        let (result, _folder) = run(bytes, 4096, false, expected(&tar, &tar));
+        let (result, _dir) = run(bytes, 4096, false, expected(&tar, &tar));
         assert!(matches!(result, Err(LayerError::Stopped)), "{result:?}");
     }
 }
@@ -161,8 +161,8 @@ fn computes_digests_when_none_are_expected() {
 #[test]
 fn cancellation_stops_fully_received_layer() {
     let expected = Expected::default();
-    drop(expected.stop.when_dropped());
-    let (result, folder) = run(&archive(b"data"), 1 << 20, true, expected);
+    drop(expected.stop.drop_guard());
+    let (result, dir) = run(&archive(b"data"), 1 << 20, true, expected);
     assert!(matches!(result, Err(LayerError::Stopped)), "{result:?}");
-    assert!(!folder.path().join("fs/file").exists());
+    assert!(!dir.path().join("fs/file").exists());
 }

@@ -95,7 +95,7 @@ fn removing_last_tag_deletes_image_and_digests() {
     assert_eq!(removed.untagged, ["x:2".to_owned(), pinned]);
     assert_eq!(removed.deleted, [digest("a")]);
     assert_eq!(index, Index::default());
-    assert!(matches!(index.remove("x:2", true, free), Err(ImageError::NotHere(_))));
+    assert!(matches!(index.remove("x:2", true, free), Err(ImageError::NotFound(_))));
 }
 
 #[test]
@@ -151,7 +151,7 @@ fn adopt_does_not_take_tag_from_local_build() {
 fn exact_lookup_rejects_id_prefix() {
     let (index, id) = (index(&[("a", &["app:1"])]), digest("a"));
     for whole in ["app:1", id.as_str(), id.hex()] {
-        assert_eq!(index.find_whole(whole).as_ref(), Some(&id), "{whole}");
+        assert_eq!(index.find_exact(whole).as_ref(), Some(&id), "{whole}");
     }
-    assert_eq!(index.find_whole(&id.hex()[..2]), None);
+    assert_eq!(index.find_exact(&id.hex()[..2]), None);
 }

@@ -10,13 +10,13 @@ use crate::layer::{Expected, Feed, LayerError};
 use crate::oci::digest::Digest;
 use crate::oci::manifest::Blob;
 use crate::oci::reference::Reference;
-use crate::progress::{Counter, LayerState, Row};
-use crate::store::ingest::{IntakeError, receive};
+use crate::progress::{Counter, LayerState, LayerTracker};
+use crate::store::ingest::{IngestError, receive};
 use crate::store::{Inner, Lease};
-use crate::transfer::source_chain::{MOST_SPOILT, Supply};
+use crate::transfer::source_chain::{MAX_CORRUPT_TRANSFERS, SourceChain};
 
 /// Number of chunks buffered between the network and the disk. Each is 10 to 100 KiB.
-const PIECES: usize = 32;
+const CHANNEL_CAPACITY: usize = 32;
 
 /// Lets only one layer per pull wait for a download permit, so that pulls are served fairly
 /// regardless of their layer count.
@@ -25,23 +25,23 @@ pub(super) type Queue = Mutex<()>;
 /// Ensures that a layer is in the store. The caller must hold a lease on it.
 pub(super) async fn fetch(
     store: &Arc<Inner>,
-    supply: &Arc<Supply>,
+    chain: &Arc<SourceChain>,
     queue: &Arc<Queue>,
     image: &Reference,
     blob: &Blob,
     diff_id: &Digest,
-    row: &Row,
+    row: &LayerTracker,
 ) -> Result<(), ImageError> {
-    let mut doubts = 0;
+    let mut corrupt_attempts = 0;
     loop {
         if store.content.layer_blob(diff_id).is_some() {
             row.counter().set(LayerState::Exists);
             return Ok(());
         }
         let key = (image.registry().to_owned(), diff_id.clone(), blob.digest.clone());
-        let (flight, begun) = store.layers.join(key, |counter| {
-            let (store, supply) = (Arc::clone(store), Arc::clone(supply));
-            transfer(store, supply, Arc::clone(queue), blob.clone(), diff_id.clone(), counter)
+        let (flight, started) = store.layers.join(key, |counter| {
+            let (store, chain) = (Arc::clone(store), Arc::clone(chain));
+            transfer(store, chain, Arc::clone(queue), blob.clone(), diff_id.clone(), counter)
         });
         row.follow(Arc::clone(&flight.progress));
         let result = flight.wait().await;
@@ -49,14 +49,15 @@ pub(super) async fn fetch(
             Some(Ok(())) => return Ok(()),
             // The failed transfer belonged to another pull, possibly from another repository. Retry
             // with this pull's sources.
-            _ if !begun => {}
-            Some(Err(IntakeError::Content(_))) if supply.distrust(&blob.digest, &mut doubts) => {}
-            Some(Err(IntakeError::Other(error @ ImageError::Nowhere(_)))) => {
-                let has_come = in_any_form(store, supply, diff_id, &row.counter()).await?;
-                return if has_come { Ok(()) } else { Err(error) };
+            _ if !started => {}
+            Some(Err(IngestError::Content(_)))
+                if chain.distrust(&blob.digest, &mut corrupt_attempts) => {}
+            Some(Err(IngestError::Other(error @ ImageError::Unavailable(_)))) => {
+                let fetched = fetch_by_diff_id(store, chain, diff_id, &row.counter()).await?;
+                return if fetched { Ok(()) } else { Err(error) };
             }
-            Some(Err(IntakeError::Other(error))) => return Err(error),
-            Some(Err(IntakeError::Content(source))) => {
+            Some(Err(IngestError::Other(error))) => return Err(error),
+            Some(Err(IngestError::Content(source))) => {
                 let (image, digest) = (image.familiar(), blob.digest.clone());
                 return Err(ImageError::Layer { image, digest, source });
             }
@@ -68,18 +69,18 @@ pub(super) async fn fetch(
 /// Downloads, verifies and unpacks a layer concurrently.
 async fn transfer(
     store: Arc<Inner>,
-    supply: Arc<Supply>,
+    chain: Arc<SourceChain>,
     queue: Arc<Queue>,
     blob: Blob,
     diff_id: Digest,
     counter: Arc<Counter>,
-) -> Result<(), IntakeError> {
+) -> Result<(), IngestError> {
     let first = queue.lock().await;
-    let _turn = store.downloads.acquire().await;
+    let _permit = store.downloads.acquire().await;
     drop(first);
     counter.set(LayerState::Downloading);
-    let search = supply.search(&blob.digest);
-    let (feed, source) = mpsc::channel(PIECES);
+    let search = chain.search(&blob.digest);
+    let (feed, source) = mpsc::channel(CHANNEL_CAPACITY);
     // Take a separate lease, because unpacking can briefly outlive the pull and must then clean up.
     let lease = Lease::new(&store, vec![blob.digest.clone(), diff_id.clone()]);
     let expected = Expected {
@@ -88,16 +89,16 @@ async fn transfer(
         ..Expected::default()
     };
     let unpacking = unpack(&store, source, expected, lease);
-    let downloaded = supply.blob(search.as_ref(), &blob, &feed, &counter).await;
+    let downloaded = chain.blob(search.as_ref(), &blob, &feed, &counter).await;
     // If `Feed::End` was not sent, this makes the unpacker abort and clean up.
     drop(feed);
     let unpacked = unpacking.await;
-    let came = match (downloaded, unpacked) {
+    let outcome = match (downloaded, unpacked) {
         (Ok(()), Ok(Ok(()))) => {
             counter.set(LayerState::Done);
             Ok(())
         }
-        (Err(error), Ok(Ok(()) | Err(IntakeError::Content(LayerError::Stopped)))) => {
+        (Err(error), Ok(Ok(()) | Err(IngestError::Content(LayerError::Stopped)))) => {
             Err(error.into())
         }
         // Prefer the unpack error: a full disk or corrupt data is the root cause.
@@ -105,24 +106,24 @@ async fn transfer(
         (_, Err(_)) => Err(ImageError::Interrupted(blob.digest.to_string()).into()),
     };
     if let Some(search) = search {
-        supply.settle(&search, &blob.digest, &came).await;
+        chain.record_outcome(&search, &blob.digest, &outcome).await;
     }
-    came
+    outcome
 }
 
 /// Fetches a layer from peers by diff ID and returns whether that succeeded. A peer may store the
 /// layer with different compression if it got the layer from another image.
-async fn in_any_form(
+async fn fetch_by_diff_id(
     store: &Arc<Inner>,
-    supply: &Supply,
+    chain: &SourceChain,
     diff_id: &Digest,
     counter: &Counter,
 ) -> Result<bool, ImageError> {
-    for _ in 0..MOST_SPOILT {
-        let Some(search) = supply.search_layer(diff_id).await else { break };
+    for _ in 0..MAX_CORRUPT_TRANSFERS {
+        let Some(search) = chain.search_layer(diff_id).await else { break };
         let Some(size) = search.size().await else { break };
         counter.rewind(0);
-        let (feed, source) = mpsc::channel(PIECES);
+        let (feed, source) = mpsc::channel(CHANNEL_CAPACITY);
         let lease = Lease::new(store, vec![diff_id.clone()]);
         let expected = Expected { diff_id: Some(diff_id.clone()), ..Expected::default() };
         let unpacking = unpack(store, source, expected, lease);
@@ -133,9 +134,9 @@ async fn in_any_form(
                 counter.set(LayerState::Done);
                 return Ok(true);
             }
-            Ok(Err(IntakeError::Other(error))) => return Err(error),
-            Ok(Err(IntakeError::Content(LayerError::Stopped))) | Err(_) => break,
-            Ok(Err(IntakeError::Content(_))) => drop(search.blame().await),
+            Ok(Err(IngestError::Other(error))) => return Err(error),
+            Ok(Err(IngestError::Content(LayerError::Stopped))) | Err(_) => break,
+            Ok(Err(IngestError::Content(_))) => drop(search.report_corrupt().await),
         }
     }
     Ok(false)
@@ -148,13 +149,13 @@ fn unpack(
     source: mpsc::Receiver<Feed>,
     expected: Expected,
     lease: Lease,
-) -> impl Future<Output = Result<Result<(), IntakeError>, JoinError>> + use<> {
-    let waiting = expected.stop.when_dropped();
+) -> impl Future<Output = Result<Result<(), IngestError>, JoinError>> + use<> {
+    let waiting = expected.stop.drop_guard();
     let work = store.spawn(move |store| {
         let received = receive(&store.content, source, expected)?;
         let _leases = [lease, Lease::new(store, vec![received.layer.blob.clone()])];
-        let layer = received.keep(&store.content)?;
-        store.content.wait_for_image(&layer.diff_id);
+        let layer = received.commit(&store.content)?;
+        store.content.retain_layer(&layer.diff_id);
         Ok(())
     });
     async move {

@@ -30,12 +30,12 @@ const HEADERS: usize = 20;
 /// # Errors
 ///
 /// Returns an error if the kernel rejects the request.
-pub(super) fn set(device: u32, by_hardware: bool) -> io::Result<()> {
+pub(super) fn set_tx_checksum(device: u32, enabled: bool) -> io::Result<()> {
     let mut socket = Socket::new(NETLINK_GENERIC)?;
     socket.bind_auto()?;
     let ethtool = family(&socket)?;
     let mut bit = vec![DefaultNla::new(BIT_NAME, b"tx-checksum-ip-generic\0".to_vec())];
-    if by_hardware {
+    if enabled {
         bit.push(DefaultNla::new(BIT_IS_SET, Vec::new()));
     }
     let attributes = [

@@ -25,25 +25,25 @@ use crate::engine::Engine;
 use crate::model::desired::Peer;
 
 /// Interval between probe rounds.
-const LOOK: Duration = Duration::from_secs(30);
+const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 /// Delay before probing, to let routes to new nodes be installed.
-const SETTLED: Duration = Duration::from_secs(1);
-/// Initial retry interval for peers whose overlay is not ready. Doubles up to [`LOOK`].
-const SOON: Duration = Duration::from_secs(2);
+const SETTLE_DELAY: Duration = Duration::from_secs(1);
+/// Initial retry interval for peers whose overlay is not ready. Doubles up to [`PROBE_INTERVAL`].
+const INITIAL_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Probe size in bytes that fits any path.
-const SMALL: u32 = 128;
+const MIN_PROBE_SIZE: u32 = 128;
 /// Sizes in bytes to try if full-size packets are dropped.
-const SIZES: [u32; 7] = [1400, 1350, 1280, 1200, 1000, 800, 576];
-const TIMES: u16 = 3;
-const PAUSE: Duration = Duration::from_millis(200);
+const FALLBACK_SIZES: [u32; 7] = [1400, 1350, 1280, 1200, 1000, 800, 576];
+const PING_ATTEMPTS: u16 = 3;
+const PING_TIMEOUT: Duration = Duration::from_millis(200);
 /// Timeout of a TCP probe. Allows for one SYN retransmission after a second.
-const CONNECT: Duration = Duration::from_millis(1500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The overlay paths to other nodes.
 #[derive(Debug)]
-pub(crate) struct Ways {
+pub(crate) struct OverlayPaths {
     /// This node's address.
-    pub(crate) own: Ipv4Addr,
+    pub(crate) local_addr: Ipv4Addr,
     /// Index of the VXLAN interface.
     pub(crate) device: u32,
     /// Routing mark for each peer.
@@ -54,24 +54,28 @@ pub(crate) struct Ways {
 
 /// Probes the path MTU and checksum offload for all peers. Never returns.
 pub(crate) async fn run(engine: Engine, mut peers: watch::Receiver<BTreeMap<Ipv4Addr, Peer>>) {
-    let mut narrow = BTreeMap::new();
-    let mut pause = SOON;
+    let mut path_mtus = BTreeMap::new();
+    let mut pause = INITIAL_RETRY_INTERVAL;
     // The interface on which disabling offload was tried. A recreated interface has offload enabled
     // again.
     let mut tried = None;
     loop {
         peers.mark_unchanged();
-        sleep(SETTLED).await;
-        if let Some(ways) = engine.ways().await {
-            let before = narrow.clone();
-            let there = look(&ways, &mut narrow).await;
-            pause = if there.len() == ways.marks.len() { LOOK } else { LOOK.min(pause * 2) };
+        sleep(SETTLE_DELAY).await;
+        if let Some(paths) = engine.overlay_paths().await {
+            let before = path_mtus.clone();
+            let reachable = probe_mtus(&paths, &mut path_mtus).await;
+            pause = if reachable.len() == paths.marks.len() {
+                PROBE_INTERVAL
+            } else {
+                PROBE_INTERVAL.min(pause * 2)
+            };
             let mut known = peers.borrow().clone();
-            known.retain(|node, _| there.contains(node));
-            if tried != Some(ways.device) && look_at_checksums(&ways, known).await {
-                tried = Some(ways.device);
+            known.retain(|node, _| reachable.contains(node));
+            if tried != Some(paths.device) && check_offload(&paths, known).await {
+                tried = Some(paths.device);
             }
-            for (node, size) in narrow.iter().filter(|(node, _)| !before.contains_key(*node)) {
+            for (node, size) in path_mtus.iter().filter(|(node, _)| !before.contains_key(*node)) {
                 tracing::warn!(
                     %node,
                     size,
@@ -79,64 +83,73 @@ pub(crate) async fn run(engine: Engine, mut peers: watch::Receiver<BTreeMap<Ipv4
                      of routes to its containers"
                 );
             }
-            if narrow != before {
-                engine.narrow(narrow.clone()).await;
+            if path_mtus != before {
+                engine.set_path_mtus(path_mtus.clone()).await;
             }
         }
         if timeout(pause, peers.changed()).await.is_ok() {
-            pause = SOON;
+            pause = INITIAL_RETRY_INTERVAL;
         }
     }
 }
 
 /// Updates the reduced path MTUs and returns the peers that replied. Entries of other peers are
 /// unchanged.
-async fn look(ways: &Ways, narrow: &mut BTreeMap<Ipv4Addr, u32>) -> BTreeSet<Ipv4Addr> {
-    narrow.retain(|node, _| ways.marks.contains_key(node));
-    let there = pass(&ways.marks, SMALL).await;
-    let mut left: BTreeMap<Ipv4Addr, u32> =
-        ways.marks.iter().filter(|(node, _)| there.contains(node)).map(|(n, m)| (*n, *m)).collect();
-    for size in [ways.mtu].into_iter().chain(SIZES.into_iter().filter(|size| *size < ways.mtu)) {
-        for node in pass(&left, size).await {
+async fn probe_mtus(
+    paths: &OverlayPaths,
+    path_mtus: &mut BTreeMap<Ipv4Addr, u32>,
+) -> BTreeSet<Ipv4Addr> {
+    path_mtus.retain(|node, _| paths.marks.contains_key(node));
+    let reachable = ping(&paths.marks, MIN_PROBE_SIZE).await;
+    let mut left: BTreeMap<Ipv4Addr, u32> = paths
+        .marks
+        .iter()
+        .filter(|(node, _)| reachable.contains(node))
+        .map(|(n, m)| (*n, *m))
+        .collect();
+    for size in
+        [paths.mtu].into_iter().chain(FALLBACK_SIZES.into_iter().filter(|size| *size < paths.mtu))
+    {
+        for node in ping(&left, size).await {
             left.remove(&node);
-            match size == ways.mtu {
-                true => narrow.remove(&node),
-                false => narrow.insert(node, size),
+            match size == paths.mtu {
+                true => path_mtus.remove(&node),
+                false => path_mtus.insert(node, size),
             };
         }
     }
-    there
+    reachable
 }
 
 /// Tries disabling checksum offload if TCP fails only over the overlay. Returns whether it was
 /// tried.
-async fn look_at_checksums(ways: &Ways, mut nodes: BTreeMap<Ipv4Addr, Peer>) -> bool {
-    let wrapped = connected(ways, &nodes, true).await;
-    nodes.retain(|node, _| !wrapped.contains(node));
+async fn check_offload(paths: &OverlayPaths, mut nodes: BTreeMap<Ipv4Addr, Peer>) -> bool {
+    let encapsulated = connected(paths, &nodes, true).await;
+    nodes.retain(|node, _| !encapsulated.contains(node));
     // Ignore peers that are also unreachable without the overlay.
-    let plain = connected(ways, &nodes, false).await;
+    let plain = connected(paths, &nodes, false).await;
     nodes.retain(|node, _| plain.contains(node));
     if nodes.is_empty() {
         return false;
     }
-    let better = async {
-        offload::set(ways.device, false)?;
-        let better = connected(ways, &nodes, true).await;
-        if better.is_empty() {
-            offload::set(ways.device, true)?;
+    let fixed = async {
+        offload::set_tx_checksum(paths.device, false)?;
+        let fixed = connected(paths, &nodes, true).await;
+        if fixed.is_empty() {
+            offload::set_tx_checksum(paths.device, true)?;
         }
-        Ok::<_, io::Error>(better)
+        Ok::<_, io::Error>(fixed)
     };
-    match better.await {
-        Ok(better) if better.is_empty() => {
+    match fixed.await {
+        Ok(fixed) if fixed.is_empty() => {
             let nodes: Vec<&Ipv4Addr> = nodes.keys().collect();
             tracing::warn!(
                 ?nodes,
                 "TCP connections to these nodes fail over the overlay network, although ping works"
             );
         }
-        Ok(better) => tracing::warn!(
-            nodes = ?better,
+        Ok(fixed) => tracing::warn!(
+            nodes = ?fixed,
             "the network card computes wrong checksums for VXLAN packets to these nodes; \
              disabled checksum offload"
         ),
@@ -147,20 +160,20 @@ async fn look_at_checksums(ways: &Ways, mut nodes: BTreeMap<Ipv4Addr, Peer>) -> 
 
 /// Returns the peers that accept or refuse a TCP connection to the agent port.
 async fn connected(
-    ways: &Ways,
+    paths: &OverlayPaths,
     nodes: &BTreeMap<Ipv4Addr, Peer>,
-    is_wrapped: bool,
+    via_overlay: bool,
 ) -> BTreeSet<Ipv4Addr> {
     let connect = nodes.iter().map(|(node, peer)| {
         let to = SocketAddr::from((*node, peer.port));
-        let mark = ways.marks.get(node).copied().filter(|_| is_wrapped);
-        let (node, from) = (*node, SocketAddr::from((ways.own, 0)));
+        let mark = paths.marks.get(node).copied().filter(|_| via_overlay);
+        let (node, from) = (*node, SocketAddr::from((paths.local_addr, 0)));
         async move {
-            let answers = match timeout(CONNECT, connect(from, to, mark)).await {
+            let responded = match timeout(CONNECT_TIMEOUT, connect(from, to, mark)).await {
                 Ok(Err(error)) => error.kind() == io::ErrorKind::ConnectionRefused,
                 connected => connected.is_ok(),
             };
-            answers.then_some(node)
+            responded.then_some(node)
         }
     });
     join_all(connect).await.into_iter().flatten().collect()
@@ -175,9 +188,9 @@ async fn connect(from: SocketAddr, to: SocketAddr, mark: Option<u32>) -> io::Res
     socket.connect(to).await.map(drop)
 }
 
-async fn pass(nodes: &BTreeMap<Ipv4Addr, u32>, size: u32) -> BTreeSet<Ipv4Addr> {
-    let echo = Echo { size, times: TIMES, pause: PAUSE };
-    echo.ask(nodes).await.unwrap_or_else(|error| {
+async fn ping(nodes: &BTreeMap<Ipv4Addr, u32>, size: u32) -> BTreeSet<Ipv4Addr> {
+    let echo = Echo { size, attempts: PING_ATTEMPTS, pause: PING_TIMEOUT };
+    echo.ping(nodes).await.unwrap_or_else(|error| {
         tracing::debug!(%error, size, "cannot probe the path MTU to other nodes");
         BTreeSet::new()
     })

@@ -24,7 +24,7 @@ const HEADERS: usize = 28;
 pub(crate) struct Echo {
     /// Total packet size in bytes.
     pub(crate) size: u32,
-    pub(crate) times: u16,
+    pub(crate) attempts: u16,
     pub(crate) pause: Duration,
 }
 
@@ -36,13 +36,13 @@ impl Echo {
     /// # Errors
     ///
     /// Returns an error if the raw socket cannot be opened or configured.
-    pub(crate) async fn ask(
+    pub(crate) async fn ping(
         self,
         hosts: &BTreeMap<Ipv4Addr, u32>,
     ) -> io::Result<BTreeSet<Ipv4Addr>> {
-        let mut answered = BTreeSet::new();
+        let mut replied = BTreeSet::new();
         if hosts.is_empty() {
-            return Ok(answered);
+            return Ok(replied);
         }
         let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
         let socket = socket(AddressFamily::Inet, SockType::Raw, flags, SockProtocol::Icmp)?;
@@ -51,10 +51,10 @@ impl Echo {
         // A raw socket uses the same datagram calls as a UDP socket.
         let socket = UdpSocket::from_std(socket.into())?;
         let id = (RandomState::new().hash_one(0) as u16).to_be_bytes();
-        for number in 0..self.times {
+        for number in 0..self.attempts {
             let request = request(id, number, self.size);
             for (host, mark) in hosts {
-                if answered.contains(host) {
+                if replied.contains(host) {
                     continue;
                 }
                 setsockopt(&socket, sockopt::Mark, mark)?;
@@ -64,20 +64,20 @@ impl Echo {
                         ErrorKind::NetworkUnreachable | ErrorKind::NetworkDown
                     )
                 {
-                    answered.insert(*host);
+                    replied.insert(*host);
                 }
             }
             let all = async {
-                while answered.len() < hosts.len() {
+                while replied.len() < hosts.len() {
                     let host = reply(&socket, id).await;
-                    answered.extend(Some(host).filter(|host| hosts.contains_key(host)));
+                    replied.extend(Some(host).filter(|host| hosts.contains_key(host)));
                 }
             };
             if timeout(self.pause, all).await.is_ok() {
                 break;
             }
         }
-        Ok(answered)
+        Ok(replied)
     }
 }
 
@@ -124,10 +124,10 @@ mod tests {
     async fn loopback_replies_to_ping() {
         let hosts = BTreeMap::from([(Ipv4Addr::LOCALHOST, 0), (Ipv4Addr::new(127, 0, 0, 9), 0)]);
         for size in [64, 1400] {
-            let echo = Echo { size, times: 3, pause: Duration::from_secs(1) };
-            match echo.ask(&hosts).await {
+            let echo = Echo { size, attempts: 3, pause: Duration::from_secs(1) };
+            match echo.ping(&hosts).await {
                 Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
-                answered => assert!(answered.unwrap().iter().eq(hosts.keys())),
+                replied => assert!(replied.unwrap().iter().eq(hosts.keys())),
             }
         }
     }

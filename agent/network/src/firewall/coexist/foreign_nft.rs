@@ -2,7 +2,7 @@
 //! it.
 
 use crate::model::firewall::Family;
-use crate::model::name::Names;
+use crate::model::name::InstanceNames;
 
 /// An nftables chain that is attached to a netfilter hook.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,37 +38,37 @@ pub(super) fn base_chains(listing: &str) -> Vec<BaseChain> {
 
 impl BaseChain {
     /// Returns whether this is the FORWARD or INPUT filter chain of iptables-nft.
-    pub(super) fn is_of_iptables(&self, family: Family) -> bool {
-        self.family == family.words("FAMILY")
+    pub(super) fn is_iptables(&self, family: Family) -> bool {
+        self.family == family.expand("FAMILY")
             && self.table == "filter"
             && ["FORWARD", "INPUT"].contains(&self.name.as_str())
     }
 
     /// Returns whether the chain sees packets of this address family.
-    pub(super) fn is_of(&self, family: Family) -> bool {
-        self.family == "inet" || self.family == family.words("FAMILY")
+    pub(super) fn handles_family(&self, family: Family) -> bool {
+        self.family == "inet" || self.family == family.expand("FAMILY")
     }
 
-    /// Returns whether the chain is outside the engine's table `own` and may block container
+    /// Returns whether the chain is outside the engine's table `own_table` and may block container
     /// traffic. Only drop policies and firewalld are recognized.
-    pub(super) fn may_refuse(&self, own: &str) -> bool {
-        let is_in_the_way = match self.hook.as_str() {
-            "forward" => self.drops || self.is_of_firewalld(),
+    pub(super) fn may_block(&self, own_table: &str) -> bool {
+        let blocks = match self.hook.as_str() {
+            "forward" => self.drops || self.is_firewalld(),
             "input" => self.drops,
             _ => false,
         };
-        is_in_the_way && self.table != own
+        blocks && self.table != own_table
     }
 
-    fn is_of_firewalld(&self) -> bool {
+    fn is_firewalld(&self) -> bool {
         self.table == "firewalld"
     }
 
     /// Returns a warning that explains how to allow container traffic through this chain.
-    pub(super) fn lacks(&self, names: &Names) -> String {
+    pub(super) fn warning(&self, names: &InstanceNames) -> String {
         let (veths, overlay) = (names.veths(), names.overlay());
         let Self { family, table, name, hook, .. } = self;
-        if self.is_of_firewalld() {
+        if self.is_firewalld() {
             let veths = veths.replace('*', "+");
             return format!(
                 "firewalld blocks container traffic except to published ports and service VIPs; \
@@ -83,16 +83,16 @@ impl BaseChain {
                  ct status dnat ct original proto-dst 53 accept"
             );
         }
-        let rules = ["iifname", "oifname"]
-            .into_iter()
-            .flat_map(|way| [&veths, &overlay].map(|device| format!("{way} \"{device}\" accept")));
+        let rules = ["iifname", "oifname"].into_iter().flat_map(|direction| {
+            [&veths, &overlay].map(|device| format!("{direction} \"{device}\" accept"))
+        });
         let rules = rules.collect::<Vec<String>>().join("; ");
         format!("{chain} drops container traffic; add these rules: {rules}")
     }
 }
 
 /// Returns whether a table listing has rules for the engine's veth interfaces.
-pub(super) fn knows(listing: &str, names: &Names) -> bool {
+pub(super) fn mentions_veths(listing: &str, names: &InstanceNames) -> bool {
     listing.contains(&format!("\"{}\"", names.veths()))
 }
 
@@ -111,11 +111,11 @@ mod tests {
     #[test]
     fn finds_chains_that_may_block_traffic() {
         let chains = base_chains(LISTING);
-        let of_iptables = chains.iter().filter(|chain| chain.is_of_iptables(Family::V4));
+        let of_iptables = chains.iter().filter(|chain| chain.is_iptables(Family::V4));
         assert_eq!(of_iptables.count(), 1);
-        assert!(!chains.iter().any(|chain| chain.is_of_iptables(Family::V6)));
-        let names = Names::new("");
-        let suspects = chains.iter().filter(|chain| chain.may_refuse(&names.table()));
+        assert!(!chains.iter().any(|chain| chain.is_iptables(Family::V6)));
+        let names = InstanceNames::new("");
+        let suspects = chains.iter().filter(|chain| chain.may_block(&names.table()));
         let suspects: Vec<(&str, &str)> =
             suspects.map(|chain| (chain.table.as_str(), chain.name.as_str())).collect();
         let expected = [
@@ -126,24 +126,25 @@ mod tests {
             ("filter", "bridged"),
         ];
         assert_eq!(suspects, expected);
-        let of_four =
-            |name: &str| chains.iter().find(|chain| chain.name == name).unwrap().is_of(Family::V4);
+        let of_four = |name: &str| {
+            chains.iter().find(|chain| chain.name == name).unwrap().handles_family(Family::V4)
+        };
         assert!(of_four("FORWARD") && of_four("input") && !of_four("bridged"));
     }
 
     #[test]
     fn warning_suggests_missing_rules() {
         let chains = base_chains(LISTING);
-        let names = Names::new("");
+        let names = InstanceNames::new("");
         let words =
-            |name: &str| chains.iter().find(|chain| chain.name == name).unwrap().lacks(&names);
+            |name: &str| chains.iter().find(|chain| chain.name == name).unwrap().warning(&names);
         let firewalld = words("filter_FORWARD");
         assert!(firewalld.contains("--add-interface=sh00+ --add-interface=shoalvx-00;"));
         assert!(
             words("forward").ends_with("; oifname \"sh00*\" accept; oifname \"shoalvx-00\" accept")
         );
         assert!(words("input").ends_with("proto-dst 53 accept"), "{}", words("input"));
-        assert!(knows("\t\tiifname \"sh00*\" accept\n", &names));
-        assert!(!knows("\t\tiifname \"eth0\" accept\n", &names));
+        assert!(mentions_veths("\t\tiifname \"sh00*\" accept\n", &names));
+        assert!(!mentions_veths("\t\tiifname \"eth0\" accept\n", &names));
     }
 }

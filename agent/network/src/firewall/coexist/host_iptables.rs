@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 
 use crate::firewall::iptables::Chains;
-use crate::model::name::Names;
+use crate::model::name::InstanceNames;
 
 /// An engine-owned chain and the built-in `filter` chain that jumps to it.
 #[derive(Debug, Clone)]
-pub(super) struct Addition {
+pub(super) struct AcceptChain {
     hook: &'static str,
     chain: String,
     rules: Vec<String>,
@@ -16,32 +16,35 @@ pub(super) struct Addition {
 
 /// Returns the chains to add. They have the same names as the iptables driver's chains, so that
 /// either can take over chains left by the other.
-pub(super) fn additions(names: &Names) -> Vec<Addition> {
+pub(super) fn accept_chains(names: &InstanceNames) -> Vec<AcceptChain> {
     let chains = Chains::new(names);
     let veths = names.veths().replace('*', "+");
     let (anchor, overlay) = (names.anchor(), names.overlay());
-    let passing = ["-i", "-o"].into_iter().flat_map(|way| [(way, &veths), (way, &overlay)]);
+    let passing =
+        ["-i", "-o"].into_iter().flat_map(|direction| [(direction, &veths), (direction, &overlay)]);
     let passing = passing.chain([("-o", &anchor)]);
-    let led = "-m conntrack --ctstate DNAT --ctorigdstport 53";
-    let asking = ["udp", "tcp"]
+    let dns_match = "-m conntrack --ctstate DNAT --ctorigdstport 53";
+    let dns_rules = ["udp", "tcp"]
         .into_iter()
-        .map(|protocol| format!("-i {veths} -p {protocol} {led} -j ACCEPT"));
+        .map(|protocol| format!("-i {veths} -p {protocol} {dns_match} -j ACCEPT"));
     vec![
-        Addition {
+        AcceptChain {
             hook: "FORWARD",
             chain: chains.named("FORWARD"),
-            rules: passing.map(|(way, device)| format!("{way} {device} -j ACCEPT")).collect(),
+            rules: passing
+                .map(|(direction, device)| format!("{direction} {device} -j ACCEPT"))
+                .collect(),
         },
         // Containers send DNS queries to port 53 of their gateway, which is redirected to the
         // node's DNS server.
-        Addition { hook: "INPUT", chain: chains.named("INPUT"), rules: asking.collect() },
+        AcceptChain { hook: "INPUT", chain: chains.named("INPUT"), rules: dns_rules.collect() },
     ]
 }
 
 /// Returns the `iptables-restore` input that installs the chains, or removes them if they are not
 /// needed. Returns an empty string if nothing has to change.
-pub(super) fn change(additions: &[Addition], found: &str, is_wanted: bool) -> String {
-    let filter = Filter::read(found);
+pub(super) fn change(additions: &[AcceptChain], found: &str, is_wanted: bool) -> String {
+    let filter = Filter::parse(found);
     let lines: String = additions.iter().map(|one| filter.change(one, is_wanted)).collect();
     if lines.is_empty() { lines } else { format!("*filter\n{lines}COMMIT\n") }
 }
@@ -55,7 +58,7 @@ struct Filter<'a> {
 }
 
 impl<'a> Filter<'a> {
-    fn read(text: &'a str) -> Self {
+    fn parse(text: &'a str) -> Self {
         let mut filter = Self::default();
         let mut is_filter = false;
         for line in text.lines().map(str::trim_end) {
@@ -85,22 +88,22 @@ impl<'a> Filter<'a> {
 
     /// Returns the commands that reconcile one chain. Rules are counted rather than compared
     /// because `iptables-save` normalizes them.
-    fn change(&self, addition: &Addition, is_wanted: bool) -> String {
-        let Addition { hook, chain, rules } = addition;
+    fn change(&self, addition: &AcceptChain, is_wanted: bool) -> String {
+        let AcceptChain { hook, chain, rules } = addition;
         let jump = format!("-j {chain}");
-        let there = self.rules(hook);
-        let jumps = there.iter().filter(|rule| **rule == jump).count();
-        let is_there = self.policies.contains_key(chain.as_str());
-        let refusal = there.iter().position(|rule| refuses(rule));
+        let existing = self.rules(hook);
+        let jumps = existing.iter().filter(|rule| **rule == jump).count();
+        let exists = self.policies.contains_key(chain.as_str());
+        let refusal = existing.iter().position(|rule| rejects_all(rule));
         let is_refused = refusal.is_some() || self.policies.get(hook) == Some(&"DROP");
         let without = format!("-D {hook} {jump}\n").repeat(jumps);
         if !(is_wanted && is_refused) {
-            let gone = if is_there { format!("-F {chain}\n-X {chain}\n") } else { String::new() };
+            let gone = if exists { format!("-F {chain}\n-X {chain}\n") } else { String::new() };
             return without + &gone;
         }
-        let before = &there[..refusal.unwrap_or(there.len())];
+        let before = &existing[..refusal.unwrap_or(existing.len())];
         let is_reached = before.iter().any(|rule| **rule == jump);
-        if is_there && self.rules(chain).len() == rules.len() && jumps == 1 && is_reached {
+        if exists && self.rules(chain).len() == rules.len() && jumps == 1 && is_reached {
             return String::new();
         }
         // Declaring an existing chain flushes it.
@@ -110,8 +113,8 @@ impl<'a> Filter<'a> {
         text.push_str(&match refusal {
             None => format!("-A {hook} {jump}\n"),
             Some(_) => {
-                let place = before.iter().filter(|rule| **rule != jump).count() + 1;
-                format!("-I {hook} {place} {jump}\n")
+                let position = before.iter().filter(|rule| **rule != jump).count() + 1;
+                format!("-I {hook} {position} {jump}\n")
             }
         });
         text
@@ -119,7 +122,7 @@ impl<'a> Filter<'a> {
 }
 
 /// Returns whether the rule unconditionally drops or rejects packets.
-fn refuses(rule: &str) -> bool {
+fn rejects_all(rule: &str) -> bool {
     rule == "-j DROP" || rule == "-j REJECT" || rule.starts_with("-j REJECT --reject-with ")
 }
 
@@ -135,7 +138,7 @@ mod tests {
         -A SHOAL-FORWARD -o shoalvx-00 -j ACCEPT\n-A SHOAL-FORWARD -o shoal-00 -j ACCEPT\n";
 
     fn change_of(found: &str, is_wanted: bool) -> String {
-        change(&additions(&Names::new("")), found, is_wanted)
+        change(&accept_chains(&InstanceNames::new("")), found, is_wanted)
     }
 
     /// Returns Docker's ruleset with the given engine rules and jumps inserted.
@@ -171,11 +174,11 @@ mod tests {
     fn repairs_missing_or_duplicate_rules() {
         let jump = "-A FORWARD -j SHOAL-FORWARD\n";
         let first = OWN.lines().next().unwrap().to_owned() + "\n";
-        for harmed in [with_own(OWN, ""), with_own(&first, jump), with_own(OWN, &jump.repeat(2))] {
-            let change = change_of(&harmed, true);
+        for damaged in [with_own(OWN, ""), with_own(&first, jump), with_own(OWN, &jump.repeat(2))] {
+            let change = change_of(&damaged, true);
             assert!(change.starts_with(&format!("*filter\n{OWN}")), "{change}");
             let removed = change.matches("-D FORWARD -j SHOAL-FORWARD\n").count();
-            assert_eq!(removed, harmed.matches(jump).count(), "{change}");
+            assert_eq!(removed, damaged.matches(jump).count(), "{change}");
             assert!(change.ends_with("-A FORWARD -j SHOAL-FORWARD\nCOMMIT\n"), "{change}");
         }
     }

@@ -5,7 +5,7 @@ use std::collections::hash_map::DefaultHasher;
 use std::fmt;
 use std::hash::{Hash, Hasher};
 
-use crate::model::name::Names;
+use crate::model::name::InstanceNames;
 
 /// An iptables table. Tables are updated in this order, so that filtering is in place before NAT
 /// forwards any packet.
@@ -44,9 +44,9 @@ impl fmt::Display for Table {
 pub(super) const HOOKS: [&str; 5] = ["PREROUTING", "INPUT", "FORWARD", "OUTPUT", "POSTROUTING"];
 
 /// Maximum length of a chain name (`XT_EXTENSION_MAXNAMELEN` without the terminating NUL).
-const LONGEST: usize = 28;
+const MAX_NAME_LEN: usize = 28;
 /// Maximum length of the instance prefix, given the longest name in [`HOOKS`].
-const PREFIX: usize = LONGEST - "-POSTROUTING".len();
+const MAX_PREFIX_LEN: usize = MAX_NAME_LEN - "-POSTROUTING".len();
 const DIGITS: usize = 11;
 
 /// Generator of one engine's chain names.
@@ -56,15 +56,15 @@ pub(crate) struct Chains {
 }
 
 impl Chains {
-    pub(crate) fn new(names: &Names) -> Self {
+    pub(crate) fn new(names: &InstanceNames) -> Self {
         let table = names.table();
         // Hash other names, so that instance `a` neither claims the chains of `a-b` nor collides
         // with `A`.
         let is_plain = |one: u8| one.is_ascii_lowercase() || one.is_ascii_digit() || one == b'_';
-        let prefix = if table.len() <= PREFIX && table.bytes().all(is_plain) {
+        let prefix = if table.len() <= MAX_PREFIX_LEN && table.bytes().all(is_plain) {
             table.to_uppercase()
         } else {
-            format!("SHOAL_{}", &hex(&table)[..PREFIX - "SHOAL_".len()])
+            format!("SHOAL_{}", &hex(&table)[..MAX_PREFIX_LEN - "SHOAL_".len()])
         };
         Self { prefix }
     }
@@ -74,9 +74,9 @@ impl Chains {
         format!("{}-{name}", self.prefix)
     }
 
-    /// Returns a fixed-length chain name derived from a hash of `what`.
-    pub(super) fn of(&self, what: &str) -> String {
-        self.named(&hex(what)[..DIGITS])
+    /// Returns a fixed-length chain name derived from a hash of `key`.
+    pub(super) fn hashed(&self, key: &str) -> String {
+        self.named(&hex(key)[..DIGITS])
     }
 
     pub(super) fn is_own(&self, chain: &str) -> bool {
@@ -90,9 +90,9 @@ impl Chains {
     }
 }
 
-fn hex(what: &str) -> String {
+fn hex(key: &str) -> String {
     let mut hasher = DefaultHasher::new();
-    what.hash(&mut hasher);
+    key.hash(&mut hasher);
     format!("{:016x}", hasher.finish())
 }
 
@@ -103,10 +103,10 @@ mod tests {
     #[test]
     fn names_fit_limit_and_are_unique_per_instance() {
         let instances = ["", "b", "a-b", "a", "A", "an_instance_with_a_very_long_name"];
-        let all: Vec<Chains> = instances.map(|name| Chains::new(&Names::new(name))).into();
+        let all: Vec<Chains> = instances.map(|name| Chains::new(&InstanceNames::new(name))).into();
         for (number, own) in all.iter().enumerate() {
-            for chain in [own.named("POSTROUTING"), own.of("vip_web_0")] {
-                assert!(chain.len() <= LONGEST, "{chain}");
+            for chain in [own.named("POSTROUTING"), own.hashed("vip_web_0")] {
+                assert!(chain.len() <= MAX_NAME_LEN, "{chain}");
                 let owners: Vec<usize> =
                     (0..all.len()).filter(|other| all[*other].is_own(&chain)).collect();
                 assert_eq!(owners, [number], "{chain}");

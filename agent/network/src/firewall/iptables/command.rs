@@ -42,29 +42,29 @@ pub(crate) async fn run(
 ) -> Result<String, NetworkError> {
     let missing = |source| NetworkError::NoProgram { program, package: "iptables", source };
     match subprocess::run(program, args, input).await.map_err(missing)? {
-        Outcome::Done(output) => Ok(output),
-        Outcome::Refused(error) => Err(NetworkError::Iptables(reason(&error, input))),
+        Outcome::Success(output) => Ok(output),
+        Outcome::Failure(error) => Err(NetworkError::Iptables(reason(&error, input))),
     }
 }
 
 /// Summarizes an iptables error and appends the input line that it refers to.
 fn reason(error: &str, input: &str) -> String {
-    let said = error.lines().map(str::trim);
-    let said: Vec<&str> =
-        said.filter(|line| !line.is_empty() && !line.starts_with("Try `")).take(3).collect();
-    if said.is_empty() {
+    let message = error.lines().map(str::trim);
+    let message: Vec<&str> =
+        message.filter(|line| !line.is_empty() && !line.starts_with("Try `")).take(3).collect();
+    if message.is_empty() {
         return "no reason given".to_owned();
     }
-    let said = said.join("; ");
-    let number = said.split("line").skip(1).find_map(|rest| {
+    let message = message.join("; ");
+    let number = message.split("line").skip(1).find_map(|rest| {
         let digits: String =
             rest.trim_start_matches([':', ' ']).chars().take_while(char::is_ascii_digit).collect();
         digits.parse::<usize>().ok()
     });
     let line = number.and_then(|number| input.lines().nth(number.checked_sub(1)?));
     match line {
-        Some(line) => format!("{said} ({line})"),
-        None => said,
+        Some(line) => format!("{message} ({line})"),
+        None => message,
     }
 }
 
@@ -75,12 +75,12 @@ mod tests {
     #[test]
     fn error_includes_failing_line() {
         let input = "*nat\n-D OUTPUT -j SHOAL-OUTPUT\nCOMMIT\n";
-        for said in [
+        for message in [
             "iptables-restore: line 2 failed\n",
             "iptables-restore v1.8.9 (legacy): Couldn't load match `u32'\n\nError occurred at line: 2\nTry `iptables-restore -h' or 'iptables-restore --help' for more information.\n",
             "iptables-restore v1.8.9 (nf_tables): \nline 2: RULE_DELETE failed (No such file or directory): rule in chain OUTPUT\n",
         ] {
-            let reason = reason(said, input);
+            let reason = reason(message, input);
             assert!(reason.ends_with(" (-D OUTPUT -j SHOAL-OUTPUT)"), "{reason}");
             assert!(!reason.contains("--help"), "{reason}");
         }

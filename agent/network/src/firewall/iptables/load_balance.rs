@@ -3,31 +3,33 @@
 
 use std::net::IpAddr;
 
-use crate::model::firewall::{Balanced, Family, Front};
+use crate::model::firewall::{Family, Frontend, LoadBalancer};
 use crate::model::session_affinity;
 
 /// Minimum number of client buckets, as in the nftables backend.
-const BUCKETS: usize = 128;
+const MIN_BUCKETS: usize = 128;
 /// Maximum number of values or ranges in one u32 test (`XT_U32_MAXSIZE`).
-const MOST: usize = 10;
+const MAX_U32_VALUES: usize = 10;
 
 /// Returns the DNAT rules for a service's chain. One rule always matches.
-pub(super) fn rules(family: Family, balanced: &Balanced) -> Vec<String> {
-    let Balanced { front, targets, sticky, .. } = balanced;
+pub(super) fn rules(family: Family, balanced: &LoadBalancer) -> Vec<String> {
+    let LoadBalancer { frontend, targets, sticky, .. } = balanced;
     // iptables accepts a port only together with a protocol.
-    let (protocol, port) = match front {
-        Front::Vip(_) => (String::new(), None),
-        Front::Port { protocol, target, .. } => (format!("-p {protocol} "), Some(*target)),
+    let (protocol, port) = match frontend {
+        Frontend::Vip(_) => (String::new(), None),
+        Frontend::Port { protocol, target, .. } => (format!("-p {protocol} "), Some(*target)),
     };
     let to = |matches: &str, target: IpAddr| {
         format!("{protocol}{matches}-j DNAT --to-destination {}", destination(target, port))
     };
     if *sticky {
-        let chosen = by_address(family, targets).into_iter();
+        let chosen = sticky_matches(family, targets).into_iter();
         chosen.map(|(matches, target)| to(&matches, target)).collect()
     } else {
         let numbered = targets.iter().enumerate();
-        numbered.map(|(number, target)| to(&turn(targets.len() - number), *target)).collect()
+        numbered
+            .map(|(number, target)| to(&round_robin_match(targets.len() - number), *target))
+            .collect()
     }
 }
 
@@ -41,7 +43,7 @@ fn destination(target: IpAddr, port: Option<u16>) -> String {
 
 /// Returns the round-robin match for a rule with `left` targets remaining. With three targets, the
 /// rules take every third connection, every second of the rest, and then all others.
-fn turn(left: usize) -> String {
+fn round_robin_match(left: usize) -> String {
     match left {
         1 => String::new(),
         _ => format!("-m statistic --mode nth --every {left} --packet 0 "),
@@ -51,21 +53,21 @@ fn turn(left: usize) -> String {
 /// Returns the matches and targets for sticky balancing, where the low bits of the client address
 /// select a bucket. Each rule covers up to ten bucket ranges and the last target is the default, so
 /// three targets need only about ten rules.
-fn by_address(family: Family, targets: &[IpAddr]) -> Vec<(String, IpAddr)> {
-    let buckets = BUCKETS.max((4 * targets.len()).next_power_of_two());
+fn sticky_matches(family: Family, targets: &[IpAddr]) -> Vec<(String, IpAddr)> {
+    let buckets = MIN_BUCKETS.max((4 * targets.len()).next_power_of_two());
     let owners: Vec<Option<usize>> =
         (0..buckets).map(|bucket| session_affinity::choose(bucket, targets)).collect();
     // Offset of the last four bytes of the source address (RFC 791, RFC 8200).
-    let place = match family {
+    let offset = match family {
         Family::V4 => 12,
         Family::V6 => 20,
     };
     let Some((last, others)) = targets.split_last() else { return Vec::new() };
     let mut rules = Vec::new();
     for (number, target) in others.iter().enumerate() {
-        for values in ranges(&owners, number).chunks(MOST) {
+        for values in ranges(&owners, number).chunks(MAX_U32_VALUES) {
             let values = values.join(",");
-            let matches = format!("-m u32 --u32 {place}&{:#x}={values} ", buckets - 1);
+            let matches = format!("-m u32 --u32 {offset}&{:#x}={values} ", buckets - 1);
             rules.push((matches, *target));
         }
     }
@@ -113,7 +115,7 @@ mod tests {
     fn maps_each_bucket_to_its_owner() {
         for count in [1, 2, 3, 40] {
             let targets: Vec<IpAddr> = (0..count).map(|last| [10, 1, 0, last].into()).collect();
-            let rules = by_address(Family::V4, &targets);
+            let rules = sticky_matches(Family::V4, &targets);
             let buckets = if count == 40 { 256 } else { 128 };
             for bucket in 0..buckets {
                 let owner = targets[session_affinity::choose(bucket, &targets).unwrap()];

@@ -1,6 +1,6 @@
-//! Generates the iptables chains for one address family from a [`View`]. The rules mirror the
-//! nftables ruleset in the same order. Each nftables map becomes a chain of comparisons that only
-//! relevant packets traverse.
+//! Generates the iptables chains for one address family from a [`FirewallModel`]. The rules mirror
+//! the nftables ruleset in the same order. Each nftables map becomes a chain of comparisons that
+//! only relevant packets traverse.
 
 mod filter;
 mod nat;
@@ -8,8 +8,8 @@ mod nat;
 use std::collections::BTreeMap;
 
 use super::chains::{Chains, Table};
-use crate::model::firewall::{Family, Range, View};
-use crate::model::name::Names;
+use crate::model::firewall::{Family, FirewallModel, Subnet};
+use crate::model::name::InstanceNames;
 
 /// Chains and their rules, by table.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub(super) struct Rules {
 }
 
 impl Rules {
-    pub(super) fn none(family: Family) -> Self {
+    pub(super) fn empty(family: Family) -> Self {
         Self { family, tables: BTreeMap::new() }
     }
 
@@ -29,67 +29,67 @@ impl Rules {
 
     /// Builds the rules for `view`. Without networks, only the rules that protect this node and its
     /// peers are generated.
-    pub(super) fn new(chains: &Chains, names: &Names, view: &View) -> Self {
-        let rules = Self::none(view.family);
-        let mut writer = Writer { chains, names, view, rules };
+    pub(super) fn new(chains: &Chains, names: &InstanceNames, view: &FirewallModel) -> Self {
+        let rules = Self::empty(view.family);
+        let mut builder = RuleBuilder { chains, names, view, rules };
         if view.networks.is_empty() {
             match view.family {
                 Family::V6 => {
-                    writer.no_ipv6();
-                    writer.idle_ports();
+                    builder.drop_ipv6();
+                    builder.idle_ports();
                 }
-                Family::V4 if view.has_peers() => writer.forges_nothing(),
+                Family::V4 if view.has_peers() => builder.block_host_vxlan(),
                 Family::V4 => {}
             }
-            writer.strangers();
-            return writer.rules;
+            builder.restrict_host_forwarding();
+            return builder.rules;
         }
         if view.family == Family::V6 {
-            writer.authenticated();
+            builder.untrack_auth_header();
         }
-        writer.strange_errors();
-        writer.input();
-        writer.idle_ports();
-        writer.forward();
-        writer.strangers();
-        writer.own_senders();
-        if view.others.is_some() {
-            writer.marks();
+        builder.drop_forged_icmp_errors();
+        builder.input();
+        builder.idle_ports();
+        builder.forward();
+        builder.restrict_host_forwarding();
+        builder.antispoof();
+        if view.peers.is_some() {
+            builder.marks();
         }
-        writer.names_and_services();
-        writer.ports();
-        writer.senders();
-        writer.rules
+        builder.dns_and_vips();
+        builder.ports();
+        builder.snat();
+        builder.rules
     }
 }
 
 /// Matches packets sent by a local process. Packets without a socket have no owner.
-const SENT_BY_A_PROGRAM: &str = "-m owner --uid-owner 0-4294967294";
+const FROM_LOCAL_PROCESS: &str = "-m owner --uid-owner 0-4294967294";
 
-struct Writer<'a> {
+struct RuleBuilder<'a> {
     chains: &'a Chains,
-    names: &'a Names,
-    view: &'a View,
+    names: &'a InstanceNames,
+    view: &'a FirewallModel,
     rules: Rules,
 }
 
-impl Writer<'_> {
+impl RuleBuilder<'_> {
     /// Appends a rule to a named chain.
     fn add(&mut self, table: Table, chain: &str, rule: String) {
         let chains = self.rules.tables.entry(table).or_default();
         chains.entry(self.chains.named(chain)).or_default().push(rule);
     }
 
-    /// Appends a rule to the chain whose name is hashed from `what`, and returns that name.
-    fn add_of(&mut self, table: Table, what: &str, rule: String) -> String {
-        let chain = self.chains.of(what);
+    /// Appends a rule to the chain whose name is hashed from `key`, and returns that name.
+    fn add_hashed(&mut self, table: Table, key: &str, rule: String) -> String {
+        let chain = self.chains.hashed(key);
         let chains = self.rules.tables.entry(table).or_default();
         chains.entry(chain.clone()).or_default().push(rule);
         chain
     }
 
     /// Appends one rule per network.
-    fn each(&mut self, table: Table, chain: &str, rule: impl Fn(&Range) -> String) {
+    fn add_per_network(&mut self, table: Table, chain: &str, rule: impl Fn(&Subnet) -> String) {
         for network in &self.view.networks {
             self.add(table, chain, rule(network));
         }

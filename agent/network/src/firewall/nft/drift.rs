@@ -6,48 +6,48 @@ use super::{generation, list};
 use crate::model::firewall::Family;
 
 /// Ratio of the pause after listing the tables to the listing's duration, which can be seconds.
-const REST: u32 = 20;
+const PAUSE_FACTOR: u32 = 20;
 
 /// Baseline of the applied rules, for drift detection.
 #[derive(Debug, Default)]
-pub(super) struct Seal {
+pub(super) struct DriftDetector {
     /// Ruleset generation at which the tables were last known to be intact.
     generation: Option<u32>,
     /// Listing of the intact tables, or `None` if not captured yet.
     listing: Option<String>,
     /// Earliest time to capture a new baseline.
-    rests_until: Option<Instant>,
+    next_capture: Option<Instant>,
 }
 
-impl Seal {
+impl DriftDetector {
     /// Resets the baseline after the engine has changed the rules.
-    pub(super) fn renew(&mut self) {
+    pub(super) fn reset(&mut self) {
         self.generation = generation().ok();
         self.listing = None;
     }
 
     /// Resets the baseline after one transaction since generation `before`. If the generation
     /// advanced by more than one, another process intervened and the current rules are not trusted.
-    pub(super) fn renew_since(&mut self, before: Option<u32>) {
-        self.renew();
+    pub(super) fn reset_since(&mut self, before: Option<u32>) {
+        self.reset();
         let expected = before.map(|before| before.wrapping_add(1));
         self.generation = self.generation.filter(|now| Some(*now) == expected);
     }
 
     /// Returns the host's current ruleset generation.
-    pub(super) fn now() -> Option<u32> {
+    pub(super) fn current_generation() -> Option<u32> {
         generation().ok()
     }
 
     /// Returns whether the tables may have been modified externally. Costs only one netlink request
     /// if no rules on the host have changed.
-    pub(super) async fn is_broken(&mut self, table: &str, families: &[Family]) -> bool {
+    pub(super) async fn has_drifted(&mut self, table: &str, families: &[Family]) -> bool {
         let Ok(now) = generation() else { return false };
         let untouched = self.generation == Some(now);
         let begin = Instant::now();
-        let rests = self.rests_until.is_some_and(|until| begin < until);
+        let is_paused = self.next_capture.is_some_and(|until| begin < until);
         // Until a baseline is captured, any external change causes the tables to be replaced.
-        if untouched && (self.listing.is_some() || rests) {
+        if untouched && (self.listing.is_some() || is_paused) {
             return false;
         }
         let mut listing = Some(String::new());
@@ -55,14 +55,15 @@ impl Seal {
             let one = list(*family, table).await;
             listing = listing.zip(one).map(|(all, one)| all + &one);
         }
-        self.rests_until = Some(begin + begin.elapsed().min(Duration::from_secs(10)) * REST);
+        self.next_capture =
+            Some(begin + begin.elapsed().min(Duration::from_secs(10)) * PAUSE_FACTOR);
         // The listing is valid only if the generation did not change while it was read.
-        let is_of_now = generation().is_ok_and(|then| then == now);
-        if listing.is_some() && is_of_now && (untouched || listing == self.listing) {
+        let is_current = generation().is_ok_and(|then| then == now);
+        if listing.is_some() && is_current && (untouched || listing == self.listing) {
             self.generation = Some(now);
             self.listing = listing;
             return false;
         }
-        is_of_now
+        is_current
     }
 }

@@ -2,54 +2,56 @@
 
 use crate::error::NetworkError;
 use crate::firewall::nft::ruleset::{self, Rules};
-use crate::model::firewall::{Family, View};
-use crate::model::name::Names;
+use crate::model::firewall::{Family, FirewallModel};
+use crate::model::name::InstanceNames;
 
-use super::drift::Seal;
+use super::drift::DriftDetector;
 use super::{Connection, Set, apply, check, delete_tables};
 
 /// The nftables firewall backend.
 pub(crate) struct Nft {
-    names: Names,
+    names: InstanceNames,
     /// The applied rules. `None` until the first apply, although a table from a previous run may
     /// exist.
     rules: Option<Rules>,
     elements: Connection,
-    seal: Seal,
+    drift: DriftDetector,
 }
 
 impl Nft {
-    pub(crate) async fn open(names: Names) -> Result<Self, NetworkError> {
+    pub(crate) async fn open(names: InstanceNames) -> Result<Self, NetworkError> {
         check().await?;
-        let (elements, seal) = (Connection::default(), Seal::default());
-        Ok(Self { names, rules: None, elements, seal })
+        let (elements, drift) = (Connection::default(), DriftDetector::default());
+        Ok(Self { names, rules: None, elements, drift })
     }
 
-    pub(crate) async fn apply(&mut self, views: &[View]) -> Result<(), NetworkError> {
+    pub(crate) async fn apply(&mut self, views: &[FirewallModel]) -> Result<(), NetworkError> {
         let rules = Rules::new(&self.names, views);
         if self.rules.as_ref() == Some(&rules) {
             return Ok(());
         }
-        self.put_in_force(&rules).await?;
+        self.apply_rules(&rules).await?;
         self.rules = Some(rules);
-        self.seal.renew();
+        self.drift.reset();
         Ok(())
     }
 
     /// Applies container and endpoint changes incrementally. Any other change replaces the tables.
-    async fn put_in_force(&mut self, rules: &Rules) -> Result<(), NetworkError> {
+    async fn apply_rules(&mut self, rules: &Rules) -> Result<(), NetworkError> {
         if let Some(before) = self.rules.clone()
             && let Some(change) = rules.change_from(&before)
         {
-            match self.change(&before, rules, &change).await {
+            match self.apply_incremental(&before, rules, &change).await {
                 Ok(()) => return Ok(()),
                 // The table was modified externally. Fall back to replacing it.
-                Err(error) => tracing::info!(%error, "incremental nftables update failed; replacing the table"),
+                Err(error) => {
+                    tracing::info!(%error, "incremental nftables update failed; replacing the table")
+                }
             }
         }
         apply(&rules.script()).await?;
-        let has_six = |rules: &Rules| rules.tables.iter().any(|t| t.family == Family::V6);
-        if !has_six(rules) && self.rules.as_ref().is_none_or(has_six) {
+        let has_ipv6 = |rules: &Rules| rules.tables.iter().any(|t| t.family == Family::V6);
+        if !has_ipv6(rules) && self.rules.as_ref().is_none_or(has_ipv6) {
             // This fails on a kernel without IPv6, where no such table can exist.
             let gone = delete_tables(&self.names.table(), &[Family::V6]).await;
             if self.rules.is_some() {
@@ -59,7 +61,7 @@ impl Nft {
         Ok(())
     }
 
-    async fn change(
+    async fn apply_incremental(
         &mut self,
         before: &Rules,
         rules: &Rules,
@@ -68,9 +70,9 @@ impl Nft {
         let table = &self.names.table();
         for (before, now) in before.tables.iter().zip(&rules.tables) {
             let keys = |from: &ruleset::Table, without: &ruleset::Table| -> Vec<Vec<u8>> {
-                from.own.difference(&without.own).map(|own| ruleset::own_key(*own)).collect()
+                from.own.difference(&without.own).map(|own| ruleset::hairpin_key(*own)).collect()
             };
-            let set = Set { table, name: ruleset::OWN, family: now.family };
+            let set = Set { table, name: ruleset::HAIRPIN_SET, family: now.family };
             let (out, into) = (keys(before, now), keys(now, before));
             if !out.is_empty() || !into.is_empty() {
                 let changed = self.elements.change(set, &out, &into);
@@ -87,8 +89,8 @@ impl Nft {
         self.rules = None;
         let table = self.names.table();
         // A kernel without IPv6 has no IPv6 table.
-        let six = delete_tables(&table, &[Family::V6]).await;
-        if let Err(error) = six {
+        let v6 = delete_tables(&table, &[Family::V6]).await;
+        if let Err(error) = v6 {
             tracing::debug!(%error, "no IPv6 table to remove");
         }
         delete_tables(&table, &[Family::V4]).await
@@ -98,13 +100,16 @@ impl Nft {
         let Some(rules) = &self.rules else { return Ok(false) };
         let (table, families) = (self.names.table(), rules.families());
         let mut restored = Ok(false);
-        if self.seal.is_broken(&table, &families).await {
-            let before = Seal::now();
+        if self.drift.has_drifted(&table, &families).await {
+            let before = DriftDetector::current_generation();
             restored = apply(&rules.script()).await.map(|()| true);
-            self.seal.renew_since(before);
+            self.drift.reset_since(before);
             // Capture the baseline now, before frequent changes to other tables prevent it.
-            if restored.is_ok() && self.seal.is_broken(&table, &families).await {
-                tracing::debug!(table, "nftables ruleset changed again right after it was restored");
+            if restored.is_ok() && self.drift.has_drifted(&table, &families).await {
+                tracing::debug!(
+                    table,
+                    "nftables ruleset changed again right after it was restored"
+                );
             }
         }
         restored

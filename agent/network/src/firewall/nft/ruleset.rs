@@ -1,5 +1,5 @@
-//! Generates the nftables script for a [`View`]. Lookups use sets and maps, so the per-packet cost
-//! does not grow with the number of services.
+//! Generates the nftables script for a [`FirewallModel`]. Lookups use sets and maps, so the
+//! per-packet cost does not grow with the number of services.
 
 mod chains;
 mod load_balance;
@@ -8,16 +8,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
 
-use crate::model::firewall::{Device, Family, Others, Range, View};
+use crate::model::firewall::{Device, Family, FirewallModel, OverlayPeers, Subnet};
 use crate::model::marks;
-use crate::model::masquerade::{AGREED, SourcePorts};
-use crate::model::name::{Names, sender};
+use crate::model::masquerade::{SYN_ACK_LABEL, SourcePorts};
+use crate::model::name::{InstanceNames, node_mac};
 use crate::overlay;
 use chains::{
-    ARRIVING, AUTHENTICATED, BACK_TO_NODES, BETWEEN_NODES, CHAINS, FROM_HOSTS, FROM_NODES,
-    IDLE_PORTS, NEIGHBOURS, NO_IPV6, NOT_FOR_THE_HOST, NOT_HEARD, NOT_LINK_LOCAL, OVERLAY,
-    OVERLAY_V4, SENT_BY_A_PROGRAM, STRANGE_ERRORS, STRANGERS, TOLD_APART, UNSPECIFIED,
-    WRAPPED_BY_CONTAINERS, WRAPPED_BY_OTHERS, WRAPPED_BY_PROGRAMS, WRAPPED_IN, WRAPPED_OUT,
+    ANTISPOOF, BLOCK_CONTAINER_VXLAN, BLOCK_HOST_VXLAN, BLOCK_RELAYED_VXLAN, CHAINS,
+    DROP_FORGED_ICMP, DROP_OVERLAY_TRANSIT, DROP_VXLAN, FROM_HOSTS, FROM_LOCAL_PROCESS, FROM_NODES,
+    IDLE_PORTS, NEIGHBOURS, NO_IPV6, NOT_LINK_LOCAL, OVERLAY, OVERLAY_V4, PEER_ZONES,
+    REJECT_OVERLAY_TO_HOST, RESTRICT_HOST_FORWARDING, UNSPECIFIED, UNTRACK_AUTH_HEADER,
+    UNTRACK_VXLAN_IN, UNTRACK_VXLAN_OUT, VXLAN_FROM_PEERS,
 };
 use load_balance::Balance;
 
@@ -28,7 +29,7 @@ pub(crate) struct Rules {
 }
 
 impl Rules {
-    pub(crate) fn new(names: &Names, views: &[View]) -> Self {
+    pub(crate) fn new(names: &InstanceNames, views: &[FirewallModel]) -> Self {
         Self { tables: views.iter().map(|view| table(names, view)).collect() }
     }
 
@@ -61,87 +62,102 @@ pub(crate) struct Table {
     /// Family and name of the table, in nft syntax.
     table: String,
     /// Static text of the table, with placeholders for the dynamic parts.
-    frame: String,
+    template: String,
     /// Single-rule chains, as (name, rule).
     chains: Vec<(String, String)>,
-    /// Elements of each set or map in [`PARTS`], in the same order.
-    parts: [Vec<String>; PARTS.len()],
+    /// Elements of each set or map in [`DYNAMIC_SETS`], in the same order.
+    parts: [Vec<String>; DYNAMIC_SETS.len()],
     /// Addresses of local containers.
     pub(crate) own: BTreeSet<IpAddr>,
 }
 
 /// Name of the set that pairs each local container address with itself, to detect hairpin
 /// connections.
-pub(crate) const OWN: &str = "own";
+pub(crate) const HAIRPIN_SET: &str = "own";
 /// Template placeholders for the hairpin set and the dynamic chains.
-const OWN_PLACE: &str = "OWN_PLACE";
-const CHAINS_PLACE: &str = "CHAINS_PLACE";
+const HAIRPIN_PLACEHOLDER: &str = "OWN_PLACE";
+const CHAINS_PLACEHOLDER: &str = "CHAINS_PLACE";
 
 /// A set or map whose elements are updated incrementally.
-struct Part {
+struct DynamicSet {
     name: &'static str,
     head: &'static str,
     kind: &'static str,
     /// Placeholder in the table template.
-    place: &'static str,
+    placeholder: &'static str,
 }
 
-const PARTS: [Part; 11] = [
-    Part { name: "led", head: "set led", kind: "inet_proto . inet_service", place: "LED_PLACE" },
-    Part {
+const DYNAMIC_SETS: [DynamicSet; 11] = [
+    DynamicSet {
+        name: "led",
+        head: "set led",
+        kind: "inet_proto . inet_service",
+        placeholder: "LED_PLACE",
+    },
+    DynamicSet {
         name: "targets",
         head: "set targets",
         kind: "ADDRESS . inet_proto . inet_service",
-        place: "TARGETS_PLACE",
+        placeholder: "TARGETS_PLACE",
     },
-    Part {
+    DynamicSet {
         name: "own_ports",
         head: "set own_ports",
         kind: "ADDRESS . inet_service",
-        place: "OWN_PORTS_PLACE",
+        placeholder: "OWN_PORTS_PLACE",
     },
-    Part { name: "vips", head: "map vips", kind: "ADDRESS : verdict", place: "VIPS_PLACE" },
-    Part {
+    DynamicSet {
+        name: "vips",
+        head: "map vips",
+        kind: "ADDRESS : verdict",
+        placeholder: "VIPS_PLACE",
+    },
+    DynamicSet {
         name: "published",
         head: "map published",
         kind: "inet_proto . inet_service : verdict",
-        place: "PUBLISHED_PLACE",
+        placeholder: "PUBLISHED_PLACE",
     },
-    Part {
+    DynamicSet {
         name: "published_at",
         head: "map published_at",
         kind: "ADDRESS . inet_proto . inet_service : verdict",
-        place: "PUBLISHED_AT_PLACE",
+        placeholder: "PUBLISHED_AT_PLACE",
     },
-    Part {
+    DynamicSet {
         name: "at_home",
         head: "set at_home",
         kind: "ipv4_addr . ADDRESS",
-        place: "AT_HOME_PLACE",
+        placeholder: "AT_HOME_PLACE",
     },
-    Part {
+    DynamicSet {
         name: "unheard",
         head: "set unheard",
         kind: "ether_addr . ADDRESS",
-        place: "UNHEARD_PLACE",
+        placeholder: "UNHEARD_PLACE",
     },
-    Part { name: "crowding", head: "set crowding", kind: "ADDRESS", place: "CROWDING_PLACE" },
-    Part {
+    DynamicSet {
+        name: "crowding",
+        head: "set crowding",
+        kind: "ADDRESS",
+        placeholder: "CROWDING_PLACE",
+    },
+    DynamicSet {
         name: "refused",
         head: "set refused",
         kind: "inet_proto . inet_service",
-        place: "REFUSED_PLACE",
+        placeholder: "REFUSED_PLACE",
     },
-    Part {
+    DynamicSet {
         name: "refused_at",
         head: "set refused_at",
         kind: "ADDRESS . inet_proto . inet_service",
-        place: "REFUSED_AT_PLACE",
+        placeholder: "REFUSED_AT_PLACE",
     },
 ];
 
-/// Encodes an address as an element of [`OWN`].
-pub(crate) fn own_key(address: IpAddr) -> Vec<u8> {
+/// Encodes an address as an element of [`HAIRPIN_SET`].
+pub(crate) fn hairpin_key(address: IpAddr) -> Vec<u8> {
     match address {
         IpAddr::V4(address) => [address.octets(), address.octets()].concat(),
         IpAddr::V6(address) => [address.octets(), address.octets()].concat(),
@@ -152,26 +168,26 @@ impl Table {
     fn script(&self) -> String {
         let own: Vec<String> =
             self.own.iter().map(|address| format!("{address} . {address}")).collect();
-        let mut text = self.frame.clone();
-        let mut put = |place: &str, head: &str, kind: &str, elements: &[String]| {
+        let mut text = self.template.clone();
+        let mut put = |placeholder: &str, head: &str, kind: &str, elements: &[String]| {
             let mut set_text = String::new();
-            set(&mut set_text, head, &self.family.words(kind), elements);
-            text = text.replace(place, &set_text);
+            set(&mut set_text, head, &self.family.expand(kind), elements);
+            text = text.replace(placeholder, &set_text);
         };
-        put(OWN_PLACE, &format!("set {OWN}"), "ADDRESS . ADDRESS", &own);
-        for (part, elements) in PARTS.iter().zip(&self.parts) {
-            put(part.place, part.head, part.kind, elements);
+        put(HAIRPIN_PLACEHOLDER, &format!("set {HAIRPIN_SET}"), "ADDRESS . ADDRESS", &own);
+        for (part, elements) in DYNAMIC_SETS.iter().zip(&self.parts) {
+            put(part.placeholder, part.head, part.kind, elements);
         }
         let chain =
             |(name, rule): &(String, String)| format!("  chain {name} {{\n    {rule}\n  }}\n");
         let chains: String = self.chains.iter().map(chain).collect();
-        text.replace(CHAINS_PLACE, &chains)
+        text.replace(CHAINS_PLACEHOLDER, &chains)
     }
 
     /// Returns a script with only the differences from `before`, or `None` if the static text
     /// differs.
     fn change_from(&self, before: &Self) -> Option<String> {
-        if self.frame != before.frame {
+        if self.template != before.template {
             return None;
         }
         let table = &self.table;
@@ -188,7 +204,7 @@ impl Table {
             }
             text.push_str(&format!("add rule {table} {name} {rule}\n"));
         }
-        for (part, (old, new)) in PARTS.iter().zip(before.parts.iter().zip(&self.parts)) {
+        for (part, (old, new)) in DYNAMIC_SETS.iter().zip(before.parts.iter().zip(&self.parts)) {
             let (old, new): (BTreeSet<_>, BTreeSet<_>) =
                 (old.iter().collect(), new.iter().collect());
             let mut change = |verb: &str, elements: Vec<&str>| {
@@ -207,111 +223,123 @@ impl Table {
     }
 }
 
-fn table(names: &Names, view: &View) -> Table {
+fn table(names: &InstanceNames, view: &FirewallModel) -> Table {
     let family = view.family;
-    let table = family.words(&format!("FAMILY {}", names.table()));
+    let table = family.expand(&format!("FAMILY {}", names.table()));
     if view.networks.is_empty() {
-        let frame = family.words(&guard(names, view, &table));
+        let template = family.expand(&minimal_table(names, view, &table));
         let (chains, own) = Default::default();
-        let mut parts = <[Vec<String>; PARTS.len()]>::default();
+        let mut parts = <[Vec<String>; DYNAMIC_SETS.len()]>::default();
         if family == Family::V6 {
             let [.., all, at_one] = &mut parts;
             (*all, *at_one) = refused(view);
         }
-        return Table { family, table, frame, chains, parts, own };
+        return Table { family, table, template, chains, parts, own };
     }
     let anchor = names.anchor();
-    let each = |text: &dyn Fn(&Range) -> String| view.networks.iter().map(text).collect::<Vec<_>>();
+    let each =
+        |text: &dyn Fn(&Subnet) -> String| view.networks.iter().map(text).collect::<Vec<_>>();
     let subnets = each(&|network| network.subnet.to_string());
-    let same = each(&|Range { subnet, .. }| format!("{subnet} . {subnet}"));
+    let same = each(&|Subnet { subnet, .. }| format!("{subnet} . {subnet}"));
     let internal = view.networks.iter().filter(|network| network.internal);
     let internal: Vec<String> = internal.map(|network| network.subnet.to_string()).collect();
     let gateways = each(&|network| network.gateway.to_string());
-    let answering = view.networks.iter().filter_map(|one| Some((one.gateway, one.dns?)));
-    let dns = answering.map(|(gateway, port)| format!("{gateway} : {gateway} . {port}"));
-    let gateway_of = each(&|Range { subnet, gateway, .. }| format!("{subnet} : {gateway}"));
-    let balance = Balance::of(view);
+    let with_dns = view.networks.iter().filter_map(|one| Some((one.gateway, one.dns?)));
+    let dns = with_dns.map(|(gateway, port)| format!("{gateway} : {gateway} . {port}"));
+    let gateway_of = each(&|Subnet { subnet, gateway, .. }| format!("{subnet} : {gateway}"));
+    let balance = Balance::from_view(view);
 
     let mut text = format!("table {table} {{}}\ndelete table {table}\ntable {table} {{\n");
     set(&mut text, "set subnets", "ADDRESS; flags interval", &subnets);
     set(&mut text, "set same_network", "ADDRESS . ADDRESS; flags interval", &same);
     set(&mut text, "set internal", "ADDRESS; flags interval", &internal);
     set(&mut text, "set gateways", "ADDRESS", &gateways);
-    text.push_str(OWN_PLACE);
+    text.push_str(HAIRPIN_PLACEHOLDER);
     set(&mut text, "map dns", "ADDRESS : ADDRESS . inet_service", &dns.collect::<Vec<_>>());
     set(&mut text, "map gateway_of", "ADDRESS : ADDRESS; flags interval", &gateway_of);
-    let strangers = closed(&mut text, &view.closed);
-    text.push_str(CHAINS_PLACE);
+    let restricted = restricted_sets(&mut text, &view.restricted_devices);
+    text.push_str(CHAINS_PLACEHOLDER);
     let [
-        led,
+        forwarded,
         targets,
         own_ports,
         vips,
         published,
         published_at,
         at_home,
-        unheard,
-        crowding,
+        stale,
+        throttled,
         refused,
         refused_at,
-    ] = PARTS;
-    let places =
-        [&led, &own_ports, &vips, &published, &published_at, &crowding, &refused, &refused_at];
-    places.iter().for_each(|part| text.push_str(part.place));
-    let (mut homes, mut newcomers) = (Vec::new(), Vec::new());
-    let mut chains = CHAINS.to_owned() + IDLE_PORTS + ARRIVING;
-    let (mut from_nodes, mut between_nodes, mut wrapped_by_others) = ("", "", "");
-    let (mut told_apart, mut wrapped_in, mut wrapped_out, mut from_hosts) = ("", "", "", "");
-    let wrapped_here = match family {
-        Family::V4 => WRAPPED_BY_CONTAINERS,
+    ] = DYNAMIC_SETS;
+    let sets = [
+        &forwarded,
+        &own_ports,
+        &vips,
+        &published,
+        &published_at,
+        &throttled,
+        &refused,
+        &refused_at,
+    ];
+    sets.iter().for_each(|part| text.push_str(part.placeholder));
+    let (mut homes, mut stale_elements) = (Vec::new(), Vec::new());
+    let mut chains = CHAINS.to_owned() + IDLE_PORTS + ANTISPOOF;
+    let (mut from_nodes, mut between_nodes, mut relayed_vxlan) = ("", "", "");
+    let (mut peer_zones, mut vxlan_in, mut vxlan_out, mut from_hosts) = ("", "", "", "");
+    let container_vxlan = match family {
+        Family::V4 => BLOCK_CONTAINER_VXLAN,
         Family::V6 => "",
     };
     if family == Family::V4 {
-        chains.push_str(WRAPPED_BY_PROGRAMS);
+        chains.push_str(BLOCK_HOST_VXLAN);
     }
     let mut own_address = String::new();
-    if let Some(others) = &view.others {
-        homes = nodes(&mut text, others, at_home.place);
+    if let Some(others) = &view.peers {
+        homes = nodes(&mut text, others, at_home.placeholder);
         let shared = view.networks.iter().filter(|network| network.is_shared);
         let shared: Vec<String> = shared.map(|network| network.subnet.to_string()).collect();
         set(&mut text, "set shared", "ADDRESS; flags interval", &shared);
         chains.push_str(OVERLAY);
         if family == Family::V4 {
             chains.push_str(OVERLAY_V4);
-            between_nodes = if others.are_heard { BETWEEN_NODES } else { NOT_HEARD };
-            (wrapped_by_others, from_hosts) = (WRAPPED_BY_OTHERS, FROM_HOSTS);
-            (wrapped_in, wrapped_out) = (WRAPPED_IN, WRAPPED_OUT);
+            between_nodes = if others.accept_vxlan { VXLAN_FROM_PEERS } else { DROP_VXLAN };
+            (relayed_vxlan, from_hosts) = (BLOCK_RELAYED_VXLAN, FROM_HOSTS);
+            (vxlan_in, vxlan_out) = (UNTRACK_VXLAN_IN, UNTRACK_VXLAN_OUT);
         }
-        told_apart = TOLD_APART;
+        peer_zones = PEER_ZONES;
         from_nodes = FROM_NODES;
-        text.push_str(unheard.place);
-        let by_sender = |(node, new): &_| format!("{} . {new}", sender(*node));
-        newcomers.extend(others.unheard.iter().map(by_sender));
-        text.push_str(targets.place);
-        own_address = others.own.to_string();
+        text.push_str(stale.placeholder);
+        let by_sender = |(node, new): &_| format!("{} . {new}", node_mac(*node));
+        stale_elements.extend(others.stale_endpoints.iter().map(by_sender));
+        text.push_str(targets.placeholder);
+        own_address = others.local_addr.to_string();
     }
     let (neighbours, no_address, authenticated) = match family {
         Family::V4 => ("", UNSPECIFIED, ""),
-        Family::V6 => (NEIGHBOURS, NOT_LINK_LOCAL, AUTHENTICATED),
+        Family::V6 => (NEIGHBOURS, NOT_LINK_LOCAL, UNTRACK_AUTH_HEADER),
     };
     let chains = chains
-        .replace("    RESTRICT_HOST_FORWARDING\n", strangers)
-        .replace("    WRAPPED_BY_CONTAINERS\n", wrapped_here)
-        .replace("    WRAPPED_BY_OTHERS\n", wrapped_by_others)
-        .replace("    STRANGE_ERRORS\n", STRANGE_ERRORS)
-        .replace("    BACK_TO_NODES\n", view.others.as_ref().map_or("", |_| BACK_TO_NODES))
+        .replace("    RESTRICT_HOST_FORWARDING\n", restricted)
+        .replace("    WRAPPED_BY_CONTAINERS\n", container_vxlan)
+        .replace("    WRAPPED_BY_OTHERS\n", relayed_vxlan)
+        .replace("    STRANGE_ERRORS\n", DROP_FORGED_ICMP)
+        .replace("    BACK_TO_NODES\n", view.peers.as_ref().map_or("", |_| DROP_OVERLAY_TRANSIT))
         .replace("    FROM_HOSTS\n", from_hosts)
         .replace("    FROM_NODES\n", from_nodes)
-        .replace("    NOT_FOR_THE_HOST\n", view.others.as_ref().map_or("", |_| NOT_FOR_THE_HOST))
-        .replace("    TOLD_APART\n", told_apart)
-        .replace("    WRAPPED_IN\n", wrapped_in)
-        .replace("    WRAPPED_OUT\n", wrapped_out)
+        .replace(
+            "    NOT_FOR_THE_HOST\n",
+            view.peers.as_ref().map_or("", |_| REJECT_OVERLAY_TO_HOST),
+        )
+        .replace("    TOLD_APART\n", peer_zones)
+        .replace("    WRAPPED_IN\n", vxlan_in)
+        .replace("    WRAPPED_OUT\n", vxlan_out)
         .replace("    AUTHENTICATED\n", authenticated)
         .replace("    NEIGHBOURS\n", neighbours)
         .replace("    BETWEEN_NODES\n", between_nodes)
-        .replace("    WITHOUT_NAMES\n", &without_names(view))
+        .replace("    WITHOUT_NAMES\n", &reject_dns_rules(view))
         .replace("NO_ADDRESS", no_address)
-        .replace("AGREED", &AGREED.to_string())
+        .replace("AGREED", &SYN_ACK_LABEL.to_string())
         .replace(
             "EPHEMERAL",
             &format!("{}-{}", view.source_ports.possible.start(), view.source_ports.possible.end()),
@@ -322,15 +350,15 @@ fn table(names: &Names, view: &View) -> Table {
         .replace("OWN_ADDRESS", &own_address)
         .replace("OVERLAY_HEADER", &format!("{:#x}{:08x}", overlay::HEADER[0], overlay::HEADER[1]))
         .replace("OVERLAY_PORT", &overlay::PORT.to_string())
-        .replace("SENT_BY_A_PROGRAM", SENT_BY_A_PROGRAM)
-        .replace("WRAPPED", &format!("{:#x}", marks::WRAPPED))
+        .replace("SENT_BY_A_PROGRAM", FROM_LOCAL_PROCESS)
+        .replace("WRAPPED", &format!("{:#x}", marks::ENCAPSULATED_MARK))
         .replace("MARKED", &format!("{:#x}", marks::MARK))
         .replace("MASK", &format!("{:#x}", marks::MARK_MASK));
     text.push_str(&chains);
     text.push_str("}\n");
-    let frame = family.words(&text);
+    let template = family.expand(&text);
     let Balance { mut chains, vips, published, published_at } = balance;
-    let SourcePorts { range, own, .. } = &view.source_ports;
+    let SourcePorts { range, preserved: own, .. } = &view.source_ports;
     let leave = format!(
         "meta l4proto {{ tcp, udp, sctp }} masquerade to :{}-{}",
         range.start(),
@@ -338,29 +366,32 @@ fn table(names: &Names, view: &View) -> Table {
     );
     chains.push(("source_ports".to_owned(), leave));
     let own_ports = own.iter().map(|(address, port)| format!("{address} . {port}")).collect();
-    let crowding = view.crowding.iter().map(ToString::to_string).collect();
+    let throttled = view.throttled.iter().map(ToString::to_string).collect();
     let (refused, refused_at) = self::refused(view);
     let targets =
         view.targets.iter().map(|(at, protocol, port)| format!("{at} . {protocol} . {port}"));
     let parts = [
-        view.led_ports().iter().map(|(protocol, port)| format!("{protocol} . {port}")).collect(),
+        view.forwarded_ports()
+            .iter()
+            .map(|(protocol, port)| format!("{protocol} . {port}"))
+            .collect(),
         targets.collect(),
         own_ports,
         vips,
         published,
         published_at,
         homes,
-        newcomers,
-        crowding,
+        stale_elements,
+        throttled,
         refused,
         refused_at,
     ];
-    Table { family, table, frame, chains, parts, own: view.own.clone() }
+    Table { family, table, template, chains, parts, own: view.local_addresses.clone() }
 }
 
 /// Returns the set elements for ports without endpoints: those on all addresses, and those on a
 /// specific address.
-fn refused(view: &View) -> (Vec<String>, Vec<String>) {
+fn refused(view: &FirewallModel) -> (Vec<String>, Vec<String>) {
     let (mut all, mut at_one) = (Vec::new(), Vec::new());
     for (protocol, port, at) in &view.refused {
         match at {
@@ -373,24 +404,24 @@ fn refused(view: &View) -> (Vec<String>, Vec<String>) {
 
 /// Returns rules that reject DNS queries on gateways without an embedded DNS listener. They would
 /// otherwise reach whatever has bound port 53 on the host, possibly a container.
-fn without_names(view: &View) -> String {
-    let silent = view.networks.iter().filter(|one| one.dns.is_none());
-    let rule = |Range { gateway, .. }: &Range| {
+fn reject_dns_rules(view: &FirewallModel) -> String {
+    let without_dns = view.networks.iter().filter(|one| one.dns.is_none());
+    let rule = |Subnet { gateway, .. }: &Subnet| {
         format!("    FAMILY daddr {gateway} meta l4proto {{ tcp, udp }} th dport 53 reject\n")
     };
-    silent.map(rule).collect()
+    without_dns.map(rule).collect()
 }
 
 impl Family {
     /// Expands the family-specific placeholders in a rule template.
-    pub(crate) fn words(self, text: &str) -> String {
+    pub(crate) fn expand(self, text: &str) -> String {
         let (family, address, unreachable, echo) = match self {
             Self::V4 => ("ip", "ipv4_addr", "icmp type host-unreachable", "icmp type echo-request"),
             Self::V6 => {
                 ("ip6", "ipv6_addr", "icmpv6 type addr-unreachable", "icmpv6 type echo-request")
             }
         };
-        let trouble = match self {
+        let icmp_errors = match self {
             Self::V4 => {
                 "icmp type { destination-unreachable, redirect, time-exceeded, parameter-problem }"
             }
@@ -402,42 +433,42 @@ impl Family {
         text.replace("FAMILY", family)
             .replace("ADDRESS", address)
             .replace("UNREACHABLE", unreachable)
-            .replace("TROUBLE", trouble)
+            .replace("TROUBLE", icmp_errors)
             .replace("ECHO", echo)
     }
 }
 
 /// Returns the table for a family that no network uses. It only protects this node and its peers.
-fn guard(names: &Names, view: &View, table: &str) -> String {
+fn minimal_table(names: &InstanceNames, view: &FirewallModel, table: &str) -> String {
     let mut text = format!("table {table} {{}}\ndelete table {table}\ntable {table} {{\n");
     if view.family == Family::V6 {
-        let [.., refused, refused_at] = PARTS;
-        [refused, refused_at].iter().for_each(|part| text.push_str(part.place));
+        let [.., refused, refused_at] = DYNAMIC_SETS;
+        [refused, refused_at].iter().for_each(|part| text.push_str(part.placeholder));
         text.push_str(NO_IPV6);
         text.push_str(IDLE_PORTS);
     }
-    let strangers = closed(&mut text, &view.closed);
-    if !strangers.is_empty() {
+    let restricted = restricted_sets(&mut text, &view.restricted_devices);
+    if !restricted.is_empty() {
         text.push_str(
             "  chain forward {\n    type filter hook forward priority filter; policy accept;\n",
         );
-        text.push_str(strangers);
+        text.push_str(restricted);
         text.push_str("  }\n");
     }
     if view.family == Family::V4 && view.has_peers() {
-        text.push_str(&WRAPPED_BY_PROGRAMS.replace("    WRAPPED_OUT\n", ""));
+        text.push_str(&BLOCK_HOST_VXLAN.replace("    WRAPPED_OUT\n", ""));
     }
     text.push_str("}\n");
     text.replace("VETHS", &names.veths())
         .replace("OVERLAY_DEVICE", &names.overlay())
         .replace("OVERLAY_PORT", &overlay::PORT.to_string())
-        .replace("SENT_BY_A_PROGRAM", SENT_BY_A_PROGRAM)
-        .replace("WRAPPED", &format!("{:#x}", marks::WRAPPED))
+        .replace("SENT_BY_A_PROGRAM", FROM_LOCAL_PROCESS)
+        .replace("WRAPPED", &format!("{:#x}", marks::ENCAPSULATED_MARK))
 }
 
 /// Appends the sets of interfaces that had forwarding disabled before the engine enabled it.
 /// Returns the rules that keep them from forwarding.
-fn closed(text: &mut String, devices: &[Device]) -> &'static str {
+fn restricted_sets(text: &mut String, devices: &[Device]) -> &'static str {
     if devices.is_empty() {
         return "";
     }
@@ -446,25 +477,25 @@ fn closed(text: &mut String, devices: &[Device]) -> &'static str {
     let bridges = devices.iter().filter(|device| device.is_bridge);
     let bridges = bridges.map(|Device { name, .. }| format!("\"{name}\" . \"{name}\""));
     set(text, "set bridges", "ifname . ifname", &bridges.collect::<Vec<_>>());
-    STRANGERS
+    RESTRICT_HOST_FORWARDING
 }
 
 /// Appends the peer set and the mark and zone maps. Returns the `node . container` elements for
 /// remote containers.
-fn nodes(text: &mut String, others: &Others, place: &str) -> Vec<String> {
+fn nodes(text: &mut String, others: &OverlayPeers, placeholder: &str) -> Vec<String> {
     let peers: Vec<String> = others.marks.iter().map(|(peer, _)| peer.to_string()).collect();
     let by_sender = |value: fn(u32) -> String| -> Vec<String> {
         let element =
-            |(peer, mark): &(Ipv4Addr, u32)| format!("{} : {}", sender(*peer), value(*mark));
+            |(peer, mark): &(Ipv4Addr, u32)| format!("{} : {}", node_mac(*peer), value(*mark));
         others.marks.iter().map(element).collect()
     };
     set(text, "set peers", "ipv4_addr", &peers);
-    text.push_str(place);
+    text.push_str(placeholder);
     set(text, "map senders", "ether_addr : mark", &by_sender(|mark| format!("{mark:#x}")));
     let zones = by_sender(|mark| marks::zone(mark).to_string());
     // The zone type has no name in nft, so use `typeof`.
     set_of(text, "map zones", "typeof ether saddr : ct zone", &zones);
-    others.homes.iter().map(|(address, node)| format!("{node} . {address}")).collect()
+    others.container_nodes.iter().map(|(address, node)| format!("{node} . {address}")).collect()
 }
 
 fn set(text: &mut String, head: &str, kind: &str, elements: &[String]) {

@@ -16,7 +16,7 @@ use crate::kernel::netlink::{count_acks, netfilter_request, netfilter_socket, re
 use crate::model::firewall::Family;
 
 /// Maximum number of elements per message, because attribute lengths have 16 bits.
-const MOST: usize = 1000;
+const MAX_ELEMENTS_PER_MESSAGE: usize = 1000;
 
 /// A persistent netlink socket. Closing it blocks until the kernel has freed deleted elements,
 /// which takes longer than the rest of a container start.
@@ -64,11 +64,11 @@ fn change(
 ) -> io::Result<()> {
     let (family, subsystem) = (set.family.number(), u8::from(NetfilterSubsystem::NfTables).into());
     let mut batch = vec![netfilter_request(0, subsystem, 0, ControlMessage::BatchBegin)];
-    for keys in remove.chunks(MOST) {
+    for keys in remove.chunks(MAX_ELEMENTS_PER_MESSAGE) {
         let message = NfTablesMessage::DeleteSetElement(elements(set, keys));
         batch.push(netfilter_request(family, 0, NLM_F_ACK, message));
     }
-    for keys in add.chunks(MOST) {
+    for keys in add.chunks(MAX_ELEMENTS_PER_MESSAGE) {
         let message = NfTablesMessage::NewSetElement(elements(set, keys));
         batch.push(netfilter_request(family, 0, NLM_F_ACK | NLM_F_CREATE, message));
     }

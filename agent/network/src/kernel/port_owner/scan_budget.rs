@@ -19,11 +19,11 @@ impl Budget {
 
     /// Runs `search` with a deadline and charges the elapsed time to the budget.
     pub(super) fn spend<T>(&self, search: impl FnOnce(Instant) -> T) -> T {
-        let mut rested = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut replenished_at = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let begin = Instant::now();
-        let owed = rested.map_or(Duration::ZERO, |at| at.saturating_duration_since(begin));
+        let owed = replenished_at.map_or(Duration::ZERO, |at| at.saturating_duration_since(begin));
         let found = search(begin + BURST.saturating_sub(owed / SHARE));
-        *rested = Some(begin + owed + begin.elapsed() * SHARE);
+        *replenished_at = Some(begin + owed + begin.elapsed() * SHARE);
         found
     }
 }

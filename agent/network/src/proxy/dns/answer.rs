@@ -74,10 +74,10 @@ fn local_records(
     let addresses = zones.lookup(client, &zone_key(name)?)?;
     let mut records = Vec::new();
     if matches!(kind, RecordType::A | RecordType::ANY) {
-        records.extend(in_turn(&addresses.four, query_id).copied().map(RData::from));
+        records.extend(rotated(&addresses.v4, query_id).copied().map(RData::from));
     }
     if matches!(kind, RecordType::AAAA | RecordType::ANY) {
-        records.extend(in_turn(&addresses.six, query_id).copied().map(RData::from));
+        records.extend(rotated(&addresses.v6, query_id).copied().map(RData::from));
     }
     Some(records)
 }
@@ -92,9 +92,9 @@ fn zone_key(name: &Name) -> Option<String> {
 }
 
 /// Returns all addresses, rotated by the query ID for round-robin load balancing.
-fn in_turn<T>(addresses: &BTreeSet<T>, id: u16) -> impl Iterator<Item = &T> {
-    let turn = usize::from(id).checked_rem(addresses.len()).unwrap_or_default();
-    addresses.iter().cycle().skip(turn).take(addresses.len())
+fn rotated<T>(addresses: &BTreeSet<T>, id: u16) -> impl Iterator<Item = &T> {
+    let offset = usize::from(id).checked_rem(addresses.len()).unwrap_or_default();
+    addresses.iter().cycle().skip(offset).take(addresses.len())
 }
 
 /// Decodes a query. Returns `None` for a response and for a malformed or oversized message.
@@ -144,15 +144,15 @@ fn encode(query: &Message, response: &Message, datagram: bool) -> Option<Vec<u8>
 
 /// Builds a SERVFAIL response, for when no upstream resolver is available.
 pub(super) fn server_failure(packet: &[u8]) -> Option<Vec<u8>> {
-    refusal(packet, ResponseCode::ServFail)
+    error_response(packet, ResponseCode::ServFail)
 }
 
 /// Builds an NXDOMAIN response, for clients that may not use upstream resolvers.
 pub(super) fn no_such_name(packet: &[u8]) -> Option<Vec<u8>> {
-    refusal(packet, ResponseCode::NXDomain)
+    error_response(packet, ResponseCode::NXDomain)
 }
 
-fn refusal(packet: &[u8], code: ResponseCode) -> Option<Vec<u8>> {
+fn error_response(packet: &[u8], code: ResponseCode) -> Option<Vec<u8>> {
     let query = parse_query(packet)?;
     encode(&query, &response_to(&query, code), true)
 }

@@ -10,11 +10,11 @@ use hickory_proto::rr::{Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable, BinDecoder};
 
 /// Maximum time to cache a response, regardless of its TTL.
-const LONGEST: Duration = Duration::from_secs(3600);
+const MAX_TTL: Duration = Duration::from_secs(3600);
 /// Maximum time to cache a negative response. Short, because the name may be created at any time.
-const LONGEST_NONE: Duration = Duration::from_secs(60);
+const MAX_NEGATIVE_TTL: Duration = Duration::from_secs(60);
 /// Maximum cache size in bytes.
-const MOST: usize = 1 << 20;
+const MAX_BYTES: usize = 1 << 20;
 /// Estimated overhead per entry in bytes.
 const OVERHEAD: usize = 256;
 
@@ -37,9 +37,9 @@ struct Generation<K> {
 struct Entry {
     response: Vec<u8>,
     /// Offsets of the TTL fields in the response.
-    lifetimes: Vec<usize>,
-    from: Instant,
-    until: Instant,
+    ttl_offsets: Vec<usize>,
+    cached_at: Instant,
+    expires_at: Instant,
 }
 
 impl<K> Default for Generation<K> {
@@ -65,10 +65,10 @@ impl<K: Hash + Eq> Cache<K> {
     /// message ID.
     pub(super) fn get(&self, key: &K, now: Instant) -> Option<Vec<u8>> {
         let kept = [&self.young, &self.old].into_iter().filter_map(|one| one.entries.get(key));
-        let entry = kept.into_iter().find(|entry| now < entry.until)?;
-        let age = now.saturating_duration_since(entry.from).as_secs();
+        let entry = kept.into_iter().find(|entry| now < entry.expires_at)?;
+        let age = now.saturating_duration_since(entry.cached_at).as_secs();
         let mut response = entry.response.clone();
-        for at in &entry.lifetimes {
+        for at in &entry.ttl_offsets {
             let field = response.get_mut(*at..)?.first_chunk_mut()?;
             let left = u64::from(u32::from_be_bytes(*field)).saturating_sub(age);
             *field = u32::try_from(left).unwrap_or(u32::MAX).to_be_bytes();
@@ -78,13 +78,13 @@ impl<K: Hash + Eq> Cache<K> {
 
     /// Stores a response if it is cacheable.
     pub(super) fn put(&mut self, key: K, response: &[u8], now: Instant) {
-        let Some((lifetimes, lifetime)) = lifetime(response) else { return };
+        let Some((ttl_offsets, lifetime)) = lifetime(response) else { return };
         if lifetime.is_zero() {
             return;
         }
         let response = response.to_vec();
-        let entry = Entry { response, lifetimes, from: now, until: now + lifetime };
-        if self.young.bytes + entry.cost() > MOST / 2 {
+        let entry = Entry { response, ttl_offsets, cached_at: now, expires_at: now + lifetime };
+        if self.young.bytes + entry.cost() > MAX_BYTES / 2 {
             self.old = std::mem::take(&mut self.young);
         }
         self.young.bytes += entry.cost();
@@ -107,10 +107,10 @@ fn lifetime(response: &[u8]) -> Option<(Vec<usize>, Duration)> {
     for _ in 0..counts.queries {
         Query::read(&mut decoder).ok()?;
     }
-    let mut lifetimes = Vec::new();
+    let mut ttl_offsets = Vec::new();
     let mut shortest = None;
     // Negative caching TTL, from the SOA record.
-    let mut none = None;
+    let mut negative_ttl = None;
     for _ in 0..answers + others {
         // The TTL follows the name, the type and the class (RFC 1035, section 4.1.3).
         let mut lookahead = decoder.clone(u16::try_from(decoder.index()).ok()?);
@@ -118,17 +118,17 @@ fn lifetime(response: &[u8]) -> Option<(Vec<usize>, Duration)> {
         let ttl_offset = lookahead.index() + 4;
         let record = Record::read(&mut decoder).ok()?;
         if record.record_type() != RecordType::OPT {
-            lifetimes.push(ttl_offset);
+            ttl_offsets.push(ttl_offset);
             shortest = Some(shortest.unwrap_or(record.ttl).min(record.ttl));
         }
         if let RData::SOA(soa) = &record.data {
-            none = Some(soa.minimum.min(record.ttl));
+            negative_ttl = Some(soa.minimum.min(record.ttl));
         }
     }
-    let lifetime = |seconds: u32, most: Duration| Duration::from_secs(seconds.into()).min(most);
+    let lifetime = |seconds: u32, max: Duration| Duration::from_secs(seconds.into()).min(max);
     match (answers, code) {
-        (1.., ResponseCode::NoError) => Some((lifetimes, lifetime(shortest?, LONGEST))),
-        _ => Some((lifetimes, lifetime(none?, LONGEST_NONE))),
+        (1.., ResponseCode::NoError) => Some((ttl_offsets, lifetime(shortest?, MAX_TTL))),
+        _ => Some((ttl_offsets, lifetime(negative_ttl?, MAX_NEGATIVE_TTL))),
     }
 }
 
@@ -159,7 +159,7 @@ mod tests {
         message.to_vec().unwrap()
     }
 
-    fn kept(response: &[u8]) -> Option<u64> {
+    fn cached_seconds(response: &[u8]) -> Option<u64> {
         let mut cache = Cache::default();
         let now = Instant::now();
         cache.put((), response, now);
@@ -169,18 +169,27 @@ mod tests {
 
     #[test]
     fn caches_for_shortest_ttl() {
-        assert_eq!(kept(&response(ResponseCode::NoError, &[300, 20], None)), Some(20));
-        assert_eq!(kept(&response(ResponseCode::NoError, &[300, 0], None)), None);
-        assert_eq!(kept(&response(ResponseCode::NoError, &[9_000], None)), Some(3600));
+        assert_eq!(cached_seconds(&response(ResponseCode::NoError, &[300, 20], None)), Some(20));
+        assert_eq!(cached_seconds(&response(ResponseCode::NoError, &[300, 0], None)), None);
+        assert_eq!(cached_seconds(&response(ResponseCode::NoError, &[9_000], None)), Some(3600));
     }
 
     #[test]
     fn caches_negative_response_for_soa_ttl() {
-        assert_eq!(kept(&response(ResponseCode::NXDomain, &[], Some((40, 30)))), Some(30));
-        assert_eq!(kept(&response(ResponseCode::NXDomain, &[], Some((10, 30)))), Some(10));
-        assert_eq!(kept(&response(ResponseCode::NoError, &[], Some((900, 900)))), Some(60));
-        assert_eq!(kept(&response(ResponseCode::NoError, &[], None)), None);
-        assert_eq!(kept(&response(ResponseCode::ServFail, &[300], None)), None);
+        assert_eq!(
+            cached_seconds(&response(ResponseCode::NXDomain, &[], Some((40, 30)))),
+            Some(30)
+        );
+        assert_eq!(
+            cached_seconds(&response(ResponseCode::NXDomain, &[], Some((10, 30)))),
+            Some(10)
+        );
+        assert_eq!(
+            cached_seconds(&response(ResponseCode::NoError, &[], Some((900, 900)))),
+            Some(60)
+        );
+        assert_eq!(cached_seconds(&response(ResponseCode::NoError, &[], None)), None);
+        assert_eq!(cached_seconds(&response(ResponseCode::ServFail, &[300], None)), None);
     }
 
     #[test]
@@ -202,9 +211,13 @@ mod tests {
         for _ in 0..3 {
             (0..10).for_each(|key| cache.put(key, &large, now));
         }
-        assert_eq!(cache.young.bytes, 10 * (large.len() + OVERHEAD), "replacing an entry must not grow the cache");
+        assert_eq!(
+            cache.young.bytes,
+            10 * (large.len() + OVERHEAD),
+            "replacing an entry must not grow the cache"
+        );
         (0..1000).for_each(|key| cache.put(key, &large, now));
-        assert!(cache.young.bytes + cache.old.bytes <= MOST);
+        assert!(cache.young.bytes + cache.old.bytes <= MAX_BYTES);
         assert!(cache.get(&0, now).is_none());
         assert!((980..1000).all(|key| cache.get(&key, now).is_some()));
     }
@@ -213,8 +226,8 @@ mod tests {
     fn does_not_cache_malformed_response() {
         let whole = response(ResponseCode::NoError, &[300], Some((40, 30)));
         for length in 0..whole.len() {
-            assert_eq!(kept(&whole[..length]), None, "cut at {length}");
+            assert_eq!(cached_seconds(&whole[..length]), None, "cut at {length}");
         }
-        assert_eq!(kept(&[0xff; 64]), None);
+        assert_eq!(cached_seconds(&[0xff; 64]), None);
     }
 }

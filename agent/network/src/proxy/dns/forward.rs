@@ -18,38 +18,38 @@ use super::locked;
 use super::resolvers::Resolvers;
 
 /// Timeout for one query to one resolver.
-const PATIENCE: Duration = Duration::from_secs(2);
+const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of resolvers to try, as in libc.
 const MAX_SERVERS: usize = 3;
 /// Interval after which resolv.conf is read again. The host can change networks even while the
 /// agent is stopped.
-const SAME: Duration = Duration::from_millis(100);
+const RELOAD_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Responses to queries longer than this many bytes are not cached. A name has at most 255 bytes
 /// (RFC 1035, section 2.3.4).
-const LONGEST: usize = 512;
+const MAX_CACHED_QUERY_LEN: usize = 512;
 
 #[derive(Default)]
 pub(super) struct Forwarder {
-    cache: Mutex<Cache<Question>>,
+    cache: Mutex<Cache<QueryKey>>,
     /// In-flight upstream queries. Identical queries share one response.
-    under_way: Mutex<HashMap<Question, Answer>>,
-    host: Mutex<Option<Host>>,
+    in_flight: Mutex<HashMap<QueryKey, SharedResponse>>,
+    host: Mutex<Option<HostResolvers>>,
     resolvers: Resolvers,
 }
 
 /// Cached resolver list from the host's resolv.conf.
-struct Host {
+struct HostResolvers {
     resolv_conf: PathBuf,
     read: Instant,
     servers: Vec<SocketAddr>,
 }
 
-type Answer = Arc<OnceCell<Option<Vec<u8>>>>;
+type SharedResponse = Arc<OnceCell<Option<Vec<u8>>>>;
 
 /// Cache key: the resolvers, the transport and the query without its ID.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-struct Question {
+struct QueryKey {
     servers: Vec<SocketAddr>,
     datagram: bool,
     rest: Vec<u8>,
@@ -59,57 +59,61 @@ impl Forwarder {
     /// Returns the host's resolvers.
     pub(super) fn host_servers(&self, resolv_conf: &Path) -> Vec<SocketAddr> {
         let mut host = locked(&self.host);
-        let is_new = |host: &&Host| host.read.elapsed() < SAME && host.resolv_conf == resolv_conf;
+        let is_new = |host: &&HostResolvers| {
+            host.read.elapsed() < RELOAD_INTERVAL && host.resolv_conf == resolv_conf
+        };
         if let Some(host) = host.as_ref().filter(is_new) {
             return host.servers.clone();
         }
-        let (resolv_conf, servers) = (resolv_conf.to_owned(), servers_in(resolv_conf));
-        *host = Some(Host { resolv_conf, read: Instant::now(), servers: servers.clone() });
+        let (resolv_conf, servers) = (resolv_conf.to_owned(), read_nameservers(resolv_conf));
+        *host = Some(HostResolvers { resolv_conf, read: Instant::now(), servers: servers.clone() });
         servers
     }
 
     /// Returns a cached response, or queries the resolvers in order. Returns `None` if none
     /// responds.
-    pub(super) async fn ask(
+    pub(super) async fn resolve(
         &self,
         query: &[u8],
         datagram: bool,
         servers: Vec<SocketAddr>,
     ) -> Option<Vec<u8>> {
         let (id, rest) = query.split_at_checked(2)?;
-        let question = Question { servers, datagram, rest: rest.to_vec() };
+        let question = QueryKey { servers, datagram, rest: rest.to_vec() };
         let known = locked(&self.cache).get(&question, Instant::now());
         let mut response = match known {
             Some(response) => response,
-            None => self.ask_once(question).await?,
+            None => self.query_deduplicated(question).await?,
         };
         response.get_mut(..2)?.copy_from_slice(id);
         Some(response)
     }
 
-    async fn ask_once(&self, question: Question) -> Option<Vec<u8>> {
-        let answer = Arc::clone(locked(&self.under_way).entry(question.clone()).or_default());
-        let response = answer.get_or_init(|| self.ask_servers(&question)).await.clone();
-        let mut under_way = locked(&self.under_way);
+    async fn query_deduplicated(&self, question: QueryKey) -> Option<Vec<u8>> {
+        let answer = Arc::clone(locked(&self.in_flight).entry(question.clone()).or_default());
+        let response = answer.get_or_init(|| self.query_servers(&question)).await.clone();
+        let mut in_flight = locked(&self.in_flight);
         // The first waiter to wake removes the entry. Later waiters must not remove that of a newer
         // query.
-        if under_way.get(&question).is_some_and(|current| Arc::ptr_eq(current, &answer)) {
-            under_way.remove(&question);
-            drop(under_way);
-            if let Some(response) = response.as_ref().filter(|_| question.rest.len() <= LONGEST) {
+        if in_flight.get(&question).is_some_and(|current| Arc::ptr_eq(current, &answer)) {
+            in_flight.remove(&question);
+            drop(in_flight);
+            if let Some(response) =
+                response.as_ref().filter(|_| question.rest.len() <= MAX_CACHED_QUERY_LEN)
+            {
                 locked(&self.cache).put(question, response, Instant::now());
             }
         }
         response
     }
 
-    async fn ask_servers(&self, question: &Question) -> Option<Vec<u8>> {
+    async fn query_servers(&self, question: &QueryKey) -> Option<Vec<u8>> {
         // As in libc, try the next resolver after a failure or refusal.
         let mut refusal = None;
         for server in &question.servers {
             // Do not reuse the client's ID: a known ID would help it poison the shared cache.
-            let asked = self.resolvers.ask(*server, &question.rest, question.datagram);
-            match timeout(PATIENCE, asked).await {
+            let upstream = self.resolvers.query(*server, &question.rest, question.datagram);
+            match timeout(UPSTREAM_TIMEOUT, upstream).await {
                 Ok(Some(response)) if is_refusal(&response) => {
                     refusal.get_or_insert(response);
                 }
@@ -128,7 +132,7 @@ fn is_refusal(response: &[u8]) -> bool {
         .is_ok_and(|header| matches!(header.metadata.response_code, ServFail | NotImp | Refused))
 }
 
-fn servers_in(resolv_conf: &Path) -> Vec<SocketAddr> {
+fn read_nameservers(resolv_conf: &Path) -> Vec<SocketAddr> {
     let text = fs::read(resolv_conf).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
     let lines = text.lines().filter_map(|line| {
@@ -150,7 +154,7 @@ mod tests {
     async fn deduplicates_concurrent_queries() {
         let resolver = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let forwarder = Forwarder::default();
-        let question = |name| Question {
+        let question = |name| QueryKey {
             servers: vec![resolver.local_addr().unwrap()],
             datagram: true,
             rest: message(0, MessageType::Query, name)[2..].to_vec(),
@@ -158,8 +162,8 @@ mod tests {
         let answers = async {
             let mut buffer = [0; 512];
             let mut count = 0;
-            let patience = Duration::from_millis(100);
-            while let Ok(received) = timeout(patience, resolver.recv_from(&mut buffer)).await {
+            let wait = Duration::from_millis(100);
+            while let Ok(received) = timeout(wait, resolver.recv_from(&mut buffer)).await {
                 let (length, client) = received.unwrap();
                 // Echo the query with the response flag set.
                 buffer[2] |= 0x80;
@@ -168,12 +172,12 @@ mod tests {
             }
             count
         };
-        let same = || forwarder.ask_once(question("www.example."));
-        let other = forwarder.ask_once(question("other.example."));
-        let (one, two, other, asked) = tokio::join!(same(), same(), other, answers);
+        let same = || forwarder.query_deduplicated(question("www.example."));
+        let other = forwarder.query_deduplicated(question("other.example."));
+        let (one, two, other, upstream) = tokio::join!(same(), same(), other, answers);
         assert!(one.is_some() && one == two && other.is_some() && other != one);
-        assert_eq!(asked, 2);
-        assert!(locked(&forwarder.under_way).is_empty());
+        assert_eq!(upstream, 2);
+        assert!(locked(&forwarder.in_flight).is_empty());
     }
 
     #[tokio::test]
@@ -196,8 +200,8 @@ mod tests {
         let rest = message(0, MessageType::Query, "www.example.")[2..].to_vec();
         for (servers, code) in [(&resolvers[..], 0), (&resolvers[..2], SERVFAIL)] {
             let servers = servers.to_vec();
-            let question = Question { servers, datagram: true, rest: rest.clone() };
-            let response = Forwarder::default().ask_servers(&question).await;
+            let question = QueryKey { servers, datagram: true, rest: rest.clone() };
+            let response = Forwarder::default().query_servers(&question).await;
             assert_eq!(response.unwrap()[3], code);
         }
     }

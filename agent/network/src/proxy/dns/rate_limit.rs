@@ -6,22 +6,22 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 /// Maximum queries per client and [`WINDOW`] under contention (10,000 per second).
-const MOST: u32 = 500;
+const MAX_QUERIES_PER_WINDOW: u32 = 500;
 const WINDOW: Duration = Duration::from_millis(50);
 /// How long a client counts as active after a query. Most of its queries may be lost in another
 /// client's flood.
-const RECENT: Duration = Duration::from_secs(1);
+const ACTIVE_PERIOD: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
-pub(super) struct Pace {
+pub(super) struct RateLimiter {
     window: Option<Instant>,
-    asked: HashMap<IpAddr, u32>,
+    counts: HashMap<IpAddr, u32>,
     /// The most recent client. `other` is the most recent different client.
     last: Option<(IpAddr, Instant)>,
     other: Option<(IpAddr, Instant)>,
 }
 
-impl Pace {
+impl RateLimiter {
     /// Records a query and returns whether it is within the limit.
     pub(super) fn admits(&mut self, sender: IpAddr, now: Instant) -> bool {
         let is_recent = |then: Instant, span| now.saturating_duration_since(then) < span;
@@ -31,11 +31,12 @@ impl Pace {
         self.last = Some((sender, now));
         if !self.window.is_some_and(|window| is_recent(window, WINDOW)) {
             self.window = Some(now);
-            self.asked.clear();
+            self.counts.clear();
         }
-        let asked = self.asked.entry(sender).or_default();
-        *asked += 1;
-        *asked <= MOST || !self.other.is_some_and(|(_, then)| is_recent(then, RECENT))
+        let count = self.counts.entry(sender).or_default();
+        *count += 1;
+        *count <= MAX_QUERIES_PER_WINDOW
+            || !self.other.is_some_and(|(_, then)| is_recent(then, ACTIVE_PERIOD))
     }
 }
 
@@ -47,22 +48,25 @@ mod tests {
     const OTHER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 3));
 
     /// Simulates 100,000 queries in one second and returns the number admitted.
-    fn flood(pace: &mut Pace, from: Instant) -> usize {
+    fn flood(limiter: &mut RateLimiter, from: Instant) -> usize {
         let at = |number: u32| from + Duration::from_micros(10) * number;
-        (0..100_000).filter(|number| pace.admits(GREEDY, at(*number))).count()
+        (0..100_000).filter(|number| limiter.admits(GREEDY, at(*number))).count()
     }
 
     #[test]
     fn limits_client_only_under_contention() {
-        let mut pace = Pace::default();
+        let mut limiter = RateLimiter::default();
         let start = Instant::now();
-        assert_eq!(flood(&mut pace, start), 100_000);
+        assert_eq!(flood(&mut limiter, start), 100_000);
         let second = start + Duration::from_secs(1);
-        assert!(pace.admits(OTHER, second));
-        let answered = flood(&mut pace, second);
+        assert!(limiter.admits(OTHER, second));
+        let answered = flood(&mut limiter, second);
         assert!((9_000..=11_000).contains(&answered), "{answered}");
-        assert!(pace.admits(OTHER, second + Duration::from_secs(1)), "the client has sent only two queries");
+        assert!(
+            limiter.admits(OTHER, second + Duration::from_secs(1)),
+            "the client has sent only two queries"
+        );
         let later = second + Duration::from_secs(3);
-        assert_eq!(flood(&mut pace, later), 100_000, "no other client is active");
+        assert_eq!(flood(&mut limiter, later), 100_000, "no other client is active");
     }
 }

@@ -9,60 +9,67 @@ use nix::sys::socket::{MsgFlags, MultiHeaders, SockaddrStorage, recvmmsg};
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
-const AT_ONCE: usize = 32;
+const BATCH_SIZE: usize = 32;
 /// Buffer size per datagram in bytes. Longer datagrams are truncated.
-const ROOM: usize = 4096;
+const MAX_DATAGRAM_LEN: usize = 4096;
 
-pub(super) struct Arrivals {
+pub(super) struct RecvBatch {
     buffer: Vec<u8>,
     /// Length and sender of each received datagram.
-    come: Vec<(usize, SocketAddr)>,
+    entries: Vec<(usize, SocketAddr)>,
 }
 
-impl Default for Arrivals {
+impl Default for RecvBatch {
     fn default() -> Self {
-        Self { buffer: vec![0; AT_ONCE * ROOM], come: Vec::with_capacity(AT_ONCE) }
+        Self {
+            buffer: vec![0; BATCH_SIZE * MAX_DATAGRAM_LEN],
+            entries: Vec::with_capacity(BATCH_SIZE),
+        }
     }
 }
 
-impl Arrivals {
+impl RecvBatch {
     /// Replaces the batch with the pending datagrams and returns whether more may be pending. The
     /// batch can be empty if another process read them first during a handover.
     pub(super) fn receive(&mut self, socket: &UdpSocket) -> io::Result<bool> {
-        let Self { buffer, come } = self;
-        come.clear();
-        let taken = socket.try_io(Interest::READABLE, || {
-            take_in(socket, buffer, come)?;
+        let Self { buffer, entries } = self;
+        entries.clear();
+        let result = socket.try_io(Interest::READABLE, || {
+            recv_batch(socket, buffer, entries)?;
             // A partial batch means that the socket is drained, so clear its readiness.
-            if come.len() < AT_ONCE { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(true) }
+            if entries.len() < BATCH_SIZE {
+                Err(io::ErrorKind::WouldBlock.into())
+            } else {
+                Ok(true)
+            }
         });
-        match taken {
+        match result {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(false),
-            taken => taken,
+            result => result,
         }
     }
 
-    pub(super) fn all(&self) -> impl Iterator<Item = (&[u8], SocketAddr)> {
-        let rooms = self.buffer.chunks(ROOM);
-        rooms.zip(&self.come).map(|(room, (length, client))| (&room[..*length], *client))
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&[u8], SocketAddr)> {
+        let slots = self.buffer.chunks(MAX_DATAGRAM_LEN);
+        slots.zip(&self.entries).map(|(slot, (length, client))| (&slot[..*length], *client))
     }
 }
 
-fn take_in(
+fn recv_batch(
     socket: &UdpSocket,
     buffer: &mut [u8],
-    come: &mut Vec<(usize, SocketAddr)>,
+    entries: &mut Vec<(usize, SocketAddr)>,
 ) -> io::Result<()> {
-    let mut headers = MultiHeaders::<SockaddrStorage>::preallocate(AT_ONCE, None);
-    let rooms = buffer.chunks_mut(ROOM).map(|room| [IoSliceMut::new(room)]);
-    let mut rooms: Vec<[IoSliceMut<'_>; 1]> = rooms.collect();
+    let mut headers = MultiHeaders::<SockaddrStorage>::preallocate(BATCH_SIZE, None);
+    let slots = buffer.chunks_mut(MAX_DATAGRAM_LEN).map(|slot| [IoSliceMut::new(slot)]);
+    let mut slots: Vec<[IoSliceMut<'_>; 1]> = slots.collect();
     let flags = MsgFlags::MSG_DONTWAIT;
-    let received = recvmmsg(socket.as_raw_fd(), &mut headers, rooms.iter_mut(), flags, None)?;
+    let received = recvmmsg(socket.as_raw_fd(), &mut headers, slots.iter_mut(), flags, None)?;
     // Use a placeholder for a missing sender, to keep the entries aligned with their buffers.
-    let nobody = SocketAddr::from(([0, 0, 0, 0], 0));
-    come.extend(received.map(|one| {
-        let sender = one.address.as_ref().and_then(crate::proxy::sender);
-        (one.bytes, sender.unwrap_or(nobody))
+    let unspecified = SocketAddr::from(([0, 0, 0, 0], 0));
+    entries.extend(received.map(|one| {
+        let sender = one.address.as_ref().and_then(crate::proxy::to_socket_addr);
+        (one.bytes, sender.unwrap_or(unspecified))
     }));
     Ok(())
 }
@@ -80,18 +87,18 @@ mod tests {
         ];
         let address = socket.local_addr().unwrap();
         let mut sent = Vec::new();
-        for number in 0..AT_ONCE + 3 {
+        for number in 0..BATCH_SIZE + 3 {
             let client = &clients[number % 2];
             let text = vec![7; number];
             client.send_to(&text, address).await.unwrap();
             sent.push((text, client.local_addr().unwrap()));
         }
-        let (mut arrivals, mut received) = (Arrivals::default(), Vec::new());
+        let (mut batch, mut received) = (RecvBatch::default(), Vec::new());
         while received.len() < sent.len() {
             socket.readable().await.unwrap();
-            let has_more = arrivals.receive(&socket).unwrap();
-            assert_eq!(has_more, arrivals.all().count() == AT_ONCE);
-            received.extend(arrivals.all().map(|(query, client)| (query.to_vec(), client)));
+            let has_more = batch.receive(&socket).unwrap();
+            assert_eq!(has_more, batch.iter().count() == BATCH_SIZE);
+            received.extend(batch.iter().map(|(query, client)| (query.to_vec(), client)));
         }
         assert_eq!(received, sent);
     }

@@ -22,25 +22,25 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::locked;
-use super::recv_batch::Arrivals;
+use super::recv_batch::RecvBatch;
 
 /// How long a source port is used for new queries.
-const FRESH: Duration = Duration::from_millis(250);
+const PORT_LIFETIME: Duration = Duration::from_millis(250);
 /// Maximum in-flight queries per socket, chosen to fit in the socket buffer.
-const MOST: usize = 64;
+const MAX_PENDING: usize = 64;
 /// Maximum number of sockets kept open for reuse. Other sockets close after their last response, so
 /// their number is bounded by the in-flight queries.
-const KEPT: usize = 16;
+const MAX_IDLE_SOCKETS: usize = 16;
 
 #[derive(Default)]
 pub(super) struct Resolvers {
     /// The current socket for each resolver.
-    ports: Mutex<HashMap<SocketAddr, Weak<Port>>>,
-    arrivals: Arc<Mutex<Arrivals>>,
+    ports: Mutex<HashMap<SocketAddr, Weak<UpstreamSocket>>>,
+    batch: Arc<Mutex<RecvBatch>>,
 }
 
 /// A UDP socket connected to one resolver.
-struct Port {
+struct UpstreamSocket {
     socket: UdpSocket,
     state: Mutex<State>,
 }
@@ -48,10 +48,10 @@ struct Port {
 struct State {
     /// Time after which the socket is not used for new queries.
     until: Instant,
-    waiting: HashMap<u16, Waiting>,
+    waiting: HashMap<u16, PendingQuery>,
 }
 
-struct Waiting {
+struct PendingQuery {
     query: Vec<u8>,
     answer: oneshot::Sender<Vec<u8>>,
 }
@@ -59,41 +59,41 @@ struct Waiting {
 impl Resolvers {
     /// Sends `question`, a query without its ID, and waits for the response without a timeout.
     /// Returns `None` if the resolver is unreachable.
-    pub(super) async fn ask(
+    pub(super) async fn query(
         &self,
         server: SocketAddr,
         question: &[u8],
         datagram: bool,
     ) -> Option<Vec<u8>> {
         if !datagram {
-            return ask_by_tcp(server, question).await;
+            return query_tcp(server, question).await;
         }
-        let answer = self.port(server).ok()?.ask(question)?;
+        let answer = self.port(server).ok()?.send_query(question)?;
         answer.await.ok()
     }
 
-    fn port(&self, server: SocketAddr) -> io::Result<Arc<Port>> {
+    fn port(&self, server: SocketAddr) -> io::Result<Arc<UpstreamSocket>> {
         let now = Instant::now();
         let mut ports = locked(&self.ports);
         if let Some(port) = ports.get(&server).and_then(Weak::upgrade) {
-            if port.takes_more(now) {
+            if port.accepts_queries(now) {
                 return Ok(port);
             }
             locked(&port.state).until = now;
         }
         ports.retain(|_, port| port.strong_count() > 0);
-        let is_kept = ports.contains_key(&server) || ports.len() < KEPT;
-        let until = if is_kept { now + FRESH } else { now };
-        let port = Arc::new(Port::open(server, until)?);
+        let is_kept = ports.contains_key(&server) || ports.len() < MAX_IDLE_SOCKETS;
+        let until = if is_kept { now + PORT_LIFETIME } else { now };
+        let port = Arc::new(UpstreamSocket::open(server, until)?);
         if is_kept {
             ports.insert(server, Arc::downgrade(&port));
         }
-        tokio::spawn(Arc::clone(&port).listen(Arc::clone(&self.arrivals)));
+        tokio::spawn(Arc::clone(&port).listen(Arc::clone(&self.batch)));
         Ok(port)
     }
 }
 
-impl Port {
+impl UpstreamSocket {
     /// Connects a socket to `server` from a random port chosen by the kernel.
     fn open(server: SocketAddr, until: Instant) -> io::Result<Self> {
         let family = if server.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
@@ -105,36 +105,36 @@ impl Port {
         Ok(Self { socket: UdpSocket::from_std(socket)?, state })
     }
 
-    fn takes_more(&self, now: Instant) -> bool {
+    fn accepts_queries(&self, now: Instant) -> bool {
         let state = locked(&self.state);
-        now < state.until && state.waiting.len() < MOST
+        now < state.until && state.waiting.len() < MAX_PENDING
     }
 
     /// Sends a query and returns a receiver for the response.
-    fn ask(&self, question: &[u8]) -> Option<oneshot::Receiver<Vec<u8>>> {
+    fn send_query(&self, question: &[u8]) -> Option<oneshot::Receiver<Vec<u8>>> {
         let mut state = locked(&self.state);
-        let mut id = unforeseen_id();
+        let mut id = random_id();
         while state.waiting.contains_key(&id) {
-            id = unforeseen_id();
+            id = random_id();
         }
         let query = [&id.to_be_bytes(), question].concat();
         // No need to wait for writability: this few queries fit in the send buffer.
         if send(&self.socket, &query, SendFlags::DONTWAIT).is_err() {
-            state.end();
+            state.fail_all();
             return None;
         }
-        let (answer, comes) = oneshot::channel();
-        state.waiting.insert(id, Waiting { query, answer });
-        Some(comes)
+        let (answer, receiver) = oneshot::channel();
+        state.waiting.insert(id, PendingQuery { query, answer });
+        Some(receiver)
     }
 
     /// Dispatches responses until the socket has expired and no query is pending.
-    async fn listen(self: Arc<Self>, arrivals: Arc<Mutex<Arrivals>>) {
+    async fn listen(self: Arc<Self>, batch: Arc<Mutex<RecvBatch>>) {
         loop {
             // ICMP port unreachable is signaled as an error, not as readability.
-            let come = self.socket.ready(Interest::READABLE | Interest::ERROR);
-            let has_more = match timeout(FRESH, come).await {
-                Ok(Ok(come)) if come.is_readable() => self.take_answers(&arrivals),
+            let ready = self.socket.ready(Interest::READABLE | Interest::ERROR);
+            let has_more = match timeout(PORT_LIFETIME, ready).await {
+                Ok(Ok(ready)) if ready.is_readable() => self.receive_responses(&batch),
                 Ok(_) => Err(io::ErrorKind::ConnectionRefused.into()),
                 // Wake up periodically to notice canceled queries.
                 Err(_) => Ok(false),
@@ -142,30 +142,30 @@ impl Port {
             match has_more {
                 Ok(true) => tokio::task::yield_now().await,
                 Ok(false) => {}
-                Err(_) => locked(&self.state).end(),
+                Err(_) => locked(&self.state).fail_all(),
             }
-            if locked(&self.state).is_over(Instant::now()) {
+            if locked(&self.state).is_finished(Instant::now()) {
                 return;
             }
         }
     }
 
     /// Receives and dispatches one batch of responses. Returns whether more may be pending.
-    fn take_answers(&self, arrivals: &Mutex<Arrivals>) -> io::Result<bool> {
-        let mut arrivals = locked(arrivals);
-        let has_more = arrivals.receive(&self.socket)?;
+    fn receive_responses(&self, batch: &Mutex<RecvBatch>) -> io::Result<bool> {
+        let mut batch = locked(batch);
+        let has_more = batch.receive(&self.socket)?;
         let mut state = locked(&self.state);
-        arrivals.all().for_each(|(response, _)| state.answer(response));
+        batch.iter().for_each(|(response, _)| state.dispatch(response));
         Ok(has_more)
     }
 }
 
 impl State {
-    fn answer(&mut self, response: &[u8]) {
+    fn dispatch(&mut self, response: &[u8]) {
         let Some(id) = response.first_chunk().copied().map(u16::from_be_bytes) else { return };
         // Anything else is a stray or forged packet.
         if let Entry::Occupied(waiting) = self.waiting.entry(id)
-            && answers(&waiting.get().query, response)
+            && matches_query(&waiting.get().query, response)
         {
             // The caller may have timed out.
             let _ = waiting.remove().answer.send(response.to_vec());
@@ -173,12 +173,12 @@ impl State {
     }
 
     /// Retires the socket and fails all pending queries, so that callers can try another resolver.
-    fn end(&mut self) {
+    fn fail_all(&mut self) {
         self.until = Instant::now();
         self.waiting.clear();
     }
 
-    fn is_over(&mut self, now: Instant) -> bool {
+    fn is_finished(&mut self, now: Instant) -> bool {
         if now < self.until {
             return false;
         }
@@ -187,8 +187,8 @@ impl State {
     }
 }
 
-async fn ask_by_tcp(server: SocketAddr, question: &[u8]) -> Option<Vec<u8>> {
-    let query = [&unforeseen_id().to_be_bytes(), question].concat();
+async fn query_tcp(server: SocketAddr, question: &[u8]) -> Option<Vec<u8>> {
+    let query = [&random_id().to_be_bytes(), question].concat();
     let mut stream = TcpStream::connect(server).await.ok()?;
     let length = u16::try_from(query.len()).ok()?;
     stream.write_all(&length.to_be_bytes()).await.ok()?;
@@ -196,18 +196,18 @@ async fn ask_by_tcp(server: SocketAddr, question: &[u8]) -> Option<Vec<u8>> {
     let length = stream.read_u16().await.ok()?;
     let mut response = vec![0; length.into()];
     stream.read_exact(&mut response).await.ok()?;
-    answers(&query, &response).then_some(response)
+    matches_query(&query, &response).then_some(response)
 }
 
 /// Returns a query ID that a spoofing attacker cannot predict (RFC 5452, section 4.3).
-fn unforeseen_id() -> u16 {
+fn random_id() -> u16 {
     let [a, b, ..] = RandomState::new().build_hasher().finish().to_ne_bytes();
     u16::from_ne_bytes([a, b])
 }
 
 /// Returns whether the response has the query's ID and question (RFC 5452, section 9.1). Ignores
 /// case, which some resolvers change.
-fn answers(query: &[u8], response: &[u8]) -> bool {
+fn matches_query(query: &[u8], response: &[u8]) -> bool {
     let read = |packet| {
         let mut decoder = BinDecoder::new(packet);
         let metadata = Header::read(&mut decoder).ok()?.metadata;
@@ -241,7 +241,7 @@ mod tests {
     }
 
     /// Returns the next query that the resolver receives, and its source address.
-    async fn asked(resolver: &UdpSocket) -> (Vec<u8>, SocketAddr) {
+    async fn next_query(resolver: &UdpSocket) -> (Vec<u8>, SocketAddr) {
         let mut buffer = [0; 512];
         let received = timeout(Duration::from_secs(20), resolver.recv_from(&mut buffer)).await;
         let (length, client) = received.expect("the resolver should receive a query").unwrap();
@@ -259,11 +259,15 @@ mod tests {
             (7, MessageType::Response, "bad.example.", false),
             (7, MessageType::Response, "w.", false),
         ] {
-            assert_eq!(answers(&query, &message(id, kind, name)), expected, "{id} {kind:?} {name}");
+            assert_eq!(
+                matches_query(&query, &message(id, kind, name)),
+                expected,
+                "{id} {kind:?} {name}"
+            );
         }
-        assert!(!answers(&query, &[]) && !answers(&[], &[]));
+        assert!(!matches_query(&query, &[]) && !matches_query(&[], &[]));
         // Random IDs should rarely collide.
-        let ids: std::collections::BTreeSet<_> = (0..100).map(|_| unforeseen_id()).collect();
+        let ids: std::collections::BTreeSet<_> = (0..100).map(|_| random_id()).collect();
         assert!(ids.len() > 90, "{ids:?}");
     }
 
@@ -273,14 +277,14 @@ mod tests {
         let resolvers = Resolvers::default();
         let www = question("www.example.");
         let answered = async {
-            let (query, client) = asked(&resolver).await;
+            let (query, client) = next_query(&resolver).await;
             let id = u16::from_be_bytes([query[0], query[1]]);
             for name in ["bad.example.", "www.example."] {
                 let response = message(id, MessageType::Response, name);
                 resolver.send_to(&response, client).await.unwrap();
             }
         };
-        let (response, ()) = tokio::join!(resolvers.ask(address, &www, true), answered);
+        let (response, ()) = tokio::join!(resolvers.query(address, &www, true), answered);
         let taken = Message::from_vec(&response.unwrap()).unwrap();
         assert_eq!(taken.queries[0].name().to_ascii(), "www.example.");
     }
@@ -290,14 +294,14 @@ mod tests {
         let (resolver, address) = resolver().await;
         let resolvers = Resolvers::default();
         let names: Vec<Vec<u8>> =
-            (0..=MOST).map(|number| question(&format!("n{number}.example."))).collect();
+            (0..=MAX_PENDING).map(|number| question(&format!("n{number}.example."))).collect();
         let mut ports = Vec::new();
         for _ in 0..2 {
-            let waiting = names.iter().map(|name| resolvers.ask(address, name, true));
+            let waiting = names.iter().map(|name| resolvers.query(address, name, true));
             let answered = async {
                 let mut queries = Vec::new();
                 for _ in &names {
-                    queries.push(asked(&resolver).await);
+                    queries.push(next_query(&resolver).await);
                 }
                 // Respond in reverse order to check that responses are matched to their queries.
                 for (query, client) in queries.iter_mut().rev() {
@@ -306,15 +310,18 @@ mod tests {
                 }
                 queries.into_iter().map(|(_, client)| client.port()).collect::<Vec<u16>>()
             };
-            let (responses, asking) =
+            let (responses, source_ports) =
                 tokio::join!(futures_util::future::join_all(waiting), answered);
             for (name, response) in names.iter().zip(responses) {
                 assert_eq!(response.unwrap()[HEADER..], name[HEADER - 2..]);
             }
-            assert!(asking[..MOST].iter().all(|port| *port == asking[0]), "{asking:?}");
-            assert_ne!(asking[MOST], asking[0], "the first socket is full");
-            ports.extend([asking[0], asking[MOST]]);
-            tokio::time::sleep(FRESH).await;
+            assert!(
+                source_ports[..MAX_PENDING].iter().all(|port| *port == source_ports[0]),
+                "{source_ports:?}"
+            );
+            assert_ne!(source_ports[MAX_PENDING], source_ports[0], "the first socket is full");
+            ports.extend([source_ports[0], source_ports[MAX_PENDING]]);
+            tokio::time::sleep(PORT_LIFETIME).await;
         }
         assert_ne!(ports[..2], ports[2..]);
     }
@@ -324,12 +331,15 @@ mod tests {
         let (resolver, address) = resolver().await;
         drop(resolver);
         let resolvers = Resolvers::default();
-        let patience = Duration::from_secs(20);
+        let wait = Duration::from_secs(20);
         let names = ["a.example.", "b.example."].map(question);
-        let ask = |name: usize| resolvers.ask(address, &names[name], true);
-        assert_eq!(timeout(patience, ask(0)).await.expect("the query should fail immediately"), None);
+        let ask = |name: usize| resolvers.query(address, &names[name], true);
+        assert_eq!(timeout(wait, ask(0)).await.expect("the query should fail immediately"), None);
         let both = async { tokio::join!(ask(0), ask(1)) };
-        assert_eq!(timeout(patience, both).await.expect("both queries should fail immediately"), (None, None));
+        assert_eq!(
+            timeout(wait, both).await.expect("both queries should fail immediately"),
+            (None, None)
+        );
     }
 
     #[tokio::test]
@@ -337,14 +347,17 @@ mod tests {
         let (_silent, address) = resolver().await;
         let resolvers = Resolvers::default();
         let www = question("www.example.");
-        let asked = resolvers.ask(address, &www, true);
-        assert!(timeout(Duration::from_millis(10), asked).await.is_err(), "the query should time out");
+        let sent = resolvers.query(address, &www, true);
+        assert!(
+            timeout(Duration::from_millis(10), sent).await.is_err(),
+            "the query should time out"
+        );
         let is_open = || locked(&resolvers.ports)[&address].strong_count() > 0;
         assert!(is_open());
         let begin = Instant::now();
         while is_open() {
             assert!(begin.elapsed() < Duration::from_secs(20), "the socket was not closed");
-            tokio::time::sleep(FRESH / 5).await;
+            tokio::time::sleep(PORT_LIFETIME / 5).await;
         }
     }
 }

@@ -16,12 +16,12 @@ use tokio::net::UdpSocket;
 use super::locked;
 
 /// Sender for responses to forwarded queries. Batches responses that become ready at the same time.
-pub(super) struct LateReplies {
+pub(super) struct DeferredReplies {
     pub(super) socket: UdpSocket,
     ready: Mutex<Vec<(SocketAddr, Vec<u8>)>>,
 }
 
-impl LateReplies {
+impl DeferredReplies {
     pub(super) fn new(socket: UdpSocket) -> Self {
         Self { socket, ready: Mutex::default() }
     }
@@ -39,14 +39,14 @@ impl LateReplies {
         // Let other ready tasks add their responses to the batch.
         tokio::task::yield_now().await;
         let ready = std::mem::take(&mut *locked(&self.ready));
-        let mut replies = Replies::new(&self.socket);
+        let mut replies = SendBatch::new(&self.socket);
         ready.iter().for_each(|(client, response)| replies.add(*client, response));
         replies.send();
     }
 }
 
 /// A batch of responses to one client.
-pub(super) struct Replies<'a> {
+pub(super) struct SendBatch<'a> {
     socket: &'a UdpSocket,
     client: SocketAddr,
     /// Concatenated responses.
@@ -55,10 +55,10 @@ pub(super) struct Replies<'a> {
     size: usize,
 }
 
-impl<'a> Replies<'a> {
+impl<'a> SendBatch<'a> {
     pub(super) fn new(socket: &'a UdpSocket) -> Self {
-        let nobody = SocketAddr::from(([0, 0, 0, 0], 0));
-        Self { socket, client: nobody, bytes: Vec::new(), size: 0 }
+        let unspecified = SocketAddr::from(([0, 0, 0, 0], 0));
+        Self { socket, client: unspecified, bytes: Vec::new(), size: 0 }
     }
 
     pub(super) fn add(&mut self, client: SocketAddr, response: &[u8]) {
@@ -74,7 +74,7 @@ impl<'a> Replies<'a> {
 
     /// Sends the batch. Errors are ignored because DNS clients retry.
     pub(super) fn send(&mut self) {
-        if self.bytes.len() <= self.size || !self.send_as_one() {
+        if self.bytes.len() <= self.size || !self.send_segmented() {
             for response in self.bytes.chunks(self.size.max(1)) {
                 let _ = sendto(self.socket, response, SendFlags::DONTWAIT, &self.client);
             }
@@ -84,7 +84,7 @@ impl<'a> Replies<'a> {
 
     /// Sends the batch as one GSO packet. Returns `false` on failure, for example if the kernel or
     /// the route does not support it.
-    fn send_as_one(&self) -> bool {
+    fn send_segmented(&self) -> bool {
         let Ok(size) = u16::try_from(self.size) else { return false };
         let (parts, to) = ([IoSlice::new(&self.bytes)], SockaddrStorage::from(self.client));
         let each = [ControlMessage::UdpGsoSegments(&size)];
@@ -104,7 +104,7 @@ mod tests {
         let client = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         client.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
         let to = client.local_addr().unwrap();
-        let late = LateReplies::new(UdpSocket::bind("127.0.0.1:0").await.unwrap());
+        let late = DeferredReplies::new(UdpSocket::bind("127.0.0.1:0").await.unwrap());
         for _ in 0..2 {
             tokio::join!(late.send(to, vec![1; 9]), late.send(to, vec![2; 9]));
             let came = [(); 2].map(|()| {
@@ -125,7 +125,7 @@ mod tests {
         });
         // (client, length): equal, shorter and longer responses, interleaved with another client's.
         let sent = [(0, 60), (0, 60), (0, 44), (0, 44), (0, 70), (1, 70), (1, 30), (0, 30)];
-        let mut replies = Replies::new(&socket);
+        let mut replies = SendBatch::new(&socket);
         for (number, (client, length)) in (0..).zip(sent) {
             replies.add(clients[client].local_addr().unwrap(), &vec![number; length]);
         }

@@ -10,27 +10,27 @@ use tokio::sync::oneshot;
 
 /// Increment of the thread's nice value. Gives it a quarter of a CPU when it competes with one
 /// normal thread (sched(7)).
-const NICER: i32 = 5;
+const NICE_INCREMENT: i32 = 5;
 
 /// Handle to the DNS thread. Dropping it stops the thread.
-pub(super) struct Apart {
+pub(super) struct WorkerThread {
     pub(super) handle: Handle,
-    _ends: oneshot::Sender<()>,
+    _shutdown: oneshot::Sender<()>,
 }
 
-impl Apart {
+impl WorkerThread {
     pub(super) fn start() -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
-        let (ends, ended) = oneshot::channel();
+        let (shutdown, stopped) = oneshot::channel();
         let serve = move || {
-            if let Err(error) = nice(NICER) {
+            if let Err(error) = nice(NICE_INCREMENT) {
                 tracing::warn!(%error, "cannot lower the priority of the DNS thread");
             }
             // Nothing is ever sent. This returns when the sender is dropped.
-            let _ = runtime.block_on(ended);
+            let _ = runtime.block_on(stopped);
         };
         thread::Builder::new().name("dns".to_owned()).spawn(serve)?;
-        Ok(Self { handle, _ends: ends })
+        Ok(Self { handle, _shutdown: shutdown })
     }
 }

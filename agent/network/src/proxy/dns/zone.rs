@@ -9,23 +9,23 @@ use serde::{Deserialize, Serialize};
 use crate::model::desired::{Desired, Network, NetworkId, Service};
 
 /// Addresses by name. Names are lowercase and have no trailing dot.
-type Names = BTreeMap<String, BTreeSet<Ipv4Addr>>;
+type Records = BTreeMap<String, BTreeSet<Ipv4Addr>>;
 
 /// DNS records for all of the node's networks.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Zones {
-    by_network: BTreeMap<NetworkId, Names>,
+    by_network: BTreeMap<NetworkId, Records>,
     /// Short service names by stack. On a shared network they take precedence over other stacks'
     /// names, even if they have no addresses, so that a container never reaches another stack's
     /// database by mistake.
-    by_stack: BTreeMap<String, BTreeMap<NetworkId, Names>>,
+    by_stack: BTreeMap<String, BTreeMap<NetworkId, Records>>,
     reverse: BTreeMap<NetworkId, BTreeMap<Ipv4Addr, String>>,
     clients: BTreeMap<IpAddr, Client>,
     /// Networks that have an IPv6 subnet.
     dual: BTreeMap<NetworkId, Network>,
     /// Subnets of the networks with external connectivity.
-    open: Vec<IpNet>,
+    external_subnets: Vec<IpNet>,
 }
 
 /// Name resolution settings of one container.
@@ -35,7 +35,7 @@ struct Client {
     container: String,
     /// Names removed from the container's stack while it was running. It may still use them, so
     /// they must not resolve to another stack.
-    former: BTreeSet<String>,
+    removed_names: BTreeSet<String>,
     networks: BTreeSet<NetworkId>,
     stack: Option<String>,
     /// Upstream resolvers for external names.
@@ -44,23 +44,23 @@ struct Client {
     links: BTreeMap<String, String>,
     /// Whether any of the container's networks has external connectivity. If not, queries are not
     /// forwarded externally, which prevents DNS tunneling.
-    has_way_out: bool,
+    has_external_access: bool,
 }
 
 /// The addresses that a name resolves to.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Found {
-    pub(super) four: BTreeSet<Ipv4Addr>,
-    pub(super) six: BTreeSet<Ipv6Addr>,
+pub(super) struct Addresses {
+    pub(super) v4: BTreeSet<Ipv4Addr>,
+    pub(super) v6: BTreeSet<Ipv6Addr>,
 }
 
 impl Zones {
-    pub(super) fn of(desired: &Desired) -> Self {
+    pub(super) fn from_desired(desired: &Desired) -> Self {
         let mut zones = Self::default();
         let dual = desired.networks.iter().filter(|network| network.subnet6.is_some());
         zones.dual = dual.map(|network| (network.id.clone(), network.clone())).collect();
         let open = desired.networks.iter().filter(|network| !network.internal);
-        zones.open = open.flat_map(Network::gateways).map(|one| one.trunc()).collect();
+        zones.external_subnets = open.flat_map(Network::gateways).map(|one| one.trunc()).collect();
         for service in &desired.services {
             for (network, addresses) in endpoints_by_network(service) {
                 let names = zones.by_network.entry(network.clone()).or_default();
@@ -73,9 +73,9 @@ impl Zones {
                 let short = short_names(service, &network, &shared, &addresses);
                 if let Some(stack) = service.stack() {
                     let of_stack = zones.by_stack.entry(stack.to_owned()).or_default();
-                    join(of_stack.entry(network.clone()).or_default(), &short);
+                    merge(of_stack.entry(network.clone()).or_default(), &short);
                 }
-                join(names, &short);
+                merge(names, &short);
                 for endpoint in &service.endpoints {
                     let Some(address) = endpoint.addresses.get(&network) else { continue };
                     // Use the names that the task's container has on its own node.
@@ -87,7 +87,7 @@ impl Zones {
                 }
                 let reverse = zones.reverse.entry(network).or_default();
                 reverse.extend(vip.map(|vip| (*vip, service.name.clone())));
-                join(names, &task_names(&service.name, &addresses));
+                merge(names, &task_names(&service.name, &addresses));
                 for (slot, address) in addresses {
                     reverse.insert(address, format!("{}.{slot}", service.name));
                 }
@@ -99,12 +99,12 @@ impl Zones {
             .iter()
             .filter_map(|service| Some((service.name.as_str(), service.stack()?)))
             .collect();
-        for container in desired.containers.iter().chain(&desired.elsewhere) {
+        for container in desired.containers.iter().chain(&desired.remote_containers) {
             for attachment in &container.attachments {
                 let network = &attachment.network;
-                let second =
-                    zones.dual.get(network).and_then(|dual| dual.second(attachment.address));
-                let addresses = [Some(attachment.address.into()), second.map(IpAddr::V6)];
+                let ipv6 =
+                    zones.dual.get(network).and_then(|dual| dual.ipv6_for(attachment.address));
+                let addresses = [Some(attachment.address.into()), ipv6.map(IpAddr::V6)];
                 for address in addresses.into_iter().flatten() {
                     let client = zones.clients.entry(address).or_default();
                     client.networks.extend(container.attachments.iter().map(|a| a.network.clone()));
@@ -118,8 +118,8 @@ impl Zones {
                     let networks = container.attachments.iter().filter_map(|one| {
                         desired.networks.iter().find(|network| network.id == one.network)
                     });
-                    client.has_way_out |= networks.clone().any(|network| !network.internal);
-                    if !client.has_way_out {
+                    client.has_external_access |= networks.clone().any(|network| !network.internal);
+                    if !client.has_external_access {
                         let is_inside = |server: &IpAddr| match server {
                             IpAddr::V4(server) => {
                                 networks.clone().any(|one| one.subnet.contains(server))
@@ -147,18 +147,21 @@ impl Zones {
 
     /// Carries over each container's removed names from `before`, and adds the names that its stack
     /// has lost since.
-    pub(super) fn follow(&mut self, before: &Self) {
+    pub(super) fn inherit_removed_names(&mut self, before: &Self) {
         let mut lost = BTreeMap::new();
         for (address, client) in &mut self.clients {
-            let was = before.clients.get(address).filter(|was| was.container == client.container);
-            let Some(was) = was else { continue };
-            client.former.clone_from(&was.former);
-            let Some(stack) = &was.stack else { continue };
+            let previous = before
+                .clients
+                .get(address)
+                .filter(|previous| previous.container == client.container);
+            let Some(previous) = previous else { continue };
+            client.removed_names.clone_from(&previous.removed_names);
+            let Some(stack) = &previous.stack else { continue };
             let now = client.stack.as_ref().and_then(|stack| self.by_stack.get(stack));
             let lost = lost.entry((stack, now.is_some()));
-            let lost = lost.or_insert_with(|| without(before.by_stack.get(stack), now));
-            let seen = lost.iter().filter(|(network, _)| was.networks.contains(*network));
-            client.former.extend(seen.map(|(_, name)| (*name).clone()));
+            let lost = lost.or_insert_with(|| removed_names(before.by_stack.get(stack), now));
+            let seen = lost.iter().filter(|(network, _)| previous.networks.contains(*network));
+            client.removed_names.extend(seen.map(|(_, name)| (*name).clone()));
         }
     }
 
@@ -171,12 +174,14 @@ impl Zones {
     }
 
     /// Returns whether the client may resolve external names.
-    pub(super) fn has_way_out(&self, client: IpAddr) -> bool {
+    pub(super) fn has_external_access(&self, client: IpAddr) -> bool {
         match self.client(client) {
-            Some(client) => client.has_way_out,
+            Some(client) => client.has_external_access,
             // The container is starting or stopping. Its last queries may arrive after its network
             // was removed.
-            None => self.open.iter().any(|subnet| subnet.contains(&client.to_canonical())),
+            None => {
+                self.external_subnets.iter().any(|subnet| subnet.contains(&client.to_canonical()))
+            }
         }
     }
 
@@ -187,21 +192,21 @@ impl Zones {
 
     /// Resolves `name` for a client. Returns `None` if the name does not exist on the client's
     /// networks.
-    pub(super) fn lookup(&self, client: IpAddr, name: &str) -> Option<Found> {
+    pub(super) fn lookup(&self, client: IpAddr, name: &str) -> Option<Addresses> {
         let client = self.client(client)?;
         let name = client.links.get(name).map_or(name, String::as_str);
         let own = client.stack.as_ref().and_then(|stack| self.by_stack.get(stack));
         let own = own.and_then(|names| self.lookup_in(names, &client.networks, name));
         own.or_else(|| {
             let found = self.lookup_in(&self.by_network, &client.networks, name)?;
-            let is_lost = client.former.contains(name);
+            let is_lost = client.removed_names.contains(name);
             if client.stack.is_none() && !is_lost {
                 return Some(found);
             }
             // Also prefer hostnames and standalone containers on networks not shared with another
             // stack.
             let own = client.networks.iter().filter(|network| !self.is_shared(network, client));
-            let others = if is_lost { Found::default() } else { found };
+            let others = if is_lost { Addresses::default() } else { found };
             Some(self.lookup_in(&self.by_network, own, name).unwrap_or(others))
         })
     }
@@ -215,18 +220,18 @@ impl Zones {
 
     fn lookup_in<'a>(
         &self,
-        by_network: &BTreeMap<NetworkId, Names>,
+        by_network: &BTreeMap<NetworkId, Records>,
         networks: impl IntoIterator<Item = &'a NetworkId>,
         name: &str,
-    ) -> Option<Found> {
-        let mut found: Option<Found> = None;
+    ) -> Option<Addresses> {
+        let mut found: Option<Addresses> = None;
         for network in networks {
             let names = by_network.get(network);
             let Some(addresses) = names.and_then(|names| names.get(name)) else { continue };
             let found = found.get_or_insert_default();
-            found.four.extend(addresses);
+            found.v4.extend(addresses);
             if let Some(dual) = self.dual.get(network) {
-                found.six.extend(addresses.iter().filter_map(|address| dual.second(*address)));
+                found.v6.extend(addresses.iter().filter_map(|address| dual.ipv6_for(*address)));
             }
         }
         found
@@ -237,7 +242,7 @@ impl Zones {
         let mut names = self.networks_of(client).filter_map(|network| {
             let address = match address {
                 IpAddr::V4(address) => address,
-                IpAddr::V6(address) => self.dual.get(network)?.first(address)?,
+                IpAddr::V6(address) => self.dual.get(network)?.ipv4_for(address)?,
             };
             self.reverse.get(network)?.get(&address)
         });
@@ -246,14 +251,14 @@ impl Zones {
 }
 
 /// Returns the (network, name) pairs that are in `before` but not in `now`.
-fn without<'a>(
-    before: Option<&'a BTreeMap<NetworkId, Names>>,
-    now: Option<&BTreeMap<NetworkId, Names>>,
+fn removed_names<'a>(
+    before: Option<&'a BTreeMap<NetworkId, Records>>,
+    now: Option<&BTreeMap<NetworkId, Records>>,
 ) -> Vec<(&'a NetworkId, &'a String)> {
     let all = before.into_iter().flatten();
     let all = all.flat_map(|(network, names)| names.keys().map(move |name| (network, name)));
     let has = |network, name| {
-        now.and_then(|now| now.get(network)).is_some_and(|names: &Names| names.contains_key(name))
+        now.and_then(|now| now.get(network)).is_some_and(|names: &Records| names.contains_key(name))
     };
     all.filter(|(network, name)| !has(*network, *name)).collect()
 }
@@ -264,7 +269,7 @@ fn short_names(
     network: &NetworkId,
     shared: &BTreeSet<Ipv4Addr>,
     addresses: &[(u64, Ipv4Addr)],
-) -> Names {
+) -> Records {
     let mut names = task_names(&service.short_name, addresses);
     let aliases = service.aliases.get(network).into_iter().flatten();
     for name in aliases.chain([&service.short_name]) {
@@ -274,9 +279,9 @@ fn short_names(
 }
 
 /// Returns the records `tasks.NAME` for all tasks of a service and `NAME.SLOT` for each task.
-fn task_names(name: &str, addresses: &[(u64, Ipv4Addr)]) -> Names {
+fn task_names(name: &str, addresses: &[(u64, Ipv4Addr)]) -> Records {
     let name = name.to_lowercase();
-    let mut names = Names::new();
+    let mut names = Records::new();
     let tasks = names.entry(format!("tasks.{name}")).or_default();
     tasks.extend(addresses.iter().map(|(_, address)| *address));
     for (slot, address) in addresses {
@@ -285,8 +290,8 @@ fn task_names(name: &str, addresses: &[(u64, Ipv4Addr)]) -> Names {
     names
 }
 
-fn join(names: &mut Names, further: &Names) {
-    for (name, addresses) in further {
+fn merge(names: &mut Records, extra: &Records) {
+    for (name, addresses) in extra {
         names.entry(name.clone()).or_default().extend(addresses);
     }
 }

@@ -17,11 +17,11 @@ use rustix::fs::fchown;
 use rustix::net::connect;
 use rustix::net::sockopt::{set_socket_recv_buffer_size_force, set_socket_reuseport};
 
-use super::{Place, Socket};
+use super::{ListenAddr, Socket};
 use crate::proxy::{privileges, reuseport};
 
 /// Receive buffer size in bytes. The default holds only about 200 queries.
-const QUESTIONS: usize = 1 << 20;
+const RECV_BUFFER_SIZE: usize = 1 << 20;
 /// Number of queues, so that a flooding client affects few others. A prime spreads consecutive and
 /// evenly spaced addresses well.
 const QUEUES: u8 = 17;
@@ -35,14 +35,14 @@ const DISCARD: u16 = 9;
 /// # Errors
 ///
 /// Returns an error if any other socket is bound there, even one that allows reuse.
-pub(super) fn open(place: Place) -> io::Result<Vec<Socket>> {
-    let owner = privileges::unknown_user();
+pub(super) fn open(listen_addr: ListenAddr) -> io::Result<Vec<Socket>> {
+    let owner = privileges::random_uid();
     let listen = |joins: bool| {
-        place.listen(|socket| {
-            place.prepare_for_names(socket)?;
+        listen_addr.listen(|socket| {
+            listen_addr.set_freebind(socket)?;
             // If the host is itself a container, this may not be permitted and the default size
             // applies.
-            let _ = set_socket_recv_buffer_size_force(socket, QUESTIONS);
+            let _ = set_socket_recv_buffer_size_force(socket, RECV_BUFFER_SIZE);
             // The UID may likewise be unmapped.
             let _ = fchown(socket, Some(owner), None);
             set_socket_reuseport(socket, joins)
@@ -51,19 +51,19 @@ pub(super) fn open(place: Place) -> io::Result<Vec<Socket>> {
     let first = listen(false)?;
     // Connect before others join, or the kernel would give this socket's group index to the last
     // one.
-    let first_is_aside = set_aside(&first, place);
+    let first_parked = park(&first, listen_addr);
     set_socket_reuseport(&first, true)?;
     let queues = (0..QUEUES).map(|_| listen(true)).collect::<io::Result<Vec<Socket>>>()?;
     let last = listen(true)?;
     // Without steering support, each client's queries are spread over all queues.
-    let _ = reuseport::by_sender(&first, place.address, QUEUES);
-    let last_is_aside = set_aside(&last, place);
-    for (bar, is_aside) in [(&first, first_is_aside), (&last, last_is_aside)] {
-        match is_aside {
-            Ok(()) => set_socket_reuseport(bar, false)?,
+    let _ = reuseport::steer_by_source(&first, listen_addr.address, QUEUES);
+    let last_parked = park(&last, listen_addr);
+    for (guard, parked) in [(&first, first_parked), (&last, last_parked)] {
+        match parked {
+            Ok(()) => set_socket_reuseport(guard, false)?,
             // An unconnected guard would receive all queries.
             Err(error) => {
-                tracing::warn!(%place, %error, "cannot protect the DNS sockets; containers on the host network could \
+                tracing::warn!(%listen_addr, %error, "cannot protect the DNS sockets; containers on the host network could \
                      intercept queries");
             }
         }
@@ -72,8 +72,8 @@ pub(super) fn open(place: Place) -> io::Result<Vec<Socket>> {
 }
 
 /// Connects a socket to the discard port so that it receives no queries.
-fn set_aside(socket: &Socket, place: Place) -> rustix::io::Result<()> {
-    let host: IpAddr = match place.address {
+fn park(socket: &Socket, listen_addr: ListenAddr) -> rustix::io::Result<()> {
+    let host: IpAddr = match listen_addr.address {
         SocketAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
         SocketAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
     };
@@ -98,14 +98,14 @@ mod tests {
     use crate::model::desired::Protocol;
 
     /// Returns a free port on an address that only the calling test uses.
-    fn gateway(last: u8) -> Place {
+    fn gateway(last: u8) -> ListenAddr {
         let free = UdpSocket::bind(SocketAddr::from(([127, 9, 8, last], 0))).unwrap();
-        Place::at(Protocol::Udp, free.local_addr().unwrap())
+        ListenAddr::new(Protocol::Udp, free.local_addr().unwrap())
     }
 
     /// Tries to join the group as a container that can assume any UID would.
-    fn intrude(place: Place, user: u32, shares_address: bool) -> io::Result<Socket> {
-        place.listen(|socket| {
+    fn intrude(listen_addr: ListenAddr, user: u32, shares_address: bool) -> io::Result<Socket> {
+        listen_addr.listen(|socket| {
             let _ = fchown(socket, Some(Uid::from_raw(user)), None);
             set_socket_reuseaddr(socket, shares_address)?;
             set_socket_reuseport(socket, true)
@@ -114,36 +114,36 @@ mod tests {
 
     #[test]
     fn steers_queries_by_source_address() {
-        let place = gateway(1);
-        let all = open(place).unwrap();
+        let listen_addr = gateway(1);
+        let all = open(listen_addr).unwrap();
         assert_eq!(all.len(), usize::from(COUNT));
-        for asker in 1..=QUEUES {
+        for client in 1..=QUEUES {
             for _ in 0..3 {
-                let asker = UdpSocket::bind(SocketAddr::from(([127, 0, 0, asker], 0))).unwrap();
-                asker.send_to(&[7], place.address).unwrap();
+                let client = UdpSocket::bind(SocketAddr::from(([127, 0, 0, client], 0))).unwrap();
+                client.send_to(&[7], listen_addr.address).unwrap();
             }
         }
         for queue in &all[1..=usize::from(QUEUES)] {
             let queue = UdpSocket::from(queue.file.try_clone().unwrap());
             queue.set_nonblocking(false).unwrap();
             queue.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-            let askers = [(); 3].map(|()| queue.recv_from(&mut [0]).unwrap().1.ip());
-            assert_eq!(askers, [askers[0]; 3]);
+            let clients = [(); 3].map(|()| queue.recv_from(&mut [0]).unwrap().1.ip());
+            assert_eq!(clients, [clients[0]; 3]);
         }
     }
 
     #[test]
     fn rejects_foreign_sockets_of_any_user() {
-        let six = Place::at(Protocol::Udp, (Ipv6Addr::LOCALHOST, gateway(2).address.port()));
-        for place in [gateway(3), six] {
-            let all = match open(place) {
+        let v6 = ListenAddr::new(Protocol::Udp, (Ipv6Addr::LOCALHOST, gateway(2).address.port()));
+        for listen_addr in [gateway(3), v6] {
+            let all = match open(listen_addr) {
                 // The host has no IPv6.
-                Err(_) if place == six => continue,
+                Err(_) if listen_addr == v6 => continue,
                 all => all.unwrap(),
             };
             for user in [0, fstat(&all[1]).unwrap().st_uid] {
                 for shares_address in [false, true] {
-                    let error = intrude(place, user, shares_address).unwrap_err();
+                    let error = intrude(listen_addr, user, shares_address).unwrap_err();
                     assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
                 }
             }
@@ -152,10 +152,10 @@ mod tests {
 
     #[test]
     fn does_not_join_existing_socket() {
-        let place = gateway(4);
-        let squatter = intrude(place, 0, true).unwrap();
-        assert_eq!(open(place).unwrap_err().kind(), io::ErrorKind::AddrInUse);
+        let listen_addr = gateway(4);
+        let squatter = intrude(listen_addr, 0, true).unwrap();
+        assert_eq!(open(listen_addr).unwrap_err().kind(), io::ErrorKind::AddrInUse);
         drop(squatter);
-        open(place).unwrap();
+        open(listen_addr).unwrap();
     }
 }

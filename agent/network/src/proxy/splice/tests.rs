@@ -19,39 +19,49 @@ async fn connected() -> (TcpStream, TcpStream) {
     (one.unwrap(), other.unwrap().0)
 }
 
-struct Carried(JoinHandle<io::Result<()>>);
+struct Forwarder(JoinHandle<io::Result<()>>);
 
-impl Carried {
+impl Forwarder {
     /// Waits for the forwarder to finish and returns its result.
-    async fn end(self) -> io::Result<()> {
+    async fn join(self) -> io::Result<()> {
         timeout(DEADLINE, self.0).await.expect("forwarding timed out").unwrap()
     }
 }
 
-/// Returns a client, a server and the forwarder between them. `turned` swaps the two sockets.
-async fn between(turned: bool) -> (TcpStream, TcpStream, Carried) {
-    patiently_between(turned, HALF_CLOSED).await
+/// Returns a client, a server and the forwarder between them. `swapped` swaps the two sockets.
+async fn start(swapped: bool) -> (TcpStream, TcpStream, Forwarder) {
+    start_with_timeout(swapped, HALF_CLOSE_TIMEOUT).await
 }
 
-async fn patiently_between(turned: bool, patience: Duration) -> (TcpStream, TcpStream, Carried) {
+async fn start_with_timeout(
+    swapped: bool,
+    idle_timeout: Duration,
+) -> (TcpStream, TcpStream, Forwarder) {
     let (client, mut inner) = connected().await;
     let (mut outer, server) = connected().await;
-    let files = PortFiles::of_one(100);
-    let carried =
-        tokio::spawn(async move { both_ways(&mut inner, &mut outer, &files, patience).await });
-    let (one, other) = if turned { (server, client) } else { (client, server) };
-    (one, other, Carried(carried))
+    let files = PortQuota::with_capacity(100);
+    let forwarder = tokio::spawn(async move {
+        forward_bidirectional(&mut inner, &mut outer, &files, idle_timeout).await
+    });
+    let (one, other) = if swapped { (server, client) } else { (client, server) };
+    (one, other, Forwarder(forwarder))
 }
 
 async fn read(from: &mut TcpStream, length: usize) -> Vec<u8> {
     let mut bytes = vec![0; length];
-    timeout(DEADLINE, from.read_exact(&mut bytes)).await.expect("timed out waiting for data").unwrap();
+    timeout(DEADLINE, from.read_exact(&mut bytes))
+        .await
+        .expect("timed out waiting for data")
+        .unwrap();
     bytes
 }
 
 async fn read_to_end(from: &mut TcpStream) -> Vec<u8> {
     let mut bytes = Vec::new();
-    timeout(DEADLINE, from.read_to_end(&mut bytes)).await.expect("timed out waiting for EOF").unwrap();
+    timeout(DEADLINE, from.read_to_end(&mut bytes))
+        .await
+        .expect("timed out waiting for EOF")
+        .unwrap();
     bytes
 }
 
@@ -82,42 +92,44 @@ async fn exchange(mut stream: TcpStream, bytes: &[u8]) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forwards_both_directions_concurrently() {
-    let (client, server, carried) = between(false).await;
-    let (there, back) = (noise(1, 8 << 20), noise(2, 8 << 20));
-    let both = async { tokio::join!(exchange(client, &there), exchange(server, &back)) };
+    let (client, server, forwarder) = start(false).await;
+    let (upload, download) = (noise(1, 8 << 20), noise(2, 8 << 20));
+    let both = async { tokio::join!(exchange(client, &upload), exchange(server, &download)) };
     let (at_client, at_server) = timeout(DEADLINE, both).await.expect("forwarding timed out");
-    assert!(at_server == there, "{} bytes", at_server.len());
-    assert!(at_client == back, "{} bytes", at_client.len());
-    carried.end().await.unwrap();
+    assert!(at_server == upload, "{} bytes", at_server.len());
+    assert!(at_client == download, "{} bytes", at_client.len());
+    forwarder.join().await.unwrap();
 }
 
 #[tokio::test]
 async fn half_closed_side_still_receives() {
-    for turned in [false, true] {
-        let (mut first, mut second, carried) = between(turned).await;
+    for swapped in [false, true] {
+        let (mut first, mut second, forwarder) = start(swapped).await;
         first.write_all(b"question").await.unwrap();
         first.shutdown().await.unwrap();
         assert_eq!(read_to_end(&mut second).await, b"question");
-        for answer in [b"one", b"two"] {
-            second.write_all(answer).await.unwrap();
-            assert_eq!(read(&mut first, 3).await, answer);
+        for response in [b"one", b"two"] {
+            second.write_all(response).await.unwrap();
+            assert_eq!(read(&mut first, 3).await, response);
         }
         second.shutdown().await.unwrap();
         assert_eq!(read_to_end(&mut first).await, b"");
-        carried.end().await.unwrap();
+        forwarder.join().await.unwrap();
     }
 }
 
 #[tokio::test]
 async fn reset_closes_both_sides() {
-    for turned in [false, true] {
-        let (mut first, mut second, carried) = between(turned).await;
+    for swapped in [false, true] {
+        let (mut first, mut second, forwarder) = start(swapped).await;
         first.write_all(b"a").await.unwrap();
         assert_eq!(read(&mut second, 1).await, b"a");
         first.set_zero_linger().unwrap();
         drop(first);
-        assert!(carried.end().await.is_err());
-        let ended = timeout(DEADLINE, second.read(&mut [0])).await.expect("the other side should be closed");
+        assert!(forwarder.join().await.is_err());
+        let ended = timeout(DEADLINE, second.read(&mut [0]))
+            .await
+            .expect("the other side should be closed");
         assert!(matches!(ended, Ok(0) | Err(_)), "{ended:?}");
     }
 }
@@ -125,24 +137,24 @@ async fn reset_closes_both_sides() {
 /// Otherwise a client could exhaust the quota with half-closed connections.
 #[tokio::test]
 async fn idle_half_closed_connection_times_out() {
-    for turned in [false, true] {
-        let patience = Duration::from_millis(400);
-        let (mut first, mut second, carried) = patiently_between(turned, patience).await;
+    for swapped in [false, true] {
+        let idle_timeout = Duration::from_millis(400);
+        let (mut first, mut second, forwarder) = start_with_timeout(swapped, idle_timeout).await;
         first.shutdown().await.unwrap();
         assert_eq!(read_to_end(&mut second).await, b"");
         // Traffic keeps the connection open.
         for _ in 0..10 {
             second.write_all(b"a").await.unwrap();
             assert_eq!(read(&mut first, 1).await, b"a");
-            tokio::time::sleep(patience / 4).await;
+            tokio::time::sleep(idle_timeout / 4).await;
         }
-        assert_eq!(carried.end().await.unwrap_err().kind(), ErrorKind::TimedOut);
+        assert_eq!(forwarder.join().await.unwrap_err().kind(), ErrorKind::TimedOut);
     }
 }
 
 #[tokio::test]
 async fn forwards_small_writes_immediately() {
-    let (mut client, mut server, carried) = between(false).await;
+    let (mut client, mut server, forwarder) = start(false).await;
     client.set_nodelay(true).unwrap();
     server.set_nodelay(true).unwrap();
     for byte in 0..=255 {
@@ -158,12 +170,12 @@ async fn forwards_small_writes_immediately() {
     }
     assert!(read(&mut server, many.len()).await == many);
     drop((client, server));
-    carried.end().await.unwrap();
+    forwarder.join().await.unwrap();
 }
 
 #[tokio::test]
 async fn applies_backpressure_without_losing_data() {
-    let (mut client, mut server, carried) = between(false).await;
+    let (mut client, mut server, forwarder) = start(false).await;
     let block = noise(4, 65_536);
     let mut sent = 0;
     let pause = Duration::from_millis(500);
@@ -184,24 +196,24 @@ async fn applies_backpressure_without_losing_data() {
     drop(client);
     assert_eq!(read_to_end(&mut server).await, b"");
     drop(server);
-    carried.end().await.unwrap();
+    forwarder.join().await.unwrap();
 }
 
 #[tokio::test]
 async fn resumes_after_idle_period() {
-    let (mut client, mut server, carried) = between(false).await;
+    let (mut client, mut server, forwarder) = start(false).await;
     for part in [b"before", b"after."] {
         client.write_all(part).await.unwrap();
         assert_eq!(read(&mut server, part.len()).await, part);
-        tokio::time::sleep(KEPT + Duration::from_millis(200)).await;
+        tokio::time::sleep(PIPE_IDLE_TIMEOUT + Duration::from_millis(200)).await;
     }
     drop((client, server));
-    carried.end().await.unwrap();
+    forwarder.join().await.unwrap();
 }
 
 #[tokio::test]
 async fn urgent_data_does_not_stall_forwarding() {
-    let (mut client, mut server, carried) = between(false).await;
+    let (mut client, mut server, forwarder) = start(false).await;
     client.write_all(b"ab").await.unwrap();
     assert_eq!(send(client.as_raw_fd(), b"!", MsgFlags::MSG_OOB).unwrap(), 1);
     client.write_all(b"cd").await.unwrap();
@@ -209,7 +221,7 @@ async fn urgent_data_does_not_stall_forwarding() {
     drop(client);
     assert_eq!(read_to_end(&mut server).await, b"");
     drop(server);
-    carried.end().await.unwrap();
+    forwarder.join().await.unwrap();
 }
 
 #[tokio::test]
@@ -219,16 +231,16 @@ async fn copies_without_pipe() {
     let (_, mut to) = outer.split();
     client.write_all(b"question").await.unwrap();
     inner.readable().await.unwrap();
-    assert_eq!(copy(&inner, &mut to, &News::default()).await.unwrap(), Source::Quiet);
+    assert_eq!(copy(&inner, &mut to, &Activity::default()).await.unwrap(), SourceState::Idle);
     assert_eq!(read(&mut server, 8).await, b"question");
     assert_eq!(
-        copy(&inner, &mut to, &News::default()).await.unwrap(),
-        Source::Quiet,
+        copy(&inner, &mut to, &Activity::default()).await.unwrap(),
+        SourceState::Idle,
         "no data is pending"
     );
     client.shutdown().await.unwrap();
     inner.readable().await.unwrap();
-    assert_eq!(copy(&inner, &mut to, &News::default()).await.unwrap(), Source::Ended);
+    assert_eq!(copy(&inner, &mut to, &Activity::default()).await.unwrap(), SourceState::Eof);
 }
 
 #[tokio::test]
@@ -238,11 +250,14 @@ async fn delivers_response_after_write_to_server_fails() {
     outer.shutdown().await.unwrap();
     client.write_all(b"more").await.unwrap();
     let carry = async move {
-        both_ways(&mut inner, &mut outer, &PortFiles::of_one(100), DEADLINE).await.unwrap_err()
+        forward_bidirectional(&mut inner, &mut outer, &PortQuota::with_capacity(100), DEADLINE)
+            .await
+            .unwrap_err()
     };
-    let answer = noise(5, 8 << 20);
-    let (_, _, received) = tokio::join!(carry, exchange(server, &answer), read_to_end(&mut client));
-    assert!(received == answer, "{} bytes", received.len());
+    let response = noise(5, 8 << 20);
+    let (_, _, received) =
+        tokio::join!(carry, exchange(server, &response), read_to_end(&mut client));
+    assert!(received == response, "{} bytes", received.len());
 }
 
 #[tokio::test]
@@ -252,7 +267,9 @@ async fn delivers_full_response_while_client_keeps_sending() {
     outer.shutdown().await.unwrap();
     client.set_nodelay(true).unwrap();
     let carry = async move {
-        both_ways(&mut inner, &mut outer, &PortFiles::of_one(100), DEADLINE).await.unwrap_err()
+        forward_bidirectional(&mut inner, &mut outer, &PortQuota::with_capacity(100), DEADLINE)
+            .await
+            .unwrap_err()
     };
     let talk = async {
         let (mut buffer, mut received) = ([0; 4096], 0);
@@ -263,7 +280,7 @@ async fn delivers_full_response_while_client_keeps_sending() {
         }
         received
     };
-    let answer = noise(6, 8 << 20);
-    let (_, _, received) = tokio::join!(carry, exchange(server, &answer), talk);
-    assert_eq!(received, answer.len());
+    let response = noise(6, 8 << 20);
+    let (_, _, received) = tokio::join!(carry, exchange(server, &response), talk);
+    assert_eq!(received, response.len());
 }

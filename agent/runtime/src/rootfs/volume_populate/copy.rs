@@ -15,44 +15,45 @@ use rustix::fs::{
     utimensat,
 };
 use rustix::io::Errno;
-use shoal_files::free_space::Room;
+use shoal_files::free_space::FreeSpaceGuard;
 use shoal_files::fsync::sync;
-use shoal_files::{Entry, Folder, Links, Walk, device, kind, mode, split, times};
+use shoal_files::{Entry, HardLinks, SafeDir, Walk, device, kind, mode, split, times};
 
 /// The setuid and setgid bits (inode(7)).
-const RAISING: u32 = 0o6000;
+const SETID_BITS: u32 = 0o6000;
 /// Bytes copied between free space checks.
-const PIECE: usize = 4 << 20;
+const CHUNK_SIZE: usize = 4 << 20;
 /// Maximum number of files to fsync individually. Larger copies use syncfs, which also waits for
 /// unrelated writes.
-const FEW: usize = 64;
+const MAX_INDIVIDUAL_SYNCS: usize = 64;
 const CAPABILITY: &[u8] = b"security.capability";
 
 /// Copies `from` into `to` durably and returns the number of top-level entries. Files that already
 /// exist are kept.
 ///
-/// Unless `is_private` is set, setuid and setgid bits, capabilities and devices are dropped. `room`
-/// guards the agent's disk, because an image can have the same files copied into a thousand
+/// Unless `is_private` is set, setuid and setgid bits, capabilities and devices are dropped.
+/// `space` guards the agent's disk, because an image can have the same files copied into a thousand
 /// volumes.
 pub(super) fn copy(
-    from: &Folder,
-    to: &Folder,
+    from: &SafeDir,
+    to: &SafeDir,
     is_private: bool,
-    room: Option<&mut Room>,
+    space: Option<&mut FreeSpaceGuard>,
 ) -> io::Result<usize> {
-    let open = (PathBuf::new(), Rc::new(to.plain(Path::new(""))?));
-    let mut copier = Copier { to, links: Links::new(), open, is_private, room, made: Vec::new() };
+    let open = (PathBuf::new(), Rc::new(to.open_dir_nofollow(Path::new(""))?));
+    let mut copier =
+        Copier { to, links: HardLinks::new(), open, is_private, space, created: Vec::new() };
     let names = copier.copy(from)?;
-    match copier.made.len() > FEW {
+    match copier.created.len() > MAX_INDIVIDUAL_SYNCS {
         true => syncfs(to)?,
-        false => copier.made.iter().try_for_each(sync)?,
+        false => copier.created.iter().try_for_each(sync)?,
     }
     Ok(names)
 }
 
 /// A directory that is being copied. Its metadata is set last, because adding entries changes its
 /// times.
-struct Begun {
+struct PendingDir {
     path: PathBuf,
     source: Stat,
     /// The inode of the created directory, to detect a swap.
@@ -60,185 +61,195 @@ struct Begun {
 }
 
 struct Copier<'a> {
-    to: &'a Folder,
-    links: Links,
+    to: &'a SafeDir,
+    links: HardLinks,
     /// The most recently used directory.
-    open: (PathBuf, Rc<Folder>),
+    open: (PathBuf, Rc<SafeDir>),
     is_private: bool,
-    room: Option<&'a mut Room>,
-    /// The created files and directories to sync, at most [`FEW`] + 1.
-    made: Vec<OwnedFd>,
+    space: Option<&'a mut FreeSpaceGuard>,
+    /// The created files and directories to sync, at most [`MAX_INDIVIDUAL_SYNCS`] + 1.
+    created: Vec<OwnedFd>,
 }
 
 impl Copier<'_> {
-    fn take(&mut self, bytes: u64) -> io::Result<()> {
-        self.room.as_mut().map_or(Ok(()), |room| room.take(self.to, bytes))
+    fn charge(&mut self, bytes: u64) -> io::Result<()> {
+        self.space.as_mut().map_or(Ok(()), |space| space.charge(self.to, bytes))
     }
 
-    fn copy(&mut self, from: &Folder) -> io::Result<usize> {
-        let (source, inode) = (self.allowed(from.stat()?), self.to.stat()?.st_ino);
-        let mut folders = vec![Begun { path: PathBuf::new(), source, inode }];
+    fn copy(&mut self, from: &SafeDir) -> io::Result<usize> {
+        let (source, inode) = (self.sanitize_mode(from.stat()?), self.to.stat()?.st_ino);
+        let mut dirs = vec![PendingDir { path: PathBuf::new(), source, inode }];
         let mut names = 0;
         let mut walk = Walk::new(from);
         while let Some(mut entry) = walk.next()? {
-            entry.found = self.allowed(entry.found);
-            while let Some(begun) = folders.pop_if(|begun| !entry.path.starts_with(&begun.path)) {
-                self.finish(from, &begun)?;
+            entry.stat = self.sanitize_mode(entry.stat);
+            while let Some(pending) = dirs.pop_if(|pending| !entry.path.starts_with(&pending.path))
+            {
+                self.finish(from, &pending)?;
             }
-            let above = split(&entry.path).0;
-            names += usize::from(above.as_os_str().is_empty());
-            self.take(Room::OF_A_NAME)?;
-            let target = self.folder(above)?;
-            let is_folder = kind(&entry.found) == FileType::Directory;
-            let made = match is_folder {
-                true => mkdirat(&*target, &entry.name, mode(&entry.found)).map_err(Into::into),
+            let parent = split(&entry.path).0;
+            names += usize::from(parent.as_os_str().is_empty());
+            self.charge(FreeSpaceGuard::ENTRY_COST)?;
+            let target = self.dir(parent)?;
+            let is_dir = kind(&entry.stat) == FileType::Directory;
+            let created = match is_dir {
+                true => mkdirat(&*target, &entry.name, mode(&entry.stat)).map_err(Into::into),
                 false => self.file(&entry, &target),
             };
-            match made {
+            match created {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => continue,
-                made => made?,
+                created => created?,
             }
-            if is_folder {
-                let inode = target.plain(Path::new(&entry.name))?.stat()?.st_ino;
-                folders.push(Begun { path: entry.path, source: entry.found, inode });
+            if is_dir {
+                let inode = target.open_dir_nofollow(Path::new(&entry.name))?.stat()?.st_ino;
+                dirs.push(PendingDir { path: entry.path, source: entry.stat, inode });
             }
         }
-        for begun in folders.iter().rev() {
-            self.finish(from, begun)?;
+        for pending in dirs.iter().rev() {
+            self.finish(from, pending)?;
         }
         Ok(names)
     }
 
     /// Clears the setuid and setgid bits unless the destination is private.
-    fn allowed(&self, mut found: Stat) -> Stat {
+    fn sanitize_mode(&self, mut stat: Stat) -> Stat {
         if !self.is_private {
-            found.st_mode &= !RAISING;
+            stat.st_mode &= !SETID_BITS;
         }
-        found
+        stat
     }
 
-    fn finish(&mut self, from: &Folder, begun: &Begun) -> io::Result<()> {
-        let made = self.to.plain(&begun.path)?;
-        match made.stat()?.st_ino == begun.inode {
-            true => self.dress(from.plain(&begun.path)?, made, &begun.source),
+    fn finish(&mut self, from: &SafeDir, pending: &PendingDir) -> io::Result<()> {
+        let created = self.to.open_dir_nofollow(&pending.path)?;
+        match created.stat()?.st_ino == pending.inode {
+            true => self.apply_metadata(
+                from.open_dir_nofollow(&pending.path)?,
+                created,
+                &pending.source,
+            ),
             false => Err(Errno::NOENT.into()),
         }
     }
 
     /// Copies metadata and charges the xattrs against free space. They can take 1 MiB per file on
     /// some filesystems.
-    fn dress(&mut self, source: impl AsFd, made: impl AsFd, found: &Stat) -> io::Result<()> {
-        if self.made.len() <= FEW {
-            self.made.push(made.as_fd().try_clone_to_owned()?);
+    fn apply_metadata(
+        &mut self,
+        source: impl AsFd,
+        created: impl AsFd,
+        stat: &Stat,
+    ) -> io::Result<()> {
+        if self.created.len() <= MAX_INDIVIDUAL_SYNCS {
+            self.created.push(created.as_fd().try_clone_to_owned()?);
         }
-        match become_like(source, made, found, self.is_private)? {
+        match copy_metadata(source, created, stat, self.is_private)? {
             0 => Ok(()),
-            bytes => self.take(bytes),
+            bytes => self.charge(bytes),
         }
     }
 
-    fn folder(&mut self, path: &Path) -> io::Result<Rc<Folder>> {
+    fn dir(&mut self, path: &Path) -> io::Result<Rc<SafeDir>> {
         if self.open.0 != path {
-            self.open = (path.to_owned(), Rc::new(self.to.plain(path)?));
+            self.open = (path.to_owned(), Rc::new(self.to.open_dir_nofollow(path)?));
         }
         Ok(self.open.1.clone())
     }
 
-    fn file(&mut self, entry: &Entry, target: &Folder) -> io::Result<()> {
-        let Entry { folder, name, path, found } = entry;
-        let is_left_out = match kind(found) {
+    fn file(&mut self, entry: &Entry, target: &SafeDir) -> io::Result<()> {
+        let Entry { dir, name, path, stat } = entry;
+        let is_skipped = match kind(stat) {
             // A copied socket would have no listener.
             FileType::Socket => true,
             FileType::CharacterDevice | FileType::BlockDevice => !self.is_private,
             _ => false,
         };
-        if is_left_out {
+        if is_skipped {
             return Ok(());
         }
-        if found.st_nlink > 1 {
-            if let Some(first) = self.links.find(found) {
+        if stat.st_nlink > 1 {
+            if let Some(first) = self.links.find(stat) {
                 let (first, first_name) = split(&first);
-                let first = self.to.plain(first)?;
+                let first = self.to.open_dir_nofollow(first)?;
                 return Ok(linkat(first, first_name, target, name, AtFlags::empty())?);
             }
-            self.links.add(found, path)?;
+            self.links.add(stat, path)?;
         }
-        let number = device::inert(kind(found), found.st_rdev);
-        match kind(found) {
+        let number = device::inert(kind(stat), stat.st_rdev);
+        match kind(stat) {
             FileType::RegularFile => {
-                let Some(mut source) = folder.file(name)? else { return Ok(()) };
+                let Some(mut source) = dir.open_file(name)? else { return Ok(()) };
                 // Use an unnamed file so that it appears only when complete.
-                let (mut made, is_named) = match target.unnamed() {
+                let (mut created, is_named) = match target.create_tmpfile() {
                     // Not every filesystem supports O_TMPFILE.
                     Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {
                         (target.create(name)?, true)
                     }
-                    made => (made?, false),
+                    created => (created?, false),
                 };
-                copy_content(&mut source, &mut made, found, |bytes| self.take(bytes))?;
-                self.dress(source, &made, found)?;
-                return if is_named { Ok(()) } else { target.name(&made, name) };
+                copy_content(&mut source, &mut created, stat, |bytes| self.charge(bytes))?;
+                self.apply_metadata(source, &created, stat)?;
+                return if is_named { Ok(()) } else { target.link_tmpfile(&created, name) };
             }
-            FileType::Symlink => symlinkat(folder.link(name)?, target, name)?,
-            special => mknodat(target, name, special, mode(found), number)?,
+            FileType::Symlink => symlinkat(dir.read_link(name)?, target, name)?,
+            special => mknodat(target, name, special, mode(stat), number)?,
         }
-        target.give(name, (kind(found), number), owner(found))?;
-        Ok(utimensat(target, name, &times(found), AtFlags::SYMLINK_NOFOLLOW)?)
+        target.chown_special(name, (kind(stat), number), owner(stat))?;
+        Ok(utimensat(target, name, &times(stat), AtFlags::SYMLINK_NOFOLLOW)?)
     }
 }
 
 /// Copies file contents, preserving holes, because a small image can contain a multi-terabyte
-/// sparse file. `take` is called with the size of each chunk before it is written.
+/// sparse file. `charge` is called with the size of each chunk before it is written.
 fn copy_content(
     source: &mut File,
-    made: &mut File,
-    found: &Stat,
-    mut take: impl FnMut(u64) -> io::Result<()>,
+    created: &mut File,
+    stat: &Stat,
+    mut charge: impl FnMut(u64) -> io::Result<()>,
 ) -> io::Result<()> {
-    let size = found.st_size as u64;
-    let mut pass = |source: &mut File, made: &mut File, length: u64| {
-        for done in (0..length).step_by(PIECE) {
-            let piece = (length - done).min(PIECE as u64);
-            take(piece)?;
-            io::copy(&mut source.take(piece), made)?;
+    let size = stat.st_size as u64;
+    let mut copy_range = |source: &mut File, created: &mut File, length: u64| {
+        for done in (0..length).step_by(CHUNK_SIZE) {
+            let chunk = (length - done).min(CHUNK_SIZE as u64);
+            charge(chunk)?;
+            io::copy(&mut source.take(chunk), created)?;
         }
         Ok(())
     };
     // `st_blocks` is in 512-byte units (stat(2)).
-    if found.st_blocks as u64 * 512 >= size {
-        return pass(source, made, size);
+    if stat.st_blocks as u64 * 512 >= size {
+        return copy_range(source, created, size);
     }
     let mut at = 0;
     loop {
         let start = match seek(&*source, SeekFrom::Data(at)) {
             // The rest of the file is a hole.
-            Err(Errno::NXIO) => return made.set_len(size),
+            Err(Errno::NXIO) => return created.set_len(size),
             start => start?,
         };
         at = seek(&*source, SeekFrom::Hole(start))?;
         seek(&*source, SeekFrom::Start(start))?;
-        seek(&*made, SeekFrom::Start(start))?;
-        pass(source, made, at - start)?;
+        seek(&*created, SeekFrom::Start(start))?;
+        copy_range(source, created, at - start)?;
     }
 }
 
-fn owner(found: &Stat) -> (Uid, Gid) {
-    (Uid::from_raw(found.st_uid), Gid::from_raw(found.st_gid))
+fn owner(stat: &Stat) -> (Uid, Gid) {
+    (Uid::from_raw(stat.st_uid), Gid::from_raw(stat.st_gid))
 }
 
 /// Copies the owner, mode, xattrs and times. Returns the size of the xattrs in bytes.
-pub(super) fn become_like(
+pub(super) fn copy_metadata(
     source: impl AsFd,
-    made: impl AsFd,
-    found: &Stat,
+    created: impl AsFd,
+    stat: &Stat,
     keeps_capabilities: bool,
 ) -> io::Result<u64> {
-    let (uid, gid) = owner(found);
-    fchown(&made, Some(uid), Some(gid))?;
+    let (uid, gid) = owner(stat);
+    fchown(&created, Some(uid), Some(gid))?;
     // Set these after the owner, because chown clears the setuid bit and capabilities.
-    fchmod(&made, mode(found))?;
-    let bytes = copy_attributes(source, &made, keeps_capabilities)?;
-    futimens(made, &times(found))?;
+    fchmod(&created, mode(stat))?;
+    let bytes = copy_attributes(source, &created, keeps_capabilities)?;
+    futimens(created, &times(stat))?;
     Ok(bytes)
 }
 
@@ -294,15 +305,16 @@ mod tests {
         let old = fs::FileTimes::new().set_modified(std::time::UNIX_EPOCH);
         fs::File::open(from.join("sub")).unwrap().set_times(old).unwrap();
         fs::set_permissions(&from, fs::Permissions::from_mode(0o750)).unwrap();
-        copy(&Folder::at(&from).unwrap(), &Folder::at(&to).unwrap(), true, None).unwrap();
-        let found = |path: &str| fs::metadata(to.join(path)).unwrap();
+        copy(&SafeDir::from_path(&from).unwrap(), &SafeDir::from_path(&to).unwrap(), true, None)
+            .unwrap();
+        let stat = |path: &str| fs::metadata(to.join(path)).unwrap();
         assert_eq!(fs::read_to_string(to.join("same")).unwrap(), "content");
-        assert_eq!(found("same").ino(), found("sub/file").ino());
+        assert_eq!(stat("same").ino(), stat("sub/file").ino());
         assert_eq!(fs::read_link(to.join("link")).unwrap(), Path::new("/etc/passwd"));
-        assert_eq!(found("same").mode() & 0o7777, 0o640);
-        assert_eq!(found("").mode() & 0o7777, 0o750);
-        assert_eq!(found("sub").mtime(), 0);
-        assert_eq!((found("sparse").size(), found("sparse").blocks() < 1000), (1 << 40, true));
+        assert_eq!(stat("same").mode() & 0o7777, 0o640);
+        assert_eq!(stat("").mode() & 0o7777, 0o750);
+        assert_eq!(stat("sub").mtime(), 0);
+        assert_eq!((stat("sparse").size(), stat("sparse").blocks() < 1000), (1 << 40, true));
         let (copy, mut text) = (File::open(to.join("sparse")).unwrap(), [0; 4]);
         std::os::unix::fs::FileExt::read_exact_at(&copy, &mut text, 1 << 39).unwrap();
         assert_eq!(&text, b"late");
@@ -331,7 +343,8 @@ mod tests {
         for (path, bits) in [(&program, 0o6755), (&from.join("sub"), 0o2775), (&from, 0o3777)] {
             mode(path, bits).unwrap();
         }
-        copy(&Folder::at(&from).unwrap(), &Folder::at(&to).unwrap(), false, None).unwrap();
+        copy(&SafeDir::from_path(&from).unwrap(), &SafeDir::from_path(&to).unwrap(), false, None)
+            .unwrap();
         let modes = ["", "sub", "sub/program"]
             .map(|path| fs::metadata(to.join(path)).unwrap().mode() & 0o7777);
         assert_eq!(modes, [0o1777, 0o775, 0o755]);
@@ -362,7 +375,12 @@ mod tests {
             };
             thread::scope(|scope| {
                 let swapping = scope.spawn(swap);
-                let _ = copy(&Folder::at(&from).unwrap(), &Folder::at(&to).unwrap(), true, None);
+                let _ = copy(
+                    &SafeDir::from_path(&from).unwrap(),
+                    &SafeDir::from_path(&to).unwrap(),
+                    true,
+                    None,
+                );
                 swapping.join().unwrap();
             });
             swaps += usize::from(fs::read_dir(to.join("own")).unwrap().count() < 500);

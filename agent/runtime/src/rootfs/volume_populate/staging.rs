@@ -20,21 +20,21 @@ use rustix::io::Errno;
 use rustix::process::{getegid, geteuid};
 use serde::{Deserialize, Serialize};
 use shoal_files::fsync::sync;
-use shoal_files::{Folder, times};
+use shoal_files::{SafeDir, times};
 
-use super::copy::become_like;
+use super::copy::copy_metadata;
 use super::{Remove, is_empty};
 
 /// The state file in the volume's metadata directory.
-const NOTE: &str = "filling.json";
+const STATE_FILE: &str = "filling.json";
 /// The subdirectory of the staging directory that holds the copied files.
 const FILES: &str = "files";
 /// Maximum number of visits per entry while moving. Several passes are needed because readdir can
 /// miss entries in a changing directory, and entries whose names are taken stay behind.
-const MEETINGS: usize = 4;
+const MAX_VISITS_PER_ENTRY: usize = 4;
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Note {
+struct StagingState {
     /// The staging directory's name in the volume.
     name: String,
     /// The staging directory's inode, or `None` until it has been created.
@@ -46,97 +46,97 @@ struct Note {
 /// An open staging directory.
 #[derive(Debug)]
 pub(super) struct Staging<'a> {
-    notes: &'a Path,
-    volume: &'a Folder,
-    folder: Folder,
-    note: Note,
+    state_dir: &'a Path,
+    volume: &'a SafeDir,
+    dir: SafeDir,
+    state: StagingState,
 }
 
 /// Returns whether a state file records an unfinished population of the volume.
-pub(super) fn is_begun(notes: &Path) -> bool {
-    notes.join(NOTE).exists()
+pub(super) fn is_in_progress(state_dir: &Path) -> bool {
+    state_dir.join(STATE_FILE).exists()
 }
 
 impl<'a> Staging<'a> {
     /// Opens the staging directory of an unfinished population. Returns `None` if there is none or
     /// it was removed or replaced.
-    pub(super) fn find(notes: &'a Path, volume: &'a Folder) -> io::Result<Option<Self>> {
-        let note: Note = match fs::read(notes.join(NOTE)) {
+    pub(super) fn find(state_dir: &'a Path, volume: &'a SafeDir) -> io::Result<Option<Self>> {
+        let state: StagingState = match fs::read(state_dir.join(STATE_FILE)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             text => match serde_json::from_slice(&text?) {
-                Ok(note) => note,
-                Err(_) => return forget(notes).map(|()| None),
+                Ok(state) => state,
+                Err(_) => return remove_state(state_dir).map(|()| None),
             },
         };
-        let folder = match volume.plain(Path::new(&note.name)) {
-            Ok(folder) => folder,
+        let dir = match volume.open_dir_nofollow(Path::new(&state.name)) {
+            Ok(dir) => dir,
             Err(error) => match Errno::from_io_error(&error) {
                 Some(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => {
-                    return forget(notes).map(|()| None);
+                    return remove_state(state_dir).map(|()| None);
                 }
                 _ => return Err(error),
             },
         };
-        let is_own =
-            note.inode.is_none_or(|inode| folder.stat().is_ok_and(|at| at.st_ino == inode));
-        if is_own && folder.look(OsStr::new(FILES)).is_ok() && note.inode.is_some() {
-            return Ok(Some(Self { notes, volume, folder, note }));
+        let is_own = state.inode.is_none_or(|inode| dir.stat().is_ok_and(|at| at.st_ino == inode));
+        if is_own && dir.lstat(OsStr::new(FILES)).is_ok() && state.inode.is_some() {
+            return Ok(Some(Self { state_dir, volume, dir, state }));
         }
         if is_own {
             // Its creation or removal was interrupted. If it is not empty, it is not the agent's
             // and rmdir leaves it alone.
-            let _ = unlinkat(volume, note.name.as_str(), AtFlags::REMOVEDIR);
+            let _ = unlinkat(volume, state.name.as_str(), AtFlags::REMOVEDIR);
         }
-        forget(notes).map(|()| None)
+        remove_state(state_dir).map(|()| None)
     }
 
     /// Creates a staging directory in `volume`.
-    pub(super) fn make(notes: &'a Path, volume: &'a Folder) -> io::Result<Self> {
+    pub(super) fn create(state_dir: &'a Path, volume: &'a SafeDir) -> io::Result<Self> {
         // Use a random name so that an attacker cannot create it first.
         let name = format!(".shoal-{:016x}", RandomState::new().build_hasher().finish());
-        let mut note = Note { name, inode: None, whole: None };
-        note.write(notes)?;
-        let made = mkdirat(volume, note.name.as_str(), Mode::RWXU).map_err(io::Error::from);
-        let made = made.and_then(|()| {
-            let folder = volume.plain(Path::new(&note.name))?;
-            take(&folder)?;
-            note.inode = Some(folder.stat()?.st_ino);
-            note.write(notes)?;
-            mkdirat(&folder, FILES, Mode::RWXU)?;
-            Ok(folder)
+        let mut state = StagingState { name, inode: None, whole: None };
+        state.write(state_dir)?;
+        let created = mkdirat(volume, state.name.as_str(), Mode::RWXU).map_err(io::Error::from);
+        let created = created.and_then(|()| {
+            let dir = volume.open_dir_nofollow(Path::new(&state.name))?;
+            restrict_to_root(&dir)?;
+            state.inode = Some(dir.stat()?.st_ino);
+            state.write(state_dir)?;
+            mkdirat(&dir, FILES, Mode::RWXU)?;
+            Ok(dir)
         });
-        match made {
-            Ok(folder) => Ok(Self { notes, volume, folder, note }),
+        match created {
+            Ok(dir) => Ok(Self { state_dir, volume, dir, state }),
             Err(error) => {
                 // Report the original error rather than a cleanup error.
-                let _ = unlinkat(volume, note.name.as_str(), AtFlags::REMOVEDIR);
-                let _ = forget(notes);
+                let _ = unlinkat(volume, state.name.as_str(), AtFlags::REMOVEDIR);
+                let _ = remove_state(state_dir);
                 Err(error)
             }
         }
     }
 
     /// Opens the directory that receives the copied files.
-    pub(super) fn files(&self) -> io::Result<Folder> {
-        self.folder.plain(Path::new(FILES))
+    pub(super) fn files(&self) -> io::Result<SafeDir> {
+        self.dir.open_dir_nofollow(Path::new(FILES))
     }
 
-    pub(super) fn is_whole(&self) -> bool {
-        self.note.whole.is_some()
+    pub(super) fn is_complete(&self) -> bool {
+        self.state.whole.is_some()
     }
 
     /// Durably marks the copy as complete with `names` top-level entries. After this, the move is
     /// finished even after a crash.
-    pub(super) fn mark_whole(&mut self, names: usize) -> io::Result<()> {
-        self.note.whole = Some(names);
-        self.note.write(self.notes)
+    pub(super) fn mark_complete(&mut self, names: usize) -> io::Result<()> {
+        self.state.whole = Some(names);
+        self.state.write(self.state_dir)
     }
 
     /// Moves the copied files into the volume without replacing existing files.
     pub(super) fn finish(self, remove: Remove) -> io::Result<()> {
         let (from, volume) = (self.files()?, self.volume);
-        let found = from.stat()?;
-        let mut left = self.note.whole.unwrap_or_default().saturating_add(1) * MEETINGS;
+        let stat = from.stat()?;
+        let mut left =
+            self.state.whole.unwrap_or_default().saturating_add(1) * MAX_VISITS_PER_ENTRY;
         let mut has_moved = true;
         while has_moved {
             has_moved = false;
@@ -147,66 +147,68 @@ impl<'a> Staging<'a> {
                     continue;
                 }
                 left = left.checked_sub(1).ok_or_else(|| {
-                    io::Error::other("another container is moving files back as fast as they are moved into \
-                         place")
+                    io::Error::other(
+                        "another container is moving files back as fast as they are moved into \
+                         place",
+                    )
                 })?;
-                has_moved |= move_new(&from, volume, name)?;
+                has_moved |= move_noreplace(&from, volume, name)?;
             }
         }
         // Privileged metadata was already filtered during the copy.
-        become_like(&from, volume, &found, true)?;
+        copy_metadata(&from, volume, &stat, true)?;
         self.remove(remove)?;
         // Removing the staging directory changed the volume's mtime.
-        Ok(futimens(volume, &times(&found))?)
+        Ok(futimens(volume, &times(&stat))?)
     }
 
     /// Removes the staging directory and its contents.
     pub(super) fn remove(self, remove: Remove) -> io::Result<()> {
         // Go through the descriptor, because the name may now refer to another directory.
-        let files = format!("/proc/self/fd/{}/{FILES}", self.folder.as_fd().as_raw_fd());
+        let files = format!("/proc/self/fd/{}/{FILES}", self.dir.as_fd().as_raw_fd());
         match remove(Path::new(&files)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
         // If the name refers to a non-empty directory, it is not the agent's.
-        let _ = unlinkat(self.volume, self.note.name.as_str(), AtFlags::REMOVEDIR);
+        let _ = unlinkat(self.volume, self.state.name.as_str(), AtFlags::REMOVEDIR);
         // Sync before removing the state file, which may be on another disk.
         sync(self.volume)?;
-        forget(self.notes)
+        remove_state(self.state_dir)
     }
 }
 
-impl Note {
+impl StagingState {
     /// Writes the state file durably. Call this before the change that it describes.
-    fn write(&self, notes: &Path) -> io::Result<()> {
-        let new = notes.join(format!("{NOTE}.new"));
+    fn write(&self, state_dir: &Path) -> io::Result<()> {
+        let new = state_dir.join(format!("{STATE_FILE}.new"));
         fs::write(&new, serde_json::to_vec(self)?)?;
         sync(fs::File::open(&new)?)?;
-        fs::rename(&new, notes.join(NOTE))?;
-        sync(Folder::at(notes)?)
+        fs::rename(&new, state_dir.join(STATE_FILE))?;
+        sync(SafeDir::from_path(state_dir)?)
     }
 }
 
-fn forget(notes: &Path) -> io::Result<()> {
-    fs::remove_file(notes.join(NOTE))
+fn remove_state(state_dir: &Path) -> io::Result<()> {
+    fs::remove_file(state_dir.join(STATE_FILE))
 }
 
 /// Restricts a new directory to root. It may have been swapped before it was opened: an empty
 /// replacement is acceptable, and any other causes an error.
-fn take(folder: &Folder) -> io::Result<()> {
-    let check = || match is_empty(folder)? {
+fn restrict_to_root(dir: &SafeDir) -> io::Result<()> {
+    let check = || match is_empty(dir)? {
         true => Ok(()),
         false => Err(io::Error::from(Errno::NOENT)),
     };
     check()?;
     let own: (Uid, Gid) = (geteuid(), getegid());
-    fchown(folder, Some(own.0), Some(own.1))?;
-    fchmod(folder, Mode::RWXU)?;
+    fchown(dir, Some(own.0), Some(own.1))?;
+    fchmod(dir, Mode::RWXU)?;
     check()
 }
 
 /// Moves `name` without replacing an existing file. Returns false if the name is taken.
-fn move_new(from: &Folder, to: &Folder, name: &CStr) -> io::Result<bool> {
+fn move_noreplace(from: &SafeDir, to: &SafeDir, name: &CStr) -> io::Result<bool> {
     let moved = match renameat_with(from, name, to, name, RenameFlags::NOREPLACE) {
         // NFS does not support RENAME_NOREPLACE.
         Err(Errno::INVAL) => match statat(to, name, AtFlags::SYMLINK_NOFOLLOW) {

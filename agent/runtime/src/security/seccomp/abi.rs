@@ -17,9 +17,9 @@ pub(super) enum Abi {
 }
 
 /// System calls that the `syscalls` crate lacks or names differently.
-const ALL_NEWER: [(&str, u32); 2] = [("listns", 470), ("rseq_slice_yield", 471)];
-const AARCH64_OWN: [(&str, u32); 1] = [("newfstatat", 79)];
-const ARM_OWN: [(&str, u32); 6] = [
+const COMMON_EXTRA: [(&str, u32); 2] = [("listns", 470), ("rseq_slice_yield", 471)];
+const AARCH64_EXTRA: [(&str, u32); 1] = [("newfstatat", 79)];
+const ARM_EXTRA: [(&str, u32); 6] = [
     ("breakpoint", ARM_PRIVATE + 1),
     ("cacheflush", ARM_PRIVATE + 2),
     ("usr26", ARM_PRIVATE + 3),
@@ -31,7 +31,7 @@ const ARM_PRIVATE: u32 = 0x000f_0000;
 /// First x32-specific system call number (arch/x86/entry/syscalls/syscall_64.tbl). Lower numbers
 /// are shared with x86-64.
 const X32_FIRST: u32 = 512;
-const X32_OWN: [&str; 36] = [
+const X32_SPECIFIC: [&str; 36] = [
     "rt_sigaction",
     "rt_sigreturn",
     "ioctl",
@@ -207,7 +207,7 @@ impl Abi {
 
     /// Returns whether `number` is in the sequentially assigned range, rather than the ABI-specific
     /// range above it.
-    pub(super) fn is_in_order(self, number: u32) -> bool {
+    pub(super) fn is_sequential(self, number: u32) -> bool {
         match self {
             Self::X32 => number < Self::X32_BIT + X32_FIRST,
             Self::Arm => number < ARM_PRIVATE,
@@ -217,7 +217,7 @@ impl Abi {
 
     /// Returns the number of a system call, or `None` if this ABI does not have it.
     pub(super) fn number(self, name: &str) -> Option<u32> {
-        let of = |list: &[(&str, u32)]| {
+        let lookup = |list: &[(&str, u32)]| {
             list.iter().find(|(known, _)| *known == name).map(|&(_, number)| number)
         };
         let table = match self {
@@ -226,7 +226,7 @@ impl Abi {
             Self::Aarch64 => syscalls::aarch64::Sysno::from_str(name).map(|call| call.id()),
             Self::Arm => syscalls::arm::Sysno::from_str(name).map(|call| call.id()),
             Self::X32 => {
-                let own = X32_OWN.iter().position(|own| *own == name);
+                let own = X32_SPECIFIC.iter().position(|own| *own == name);
                 let number = match own {
                     Some(position) => X32_FIRST + position as u32,
                     None => Self::X86_64.number(name)?,
@@ -235,17 +235,17 @@ impl Abi {
             }
         };
         let own = match self {
-            Self::Aarch64 => of(&AARCH64_OWN),
-            Self::Arm => of(&ARM_OWN),
+            Self::Aarch64 => lookup(&AARCH64_EXTRA),
+            Self::Arm => lookup(&ARM_EXTRA),
             Self::X86_64 | Self::X86 | Self::X32 => None,
         };
-        own.or(table.ok().map(i32::cast_unsigned)).or_else(|| of(&ALL_NEWER))
+        own.or(table.ok().map(i32::cast_unsigned)).or_else(|| lookup(&COMMON_EXTRA))
     }
 
     /// Returns the socketcall(2) or ipc(2) operation equivalent to system call `name`, if any.
     pub(super) fn multiplexed(self, name: &str) -> Option<Multiplexed> {
-        let mut ways = [SOCKETCALL, IPC].into_iter().filter(|_| self == Self::X86);
-        ways.find_map(|(number, operations)| {
+        let mut multiplexers = [SOCKETCALL, IPC].into_iter().filter(|_| self == Self::X86);
+        multiplexers.find_map(|(number, operations)| {
             let (_, operation) = operations.iter().find(|(known, _)| *known == name)?;
             Some(Multiplexed { number, operation: *operation })
         })

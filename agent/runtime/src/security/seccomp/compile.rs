@@ -15,7 +15,7 @@ use super::bpf::{JUMP, JUMP_EQ, JUMP_GE, LOAD, RETURN, jump, op};
 use super::condition::{Condition, FAIL};
 use super::profile::{Action, Argument, Host, Operator, Profile, Rule};
 use super::{ProfileError, arg_width};
-use crate::sys::Filter;
+use crate::sys::SockFilter;
 
 pub(super) const OFFSET_NR: u32 = 0;
 pub(super) const OFFSET_ARCH: u32 = 4;
@@ -26,9 +26,9 @@ const ENOSYS: u16 = 38;
 const MAX_LENGTH: usize = 4096;
 
 /// Compiled rules for each system call number, in profile order. Each rule ends with its verdict.
-type Calls = BTreeMap<u32, Vec<Vec<Filter>>>;
+type Calls = BTreeMap<u32, Vec<Vec<SockFilter>>>;
 
-pub(super) fn compile(profile: &Profile, host: &Host) -> Result<Vec<Filter>, ProfileError> {
+pub(super) fn compile(profile: &Profile, host: &Host) -> Result<Vec<SockFilter>, ProfileError> {
     let default = profile.default_action.ok_or(ProfileError::NoDefault)?;
     let default = (default, verdict(default, profile.default_errno_ret)?);
     let mut rules = Vec::new();
@@ -40,7 +40,7 @@ pub(super) fn compile(profile: &Profile, host: &Host) -> Result<Vec<Filter>, Pro
     let mut ranges = BTreeMap::<u32, Vec<Range>>::new();
     let abis = profile.abis(host.native)?;
     for abi in &abis {
-        ranges.entry(abi.audit()).or_default().extend(answers(*abi, &rules, default)?);
+        ranges.entry(abi.audit()).or_default().extend(compile_ranges(*abi, &rules, default)?);
     }
     if host.native == Abi::X86_64 && !abis.contains(&Abi::X32) {
         let refused = Range { first: Abi::X32_BIT, code: vec![op(RETURN, KILL)] };
@@ -48,9 +48,9 @@ pub(super) fn compile(profile: &Profile, host: &Host) -> Result<Vec<Filter>, Pro
     }
     let mut program = vec![op(LOAD, OFFSET_ARCH)];
     // Check the native architecture first because it is the common case.
-    let own = host.native.audit();
-    let own = ranges.remove(&own).map(|ranges| (own, ranges));
-    for (audit, mut ranges) in own.into_iter().chain(ranges) {
+    let native = host.native.audit();
+    let native = ranges.remove(&native).map(|ranges| (native, ranges));
+    for (audit, mut ranges) in native.into_iter().chain(ranges) {
         ranges.sort_by_key(|range| range.first);
         let search = search(&ranges);
         program.push(jump(JUMP_EQ, audit, 1, 0));
@@ -61,18 +61,18 @@ pub(super) fn compile(profile: &Profile, host: &Host) -> Result<Vec<Filter>, Pro
     program.push(op(RETURN, KILL));
     match program.len() {
         ..=MAX_LENGTH => Ok(program),
-        length => Err(ProfileError::Length { length, most: MAX_LENGTH }),
+        length => Err(ProfileError::Length { length, max: MAX_LENGTH }),
     }
 }
 
 /// Filter code for the system calls from `first` up to the start of the next range.
 struct Range {
     first: u32,
-    code: Vec<Filter>,
+    code: Vec<SockFilter>,
 }
 
 /// Compiles the rules into contiguous ranges that cover every system call number of `abi`.
-fn answers(
+fn compile_ranges(
     abi: Abi,
     rules: &[(&Rule, u32)],
     (default_action, default): (Action, u32),
@@ -83,7 +83,7 @@ fn answers(
         for name in rule.names()? {
             // Skip system calls that this ABI does not have.
             let Some(number) = abi.number(name) else { continue };
-            if abi.is_in_order(number) {
+            if abi.is_sequential(number) {
                 last = last.max(number);
             }
             if *verdict == default {
@@ -92,21 +92,21 @@ fn answers(
             let narrow = |index| !abi.is_wide() || arg_width::is_narrow(name, index);
             let cases = cases(&rule.args, narrow, *verdict)?;
             calls.entry(number).or_default().extend(cases);
-            if let Some(way) = abi.multiplexed(name) {
+            if let Some(multiplexed) = abi.multiplexed(name) {
                 // A multiplexed call passes its arguments in memory, which seccomp cannot inspect.
                 // Fail closed: apply conditional deny rules unconditionally and skip conditional
                 // allow rules.
-                let open = matches!(rule.action, Action::Allow | Action::Log | Action::Trace);
-                if rule.args.is_empty() || !open {
+                let is_allowed = matches!(rule.action, Action::Allow | Action::Log | Action::Trace);
+                if rule.args.is_empty() || !is_allowed {
                     let operation = Argument {
                         index: 0,
                         op: Operator::MaskedEqual,
                         // ipc(2) stores a version in the upper bits.
                         value: 0xffff,
-                        value_two: way.operation,
+                        value_two: multiplexed.operation,
                     };
                     let cases = self::cases(&[operation], |_| true, *verdict)?;
-                    calls.entry(way.number).or_default().extend(cases);
+                    calls.entry(multiplexed.number).or_default().extend(cases);
                 }
             }
         }
@@ -118,7 +118,7 @@ fn answers(
         _ => errno(ENOSYS),
     };
     let mut ranges: Vec<Range> = Vec::new();
-    let mut add = |first: u32, code: Vec<Filter>| {
+    let mut add = |first: u32, code: Vec<SockFilter>| {
         if ranges.last().is_none_or(|range| range.code != code) {
             ranges.push(Range { first, code });
         }
@@ -146,15 +146,15 @@ fn cases(
     arguments: &[Argument],
     narrow: impl Fn(u32) -> bool,
     verdict: u32,
-) -> Result<Vec<Vec<Filter>>, ProfileError> {
+) -> Result<Vec<Vec<SockFilter>>, ProfileError> {
     if let Some(argument) = arguments.iter().find(|argument| argument.index > 5) {
         return Err(ProfileError::Argument(argument.index));
     }
-    let twice = arguments.iter().enumerate().any(|(position, argument)| {
+    let has_repeated_index = arguments.iter().enumerate().any(|(position, argument)| {
         arguments[..position].iter().any(|other| other.index == argument.index)
     });
     let alternatives: Vec<&[Argument]> =
-        if twice { arguments.chunks(1).collect() } else { vec![arguments] };
+        if has_repeated_index { arguments.chunks(1).collect() } else { vec![arguments] };
     let case = |arguments: &[Argument]| {
         let mut code = Vec::new();
         for argument in arguments {
@@ -181,7 +181,7 @@ fn cases(
     Ok(alternatives.into_iter().filter_map(case).collect())
 }
 
-fn decide(cases: Vec<Vec<Filter>>, default: u32) -> Vec<Filter> {
+fn decide(cases: Vec<Vec<SockFilter>>, default: u32) -> Vec<SockFilter> {
     match cases.iter().find(|case| case.len() == 1) {
         Some(always) => always.clone(),
         None => cases.into_iter().flatten().chain([op(RETURN, default)]).collect(),
@@ -189,7 +189,7 @@ fn decide(cases: Vec<Vec<Filter>>, default: u32) -> Vec<Filter> {
 }
 
 /// Emits a binary search over `ranges`. The system call number must be in the accumulator.
-fn search(ranges: &[Range]) -> Vec<Filter> {
+fn search(ranges: &[Range]) -> Vec<SockFilter> {
     if let [range] = ranges {
         return range.code.clone();
     }

@@ -4,7 +4,7 @@
 
 use super::bpf::{AND, JUMP_EQ, JUMP_GE, JUMP_GT, LOAD, jump, op};
 use super::profile::{Argument, Operator};
-use crate::sys::Filter;
+use crate::sys::SockFilter;
 
 /// Placeholder jump target that is later patched to the end of the rule.
 pub(super) const FAIL: u8 = u8::MAX;
@@ -14,17 +14,17 @@ pub(super) enum Condition {
     Always,
     Never,
     /// Instructions that fall through on a match and otherwise jump to [`FAIL`].
-    Check(Vec<Filter>),
+    Check(Vec<SockFilter>),
 }
 
 impl Condition {
     pub(super) fn new(argument: &Argument, narrow: bool) -> Self {
         let low = ARGUMENTS + argument.index * 8;
-        if narrow { of_32_bits(argument, low) } else { Self::Check(of_64_bits(argument, low)) }
+        if narrow { compare_32(argument, low) } else { Self::Check(compare_64(argument, low)) }
     }
 }
 
-fn of_32_bits(argument: &Argument, offset: u32) -> Condition {
+fn compare_32(argument: &Argument, offset: u32) -> Condition {
     // The operand is either unsigned or a sign-extended negative number.
     let value = match argument.op {
         Operator::MaskedEqual => argument.value_two,
@@ -53,7 +53,7 @@ fn of_32_bits(argument: &Argument, offset: u32) -> Condition {
     })
 }
 
-fn of_64_bits(argument: &Argument, low: u32) -> Vec<Filter> {
+fn compare_64(argument: &Argument, low: u32) -> Vec<SockFilter> {
     let high = low + 4;
     let (value_high, value_low) = split(argument.value);
     let order = |code: u16, low_true: u8, low_false: u8, above: bool| {

@@ -7,7 +7,7 @@ use rustix::thread::CapabilitySet;
 use super::abi::Abi;
 use super::bpf::{JUMP_EQ, LOAD, RETURN, jump, op};
 use super::compile::{OFFSET_ARCH, OFFSET_NR, errno};
-use crate::sys::Filter;
+use crate::sys::SockFilter;
 
 /// Offset in `seccomp_data` of the low 32 bits of the first argument. The kernel reads only that
 /// half for these calls.
@@ -65,7 +65,7 @@ const SUBVOLUMES: [u32; 9] = [
 
 /// Ioctls that grow an ext4 filesystem (linux/ext4.h). With `SYS_RESOURCE`, they resize the host's
 /// filesystem through any file on it, such as `/etc/hosts`.
-const GROWTH: [u32; 5] = [
+const EXT4_RESIZE: [u32; 5] = [
     0x4008_6607, // EXT4_IOC_GROUP_EXTEND
     0x4004_6607, // EXT4_IOC_GROUP_EXTEND, 32-bit
     0x4028_6608, // EXT4_IOC_GROUP_ADD
@@ -75,7 +75,7 @@ const GROWTH: [u32; 5] = [
 
 /// Ioctls that manage directory encryption (linux/fscrypt.h). A key belongs to the UID that added
 /// it, so a container's root could remove the host root's keys through any file on the filesystem.
-const DISK_KEYS: [u32; 3] = [
+const FSCRYPT: [u32; 3] = [
     0x800c_6613, // FS_IOC_SET_ENCRYPTION_POLICY
     0xc050_6617, // FS_IOC_ADD_ENCRYPTION_KEY
     0xc040_6618, // FS_IOC_REMOVE_ENCRYPTION_KEY
@@ -84,7 +84,7 @@ const DISK_KEYS: [u32; 3] = [
 /// Level and name of the `NETLINK_LISTEN_ALL_NSID` socket option, the only thing that
 /// `NET_BROADCAST` grants. It reveals socket and route events of peer network namespaces, including
 /// the host's.
-const EAVESDROPPING: [u32; 2] = [270, 8];
+const LISTEN_ALL_NSID: [u32; 2] = [270, 8];
 /// The `socketcall` number of `setsockopt`. A filter cannot inspect its other arguments.
 const SYS_SETSOCKOPT: u32 = 14;
 
@@ -93,41 +93,43 @@ const SYS_SETSOCKOPT: u32 = 14;
 ///
 /// `pidfd_getfd` can steal descriptors from a socket peer (`SO_PEERPIDFD`). The others accept a
 /// mount namespace ID.
-const UNBOUNDED: [&str; 3] = ["pidfd_getfd", "listmount", "statmount"];
+const CROSS_NAMESPACE_CALLS: [&str; 3] = ["pidfd_getfd", "listmount", "statmount"];
 
 /// Builds the BPF prefix for a container with `capabilities`. It either denies a call or falls
 /// through to the next instruction.
-pub(super) fn guard(abis: &[Abi], capabilities: CapabilitySet) -> Vec<Filter> {
+pub(super) fn build(abis: &[Abi], capabilities: CapabilitySet) -> Vec<SockFilter> {
     // With `SYS_ADMIN`, the container can create its own network namespaces.
-    let administers = CapabilitySet::NET_ADMIN | CapabilitySet::SYS_ADMIN;
+    let admin_caps = CapabilitySet::NET_ADMIN | CapabilitySet::SYS_ADMIN;
     let rules: [(&str, &[u32], CapabilitySet); 6] = [
         ("ioctl", &SUBVOLUMES, CapabilitySet::SYS_ADMIN),
-        ("ioctl", &GROWTH, CapabilitySet::SYS_ADMIN),
-        ("ioctl", &DISK_KEYS, CapabilitySet::SYS_ADMIN),
-        ("ioctl", &INTERFACES, administers),
+        ("ioctl", &EXT4_RESIZE, CapabilitySet::SYS_ADMIN),
+        ("ioctl", &FSCRYPT, CapabilitySet::SYS_ADMIN),
+        ("ioctl", &INTERFACES, admin_caps),
         ("fcntl", &LEASES, CapabilitySet::LEASE),
         ("fcntl64", &LEASES, CapabilitySet::LEASE),
     ];
     let rules = rules.into_iter().filter(|(.., unless)| !capabilities.intersects(*unless));
-    let of_all = rules.flat_map(|(name, requests, _)| {
-        abis.iter().filter_map(move |abi| Some(refuse(*abi, abi.number(name)?, requests)))
+    let denied = rules.flat_map(|(name, requests, _)| {
+        abis.iter().filter_map(move |abi| Some(deny_requests(*abi, abi.number(name)?, requests)))
     });
-    let missing = UNBOUNDED.iter().filter(|_| !capabilities.contains(CapabilitySet::SYS_ADMIN));
+    let missing =
+        CROSS_NAMESPACE_CALLS.iter().filter(|_| !capabilities.contains(CapabilitySet::SYS_ADMIN));
     let missing = missing.flat_map(|name| {
-        abis.iter().filter_map(move |abi| Some(withhold(*abi, abi.number(name)?)))
+        abis.iter().filter_map(move |abi| Some(return_enosys(*abi, abi.number(name)?)))
     });
-    let may_listen = capabilities.contains(CapabilitySet::NET_BROADCAST)
-        && !capabilities.intersects(administers);
-    let options = [("setsockopt", 1, &EAVESDROPPING[..]), ("socketcall", 0, &[SYS_SETSOCKOPT])];
+    let may_listen =
+        capabilities.contains(CapabilitySet::NET_BROADCAST) && !capabilities.intersects(admin_caps);
+    let options = [("setsockopt", 1, &LISTEN_ALL_NSID[..]), ("socketcall", 0, &[SYS_SETSOCKOPT])];
     let options = options.into_iter().filter(|_| may_listen).flat_map(|(name, first, values)| {
-        abis.iter().filter_map(move |abi| Some(refuse_with(*abi, abi.number(name)?, first, values)))
+        abis.iter()
+            .filter_map(move |abi| Some(deny_arguments(*abi, abi.number(name)?, first, values)))
     });
-    of_all.chain(missing).chain(options).flatten().collect()
+    denied.chain(missing).chain(options).flatten().collect()
 }
 
 /// Returns instructions that fail `call` with `EPERM` if its arguments from index `first` equal
 /// `values`.
-fn refuse_with(abi: Abi, call: u32, first: u32, values: &[u32]) -> Vec<Filter> {
+fn deny_arguments(abi: Abi, call: u32, first: u32, values: &[u32]) -> Vec<SockFilter> {
     let arguments =
         (first..).map(|number| OFFSET_ARGUMENTS + 8 * number).zip(values.iter().copied());
     let tests: Vec<_> =
@@ -140,7 +142,7 @@ fn refuse_with(abi: Abi, call: u32, first: u32, values: &[u32]) -> Vec<Filter> {
     code
 }
 
-fn withhold(abi: Abi, call: u32) -> Vec<Filter> {
+fn return_enosys(abi: Abi, call: u32) -> Vec<SockFilter> {
     vec![
         op(LOAD, OFFSET_ARCH),
         jump(JUMP_EQ, abi.audit(), 0, 3),
@@ -151,7 +153,7 @@ fn withhold(abi: Abi, call: u32) -> Vec<Filter> {
 }
 
 /// Returns instructions that fail `call` with `EPERM` if its second argument is in `requests`.
-fn refuse(abi: Abi, call: u32, requests: &[u32]) -> Vec<Filter> {
+fn deny_requests(abi: Abi, call: u32, requests: &[u32]) -> Vec<SockFilter> {
     let count = requests.len() as u8;
     let mut code = vec![op(LOAD, OFFSET_ARCH), jump(JUMP_EQ, abi.audit(), 0, count + 4)];
     code.extend([op(LOAD, OFFSET_NR), jump(JUMP_EQ, call, 0, count + 2), op(LOAD, OFFSET_REQUEST)]);

@@ -161,20 +161,21 @@ impl Rule {
             crate::security::capability::bit(name)
                 .is_some_and(|bit| host.capabilities & (1 << bit) != 0)
         };
-        let here = |arches: &[String]| arches.iter().any(|arch| arch == host.native.short_name());
+        let is_native =
+            |arches: &[String]| arches.iter().any(|arch| arch == host.native.short_name());
         let (includes, excludes) = (&self.includes, &self.excludes);
         let included = includes.caps.iter().all(has)
-            && (includes.arches.is_empty() || here(&includes.arches))
-            && kernel(&includes.min_kernel)?.is_none_or(|least| host.kernel >= least);
+            && (includes.arches.is_empty() || is_native(&includes.arches))
+            && parse_kernel_version(&includes.min_kernel)?.is_none_or(|min| host.kernel >= min);
         let excluded = excludes.caps.iter().any(has)
-            || here(&excludes.arches)
-            || kernel(&excludes.min_kernel)?.is_some_and(|least| host.kernel >= least);
+            || is_native(&excludes.arches)
+            || parse_kernel_version(&excludes.min_kernel)?.is_some_and(|min| host.kernel >= min);
         Ok(included && !excluded)
     }
 }
 
 /// Parses a kernel version such as `4.8`. An empty string yields `None`.
-fn kernel(text: &str) -> Result<Option<(u32, u32)>, ProfileError> {
+fn parse_kernel_version(text: &str) -> Result<Option<(u32, u32)>, ProfileError> {
     if text.is_empty() {
         return Ok(None);
     }

@@ -29,8 +29,8 @@ fn run(program: &Program, abi: Abi, number: u32, args: [u64; 6]) -> u32 {
         let mut jump = |yes: bool| at += usize::from(if yes { jt } else { jf });
         match code {
             0x20 => {
-                let place = k as usize;
-                register = u32::from_ne_bytes(data[place..place + 4].try_into().unwrap());
+                let offset = k as usize;
+                register = u32::from_ne_bytes(data[offset..offset + 4].try_into().unwrap());
             }
             0x54 => register &= k,
             0x15 => jump(register == k),
@@ -49,7 +49,7 @@ fn errno(number: i32) -> u32 {
 
 /// Returns a reference evaluator that computes the profile's verdict for syscall `name` from its
 /// arguments.
-fn meaning<'a>(
+fn reference_verdict<'a>(
     profile: &'a Value,
     host: &Host,
     name: &str,
@@ -68,8 +68,8 @@ fn meaning<'a>(
         if let Some(arches) = condition["arches"].as_array() {
             facts.push(arches.iter().any(|arch| arch == host.native.short_name()));
         }
-        if let Some(least) = condition["minKernel"].as_str() {
-            let (major, minor) = least.split_once('.').unwrap();
+        if let Some(min) = condition["minKernel"].as_str() {
+            let (major, minor) = min.split_once('.').unwrap();
             facts.push(host.kernel >= (major.parse().unwrap(), minor.parse().unwrap()));
         }
         facts
@@ -165,12 +165,12 @@ fn compiled_default_profile_matches_reference() {
             let last = Abi::number(abi, "removexattrat").unwrap();
             for number in abi.first()..abi.first() + 600 {
                 let name = calls.get(&number).map_or("", |name| name);
-                let meaning = meaning(&profile, &host, name);
+                let meaning = reference_verdict(&profile, &host, name);
                 for value in VALUES {
                     // Every argument that the default profile compares is 32 bits wide.
-                    let said = meaning(&|_| value & 0xffff_ffff);
-                    let newer = number > last && said != ALLOW;
-                    let expected = if newer { errno(libc::ENOSYS) } else { said };
+                    let reference = meaning(&|_| value & 0xffff_ffff);
+                    let newer = number > last && reference != ALLOW;
+                    let expected = if newer { errno(libc::ENOSYS) } else { reference };
                     let found = run(&program, abi, number, [value; 6]);
                     assert_eq!(found, expected, "{host:?} {abi:?} {number} {name} {value:#x}");
                 }
@@ -245,7 +245,7 @@ fn arguments_are_compared_as_the_kernel_reads_them() {
                 if !wide && value == u64::MAX {
                     continue; // -1, which is 0xffff_ffff here
                 }
-                let expected = meaning(&profile, &host, name)(&|_| read);
+                let expected = reference_verdict(&profile, &host, name)(&|_| read);
                 let found = run(&program, abi, abi.number(name).unwrap(), [is; 6]);
                 assert_eq!(found, expected, "{abi:?} {name} {is:#x} {operator} {value:#x}");
             }
@@ -309,7 +309,7 @@ fn profile_semantics_match_docker() {
 fn invalid_profiles_give_specific_errors() {
     let host = Host { native: Abi::X86_64, kernel: (6, 1), capabilities: 0 };
     let rule = |rule: Value| json!({ "defaultAction": "SCMP_ACT_ALLOW", "syscalls": [rule] });
-    for (profile, words) in [
+    for (profile, fragment) in [
         (json!({ "defaultAction": "SCMP_ACT_MAYBE" }), "SCMP_ACT_MAYBE"),
         (
             json!({ "syscalls": [{ "names": ["read"], "action": "SCMP_ACT_ALLOW" }] }),
@@ -336,21 +336,21 @@ fn invalid_profiles_give_specific_errors() {
         ),
     ] {
         let error = read(&profile.to_string(), &host).unwrap_err().to_string();
-        assert!(error.contains(words), "{profile}: {error}");
+        assert!(error.contains(fragment), "{profile}: {error}");
     }
 }
 
 #[test]
 fn interface_ioctls_require_admin_capability() {
     const NET_ADMIN: u64 = 1 << 12;
-    for (capabilities, answer) in [(0, errno(libc::EPERM)), (NET_ADMIN, ALLOW), (ADMIN, ALLOW)] {
+    for (capabilities, result) in [(0, errno(libc::EPERM)), (NET_ADMIN, ALLOW), (ADMIN, ALLOW)] {
         let program = default_program(capabilities).unwrap().unwrap();
         for abi in Abi::NATIVE.family() {
             let call = |name, second| {
                 run(&program, *abi, abi.number(name).unwrap(), [3, second, 0, 0, 0, 0])
             };
             for changes in [0x8914, 1 << 32 | 0x8922, 0x89b0] {
-                assert_eq!((call("ioctl", changes), call("read", changes)), (answer, ALLOW));
+                assert_eq!((call("ioctl", changes), call("read", changes)), (result, ALLOW));
             }
             assert_eq!(call("ioctl", 0x8913), ALLOW, "SIOCGIFFLAGS");
         }
@@ -360,14 +360,14 @@ fn interface_ioctls_require_admin_capability() {
 #[test]
 fn file_leases_require_cap_lease() {
     const LEASE: u64 = 1 << 28;
-    for (capabilities, answer) in [(0, errno(libc::EPERM)), (LEASE, ALLOW)] {
+    for (capabilities, result) in [(0, errno(libc::EPERM)), (LEASE, ALLOW)] {
         let program = default_program(capabilities).unwrap().unwrap();
         for abi in Abi::NATIVE.family() {
             for number in ["fcntl", "fcntl64"].into_iter().filter_map(|name| abi.number(name)) {
                 let call =
                     |command: i32| run(&program, *abi, number, [3, command as u64, 0, 0, 0, 0]);
-                assert_eq!((call(libc::F_SETLEASE), call(libc::F_SETLK)), (answer, ALLOW));
-                assert_eq!(call(1040), answer, "F_SETDELEG");
+                assert_eq!((call(libc::F_SETLEASE), call(libc::F_SETLK)), (result, ALLOW));
+                assert_eq!(call(1040), result, "F_SETDELEG");
             }
         }
     }
@@ -379,8 +379,8 @@ fn cap_sys_resource_cannot_resize_filesystem() {
     const RESIZE_FS: u64 = 0x4008_6610;
     let program = default_program(SYS_RESOURCE).unwrap().unwrap();
     for abi in Abi::NATIVE.family() {
-        let answer = run(&program, *abi, abi.number("ioctl").unwrap(), [3, RESIZE_FS, 0, 0, 0, 0]);
-        assert_eq!(answer, errno(libc::EPERM));
+        let result = run(&program, *abi, abi.number("ioctl").unwrap(), [3, RESIZE_FS, 0, 0, 0, 0]);
+        assert_eq!(result, errno(libc::EPERM));
     }
 }
 

@@ -4,117 +4,124 @@
 use std::path::{Path, PathBuf};
 
 use shoal_files::preexisting_symlinks;
-use shoal_files::shared_dirs::is_hosts_own;
-use shoal_files::traced_path::Way;
-use shoal_files::writable_dirs::Written;
+use shoal_files::shared_dirs::is_system_dir;
+use shoal_files::traced_path::TracedPath;
+use shoal_files::writable_dirs::WritableDirs;
 use shoal_proto::v1::Mount;
 
-use super::{Sources, other_places, pair, takes_links};
+use super::{MountSources, can_plant_symlinks, mount_aliases, pair};
 use crate::engine::container::mounts::{clean, volume};
 
-impl Sources<'_> {
+impl MountSources<'_> {
     /// Records the existing directories in which the container can create symlinks, their
     /// preexisting symlinks, and the approved source paths.
     ///
     /// # Errors
     ///
     /// Returns an error if the list cannot be written, for example because the disk is full.
-    pub(in crate::engine::container) fn list(&self, container: &str) -> Result<(), String> {
+    pub(in crate::engine::container) fn record(&self, container: &str) -> Result<(), String> {
         // Check all sources before this container's own mounts count as hiding anything. Rejected
         // sources fail again when they are mounted.
         for mount in self.all {
             let name = volume(&self.node.volumes, container, mount);
             let own = || name.map(|name| self.node.volumes.path(&name));
-            let files = self.find(mount).ok().flatten().map(|way| way.place).or_else(own);
+            let files = self.find(mount).ok().flatten().map(|traced| traced.resolved).or_else(own);
             if let Some(files) = files.filter(|_| !mount.subpath.is_empty()) {
-                let _ = self.part(mount, &files);
-                self.keep_inner_links(&files);
+                let _ = self.subpath_options(mount, &files);
+                self.approve_inner_symlinks(&files);
             }
         }
-        let mut written = self.written(container);
+        let mut written = self.writable_dirs(container);
         written.sources = self.allowed.take();
         // Do not trust preexisting symlinks in the agent's volumes. They come from a backup, and
         // thus from a container.
         let own = self.node.data_dir.canonicalize().unwrap_or_default();
-        let is_new = |folder: &&PathBuf| {
-            !folder.starts_with(&own)
-                && !self.node.written.ask(|list| list.folders.contains(*folder))
+        let is_new = |dir: &&PathBuf| {
+            !dir.starts_with(&own) && !self.node.writable_dirs.with(|list| list.dirs.contains(*dir))
         };
-        let links = written
-            .folders
-            .iter()
-            .filter(is_new)
-            .flat_map(|folder| preexisting_symlinks::of(folder));
+        let links =
+            written.dirs.iter().filter(is_new).flat_map(|dir| preexisting_symlinks::scan(dir));
         written.prior_links = links.filter_map(|link| pair(&link.path, &link.target)).collect();
-        let listed = self.node.written.add(&written);
-        listed.map_err(|error| format!("cannot record the container's writable directories: {error}"))
+        let listed = self.node.writable_dirs.add(&written);
+        listed
+            .map_err(|error| format!("cannot record the container's writable directories: {error}"))
     }
 
     /// Approves the currently acceptable symlinks near a volume's root, so that they remain usable
     /// as subpaths. Mounting a subpath marks the whole volume as protected.
-    fn keep_inner_links(&self, files: &Path) {
-        let is_open = |top: &PathBuf| !self.node.written.ask(|list| list.guarded.contains(top));
+    fn approve_inner_symlinks(&self, files: &Path) {
+        let is_open =
+            |top: &PathBuf| !self.node.writable_dirs.with(|list| list.guarded.contains(top));
         let Some(top) = files.canonicalize().ok().filter(is_open) else { return };
-        for link in preexisting_symlinks::of(&top) {
-            if let Some(way) = Way::of(&link.path).ok().filter(|way| way.place.starts_with(&top)) {
-                self.against_others(&link.path, &way);
+        for link in preexisting_symlinks::scan(&top) {
+            if let Some(traced) = TracedPath::trace(&link.path)
+                .ok()
+                .filter(|traced| traced.resolved.starts_with(&top))
+            {
+                self.check_foreign_symlinks(&link.path, &traced);
             }
         }
     }
 
-    fn written(&self, container: &str) -> Written {
+    fn writable_dirs(&self, container: &str) -> WritableDirs {
         let volumes = &self.node.volumes;
-        let mut written = Written::default();
-        for mount in self.all.iter().filter(|one| takes_links(one)) {
-            let Ok(of_host) = self.find(mount) else { continue };
+        let mut written = WritableDirs::default();
+        for mount in self.all.iter().filter(|one| can_plant_symlinks(one)) {
+            let Ok(host_source) = self.find(mount) else { continue };
             // Skip anonymous volumes: no compose file refers to their paths, and an image may
             // declare thousands.
-            if of_host.is_none() && mount.source.is_empty() {
+            if host_source.is_none() && mount.source.is_empty() {
                 continue;
             }
             let mut parts = self.guarded_parts(mount);
             let name = volume(volumes, container, mount);
-            let is_of_host =
-                || of_host.is_some() || name.as_ref().is_some_and(|name| volumes.is_of_host(name));
+            let is_of_host = || {
+                host_source.is_some()
+                    || name.as_ref().is_some_and(|name| volumes.is_host_visible(name))
+            };
             // In a user namespace, anything that the container's root cannot read counts as hidden.
-            parts.extend((self.has_own_users && is_of_host()).then(PathBuf::new));
+            parts.extend((self.in_userns && is_of_host()).then(PathBuf::new));
             let below = PathBuf::from(&mount.subpath);
-            let real = |folder: &PathBuf| folder.canonicalize().ok();
-            let real: Vec<PathBuf> = match (of_host, name) {
-                (Some(way), _) if way.is_magic => real(&way.place).into_iter().collect(),
-                (Some(way), _) => way.open().map(|_| way.place).into_iter().collect(),
-                (None, Some(name)) => volumes.folders_of(&name).iter().filter_map(real).collect(),
+            let real = |dir: &PathBuf| dir.canonicalize().ok();
+            let real: Vec<PathBuf> = match (host_source, name) {
+                (Some(traced), _) if traced.is_magic => {
+                    real(&traced.resolved).into_iter().collect()
+                }
+                (Some(traced), _) => traced.open().map(|_| traced.resolved).into_iter().collect(),
+                (None, Some(name)) => volumes.dirs_of(&name).iter().filter_map(real).collect(),
                 (None, None) => Vec::new(),
             };
-            let real = real.into_iter().flat_map(|folder| self.with_inner(folder, &below, mount));
+            let real = real.into_iter().flat_map(|dir| self.with_inner(dir, &below, mount));
             // A subdirectory of an overlay's upper directory does not exist until the first write.
-            let is_folder = |path: &Path| path.is_dir() || !path.exists();
-            for folder in real.filter(|folder| is_folder(folder) && !is_hosts_own(folder)) {
-                written.guarded.extend(parts.iter().map(|part| place_in(&folder, part)));
-                let others = other_places(&self.host, &folder);
+            let is_dir = |path: &Path| path.is_dir() || !path.exists();
+            for dir in real.filter(|dir| is_dir(dir) && !is_system_dir(dir)) {
+                written.guarded.extend(parts.iter().map(|part| resolve_within(&dir, part)));
+                let others = mount_aliases(&self.host, &dir);
                 written.guarded.extend(others.iter().filter(|_| !parts.is_empty()).cloned());
-                written.folders.extend(others.into_iter().chain([folder]));
+                written.dirs.extend(others.into_iter().chain([dir]));
             }
         }
         written
     }
 
-    /// Returns `folder` and the subdirectories that `mount` actually exposes, so that each is confined separately.
-    fn with_inner(&self, folder: PathBuf, below: &Path, mount: &Mount) -> Vec<PathBuf> {
-        let inner = place_in(&folder, below);
+    /// Returns `dir` and the subdirectories that `mount` actually exposes, so that each is confined
+    /// separately.
+    fn with_inner(&self, dir: PathBuf, below: &Path, mount: &Mount) -> Vec<PathBuf> {
+        let inner = resolve_within(&dir, below);
         let mounts = self.host.entries().iter().filter(|_| mount.recursive == "writable");
-        let places = mounts.map(|one| one.place.clone()).filter(|one| one.starts_with(&inner));
-        let mut all: Vec<PathBuf> = places.collect();
-        all.extend([inner, folder]);
+        let mount_points =
+            mounts.map(|one| one.mount_point.clone()).filter(|one| one.starts_with(&inner));
+        let mut all: Vec<PathBuf> = mount_points.collect();
+        all.extend([inner, dir]);
         all.dedup();
         all
     }
 }
 
-/// Resolves where a mount at `part` lands within `folder`. A symlink that escapes on the host could
+/// Resolves where a mount at `part` lands within `dir`. A symlink that escapes on the host could
 /// point anywhere inside it in a container, so that returns the whole directory.
-fn place_in(folder: &Path, part: &Path) -> PathBuf {
-    let path = clean(&folder.join(part));
-    let place = path.canonicalize().unwrap_or(path);
-    if place.starts_with(folder) { place } else { folder.to_owned() }
+fn resolve_within(dir: &Path, part: &Path) -> PathBuf {
+    let path = clean(&dir.join(part));
+    let resolved = path.canonicalize().unwrap_or(path);
+    if resolved.starts_with(dir) { resolved } else { dir.to_owned() }
 }

@@ -20,31 +20,32 @@ const USERS: &str = "users";
 /// Marker content: the container mounted the volume by name, so removing it keeps the volume.
 const GUEST: &str = "guest";
 /// Marker content: the container inherited the volume and passes it on, but does not mount it.
-const ASIDE: &str = "aside";
+const UNMOUNTED: &str = "aside";
 /// File that prevents the volume from being removed with any container.
 const KEPT: &str = "kept";
 /// Prefix of a symlink from the name that a successor's volume would have to the volume that it
 /// inherited.
 const INHERITED: &str = ".inherited-";
 /// Number of hex digits of the target hash in a volume name.
-const PLACE: usize = 16;
+const TARGET_HASH_LEN: usize = 16;
 
 impl Volumes {
     /// Returns the deterministic name of a container's anonymous volume at `target`.
     pub(crate) fn anonymous(container: &str, target: &str) -> String {
-        let place = Digest::of(target.as_bytes());
-        format!("{container}-{}", &place.hex()[..PLACE])
+        let location = Digest::of(target.as_bytes());
+        format!("{container}-{}", &location.hex()[..TARGET_HASH_LEN])
     }
 
     /// Returns the container that an anonymous volume was created for, or `None` for other names.
     pub(crate) fn owner(name: &str) -> Option<&str> {
-        let (container, place) = name.rsplit_once('-')?;
-        let is_place = place.len() == PLACE && place.bytes().all(|byte| byte.is_ascii_hexdigit());
-        (is_place && container.parse::<shoal_proto::TaskId>().is_ok()).then_some(container)
+        let (container, location) = name.rsplit_once('-')?;
+        let is_hash = location.len() == TARGET_HASH_LEN
+            && location.bytes().all(|byte| byte.is_ascii_hexdigit());
+        (is_hash && container.parse::<shoal_proto::TaskId>().is_ok()).then_some(container)
     }
 
     /// Returns the name of a container's anonymous volume at `target`, which may be inherited.
-    pub(crate) fn own_at(&self, container: &str, target: &str) -> String {
+    pub(crate) fn anonymous_at(&self, container: &str, target: &str) -> String {
         let name = Self::anonymous(container, target);
         self.inherited(&name).unwrap_or(name)
     }
@@ -59,7 +60,7 @@ impl Volumes {
         let mut all: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for entry in self.entries()? {
             let (own, name) = match entry.strip_prefix(INHERITED) {
-                Some(own) => (own, self.inherited(own).filter(|name| self.folder(name).exists())),
+                Some(own) => (own, self.inherited(own).filter(|name| self.dir(name).exists())),
                 None => (entry.as_str(), Some(entry.clone())),
             };
             if let Some((owner, name)) = Self::owner(own).zip(name) {
@@ -89,8 +90,9 @@ impl Volumes {
     }
 
     /// Returns the names and targets of the anonymous volumes that a container owns and mounts.
-    pub(crate) fn own(&self, container: &str) -> io::Result<Vec<(String, String)>> {
-        let is_mounted = |name: &String| self.note(name, container).as_deref() != Some(ASIDE);
+    pub(crate) fn mounted_anonymous(&self, container: &str) -> io::Result<Vec<(String, String)>> {
+        let is_mounted =
+            |name: &String| self.read_marker(name, container).as_deref() != Some(UNMOUNTED);
         let placed = self.owned_by(container)?.into_iter().filter(is_mounted).map(|name| {
             let target = fs::read(self.dir.join(&name).join(TARGET))?;
             Ok::<_, io::Error>((name, serde_json::from_slice(&target)?))
@@ -103,49 +105,51 @@ impl Volumes {
     pub(crate) fn hand_over(&self, from: &str, to: &str) -> io::Result<()> {
         let _changing = self.changing();
         for name in self.owned_by(from)? {
-            let own = format!("{to}{}", &name[name.len() - PLACE - 1..]);
+            let own = format!("{to}{}", &name[name.len() - TARGET_HASH_LEN - 1..]);
             if name == own {
                 // A restore brought back the task that created the volume. Its marker was deleted
                 // when it was removed.
                 self.write_user(&name, to, "")?;
-            } else if self.inherited(&own).is_none() && !self.folder(&own).exists() {
+            } else if self.inherited(&own).is_none() && !self.dir(&own).exists() {
                 // Write the marker first, so that the symlink never points to a removable volume.
                 self.write_user(&name, to, "")?;
                 symlink(&name, self.dir.join(format!("{INHERITED}{own}")))?;
-                sync_entry(&self.folder(&name))?;
+                sync_entry(&self.dir(&name))?;
             }
         }
         Ok(())
     }
 
     /// Marks the anonymous volumes that a container owns but does not mount.
-    pub(crate) fn set_aside(&self, container: &str, mounted: &[String]) -> io::Result<()> {
+    pub(crate) fn mark_unmounted(&self, container: &str, mounted: &[String]) -> io::Result<()> {
         let _changing = self.changing();
         let mut aside =
             self.owned_by(container)?.into_iter().filter(|name| !mounted.contains(name));
-        aside.try_for_each(|name| self.write_user(&name, container, ASIDE))
+        aside.try_for_each(|name| self.write_user(&name, container, UNMOUNTED))
     }
 
     /// Hands a container's anonymous volumes to its successors. Those that none inherits are kept
     /// until they are removed manually.
-    pub(crate) fn spare(&self, container: &str, heirs: &[String]) -> io::Result<()> {
-        heirs.iter().try_for_each(|heir| self.hand_over(container, heir))?;
+    pub(crate) fn preserve(&self, container: &str, successors: &[String]) -> io::Result<()> {
+        successors.iter().try_for_each(|successor| self.hand_over(container, successor))?;
         let _changing = self.changing();
         let mut left = self.owned_by(container)?;
-        for heir in heirs {
-            let inherited = self.owned_by(heir)?;
+        for successor in successors {
+            let inherited = self.owned_by(successor)?;
             // Only the marker protects a volume from removal.
-            left.retain(|name| !inherited.contains(name) || self.note(name, heir).is_none());
+            left.retain(|name| {
+                !inherited.contains(name) || self.read_marker(name, successor).is_none()
+            });
         }
         left.iter().try_for_each(|name| {
-            let mark = self.folder(name).join(KEPT);
+            let mark = self.dir(name).join(KEPT);
             fs::write(&mark, "").and_then(|()| sync_entry(&mark))
         })
     }
 
     /// Records that a container uses an anonymous volume, possibly another container's. Does
     /// nothing for named volumes.
-    pub(crate) fn note_user(&self, name: &str, container: &str, mount: &Mount) -> io::Result<()> {
+    pub(crate) fn add_user(&self, name: &str, container: &str, mount: &Mount) -> io::Result<()> {
         if !is_anonymous(name) {
             return Ok(());
         }
@@ -153,33 +157,33 @@ impl Volumes {
         self.write_user(name, container, if is_by_name(mount) { GUEST } else { "" })
     }
 
-    fn write_user(&self, name: &str, container: &str, note: &str) -> io::Result<()> {
+    fn write_user(&self, name: &str, container: &str, marker: &str) -> io::Result<()> {
         let users = self.dir.join(name).join(USERS);
         // Do not create parent directories: the volume may just have been removed with its last
         // user.
         match fs::create_dir(&users) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            made => made?,
+            created => created?,
         }
-        if self.note(name, container).as_deref() == Some(note) {
+        if self.read_marker(name, container).as_deref() == Some(marker) {
             return Ok(());
         }
         // Write atomically. An empty marker left by a full disk would cause the volume to be
         // removed with the container.
         let partial = users.with_extension("new");
-        fs::write(&partial, note)?;
-        let place = users.join(container);
+        fs::write(&partial, marker)?;
+        let location = users.join(container);
         // No sync is needed, because the volume's name already implies this.
-        if note.is_empty() && Self::owner(name) == Some(container) {
-            return fs::rename(partial, place);
+        if marker.is_empty() && Self::owner(name) == Some(container) {
+            return fs::rename(partial, location);
         }
         sync(fs::File::open(&partial)?)?;
-        fs::rename(partial, place)?;
+        fs::rename(partial, location)?;
         sync_entry(&users)
     }
 
-    fn note(&self, name: &str, container: &str) -> Option<String> {
-        fs::read_to_string(self.folder(name).join(USERS).join(container)).ok()
+    fn read_marker(&self, name: &str, container: &str) -> Option<String> {
+        fs::read_to_string(self.dir(name).join(USERS).join(container)).ok()
     }
 
     fn users(&self, name: &str) -> Vec<String> {
@@ -193,7 +197,7 @@ impl Volumes {
     /// # Errors
     ///
     /// Returns the first failure, after attempting the remaining volumes.
-    pub(crate) fn leave(&self, container: &str, removes: bool) -> Result<(), VolumeError> {
+    pub(crate) fn remove_user(&self, container: &str, removes: bool) -> Result<(), VolumeError> {
         let links = format!("{INHERITED}{container}-");
         let entries = self.entries()?;
         let mut left = Ok(());
@@ -201,11 +205,12 @@ impl Volumes {
             left = left.and(fs::remove_file(self.dir.join(link)).map_err(self.failed(link)));
         }
         for name in entries.iter().filter(|name| is_anonymous(name)) {
-            let note = self.dir.join(name).join(USERS).join(container);
-            let was_no_guest = self.note(name, container).is_some_and(|note| note != GUEST);
-            let was_its = fs::remove_file(&note).is_ok() && was_no_guest
+            let marker = self.dir.join(name).join(USERS).join(container);
+            let was_no_guest =
+                self.read_marker(name, container).is_some_and(|marker| marker != GUEST);
+            let was_owner = fs::remove_file(&marker).is_ok() && was_no_guest
                 || Self::owner(name) == Some(container);
-            if !was_its || !removes || self.folder(name).join(KEPT).exists() {
+            if !was_owner || !removes || self.dir(name).join(KEPT).exists() {
                 continue;
             }
             match self.remove(name, || Ok(self.users(name))) {
@@ -224,7 +229,7 @@ pub(super) fn is_anonymous(name: &str) -> bool {
 /// Returns whether a mount names its volume explicitly, rather than creating or inheriting an
 /// anonymous one.
 pub(crate) fn is_by_name(mount: &Mount) -> bool {
-    !mount.source.is_empty() && !mount.taken_over
+    !mount.source.is_empty() && !mount.inherited
 }
 
 #[cfg(test)]
@@ -238,30 +243,34 @@ mod tests {
         let [first, next] = [7, 8].map(|bits| shoal_proto::TaskId::from_bits(bits).to_string());
         for target in ["/data", "/log"] {
             let mount = Mount { target: target.to_owned(), ..Mount::default() };
-            volumes.provide(&Volumes::anonymous(&first, target), &mount, &first).unwrap();
+            volumes.acquire(&Volumes::anonymous(&first, target), &mount, &first).unwrap();
         }
         volumes.hand_over(&first, &next).unwrap();
-        let mut own = volumes.own(&next).unwrap();
+        let mut own = volumes.mounted_anonymous(&next).unwrap();
         own.sort_by(|one, other| one.1.cmp(&other.1));
         let expected =
             ["/data", "/log"].map(|path| (Volumes::anonymous(&first, path), path.into()));
         assert_eq!(own, expected);
-        assert_eq!(volumes.own(&first).unwrap().len(), 2, "the predecessor may still be running");
+        assert_eq!(
+            volumes.mounted_anonymous(&first).unwrap().len(),
+            2,
+            "the predecessor may still be running"
+        );
     }
 
     #[test]
     fn failed_marker_write_does_not_remove_volume() {
         let dir = tempfile::tempdir().unwrap();
         let volumes = Volumes::open(dir.path().join("volumes")).unwrap();
-        let [maker, guest] = [7, 8].map(|bits| shoal_proto::TaskId::from_bits(bits).to_string());
-        let name = Volumes::anonymous(&maker, "/data");
-        volumes.provide(&name, &Mount::default(), &maker).unwrap();
-        volumes.leave(&maker, false).unwrap();
-        symlink("/dev/full", volumes.folder(&name).join("users.new")).unwrap();
+        let [creator, guest] = [7, 8].map(|bits| shoal_proto::TaskId::from_bits(bits).to_string());
+        let name = Volumes::anonymous(&creator, "/data");
+        volumes.acquire(&name, &Mount::default(), &creator).unwrap();
+        volumes.remove_user(&creator, false).unwrap();
+        symlink("/dev/full", volumes.dir(&name).join("users.new")).unwrap();
         let by_name = Mount { source: name.clone(), ..Mount::default() };
-        volumes.note_user(&name, &guest, &by_name).unwrap_err();
-        volumes.leave(&guest, true).unwrap();
-        assert!(volumes.folder(&name).exists());
+        volumes.add_user(&name, &guest, &by_name).unwrap_err();
+        volumes.remove_user(&guest, true).unwrap();
+        assert!(volumes.dir(&name).exists());
     }
 
     #[test]
@@ -270,17 +279,19 @@ mod tests {
         let volumes = Volumes::open(dir.path().join("volumes")).unwrap();
         let ids = [7, 8, 9, 10].map(|bits| shoal_proto::TaskId::from_bits(bits).to_string());
         let [first, second, third, other] = ids.each_ref().map(String::as_str);
-        for maker in [first, other] {
-            volumes.provide(&volumes.own_at(maker, "/data"), &Mount::default(), maker).unwrap();
+        for creator in [first, other] {
+            volumes
+                .acquire(&volumes.anonymous_at(creator, "/data"), &Mount::default(), creator)
+                .unwrap();
         }
         volumes.hand_over(first, second).unwrap();
-        volumes.leave(first, true).unwrap();
+        volumes.remove_user(first, true).unwrap();
         [second, other].iter().for_each(|from| volumes.hand_over(from, third).unwrap());
-        [second, other].iter().for_each(|gone| volumes.leave(gone, true).unwrap());
+        [second, other].iter().for_each(|gone| volumes.remove_user(gone, true).unwrap());
         let all: Vec<String> = volumes.all().unwrap().into_iter().map(|one| one.name).collect();
         assert_eq!(all, [Volumes::anonymous(first, "/data")]);
-        assert_eq!(volumes.own_at(third, "/data"), all[0]);
-        volumes.leave(third, true).unwrap();
+        assert_eq!(volumes.anonymous_at(third, "/data"), all[0]);
+        volumes.remove_user(third, true).unwrap();
         assert_eq!(fs::read_dir(dir.path().join("volumes")).unwrap().count(), 0);
     }
 
@@ -288,12 +299,15 @@ mod tests {
     fn preserves_volumes_that_no_successor_inherits() {
         let dir = tempfile::tempdir().unwrap();
         let volumes = Volumes::open(dir.path().join("volumes")).unwrap();
-        let [newer, heir] = [7, 8].map(|bits| shoal_proto::TaskId::from_bits(bits).to_string());
-        for (maker, target) in [(&newer, "/data"), (&newer, "/log"), (&heir, "/data")] {
-            volumes.provide(&volumes.own_at(maker, target), &Mount::default(), maker).unwrap();
+        let [newer, successor] =
+            [7, 8].map(|bits| shoal_proto::TaskId::from_bits(bits).to_string());
+        for (creator, target) in [(&newer, "/data"), (&newer, "/log"), (&successor, "/data")] {
+            volumes
+                .acquire(&volumes.anonymous_at(creator, target), &Mount::default(), creator)
+                .unwrap();
         }
-        volumes.spare(&newer, std::slice::from_ref(&heir)).unwrap();
-        [&newer, &heir].iter().for_each(|gone| volumes.leave(gone, true).unwrap());
+        volumes.preserve(&newer, std::slice::from_ref(&successor)).unwrap();
+        [&newer, &successor].iter().for_each(|gone| volumes.remove_user(gone, true).unwrap());
         let all: Vec<String> = volumes.all().unwrap().into_iter().map(|one| one.name).collect();
         assert_eq!(all, [Volumes::anonymous(&newer, "/data")]);
     }
@@ -305,9 +319,9 @@ mod tests {
         let ids = [7, 8, 9, 10].map(|bits| shoal_proto::TaskId::from_bits(bits).to_string());
         let [first, next, backup, other] = ids.each_ref().map(String::as_str);
         let name = Volumes::anonymous(first, "/data");
-        volumes.provide(&name, &Mount::default(), first).unwrap();
-        let taken = Mount { source: name.clone(), taken_over: true, ..Mount::default() };
-        [first, backup].iter().for_each(|user| volumes.note_user(&name, user, &taken).unwrap());
+        volumes.acquire(&name, &Mount::default(), first).unwrap();
+        let taken = Mount { source: name.clone(), inherited: true, ..Mount::default() };
+        [first, backup].iter().for_each(|user| volumes.add_user(&name, user, &taken).unwrap());
         volumes.hand_over(first, next).unwrap();
         let is_there = || volumes.path(&name).exists();
         for (container, removes, expected) in [
@@ -317,10 +331,10 @@ mod tests {
             (backup, false, true),
             (first, true, false),
         ] {
-            volumes.leave(container, removes).unwrap();
+            volumes.remove_user(container, removes).unwrap();
             assert_eq!(is_there(), expected, "{container}");
         }
-        assert!(volumes.note_user(&name, backup, &taken).is_err(), "the volume was removed");
+        assert!(volumes.add_user(&name, backup, &taken).is_err(), "the volume was removed");
     }
 
     #[test]
@@ -329,11 +343,11 @@ mod tests {
         let volumes = Volumes::open(dir.path().join("volumes")).unwrap();
         let [first, guest] = [7, 8].map(|bits| shoal_proto::TaskId::from_bits(bits).to_string());
         let name = Volumes::anonymous(&first, "/data");
-        volumes.provide(&name, &Mount::default(), &first).unwrap();
-        volumes.leave(&first, false).unwrap();
+        volumes.acquire(&name, &Mount::default(), &first).unwrap();
+        volumes.remove_user(&first, false).unwrap();
         let named = Mount { source: name.clone(), ..Mount::default() };
-        volumes.note_user(&name, &guest, &named).unwrap();
-        volumes.leave(&guest, true).unwrap();
+        volumes.add_user(&name, &guest, &named).unwrap();
+        volumes.remove_user(&guest, true).unwrap();
         assert!(volumes.path(&name).exists());
     }
 }

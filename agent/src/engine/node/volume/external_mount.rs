@@ -17,17 +17,17 @@ use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 use rustix::io::Errno;
 use shoal_proto::spec::volume::{Kind, Source};
 
-use super::mount_args::Call;
-use super::references::Holders;
+use super::mount_args::MountArgs;
+use super::references::VolumeRefs;
 
 /// Subdirectory with one file per container that uses the mount.
 const HOLDERS: &str = "holders";
 /// How long to wait for an unmount, which may block on the server.
-const PATIENCE: Duration = Duration::from_secs(10);
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(super) struct Mounts {
-    holders: Holders,
+    holders: VolumeRefs,
     /// Per-volume mount locks, so that a slow server does not block other volumes.
     busy: Mutex<BTreeMap<String, Arc<Mutex<()>>>>,
 }
@@ -39,35 +39,35 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Mounts {
     /// Loads the mount references of a previous run from the volumes directory.
     pub(super) fn open(dir: &Path) -> io::Result<Self> {
-        Ok(Self { holders: Holders::open(dir, HOLDERS)?, busy: Mutex::default() })
+        Ok(Self { holders: VolumeRefs::open(dir, HOLDERS)?, busy: Mutex::default() })
     }
 
-    fn turn(&self, volume: &str) -> Arc<Mutex<()>> {
+    fn mount_lock(&self, volume: &str) -> Arc<Mutex<()>> {
         Arc::clone(lock(&self.busy).entry(volume.to_owned()).or_default())
     }
 
     /// Adds a reference and mounts the volume at `files` if needed. May block on the server.
-    pub(super) fn hold(
+    pub(super) fn acquire(
         &self,
         files: &Path,
         (volume, holder): (&str, &str),
         source: &Source,
     ) -> io::Result<()> {
-        if !is_mounted(source) {
+        if !needs_mount(source) {
             return Ok(());
         }
         self.holders.add(volume, holder)?;
-        let turn = self.turn(volume);
-        let _turn = lock(&turn);
-        if is_there(files) { Ok(()) } else { Call::of(source)?.mount(files) }
+        let mutex = self.mount_lock(volume);
+        let _guard = lock(&mutex);
+        if is_mount_point(files) { Ok(()) } else { MountArgs::from_source(source)?.mount(files) }
     }
 
     /// Drops a holder's references and unmounts the volumes that are no longer used.
     pub(super) fn release(&self, path: impl Fn(&str) -> PathBuf, holder: &str) {
         for volume in self.holders.remove(holder) {
-            let turn = self.turn(&volume);
-            let _turn = lock(&turn);
-            let is_free = self.holders.of(&volume).is_empty();
+            let mutex = self.mount_lock(&volume);
+            let _guard = lock(&mutex);
+            let is_free = self.holders.get(&volume).is_empty();
             if is_free && let Err(error) = detach(&path(&volume)) {
                 tracing::warn!(volume, %error, "can't unmount the volume");
             }
@@ -76,9 +76,9 @@ impl Mounts {
 
     /// Detaches the current mount even if it is in use. Running containers keep it, and later ones
     /// get a new mount.
-    pub(super) fn renew(&self, files: &Path, volume: &str) -> io::Result<()> {
-        let turn = self.turn(volume);
-        let _turn = lock(&turn);
+    pub(super) fn detach_for_remount(&self, files: &Path, volume: &str) -> io::Result<()> {
+        let mutex = self.mount_lock(volume);
+        let _guard = lock(&mutex);
         detach(files)
     }
 
@@ -88,12 +88,12 @@ impl Mounts {
     }
 }
 
-fn is_mounted(source: &Source) -> bool {
-    !matches!(source.kind, Kind::Folder | Kind::Bind)
+fn needs_mount(source: &Source) -> bool {
+    !matches!(source.kind, Kind::Dir | Kind::Bind)
 }
 
 /// Returns whether `files` is a mount point, without contacting a possibly dead server.
-fn is_there(files: &Path) -> bool {
+fn is_mount_point(files: &Path) -> bool {
     let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT | AtFlags::STATX_DONT_SYNC;
     match statx(CWD, files, flags, StatxFlags::empty()) {
         Ok(found) => found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT),
@@ -111,10 +111,10 @@ fn is_on_device(files: &Path) -> bool {
 
 /// Lazily unmounts `files` if it is a mount point. Containers keep their own mounts.
 pub(super) fn detach(files: &Path) -> io::Result<()> {
-    if !is_there(files) {
+    if !is_mount_point(files) {
         return Ok(());
     }
-    let (tell, told) = mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
     let path = files.to_owned();
     let unmount = move || {
         let disk = is_on_device(&path).then(|| fs::File::open(&path).ok()).flatten();
@@ -124,10 +124,10 @@ pub(super) fn detach(files: &Path) -> io::Result<()> {
         // mount through a container's /proc/PID/mountinfo.
         let _ = disk.map(rustix::fs::syncfs);
         // The caller may have timed out.
-        let _ = tell.send(unmounted);
+        let _ = sender.send(unmounted);
     };
     thread::Builder::new().name("unmount".to_owned()).spawn(unmount)?;
-    match told.recv_timeout(PATIENCE) {
+    match receiver.recv_timeout(UNMOUNT_TIMEOUT) {
         Ok(unmounted) => Ok(unmounted?),
         // The mount point was detached immediately. The kernel finishes in the background.
         Err(_) => Ok(()),

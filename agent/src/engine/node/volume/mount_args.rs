@@ -11,9 +11,9 @@ use rustix::mount::{FsOpenFlags, fsconfig_set_flag, fsconfig_set_string, fsopen}
 use shoal_proto::spec::volume::{Kind, Source};
 
 /// Timeout for connecting to a file server. The kernel itself would retry for minutes.
-const PATIENCE: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum length in bytes of an fsconfig(2) value.
-const LONGEST: usize = 255;
+const MAX_FSCONFIG_VALUE_LEN: usize = 255;
 /// Port of rpcbind, which NFS versions 2 and 3 contact first.
 const RPCBIND: u16 = 111;
 const NFS: u16 = 2049;
@@ -21,7 +21,7 @@ const SMB: u16 = 445;
 
 /// Arguments for one mount(2) call.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Call {
+pub(super) struct MountArgs {
     file_system: String,
     device: String,
     flags: MsFlags,
@@ -31,10 +31,10 @@ pub(super) struct Call {
     server: Option<SocketAddr>,
 }
 
-impl Call {
+impl MountArgs {
     /// Builds the arguments for a volume source. Resolves the server's hostname, which the kernel
     /// cannot do.
-    pub(super) fn of(source: &Source) -> io::Result<Self> {
+    pub(super) fn from_source(source: &Source) -> io::Result<Self> {
         let is_shared = source.kind == Kind::Shared;
         let mut flags = MsFlags::empty();
         let mut options = Vec::new();
@@ -79,16 +79,18 @@ impl Call {
             );
             return Err(failed(ErrorKind::Unsupported, reason));
         }
-        self.reach().map_err(|error| failed(error.kind(), error.to_string()))?;
+        self.check_reachable().map_err(|error| failed(error.kind(), error.to_string()))?;
         let data = options.join(",");
         let data = Some(data.as_str()).filter(|data| !data.is_empty());
         mount(Some(device.as_str()), at, Some(file_system.as_str()), *flags, data)
             .map_err(|errno| failed(io::Error::from(errno).kind(), self.reason(errno)))
     }
 
-    fn reach(&self) -> io::Result<()> {
+    fn check_reachable(&self) -> io::Result<()> {
         let Some(server) = self.server else { return Ok(()) };
-        let Err(error) = TcpStream::connect_timeout(&server, PATIENCE) else { return Ok(()) };
+        let Err(error) = TcpStream::connect_timeout(&server, CONNECT_TIMEOUT) else {
+            return Ok(());
+        };
         let hint = match server.port() {
             RPCBIND => " (rpcbind for NFS 3; for an NFS 4 server, add \"nfsvers=4\")",
             _ => "",
@@ -101,13 +103,19 @@ impl Call {
         match errno {
             Errno::EINVAL => match self.refused_option() {
                 Some(name) => {
-                    format!("o: {name} is not a valid {} option, or has an invalid value", self.file_system)
+                    format!(
+                        "o: {name} is not a valid {} option, or has an invalid value",
+                        self.file_system
+                    )
                 }
                 None => errno.desc().to_owned(),
             },
-            Errno::ENOENT if is_shared => "the server does not export this path to this node".to_owned(),
+            Errno::ENOENT if is_shared => {
+                "the server does not export this path to this node".to_owned()
+            }
             Errno::EACCES | Errno::EPERM if is_shared => {
-                "the server denied access to this node, or rejected the user or password in \"o\"".to_owned()
+                "the server denied access to this node, or rejected the user or password in \"o\""
+                    .to_owned()
             }
             _ => errno.desc().to_owned(),
         }
@@ -118,7 +126,7 @@ impl Call {
     fn refused_option(&self) -> Option<&str> {
         let system = fsopen(self.file_system.as_str(), FsOpenFlags::FSOPEN_CLOEXEC).ok()?;
         let is_refused = |option: &&String| match option.split_once('=') {
-            Some((_, value)) if value.len() > LONGEST => false,
+            Some((_, value)) if value.len() > MAX_FSCONFIG_VALUE_LEN => false,
             Some((name, value)) => fsconfig_set_string(&system, name, value).is_err(),
             None => fsconfig_set_flag(&system, option.as_str()).is_err(),
         };
@@ -148,16 +156,16 @@ fn port(source: &Source) -> Option<u16> {
     }
     // The kernel defaults to NFS version 3.
     let version = value("nfsvers").or_else(|| value("vers"));
-    let is_four = version.is_some_and(|version| version.starts_with('4')) || begins("v4");
-    let usual = match source.file_system.as_str() {
+    let is_v4 = version.is_some_and(|version| version.starts_with('4')) || begins("v4");
+    let default_port = match source.file_system.as_str() {
         "cifs" | "smb3" => SMB,
-        "nfs" if !is_four => RPCBIND,
+        "nfs" if !is_v4 => RPCBIND,
         "nfs" | "nfs4" => NFS,
         _ => return None,
     };
     match value("port") {
         Some(port) => port.parse().ok(),
-        None => Some(usual),
+        None => Some(default_port),
     }
 }
 
@@ -199,11 +207,11 @@ mod tests {
 
     use super::*;
 
-    fn call(kind: &str, device: &str, options: &str) -> Call {
+    fn call(kind: &str, device: &str, options: &str) -> MountArgs {
         let options = [("type", kind), ("device", device), ("o", options)];
         let options: BTreeMap<String, String> =
             options.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-        Call::of(&shoal_proto::spec::volume::source(&options).unwrap()).unwrap()
+        MountArgs::from_source(&shoal_proto::spec::volume::source(&options).unwrap()).unwrap()
     }
 
     /// Does not mount anything, because the kernel may lack these filesystems.
@@ -244,9 +252,9 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let nfs = call("nfs4", ":/a", &format!("addr=127.0.0.1,port={port}"));
-        nfs.reach().unwrap();
+        nfs.check_reachable().unwrap();
         drop(listener);
-        let error = nfs.reach().unwrap_err().to_string();
+        let error = nfs.check_reachable().unwrap_err().to_string();
         assert!(error.starts_with(&format!("cannot connect to 127.0.0.1:{port}: ")), "{error}");
     }
 }

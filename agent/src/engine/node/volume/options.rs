@@ -10,13 +10,13 @@ use shoal_files::MountTable;
 use shoal_proto::spec::volume::{self, Kind, Source};
 use shoal_proto::v1::{Mount, VolumeOptions};
 
-use super::{FILES, VolumeError, Volumes};
+use super::{DATA_DIR, VolumeError, Volumes};
 
 const OPTIONS: &str = "options.json";
 
 /// A volume's stored options. Without options, the volume is a plain local directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Recorded {
+pub(super) struct StoredOptions {
     pub(super) options: BTreeMap<String, String>,
     /// Whether the options came from a container's mount, so that a later mount may replace them.
     declared: bool,
@@ -35,29 +35,32 @@ impl Volumes {
     /// Returns whether the volume's files are also visible to the host with host ownership: a host
     /// directory, or a disk or share that the host has mounted. Returns `true` if this cannot be
     /// determined.
-    pub(crate) fn is_of_host(&self, name: &str) -> bool {
+    pub(crate) fn is_host_visible(&self, name: &str) -> bool {
         let Ok(source) = self.source(name) else { return true };
-        if source.is_private() || source.is_of_host() {
-            return source.is_of_host();
+        if source.is_private() || source.is_host_backed() {
+            return source.is_host_backed();
         }
         let (Ok(host), Ok(all)) = (MountTable::read(), self.dir.canonicalize()) else {
             return true;
         };
         // Ignore other volumes on the same disk and aliases of the agent's own directory.
-        let is_volume = |place: &PathBuf| {
-            let folder = place.parent().and_then(Path::parent).filter(|_| place.ends_with(FILES));
-            folder.is_some_and(|folder| is_same(folder, &all))
+        let is_volume = |mount_point: &PathBuf| {
+            let dir = mount_point
+                .parent()
+                .and_then(Path::parent)
+                .filter(|_| mount_point.ends_with(DATA_DIR));
+            dir.is_some_and(|dir| is_same(dir, &all))
         };
-        !host.other_places(&all.join(name).join(FILES)).iter().all(is_volume)
+        !host.aliases(&all.join(name).join(DATA_DIR)).iter().all(is_volume)
     }
 
     /// Returns the host path of a volume's data.
     pub(crate) fn mountpoint(&self, name: &str) -> PathBuf {
-        self.bound(name).unwrap_or_else(|| self.path(name))
+        self.bind_source(name).unwrap_or_else(|| self.path(name))
     }
 
     /// Returns the host directory behind a bind volume, or `None` for other volumes.
-    pub(crate) fn bound(&self, name: &str) -> Option<PathBuf> {
+    pub(crate) fn bind_source(&self, name: &str) -> Option<PathBuf> {
         match self.source(name) {
             Ok(Source { kind: Kind::Bind, device, .. }) => Some(device.into()),
             _ => None,
@@ -66,16 +69,16 @@ impl Volumes {
 
     /// Returns the host directories with the data of a volume that is not [bound](Self::bound): its
     /// data directory and any overlay upper directory.
-    pub(crate) fn folders_of(&self, name: &str) -> Vec<PathBuf> {
+    pub(crate) fn dirs_of(&self, name: &str) -> Vec<PathBuf> {
         let options = self.source(name).map(|source| source.options).unwrap_or_default();
         let upper = options.iter().filter_map(|option| option.strip_prefix("upperdir="));
         upper.map(PathBuf::from).chain([self.path(name)]).collect()
     }
 
     /// Returns whether the volume is a bind volume, or will become one for this mount.
-    pub(crate) fn is_to_be_bound(&self, name: &str, mount: &Mount) -> bool {
+    pub(crate) fn will_be_bind(&self, name: &str, mount: &Mount) -> bool {
         let recorded = self.recorded(name).unwrap_or_default();
-        let options = match asked_options(mount) {
+        let options = match requested_options(mount) {
             Some(wanted) if recorded.declared || recorded.options.is_empty() => &wanted.options,
             _ => &recorded.options,
         };
@@ -90,7 +93,7 @@ impl Volumes {
     /// Returns an error if this mount would change the volume's options.
     pub(crate) fn check_unchanged(&self, name: &str, mount: &Mount) -> Result<(), VolumeError> {
         let recorded = self.recorded(name)?;
-        match asked_options(mount) {
+        match requested_options(mount) {
             Some(wanted) if recorded.declared && wanted.options != recorded.options => {
                 Err(VolumeError::Changed(name.to_owned()))
             }
@@ -120,14 +123,14 @@ impl Volumes {
             }
             // Exempt volumes that had options before: a rollback restores them while newer tasks
             // are still running.
-            if !recorded.declared && self.folder_holders.of(&name).iter().any(|one| one != holder) {
-                return Err(VolumeError::Held { name, mount });
+            if !recorded.declared && self.dir_holders.get(&name).iter().any(|one| one != holder) {
+                return Err(VolumeError::DirInUse { name, mount });
             }
         } else if !recorded.declared {
             // A mount without options uses a manually created volume as it is.
             return match options.is_empty() {
                 true => Ok((parse(name, &recorded.options)?, false)),
-                false => Err(VolumeError::Differs(name.to_owned())),
+                false => Err(VolumeError::OptionsDiffer(name.to_owned())),
             };
         }
         self.record(name, options, true)?;
@@ -140,12 +143,14 @@ impl Volumes {
         options: &BTreeMap<String, String>,
         declared: bool,
     ) -> Result<(), VolumeError> {
-        self.write(name, OPTIONS, &Recorded { options: options.clone(), declared })
+        self.write(name, OPTIONS, &StoredOptions { options: options.clone(), declared })
     }
 
-    pub(super) fn recorded(&self, name: &str) -> Result<Recorded, VolumeError> {
-        let text = match fs::read(self.folder(name).join(OPTIONS)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Recorded::default()),
+    pub(super) fn recorded(&self, name: &str) -> Result<StoredOptions, VolumeError> {
+        let text = match fs::read(self.dir(name).join(OPTIONS)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                return Ok(StoredOptions::default());
+            }
             text => text,
         };
         let recorded = text.and_then(|text| Ok(serde_json::from_slice(&text)?));
@@ -154,8 +159,8 @@ impl Volumes {
 }
 
 /// Returns the options that a mount requests, or `None` if it uses the volume as it is.
-pub(super) fn asked_options(mount: &Mount) -> Option<&VolumeOptions> {
-    mount.volume.as_ref().filter(|wanted| !wanted.labels_alone)
+pub(super) fn requested_options(mount: &Mount) -> Option<&VolumeOptions> {
+    mount.volume.as_ref().filter(|wanted| !wanted.labels_only)
 }
 
 /// Parses driver options into a backing source.
@@ -187,12 +192,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let open = || Volumes::open(dir.path().join("volumes")).unwrap();
         let plain = Mount { volume: Some(VolumeOptions::default()), ..Mount::default() };
-        open().provide("data", &plain, "first").unwrap();
-        let bind = || open().provide("data", &bound(dir.path()), "second");
-        assert!(matches!(bind(), Err(VolumeError::Held { .. })));
+        open().acquire("data", &plain, "first").unwrap();
+        let bind = || open().acquire("data", &bound(dir.path()), "second");
+        assert!(matches!(bind(), Err(VolumeError::DirInUse { .. })));
         open().release_others(&[].into());
         bind().unwrap();
-        open().provide("data", &plain, "updated").unwrap();
+        open().acquire("data", &plain, "updated").unwrap();
         bind().expect("a rollback should restore the options");
     }
 
@@ -201,30 +206,32 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let volumes = Volumes::open(dir.path().join("volumes")).unwrap();
         let provide = |name: &str, mount: &Mount| {
-            let provided = volumes.provide(name, mount, "container");
+            let provided = volumes.acquire(name, mount, "container");
             provided.map_err(|error| error.to_string())
         };
-        let folders = ["one", "two"].map(|name| dir.path().join(name));
-        fs::create_dir(&folders[0]).unwrap();
-        assert!(volumes.is_to_be_bound("data", &bound(&folders[0])));
-        assert!(!volumes.is_to_be_bound("data", &Mount::default()));
-        assert!(provide("data", &bound(&folders[1])).unwrap_err().contains("does not exist on this node"));
-        assert_eq!(provide("data", &bound(&folders[0])).unwrap(), folders[0]);
-        fs::create_dir(&folders[1]).unwrap();
-        assert_eq!(provide("data", &bound(&folders[1])).unwrap(), folders[1]);
+        let dirs = ["one", "two"].map(|name| dir.path().join(name));
+        fs::create_dir(&dirs[0]).unwrap();
+        assert!(volumes.will_be_bind("data", &bound(&dirs[0])));
+        assert!(!volumes.will_be_bind("data", &Mount::default()));
+        assert!(
+            provide("data", &bound(&dirs[1])).unwrap_err().contains("does not exist on this node")
+        );
+        assert_eq!(provide("data", &bound(&dirs[0])).unwrap(), dirs[0]);
+        fs::create_dir(&dirs[1]).unwrap();
+        assert_eq!(provide("data", &bound(&dirs[1])).unwrap(), dirs[1]);
         // A mount without options uses the volume as it is.
-        assert_eq!(provide("data", &Mount::default()).unwrap(), folders[1]);
-        let labelled = Some(VolumeOptions { labels_alone: true, ..VolumeOptions::default() });
+        assert_eq!(provide("data", &Mount::default()).unwrap(), dirs[1]);
+        let labelled = Some(VolumeOptions { labels_only: true, ..VolumeOptions::default() });
         assert_eq!(
             provide("data", &Mount { volume: labelled, ..Mount::default() }).unwrap(),
-            folders[1]
+            dirs[1]
         );
-        assert_eq!(volumes.bound("data").as_ref(), Some(&folders[1]));
-        assert!(volumes.is_to_be_bound("data", &Mount::default()));
+        assert_eq!(volumes.bind_source("data").as_ref(), Some(&dirs[1]));
+        assert!(volumes.will_be_bind("data", &Mount::default()));
 
         let own = provide("own", &Mount::default()).unwrap();
         fs::write(own.join("file"), "kept").unwrap();
-        let refused = provide("own", &bound(&folders[0])).unwrap_err();
+        let refused = provide("own", &bound(&dirs[0])).unwrap_err();
         assert!(refused.contains("contains local data"), "{refused}");
         assert!(own.join("file").exists());
 
@@ -232,12 +239,12 @@ mod tests {
         assert!(provide("none", &external).unwrap_err().contains("external volume none not found"));
         assert!(!volumes.path("none").exists());
 
-        let by_hand = bound(&folders[0]).volume.unwrap().options;
-        volumes.create("hand", &BTreeMap::new(), &by_hand).unwrap();
-        assert!(provide("hand", &bound(&folders[1])).unwrap_err().contains("created manually"));
+        let manual = bound(&dirs[0]).volume.unwrap().options;
+        volumes.create("hand", &BTreeMap::new(), &manual).unwrap();
+        assert!(provide("hand", &bound(&dirs[1])).unwrap_err().contains("created manually"));
         let plain = Mount { volume: Some(VolumeOptions::default()), ..Mount::default() };
-        assert_eq!(provide("hand", &plain).unwrap(), folders[0]);
+        assert_eq!(provide("hand", &plain).unwrap(), dirs[0]);
         volumes.remove("hand", || Ok(Vec::new())).unwrap();
-        assert!(folders[0].exists(), "the bound directory must not be deleted");
+        assert!(dirs[0].exists(), "the bound directory must not be deleted");
     }
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 #[derive(Debug)]
-pub(super) struct Holders {
+pub(super) struct VolumeRefs {
     /// Root directory of all volumes.
     dir: PathBuf,
     /// Name of the references subdirectory in each volume.
@@ -17,7 +17,7 @@ pub(super) struct Holders {
     by_volume: Mutex<BTreeMap<String, BTreeSet<String>>>,
 }
 
-impl Holders {
+impl VolumeRefs {
     /// Loads the references recorded by a previous run.
     pub(super) fn open(dir: &Path, name: &'static str) -> io::Result<Self> {
         let mut found: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
@@ -43,9 +43,9 @@ impl Holders {
     /// Returns an error if it cannot be saved. It is still recorded in memory.
     pub(super) fn add(&self, volume: &str, holder: &str) -> io::Result<()> {
         self.known().entry(volume.to_owned()).or_default().insert(holder.to_owned());
-        let folder = self.dir.join(volume).join(self.name);
-        fs::create_dir_all(&folder)?;
-        fs::write(folder.join(holder), "")
+        let dir = self.dir.join(volume).join(self.name);
+        fs::create_dir_all(&dir)?;
+        fs::write(dir.join(holder), "")
     }
 
     /// Removes a holder's references and returns the volumes that are now unused.
@@ -62,7 +62,7 @@ impl Holders {
         free
     }
 
-    pub(super) fn of(&self, volume: &str) -> BTreeSet<String> {
+    pub(super) fn get(&self, volume: &str) -> BTreeSet<String> {
         self.known().get(volume).cloned().unwrap_or_default()
     }
 

@@ -7,7 +7,8 @@ use shoal_proto::text::excerpt::excerpt;
 /// Limit on all excerpts of one error, which has to fit into a response header.
 const MAX_EXCERPT_BYTES: usize = 64 << 10;
 
-/// Adds the surrounding lines of `dockerfile` to each diagnostic in `error` that is located in the file `name`.
+/// Adds the surrounding lines of `dockerfile` to each diagnostic in `error` that is located in the
+/// file `name`.
 pub(super) fn annotate(error: BuildError, name: &str, dockerfile: &str) -> BuildError {
     let mut budget = MAX_EXCERPT_BYTES;
     let mut expand = |mut diagnostic: Diagnostic| {

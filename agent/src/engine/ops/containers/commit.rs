@@ -16,10 +16,10 @@ use crate::engine::{Caller, container, task};
 /// Per-task commit locks. Without them, one commit could unpause the container while another is
 /// still reading it.
 #[derive(Debug, Default)]
-pub(super) struct Locks(Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>);
+pub(super) struct CommitLocks(Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>);
 
-impl Locks {
-    pub(super) fn of(&self, task: &str) -> Arc<tokio::sync::Mutex<()>> {
+impl CommitLocks {
+    pub(super) fn for_task(&self, task: &str) -> Arc<tokio::sync::Mutex<()>> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|_, lock| lock.strong_count() > 0);
         let lock = all.get(task).and_then(Weak::upgrade).unwrap_or_default();
@@ -41,20 +41,20 @@ pub(super) async fn commit(
         name => Some(Reference::from_str(name)?),
     };
     let (image, spec, ports) = match target {
-        Target::Single(single) => {
+        Target::Standalone(single) => {
             let record = single.record();
             let config = record.config.unwrap_or_default();
             (record.image_config, config.spec.unwrap_or_default(), config.ports)
         }
         Target::Task(task) => {
-            let of = node.images.snapshot(&task.id).await?;
-            let image = of.and_then(|(_, image)| image);
+            let snapshot = node.images.snapshot(&task.id).await?;
+            let image = snapshot.and_then(|(_, image)| image);
             let details = match &image {
                 Some(image) => node.images.details(image.id.as_str()).await,
                 None => Ok(None),
             };
             let config = details?.map(|details| details.config);
-            let spec = task::described(node, task).map_err(OpError::Failed)?;
+            let spec = task::effective_spec(node, task).map_err(OpError::Failed)?;
             (config.unwrap_or_default(), spec, Vec::new())
         }
     };
@@ -62,7 +62,7 @@ pub(super) async fn commit(
         OpError::Failed(format!("invalid image configuration for the container: {error}"))
     })?;
     let (rootfs, _) = super::files::snapshot(node, target.id()).await?;
-    let given = mount_points(&rootfs).map_err(|error| OpError::Failed(error.to_string()))?;
+    let stubs = mount_points(&rootfs).map_err(|error| OpError::Failed(error.to_string()))?;
     let options = CommitOptions {
         config,
         reference,
@@ -70,42 +70,42 @@ pub(super) async fn commit(
         author: request.author,
         comment: request.comment,
         created_by: spec.args.join(" "),
-        left_out: given.into_iter().map(str::to_owned).collect(),
+        excluded: stubs.into_iter().map(str::to_owned).collect(),
     };
     let id = target.id();
     let is_up = container::may_run(node, id).await;
-    let halted = match is_up && !request.running && !node.runtime.is_paused(id) {
-        true => Some(Halted::new(&node.runtime, id).await?),
+    let guard = match is_up && !request.no_pause && !node.runtime.is_paused(id) {
+        true => Some(PauseGuard::new(&node.runtime, id).await?),
         false => None,
     };
     let committed = tokio::select! {
         committed = node.images.commit(id, options) => committed,
-        () = caller.gone() => return Err(OpError::Cancelled("commit canceled: the client disconnected".to_owned())),
+        () = caller.disconnected() => return Err(OpError::Cancelled("commit canceled: the client disconnected".to_owned())),
     };
-    drop(halted);
+    drop(guard);
     let image = committed?;
     // Sync the image to disk. If the container is removed next, a power failure would otherwise
     // lose both.
-    node.images.settle().await?;
+    node.images.flush().await?;
     Ok(image.id.to_string())
 }
 
 /// Guard that keeps a container paused while its files are read.
-struct Halted {
+struct PauseGuard {
     runtime: Runtime,
     id: String,
 }
 
-impl Halted {
+impl PauseGuard {
     async fn new(runtime: &Runtime, id: &str) -> Result<Self, OpError> {
-        let halted = Self { runtime: runtime.clone(), id: id.to_owned() };
+        let guard = Self { runtime: runtime.clone(), id: id.to_owned() };
         let (runtime, id) = (runtime.clone(), id.to_owned());
         let paused = container::blocking(move || runtime.pause(&id, true)).await;
-        paused.map(|()| halted).map_err(OpError::from)
+        paused.map(|()| guard).map_err(OpError::from)
     }
 }
 
-impl Drop for Halted {
+impl Drop for PauseGuard {
     fn drop(&mut self) {
         if let Err(error) = self.runtime.pause(&self.id, false) {
             tracing::warn!(container.id = self.id, %error, "cannot unpause the container after commit");

@@ -10,41 +10,42 @@ use shoal_runtime::ExecProcess;
 
 #[derive(Clone, Default)]
 pub(super) struct Execs {
-    running: Arc<Mutex<BTreeMap<u32, Running>>>,
+    running: Arc<Mutex<BTreeMap<u32, RunningExec>>>,
 }
 
-struct Running {
+struct RunningExec {
     container: String,
     process: ExecProcess,
 }
 
 /// Registration of an exec process, removed on drop.
-pub(super) struct Entry {
+pub(super) struct ExecRegistration {
     execs: Execs,
     pub(super) number: u32,
 }
 
 impl Execs {
-    pub(super) fn add(&self, container: &str, process: ExecProcess) -> Entry {
+    pub(super) fn add(&self, container: &str, process: ExecProcess) -> ExecRegistration {
         let number = process.pid();
-        let running = Running { container: container.to_owned(), process };
+        let running = RunningExec { container: container.to_owned(), process };
         self.running.lock().unwrap_or_else(PoisonError::into_inner).insert(number, running);
-        Entry { execs: self.clone(), number }
+        ExecRegistration { execs: self.clone(), number }
     }
 
     pub(super) fn signal(&self, container: &str, number: u32, signal: i32) -> Result<(), OpError> {
         let running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
         match running.get(&number) {
-            Some(exec) if exec.container == container => exec
-                .process
-                .signal(signal)
-                .map_err(|error| OpError::Conflict(format!("cannot signal the exec process: {error}"))),
+            Some(exec) if exec.container == container => {
+                exec.process.signal(signal).map_err(|error| {
+                    OpError::Conflict(format!("cannot signal the exec process: {error}"))
+                })
+            }
             _ => Err(OpError::ExecNotFound(number)),
         }
     }
 }
 
-impl Drop for Entry {
+impl Drop for ExecRegistration {
     fn drop(&mut self) {
         let mut running = self.execs.running.lock().unwrap_or_else(PoisonError::into_inner);
         running.remove(&self.number);

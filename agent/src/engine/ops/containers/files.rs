@@ -24,7 +24,7 @@ const CHUNK: usize = 64 << 10;
 /// Size of a tar header block in bytes.
 const BLOCK: usize = 512;
 /// Maximum size in bytes of the first entry's headers. Its extended attributes can take 1 MiB.
-const MOST_HEADERS: usize = 2 << 20;
+const MAX_HEADER_BYTES: usize = 2 << 20;
 
 pub(super) async fn snapshot(node: &Node, id: &str) -> Result<(Rootfs, Option<Image>), OpError> {
     let snapshot = node.images.snapshot(id).await;
@@ -34,12 +34,12 @@ pub(super) async fn snapshot(node: &Node, id: &str) -> Result<(Rootfs, Option<Im
 }
 
 /// Guard that keeps a stopped container's volumes mounted during a copy.
-struct Lent {
+struct VolumeGuard {
     node: Node,
     holder: String,
 }
 
-impl Lent {
+impl VolumeGuard {
     fn new(node: &Node) -> Self {
         static NUMBER: AtomicU64 = AtomicU64::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
@@ -47,7 +47,7 @@ impl Lent {
     }
 }
 
-impl Drop for Lent {
+impl Drop for VolumeGuard {
     fn drop(&mut self) {
         let (node, holder) = (self.node.clone(), std::mem::take(&mut self.holder));
         tokio::task::spawn_blocking(move || node.volumes.release(&holder));
@@ -58,12 +58,12 @@ async fn start(
     node: &Node,
     target: &Target,
     archive: &Archive,
-) -> Result<(ArchiveProcess, Option<Lent>), OpError> {
+) -> Result<(ArchiveProcess, Option<VolumeGuard>), OpError> {
     let (rootfs, image) = snapshot(node, target.id()).await?;
     let described = || match target {
         // An export does not include mounts.
         _ if *archive == Archive::Export => Ok(Default::default()),
-        Target::Single(single) => {
+        Target::Standalone(single) => {
             let record = single.record();
             let image = serde_json::from_str(&record.image_config);
             let spec = record.config.unwrap_or_default().spec.unwrap_or_default();
@@ -71,12 +71,12 @@ async fn start(
         }
         Target::Task(task) => {
             let image = image.as_ref().map(|image| image.config.clone()).unwrap_or_default();
-            Ok::<_, String>((task::described(node, task)?, image))
+            Ok::<_, String>((task::effective_spec(node, task)?, image))
         }
     };
     let (spec, _) = described().map_err(OpError::Failed)?;
     let origins = container::origins(node, target.id(), &spec);
-    let mut lent = None;
+    let mut guard = None;
     loop {
         let state = container::state(node, target.id()).await;
         if !matches!(state, Ok(ContainerState::Running { .. })) {
@@ -89,42 +89,42 @@ async fn start(
                 checked.map_err(|error| OpError::Conflict(error.to_string()))?;
             }
             let own = rootfs.clone();
-            let holder = &lent.insert(Lent::new(node)).holder;
+            let holder = &guard.insert(VolumeGuard::new(node)).holder;
             let ids = (target.id(), holder.as_str());
-            let provided = container::provide_volumes(node, ids, &spec, &image, own, false).await;
+            let provided = container::prepare_volumes(node, ids, &spec, &image, own, false).await;
             provided.map_err(OpError::Failed)?;
         }
-        let (own, has_volumes, mut has_ended) = (rootfs.clone(), lent.is_some(), false);
+        let (own, has_volumes, mut has_exited) = (rootfs.clone(), guard.is_some(), false);
         let stopped = || {
             // The container just exited and its network volumes were unmounted. Retry, or the copy
             // would go to the bare mount point.
             if !has_volumes {
-                has_ended = true;
+                has_exited = true;
                 return Err("the container has exited".to_owned());
             }
             let (spec, image) = described()?;
             container::stopped_files(node, target.id(), &spec, &image, own)
         };
         let started = node.runtime.archive(target.id(), &rootfs, stopped, archive, &origins).await;
-        if !has_ended {
-            return Ok((started?, lent));
+        if !has_exited {
+            return Ok((started?, guard));
         }
     }
 }
 
 pub(super) async fn diff(node: &Node, id: &str, caller: Caller) -> Result<Vec<String>, OpError> {
     let (rootfs, _) = snapshot(node, id).await?;
-    let diff = move || shoal_runtime::diff(&rootfs, &|| !caller.is_gone());
+    let diff = move || shoal_runtime::diff(&rootfs, &|| !caller.is_disconnected());
     let found = tokio::task::spawn_blocking(diff).await?;
     let found = found.map_err(|error| OpError::Failed(error.to_string()))?;
-    check_whole(node, id)?;
+    check_not_removed(node, id)?;
     Ok(found.into_iter().map(|(letter, path)| format!("{letter} {}", path.display())).collect())
 }
 
 /// Checks after a traversal that the container still exists, because concurrently deleted files are
 /// silently skipped. The writable layer is removed before the volumes, so checking it is
 /// sufficient.
-fn check_whole(node: &Node, id: &str) -> Result<(), OpError> {
+fn check_not_removed(node: &Node, id: &str) -> Result<(), OpError> {
     match node.images.has_snapshot(id) {
         true => Ok(()),
         false => Err(OpError::RemovedDuringRead),
@@ -132,7 +132,7 @@ fn check_whole(node: &Node, id: &str) -> Result<(), OpError> {
 }
 
 pub(super) async fn export(node: &Node, target: &Target) -> Result<OpStream<TarChunk>, OpError> {
-    let (mut process, lent) = start(node, target, &Archive::Export).await?;
+    let (mut process, guard) = start(node, target, &Archive::Export).await?;
     drop(process.input());
     let stdout = process.output();
     let (node, id) = (node.clone(), target.id().to_owned());
@@ -143,10 +143,10 @@ pub(super) async fn export(node: &Node, target: &Target) -> Result<OpStream<TarC
                 yield Ok(TarChunk { data: buffer[..count].to_vec() });
             }
         }
-        if let Err(error) = process.end().await.map_err(OpError::from).and_then(|()| check_whole(&node, &id)) {
+        if let Err(error) = process.wait().await.map_err(OpError::from).and_then(|()| check_not_removed(&node, &id)) {
             yield Err(error);
         }
-        drop(lent);
+        drop(guard);
     }))
 }
 
@@ -159,17 +159,17 @@ pub(super) async fn copy_from(
     caller: &Caller,
 ) -> Result<OpStream<CopyFromContainerResponse>, OpError> {
     let archive = Archive::Pack { path: request.path.clone().into(), follow: request.follow_link };
-    let (mut process, lent) = start(node, target, &archive).await?;
+    let (mut process, guard) = start(node, target, &archive).await?;
     drop(process.input());
     let Some(mut stdout) = process.output() else {
         return Err(OpError::Internal("the archive process has no output pipe".to_owned()));
     };
     let first = tokio::select! {
         first = first_headers(&mut stdout) => first,
-        () = caller.gone() => return Err(OpError::Cancelled("copy canceled: the client disconnected".to_owned())),
+        () = caller.disconnected() => return Err(OpError::Cancelled("copy canceled: the client disconnected".to_owned())),
     };
     let Ok(first) = first else {
-        process.end().await?;
+        process.wait().await?;
         return Err(OpError::Failed("the archive is empty".to_owned()));
     };
     let info = info(&first[first.len() - BLOCK..], &request.path);
@@ -182,10 +182,10 @@ pub(super) async fn copy_from(
         while let Ok(count @ 1..) = stdout.read(&mut buffer).await {
             yield wrap(FromPart::Data(buffer[..count].to_vec()));
         }
-        if let Err(error) = process.end().await.map_err(OpError::from).and_then(|()| check_whole(&node, &id)) {
+        if let Err(error) = process.wait().await.map_err(OpError::from).and_then(|()| check_not_removed(&node, &id)) {
             yield Err(error);
         }
-        drop(lent);
+        drop(guard);
     }))
 }
 
@@ -193,7 +193,7 @@ pub(super) async fn copy_from(
 /// tar(5), the octal size is at offset 124 and the type at 156.
 async fn first_headers(archive: &mut (impl AsyncRead + Unpin)) -> std::io::Result<Vec<u8>> {
     let (mut read, mut length) = (Vec::new(), BLOCK);
-    while length <= MOST_HEADERS {
+    while length <= MAX_HEADER_BYTES {
         let had = read.len();
         read.resize(length, 0);
         archive.read_exact(&mut read[had..]).await?;
@@ -201,8 +201,8 @@ async fn first_headers(archive: &mut (impl AsyncRead + Unpin)) -> std::io::Resul
         if !b"xLK".contains(&header[156]) {
             return Ok(read);
         }
-        length +=
-            usize::try_from(size(header)).unwrap_or(MOST_HEADERS).next_multiple_of(BLOCK) + BLOCK;
+        length += usize::try_from(size(header)).unwrap_or(MAX_HEADER_BYTES).next_multiple_of(BLOCK)
+            + BLOCK;
     }
     Err(std::io::ErrorKind::FileTooLarge.into())
 }
@@ -223,7 +223,7 @@ fn info(header: &[u8], path: &str) -> PathInfo {
         } else {
             field(header, 0, 100).trim_end_matches('/').to_owned()
         },
-        is_folder: contents || header[156] == b'5',
+        is_dir: contents || header[156] == b'5',
         size: size(header),
     }
 }
@@ -240,19 +240,20 @@ pub(super) async fn copy_to(
     let archive = Archive::Unpack {
         path: header.path.into(),
         keep_owners: header.keep_owners,
-        must_be_folder: header.must_be_folder,
+        must_be_dir: header.must_be_dir,
     };
-    let (mut process, _lent) = start(api.node(), &target, &archive).await?;
-    let input =
-        process.input().ok_or_else(|| OpError::Internal("the archive process has no input pipe".to_owned()))?;
+    let (mut process, _guard) = start(api.node(), &target, &archive).await?;
+    let input = process
+        .input()
+        .ok_or_else(|| OpError::Internal("the archive process has no input pipe".to_owned()))?;
     let input = input.into_owned_fd().map_err(|error| OpError::Internal(error.to_string()))?;
     let handle = tokio::runtime::Handle::current();
-    let source = Parts { parts, handle, current: Bytes::new() };
-    let passed = tokio::task::spawn_blocking(move || pass_on(source, input.into()));
+    let source = UploadReader { parts, handle, current: Bytes::new() };
+    let passed = tokio::task::spawn_blocking(move || decompress_into(source, input.into()));
     // A process that exits early reports the reason. If a start or removal aborted it, do not wait
     // for the stalled upload.
-    let ended = process.end().await;
-    if let Err(error @ ArchiveError::Overtaken) = ended {
+    let ended = process.wait().await;
+    if let Err(error @ ArchiveError::Aborted) = ended {
         return Err(error.into());
     }
     passed.await??;
@@ -261,13 +262,13 @@ pub(super) async fn copy_to(
 }
 
 /// Blocking reader over the data that the client uploads.
-struct Parts {
+struct UploadReader {
     parts: OpStream<CopyToContainerRequest>,
     handle: tokio::runtime::Handle,
     current: Bytes,
 }
 
-impl io::Read for Parts {
+impl io::Read for UploadReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.current.is_empty() {
             match self.handle.block_on(self.parts.next()).transpose().map_err(io::Error::other)? {
@@ -285,7 +286,7 @@ impl io::Read for Parts {
 }
 
 /// Decompresses an archive and writes it to `input`.
-fn pass_on(source: impl io::Read, mut input: File) -> Result<(), OpError> {
+fn decompress_into(source: impl io::Read, mut input: File) -> Result<(), OpError> {
     let mut plain = shoal_image::decompress(source)
         .map_err(|error| OpError::Invalid(format!("cannot read the archive: {error}")))?;
     match io::copy(&mut plain, &mut input) {

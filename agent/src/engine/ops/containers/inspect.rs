@@ -5,22 +5,25 @@ use std::collections::BTreeMap;
 use oci_spec::image::ImageConfiguration;
 use shoal_image::Image;
 use shoal_proto::v1::{
-    ContainerConfig, ContainerMountInfo, ContainerNetworkInfo, ContainerRecord, ContainerSpec,
-    ContainerStateInfo, ContainerStatus, ContainerSummary, GetNetworkResponse, HeldAddress,
+    AllocatedAddress, ContainerConfig, ContainerMountInfo, ContainerNetworkInfo, ContainerRecord,
+    ContainerSpec, ContainerStateInfo, ContainerStatus, ContainerSummary, GetNetworkResponse,
     InspectContainerResponse, InterfaceSpec, MountType, Network, NetworkSpec, Task, TaskState,
 };
 
 use crate::engine::node::{Node, is_by_name};
 use crate::engine::ops::directory_size;
-use crate::engine::standalone::{self, Attached, Single, Singles, shown_ports};
+use crate::engine::standalone::{
+    self, Attachment, StandaloneContainer, StandaloneContainers, shown_ports,
+};
 use crate::engine::{Caller, container, task};
 
-/// Lists containers, newest first. Task commands come only from the service spec until [`commands`]
-/// completes them.
-pub(super) fn list(singles: &Singles, all: bool) -> Vec<ContainerSummary> {
-    let own = singles.all().into_iter().map(|single| summary(singles.node(), &single.record()));
-    let tasks = task::all(singles.node()).into_iter();
-    let tasks = tasks.filter_map(|task| task_summary(singles.node(), &task));
+/// Lists containers, newest first. Task commands come only from the service spec until
+/// [`add_commands`] completes them.
+pub(super) fn list(standalone: &StandaloneContainers, all: bool) -> Vec<ContainerSummary> {
+    let own =
+        standalone.all().into_iter().map(|single| summary(standalone.node(), &single.record()));
+    let tasks = task::all(standalone.node()).into_iter();
+    let tasks = tasks.filter_map(|task| task_summary(standalone.node(), &task));
     let mut shown: Vec<ContainerSummary> = own.chain(tasks).collect();
     shown.retain(|one| all || is_up(one));
     shown.sort_by_key(|one| {
@@ -30,7 +33,7 @@ pub(super) fn list(singles: &Singles, all: bool) -> Vec<ContainerSummary> {
 }
 
 /// Fills in the image ID and effective command of task containers, including the image's defaults.
-pub(super) async fn commands(node: &Node, shown: &mut [ContainerSummary]) {
+pub(super) async fn add_commands(node: &Node, shown: &mut [ContainerSummary]) {
     if shown.iter().all(|one| one.task_id.is_empty()) {
         return;
     }
@@ -48,10 +51,10 @@ pub(super) async fn commands(node: &Node, shown: &mut [ContainerSummary]) {
 
 /// Shows the image ID for standalone containers whose image name no longer refers to that image, as
 /// Docker does.
-pub(super) fn outdated(node: &Node, shown: &mut [ContainerSummary]) {
+pub(super) fn replace_stale_image_names(node: &Node, shown: &mut [ContainerSummary]) {
     for one in shown.iter_mut().filter(|one| one.task_id.is_empty()) {
-        let meant = node.images.id_of(&one.image).map(|id| id.to_string());
-        if meant.as_ref() != Some(&one.image_id) {
+        let current_id = node.images.id_of(&one.image).map(|id| id.to_string());
+        if current_id.as_ref() != Some(&one.image_id) {
             one.image.clone_from(&one.image_id);
         }
     }
@@ -66,8 +69,8 @@ fn task_command(spec: &ContainerSpec, image: Option<Image>) -> Vec<String> {
 /// Returns the image that a task was created from. If its snapshot is gone, resolves `name`
 /// instead.
 async fn image_of(node: &Node, task: &str, name: &str) -> Option<Image> {
-    let made_of = node.images.snapshot(task).await.ok().flatten();
-    match made_of.and_then(|(_, image)| image) {
+    let snapshot = node.images.snapshot(task).await.ok().flatten();
+    match snapshot.and_then(|(_, image)| image) {
         Some(image) => Some(image),
         None => node.images.resolve(name).await.ok().flatten(),
     }
@@ -91,7 +94,7 @@ fn summary(node: &Node, record: &ContainerRecord) -> ContainerSummary {
         (false, _) => networks.into_iter().map(|network| network.network).collect(),
     };
     let own = image.config().clone().unwrap_or_default();
-    let of_image = own.labels().iter().flatten().filter(|(name, _)| !tells_owner(name));
+    let of_image = own.labels().iter().flatten().filter(|(name, _)| !is_ownership_label(name));
     let labels = of_image.chain(&spec.labels);
     let labels = labels.map(|(name, value)| (name.clone(), value.clone())).collect();
     ContainerSummary {
@@ -112,7 +115,7 @@ fn summary(node: &Node, record: &ContainerRecord) -> ContainerSummary {
 
 /// Returns whether a label identifies a container's service or stack. Images must not be able to
 /// spoof these labels.
-fn tells_owner(label: &str) -> bool {
+fn is_ownership_label(label: &str) -> bool {
     let families = ["com.docker.swarm.", "com.docker.stack.", "com.docker.compose."];
     families.iter().any(|family| label.starts_with(family))
 }
@@ -189,7 +192,8 @@ fn task_summary(node: &Node, task: &Task) -> Option<ContainerSummary> {
         ..ContainerStateInfo::default()
     };
     let cluster = node.cluster.borrow();
-    let networks = task.networks.iter().filter_map(|held| cluster.networks.get(&held.network_id));
+    let networks =
+        task.networks.iter().filter_map(|allocated| cluster.networks.get(&allocated.network_id));
     let networks = networks.map(|network| network.name.clone());
     let mounts = mounts(node, &task.id, &spec, &ImageConfiguration::default());
     Some(ContainerSummary {
@@ -210,26 +214,29 @@ fn task_summary(node: &Node, task: &Task) -> Option<ContainerSummary> {
 
 /// Fills in a container's disk usage, unless its files are gone or the client has disconnected.
 pub(super) async fn add_size(node: &Node, summary: &mut ContainerSummary, caller: &Caller) {
-    if caller.is_gone() {
+    if caller.is_disconnected() {
         return;
     }
     let Ok(Some((snapshot, image))) = node.images.snapshot(&summary.id).await else { return };
     let caller = caller.clone();
-    let own = move || directory_size::bytes(&snapshot.upper, || !caller.is_gone());
+    let own = move || directory_size::dir_size(&snapshot.upper, || !caller.is_disconnected());
     let own = tokio::task::spawn_blocking(own);
     let Ok(own) = own.await else { return };
-    summary.own_size = Some(own);
-    summary.whole_size = image.map(|image| image.size + own);
+    summary.size_rw = Some(own);
+    summary.size_root_fs = image.map(|image| image.size + own);
 }
 
-pub(super) fn inspect_single(singles: &Singles, single: &Single) -> InspectContainerResponse {
-    let node = singles.node();
+pub(super) fn inspect_standalone(
+    standalone: &StandaloneContainers,
+    single: &StandaloneContainer,
+) -> InspectContainerResponse {
+    let node = standalone.node();
     let record = single.record();
     let config = record.config.clone().unwrap_or_default();
-    let places = singles.shown_places(&record).into_iter();
-    let networks: Vec<ContainerNetworkInfo> = places
-        .map(|(wanted, place)| match place {
-            Some(place) => network_info(&place),
+    let attachments = standalone.current_attachments(&record).into_iter();
+    let networks: Vec<ContainerNetworkInfo> = attachments
+        .map(|(wanted, attachment)| match attachment {
+            Some(attachment) => network_info(&attachment),
             None => ContainerNetworkInfo {
                 name: wanted.network,
                 mac_address: wanted.mac_address,
@@ -241,15 +248,15 @@ pub(super) fn inspect_single(singles: &Singles, single: &Single) -> InspectConta
     let first = networks.first().cloned().unwrap_or_default();
     let spec = config.spec.clone().unwrap_or_default();
     let image = serde_json::from_str(&record.image_config).unwrap_or_default();
-    let checks = node.checks.of(&single.id);
+    let checks = node.health_results.get(&single.id);
     InspectContainerResponse {
         summary: Some(summary(node, &record)),
         image_id: record.image_id.clone(),
         args: command(&record),
         log_path: node.log_path(&single.id).display().to_string(),
-        address: bare(&first.address),
+        address: strip_prefix_len(&first.address),
         gateway: first.gateway,
-        address6: bare(&first.address6),
+        address6: strip_prefix_len(&first.address6),
         gateway6: first.gateway6,
         mounts: mounts(node, &single.id, &spec, &image),
         config: Some(config),
@@ -262,8 +269,11 @@ pub(super) fn inspect_single(singles: &Singles, single: &Single) -> InspectConta
 
 /// Describes a built-in network (`bridge`, `host` or `none`) and the standalone containers running
 /// on it.
-pub(super) fn node_network(singles: &Singles, name: &str) -> Option<GetNetworkResponse> {
-    let own = singles.node().fabric.network();
+pub(super) fn node_network(
+    standalone: &StandaloneContainers,
+    name: &str,
+) -> Option<GetNetworkResponse> {
+    let own = standalone.node().fabric.network();
     let spec = NetworkSpec { name: name.to_owned(), ..NetworkSpec::default() };
     let mut network = Network { id: name.to_owned(), spec: Some(spec), ..Network::default() };
     match name {
@@ -275,35 +285,41 @@ pub(super) fn node_network(singles: &Singles, name: &str) -> Option<GetNetworkRe
         "host" | "none" => {}
         _ => return None,
     }
-    let held = singles.all().into_iter().filter(|single| single.is_up()).filter_map(|single| {
-        let record = single.record();
-        let shown = summary(singles.node(), &record);
-        if !shown.networks.iter().any(|network| network == name) {
-            return None;
-        }
-        let mut places = singles.shown_places(&record).into_iter().filter_map(|(_, place)| place);
-        let place = places.find(|place| place.network.id == own.id);
-        Some(HeldAddress {
-            address: place.map(|place| place.address.to_string()).unwrap_or_default(),
-            address6: String::new(),
-            holder: format!("container {}", shown.name),
-            id: shown.id,
-            name: shown.name,
-        })
-    });
-    Some(GetNetworkResponse { held: held.collect(), network: Some(network) })
+    let allocated =
+        standalone.all().into_iter().filter(|single| single.is_up()).filter_map(|single| {
+            let record = single.record();
+            let shown = summary(standalone.node(), &record);
+            if !shown.networks.iter().any(|network| network == name) {
+                return None;
+            }
+            let mut attachments = standalone
+                .current_attachments(&record)
+                .into_iter()
+                .filter_map(|(_, attachment)| attachment);
+            let attachment = attachments.find(|attachment| attachment.network.id == own.id);
+            Some(AllocatedAddress {
+                address: attachment
+                    .map(|attachment| attachment.address.to_string())
+                    .unwrap_or_default(),
+                address6: String::new(),
+                holder: format!("container {}", shown.name),
+                id: shown.id,
+                name: shown.name,
+            })
+        });
+    Some(GetNetworkResponse { allocated: allocated.collect(), network: Some(network) })
 }
 
 /// Strips the prefix length from an address.
-fn bare(address: &str) -> String {
+fn strip_prefix_len(address: &str) -> String {
     address.split('/').next().unwrap_or_default().to_owned()
 }
 
-fn network_info(place: &Attached) -> ContainerNetworkInfo {
-    let Attached { network, address, .. } = place;
-    let mac = place.mac.unwrap_or_else(|| shoal_network::hardware_address(*address));
-    let second = |address| network.second(address);
-    let address6 = network.subnet6.zip(second(*address));
+fn network_info(attachment: &Attachment) -> ContainerNetworkInfo {
+    let Attachment { network, address, .. } = attachment;
+    let mac = attachment.mac.unwrap_or_else(|| shoal_network::hardware_address(*address));
+    let ipv6 = |address| network.ipv6_for(address);
+    let address6 = network.subnet6.zip(ipv6(*address));
     let mac: Vec<String> = mac.iter().map(|byte| format!("{byte:02x}")).collect();
     ContainerNetworkInfo {
         name: network.name.clone(),
@@ -311,18 +327,18 @@ fn network_info(place: &Attached) -> ContainerNetworkInfo {
         address: format!("{address}/{}", network.subnet.prefix_len()),
         gateway: network.gateway.to_string(),
         mac_address: mac.join(":"),
-        aliases: place.aliases.clone(),
+        aliases: attachment.aliases.clone(),
         address6: address6
-            .map(|(subnet, second)| format!("{second}/{}", subnet.prefix_len()))
+            .map(|(subnet, ipv6)| format!("{ipv6}/{}", subnet.prefix_len()))
             .unwrap_or_default(),
-        gateway6: second(network.gateway).map(|second| second.to_string()).unwrap_or_default(),
+        gateway6: ipv6(network.gateway).map(|ipv6| ipv6.to_string()).unwrap_or_default(),
     }
 }
 
 pub(super) async fn inspect_task(node: &Node, task: &Task) -> InspectContainerResponse {
     let mut task = task.clone();
     // A task with an invalid template never had a container, so show its spec unexpanded.
-    let _ = task::fill_in(node, &mut task);
+    let _ = task::expand_templates(node, &mut task);
     let mut summary = task_summary(node, &task);
     let spec = task.spec.clone().unwrap_or_default().container.unwrap_or_default();
     let image = image_of(node, &task.id, &spec.image).await;
@@ -338,11 +354,11 @@ pub(super) async fn inspect_task(node: &Node, task: &Task) -> InspectContainerRe
     let image_id = image.as_ref().map(|image| image.id.to_string()).unwrap_or_default();
     let image = image.map(|image| image.config).unwrap_or_default();
     let cluster = node.cluster.borrow();
-    let place = |held: &shoal_proto::v1::NetworkAttachment| {
-        let address: ipnet::Ipv4Net = held.address.parse().ok()?;
-        let network = cluster.networks.get(&held.network_id)?.clone();
-        let aliases = held.aliases.clone();
-        Some(network_info(&Attached {
+    let attachment = |allocated: &shoal_proto::v1::NetworkAttachment| {
+        let address: ipnet::Ipv4Net = allocated.address.parse().ok()?;
+        let network = cluster.networks.get(&allocated.network_id)?.clone();
+        let aliases = allocated.aliases.clone();
+        Some(network_info(&Attachment {
             network,
             address: address.addr(),
             mac: None,
@@ -350,17 +366,17 @@ pub(super) async fn inspect_task(node: &Node, task: &Task) -> InspectContainerRe
             interface: InterfaceSpec::default(),
         }))
     };
-    let networks: Vec<ContainerNetworkInfo> = task.networks.iter().filter_map(place).collect();
+    let networks: Vec<ContainerNetworkInfo> = task.networks.iter().filter_map(attachment).collect();
     let first = networks.first().cloned().unwrap_or_default();
-    let checks = node.checks.of(&task.id);
+    let checks = node.health_results.get(&task.id);
     InspectContainerResponse {
         args: if summary.is_some() { args } else { Vec::new() },
         summary,
         image_id,
         log_path: node.log_path(&task.id).display().to_string(),
-        address: bare(&first.address),
+        address: strip_prefix_len(&first.address),
         gateway: first.gateway,
-        address6: bare(&first.address6),
+        address6: strip_prefix_len(&first.address6),
         gateway6: first.gateway6,
         mounts: mounts(node, &task.id, &spec, &image),
         config: Some(config),
@@ -379,7 +395,7 @@ fn mounts(
     image: &ImageConfiguration,
 ) -> Vec<ContainerMountInfo> {
     // Invalid mounts were rejected before the container was created.
-    let mounts = container::wanted(spec, image).unwrap_or_default().into_iter();
+    let mounts = container::effective_mounts(spec, image).unwrap_or_default().into_iter();
     let shown = mounts.map(|mount| {
         let name = container::volume(&node.volumes, id, &mount);
         let kind = match mount.r#type() {

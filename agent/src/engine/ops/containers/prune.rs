@@ -8,7 +8,7 @@ use shoal_proto::v1::{
 use super::{ContainerOps, inspect, is_stopped};
 use crate::engine::Caller;
 use crate::engine::ops::{OpError, labels};
-use crate::engine::standalone::SingleError;
+use crate::engine::standalone::StandaloneError;
 
 impl ContainerOps {
     /// Removes the stopped containers that match `request`. Stops early if the client disconnects.
@@ -18,10 +18,10 @@ impl ContainerOps {
         caller: Caller,
     ) -> PruneContainersResponse {
         let mut response = PruneContainersResponse::default();
-        let containers = inspect::list(&self.singles, true).into_iter();
+        let containers = inspect::list(&self.standalone, true).into_iter();
         for mut container in containers.filter(|container| is_selected(&request, container)) {
             inspect::add_size(self.node(), &mut container, &caller).await;
-            if caller.is_gone() {
+            if caller.is_disconnected() {
                 break;
             }
             // Not forced, so a container that has started since it was listed is kept.
@@ -32,10 +32,10 @@ impl ContainerOps {
             };
             match self.remove_container(removal).await {
                 Ok(_) => {
-                    response.freed_bytes += container.own_size.unwrap_or(0);
+                    response.freed_bytes += container.size_rw.unwrap_or(0);
                     response.removed.push(container.id);
                 }
-                Err(OpError::Container(SingleError::Missing(_))) => {}
+                Err(OpError::Container(StandaloneError::Missing(_))) => {}
                 Err(error) => response.errors.push(error.to_string()),
             }
         }

@@ -11,12 +11,12 @@ use shoal_runtime::Usage;
 
 use super::{ContainerOps, inspect};
 use crate::engine::ops::{OpError, OpStream};
-use crate::engine::standalone::Singles;
+use crate::engine::standalone::StandaloneContainers;
 
-const PERIOD: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Time and CPU usage of the previous sample, by container ID.
-type Seen = BTreeMap<String, (Instant, u64)>;
+type CpuSamples = BTreeMap<String, (Instant, u64)>;
 
 pub(super) fn stream(
     api: &ContainerOps,
@@ -26,14 +26,14 @@ pub(super) fn stream(
     for name in &request.containers {
         chosen.push(api.target(name)?.id().to_owned());
     }
-    let singles = api.singles.clone();
+    let standalone = api.standalone.clone();
     Ok(Box::pin(async_stream::stream! {
-        let mut seen = Seen::new();
-        look(&singles, &chosen, &mut seen).await;
+        let mut samples = CpuSamples::new();
+        sample(&standalone, &chosen, &mut samples).await;
         loop {
             // The CPU percentage needs two samples.
-            tokio::time::sleep(PERIOD).await;
-            let containers = look(&singles, &chosen, &mut seen).await;
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
+            let containers = sample(&standalone, &chosen, &mut samples).await;
             yield Ok(ContainerStatsResponse { containers });
             if !request.stream {
                 return;
@@ -42,12 +42,16 @@ pub(super) fn stream(
     }))
 }
 
-async fn look(singles: &Singles, chosen: &[String], seen: &mut Seen) -> Vec<ContainerStatsEntry> {
-    let singles = singles.clone();
+async fn sample(
+    standalone: &StandaloneContainers,
+    chosen: &[String],
+    samples: &mut CpuSamples,
+) -> Vec<ContainerStatsEntry> {
+    let standalone = standalone.clone();
     let chosen = chosen.to_vec();
     let measured = tokio::task::spawn_blocking(move || {
-        let runtime = &singles.node().runtime;
-        let listed = inspect::list(&singles, !chosen.is_empty()).into_iter();
+        let runtime = &standalone.node().runtime;
+        let listed = inspect::list(&standalone, !chosen.is_empty()).into_iter();
         let wanted = listed.filter(|one| chosen.is_empty() || chosen.contains(&one.id));
         wanted
             .map(|one| {
@@ -59,7 +63,7 @@ async fn look(singles: &Singles, chosen: &[String], seen: &mut Seen) -> Vec<Cont
     });
     let mut entries = Vec::new();
     for (container, at, usage, network) in measured.await.unwrap_or_default() {
-        let before = seen.insert(container.id.clone(), (at, usage.cpu));
+        let before = samples.insert(container.id.clone(), (at, usage.cpu));
         let share = before.map_or(0.0, |(then, cpu)| {
             let wall = at.duration_since(then).as_nanos().max(1);
             usage.cpu.saturating_sub(cpu) as f64 * 100.0 / wall as f64

@@ -19,21 +19,21 @@ use tokio_stream::{Stream, StreamExt};
 
 use super::{ContainerOps, Target};
 use crate::engine::ops::{OpError, OpStream};
-use crate::engine::standalone::Singles;
+use crate::engine::standalone::StandaloneContainers;
 
 /// Polling interval when following a log.
-const POLL: Duration = Duration::from_millis(50);
+const LOG_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 fn response(part: Part) -> Result<AttachResponse, OpError> {
     Ok(AttachResponse { part: Some(part) })
 }
 
 pub(super) async fn logs(
-    singles: &Singles,
+    standalone: &StandaloneContainers,
     target: Target,
     request: ContainerLogsRequest,
 ) -> Result<OpStream<LogEntry>, OpError> {
-    if let Target::Single(single) = &target {
+    if let Target::Standalone(single) = &target {
         let spec = single.record().config.and_then(|config| config.spec).unwrap_or_default();
         let driver = spec.log.unwrap_or_default();
         if driver.name == "none" {
@@ -42,7 +42,7 @@ pub(super) async fn logs(
             ));
         }
     }
-    let node = singles.node().clone();
+    let node = standalone.node().clone();
     let query = LogQuery {
         tail: usize::try_from(request.tail).ok(),
         since: request.since.as_ref().map(system_time),
@@ -58,15 +58,15 @@ pub(super) async fn logs(
         let node = node.clone();
         let id = id.clone();
         move || match &target {
-            Target::Single(single) => single.may_run(),
+            Target::Standalone(single) => single.may_run(),
             Target::Task(_) => node.runtime.exists(&id),
         }
     };
-    let place = |[lines, bytes]: [u64; 2]| shoal_proto::v1::StreamPlace { lines, bytes };
+    let cursor = |[lines, bytes]: [u64; 2]| shoal_proto::v1::StreamCursor { lines, bytes };
     Ok(Box::pin(async_stream::stream! {
         loop {
             // Check before reading, so that output written just before the exit is not missed.
-            let over = !request.follow || !runs();
+            let finished = !request.follow || !runs();
             loop {
                 match reader.next_ready() {
                     Ok(Some(entry)) => yield Ok(LogEntry {
@@ -79,7 +79,7 @@ pub(super) async fn logs(
                         .into(),
                         line: entry.line,
                         unfinished: entry.unfinished,
-                        after: entry.after.into_iter().flatten().map(place).collect(),
+                        after: entry.after.into_iter().flatten().map(cursor).collect(),
                         node_id: node.id.to_string(),
                         ..LogEntry::default()
                     }),
@@ -90,29 +90,29 @@ pub(super) async fn logs(
                     }
                 }
             }
-            if over {
-                if reader.is_cut_short() {
+            if finished {
+                if reader.was_removed_early() {
                     yield Err(OpError::Conflict(
                         "the log was removed with its container before it was read: lines may be missing".to_owned(),
                     ));
-                } else if reader.lacks_its_end() {
+                } else if reader.has_dropped_tail() {
                     yield Err(OpError::LogTruncated);
                 }
                 return;
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(LOG_POLL_INTERVAL).await;
         }
     }))
 }
 
-/// Relays console I/O until either side closes. `first` is sent as the initial response. `settled`
+/// Relays console I/O until either side closes. `first` is sent as the initial response. `on_exit`
 /// runs with the exit code before the client is notified of the exit.
-fn carry<F: Future<Output = ()> + Send + 'static>(
+fn relay<F: Future<Output = ()> + Send + 'static>(
     first: Option<Part>,
     reader: ConsoleReader,
     writer: ConsoleWriter,
     input: impl Stream<Item = ConsoleInput> + Send + 'static,
-    settled: impl FnOnce(i32) -> F + Send + 'static,
+    on_exit: impl FnOnce(i32) -> F + Send + 'static,
 ) -> OpStream<AttachResponse> {
     // Dropping the stream aborts the input task, even if the stream is no longer polled.
     let mut sends = JoinSet::new();
@@ -126,7 +126,7 @@ fn carry<F: Future<Output = ()> + Send + 'static>(
                 Ok(Some(ConsoleEvent::Stdout(bytes))) => yield response(Part::Stdout(bytes)),
                 Ok(Some(ConsoleEvent::Stderr(bytes))) => yield response(Part::Stderr(bytes)),
                 Ok(Some(ConsoleEvent::Exited(exit))) => {
-                    settled(exit.code).await;
+                    on_exit(exit.code).await;
                     yield response(Part::Exited(exit.code));
                     break;
                 }
@@ -167,21 +167,22 @@ pub(super) async fn attach(
         return Err(OpError::Invalid("the first attach message must be a header".to_owned()));
     };
     let target = api.target(&header.container)?;
-    if let Target::Single(single) = &target {
-        api.singles.note(single, "attach", &[]);
+    if let Target::Standalone(single) = &target {
+        api.standalone.emit_event(single, "attach", &[]);
     }
     let console = match (&target, header.start) {
-        (Target::Single(single), true) => match api.singles.start(single, Some(header.stdin)).await
-        {
-            Ok(console) => console,
-            Err(failure) => {
-                let (exit_code, message) = (failure.code, failure.message);
-                let failure = Part::StartFailure(StartFailure { exit_code, message });
-                return Ok(Box::pin(tokio_stream::iter([response(failure)])));
+        (Target::Standalone(single), true) => {
+            match api.standalone.start(single, Some(header.stdin)).await {
+                Ok(console) => console,
+                Err(failure) => {
+                    let (exit_code, message) = (failure.code, failure.message);
+                    let failure = Part::StartFailure(StartFailure { exit_code, message });
+                    return Ok(Box::pin(tokio_stream::iter([response(failure)])));
+                }
             }
-        },
-        (Target::Single(single), false) => {
-            api.singles.running(single)?;
+        }
+        (Target::Standalone(single), false) => {
+            api.standalone.require_running(single)?;
             None
         }
         (Target::Task(_), _) => None,
@@ -199,13 +200,13 @@ pub(super) async fn attach(
         AttachPart::Resize(new) => Some(size(new)),
         AttachPart::Header(_) => None,
     });
-    let singles = api.singles.clone();
-    let settled = move |_: i32| async move {
-        if let Target::Single(single) = target {
-            singles.until_settled(&single).await;
+    let standalone = api.standalone.clone();
+    let on_exit = move |_: i32| async move {
+        if let Target::Standalone(single) = target {
+            standalone.wait_finalized(&single).await;
         }
     };
-    Ok(carry(None, reader, writer, input, settled))
+    Ok(relay(None, reader, writer, input, on_exit))
 }
 
 pub(super) async fn exec(
@@ -247,9 +248,9 @@ pub(super) async fn exec(
         }
         Err(error) => return Err(error.into()),
     };
-    if let Target::Single(single) = &target {
+    if let Target::Standalone(single) = &target {
         for step in ["exec_create", "exec_start"] {
-            api.singles.note(single, &format!("{step}: {words}"), &[]);
+            api.standalone.emit_event(single, &format!("{step}: {words}"), &[]);
         }
     }
     if header.detach {
@@ -264,12 +265,12 @@ pub(super) async fn exec(
     });
     let entry = api.execs.add(target.id(), process);
     let first = Part::Exec(entry.number);
-    let singles = api.singles.clone();
-    let settled = move |code: i32| async move {
+    let standalone = api.standalone.clone();
+    let on_exit = move |code: i32| async move {
         drop(entry);
-        if let Target::Single(single) = target {
-            singles.note(&single, "exec_die", &[("exitCode", code.to_string())]);
+        if let Target::Standalone(single) = target {
+            standalone.emit_event(&single, "exec_die", &[("exitCode", code.to_string())]);
         }
     };
-    Ok(carry(Some(first), reader, writer, input, settled))
+    Ok(relay(Some(first), reader, writer, input, on_exit))
 }

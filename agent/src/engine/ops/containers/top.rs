@@ -10,23 +10,23 @@ use shoal_proto::v1::Process;
 use crate::host::user;
 
 /// Clock ticks per second in /proc (USER_HZ, proc(5)).
-const TICKS: u64 = 100;
+const TICKS_PER_SECOND: u64 = 100;
 
 /// Maximum length of one command line in bytes. ps(1) also truncates them.
-const LONGEST: u64 = 4096;
+const MAX_COMMAND_LEN: u64 = 4096;
 /// Maximum total size of all command lines in bytes, since the container controls them. Further
 /// processes show only their names.
-const ROOM: usize = 1 << 20;
+const MAX_TOTAL_COMMAND_LEN: usize = 1 << 20;
 
 pub(super) fn processes(pids: &[i32]) -> Vec<Process> {
-    let (boot, mut room) = (boot_time(), ROOM);
-    pids.iter().filter_map(|pid| process(*pid, boot, &mut room)).collect()
+    let (boot, mut budget) = (boot_time(), MAX_TOTAL_COMMAND_LEN);
+    pids.iter().filter_map(|pid| process(*pid, boot, &mut budget)).collect()
 }
 
 /// Reads a process's details from /proc. Returns `None` if it has exited.
-fn process(pid: i32, boot: u64, room: &mut usize) -> Option<Process> {
-    let folder = format!("/proc/{pid}");
-    let stat = fs::read(format!("{folder}/stat")).ok()?;
+fn process(pid: i32, boot: u64, budget: &mut usize) -> Option<Process> {
+    let dir = format!("/proc/{pid}");
+    let stat = fs::read(format!("{dir}/stat")).ok()?;
     let stat = String::from_utf8_lossy(&stat);
     // The name may contain any character, including a closing parenthesis.
     let (head, rest) = stat.rsplit_once(')')?;
@@ -34,22 +34,22 @@ fn process(pid: i32, boot: u64, room: &mut usize) -> Option<Process> {
     let fields: Vec<&str> = rest.split_whitespace().collect();
     let number = |index: usize| fields.get(index).and_then(|text| text.parse::<u64>().ok());
     let cpu = number(11)? + number(12)?;
-    let started = boot + number(19)? / TICKS;
+    let started = boot + number(19)? / TICKS_PER_SECOND;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
     let mut command = Vec::new();
-    if *room > 0
-        && let Ok(file) = fs::File::open(format!("{folder}/cmdline"))
+    if *budget > 0
+        && let Ok(file) = fs::File::open(format!("{dir}/cmdline"))
     {
         // The process may have exited.
-        let _ = file.take(LONGEST).read_to_end(&mut command);
-        *room = room.saturating_sub(command.len());
+        let _ = file.take(MAX_COMMAND_LEN).read_to_end(&mut command);
+        *budget = budget.saturating_sub(command.len());
     }
     let command = match command.is_empty() {
         true => format!("[{name}]"),
         false => String::from_utf8_lossy(&command).trim_end_matches('\0').replace('\0', " "),
     };
-    let uid = fs::metadata(&folder).map(|found| found.uid()).unwrap_or_default();
-    let share = cpu * 1000 / TICKS / (now.saturating_sub(started)).max(1);
+    let uid = fs::metadata(&dir).map(|found| found.uid()).unwrap_or_default();
+    let share = cpu * 1000 / TICKS_PER_SECOND / (now.saturating_sub(started)).max(1);
     Some(Process {
         // Use the host's user name, as `docker top` does.
         user: user::name(uid),
@@ -57,7 +57,7 @@ fn process(pid: i32, boot: u64, room: &mut usize) -> Option<Process> {
         parent: number(1)? as i32,
         started: started.to_string(),
         terminal: terminal(number(4)?),
-        cpu_ms: cpu * 1000 / TICKS,
+        cpu_ms: cpu * 1000 / TICKS_PER_SECOND,
         command,
         cpu_share: u32::try_from(share).unwrap_or(u32::MAX),
     })

@@ -11,7 +11,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use shoal_proto::v1::archive_part::Part;
-use shoal_proto::v1::{ArchivePart, HeldFile};
+use shoal_proto::v1::{ArchivePart, ClientFile};
 use tokio::fs::File;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio_stream::{Stream, StreamExt};
@@ -19,12 +19,12 @@ use tokio_util::io::StreamReader;
 
 /// A client's archive. Reads fail once the client disconnects, because a truncated archive can look
 /// complete.
-pub(super) struct Given {
+pub(super) struct ArchiveInput {
     archive: Box<dyn AsyncRead + Send + Unpin>,
     caller: Caller,
 }
 
-impl Given {
+impl ArchiveInput {
     /// Opens the archive that `parts` refers to or contains. `process` is the client's PID.
     ///
     /// # Errors
@@ -38,11 +38,12 @@ impl Given {
     ) -> Result<Self, OpError> {
         let archive: Box<dyn AsyncRead + Send + Unpin> = match parts.next().await.transpose()? {
             Some(ArchivePart { part: Some(Part::File(held)) }) => {
-                let why = format!("cannot read {} directly; stream its contents instead", held.path);
+                let message =
+                    format!("cannot read {} directly; stream its contents instead", held.path);
                 // Opening can block on an unresponsive filesystem.
                 let opened = tokio::task::spawn_blocking(move || open(&held, process?)).await;
                 let opened = opened.ok().flatten();
-                Box::new(opened.ok_or_else(|| OpError::Conflict(why))?)
+                Box::new(opened.ok_or_else(|| OpError::Conflict(message))?)
             }
             first => {
                 let parts = tokio_stream::iter(first.map(Ok)).chain(parts);
@@ -54,9 +55,9 @@ impl Given {
 }
 
 /// Opens a client's file through /proc and verifies its device and inode.
-fn open(held: &HeldFile, process: i32) -> Option<File> {
-    let place = format!("/proc/{process}/fd/{}", held.descriptor);
-    let file = shoal_files::regular_at(Path::new(&place)).ok()??;
+fn open(held: &ClientFile, process: i32) -> Option<File> {
+    let fd_path = format!("/proc/{process}/fd/{}", held.descriptor);
+    let file = shoal_files::regular_at(Path::new(&fd_path)).ok()??;
     // The PID or the descriptor may have been reused.
     let found = file.metadata().ok()?;
     ((found.dev(), found.ino()) == (held.device, held.inode)).then(|| File::from_std(file))
@@ -70,7 +71,7 @@ fn data(part: Result<ArchivePart, OpError>) -> io::Result<Bytes> {
     }
 }
 
-impl AsyncRead for Given {
+impl AsyncRead for ArchiveInput {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -78,7 +79,7 @@ impl AsyncRead for Given {
     ) -> Poll<io::Result<()>> {
         let read = Pin::new(&mut self.archive).poll_read(context, buffer);
         match read {
-            Poll::Ready(Ok(())) if self.caller.is_gone() => {
+            Poll::Ready(Ok(())) if self.caller.is_disconnected() => {
                 Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()))
             }
             read => read,

@@ -10,26 +10,27 @@ use shoal_proto::v1::{ArchivePart, ImageArchive, ImageLayer};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::archive_input::Given;
+use super::archive_input::ArchiveInput;
 use super::{BACKLOG, summary};
 use crate::engine::node::Node;
 use crate::engine::ops::{OpError, OpStream};
-use crate::engine::standalone::Singles;
+use crate::engine::standalone::StandaloneContainers;
 use crate::engine::{Caller, task};
 
 /// Removes an image. If it is in use, the error lists the containers by name.
 pub(super) async fn remove(
-    singles: &Singles,
+    standalone: &StandaloneContainers,
     request: v1::RemoveImageRequest,
 ) -> Result<Removed, OpError> {
-    let images = &singles.node().images;
+    let images = &standalone.node().images;
     // Never force-remove a task's image. Only standalone containers keep a copy of its volumes,
     // health check and stop signal.
-    let tasks = task::all(singles.node()).into_iter().map(|task| task.id).collect();
+    let tasks = task::all(standalone.node()).into_iter().map(|task| task.id).collect();
     let removed = images.remove_sparing(&request.image, request.force, tasks).await;
     removed.map_err(|error| {
         let ImageError::InUse { image, users } = error else { return error.into() };
-        let users: Vec<String> = users.iter().map(|id| name(singles, id)).collect();
+        let users: Vec<String> =
+            users.iter().map(|id| describe_container(standalone, id)).collect();
         match users.first().filter(|_| request.force) {
             Some(task) => OpError::Conflict(format!(
                 "image {image} is needed by {task}; update or remove its service first"
@@ -39,11 +40,11 @@ pub(super) async fn remove(
     })
 }
 
-fn name(singles: &Singles, id: &str) -> String {
-    if let Ok(single) = singles.find(id) {
+fn describe_container(standalone: &StandaloneContainers, id: &str) -> String {
+    if let Ok(single) = standalone.find(id) {
         return format!("container {}", single.name());
     }
-    match task::find_by_id(singles.node(), id) {
+    match task::find_by_id(standalone.node(), id) {
         Some(task) => format!("container {}.{}", task.service_name, task.slot),
         None => format!("container {id}"),
     }
@@ -56,7 +57,7 @@ pub(super) async fn tag(node: &Node, request: v1::TagImageRequest) -> Result<(),
 
 pub(super) async fn inspect(node: &Node, name: &str) -> Result<v1::InspectImageResponse, OpError> {
     let details = node.images.details(name).await?;
-    let details = details.ok_or_else(|| ImageError::NotHere(name.to_owned()))?;
+    let details = details.ok_or_else(|| ImageError::NotFound(name.to_owned()))?;
     let layers = details.layers.into_iter();
     let layers = layers
         .map(|layer| ImageLayer {
@@ -94,7 +95,7 @@ pub(super) async fn prune(
 
 pub(super) fn save(node: &Node, names: Vec<String>) -> OpStream<ImageArchive> {
     let (sender, stream) = mpsc::channel(BACKLOG);
-    let (images, output) = (node.images.clone(), Chunks(sender.clone()));
+    let (images, output) = (node.images.clone(), ChunkWriter(sender.clone()));
     tokio::spawn(async move {
         if let Err(error) = images.save(&names, output).await {
             // The client may have disconnected.
@@ -105,9 +106,9 @@ pub(super) fn save(node: &Node, names: Vec<String>) -> OpStream<ImageArchive> {
 }
 
 /// Blocking writer that sends chunks to a response stream.
-struct Chunks(mpsc::Sender<Result<ImageArchive, OpError>>);
+struct ChunkWriter(mpsc::Sender<Result<ImageArchive, OpError>>);
 
-impl Write for Chunks {
+impl Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let sent = self.0.blocking_send(Ok(ImageArchive { data: bytes.to_vec().into() }));
         sent.map(|()| bytes.len()).map_err(|_| io::ErrorKind::BrokenPipe.into())
@@ -124,15 +125,15 @@ pub(super) async fn load(
     caller: Caller,
     process: Option<i32>,
 ) -> Result<v1::LoadImagesResponse, OpError> {
-    let archive = Given::new(caller.clone(), process, request).await?;
+    let archive = ArchiveInput::new(caller.clone(), process, request).await?;
     let loaded = tokio::select! {
         loaded = node.images.load(archive) => loaded?,
-        () = caller.gone() => return Err(OpError::Cancelled("load canceled: the client disconnected".to_owned())),
+        () = caller.disconnected() => return Err(OpError::Cancelled("load canceled: the client disconnected".to_owned())),
     };
     let image = |one: shoal_image::Loaded| v1::LoadedImage {
         id: one.id.to_string(),
         names: one.names,
-        taken_from: one.taken_from.into_iter().map(|(name, id)| (name, id.to_string())).collect(),
+        moved_tags: one.taken_from.into_iter().map(|(name, id)| (name, id.to_string())).collect(),
     };
     Ok(v1::LoadImagesResponse { images: loaded.into_iter().map(image).collect() })
 }
@@ -149,6 +150,6 @@ pub(super) async fn verify(
     }
     let damages = damages
         .into_iter()
-        .map(|one| v1::ImageDamage { image: one.image.to_string(), reason: one.reason });
-    Ok(v1::VerifyImagesResponse { damages: damages.collect() })
+        .map(|one| v1::ImageCorruption { image: one.image.to_string(), reason: one.reason });
+    Ok(v1::VerifyImagesResponse { corruptions: damages.collect() })
 }

@@ -24,7 +24,7 @@ impl VolumeOps {
         let listed = self.list_volumes(ListVolumesRequest { sizes: true }, caller.clone()).await?;
         let mut response = PruneVolumesResponse::default();
         for volume in listed.volumes.into_iter().filter(is_selected) {
-            if caller.is_gone() {
+            if caller.is_disconnected() {
                 break;
             }
             // Removal checks again that the volume is unused.

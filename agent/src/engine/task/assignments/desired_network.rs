@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
 use shoal_network as net;
-use shoal_proto::net::dual_stack::Pairs;
+use shoal_proto::net::dual_stack::AddressPairs;
 use shoal_proto::v1::{
     Container, Endpoint, Network, NetworkAttachment, NetworkAttachmentSpec, Peer, PortSpec,
     PublishMode, ServiceFrontend, Task,
@@ -23,7 +23,7 @@ impl Assigned {
         own: &str,
         address: Option<Ipv4Addr>,
         hostname: impl Fn(&Task) -> String,
-        given: impl Fn(&str) -> Vec<PortSpec>,
+        node_ports: impl Fn(&str) -> Vec<PortSpec>,
         find: impl Fn(&str) -> Option<Ipv4Addr>,
     ) -> net::Desired {
         let live = self.tasks.values().filter(|task| {
@@ -33,19 +33,22 @@ impl Assigned {
         let services = self.frontends.values().map(|service| {
             (service, endpoints.get(service.service_id.as_str()).map_or(&[][..], Vec::as_slice))
         });
-        let alone = services
-            .clone()
-            .flat_map(|(service, endpoints)| self.alone(service, endpoints, own, &given));
+        let per_task = services.clone().flat_map(|(service, endpoints)| {
+            self.task_port_services(service, endpoints, own, &node_ports)
+        });
         net::Desired {
             networks: self.networks.values().filter_map(network).collect(),
             // Put the real services last, because the last entry for an address determines its
             // reverse DNS name.
-            services: alone
+            services: per_task
                 .chain(services.map(|(service, endpoints)| self.service(service, endpoints, own)))
                 .collect(),
             containers: live.map(|task| container(task, hostname(task))).collect(),
-            elsewhere: self.elsewhere(own),
-            held: self.held().filter_map(|held| self::address(&held.address)).collect(),
+            remote_containers: self.remote_containers(own),
+            allocated: self
+                .attachments()
+                .filter_map(|allocated| self::address(&allocated.address))
+                .collect(),
             overlay: address.map(|address| self.overlay(own, address, find)),
         }
     }
@@ -53,7 +56,7 @@ impl Assigned {
     /// Returns each service's ready endpoints, ordered by slot.
     fn by_service(&self) -> BTreeMap<&str, Vec<&Endpoint>> {
         let mut services: BTreeMap<&str, Vec<&Endpoint>> = BTreeMap::new();
-        for endpoint in self.endpoints.values().filter(|endpoint| endpoint.takes_connections) {
+        for endpoint in self.endpoints.values().filter(|endpoint| endpoint.accepts_connections) {
             services.entry(&endpoint.service_id).or_default().push(endpoint);
         }
         services.values_mut().for_each(|all| all.sort_by_key(|endpoint| endpoint.slot));
@@ -61,21 +64,26 @@ impl Assigned {
     }
 
     /// Iterates over the network attachments of all tasks and standalone containers.
-    fn held(&self) -> impl Iterator<Item = &NetworkAttachment> {
+    fn attachments(&self) -> impl Iterator<Item = &NetworkAttachment> {
         let tasks = self.endpoints.values().flat_map(|endpoint| &endpoint.networks);
         tasks.chain(self.containers.values().flat_map(|one| &one.networks))
     }
 
     /// Returns the running standalone containers on other nodes.
-    fn elsewhere(&self, own: &str) -> Vec<net::Container> {
+    fn remote_containers(&self, own: &str) -> Vec<net::Container> {
         let others = self.containers.values().filter(|one| one.node_id != own && one.running);
         let container = |one: &Container| net::Container {
             id: one.id.clone(),
-            names: one.names.iter().filter(|name| !is_of_world(name)).cloned().collect(),
+            names: one.names.iter().filter(|name| !is_external_name(name)).cloned().collect(),
             service: String::new(),
             dns: Vec::new(),
             links: BTreeMap::new(),
-            attachments: one.networks.iter().filter_map(attachment).map(of_networks).collect(),
+            attachments: one
+                .networks
+                .iter()
+                .filter_map(attachment)
+                .map(without_external_aliases)
+                .collect(),
         };
         others.map(container).collect()
     }
@@ -87,31 +95,41 @@ impl Assigned {
         address: Ipv4Addr,
         find: impl Fn(&str) -> Option<Ipv4Addr>,
     ) -> net::Overlay {
-        let place = |peer: &Peer| Some((peer.node_id.clone(), find(&peer.address)?));
+        let location = |peer: &Peer| Some((peer.node_id.clone(), find(&peer.address)?));
         // Containers of another agent on this host are reached through local routes.
-        let elsewhere = |(_, outer): &(String, Ipv4Addr)| *outer != address;
+        let is_remote = |(_, outer): &(String, Ipv4Addr)| *outer != address;
         let nodes: BTreeMap<String, Ipv4Addr> =
-            self.peers.values().filter_map(place).filter(elsewhere).collect();
-        let places = self.endpoints.values().map(|place| (&place.node_id, &place.networks));
+            self.peers.values().filter_map(location).filter(is_remote).collect();
+        let locations =
+            self.endpoints.values().map(|location| (&location.node_id, &location.networks));
         let single = self.containers.values().map(|one| (&one.node_id, &one.networks));
-        let places = places.chain(single).filter(|(node, _)| *node != own);
+        let locations = locations.chain(single).filter(|(node, _)| *node != own);
         let mut routes = BTreeMap::new();
-        for (held, node) in places.filter_map(|(node, held)| Some((held, *nodes.get(node)?))) {
-            let known = held.iter().filter(|held| self.networks.contains_key(&held.network_id));
-            routes.extend(known.filter_map(|held| Some((self::address(&held.address)?, node))));
+        for (allocated, node) in
+            locations.filter_map(|(node, allocated)| Some((allocated, *nodes.get(node)?)))
+        {
+            let known = allocated
+                .iter()
+                .filter(|allocated| self.networks.contains_key(&allocated.network_id));
+            routes.extend(
+                known.filter_map(|allocated| Some((self::address(&allocated.address)?, node))),
+            );
         }
         let peers = self.peers.values().filter_map(|peer| {
             let port = peer.address.rsplit(':').next()?.parse().ok()?;
-            Some((*nodes.get(&peer.node_id)?, net::Peer { port, is_silent: peer.silent }))
+            Some((
+                *nodes.get(&peer.node_id)?,
+                net::Peer { port, is_unresponsive: peer.heartbeat_expired },
+            ))
         });
-        net::Overlay { own: address, peers: peers.collect(), routes }
+        net::Overlay { local_addr: address, peers: peers.collect(), routes }
     }
 
     /// Returns the network with the default route: the first non-internal one with the highest
     /// gateway priority.
-    fn way_out(
+    fn default_network(
         &self,
-        held: &[NetworkAttachment],
+        allocated: &[NetworkAttachment],
         attached: &[NetworkAttachmentSpec],
     ) -> Option<String> {
         let is_internal = |id: &String| {
@@ -123,25 +141,26 @@ impl Assigned {
             let interface = attached.and_then(|attached| attached.interface.as_ref());
             interface.map_or(0, |interface| interface.gateway_priority)
         };
-        let fit = held.iter().map(|held| &held.network_id).filter(|id| !is_internal(id));
+        let fit =
+            allocated.iter().map(|allocated| &allocated.network_id).filter(|id| !is_internal(id));
         // Reverse, because `max_by_key` returns the last of equal elements.
         fit.rev().max_by_key(|id| priority(id)).cloned()
     }
 
     /// Returns one pseudo-service per local task with node-allocated ports, so that they forward
     /// only to that task.
-    fn alone(
+    fn task_port_services(
         &self,
         service: &ServiceFrontend,
         endpoints: &[&Endpoint],
         own: &str,
-        given: &impl Fn(&str) -> Vec<PortSpec>,
+        node_ports: &impl Fn(&str) -> Vec<PortSpec>,
     ) -> Vec<net::Service> {
-        let here = endpoints.iter().filter(|endpoint| endpoint.node_id == own);
-        let alone = |endpoint: &&Endpoint| {
+        let local = endpoints.iter().filter(|endpoint| endpoint.node_id == own);
+        let per_task = |endpoint: &&Endpoint| {
             let task = self.tasks.get(&endpoint.task_id)?;
-            let ports = given(&task.id);
-            if ports.is_empty() || self.overtaken(own, task, &ports).is_some() {
+            let ports = node_ports(&task.id);
+            if ports.is_empty() || self.port_conflict(own, task, &ports).is_some() {
                 return None;
             }
             // Use a name that the container already has, so that no new DNS name appears.
@@ -155,24 +174,30 @@ impl Assigned {
                 ..net::Service::default()
             })
         };
-        here.filter_map(alone).collect()
+        local.filter_map(per_task).collect()
     }
 
     /// Describes a conflict between a task's node-allocated ports and a service that published one
     /// of them before the managers knew of the allocation.
-    pub(crate) fn overtaken(&self, own: &str, task: &Task, given: &[PortSpec]) -> Option<String> {
+    pub(crate) fn port_conflict(
+        &self,
+        own: &str,
+        task: &Task,
+        node_ports: &[PortSpec],
+    ) -> Option<String> {
         let mut others =
             self.frontends.values().filter(|service| service.service_id != task.service_id);
-        let here = self.endpoints.values().filter(|endpoint| endpoint.node_id == own);
-        let here = here.filter(|endpoint| endpoint.takes_connections);
-        let here: BTreeSet<&str> = here.map(|endpoint| endpoint.service_id.as_str()).collect();
+        let local = self.endpoints.values().filter(|endpoint| endpoint.node_id == own);
+        let local = local.filter(|endpoint| endpoint.accepts_connections);
+        let local: BTreeSet<&str> = local.map(|endpoint| endpoint.service_id.as_str()).collect();
         others.find_map(|service| {
             let mut open = service.ports.iter().filter(|port| {
                 port.published_port != 0
                     && (port.mode() == PublishMode::Ingress
-                        || here.contains(service.service_id.as_str()))
+                        || local.contains(service.service_id.as_str()))
             });
-            let port = open.find(|port| given.iter().any(|given| given.meets(port)))?;
+            let port =
+                open.find(|port| node_ports.iter().any(|node_ports| node_ports.overlaps(port)))?;
             let (number, protocol, name) = (port.published_port, port.protocol(), &service.name);
             Some(format!(
                 "automatically allocated port {number}/{protocol} is published by service {name}"
@@ -188,9 +213,11 @@ impl Assigned {
             addresses: endpoint
                 .networks
                 .iter()
-                .filter_map(|held| Some((held.network_id.clone(), address(&held.address)?)))
+                .filter_map(|allocated| {
+                    Some((allocated.network_id.clone(), address(&allocated.address)?))
+                })
                 .collect(),
-            way_out: self.way_out(&endpoint.networks, &service.networks),
+            default_network: self.default_network(&endpoint.networks, &service.networks),
         }
     }
 
@@ -228,20 +255,20 @@ fn address(text: &str) -> Option<Ipv4Addr> {
 
 /// Returns whether a name could be an external domain: it has several labels, and the last is not a
 /// number as in task names.
-fn is_of_world(name: &str) -> bool {
+fn is_external_name(name: &str) -> bool {
     let last = name.trim_end_matches('.').rsplit_once('.').map(|(_, last)| last);
     last.is_some_and(|last| !last.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
 /// Drops aliases that look like external domains, so that a compromised node cannot hijack them.
-fn of_networks(mut attachment: net::Attachment) -> net::Attachment {
-    attachment.aliases.retain(|name| !is_of_world(name));
+fn without_external_aliases(mut attachment: net::Attachment) -> net::Attachment {
+    attachment.aliases.retain(|name| !is_external_name(name));
     attachment
 }
 
-fn attachment(held: &NetworkAttachment) -> Option<net::Attachment> {
-    let (network, aliases) = (held.network_id.clone(), held.aliases.clone());
-    Some(net::Attachment { network, address: address(&held.address)?, aliases })
+fn attachment(allocated: &NetworkAttachment) -> Option<net::Attachment> {
+    let (network, aliases) = (allocated.network_id.clone(), allocated.aliases.clone());
+    Some(net::Attachment { network, address: address(&allocated.address)?, aliases })
 }
 
 /// Converts a network for the engine. Returns `None` if it has no subnet yet.
@@ -254,18 +281,18 @@ pub(crate) fn network(network: &Network) -> Option<net::Network> {
         gateway: network.gateway.parse().ok()?,
         internal: spec.internal,
         subnet6: network.subnet6.parse().ok(),
-        pairs: Pairs::of(&spec).unwrap_or_default(),
+        pairs: AddressPairs::from_spec(&spec).unwrap_or_default(),
     })
 }
 
 /// Returns a network's configured MTU, if any.
-pub(crate) fn asked_mtu(network: &Network) -> Option<u32> {
+pub(crate) fn configured_mtu(network: &Network) -> Option<u32> {
     network.spec.as_ref().map(|spec| spec.mtu).filter(|mtu| *mtu != 0)
 }
 
 /// Returns an interface's MTU: the lower of the network's configured MTU and the overlay MTU.
-pub(crate) fn mtu(asked: Option<u32>, way: Option<u32>) -> Option<u32> {
-    asked.into_iter().chain(way).min()
+pub(crate) fn mtu(configured: Option<u32>, overlay_mtu: Option<u32>) -> Option<u32> {
+    configured.into_iter().chain(overlay_mtu).min()
 }
 
 fn container(task: &Task, hostname: String) -> net::Container {
@@ -289,6 +316,6 @@ fn container(task: &Task, hostname: String) -> net::Container {
 pub(crate) fn hostname(task: &Task) -> String {
     match task.spec.as_ref().and_then(|spec| spec.container.as_ref()) {
         Some(spec) => container::hostname(&task.id, spec),
-        None => container::short(&task.id),
+        None => container::short_id(&task.id),
     }
 }

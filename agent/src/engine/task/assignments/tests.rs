@@ -7,7 +7,7 @@ use shoal_proto::v1::{
 
 use super::*;
 
-fn told(full: bool, changes: impl IntoIterator<Item = Change>) -> Assignments {
+fn assignments(full: bool, changes: impl IntoIterator<Item = Change>) -> Assignments {
     let changed = |change| AssignmentChange { change: Some(change) };
     let changes = changes.into_iter().map(changed).collect();
     Assignments { full, sequence: 1, changes, ..Assignments::default() }
@@ -21,10 +21,10 @@ fn payload(id: &str, data: &str) -> Change {
 #[test]
 fn saved_assignments_omit_secret_data() {
     let mut assigned = Assigned::default();
-    assigned.take(told(true, [payload("a", "hush"), payload("b", "quiet")]));
+    assigned.update(assignments(true, [payload("a", "hush"), payload("b", "quiet")]));
     let handed = |assigned: &mut Assigned, is_kept: bool| {
         let mut data = Vec::new();
-        assigned.hand_over(|payload| {
+        assigned.drain_payloads(|payload| {
             data.push(payload.data.clone());
             is_kept
         });
@@ -44,32 +44,33 @@ fn saved_assignments_omit_secret_data() {
     assert!(kept.changes.len() == 2 && kept.changes.iter().all(is_without), "{kept:?}");
 
     // A restarted agent resumes from the saved message.
-    let mut anew = Assigned::default();
-    anew.take(kept);
-    assert_eq!(anew.payloads(), BTreeSet::from(["a", "b"]));
-    anew.take(told(false, [Change::RemovePayload("a".to_owned()), payload("c", "new")]));
-    assert_eq!(anew.payloads(), BTreeSet::from(["b", "c"]));
-    assert_eq!(handed(&mut anew, true).len(), 1);
-    anew.take(told(true, []));
-    assert!(anew.payloads().is_empty());
+    let mut restarted = Assigned::default();
+    restarted.update(kept);
+    assert_eq!(restarted.payloads(), BTreeSet::from(["a", "b"]));
+    restarted
+        .update(assignments(false, [Change::RemovePayload("a".to_owned()), payload("c", "new")]));
+    assert_eq!(restarted.payloads(), BTreeSet::from(["b", "c"]));
+    assert_eq!(handed(&mut restarted, true).len(), 1);
+    restarted.update(assignments(true, []));
+    assert!(restarted.payloads().is_empty());
 }
 
 #[test]
 fn mtu_is_minimum_of_network_and_overlay() {
-    for (asked, way, expected) in [
+    for (configured, overlay, expected) in [
         (None, None, None),
         (None, Some(1450), Some(1450)),
         (Some(1400), None, Some(1400)),
         (Some(1400), Some(1450), Some(1400)),
         (Some(9000), Some(1450), Some(1450)),
     ] {
-        assert_eq!(mtu(asked, way), expected, "{asked:?} {way:?}");
+        assert_eq!(mtu(configured, overlay), expected, "{configured:?} {overlay:?}");
     }
     let asks = |mtu| Network {
         spec: Some(NetworkSpec { mtu, ..NetworkSpec::default() }),
         ..Network::default()
     };
-    assert_eq!((asked_mtu(&asks(1400)), asked_mtu(&asks(0))), (Some(1400), None));
+    assert_eq!((configured_mtu(&asks(1400)), configured_mtu(&asks(0))), (Some(1400), None));
 }
 
 #[test]
@@ -84,7 +85,7 @@ fn passes_task_dns_servers_to_engine() {
         ..Task::default()
     };
     let mut assigned = Assigned::default();
-    assigned.take(told(true, [Change::Task(task)]));
+    assigned.update(assignments(true, [Change::Task(task)]));
     let desired = assigned.network("n", None, hostname, |_| Vec::new(), |_| None);
     assert_eq!(desired.containers[0].dns, [IpAddr::from([192, 0, 2, 53])]);
 }
@@ -101,7 +102,7 @@ fn registers_expanded_hostname() {
         ..Task::default()
     };
     let mut assigned = Assigned::default();
-    assigned.take(told(true, [Change::Task(task)]));
+    assigned.update(assignments(true, [Change::Task(task)]));
     let filled_in = |task: &Task| hostname(task).replace("{{.Task.Slot}}", "3");
     let desired = assigned.network("n", None, filled_in, |_| Vec::new(), |_| None);
     assert_eq!(desired.containers[0].names, ["web.3", "web.3.t", "web-3"]);
@@ -125,10 +126,10 @@ fn drops_external_names_of_remote_containers() {
         })
     };
     let mut assigned = Assigned::default();
-    assigned.take(told(true, [container("other")]));
+    assigned.update(assignments(true, [container("other")]));
     let desired = assigned.network("own", None, hostname, |_| Vec::new(), |_| None);
-    assert_eq!(desired.elsewhere[0].names, ["db.1", "web"]);
-    assert_eq!(desired.elsewhere[0].attachments[0].aliases, ["cache"]);
+    assert_eq!(desired.remote_containers[0].names, ["db.1", "web"]);
+    assert_eq!(desired.remote_containers[0].attachments[0].aliases, ["cache"]);
 }
 
 fn host_port(published: u32) -> PortSpec {
@@ -139,7 +140,7 @@ fn host_port(published: u32) -> PortSpec {
 
 /// Returns the assignments for a service `web` with two local tasks and one remote task.
 fn web(ports: Vec<PortSpec>) -> [Change; 6] {
-    let held = |host: u8| NetworkAttachment {
+    let attachment = |host: u8| NetworkAttachment {
         network_id: "net".to_owned(),
         address: format!("10.0.0.{host}/24"),
         ..NetworkAttachment::default()
@@ -149,9 +150,9 @@ fn web(ports: Vec<PortSpec>) -> [Change; 6] {
             task_id: task.to_owned(),
             node_id: node.to_owned(),
             slot: slot.into(),
-            networks: vec![held(slot)],
+            networks: vec![attachment(slot)],
             service_id: "s".to_owned(),
-            takes_connections: true,
+            accepts_connections: true,
         })
     };
     let task = |id: &str, slot: u64| {
@@ -172,13 +173,13 @@ fn web(ports: Vec<PortSpec>) -> [Change; 6] {
 #[test]
 fn omits_finished_tasks_from_network() {
     let mut assigned = Assigned::default();
-    assigned.take(told(true, web(Vec::new())));
+    assigned.update(assignments(true, web(Vec::new())));
     let here = |assigned: &Assigned| -> Vec<String> {
         let desired = assigned.network("own", None, hostname, |_| Vec::new(), |_| None);
         desired.containers.into_iter().map(|one| one.id).collect()
     };
     assert_eq!(here(&assigned), ["a", "b"]);
-    assigned.note_ends(|task| {
+    assigned.merge_terminal_statuses(|task| {
         let state = if task == "a" { TaskState::Failed } else { TaskState::Running };
         Some(TaskStatus { state: state.into(), ..TaskStatus::default() })
     });
@@ -188,14 +189,15 @@ fn omits_finished_tasks_from_network() {
 #[test]
 fn allocated_port_forwards_only_to_its_task() {
     let mut assigned = Assigned::default();
-    assigned.take(told(true, web(vec![host_port(9090), host_port(0)])));
-    let given = |task: &str| match task {
+    assigned.update(assignments(true, web(vec![host_port(9090), host_port(0)])));
+    let allocated = |task: &str| match task {
         "a" => vec![host_port(32_768)],
         "b" => vec![host_port(32_769)],
         _ => Vec::new(),
     };
-    let network = |assigned: &Assigned| assigned.network("own", None, hostname, given, |_| None);
-    let leads = |desired: &net::Desired| -> Vec<(u16, Vec<String>)> {
+    let network =
+        |assigned: &Assigned| assigned.network("own", None, hostname, allocated, |_| None);
+    let forwards = |desired: &net::Desired| -> Vec<(u16, Vec<String>)> {
         let all = desired.services.iter().flat_map(|service| {
             service.ports.iter().map(move |port| (port.published, &service.endpoints))
         });
@@ -208,8 +210,12 @@ fn allocated_port_forwards_only_to_its_task() {
     let of = |tasks: &[&str]| tasks.iter().map(|task| (*task).to_owned()).collect::<Vec<_>>();
     let desired = network(&assigned);
     let expected = [(32_768, of(&["a"])), (32_769, of(&["b"])), (9090, of(&["a", "b"]))];
-    assert_eq!(leads(&desired), expected);
-    assert_eq!(desired.services.last().unwrap().name, "web", "the service must come last for reverse DNS");
+    assert_eq!(forwards(&desired), expected);
+    assert_eq!(
+        desired.services.last().unwrap().name,
+        "web",
+        "the service must come last for reverse DNS"
+    );
 
     // Another service publishes the port before the managers learn of the allocation.
     let ingress = PortSpec { mode: PublishMode::Ingress.into(), ..host_port(32_769) };
@@ -219,13 +225,13 @@ fn allocated_port_forwards_only_to_its_task() {
         ports: vec![ingress],
         ..ServiceFrontend::default()
     };
-    assigned.take(told(false, [Change::Frontend(other)]));
-    let overtaken = |id: &str| assigned.overtaken("own", &assigned.tasks[id], &given(id));
-    assert_eq!(overtaken("a"), None);
+    assigned.update(assignments(false, [Change::Frontend(other)]));
+    let conflict = |id: &str| assigned.port_conflict("own", &assigned.tasks[id], &allocated(id));
+    assert_eq!(conflict("a"), None);
     assert_eq!(
-        overtaken("b").unwrap(),
+        conflict("b").unwrap(),
         "automatically allocated port 32769/tcp is published by service other"
     );
-    let leads = leads(&network(&assigned));
-    assert!(leads.contains(&(32_769, vec![])) && !leads.contains(&(32_769, of(&["b"]))));
+    let forwards = forwards(&network(&assigned));
+    assert!(forwards.contains(&(32_769, vec![])) && !forwards.contains(&(32_769, of(&["b"]))));
 }

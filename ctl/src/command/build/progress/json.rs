@@ -13,8 +13,8 @@ use shoal_proto::v1::{BuildProgress, BuildStep};
 use crate::ui::time;
 
 /// Converts an agent event to JSON, adding the build's name if it has one.
-pub(super) fn own(build: &str, news: &Progress) -> Value {
-    let mut value = json::value(&BuildProgress { progress: Some(news.clone()) });
+pub(super) fn native_event(build: &str, event: &Progress) -> Value {
+    let mut value = json::value(&BuildProgress { progress: Some(event.clone()) });
     if let (Value::Object(fields), false) = (&mut value, build.is_empty()) {
         fields.insert("build".to_owned(), build.into());
     }
@@ -23,9 +23,9 @@ pub(super) fn own(build: &str, news: &Progress) -> Value {
 
 /// Converts an event to BuildKit's format (moby/buildkit, `client.SolveStatus`). Returns `None` if
 /// it has no equivalent.
-pub(super) fn of_buildkit(build: &str, news: &Progress, now: &Timestamp) -> Option<Value> {
+pub(super) fn buildkit_event(build: &str, event: &Progress, now: &Timestamp) -> Option<Value> {
     let now = time::rfc3339(now);
-    Some(match news {
+    Some(match event {
         Progress::Step(step) if step.state() == State::Running && step.current_bytes > 0 => {
             json!({"statuses": [{
                 "id": step.name, "vertex": vertex(build, step.number), "name": step.name,
@@ -33,36 +33,36 @@ pub(super) fn of_buildkit(build: &str, news: &Progress, now: &Timestamp) -> Opti
                 "started": time(step.started_at.as_ref()),
             }]})
         }
-        Progress::Step(step) => json!({"vertexes": [of_step(build, step)]}),
+        Progress::Step(step) => json!({"vertexes": [step_vertex(build, step)]}),
         Progress::Log(log) => json!({"logs": [{
             "vertex": vertex(build, log.step), "stream": if log.is_stderr { 2 } else { 1 },
             "data": BASE64_STANDARD.encode(&log.data), "timestamp": now,
         }]}),
         Progress::Warning(warning) => {
-            let place = json!({"line": warning.line, "character": warning.column});
+            let position = json!({"line": warning.line, "character": warning.column});
             let rule = Some(&warning.rule).filter(|rule| !rule.is_empty());
             let short = rule.map(|rule| format!("{rule}: {}", warning.message));
             let short = short.unwrap_or_else(|| warning.message.clone());
             json!({"warnings": [{
                 "vertex": vertex(build, 0), "level": 1,
                 "short": BASE64_STANDARD.encode(short),
-                "range": [{"start": place, "end": place}],
+                "range": [{"start": position, "end": position}],
             }]})
         }
-        Progress::Archive(_) | Progress::Kept(_) | Progress::Done(_) => return None,
+        Progress::Archive(_) | Progress::CachedFiles(_) | Progress::Done(_) => return None,
     })
 }
 
-fn of_step(build: &str, step: &BuildStep) -> Value {
+fn step_vertex(build: &str, step: &BuildStep) -> Value {
     let mut value = json!({"digest": vertex(build, step.number), "name": step.name});
     let is_over = !matches!(step.state(), State::Unspecified | State::Running);
-    for (name, field, is_there) in [
+    for (name, field, is_present) in [
         ("started", time(step.started_at.as_ref()), step.started_at.is_some()),
         ("completed", time(step.ended_at.as_ref()), is_over),
         ("cached", json!(true), step.state() == State::Cached),
         ("error", json!(step.error), !step.error.is_empty()),
     ] {
-        if is_there {
+        if is_present {
             value[name] = field;
         }
     }

@@ -13,13 +13,16 @@ use super::steps::Steps;
 pub(super) fn lines(
     steps: &mut Steps,
     begun: &mut Vec<bool>,
-    (build, news): (usize, &Progress),
+    (build, event): (usize, &Progress),
     now: SystemTime,
 ) -> Vec<String> {
-    let (index, output) = match news {
+    let (index, output) = match event {
         Progress::Step(step) => steps.update(build, step),
         Progress::Log(log) => steps.log(build, log),
-        Progress::Warning(_) | Progress::Archive(_) | Progress::Kept(_) | Progress::Done(_) => {
+        Progress::Warning(_)
+        | Progress::Archive(_)
+        | Progress::CachedFiles(_)
+        | Progress::Done(_) => {
             return Vec::new();
         }
     };
@@ -29,13 +32,13 @@ pub(super) fn lines(
     if !std::mem::replace(&mut begun[index], true) {
         lines.push(format!("#{number} {}", step.name));
     }
-    let time = step.time(now).as_secs_f64();
+    let time = step.elapsed(now).as_secs_f64();
     lines.extend(output.iter().map(|line| format!("#{number} {time:.3} {line}")));
-    let Progress::Step(_) = news else { return lines };
+    let Progress::Step(_) = event else { return lines };
     let amount = step.amount().map(|amount| format!(", {amount}")).unwrap_or_default();
     let end = match step.state {
         State::Unspecified | State::Running => return lines,
-        State::Done => format!("DONE {}{amount}", seconds(step.time(now))),
+        State::Done => format!("DONE {}{amount}", seconds(step.elapsed(now))),
         State::Cached => "CACHED".to_owned(),
         State::Failed => format!("ERROR: {}", step.error),
         State::Canceled => "CANCELED".to_owned(),

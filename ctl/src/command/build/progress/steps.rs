@@ -8,12 +8,12 @@ use shoal_proto::api::time::system_time;
 use shoal_proto::v1::build_step::State;
 use shoal_proto::v1::{BuildLog, BuildStep};
 
-use crate::ui::output::{self, harmless};
+use crate::ui::output::{self, sanitize};
 
 /// Number of recent output lines kept per step.
-const REMEMBERED: usize = 6;
+const MAX_RECENT_LINES: usize = 6;
 /// Size in bytes above which an unterminated line is flushed.
-const LONGEST: usize = 16 << 10;
+const MAX_LINE_LEN: usize = 16 << 10;
 
 /// Build index and step number.
 type Key = (usize, u32);
@@ -43,12 +43,12 @@ pub(super) struct Step {
 }
 
 impl Step {
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn is_finished(&self) -> bool {
         !matches!(self.state, State::Unspecified | State::Running)
     }
 
     /// Returns the step's elapsed time as of `now`.
-    pub(super) fn time(&self, now: SystemTime) -> Duration {
+    pub(super) fn elapsed(&self, now: SystemTime) -> Duration {
         let end = self.ended.unwrap_or(now);
         self.started.and_then(|start| end.duration_since(start).ok()).unwrap_or_default()
     }
@@ -63,9 +63,9 @@ impl Step {
         }
     }
 
-    fn remember(&mut self, line: &str) {
+    fn push_line(&mut self, line: &str) {
         self.lines.push_back(line.to_owned());
-        if self.lines.len() > REMEMBERED {
+        if self.lines.len() > MAX_RECENT_LINES {
             self.lines.pop_front();
         }
     }
@@ -87,21 +87,21 @@ impl Steps {
 
     /// Applies a step update. Returns the step's index and, once it has finished, any unterminated
     /// output lines.
-    pub(super) fn update(&mut self, build: usize, told: &BuildStep) -> (usize, Vec<String>) {
-        let index = self.index((build, told.number));
-        let name = self.name(build, &told.name);
+    pub(super) fn update(&mut self, build: usize, update: &BuildStep) -> (usize, Vec<String>) {
+        let index = self.index((build, update.number));
+        let name = self.name(build, &update.name);
         let step = &mut self.all[index];
-        (step.name, step.state) = (name, told.state());
+        (step.name, step.state) = (name, update.state());
         // The full error is printed when the build finishes.
-        step.error = harmless(told.error.lines().next().unwrap_or_default());
-        (step.current, step.total) = (told.current_bytes, told.total_bytes);
-        step.started = told.started_at.as_ref().map(system_time);
-        step.ended = told.ended_at.as_ref().map(system_time);
+        step.error = sanitize(update.error.lines().next().unwrap_or_default());
+        (step.current, step.total) = (update.current_bytes, update.total_bytes);
+        step.started = update.started_at.as_ref().map(system_time);
+        step.ended = update.ended_at.as_ref().map(system_time);
         let mut rest = Vec::new();
-        if step.is_over() {
+        if step.is_finished() {
             let last = step.unfinished.iter_mut().map(std::mem::take);
             rest.extend(last.filter(|line| !line.is_empty()).map(|line| plain(&line)));
-            rest.iter().for_each(|line| step.remember(line));
+            rest.iter().for_each(|line| step.push_line(line));
         }
         (index, rest)
     }
@@ -117,17 +117,17 @@ impl Steps {
             let line: Vec<u8> = buffer.drain(..=end).collect();
             lines.push(plain(&line[..end]));
         }
-        if buffer.len() > LONGEST {
+        if buffer.len() > MAX_LINE_LEN {
             lines.push(plain(&std::mem::take(buffer)));
         }
-        lines.iter().for_each(|line| step.remember(line));
+        lines.iter().for_each(|line| step.push_line(line));
         (index, lines)
     }
 
     /// Prefixes a step name with its build's name, as in `[web 2/5] RUN make`.
     fn name(&self, build: usize, name: &str) -> String {
         let own = self.names.get(build).map(String::as_str).unwrap_or_default();
-        harmless(match (own, name.strip_prefix('[')) {
+        sanitize(match (own, name.strip_prefix('[')) {
             ("", _) => name.to_owned(),
             (own, Some(rest)) => format!("[{own} {rest}"),
             (own, None) => format!("[{own}] {name}"),

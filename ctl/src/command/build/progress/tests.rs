@@ -30,7 +30,7 @@ fn log(step: u32, text: &str) -> Progress {
 }
 
 /// Returns the sample build's events and their arrival times.
-fn story() -> Vec<(f64, Progress)> {
+fn sample_events() -> Vec<(f64, Progress)> {
     let failed = step(3, "[build 2/3] RUN make", State::Failed, (1.0, 3.5));
     let Progress::Step(failed) = failed else { panic!("expected a step") };
     let failed = BuildStep { error: "exit code 2".to_owned(), ..failed };
@@ -51,11 +51,11 @@ fn story() -> Vec<(f64, Progress)> {
     ]
 }
 
-fn told(until: usize) -> (Steps, Vec<String>) {
+fn replay(until: usize) -> (Steps, Vec<String>) {
     let (mut steps, mut begun) = (Steps::new(vec![String::new()]), Vec::new());
     let mut shown = Vec::new();
-    for (time, news) in story().into_iter().take(until) {
-        shown.extend(plain::lines(&mut steps, &mut begun, (0, &news), at(time)));
+    for (time, event) in sample_events().into_iter().take(until) {
+        shown.extend(plain::lines(&mut steps, &mut begun, (0, &event), at(time)));
     }
     (steps, shown)
 }
@@ -74,11 +74,11 @@ fn plain_prints_one_line_per_event() {
 #3 2.500 b.c:1: no
 #3 ERROR: exit code 2
 #4 CANCELED";
-    assert_eq!(told(usize::MAX).1.join("\n"), expected);
+    assert_eq!(replay(usize::MAX).1.join("\n"), expected);
 }
 
-fn picture(until: usize, time: f64, size: (usize, usize), whole: bool) -> String {
-    let lines = tty::picture(&told(until).0, at(0.0), at(time), size, whole);
+fn render(until: usize, time: f64, size: (usize, usize), is_final: bool) -> String {
+    let lines = tty::render(&replay(until).0, at(0.0), at(time), size, is_final);
     lines.into_iter().map(|line| line.text + "\n").collect()
 }
 
@@ -88,7 +88,7 @@ fn tty_shows_output_only_while_step_runs() {
 [+] Building 0.5s (0/1)
  => [build 1/3] FROM bus… 1MiB of 3MiB  0.5s
 ";
-    assert_eq!(picture(2, 0.5, (44, 25), false), first);
+    assert_eq!(render(2, 0.5, (44, 25), false), first);
     let running = "\
 [+] Building 2.2s (2/4)
  => [build 1/3] FROM busybox            1.0s
@@ -98,14 +98,14 @@ fn tty_shows_output_only_while_step_runs() {
  => => # cc -c b.c
  => [other 2/2] RUN sleep 9             0.7s
 ";
-    assert_eq!(picture(8, 2.2, (44, 25), false), running);
+    assert_eq!(render(8, 2.2, (44, 25), false), running);
     let low = "\
 [+] Building 2.2s (2/4)
  => CACHED [run 2/2] WORK… 0.0s
  => [build 2/3] RUN make   1.2s
  => [other 2/2] RUN sleep… 0.7s
 ";
-    assert_eq!(picture(8, 2.2, (31, 5), false), low);
+    assert_eq!(render(8, 2.2, (31, 5), false), low);
     let end = "\
 [+] Building 3.5s (4/4) FAILED
  => [build 1/3] FROM busybox            1.0s
@@ -113,13 +113,13 @@ fn tty_shows_output_only_while_step_runs() {
  => ERROR [build 2/3] RUN make          2.5s
  => CANCELED [other 2/2] RUN sleep 9    2.0s
 ";
-    assert_eq!(picture(usize::MAX, 3.5, (44, 3), true), end);
+    assert_eq!(render(usize::MAX, 3.5, (44, 3), true), end);
 }
 
 #[test]
 fn rawjson_matches_buildkit_format() {
     let now = timestamp(at(2.0));
-    let record = |news: &Progress| json::of_buildkit("", news, &now).unwrap();
+    let record = |event: &Progress| json::buildkit_event("", event, &now).unwrap();
     let done = record(&step(1, "FROM a", State::Cached, (0.0, 1.0)));
     let vertex = &done["vertexes"][0];
     assert_eq!(vertex["name"], "FROM a");
@@ -135,5 +135,5 @@ fn rawjson_matches_buildkit_format() {
     let warning = BuildWarning { rule: "Rule".to_owned(), line: 4, ..BuildWarning::default() };
     let warning = record(&Progress::Warning(warning));
     assert_eq!(warning["warnings"][0]["range"][0]["start"]["line"], 4);
-    assert_eq!(json::own("web", &log(1, "hi\n"))["build"], "web");
+    assert_eq!(json::native_event("web", &log(1, "hi\n"))["build"], "web");
 }

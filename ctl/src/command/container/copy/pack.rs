@@ -9,9 +9,9 @@ use std::rc::Rc;
 
 use anyhow::Context;
 use rustix::fs::FileType;
-use shoal_files::{Entry, Folder, Packer, Source, Walk, kind};
+use shoal_files::{Entry, Packer, SafeDir, Source, Walk, kind};
 
-use crate::host::untrusted_path::{Foreign, How};
+use crate::host::untrusted_path::{ResolveMode, UntrustedDirs};
 
 pub(super) fn pack(
     source: &Path,
@@ -21,17 +21,18 @@ pub(super) fn pack(
 ) -> anyhow::Result<()> {
     // A trailing slash dereferences a symlink, and `..` takes the name of the directory it resolves
     // to.
-    let is_folder =
+    let is_dir =
         source.as_os_str().as_encoded_bytes().ends_with(b"/") || source.file_name().is_none();
-    let how = if follow || contents || is_folder { How::Follow } else { How::KeepLink };
-    let find = |path: &Path| Foreign::default().find(path, how);
+    let how =
+        if follow || contents || is_dir { ResolveMode::Follow } else { ResolveMode::NoFollow };
+    let find = |path: &Path| UntrustedDirs::default().resolve(path, how);
     // A file descriptor path is itself a symlink, so resolve it to the real file.
-    let place = find(source).and_then(|place| match place.is_descriptor {
-        true => find(&place.itself()?.canonicalize()?),
-        false => Ok(place),
+    let resolved = find(source).and_then(|resolved| match resolved.is_descriptor {
+        true => find(&resolved.fd_path()?.canonicalize()?),
+        false => Ok(resolved),
     });
-    let place = place.with_context(|| format!("cannot read {}", source.display()))?;
-    let real = &place.real;
+    let resolved = resolved.with_context(|| format!("cannot read {}", source.display()))?;
+    let real = &resolved.real;
     // The target replaces the first path component. A followed symlink keeps its name. Directory
     // contents have no prefix but start with an entry for the destination directory, which is
     // created if missing.
@@ -40,23 +41,23 @@ pub(super) fn pack(
         Some(name) => PathBuf::from(name),
         None => PathBuf::from("root"),
     };
-    let about = |path: &Path| format!("cannot read {}", real.join(path).display());
+    let read_error = |path: &Path| format!("cannot read {}", real.join(path).display());
     let mut packer = Packer::new(output);
-    let top = match place.name.as_os_str() {
+    let top = match resolved.name.as_os_str() {
         last if !contents && last != "." => {
-            let folder = Rc::new(Folder::at(&place.parent())?);
-            let (path, found) = (name.clone(), folder.look(last)?);
-            let entry = Entry { folder: Rc::clone(&folder), name: last.to_owned(), path, found };
-            packer.add_entry(&name, &entry).with_context(|| about(Path::new("")))?;
-            if kind(&found) != FileType::Directory {
+            let dir = Rc::new(SafeDir::from_path(&resolved.parent())?);
+            let (path, stat) = (name.clone(), dir.lstat(last)?);
+            let entry = Entry { dir: Rc::clone(&dir), name: last.to_owned(), path, stat };
+            packer.add_entry(&name, &entry).with_context(|| read_error(Path::new("")))?;
+            if kind(&stat) != FileType::Directory {
                 packer.finish()?;
                 return Ok(());
             }
-            folder.plain(Path::new(last))?
+            dir.open_dir_nofollow(Path::new(last))?
         }
         _ => {
-            let top = Folder::at(&place.itself()?)?;
-            let own = Source::Folder(top.plain(Path::new(""))?);
+            let top = SafeDir::from_path(&resolved.fd_path()?)?;
+            let own = Source::Dir(top.open_dir_nofollow(Path::new(""))?);
             packer.add(&name, &top.stat()?, own)?;
             top
         }
@@ -64,7 +65,7 @@ pub(super) fn pack(
     let mut walk = Walk::new(&top);
     while let Some(entry) = walk.next()? {
         let packed = packer.add_entry(&name.join(&entry.path), &entry);
-        packed.with_context(|| about(&entry.path))?;
+        packed.with_context(|| read_error(&entry.path))?;
     }
     packer.finish()?;
     Ok(())
@@ -78,13 +79,13 @@ mod tests {
     use super::*;
 
     /// A writer that runs `change` on the first write after the archive reaches `after` bytes.
-    struct Meddler<'a> {
+    struct RacingWriter<'a> {
         archive: Vec<u8>,
         after: usize,
         change: Option<&'a dyn Fn()>,
     }
 
-    impl Write for Meddler<'_> {
+    impl Write for RacingWriter<'_> {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             if let Some(change) = self.change.take_if(|_| self.archive.len() >= self.after) {
                 change();
@@ -99,8 +100,8 @@ mod tests {
 
     #[test]
     fn concurrent_writes_cannot_inject_entries() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("data");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("data");
         let mut planted = tar::Builder::new(Vec::new());
         let mut header = tar::Header::new_gnu();
         header.set_size(4);
@@ -114,8 +115,9 @@ mod tests {
         let changes: [(&dyn Fn(), usize); 2] = [(&grow, 1024), (&shrink, 10)];
         for (change, left) in changes {
             fs::write(&path, [b'a'; 1024]).unwrap();
-            for source in [&path, folder.path()] {
-                let mut output = Meddler { archive: Vec::new(), after: 0, change: Some(change) };
+            for source in [&path, dir.path()] {
+                let mut output =
+                    RacingWriter { archive: Vec::new(), after: 0, change: Some(change) };
                 pack(source, false, false, &mut output).unwrap();
                 let mut archive = tar::Archive::new(output.archive.as_slice());
                 let mut files = Vec::new();
@@ -155,16 +157,16 @@ mod tests {
     fn directory_swapped_for_symlink_is_not_followed() {
         let home = tempfile::tempdir().unwrap();
         let at = |path: &str| home.path().join(path);
-        for folder in ["app/sub", "outside"] {
-            fs::create_dir_all(at(folder)).unwrap();
-            fs::write(at(folder).join("file"), folder).unwrap();
+        for dir in ["app/sub", "outside"] {
+            fs::create_dir_all(at(dir)).unwrap();
+            fs::write(at(dir).join("file"), dir).unwrap();
         }
         let swap = || {
             fs::rename(at("app/sub"), at("old")).unwrap();
             std::os::unix::fs::symlink(at("outside"), at("app/sub")).unwrap();
         };
         // Swap after the parent directory's header.
-        let mut output = Meddler { archive: Vec::new(), after: 512, change: Some(&swap) };
+        let mut output = RacingWriter { archive: Vec::new(), after: 512, change: Some(&swap) };
         pack(&at("app"), false, false, &mut output).unwrap();
         assert!(at("old").exists());
         let mut archive = tar::Archive::new(output.archive.as_slice());

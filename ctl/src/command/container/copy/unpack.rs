@@ -19,27 +19,27 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 use shoal_files::archive::{Archive, Entry, Kind};
-use shoal_files::{Folder, split};
+use shoal_files::{SafeDir, split};
 
-use crate::host::atomic_file::{self, Part};
-use crate::host::untrusted_path::{Foreign, Found, How};
+use crate::host::atomic_file::{self, TempPath};
+use crate::host::untrusted_path::{ResolveMode, ResolvedPath, UntrustedDirs};
 use crate::ui::output;
 
 /// The setuid and setgid mode bits.
-const RAISING: u32 = 0o6000;
+const SETID_BITS: u32 = 0o6000;
 /// Size of the read buffer in bytes.
-const PIECE: usize = 256 << 10;
+const READ_BUFFER_SIZE: usize = 256 << 10;
 
 /// Extractor for an archive of one path or of a directory's contents.
 #[derive(Debug)]
-pub(in crate::command) struct Unpack {
-    top: Folder,
+pub(in crate::command) struct Extractor {
+    top: SafeDir,
     /// Path of `top`, for messages.
-    folder: PathBuf,
+    dir: PathBuf,
     /// Whether `top` was created for this extraction.
     is_new: bool,
     /// Required first component of every entry, or `None` for a directory's contents.
-    asked: Option<OsString>,
+    requested: Option<OsString>,
     /// Local name that replaces that first component.
     name: OsString,
     /// Whether the user specified `name`. If so, it must not become a symlink or device, which the
@@ -47,113 +47,111 @@ pub(in crate::command) struct Unpack {
     is_named: bool,
     /// An existing FIFO or device target, which receives the file's contents instead of being
     /// replaced.
-    special: Option<Found>,
+    special: Option<ResolvedPath>,
     /// Whether to preserve owners, all mode bits and devices, as tar(1) does for root.
     keep_all: bool,
 }
 
 /// Devices and mode bits that were dropped during extraction.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct LeftOut {
+struct Dropped {
     devices: BTreeSet<PathBuf>,
     /// Number of files whose setuid or setgid bit was cleared.
-    raising: usize,
+    setid_files: usize,
 }
 
 /// A name within an open directory. Using the descriptor prevents the owner of an ancestor from
 /// redirecting root's writes by swapping in a symlink (TOCTOU).
-struct Place {
-    folder: Folder,
+struct Destination {
+    dir: SafeDir,
     name: OsString,
     /// Full path, for messages.
     path: PathBuf,
 }
 
-impl Place {
+impl Destination {
     /// Returns the path through the directory's `/proc/self/fd` entry.
-    fn at(&self) -> PathBuf {
-        Path::new("/proc/self/fd")
-            .join(self.folder.as_fd().as_raw_fd().to_string())
-            .join(&self.name)
+    fn fd_path(&self) -> PathBuf {
+        Path::new("/proc/self/fd").join(self.dir.as_fd().as_raw_fd().to_string()).join(&self.name)
     }
 
     /// Creates a directory and returns whether the entry's metadata applies to it. An empty name
     /// means the destination itself, and `is_top_new` is whether this extraction created it.
-    fn make_folder(&self, entry: &Entry, keep_all: bool, is_top_new: bool) -> io::Result<bool> {
+    fn create_dir(&self, entry: &Entry, keep_all: bool, is_top_new: bool) -> io::Result<bool> {
         let is_new = match self.name.is_empty() {
             true => is_top_new,
-            false => match mkdirat(&self.folder, &self.name, Mode::RWXU) {
+            false => match mkdirat(&self.dir, &self.name, Mode::RWXU) {
                 Ok(()) => true,
                 Err(Errno::EXIST) => false,
                 Err(error) => return Err(error.into()),
             },
         };
-        let made = self.folder.plain(Path::new(&self.name))?;
+        let created = self.dir.open_dir_nofollow(Path::new(&self.name))?;
         if keep_all {
             let (uid, gid) = owner(entry);
-            fchown(&made, Some(uid), Some(gid))?;
+            fchown(&created, Some(uid), Some(gid))?;
         }
         // Keep the mode of an existing directory, which may hold private files.
         if is_new || keep_all {
-            fchmod(&made, Mode::from_raw_mode(rights(entry, keep_all)))?;
+            fchmod(&created, Mode::from_raw_mode(entry_mode(entry, keep_all)))?;
         }
         Ok(is_new || keep_all)
     }
 
     /// Creates a FIFO or device node. Devices require root.
-    fn make_special(&self, entry: &Entry, keep_all: bool) -> io::Result<()> {
+    fn create_special(&self, entry: &Entry, keep_all: bool) -> io::Result<()> {
         let kind = match entry.kind {
             Kind::CharDevice => FileType::CharacterDevice,
             Kind::BlockDevice => FileType::BlockDevice,
             _ => FileType::Fifo,
         };
         let device = makedev(entry.device.0, entry.device.1);
-        let mode = rights(entry, keep_all);
-        mknodat(&self.folder, &self.name, kind, Mode::from_raw_mode(mode), device)?;
+        let mode = entry_mode(entry, keep_all);
+        mknodat(&self.dir, &self.name, kind, Mode::from_raw_mode(mode), device)?;
         // Restore the bits that the umask cleared. Use `O_PATH`, since a real open could block or
         // have side effects.
         let (name, flags) = (Path::new(&self.name), OFlags::PATH | OFlags::NOFOLLOW);
-        let made = self.folder.resolve(name, flags, ResolveFlags::BENEATH)?;
-        let found = fstat(&made)?;
+        let created = self.dir.resolve(name, flags, ResolveFlags::BENEATH)?;
+        let found = fstat(&created)?;
         if (shoal_files::kind(&found), found.st_rdev) != (kind, device) {
             return Err(Errno::NOENT.into());
         }
-        let made = format!("/proc/self/fd/{}", made.as_raw_fd());
+        let created = format!("/proc/self/fd/{}", created.as_raw_fd());
         if keep_all {
-            chown(&made, Some(entry.uid), Some(entry.gid))?;
+            chown(&created, Some(entry.uid), Some(entry.gid))?;
         }
-        fs::set_permissions(made, fs::Permissions::from_mode(mode))
+        fs::set_permissions(created, fs::Permissions::from_mode(mode))
     }
 
     /// Creates a symlink, replacing anything except a directory.
-    fn make_link(&self, entry: &Entry, keep_all: bool) -> io::Result<()> {
-        let _ = fs::remove_file(self.at());
-        symlinkat(entry.target(), &self.folder, &self.name)?;
+    fn create_symlink(&self, entry: &Entry, keep_all: bool) -> io::Result<()> {
+        let _ = fs::remove_file(self.fd_path());
+        symlinkat(entry.target(), &self.dir, &self.name)?;
         if keep_all {
-            self.folder.give(&self.name, (FileType::Symlink, 0), owner(entry))?;
+            self.dir.chown_special(&self.name, (FileType::Symlink, 0), owner(entry))?;
         }
-        Ok(utimensat(&self.folder, &self.name, &entry.times(), AtFlags::SYMLINK_NOFOLLOW)?)
+        Ok(utimensat(&self.dir, &self.name, &entry.times(), AtFlags::SYMLINK_NOFOLLOW)?)
     }
 
     /// Writes a regular file, atomically replacing any existing file.
-    fn make_file(
+    fn create_file(
         &self,
         entry: &Entry,
         archive: &mut Archive<impl BufRead>,
         keep_all: bool,
     ) -> io::Result<()> {
-        let part = Part::beside(&self.at());
+        let part = TempPath::next_to(&self.fd_path());
         let file =
             fs::File::options().write(true).create_new(true).mode(0o600).open(part.path())?;
-        archive.fill(entry, &file)?;
+        archive.write_file(entry, &file)?;
         if keep_all {
             let (uid, gid) = owner(entry);
             fchown(&file, Some(uid), Some(gid))?;
         }
         // Set the mode after `fchown`, which clears the setuid bit.
-        fchmod(&file, Mode::from_raw_mode(rights(entry, keep_all)))?;
+        fchmod(&file, Mode::from_raw_mode(entry_mode(entry, keep_all)))?;
         futimens(&file, &entry.times())?;
-        part.finish(&self.at())
+        part.finish(&self.fd_path())
     }
 }
 
@@ -162,111 +160,112 @@ fn owner(entry: &Entry) -> (Uid, Gid) {
 }
 
 /// Returns the entry's mode, without the special bits unless `keep_all` is set.
-fn rights(entry: &Entry, keep_all: bool) -> u32 {
+fn entry_mode(entry: &Entry, keep_all: bool) -> u32 {
     entry.mode & if keep_all { 0o7777 } else { 0o777 }
 }
 
-impl Unpack {
+impl Extractor {
     /// Prepares to extract the container path `path`. As with cp(1), it goes into `target` if that
     /// is a directory and is otherwise named `target`.
     pub(in crate::command) fn new(
         path: &str,
         target: &Path,
-        is_folder: bool,
+        is_dir: bool,
         keep_all: bool,
-        foreign: &Foreign,
+        untrusted: &UntrustedDirs,
     ) -> anyhow::Result<Self> {
         let of_contents = path.ends_with("/.");
-        let asked = Path::new(path).file_name().filter(|_| !of_contents).map(OsStr::to_owned);
-        let wants_folder = target.as_os_str().to_string_lossy().ends_with('/');
+        let requested = Path::new(path).file_name().filter(|_| !of_contents).map(OsStr::to_owned);
+        let wants_dir = target.as_os_str().to_string_lossy().ends_with('/');
         // Follow a symlink that the user named explicitly.
-        let place = match foreign.find(target, How::Follow) {
+        let dest = match untrusted.resolve(target, ResolveMode::Follow) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 bail!("no such directory: {}", split(target).0.display())
             }
-            place => place.with_context(|| format!("cannot write {}", target.display()))?,
+            dest => dest.with_context(|| format!("cannot write {}", target.display()))?,
         };
-        let is_special = atomic_file::is_special(&place)?;
-        let open = |folder: &Path| {
-            Folder::at(folder).with_context(|| format!("cannot open {}", target.display()))
+        let is_special = atomic_file::is_special(&dest)?;
+        let open = |dir: &Path| {
+            SafeDir::from_path(dir).with_context(|| format!("cannot open {}", target.display()))
         };
         let within = |top, is_new| Self {
             top,
-            folder: target.to_owned(),
+            dir: target.to_owned(),
             is_new,
-            asked: asked.clone(),
-            name: asked.clone().unwrap_or_default(),
+            requested: requested.clone(),
+            name: requested.clone().unwrap_or_default(),
             is_named: false,
             special: None,
             keep_all,
         };
-        match place.stat().map(shoal_files::kind) {
-            Some(FileType::Directory) => return Ok(within(open(&place.itself()?)?, false)),
-            Some(_) if is_folder => bail!("{} is not a directory", target.display()),
-            _ if wants_folder && !is_folder => bail!("no such directory: {}", target.display()),
+        match dest.stat().map(shoal_files::kind) {
+            Some(FileType::Directory) => return Ok(within(open(&dest.fd_path()?)?, false)),
+            Some(_) if is_dir => bail!("{} is not a directory", target.display()),
+            _ if wants_dir && !is_dir => bail!("no such directory: {}", target.display()),
             _ => {}
         }
-        let parent = open(&place.parent())?;
-        if asked.is_none() {
-            let made =
-                fs::create_dir(place.place()).and_then(|()| parent.plain(place.name.as_ref()));
+        let parent = open(&dest.parent())?;
+        if requested.is_none() {
+            let created = fs::create_dir(dest.entry_path())
+                .and_then(|()| parent.open_dir_nofollow(dest.name.as_ref()));
             return Ok(within(
-                made.with_context(|| format!("cannot create {}", target.display()))?,
+                created.with_context(|| format!("cannot create {}", target.display()))?,
                 true,
             ));
         }
         Ok(Self {
-            folder: split(&place.real).0.to_owned(),
-            name: place.name.clone(),
+            dir: split(&dest.real).0.to_owned(),
+            name: dest.name.clone(),
             is_named: true,
-            special: is_special.then_some(place),
+            special: is_special.then_some(dest),
             ..within(parent, false)
         })
     }
 
     /// Extracts the archive and prints a note, prefixed with `hint`, if anything was dropped.
     pub(in crate::command) fn run(self, archive: impl Read, hint: &str) -> anyhow::Result<()> {
-        let LeftOut { devices, raising } = self.unpack(archive)?;
+        let Dropped { devices, setid_files } = self.unpack(archive)?;
         let devices = devices.len();
-        if devices + raising > 0 {
+        if devices + setid_files > 0 {
             output::note(format_args!(
                 "{hint}devices skipped: {devices}, files with setuid/setgid bits cleared: \
-                 {raising}"
+                 {setid_files}"
             ));
         }
         Ok(())
     }
 
-    fn unpack(&self, archive: impl Read) -> anyhow::Result<LeftOut> {
-        let mut archive = Archive::new(BufReader::with_capacity(PIECE, archive));
-        let mut left_out = LeftOut::default();
+    fn unpack(&self, archive: impl Read) -> anyhow::Result<Dropped> {
+        let mut archive = Archive::new(BufReader::with_capacity(READ_BUFFER_SIZE, archive));
+        let mut dropped = Dropped::default();
         let top = &self.top;
         // Hashes of the extracted paths. Hard links may target only these, or they could expose an
         // existing file to other users.
-        let (hasher, mut own) = (RandomState::new(), HashSet::new());
+        let (hasher, mut extracted) = (RandomState::new(), HashSet::new());
         // Stack of nested directories whose timestamps are set once their contents are complete.
-        let mut begun: Vec<(PathBuf, Timestamps)> = Vec::new();
-        let date = |(path, times): (PathBuf, Timestamps)| {
+        let mut open_dirs: Vec<(PathBuf, Timestamps)> = Vec::new();
+        let set_times = |(path, times): (PathBuf, Timestamps)| {
             // The new mode may deny access to the current user.
-            let _ = top.plain(&path).map(|folder| futimens(folder, &times));
+            let _ = top.open_dir_nofollow(&path).map(|dir| futimens(dir, &times));
         };
         while let Some(entry) = archive.next()? {
-            let within = self.within(entry.name())?;
+            let within = self.relative_path(entry.name())?;
             let is_left =
                 |(path, _): &mut (PathBuf, _)| within == *path || !within.starts_with(path);
-            while let Some(left) = begun.pop_if(is_left) {
-                date(left);
+            while let Some(left) = open_dirs.pop_if(is_left) {
+                set_times(left);
             }
             if let Some(special) = &self.special {
                 write_to(special, &entry, &mut archive)?;
                 continue;
             }
-            let place = self.place(&within)?;
+            let dest = self.open_destination(&within)?;
             let is_named = self.is_named && within == Path::new(&self.name);
-            let made = match entry.kind {
+            let created = match entry.kind {
                 Kind::Directory => {
-                    let is_ours = place.make_folder(&entry, self.keep_all, self.is_new);
-                    is_ours.map(|is_ours| begun.extend(is_ours.then(|| (within, entry.times()))))
+                    let is_ours = dest.create_dir(&entry, self.keep_all, self.is_new);
+                    is_ours
+                        .map(|is_ours| open_dirs.extend(is_ours.then(|| (within, entry.times()))))
                 }
                 Kind::Symlink if is_named => {
                     bail!(
@@ -274,53 +273,57 @@ impl Unpack {
                          copy it into a directory"
                     )
                 }
-                Kind::Symlink => place.make_link(&entry, self.keep_all),
+                Kind::Symlink => dest.create_symlink(&entry, self.keep_all),
                 Kind::File => {
-                    left_out.raising += usize::from(!self.keep_all && entry.mode & RAISING != 0);
-                    place.make_file(&entry, &mut archive, self.keep_all)
+                    dropped.setid_files +=
+                        usize::from(!self.keep_all && entry.mode & SETID_BITS != 0);
+                    dest.create_file(&entry, &mut archive, self.keep_all)
                 }
                 Kind::HardLink => {
-                    let first = self.place(&self.within(entry.target())?)?;
-                    if left_out.devices.contains(&first.path) {
+                    let first = self.open_destination(&self.relative_path(entry.target())?)?;
+                    if dropped.devices.contains(&first.path) {
                         continue;
                     }
-                    if !own.contains(&hasher.hash_one(&first.path)) {
-                        bail!("the archive has a hard link to {:?}, which is not in the archive", entry.target());
+                    if !extracted.contains(&hasher.hash_one(&first.path)) {
+                        bail!(
+                            "the archive has a hard link to {:?}, which is not in the archive",
+                            entry.target()
+                        );
                     }
-                    let _ = fs::remove_file(place.at());
-                    fs::hard_link(first.at(), place.at())
+                    let _ = fs::remove_file(dest.fd_path());
+                    fs::hard_link(first.fd_path(), dest.fd_path())
                 }
                 Kind::CharDevice | Kind::BlockDevice if !self.keep_all => {
-                    left_out.devices.insert(place.path);
+                    dropped.devices.insert(dest.path);
                     continue;
                 }
                 Kind::CharDevice | Kind::BlockDevice if is_named => {
                     bail!("the source is a device in the container; copy it into a directory")
                 }
                 Kind::CharDevice | Kind::BlockDevice | Kind::Fifo => {
-                    let _ = fs::remove_file(place.at());
-                    place.make_special(&entry, self.keep_all)
+                    let _ = fs::remove_file(dest.fd_path());
+                    dest.create_special(&entry, self.keep_all)
                 }
             };
-            made.with_context(|| format!("cannot write {}", place.path.display()))?;
-            own.insert(hasher.hash_one(&place.path));
+            created.with_context(|| format!("cannot write {}", dest.path.display()))?;
+            extracted.insert(hasher.hash_one(&dest.path));
         }
-        begun.into_iter().for_each(date);
-        Ok(left_out)
+        open_dirs.into_iter().for_each(set_times);
+        Ok(dropped)
     }
 
     /// Opens an entry's parent directory without following symlinks, which could escape the
     /// destination.
-    fn place(&self, within: &Path) -> anyhow::Result<Place> {
+    fn open_destination(&self, within: &Path) -> anyhow::Result<Destination> {
         let (above, name) = split(within);
-        let path = self.folder.join(above);
-        let folder = match self.top.plain(above) {
+        let path = self.dir.join(above);
+        let dir = match self.top.open_dir_nofollow(above) {
             Err(error) if Errno::from_io_error(&error) == Some(Errno::LOOP) => {
                 bail!("refusing to copy through symlink {}", path.display())
             }
-            folder => folder.with_context(|| format!("cannot open {}", path.display()))?,
+            dir => dir.with_context(|| format!("cannot open {}", path.display()))?,
         };
-        Ok(Place { folder, name: name.to_owned(), path: self.folder.join(within) })
+        Ok(Destination { dir, name: name.to_owned(), path: self.dir.join(within) })
     }
 
     /// Maps an entry's path to a path relative to the destination.
@@ -328,11 +331,11 @@ impl Unpack {
     /// # Errors
     ///
     /// Returns an error if the entry is outside the requested path.
-    fn within(&self, path: &Path) -> anyhow::Result<PathBuf> {
+    fn relative_path(&self, path: &Path) -> anyhow::Result<PathBuf> {
         let mut parts = path.components().filter(|part| *part != Component::CurDir).peekable();
         let mut within = PathBuf::new();
-        if let Some(asked) = &self.asked {
-            if parts.next() != Some(Component::Normal(asked)) {
+        if let Some(requested) = &self.requested {
+            if parts.next() != Some(Component::Normal(requested)) {
                 bail!("the archive has an entry that was not requested: {path:?}");
             }
             within.push(&self.name);
@@ -349,7 +352,7 @@ impl Unpack {
 
 /// Writes a regular file's contents to a FIFO or device. Other entry types are rejected.
 fn write_to(
-    special: &Found,
+    special: &ResolvedPath,
     entry: &Entry,
     archive: &mut Archive<impl BufRead>,
 ) -> anyhow::Result<()> {
@@ -368,8 +371,8 @@ fn write_to(
 }
 
 /// Opens a FIFO or device for writing. If a FIFO has no reader, prints a note and waits.
-fn open_special(special: &Found) -> io::Result<fs::File> {
-    let (itself, flags) = (special.itself()?, OFlags::WRONLY | OFlags::NOCTTY | OFlags::CLOEXEC);
+fn open_special(special: &ResolvedPath) -> io::Result<fs::File> {
+    let (itself, flags) = (special.fd_path()?, OFlags::WRONLY | OFlags::NOCTTY | OFlags::CLOEXEC);
     let opened = match open(&itself, flags | OFlags::NONBLOCK, Mode::empty()) {
         Err(Errno::NXIO) => {
             output::note(format_args!("waiting for a reader on {}", special.real.display()));

@@ -15,53 +15,56 @@ use crate::ui::output;
 
 /// The chosen node and the task slots that the container imitates on it.
 #[derive(Debug, Default)]
-pub(super) struct Home {
+pub(super) struct TargetNode {
     pub(super) node: Node,
     /// Slot of each service's first task on the node.
     slots: BTreeMap<String, u64>,
 }
 
-impl Home {
-    /// Chooses the node and redirects `client` to it. Set `is_inside` if the container joins the
+impl TargetNode {
+    /// Chooses the node and redirects `client` to it. Set `joins_task` if the container joins the
     /// first task's network namespace.
     ///
     /// # Errors
     ///
     /// Returns an error if the managers are unavailable or cannot reach that node.
-    pub(super) async fn of(
+    pub(super) async fn select(
         client: &mut Client,
         spec: &ServiceSpec,
-        is_inside: bool,
+        joins_task: bool,
     ) -> anyhow::Result<Self> {
         let task = spec.task.clone().unwrap_or_default();
-        let here = client.control.get_info(GetInfoRequest {}).await?.into_inner().node_id;
+        let local_id = client.control.get_info(GetInfoRequest {}).await?.into_inner().node_id;
         let nodes =
             client.control.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
         let mut tasks = Vec::new();
-        for service in [spec.name.as_str()].into_iter().chain(task.companions()) {
+        for service in [spec.name.as_str()].into_iter().chain(task.colocated_services()) {
             tasks.push((service.to_owned(), tasks_of(client, service).await?));
         }
-        let home = match is_inside || is_bound(&task) {
+        let home = match joins_task || is_node_bound(&task) {
             true => {
                 // Enforce placement constraints: the node receives the service's secrets, and a
                 // compromised node can claim to have any volume.
                 let constraints = task.placement.clone().unwrap_or_default().constraints;
                 let fit = client.control.list_nodes(ListNodesRequest { constraints }).await?;
-                place(&task, &tasks, &fit.into_inner().nodes)
+                choose_node(&task, &tasks, &fit.into_inner().nodes)
             }
             false => None,
         };
         let slot = |(service, tasks): &(String, Vec<Task>)| {
-            Some((service.clone(), first(tasks, home.as_deref())?.slot))
+            Some((service.clone(), first_task(tasks, home.as_deref())?.slot))
         };
         let slots = tasks.iter().filter_map(slot).collect();
-        let id = home.as_ref().unwrap_or(&here);
+        let id = home.as_ref().unwrap_or(&local_id);
         let node = nodes.into_iter().find(|node| node.id == *id).unwrap_or_default();
-        if *id != here {
+        if *id != local_id {
             let name = node.spec.as_ref().map_or("", |spec| &spec.name);
-            output::note(format!("creating the container on node {name}, which has the volumes or containers that \
-                 {} uses", spec.name));
-            *client = client.at(id).await?;
+            output::note(format!(
+                "creating the container on node {name}, which has the volumes or containers that \
+                 {} uses",
+                spec.name
+            ));
+            *client = client.for_node(id).await?;
         }
         Ok(Self { node, slots })
     }
@@ -93,7 +96,7 @@ async fn tasks_of(client: &mut Client, service: &str) -> Result<Vec<Task>, Statu
 }
 
 /// Returns the sources of the task's node-local volumes and bind mounts.
-fn own_files(task: &TaskSpec) -> impl Iterator<Item = &str> {
+fn local_mount_sources(task: &TaskSpec) -> impl Iterator<Item = &str> {
     let mounts = task.container.iter().flat_map(|container| &container.mounts);
     let own = mounts.filter(|mount| {
         let is_own = matches!(mount.r#type(), MountType::Volume | MountType::Bind);
@@ -102,25 +105,26 @@ fn own_files(task: &TaskSpec) -> impl Iterator<Item = &str> {
     own.map(|mount| mount.source.as_str())
 }
 
-fn is_bound(task: &TaskSpec) -> bool {
-    !task.companions().is_empty() || own_files(task).next().is_some()
+fn is_node_bound(task: &TaskSpec) -> bool {
+    !task.colocated_services().is_empty() || local_mount_sources(task).next().is_some()
 }
 
 /// Picks from `nodes` the node of the earliest listed service's first task, or else a node that has
 /// a required volume.
-fn place(task: &TaskSpec, tasks: &[(String, Vec<Task>)], nodes: &[Node]) -> Option<String> {
-    let mut of_tasks = tasks.iter().filter_map(|(_, tasks)| Some(&first(tasks, None)?.node_id));
+fn choose_node(task: &TaskSpec, tasks: &[(String, Vec<Task>)], nodes: &[Node]) -> Option<String> {
+    let mut of_tasks =
+        tasks.iter().filter_map(|(_, tasks)| Some(&first_task(tasks, None)?.node_id));
     let of_task = of_tasks.find(|id| nodes.iter().any(|node| node.id == **id)).cloned();
     let has_volume = |node: &&Node| {
         let mut volumes = node.description.iter().flat_map(|node| &node.volumes);
-        volumes.any(|volume| own_files(task).any(|wanted| wanted == volume))
+        volumes.any(|volume| local_mount_sources(task).any(|wanted| wanted == volume))
     };
     of_task.or_else(|| nodes.iter().find(has_volume).map(|node| node.id.clone()))
 }
 
 /// Returns the assigned task with the lowest slot, optionally restricted to `node`. Live tasks are
 /// preferred, but terminated tasks count because their volumes may remain.
-fn first<'a>(tasks: &'a [Task], node: Option<&str>) -> Option<&'a Task> {
+fn first_task<'a>(tasks: &'a [Task], node: Option<&str>) -> Option<&'a Task> {
     let placed = tasks.iter().filter(|task| {
         let is_there = node.map_or(!task.node_id.is_empty(), |node| task.node_id == node);
         is_there && task.desired_state() < TaskState::Remove
@@ -160,20 +164,24 @@ mod tests {
         let mount = Mount { source: "data".to_owned(), ..Mount::default() };
         let container = ContainerSpec { mounts: vec![mount], ..ContainerSpec::default() };
         let spec = TaskSpec { container: Some(container), ..TaskSpec::default() };
-        assert!(is_bound(&spec) && !is_bound(&TaskSpec::default()));
+        assert!(is_node_bound(&spec) && !is_node_bound(&TaskSpec::default()));
         let volumes = vec!["data".to_owned()];
         let description = Some(NodeDescription { volumes, ..NodeDescription::default() });
         let node = |id: &str| Node { id: id.to_owned(), ..Node::default() };
         let nodes = [node("w1"), node("w2"), node("w3"), Node { description, ..node("w9") }];
-        let place = |web: &[(u64, &str, TaskState)], vpn: &[(u64, &str, TaskState)]| {
-            place(&spec, &[tasks("web", web), tasks("vpn", vpn)], &nodes).unwrap_or_default()
+        let choose = |web: &[(u64, &str, TaskState)], vpn: &[(u64, &str, TaskState)]| {
+            choose_node(&spec, &[tasks("web", web), tasks("vpn", vpn)], &nodes).unwrap_or_default()
         };
         let vpn = [(1, "w3", Running)];
-        assert_eq!(place(&[(2, "w2", Running), (1, "w1", Running)], &vpn), "w1");
-        assert_eq!(place(&[(1, "w1", Failed), (1, "", Pending), (2, "w2", Running)], &vpn), "w2");
-        assert_eq!(place(&[(1, "", Pending)], &vpn), "w3");
-        assert_eq!(place(&[(1, "w1", Complete)], &vpn), "w1", "a completed task leaves its volumes on its node");
-        assert_eq!(place(&[], &[]), "w9");
-        assert_eq!(place(&[(1, "w4", Complete)], &[]), "w9", "an ineligible node must be skipped");
+        assert_eq!(choose(&[(2, "w2", Running), (1, "w1", Running)], &vpn), "w1");
+        assert_eq!(choose(&[(1, "w1", Failed), (1, "", Pending), (2, "w2", Running)], &vpn), "w2");
+        assert_eq!(choose(&[(1, "", Pending)], &vpn), "w3");
+        assert_eq!(
+            choose(&[(1, "w1", Complete)], &vpn),
+            "w1",
+            "a completed task leaves its volumes on its node"
+        );
+        assert_eq!(choose(&[], &[]), "w9");
+        assert_eq!(choose(&[(1, "w4", Complete)], &[]), "w9", "an ineligible node must be skipped");
     }
 }

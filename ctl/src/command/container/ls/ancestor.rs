@@ -10,7 +10,7 @@ use shoal_proto::v1::{ContainerSummary, InspectImageRequest};
 use crate::client::Client;
 
 /// Determines which of the containers' images derive from each `ancestor` filter's image.
-pub(super) async fn built_on(
+pub(super) async fn find_descendants(
     client: &mut Client,
     filters: &[Filter],
     containers: &[ContainerSummary],
@@ -24,21 +24,21 @@ pub(super) async fn built_on(
     let ids: BTreeSet<&String> = containers.iter().map(|one| &one.image_id).collect();
     let mut images = BTreeMap::new();
     for id in ids {
-        images.insert(id.clone(), made_of(client, id).await);
+        images.insert(id.clone(), image_config(client, id).await);
     }
     for name in bases {
         // An image that is not on the node can still match a container by name.
-        let Some(base) = made_of(client, name).await else { continue };
-        let on_it = images
+        let Some(base) = image_config(client, name).await else { continue };
+        let derived = images
             .iter()
             .filter(|(_, image)| image.as_ref().is_some_and(|image| is_built_on(image, &base)));
-        built.insert(name.clone(), on_it.map(|(id, _)| id.clone()).collect());
+        built.insert(name.clone(), derived.map(|(id, _)| id.clone()).collect());
     }
     built
 }
 
 /// Returns an image's configuration, or `None` if the node does not have the image.
-async fn made_of(client: &mut Client, image: &str) -> Option<Json> {
+async fn image_config(client: &mut Client, image: &str) -> Option<Json> {
     let request = InspectImageRequest { image: image.to_owned() };
     let found = client.images.inspect_image(request).await.ok()?.into_inner();
     serde_json::from_str(&found.config).ok()

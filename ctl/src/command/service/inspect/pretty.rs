@@ -13,7 +13,7 @@ use shoal_proto::{ByteSize, ProtoDuration};
 
 use super::super::mode;
 use super::super::options::port::published;
-use crate::ui::detail_view::Page;
+use crate::ui::detail_view::DetailView;
 use crate::ui::time;
 
 /// Renders a service. `networks` maps network IDs to names.
@@ -22,14 +22,14 @@ pub(super) fn page(
     counts: &ServiceCounts,
     networks: &BTreeMap<String, String>,
 ) -> String {
-    let mut page = Page::default();
+    let mut page = DetailView::default();
     let spec = service.spec.clone().unwrap_or_default();
     let task = spec.task.clone().unwrap_or_default();
     page.field("ID", &service.id);
     page.field("Name", &spec.name);
     page.list("Labels", pairs(&spec.labels));
-    page.field("Service Mode", mode::word(&spec));
-    page.section("Tasks", |page| counted(page, service, &spec, counts));
+    page.field("Service Mode", mode::name(&spec));
+    page.section("Tasks", |page| task_counts(page, service, &spec, counts));
     page.section("Schedule", |page| schedule(page, service, &spec));
     page.section("Update Status", |page| update_status(page, service));
     page.section("Placement", |page| placement(page, &task));
@@ -53,7 +53,7 @@ pub(super) fn page(
     }
     page.section("Resources", |page| {
         page.section("Reservations", |page| {
-            amounts(page, &task.reservations.unwrap_or_default());
+            resources(page, &task.reservations.unwrap_or_default());
             for reserved in &task.generic_reservations {
                 page.field(&reserved.kind, reserved.count);
             }
@@ -61,7 +61,7 @@ pub(super) fn page(
         page.section("Limits", |page| {
             let limits = container.limits.clone().unwrap_or_default();
             let (nano_cpus, memory_bytes) = (limits.nano_cpus, limits.memory_bytes);
-            amounts(page, &Resources { nano_cpus, memory_bytes, pids: limits.pids });
+            resources(page, &Resources { nano_cpus, memory_bytes, pids: limits.pids });
         });
     });
     let attached = task.networks.iter().map(|attached| {
@@ -101,7 +101,12 @@ fn number(number: u64) -> String {
     if number == 0 { String::new() } else { number.to_string() }
 }
 
-fn counted(page: &mut Page, service: &Service, spec: &ServiceSpec, counts: &ServiceCounts) {
+fn task_counts(
+    page: &mut DetailView,
+    service: &Service,
+    spec: &ServiceSpec,
+    counts: &ServiceCounts,
+) {
     page.field("Running", mode::replicas(service, counts));
     if counts.updated != counts.running {
         page.field("Up To Date", counts.updated);
@@ -123,7 +128,7 @@ fn counted(page: &mut Page, service: &Service, spec: &ServiceSpec, counts: &Serv
     }
 }
 
-fn schedule(page: &mut Page, service: &Service, spec: &ServiceSpec) {
+fn schedule(page: &mut DetailView, service: &Service, spec: &ServiceSpec) {
     let Some(schedule) = &spec.schedule else { return };
     page.field("Cron", &schedule.cron);
     page.field(
@@ -146,7 +151,7 @@ fn schedule(page: &mut Page, service: &Service, spec: &ServiceSpec) {
     page.field("Message", &job.message);
 }
 
-fn update_status(page: &mut Page, service: &Service) {
+fn update_status(page: &mut DetailView, service: &Service) {
     let update = service.update.clone().unwrap_or_default();
     if update.state() == UpdateState::None {
         return;
@@ -157,7 +162,7 @@ fn update_status(page: &mut Page, service: &Service) {
     page.field("Message", &update.message);
 }
 
-fn placement(page: &mut Page, task: &TaskSpec) {
+fn placement(page: &mut DetailView, task: &TaskSpec) {
     let placement: Placement = task.placement.clone().unwrap_or_default();
     page.list("Constraints", placement.constraints.iter().cloned());
     page.list("Preferences", placement.spread.iter().map(|level| format!("spread={level}")));
@@ -177,15 +182,15 @@ fn placement(page: &mut Page, task: &TaskSpec) {
 
 fn affinity(affinity: &Affinity) -> String {
     let side = if affinity.anti { "away from" } else { "near" };
-    let place = match affinity.topology.as_str() {
+    let detail = match affinity.topology.as_str() {
         "" => String::new(),
         topology => format!(" by {topology}"),
     };
     let preferred = if affinity.preferred { " (preferred)" } else { "" };
-    format!("{side} {}{place}{preferred}", affinity.service)
+    format!("{side} {}{detail}{preferred}", affinity.service)
 }
 
-fn rollout(page: &mut Page, config: Option<&UpdateConfig>) {
+fn rollout(page: &mut DetailView, config: Option<&UpdateConfig>) {
     let Some(config) = config else { return };
     page.field(
         "Parallelism",
@@ -216,7 +221,7 @@ fn rollout(page: &mut Page, config: Option<&UpdateConfig>) {
     page.field("Progress Deadline", time(config.progress_deadline.as_ref()));
 }
 
-fn restart(page: &mut Page, task: &TaskSpec) {
+fn restart(page: &mut DetailView, task: &TaskSpec) {
     let policy = task.restart.unwrap_or_default();
     page.field(
         "Condition",
@@ -231,7 +236,7 @@ fn restart(page: &mut Page, task: &TaskSpec) {
     page.field("Window", time(policy.window.as_ref()));
 }
 
-fn container_fields(page: &mut Page, container: &ContainerSpec) {
+fn container_fields(page: &mut DetailView, container: &ContainerSpec) {
     page.field("Image", &container.image);
     if container.set_command {
         page.field("Entrypoint", container.command.join(" "));
@@ -268,7 +273,7 @@ fn container_fields(page: &mut Page, container: &ContainerSpec) {
     }
 }
 
-fn mounts(page: &mut Page, container: &ContainerSpec) {
+fn mounts(page: &mut DetailView, container: &ContainerSpec) {
     for mount in &container.mounts {
         let kind = match mount.r#type() {
             MountType::Volume => "volume",
@@ -287,13 +292,13 @@ fn mounts(page: &mut Page, container: &ContainerSpec) {
     }
 }
 
-fn payloads(page: &mut Page, container: &ContainerSpec, kind: PayloadKind) {
+fn payloads(page: &mut DetailView, container: &ContainerSpec, kind: PayloadKind) {
     for used in container.payloads.iter().filter(|used| used.kind() == kind) {
-        let place = match used.env.as_str() {
+        let detail = match used.env.as_str() {
             "" => format!("Target {}", used.target),
             variable => format!("Variable {variable}"),
         };
-        page.section(&place, |page| {
+        page.section(&detail, |page| {
             page.field("Source", &used.name);
             if used.uid.or(used.gid).is_some() {
                 // An unset UID or GID defaults to that of the container's user.
@@ -307,7 +312,7 @@ fn payloads(page: &mut Page, container: &ContainerSpec, kind: PayloadKind) {
     }
 }
 
-fn amounts(page: &mut Page, amounts: &Resources) {
+fn resources(page: &mut DetailView, amounts: &Resources) {
     if amounts.nano_cpus > 0 {
         page.field("CPU", amounts.nano_cpus as f64 / 1e9);
     }

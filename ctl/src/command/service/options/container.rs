@@ -9,10 +9,10 @@ use shoal_proto::api::time::proto_duration;
 use shoal_proto::units::duration;
 use shoal_proto::v1::{ContainerSpec, Mount, PayloadReference, Ulimit};
 
-use super::shellwords::Words;
-use super::{payload, put};
+use super::shellwords::ShellWords;
+use super::{payload, upsert};
 use crate::command::container::health::Health;
-use crate::command::container::host_config::Access;
+use crate::command::container::host_config::HostConfigArgs;
 use crate::command::container::mount;
 use crate::command::container::options::{self, environment, pairs, ulimit};
 
@@ -30,7 +30,7 @@ pub(super) struct Container {
     container_label: Vec<String>,
     /// Attach a filesystem mount (type=volume|bind|tmpfs|image,source=…,target=…,readonly,…). With
     /// volume-movable, a task may move to another node without the volume's data
-    #[arg(long, alias = "mount-add", value_parser = mounted)]
+    #[arg(long, alias = "mount-add", value_parser = parse_mount)]
     mount: Vec<Mount>,
     /// Expose a secret: NAME (mounted in /run/secrets) or
     /// source=NAME,target=PATH,uid=…,gid=…,mode=0400
@@ -56,8 +56,8 @@ pub(super) struct Container {
     #[arg(long = "host", alias = "host-add", value_name = "NAME:ADDRESS", value_parser = host)]
     hosts: Vec<String>,
     /// Override the image's ENTRYPOINT, using shell-style quoting; an empty value clears it
-    #[arg(long, value_name = "COMMAND", value_parser = Words::parse)]
-    entrypoint: Option<Words>,
+    #[arg(long, value_name = "COMMAND", value_parser = ShellWords::parse)]
+    entrypoint: Option<ShellWords>,
     /// Time between the stop signal and SIGKILL [default: 10s]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     stop_grace_period: Option<Duration>,
@@ -88,12 +88,12 @@ pub(super) struct Container {
     #[arg(long, alias = "ulimit-add", value_name = "LIMIT", value_parser = ulimit)]
     ulimit: Vec<Ulimit>,
     #[command(flatten)]
-    access: Access,
+    access: HostConfigArgs,
 }
 
 /// Parses a service's `--mount`. Unlike for standalone containers, bind sources must be absolute,
 /// and volumes may be templated or movable.
-fn mounted(text: &str) -> Result<Mount, String> {
+fn parse_mount(text: &str) -> Result<Mount, String> {
     let mut movable = false;
     let mut rest = Vec::new();
     for part in mount::fields(text) {
@@ -112,7 +112,7 @@ fn mounted(text: &str) -> Result<Mount, String> {
     {
         return Err("source= must be an absolute path on the nodes".to_owned());
     }
-    let mount = mount::of_task(&rest)?;
+    let mount = mount::from_fields(&rest)?;
     Ok(Mount { movable: movable || mount.movable, ..mount })
 }
 
@@ -158,27 +158,27 @@ fn set<T: Clone>(field: &mut T, given: &Option<T>) {
 impl Container {
     pub(super) fn apply(&self, spec: &mut ContainerSpec) -> anyhow::Result<()> {
         for variable in environment(&self.env, &self.env_file)? {
-            put(&mut spec.env, variable, |a, b| same_variable(a, b));
+            upsert(&mut spec.env, variable, |a, b| same_variable(a, b));
         }
         spec.labels.extend(pairs::<Vec<_>>(&self.container_label));
         for mount in &self.mount {
-            put(&mut spec.mounts, mount.clone(), |a, b| a.target == b.target);
+            upsert(&mut spec.mounts, mount.clone(), |a, b| a.target == b.target);
         }
         let given: Vec<&PayloadReference> = self.secret.iter().chain(&self.config).collect();
-        if let Some(words) = payload::twice(&given) {
-            bail!(words);
+        if let Some(message) = payload::duplicate_target_error(&given) {
+            bail!(message);
         }
         for reference in given {
-            put(&mut spec.payloads, reference.clone(), payload::same_place);
+            upsert(&mut spec.payloads, reference.clone(), payload::same_target);
         }
         set(&mut spec.user, &self.user);
         for group in &self.group {
-            put(&mut spec.group_add, group.clone(), |a, b| a == b);
+            upsert(&mut spec.group_add, group.clone(), |a, b| a == b);
         }
         set(&mut spec.working_dir, &self.workdir);
         set(&mut spec.hostname, &self.hostname);
         for line in &self.hosts {
-            put(&mut spec.extra_hosts, line.clone(), |a, b| a == b);
+            upsert(&mut spec.extra_hosts, line.clone(), |a, b| a == b);
         }
         if let Some(entrypoint) = &self.entrypoint {
             spec.command.clone_from(&entrypoint.0);
@@ -196,7 +196,7 @@ impl Container {
         capabilities(&self.cap_drop, &mut spec.cap_drop, &mut spec.cap_add);
         spec.sysctls.extend(pairs::<Vec<_>>(&self.sysctl));
         for limit in &self.ulimit {
-            put(&mut spec.ulimits, limit.clone(), |a, b| a.name == b.name);
+            upsert(&mut spec.ulimits, limit.clone(), |a, b| a.name == b.name);
         }
         self.access.apply(spec)
     }
@@ -219,10 +219,10 @@ mod tests {
 
     #[test]
     fn mount_accepts_movable_and_rejects_relative_bind() {
-        let data = mounted("type=volume,source=data,target=/data,volume-movable").unwrap();
+        let data = parse_mount("type=volume,source=data,target=/data,volume-movable").unwrap();
         assert!(data.movable && data.source == "data");
-        assert!(!mounted("source=data,target=/data").unwrap().movable);
-        assert!(mounted("type=bind,source=./data,target=/data").is_err());
+        assert!(!parse_mount("source=data,target=/data").unwrap().movable);
+        assert!(parse_mount("type=bind,source=./data,target=/data").is_err());
     }
 
     #[test]

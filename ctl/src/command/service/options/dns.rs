@@ -6,11 +6,11 @@ use clap::Args;
 use shoal_proto::net::resolver;
 use shoal_proto::v1::ContainerSpec;
 
-use super::put;
+use super::upsert;
 
 /// Resolver settings for names outside the cluster.
 #[derive(Debug, Args)]
-pub(super) struct Resolving {
+pub(super) struct DnsArgs {
     /// Set an upstream DNS server [default: the node's servers]
     #[arg(long, alias = "dns-add", value_name = "ADDRESS")]
     dns: Vec<IpAddr>,
@@ -33,17 +33,17 @@ pub(in crate::command::service) fn option_name(option: &str) -> &str {
     option.split_once(':').map_or(option, |(name, _)| name)
 }
 
-impl Resolving {
+impl DnsArgs {
     pub(super) fn apply(&self, spec: &mut ContainerSpec) {
         for server in &self.dns {
-            put(&mut spec.dns, server.to_string(), |a, b| a == b);
+            upsert(&mut spec.dns, server.to_string(), |a, b| a == b);
         }
         for domain in &self.dns_search {
-            put(&mut spec.dns_search, domain.clone(), |a, b| a == b);
+            upsert(&mut spec.dns_search, domain.clone(), |a, b| a == b);
         }
         for option in &self.dns_option {
             let same = |a: &String, b: &String| option_name(a) == option_name(b);
-            put(&mut spec.dns_options, option.clone(), same);
+            upsert(&mut spec.dns_options, option.clone(), same);
         }
     }
 }

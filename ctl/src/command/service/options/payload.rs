@@ -37,9 +37,7 @@ fn parse(kind: PayloadKind, text: &str) -> Result<PayloadReference, String> {
         || reference.mode != 0
         || reference.uid.or(reference.gid).is_some();
     match (reference.env.is_empty(), is_file) {
-        (false, true) => {
-            Err("env= cannot be combined with target, uid, gid or mode".into())
-        }
+        (false, true) => Err("env= cannot be combined with target, uid, gid or mode".into()),
         (false, false) => Ok(reference),
         (true, _) => {
             let given = match reference.target.as_str() {
@@ -85,32 +83,34 @@ fn set(reference: &mut PayloadReference, kind: PayloadKind, part: &str) -> Resul
 
 /// Resolves a target to an absolute file path in the container.
 fn path(kind: PayloadKind, text: &str) -> Result<String, String> {
-    let folder = match kind {
+    let dir = match kind {
         PayloadKind::Secret if !text.starts_with('/') => "/run/secrets",
         _ => "",
     };
     let parts: Vec<&str> = text.split('/').filter(|part| !matches!(*part, "" | ".")).collect();
     if parts.is_empty() || parts.contains(&"..") || text.ends_with('/') {
-        return Err(format!("invalid target {text:?}: expected a file path that does not contain \"..\""));
+        return Err(format!(
+            "invalid target {text:?}: expected a file path that does not contain \"..\""
+        ));
     }
-    Ok(format!("{folder}/{}", parts.join("/")))
+    Ok(format!("{dir}/{}", parts.join("/")))
 }
 
 /// Returns whether two references have the same target path or variable.
-pub(super) fn same_place(one: &PayloadReference, other: &PayloadReference) -> bool {
+pub(super) fn same_target(one: &PayloadReference, other: &PayloadReference) -> bool {
     (&one.target, &one.env) == (&other.target, &other.env)
 }
 
 /// Returns an error message if two references have the same target.
-pub(super) fn twice(given: &[&PayloadReference]) -> Option<String> {
+pub(super) fn duplicate_target_error(given: &[&PayloadReference]) -> Option<String> {
     given.iter().enumerate().find_map(|(index, second)| {
-        let first = given[..index].iter().find(|first| same_place(first, second))?;
-        let place = match second.env.as_str() {
+        let first = given[..index].iter().find(|first| same_target(first, second))?;
+        let target = match second.env.as_str() {
             "" => second.target.clone(),
             variable => format!("the variable {variable}"),
         };
         let named = |used: &PayloadReference| format!("{} {}", used.kind(), used.name);
-        Some(format!("{place} cannot be both {} and {}", named(first), named(second)))
+        Some(format!("{target} cannot be both {} and {}", named(first), named(second)))
     })
 }
 
@@ -122,14 +122,14 @@ mod tests {
     fn rejects_duplicate_targets() {
         let (key, big) = (secret("source=key,target=a").unwrap(), secret("source=big,target=a"));
         let big = big.unwrap();
-        let words = "/run/secrets/a cannot be both secret key and secret big";
-        assert_eq!(twice(&[&key, &big]).as_deref(), Some(words));
+        let message = "/run/secrets/a cannot be both secret key and secret big";
+        assert_eq!(duplicate_target_error(&[&key, &big]).as_deref(), Some(message));
         let (one, two) = (config("source=one,env=A").unwrap(), config("source=two,env=A").unwrap());
-        let words = "the variable A cannot be both config one and config two";
-        assert_eq!(twice(&[&key, &one, &two]).as_deref(), Some(words));
+        let message = "the variable A cannot be both config one and config two";
+        assert_eq!(duplicate_target_error(&[&key, &one, &two]).as_deref(), Some(message));
         let there = config("source=one,target=/run/secrets/a").unwrap();
-        assert!(twice(&[&key, &there]).is_some());
-        assert_eq!(twice(&[&key, &one, &config("a").unwrap()]), None);
+        assert!(duplicate_target_error(&[&key, &there]).is_some());
+        assert_eq!(duplicate_target_error(&[&key, &one, &config("a").unwrap()]), None);
     }
 
     #[test]

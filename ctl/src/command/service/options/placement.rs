@@ -3,12 +3,12 @@
 use clap::{Args, ValueEnum};
 use shoal_proto::v1::{Affinity, Placement, PlacementStrategy, Platform, TaskSpec};
 
-use super::{edit, put};
+use super::{edit, upsert};
 use crate::cli::platform::platform;
 
 /// Placement flags.
 #[derive(Debug, Args)]
-pub(super) struct Placing {
+pub(super) struct PlacementArgs {
     /// Add a placement constraint (e.g. node.labels.zone==eu)
     #[arg(long, alias = "constraint-add")]
     constraint: Vec<String>,
@@ -25,10 +25,10 @@ pub(super) struct Placing {
     ///
     /// TOPOLOGY is the node attribute to share, such as node.labels.zone; the default is the same
     /// node. A trailing ? makes the rule a preference.
-    #[arg(long, value_name = "SERVICE", value_parser = near)]
+    #[arg(long, value_name = "SERVICE", value_parser = parse_affinity)]
     affinity: Vec<Affinity>,
     /// Keep tasks away from another service's tasks (SERVICE[@TOPOLOGY][?])
-    #[arg(long, value_name = "SERVICE", value_parser = away)]
+    #[arg(long, value_name = "SERVICE", value_parser = parse_anti_affinity)]
     anti_affinity: Vec<Affinity>,
     /// Scheduling priority; tasks that do not fit may preempt lower-priority tasks [default: 0]
     #[arg(long, value_name = "NUMBER", allow_hyphen_values = true)]
@@ -52,16 +52,18 @@ enum Strategy {
 pub(in crate::command::service) fn spread(text: &str) -> Result<String, String> {
     match text.strip_prefix("spread=") {
         Some(level) if !level.is_empty() => Ok(level.to_owned()),
-        _ => Err(format!("invalid preference {text:?}: expected spread=ATTRIBUTE, such as \
-             spread=node.labels.zone")),
+        _ => Err(format!(
+            "invalid preference {text:?}: expected spread=ATTRIBUTE, such as \
+             spread=node.labels.zone"
+        )),
     }
 }
 
-fn near(text: &str) -> Result<Affinity, String> {
+fn parse_affinity(text: &str) -> Result<Affinity, String> {
     affinity(text, false)
 }
 
-fn away(text: &str) -> Result<Affinity, String> {
+fn parse_anti_affinity(text: &str) -> Result<Affinity, String> {
     affinity(text, true)
 }
 
@@ -81,18 +83,18 @@ fn affinity(text: &str, anti: bool) -> Result<Affinity, String> {
     Ok(Affinity { service: service.to_owned(), topology: topology.to_owned(), anti, preferred })
 }
 
-impl Placing {
+impl PlacementArgs {
     pub(super) fn apply(&self, task: &mut TaskSpec) {
         task.priority = self.priority.unwrap_or(task.priority);
         edit(&mut task.placement, |placement: &mut Placement| {
             for constraint in &self.constraint {
-                put(&mut placement.constraints, constraint.clone(), |a, b| a == b);
+                upsert(&mut placement.constraints, constraint.clone(), |a, b| a == b);
             }
             for level in &self.placement_pref {
-                put(&mut placement.spread, level.clone(), |a, b| a == b);
+                upsert(&mut placement.spread, level.clone(), |a, b| a == b);
             }
-            if let Some(most) = self.replicas_max_per_node {
-                placement.max_replicas_per_node = most;
+            if let Some(max) = self.replicas_max_per_node {
+                placement.max_replicas_per_node = max;
             }
             match self.placement_strategy {
                 Some(Strategy::Spread) => placement.set_strategy(PlacementStrategy::Spread),
@@ -100,12 +102,12 @@ impl Placing {
                 None => {}
             }
             for affinity in self.affinity.iter().chain(&self.anti_affinity) {
-                put(&mut placement.affinities, affinity.clone(), |a, b| {
+                upsert(&mut placement.affinities, affinity.clone(), |a, b| {
                     (&a.service, &a.topology, a.anti) == (&b.service, &b.topology, b.anti)
                 });
             }
             for platform in &self.platform {
-                put(&mut placement.platforms, platform.clone(), |a, b| a == b);
+                upsert(&mut placement.platforms, platform.clone(), |a, b| a == b);
             }
         });
     }
@@ -117,14 +119,14 @@ mod tests {
 
     #[test]
     fn parses_affinities() {
-        let plain = near("shop_db").unwrap();
+        let plain = parse_affinity("shop_db").unwrap();
         assert_eq!((plain.service.as_str(), plain.topology.as_str()), ("shop_db", ""));
         assert!(!plain.anti && !plain.preferred);
-        let zone = away("shop_db@node.labels.zone?").unwrap();
+        let zone = parse_anti_affinity("shop_db@node.labels.zone?").unwrap();
         assert_eq!(zone.topology, "node.labels.zone");
         assert!(zone.anti && zone.preferred);
         for wrong in ["", "?", "@node.id", "db@"] {
-            assert!(near(wrong).is_err(), "{wrong}");
+            assert!(parse_affinity(wrong).is_err(), "{wrong}");
         }
     }
 

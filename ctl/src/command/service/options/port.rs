@@ -3,21 +3,21 @@
 use shoal_docker::text::port_range;
 use shoal_proto::v1::{PortProtocol, PortSpec, PublishMode};
 
-use crate::command::container::port::{self, Published};
+use crate::command::container::port::{self, PublishedPorts};
 
 /// Parses a `--publish` value.
 ///
 /// # Errors
 ///
 /// Returns an error if the value is neither valid short nor long syntax.
-pub(super) fn parse(text: &str) -> Result<Published, String> {
+pub(super) fn parse(text: &str) -> Result<PublishedPorts, String> {
     if text.contains('=') {
-        return long(text).map(|port| Published(port.each().collect()));
+        return long(text).map(|port| PublishedPorts(port.expand_range().collect()));
     }
     let mut published = port::parse(text)?;
     // Service ports default to ingress mode, unlike those of standalone containers.
     published.0.iter_mut().for_each(|port| port.set_mode(PublishMode::Ingress));
-    Ok(Published(published.0.iter().flat_map(PortSpec::each).collect()))
+    Ok(PublishedPorts(published.0.iter().flat_map(PortSpec::expand_range).collect()))
 }
 
 fn long(text: &str) -> Result<PortSpec, String> {
@@ -109,7 +109,7 @@ pub(super) fn replaces(new: &PortSpec, old: &PortSpec) -> bool {
         matches!((&*new.host_ip, &*old.host_ip), ("0.0.0.0", "::") | ("::", "0.0.0.0"));
     match (new.published_port, old.published_port) {
         (0, 0) => same_target(new, old) && new.mode == old.mode,
-        _ => new.meets(old) && !is_of_other_family,
+        _ => new.overlaps(old) && !is_of_other_family,
     }
 }
 
@@ -127,7 +127,7 @@ impl Target {
         parse(text).map(|published| Self(published.0))
     }
 
-    pub(in crate::command::service) fn is_of(&self, port: &PortSpec) -> bool {
+    pub(in crate::command::service) fn matches(&self, port: &PortSpec) -> bool {
         self.0.iter().any(|named| same_target(named, port))
     }
 }
@@ -170,7 +170,7 @@ mod tests {
         assert_eq!((long.published_port, long.target_port), (5353, 53));
         assert_eq!((long.protocol(), long.mode()), (PortProtocol::Udp, PublishMode::Host));
         let left = &parse("target=80,mode=host").unwrap().0[0];
-        assert!(left.is_left_to_node());
+        assert!(left.is_node_assigned());
         let range = &parse("target=80,published=8000-8010,mode=host").unwrap().0[0];
         assert_eq!((range.published_from, range.published_to), (8000, 8010));
         assert_eq!(published(range), "*:8000-8010->80/tcp");
@@ -194,14 +194,19 @@ mod tests {
 
     #[test]
     fn proxy_protocol_requires_long_syntax_and_tcp() {
-        let begins = |text: &str| parse(text).map(|published| published.0[0].proxy_protocol);
-        assert_eq!(begins("8080:80"), Ok(false));
-        assert_eq!(begins("target=80,proxy-protocol=true"), Ok(true));
-        assert_eq!(begins("target=80,proxy-protocol=false,protocol=udp"), Ok(false));
-        assert!(begins("target=80,proxy-protocol=yes").unwrap_err().contains("true nor false"));
+        let uses_proxy_protocol =
+            |text: &str| parse(text).map(|published| published.0[0].proxy_protocol);
+        assert_eq!(uses_proxy_protocol("8080:80"), Ok(false));
+        assert_eq!(uses_proxy_protocol("target=80,proxy-protocol=true"), Ok(true));
+        assert_eq!(uses_proxy_protocol("target=80,proxy-protocol=false,protocol=udp"), Ok(false));
+        assert!(
+            uses_proxy_protocol("target=80,proxy-protocol=yes")
+                .unwrap_err()
+                .contains("true nor false")
+        );
         // The order of the fields does not matter.
         for wrong in ["proxy-protocol=true,protocol=udp", "protocol=sctp,proxy-protocol=true"] {
-            let error = begins(&format!("target=80,{wrong}")).unwrap_err();
+            let error = uses_proxy_protocol(&format!("target=80,{wrong}")).unwrap_err();
             assert!(error.contains("requires tcp"), "{error}");
         }
     }
@@ -209,8 +214,8 @@ mod tests {
     #[test]
     fn removal_target_matches_protocol() {
         let port = |text: &str| parse(text).unwrap().0[0].clone();
-        assert!(Target::parse("80").unwrap().is_of(&port("8080:80")));
-        assert!(Target::parse("8080:80").unwrap().is_of(&port("9090:80")));
-        assert!(!Target::parse("53/udp").unwrap().is_of(&port("53:53")));
+        assert!(Target::parse("80").unwrap().matches(&port("8080:80")));
+        assert!(Target::parse("8080:80").unwrap().matches(&port("9090:80")));
+        assert!(!Target::parse("53/udp").unwrap().matches(&port("53:53")));
     }
 }

@@ -3,12 +3,12 @@
 use clap::Args;
 use shoal_proto::v1::{ContainerLimits, GenericReservation, Resources, TaskSpec};
 
-use super::{edit, put};
+use super::{edit, upsert};
 use crate::command::container::limits::{bytes, cpus};
 
 /// Resource limit and reservation flags.
 #[derive(Debug, Args)]
-pub(super) struct Amounts {
+pub(super) struct ResourceArgs {
     /// Limit CPUs per task (e.g. "1.5"); 0 for unlimited
     #[arg(long, value_name = "NUMBER", value_parser = cpus_or_none)]
     limit_cpu: Option<i64>,
@@ -38,10 +38,12 @@ fn generic(text: &str) -> Result<GenericReservation, String> {
         let count = count.parse().ok().filter(|count| *count > 0)?;
         (!kind.is_empty()).then(|| GenericReservation { kind: kind.to_owned(), count })
     });
-    read.ok_or_else(|| format!("invalid generic resource {text:?}: expected KIND=NUMBER, such as gpu=2"))
+    read.ok_or_else(|| {
+        format!("invalid generic resource {text:?}: expected KIND=NUMBER, such as gpu=2")
+    })
 }
 
-impl Amounts {
+impl ResourceArgs {
     pub(super) fn apply(&self, task: &mut TaskSpec) {
         let container = task.container.get_or_insert_default();
         edit(&mut container.limits, |limits: &mut ContainerLimits| {
@@ -54,7 +56,7 @@ impl Amounts {
             reserved.memory_bytes = self.reserve_memory.unwrap_or(reserved.memory_bytes);
         });
         for reservation in &self.generic_resource {
-            put(&mut task.generic_reservations, reservation.clone(), |a, b| a.kind == b.kind);
+            upsert(&mut task.generic_reservations, reservation.clone(), |a, b| a.kind == b.kind);
         }
     }
 }

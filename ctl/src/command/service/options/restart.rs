@@ -35,7 +35,7 @@ enum Condition {
 
 impl Restart {
     /// Returns whether `--restart-condition any` is set.
-    pub(super) fn is_for_ever(&self) -> bool {
+    pub(super) fn is_always(&self) -> bool {
         matches!(self.restart_condition, Some(Condition::Any))
     }
 

@@ -11,7 +11,7 @@ use super::edit;
 
 /// The `--update-*` flags.
 #[derive(Debug, Args)]
-pub(super) struct Forwards {
+pub(super) struct UpdateConfigArgs {
     /// Maximum number of tasks updated simultaneously; 0 for all [default: 1]
     #[arg(long, value_name = "NUMBER")]
     update_parallelism: Option<u64>,
@@ -37,7 +37,7 @@ pub(super) struct Forwards {
 
 /// The `--rollback-*` flags.
 #[derive(Debug, Args)]
-pub(super) struct Backwards {
+pub(super) struct RollbackConfigArgs {
     /// Maximum number of tasks rolled back simultaneously; 0 for all [default: 1]
     #[arg(long, value_name = "NUMBER")]
     rollback_parallelism: Option<u64>,
@@ -52,7 +52,7 @@ pub(super) struct Backwards {
     rollback_monitor: Option<Duration>,
     /// Action on rollback failure [default: pause]
     #[arg(long, value_enum, value_name = "ACTION")]
-    rollback_failure_action: Option<BackAction>,
+    rollback_failure_action: Option<RollbackAction>,
     /// Failure rate to tolerate during a rollback (0 to 1)
     #[arg(long, value_name = "RATIO", value_parser = ratio)]
     rollback_max_failure_ratio: Option<f64>,
@@ -76,7 +76,7 @@ enum Action {
 
 /// Failure actions for a rollback, which cannot itself be rolled back.
 #[derive(Debug, Clone, Copy, ValueEnum)]
-enum BackAction {
+enum RollbackAction {
     Pause,
     Continue,
 }
@@ -89,7 +89,7 @@ fn ratio(text: &str) -> Result<f64, String> {
 }
 
 /// The values of either the update flags or the rollback flags.
-struct Given {
+struct RolloutOverrides {
     parallelism: Option<u64>,
     delay: Option<Duration>,
     order: Option<Order>,
@@ -99,7 +99,7 @@ struct Given {
     progress_deadline: Option<Duration>,
 }
 
-impl Given {
+impl RolloutOverrides {
     fn apply(&self, config: &mut Option<UpdateConfig>) {
         edit(config, |config: &mut UpdateConfig| {
             config.parallelism = self.parallelism.or(config.parallelism);
@@ -120,9 +120,9 @@ impl Given {
     }
 }
 
-impl Forwards {
+impl UpdateConfigArgs {
     pub(super) fn apply(&self, config: &mut Option<UpdateConfig>) {
-        let given = Given {
+        let overrides = RolloutOverrides {
             parallelism: self.update_parallelism,
             delay: self.update_delay,
             order: self.update_order,
@@ -135,24 +135,24 @@ impl Forwards {
             max_failure_ratio: self.update_max_failure_ratio,
             progress_deadline: self.update_progress_deadline,
         };
-        given.apply(config);
+        overrides.apply(config);
     }
 }
 
-impl Backwards {
+impl RollbackConfigArgs {
     pub(super) fn apply(&self, config: &mut Option<UpdateConfig>) {
-        let given = Given {
+        let overrides = RolloutOverrides {
             parallelism: self.rollback_parallelism,
             delay: self.rollback_delay,
             order: self.rollback_order,
             monitor: self.rollback_monitor,
             action: self.rollback_failure_action.map(|action| match action {
-                BackAction::Pause => UpdateFailureAction::Pause,
-                BackAction::Continue => UpdateFailureAction::Continue,
+                RollbackAction::Pause => UpdateFailureAction::Pause,
+                RollbackAction::Continue => UpdateFailureAction::Continue,
             }),
             max_failure_ratio: self.rollback_max_failure_ratio,
             progress_deadline: self.rollback_progress_deadline,
         };
-        given.apply(config);
+        overrides.apply(config);
     }
 }

@@ -10,7 +10,7 @@ use shoal_proto::v1::{ConcurrencyPolicy, Schedule};
 
 /// Job schedule flags.
 #[derive(Debug, Args)]
-pub(super) struct When {
+pub(super) struct ScheduleArgs {
     /// Cron schedule (e.g. "*/5 * * * *" or @hourly); an empty value removes the schedule
     #[arg(long, value_name = "CRON")]
     schedule: Option<String>,
@@ -33,7 +33,7 @@ enum Concurrency {
     Replace,
 }
 
-impl When {
+impl ScheduleArgs {
     pub(super) fn is_set(&self) -> bool {
         self.schedule.as_ref().is_some_and(|cron| !cron.is_empty())
     }
@@ -44,11 +44,11 @@ impl When {
             Some(cron) => cron.clone_into(&mut schedule.get_or_insert_default().cron),
             None => {}
         }
-        let is_more = self.time_zone.is_some()
+        let has_schedule_flags = self.time_zone.is_some()
             || self.concurrency.is_some()
             || self.starting_deadline.is_some();
         let Some(schedule) = schedule else {
-            if is_more {
+            if has_schedule_flags {
                 bail!(
                     "--time-zone, --concurrency and --starting-deadline require a schedule; set \
                      one with --schedule"

@@ -2,9 +2,9 @@
 
 /// Arguments split with shell quoting rules.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::command::service) struct Words(pub(in crate::command::service) Vec<String>);
+pub(in crate::command::service) struct ShellWords(pub(in crate::command::service) Vec<String>);
 
-impl Words {
+impl ShellWords {
     /// Splits `text` into arguments.
     ///
     /// # Errors
@@ -21,9 +21,9 @@ mod tests {
 
     #[test]
     fn splits_like_a_shell() {
-        let words = Words::parse(r#"sh -c "echo 'a b'""#).unwrap();
+        let words = ShellWords::parse(r#"sh -c "echo 'a b'""#).unwrap();
         assert_eq!(words.0, ["sh", "-c", "echo 'a b'"]);
-        assert!(Words::parse("").unwrap().0.is_empty());
-        assert!(Words::parse("sh -c 'echo").is_err());
+        assert!(ShellWords::parse("").unwrap().0.is_empty());
+        assert!(ShellWords::parse("sh -c 'echo").is_err());
     }
 }

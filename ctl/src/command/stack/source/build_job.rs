@@ -7,29 +7,32 @@ use anyhow::Context;
 use shoal_compose::{ServiceBuild, Stack};
 use shoal_proto::v1::{BuildSecret, BuildSpec};
 
-use crate::command::build::context::{Contexts, Held, Script, Source, is_address};
+use crate::command::build::context::{ContextDir, Contexts, Dockerfile, Source, is_url};
 use crate::command::build::options::{caches, epoch};
 use crate::command::build::run::Job;
 use crate::command::build::secret;
-use crate::command::stack::writable_dirs::Written;
-use crate::host::untrusted_path::Foreign;
+use crate::command::stack::writable_dirs::WritableMounts;
+use crate::host::untrusted_path::UntrustedDirs;
 
 /// Returns the directories whose symlinks these builds must not trust: build contexts and writable
 /// mounts.
-pub(in crate::command::stack) fn foreign(stack: &Stack, builds: &[&ServiceBuild]) -> Foreign {
+pub(in crate::command::stack) fn untrusted_dirs(
+    stack: &Stack,
+    builds: &[&ServiceBuild],
+) -> UntrustedDirs {
     let contexts =
         builds.iter().flat_map(|build| build.additional_contexts.values().chain([&build.context]));
-    Written::of(stack).foreign().and(contexts)
+    WritableMounts::from_stack(stack).untrusted_dirs().with(contexts)
 }
 
-pub(super) fn job(build: &ServiceBuild, foreign: &Foreign) -> anyhow::Result<Job> {
-    let (script, main) = open(build, foreign)?;
+pub(super) fn job(build: &ServiceBuild, untrusted: &UntrustedDirs) -> anyhow::Result<Job> {
+    let (script, main) = open(build, untrusted)?;
     let mut contexts = Contexts::from([(String::new(), main)]);
     for (name, context) in &build.additional_contexts {
         if !context.starts_with("service:") {
             contexts.insert(
                 name.clone(),
-                Source::parse(context, foreign).with_context(|| name.clone())?,
+                Source::parse(context, untrusted).with_context(|| name.clone())?,
             );
         }
     }
@@ -37,10 +40,10 @@ pub(super) fn job(build: &ServiceBuild, foreign: &Foreign) -> anyhow::Result<Job
     for (id, path) in &build.secret_files {
         secrets.push(BuildSecret {
             id: id.clone(),
-            data: secret::data(id, path, foreign.file(path))?,
+            data: secret::read_file(id, path, untrusted.open_file(path))?,
         });
     }
-    let ssh = build.ssh.iter().map(|(id, socket)| secret::ssh(id, socket, foreign));
+    let ssh = build.ssh.iter().map(|(id, socket)| secret::ssh(id, socket, untrusted));
     let spec = BuildSpec {
         dockerfile: script.text,
         dockerfile_name: script.name,
@@ -55,33 +58,34 @@ pub(super) fn job(build: &ServiceBuild, foreign: &Foreign) -> anyhow::Result<Job
     Ok(Job::new(build.name.clone(), spec, contexts))
 }
 
-fn open(build: &ServiceBuild, foreign: &Foreign) -> anyhow::Result<(Script, Source)> {
-    let inline = build.spec.dockerfile.clone().map(|text| Script {
+fn open(build: &ServiceBuild, untrusted: &UntrustedDirs) -> anyhow::Result<(Dockerfile, Source)> {
+    let inline = build.spec.dockerfile.clone().map(|text| Dockerfile {
         name: format!("{}.dockerfile_inline", build.name),
         text: Some(text),
         ignore: None,
     });
     // The default name also allows the fallbacks, such as `Containerfile`.
     let file = build.dockerfile.as_deref().filter(|name| *name != "Dockerfile");
-    if is_address(&build.context) {
-        let there = || Script { name: file.unwrap_or_default().to_owned(), ..Script::default() };
-        return Ok((inline.unwrap_or_else(there), Source::Address(build.context.clone())));
+    if is_url(&build.context) {
+        let from_context =
+            || Dockerfile { name: file.unwrap_or_default().to_owned(), ..Dockerfile::default() };
+        return Ok((inline.unwrap_or_else(from_context), Source::Url(build.context.clone())));
     }
-    let folder = Path::new(&build.context);
-    let held = Held::open(folder, foreign)?;
+    let dir = Path::new(&build.context);
+    let context_dir = ContextDir::open(dir, untrusted)?;
     let script = match inline {
         Some(script) => script,
         None => {
-            let script = Script::of(folder, file.map(Path::new), foreign)?;
-            Script { name: from_here(&folder.join(&script.name)), ..script }
+            let script = Dockerfile::from_context(dir, file.map(Path::new), untrusted)?;
+            Dockerfile { name: display_relative(&dir.join(&script.name)), ..script }
         }
     };
-    let source = held.source(&script);
+    let source = context_dir.source(&script);
     Ok((script, source))
 }
 
 /// Formats `path` relative to the working directory if it is inside it.
-fn from_here(path: &Path) -> String {
+fn display_relative(path: &Path) -> String {
     let here = env::current_dir().unwrap_or_else(|_| PathBuf::from("/"));
     path.strip_prefix(here).unwrap_or(path).display().to_string()
 }

@@ -8,26 +8,26 @@ use std::path::Path;
 
 use rustix::fs::{Dir, FileType, Stat, fstat};
 use shoal_deploy::{MAX_TREE_SIZE, TreeError};
-use shoal_files::{Folder, kind, regular_at};
+use shoal_files::{SafeDir, kind, regular_at};
 use shoal_proto::Timestamp;
 use shoal_proto::v1::file_entry::Content;
 use shoal_proto::v1::{FileEntry, FileTree};
 
-use crate::host::untrusted_path::Found;
+use crate::host::untrusted_path::ResolvedPath;
 
 /// Upper bound in bytes on an entry's encoded metadata, excluding its path.
-const HEAD: usize = 48;
+const ENTRY_OVERHEAD: usize = 48;
 
 /// Reads a file or directory, preserving the symlinks inside it.
 ///
 /// A container may modify the directory concurrently. Symlinks swapped in are never followed, and
 /// devices are never opened.
-pub(super) fn read(found: &Found) -> Result<FileTree, TreeError> {
-    let mut reader = Reader { entries: Vec::new(), left: MAX_TREE_SIZE };
+pub(super) fn read(found: &ResolvedPath) -> Result<FileTree, TreeError> {
+    let mut reader = Reader { entries: Vec::new(), remaining: MAX_TREE_SIZE };
     let failed = |error: io::Error| unreadable(&found.real, &error);
-    let itself = found.itself().map_err(failed)?;
-    match Folder::at(&itself) {
-        Ok(folder) => reader.add_folder(&folder, &found.real, Path::new(""))?,
+    let itself = found.fd_path().map_err(failed)?;
+    match SafeDir::from_path(&itself) {
+        Ok(dir) => reader.add_dir(&dir, &found.real, Path::new(""))?,
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
             reader.add_file(regular_at(&itself), &found.real, Path::new(""))?;
         }
@@ -43,47 +43,49 @@ fn unreadable(path: &Path, error: &io::Error) -> TreeError {
 struct Reader {
     entries: Vec<FileEntry>,
     /// Remaining size budget in bytes.
-    left: usize,
+    remaining: usize,
 }
 
 impl Reader {
     /// Adds a directory recursively. `name` is its path within the tree.
-    fn add_folder(&mut self, folder: &Folder, path: &Path, name: &Path) -> Result<(), TreeError> {
+    fn add_dir(&mut self, dir: &SafeDir, path: &Path, name: &Path) -> Result<(), TreeError> {
         let failed = |error: io::Error| unreadable(path, &error);
-        self.push(&folder.stat().map_err(failed)?, name, None)?;
+        self.push(&dir.stat().map_err(failed)?, name, None)?;
         let mut names = Vec::new();
-        for entry in Dir::read_from(folder).map_err(|error| failed(error.into()))? {
+        for entry in Dir::read_from(dir).map_err(|error| failed(error.into()))? {
             let entry = entry.map_err(|error| failed(error.into()))?;
-            let own = OsStr::from_bytes(entry.file_name().to_bytes());
-            if own != "." && own != ".." {
-                names.push(own.to_owned());
+            let file_name = OsStr::from_bytes(entry.file_name().to_bytes());
+            if file_name != "." && file_name != ".." {
+                names.push(file_name.to_owned());
             }
         }
         // Sort so that the tree does not depend on directory order.
         names.sort();
-        names.iter().try_for_each(|own| self.add(folder, own, &path.join(own), &name.join(own)))
+        names.iter().try_for_each(|file_name| {
+            self.add(dir, file_name, &path.join(file_name), &name.join(file_name))
+        })
     }
 
     fn add(
         &mut self,
-        folder: &Folder,
-        own: &OsStr,
+        dir: &SafeDir,
+        file_name: &OsStr,
         path: &Path,
         name: &Path,
     ) -> Result<(), TreeError> {
         let failed = |error: io::Error| unreadable(path, &error);
-        let found = folder.look(own).map_err(failed)?;
+        let found = dir.lstat(file_name).map_err(failed)?;
         match kind(&found) {
             FileType::Directory => {
-                let inner = folder.plain(Path::new(own)).map_err(failed)?;
-                self.add_folder(&inner, path, name)
+                let inner = dir.open_dir_nofollow(Path::new(file_name)).map_err(failed)?;
+                self.add_dir(&inner, path, name)
             }
             FileType::Symlink => {
-                let target = folder.link(own).map_err(failed)?;
+                let target = dir.read_link(file_name).map_err(failed)?;
                 let target = target.as_os_str().as_bytes().to_vec();
                 self.push(&found, name, Some(Content::Link(target)))
             }
-            _ => self.add_file(folder.file_of_host(own), path, name),
+            _ => self.add_file(dir.open_file_checked(file_name), path, name),
         }
     }
 
@@ -98,12 +100,12 @@ impl Reader {
         let special = || TreeError::Special { special: path.display().to_string() };
         let file = opened.map_err(failed)?.ok_or_else(special)?;
         let found = fstat(&file).map_err(|error| failed(error.into()))?;
-        if u64::try_from(found.st_size).unwrap_or(0) > self.left as u64 {
+        if u64::try_from(found.st_size).unwrap_or(0) > self.remaining as u64 {
             return Err(TreeError::TooLarge);
         }
         let mut data = Vec::new();
         // The file may grow while it is being read.
-        file.take(self.left as u64 + 1).read_to_end(&mut data).map_err(failed)?;
+        file.take(self.remaining as u64 + 1).read_to_end(&mut data).map_err(failed)?;
         self.push(&found, name, Some(Content::Data(data)))
     }
 
@@ -119,7 +121,10 @@ impl Reader {
             None => 0,
         };
         let name_size = name.as_os_str().len();
-        self.left = self.left.checked_sub(size + name_size + HEAD).ok_or(TreeError::TooLarge)?;
+        self.remaining = self
+            .remaining
+            .checked_sub(size + name_size + ENTRY_OVERHEAD)
+            .ok_or(TreeError::TooLarge)?;
         let (seconds, nanos) = (found.st_mtime as i64, found.st_mtime_nsec as i32);
         self.entries.push(FileEntry {
             path: name.as_os_str().as_bytes().to_vec(),
@@ -142,40 +147,48 @@ mod tests {
     use shoal_deploy::tree_digest;
 
     use super::*;
-    use crate::host::untrusted_path::{Foreign, How};
+    use crate::host::untrusted_path::{ResolveMode, UntrustedDirs};
 
     fn read(path: &Path) -> Result<FileTree, TreeError> {
-        super::read(&Foreign::default().find(path, How::Follow).unwrap())
+        super::read(&UntrustedDirs::default().resolve(path, ResolveMode::Follow).unwrap())
     }
 
     #[test]
     fn digest_depends_on_content_not_timestamps() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = |name: &str| folder.path().join(name);
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| dir.path().join(name);
         fs::create_dir(path("b")).unwrap();
         fs::write(path("b/one"), "1").unwrap();
         symlink("/etc/passwd", path("a")).unwrap();
-        let tree = read(folder.path()).unwrap();
+        let tree = read(dir.path()).unwrap();
         let names = tree.entries.iter().map(|entry| String::from_utf8_lossy(&entry.path));
         assert_eq!(names.collect::<Vec<_>>(), ["", "a", "b", "b/one"]);
         assert_eq!(tree.entries[1].content, Some(Content::Link(b"/etc/passwd".to_vec())));
         let file = File::options().write(true).open(path("b/one")).unwrap();
         file.set_modified(UNIX_EPOCH + Duration::from_secs(1)).unwrap();
-        assert_eq!(tree_digest(&read(folder.path()).unwrap()), tree_digest(&tree), "a new mtime must not change the digest");
+        assert_eq!(
+            tree_digest(&read(dir.path()).unwrap()),
+            tree_digest(&tree),
+            "a new mtime must not change the digest"
+        );
         fs::write(path("b/one"), "2").unwrap();
-        assert_ne!(tree_digest(&read(folder.path()).unwrap()), tree_digest(&tree), "new data must change the digest");
+        assert_ne!(
+            tree_digest(&read(dir.path()).unwrap()),
+            tree_digest(&tree),
+            "new data must change the digest"
+        );
     }
 
     #[test]
     fn rejects_oversized_trees_and_special_files() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = |name: &str| folder.path().join(name);
-        fs::write(path("most"), vec![0; MAX_TREE_SIZE - HEAD]).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| dir.path().join(name);
+        fs::write(path("most"), vec![0; MAX_TREE_SIZE - ENTRY_OVERHEAD]).unwrap();
         assert!(read(&path("most")).is_ok());
-        assert_eq!(read(folder.path()), Err(TreeError::TooLarge));
+        assert_eq!(read(dir.path()), Err(TreeError::TooLarge));
         fs::remove_file(path("most")).unwrap();
         let _listener = std::os::unix::net::UnixListener::bind(path("socket")).unwrap();
-        assert!(matches!(read(folder.path()), Err(TreeError::Special { .. })));
+        assert!(matches!(read(dir.path()), Err(TreeError::Special { .. })));
     }
 
     #[test]
@@ -186,9 +199,9 @@ mod tests {
 
         let home = tempfile::tempdir().unwrap();
         let at = |path: &str| home.path().join(path);
-        for folder in ["app/sub", "outside"] {
-            fs::create_dir_all(at(folder)).unwrap();
-            fs::write(at(folder).join("file"), folder).unwrap();
+        for dir in ["app/sub", "outside"] {
+            fs::create_dir_all(at(dir)).unwrap();
+            fs::write(at(dir).join("file"), dir).unwrap();
         }
         symlink(at("outside"), at("link")).unwrap();
         let (sub, link) = (at("app/sub"), at("link"));

@@ -2,15 +2,16 @@ use std::os::unix::fs::symlink;
 
 use super::*;
 
-/// A directory tree in which `app` and `app/inner` are untrusted. Each directory has a `file` containing its name.
+/// A directory tree in which `app` and `app/inner` are untrusted. Each directory has a `file`
+/// containing its name.
 struct Host {
     _dir: tempfile::TempDir,
     top: PathBuf,
 }
 
 impl Rules for Host {
-    fn is_foreign(&self, folder: &Path, _: Identity) -> bool {
-        ["app", "app/inner"].iter().any(|name| folder == self.top.join(name))
+    fn is_untrusted(&self, dir: &Path, _: FileId) -> bool {
+        ["app", "app/inner"].iter().any(|name| dir == self.top.join(name))
     }
 }
 
@@ -18,9 +19,9 @@ impl Host {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let top = dir.path().canonicalize().unwrap();
-        for folder in ["", "app", "app/data", "app/inner", "other"] {
-            fs::create_dir_all(top.join(folder)).unwrap();
-            fs::write(top.join(folder).join("file"), folder).unwrap();
+        for directory in ["", "app", "app/data", "app/inner", "other"] {
+            fs::create_dir_all(top.join(directory)).unwrap();
+            fs::write(top.join(directory).join("file"), directory).unwrap();
         }
         Self { _dir: dir, top }
     }
@@ -33,8 +34,8 @@ impl Host {
 
     /// Reads a file, or returns `None` if it is rejected as a symlink escape.
     fn read(&self, path: impl AsRef<Path>) -> Option<String> {
-        match walk(&self.top.join(path), How::Follow, self) {
-            Err(error) if leads_out(&error) => None,
+        match walk(&self.top.join(path), ResolveMode::Follow, self) {
+            Err(error) if is_symlink_escape(&error) => None,
             found => Some(io::read_to_string(found.unwrap().read().unwrap()).unwrap()),
         }
     }
@@ -66,19 +67,19 @@ fn symlinks_stay_within_their_untrusted_directory() {
 fn rules_apply_through_proc_fd_paths() {
     let host = Host::new();
     host.link("app/data/out", "/file");
-    let open = hold(CWD, host.top.join("app/data").as_os_str()).unwrap();
-    assert_eq!(host.read(held(&open).join("../file")).as_deref(), Some("app"));
-    assert_eq!(host.read(held(&open).join("out")), None);
+    let open = open_path(CWD, host.top.join("app/data").as_os_str()).unwrap();
+    assert_eq!(host.read(proc_fd_path(&open).join("../file")).as_deref(), Some("app"));
+    assert_eq!(host.read(proc_fd_path(&open).join("out")), None);
 }
 
 #[test]
 fn creates_no_directories_through_escaping_symlinks() {
     let host = Host::new();
     host.link("app/out", "../other");
-    let make = |path: &str| walk(&host.top.join(path), How::MakeFolders, &host);
+    let make = |path: &str| walk(&host.top.join(path), ResolveMode::CreateDirs, &host);
     assert_eq!(make("app/a/b").unwrap().real, host.top.join("app/a/b"));
     let path = "app/out/new";
-    assert!(leads_out(&make(path).unwrap_err()) && !host.top.join(path).exists(), "{path}");
+    assert!(is_symlink_escape(&make(path).unwrap_err()) && !host.top.join(path).exists(), "{path}");
 }
 
 #[test]
@@ -110,5 +111,5 @@ fn fifo_in_untrusted_directory_is_not_opened() {
     let host = Host::new();
     let pipe = host.top.join("app/pipe");
     rustix::fs::mknodat(CWD, &pipe, FileType::Fifo, Mode::RWXU, 0).unwrap();
-    assert!(walk(&pipe, How::Follow, &host).unwrap().read().is_err());
+    assert!(walk(&pipe, ResolveMode::Follow, &host).unwrap().read().is_err());
 }

@@ -17,7 +17,7 @@ use crate::testing::{
 
 const NET: NetworkId = NetworkId::from_bits(1);
 /// Number of usable addresses in the network, including the gateway.
-const ALL: usize = 14;
+const ADDRESS_COUNT: usize = 14;
 
 /// Creates a service on the network. Services 1 and 2 use a VIP; service 3 does not.
 fn on_net(number: u128) -> Service {
@@ -29,12 +29,12 @@ fn on_net(number: u128) -> Service {
     service
 }
 
-fn asked_for(task: &Task) -> Option<IpAddr> {
+fn static_address(task: &Task) -> Option<IpAddr> {
     task.spec.networks[0].address.parse().ok()
 }
 
 /// Returns the address allocated to each task and service.
-fn given(cluster: &Cluster) -> BTreeMap<Key, IpAddr> {
+fn allocations(cluster: &Cluster) -> BTreeMap<Key, IpAddr> {
     let tasks = cluster.store.tasks().filter(|task| task.holds_resources());
     let tasks = tasks.filter_map(|task| {
         let held = task.networks.first()?;
@@ -47,31 +47,35 @@ fn given(cluster: &Cluster) -> BTreeMap<Key, IpAddr> {
     tasks.chain(services).collect()
 }
 
-fn assert_right(cluster: &Cluster, before: &BTreeMap<Key, IpAddr>) {
+fn assert_invariants(cluster: &Cluster, before: &BTreeMap<Key, IpAddr>) {
     let held = held(cluster);
     let different: BTreeSet<IpAddr> = held.iter().copied().collect();
     assert_eq!(different.len(), held.len(), "{held:?}");
     assert!(held.iter().all(|one| (ip("10.9.0.1")..=ip("10.9.0.14")).contains(one)), "{held:?}");
-    for (key, address) in given(cluster) {
+    for (key, address) in allocations(cluster) {
         let was = before.get(&key);
         assert!(was.is_none_or(|was| *was == address), "{key} had {was:?} and has {address}");
     }
-    let is_full = held.len() == ALL;
+    let is_full = held.len() == ADDRESS_COUNT;
     for service in cluster.store.services().filter(|service| service.vips.is_empty()) {
         let wants_none = service.spec.endpoint_mode() == EndpointMode::Dnsrr;
         assert!(wants_none || is_full, "{} has no VIP", service.spec.name);
     }
     for task in cluster.store.tasks().filter(|task| task.holds_resources()) {
-        let asked = asked_for(task);
+        let requested = static_address(task);
         match task.networks.first() {
             Some(held) => {
                 let address = held.address.addr();
-                assert!(asked.is_none_or(|asked| asked == address), "{address}, not {asked:?}");
+                assert!(
+                    requested.is_none_or(|requested| requested == address),
+                    "{address}, not {requested:?}"
+                );
             }
             // A task may only wait if its address is in use or the network is full.
             None => {
                 assert_ne!(task.status.error, "");
-                let holder = asked.map(|asked| cluster.store.address_holder(NET, asked));
+                let holder =
+                    requested.map(|requested| cluster.store.address_holder(NET, requested));
                 let is_taken = holder.map_or(is_full, |holder| holder.is_some());
                 assert!(is_taken, "{}: {}", task.id, task.status.error);
             }
@@ -88,7 +92,7 @@ fn addresses_are_unique_stable_and_reusable() {
         cluster.put(network(1, "net", "10.9.0.0/28"));
         let mut number = 0;
         for _ in 0..30 {
-            let before = given(&cluster);
+            let before = allocations(&cluster);
             let id = 1 + u128::from(random.below(3));
             let key = Key::Service(ServiceId::from_bits(id));
             match (cluster.store.object(key).is_some(), random.below(4)) {
@@ -113,18 +117,18 @@ fn addresses_are_unique_stable_and_reusable() {
                 cluster.report(task, TaskState::Failed);
             }
             allocate(&mut allocator, &mut cluster);
-            assert_right(&cluster, &before);
+            assert_invariants(&cluster, &before);
         }
         // All freed addresses can be allocated again.
         let all: Vec<TaskId> = cluster.store.tasks().map(|task| task.id).collect();
         all.into_iter().for_each(|task| drop(cluster.report(task, TaskState::Failed)));
-        for _ in 0..ALL {
+        for _ in 0..ADDRESS_COUNT {
             number += 1;
             cluster.put(task(number, &on_net(3), number as u64));
         }
-        let before = given(&cluster);
+        let before = allocations(&cluster);
         allocate(&mut allocator, &mut cluster);
-        assert_right(&cluster, &before);
-        assert_eq!(held(&cluster).len(), ALL, "{:?}", held(&cluster));
+        assert_invariants(&cluster, &before);
+        assert_eq!(held(&cluster).len(), ADDRESS_COUNT, "{:?}", held(&cluster));
     });
 }

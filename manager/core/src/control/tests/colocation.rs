@@ -52,7 +52,7 @@ fn drain(leader: &mut Leader, node: NodeId) {
 
 /// Asserts that each `app` task is on the same node as its running `vpn` provider.
 #[track_caller]
-fn assert_together(leader: &Leader, case: &str) {
+fn assert_colocated(leader: &Leader, case: &str) {
     let store = &leader.cluster.store;
     let running = |name: &str| {
         let service = store.service_by_name(name).expect("the service exists");
@@ -61,8 +61,9 @@ fn assert_together(leader: &Leader, case: &str) {
     };
     let vpn = running("t_vpn");
     for app in running("t_app").values() {
-        let [companion] = &app.companions[..] else { panic!("{case}: {app:#?}") };
-        let companion = vpn.get(&companion.task).unwrap_or_else(|| panic!("{case}: the provider is not live"));
+        let [companion] = &app.colocated_tasks[..] else { panic!("{case}: {app:#?}") };
+        let companion =
+            vpn.get(&companion.task).unwrap_or_else(|| panic!("{case}: the provider is not live"));
         assert_eq!((app.node, companion.state()), (companion.node, TaskState::Running), "{case}");
     }
 }
@@ -72,23 +73,26 @@ fn network_dependent_is_colocated_and_replaced_with_provider() {
     let mut leader = Leader::new(4);
     leader.deploy(&spec());
     leader.settle();
-    leader.assert_as_wanted("deployed");
-    assert_together(&leader, "deployed");
+    leader.assert_converged("deployed");
+    assert_colocated(&leader, "deployed");
     assert_eq!(newest(&leader, "t_app.2").node, newest(&leader, "t_vpn.2").node);
 
     let before = ["t_app.1", "t_app.2"].map(|slot| newest(&leader, slot).id);
     leader.fail("t_vpn.1");
     leader.settle();
-    leader.assert_as_wanted("provider failed");
-    assert_together(&leader, "provider failed");
+    leader.assert_converged("provider failed");
+    assert_colocated(&leader, "provider failed");
     let now = ["t_app.1", "t_app.2"].map(|slot| newest(&leader, slot).id);
-    assert!(now[0] != before[0] && now[1] == before[1], "only the failed provider's dependent is replaced");
+    assert!(
+        now[0] != before[0] && now[1] == before[1],
+        "only the failed provider's dependent is replaced"
+    );
 
     let node = newest(&leader, "t_vpn.1").node.expect("the task is running");
     drain(&mut leader, node);
     leader.settle();
-    leader.assert_as_wanted("drained");
-    assert_together(&leader, "drained");
+    leader.assert_converged("drained");
+    assert_colocated(&leader, "drained");
 }
 
 #[test]
@@ -102,10 +106,10 @@ fn network_dependent_waits_for_provider_in_same_slot() {
     leader.settle();
     leader.fail("t_vpn.1");
     leader.settle();
-    let beside = |slot: &str| newest(&leader, slot).companions.first().map(|one| one.task);
+    let provider = |slot: &str| newest(&leader, slot).colocated_tasks.first().map(|one| one.task);
     for number in 1..=2 {
         let vpn = newest(&leader, &format!("t_vpn.{number}")).id;
-        assert_eq!(beside(&format!("t_app.{number}")), Some(vpn), "{number}");
+        assert_eq!(provider(&format!("t_app.{number}")), Some(vpn), "{number}");
     }
 }
 
@@ -123,15 +127,15 @@ fn volume_dependent_is_colocated_and_outlives_provider() {
     let mut spec = with_volumes();
     leader.deploy(&spec);
     leader.settle();
-    leader.assert_as_wanted("deployed");
-    let place = |leader: &Leader, slot: &str| {
+    leader.assert_converged("deployed");
+    let location = |leader: &Leader, slot: &str| {
         let task = newest(leader, slot);
         (task.id, task.node.expect("the task is scheduled"))
     };
-    let (app, node) = place(&leader, "t_app.1");
-    assert_eq!(place(&leader, "t_data.1").1, node);
+    let (app, node) = location(&leader, "t_app.1");
+    assert_eq!(location(&leader, "t_data.1").1, node);
     for case in ["failed", "updated"] {
-        let data = place(&leader, "t_data.1").0;
+        let data = location(&leader, "t_data.1").0;
         match case {
             "failed" => leader.fail("t_data.1"),
             _ => {
@@ -140,17 +144,21 @@ fn volume_dependent_is_colocated_and_outlives_provider() {
             }
         }
         leader.settle();
-        leader.assert_as_wanted(case);
-        assert_eq!(place(&leader, "t_app.1"), (app, node), "{case}: the dependent keeps running");
-        let next = place(&leader, "t_data.1");
+        leader.assert_converged(case);
+        assert_eq!(
+            location(&leader, "t_app.1"),
+            (app, node),
+            "{case}: the dependent keeps running"
+        );
+        let next = location(&leader, "t_data.1");
         assert!(next.0 != data && next.1 == node, "{case}: the replacement inherits the volumes");
     }
 
     drain(&mut leader, node);
     leader.settle();
-    leader.assert_as_wanted("drained");
-    let (next, elsewhere) = place(&leader, "t_app.1");
-    assert!(next != app && elsewhere != node && place(&leader, "t_data.1").1 == elsewhere);
+    leader.assert_converged("drained");
+    let (next, elsewhere) = location(&leader, "t_app.1");
+    assert!(next != app && elsewhere != node && location(&leader, "t_data.1").1 == elsewhere);
 
     // With start-first, the old and new tasks briefly share the volumes.
     let mut update = UpdateConfig::default();
@@ -159,8 +167,8 @@ fn volume_dependent_is_colocated_and_outlives_provider() {
     set_image(&mut spec, "data", "data:3");
     leader.deploy(&spec);
     leader.settle();
-    leader.assert_as_wanted("start first");
-    assert_eq!(place(&leader, "t_app.1").0, next, "the dependent keeps running");
+    leader.assert_converged("start first");
+    assert_eq!(location(&leader, "t_app.1").0, next, "the dependent keeps running");
 }
 
 #[test]
@@ -183,12 +191,17 @@ fn volume_dependent_runs_with_completed_or_scaled_down_provider() {
     declared(&mut spec, "data").mode = replicas(0);
     leader.deploy(&spec);
     leader.settle();
-    leader.assert_as_wanted("provider scaled to zero");
+    leader.assert_converged("provider scaled to zero");
     declared(&mut spec, "data").mode = replicas(1);
     leader.deploy(&spec);
     leader.settle();
-    let has = |leader: &Leader| newest(leader, "t_app.1").companions.first().map(|one| one.task);
-    assert_eq!(has(&leader), Some(newest(&leader, "t_data.1").id), "the dependent has a provider again");
+    let has =
+        |leader: &Leader| newest(leader, "t_app.1").colocated_tasks.first().map(|one| one.task);
+    assert_eq!(
+        has(&leader),
+        Some(newest(&leader, "t_data.1").id),
+        "the dependent has a provider again"
+    );
 }
 
 #[test]
@@ -205,7 +218,7 @@ fn recreated_slot_gets_new_volumes() {
     leader.settle();
     let store = &leader.cluster.store;
     let live = store.tasks().filter(|task| task.is_live() && &*task.service_name == "t_app");
-    let has: Vec<_> = live.map(|task| task.companions.first().map(|one| one.task)).collect();
+    let has: Vec<_> = live.map(|task| task.colocated_tasks.first().map(|one| one.task)).collect();
     assert_eq!(has, [Some(newest(&leader, "t_data.1").id)]);
 }
 
@@ -264,7 +277,7 @@ fn providers_with_common_dependent_are_colocated() {
         task.volumes_from = vec![VolumesFrom { service: "t_data".to_owned(), read_only: false }];
         leader.deploy(&spec);
         leader.settle();
-        leader.assert_as_wanted(&format!("{count} of each"));
+        leader.assert_converged(&format!("{count} of each"));
     }
 }
 
@@ -276,15 +289,15 @@ fn volumes_follow_their_slot() {
     declared(&mut spec, "app").mode = replicas(4);
     leader.deploy(&spec);
     leader.settle();
-    leader.assert_as_wanted("two for four");
+    leader.assert_converged("two for four");
     let slots = |leader: &Leader| {
-        [1, 2, 3, 4].map(|slot| newest(leader, &format!("t_app.{slot}")).companions[0].slot.0)
+        [1, 2, 3, 4].map(|slot| newest(leader, &format!("t_app.{slot}")).colocated_tasks[0].slot.0)
     };
     assert_eq!(slots(&leader), [1, 2, 1, 2]);
     declared(&mut spec, "data").mode = replicas(1);
     leader.deploy(&spec);
     leader.settle();
-    leader.assert_as_wanted("one for four");
+    leader.assert_converged("one for four");
     assert_eq!(slots(&leader), [1; 4]);
 }
 
@@ -304,7 +317,7 @@ fn each_job_run_gets_new_volumes() {
         leader.control.observe(&leader.cluster.store, &events);
         leader.settle();
         let app = newest(leader, "t_app.1");
-        assert_eq!((app.state(), app.companions[0].task), (TaskState::Running, data));
+        assert_eq!((app.state(), app.colocated_tasks[0].task), (TaskState::Running, data));
         app.id
     };
     let first = run(&mut leader, &spec);
@@ -334,18 +347,18 @@ fn colocation_converges_after_random_changes() {
             leader.deploy(&spec);
             for _ in 0..random.below(4) {
                 leader.pass();
-                let events = leader.cluster.agents();
+                let events = leader.cluster.run_agents();
                 leader.control.observe(&leader.cluster.store, &events);
             }
         }
         leader.settle();
-        assert_together(&leader, &format!("seed {seed}"));
+        assert_colocated(&leader, &format!("seed {seed}"));
         // An update that hit a failure stays paused until the next update.
         ["vpn", "app"].iter().for_each(|name| set_image(&mut spec, name, "app:last"));
         leader.deploy(&spec);
         leader.settle();
-        leader.assert_as_wanted(&format!("seed {seed}"));
-        assert_together(&leader, &format!("seed {seed}"));
+        leader.assert_converged(&format!("seed {seed}"));
+        assert_colocated(&leader, &format!("seed {seed}"));
     }
 }
 

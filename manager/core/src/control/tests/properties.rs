@@ -27,7 +27,7 @@ impl Leader {
     }
 
     /// Advances a random subset of tasks to their desired state.
-    pub(super) fn some_agents(&mut self, random: &mut Lcg) {
+    pub(super) fn step_random_agents(&mut self, random: &mut Lcg) {
         let tasks: Vec<Arc<Task>> = self.cluster.store.tasks().cloned().collect();
         for task in tasks {
             let is_behind = !task.state().is_terminal() && task.state() < task.desired;
@@ -71,7 +71,7 @@ fn uneven(counts: &[u64], levels: &[&str]) -> Leader {
 
 /// Returns the largest difference in task count between sibling groups at each topology level,
 /// ending with the node level.
-pub(super) fn unevenness(store: &Store, levels: &[&str]) -> Vec<usize> {
+pub(super) fn skew(store: &Store, levels: &[&str]) -> Vec<usize> {
     type Groups = BTreeMap<Vec<String>, BTreeMap<String, usize>>;
     let mut sums = vec![Groups::new(); levels.len() + 1];
     for host in store.nodes() {
@@ -84,8 +84,8 @@ pub(super) fn unevenness(store: &Store, levels: &[&str]) -> Vec<usize> {
         }
     }
     let of_group = |group: &BTreeMap<String, usize>| {
-        let (most, least) = (group.values().max(), group.values().min());
-        most.zip(least).map_or(0, |(most, least)| most - least)
+        let (max, min) = (group.values().max(), group.values().min());
+        max.zip(min).map_or(0, |(max, min)| max - min)
     };
     sums.iter().map(|groups| groups.values().map(of_group).max().unwrap_or(0)).collect()
 }
@@ -96,7 +96,7 @@ fn assert_moves_until_even(counts: &[u64], levels: &[&str], seed: u64) {
     let mut random = Lcg(seed);
     let total: u64 = counts.iter().sum();
     let mut leader = uneven(counts, levels);
-    let mut best = unevenness(&leader.cluster.store, levels);
+    let mut best = skew(&leader.cluster.store, levels);
     let (mut moved, mut moves) = (BTreeSet::new(), Vec::<SystemTime>::new());
     for _ in 0..500 {
         let (changed, _) = leader.pass();
@@ -122,11 +122,11 @@ fn assert_moves_until_even(counts: &[u64], levels: &[&str], seed: u64) {
         let is_here = |task: &&Arc<Task>| !task.state().is_terminal();
         let all = store.tasks().filter(is_here).count() as u64;
         if !changed && moving.is_empty() && up == total && all == total {
-            let now = unevenness(store, levels);
+            let now = skew(store, levels);
             assert!(now[0] <= best[0].max(1), "{now:?} after {best:?}: {:?}", moves.len());
             best = now;
         }
-        leader.some_agents(&mut random);
+        leader.step_random_agents(&mut random);
         leader.cluster.now += Duration::from_secs(random.below(4));
     }
     assert!(moves.len() as u64 <= total, "{} moves of {total} tasks", moves.len());
@@ -161,23 +161,23 @@ fn host_with_gpus(number: u128, gpus: u64) -> Node {
 
 /// Asserts that no node's generic resources are overcommitted. The old and new tasks of a slot
 /// count once.
-fn assert_given_once(store: &Store) {
+fn assert_no_overcommit(store: &Store) {
     for host in store.nodes() {
         let mut counts: BTreeMap<_, u64> = BTreeMap::new();
         let mut names: BTreeMap<&str, BTreeSet<_>> = BTreeMap::new();
         for task in store.node_tasks(host.id).filter(|task| task.holds_resources()) {
             let slot = (task.service, task.slot);
             for held in &task.generic_resources {
-                let most = counts.entry(slot).or_default();
-                *most = held.count.max(*most);
+                let max = counts.entry(slot).or_default();
+                *max = held.count.max(*max);
                 for name in &held.names {
                     names.entry(name).or_default().insert(slot);
                 }
             }
         }
         let total = &host.description.generic_resources[0];
-        let given: u64 = counts.values().sum();
-        assert!(given <= total.count, "{given} of {} of {}", total.count, host.spec.name);
+        let allocated: u64 = counts.values().sum();
+        assert!(allocated <= total.count, "{allocated} of {} of {}", total.count, host.spec.name);
         for (name, slots) in names {
             assert!(total.names.iter().any(|own| own == name), "{} has no {name}", host.spec.name);
             assert_eq!(slots.len(), 1, "{name} of {} is held by {slots:?}", host.spec.name);
@@ -194,7 +194,7 @@ fn memory(spec: &TaskSpec) -> i64 {
 }
 
 /// Asserts that no pending task would fit even if all lower-priority tasks were preempted.
-fn assert_nothing_is_in_the_way(store: &Store) {
+fn assert_pending_cannot_fit(store: &Store) {
     for waiting in store.pending_tasks().filter(|task| task.desired == TaskState::Running) {
         for host in store.nodes() {
             if host.spec.availability() != NodeAvailability::Active {
@@ -224,26 +224,26 @@ fn ids(store: &Store) -> BTreeSet<TaskId> {
 }
 
 /// Runs passes until the cluster converges. Returns the number of tasks created.
-fn rest(leader: &mut Leader) -> usize {
+fn converge(leader: &mut Leader) -> usize {
     let before = ids(&leader.cluster.store);
-    let mut made = BTreeSet::new();
+    let mut created = BTreeSet::new();
     for _ in 0..300 {
         let (changed, wake_at) = leader.pass();
-        assert_given_once(&leader.cluster.store);
-        made.extend(ids(&leader.cluster.store).difference(&before).copied());
-        let events = leader.cluster.agents();
+        assert_no_overcommit(&leader.cluster.store);
+        created.extend(ids(&leader.cluster.store).difference(&before).copied());
+        let events = leader.cluster.run_agents();
         leader.control.observe(&leader.cluster.store, &events);
         if changed || !events.is_empty() {
             continue;
         }
         match wake_at {
             Some(at) => leader.cluster.now = at,
-            None => return made.len(),
+            None => return created.len(),
         }
     }
     panic!(
         "the cluster did not converge; {} tasks created: {:#?}",
-        made.len(),
+        created.len(),
         leader.cluster.store.tasks().collect::<Vec<_>>()
     );
 }
@@ -305,13 +305,13 @@ fn preemption_favors_priority_and_converges() {
             leader.deploy(&spec);
             for _ in 0..random.below(4) {
                 leader.pass();
-                assert_given_once(&leader.cluster.store);
-                leader.some_agents(&mut random);
+                assert_no_overcommit(&leader.cluster.store);
+                leader.step_random_agents(&mut random);
             }
-            let made = rest(&mut leader);
+            let created = converge(&mut leader);
             // At most eight slots, each replaced for its own change and for a few preemptions.
-            assert!(made <= 40, "{made} tasks created in step {step}");
-            assert_nothing_is_in_the_way(&leader.cluster.store);
+            assert!(created <= 40, "{created} tasks created in step {step}");
+            assert_pending_cannot_fit(&leader.cluster.store);
         }
     });
 }

@@ -7,7 +7,7 @@ use shoal_proto::api::time::proto_duration;
 use shoal_proto::v1::{Placement, UpdateConfig, UpdateOrder, UpdateState};
 
 use super::Leader;
-use super::properties::{LEVELS, unevenness};
+use super::properties::{LEVELS, skew};
 use crate::deploy::{create_service, update_service};
 use crate::store::Service;
 use crate::testing::{Lcg, for_any, node, service_spec};
@@ -88,7 +88,7 @@ fn updates_preserve_even_spread() {
         let mut leader = start(nodes, replicas, config(parallelism, start_first), has_zones);
         for update in 0..4 {
             let levels = if has_zones { &LEVELS[..1] } else { &[] };
-            let uneven = unevenness(&leader.cluster.store, levels)[0];
+            let uneven = skew(&leader.cluster.store, levels)[0];
             assert!(uneven <= 1, "skew is {uneven} after {update} updates");
             force(&mut leader);
             let mut passes = 0;
@@ -96,7 +96,7 @@ fn updates_preserve_even_spread() {
                 passes += 1;
                 assert!(passes < 1000, "the update did not complete");
                 leader.pass();
-                leader.some_agents(&mut random);
+                leader.step_random_agents(&mut random);
                 leader.cluster.now += Duration::from_secs(random.below(2));
             }
             leader.settle();

@@ -10,13 +10,13 @@ use shoal_proto::v1::{
     UpdateOrder,
 };
 
-use super::{SpecError, broken};
+use super::{SpecError, invalid};
 use crate::cron_schedule::Schedule;
 
 /// Maximum restart delay, stop grace period and monitor period of a task.
-const DAY: Duration = Duration::from_secs(86_400);
+const MAX_TASK_WAIT: Duration = Duration::from_secs(86_400);
 /// Maximum update delay and progress deadline.
-const LONGEST: Duration = Duration::from_secs(366 * 86_400);
+const MAX_UPDATE_WAIT: Duration = Duration::from_secs(366 * 86_400);
 
 pub(super) fn check(
     object: &str,
@@ -29,41 +29,42 @@ pub(super) fn check(
     for (field, config) in [("update", &spec.update), ("rollback", &spec.rollback)] {
         let Some(config) = config else { continue };
         if is_job {
-            let rule = format!("{field}: not supported for jobs, which are rerun instead of updated");
-            return Err(broken(object, rule));
+            let rule =
+                format!("{field}: not supported for jobs, which are rerun instead of updated");
+            return Err(invalid(object, rule));
         }
-        one(object, field, config, spec, task)?;
+        check_config(object, field, config, spec, task)?;
     }
     let back = spec.rollback.as_ref().map(UpdateConfig::failure_action);
     if back == Some(UpdateFailureAction::Rollback) {
         let rule = "rollback: the failure action must be pause or continue; a rollback cannot be rolled \
              back";
-        return Err(broken(object, rule));
+        return Err(invalid(object, rule));
     }
     let restart = task.restart.unwrap_or_default();
     if restart.condition() == RestartCondition::None && restart.max_attempts > 0 {
         let rule = "restart: max_attempts cannot be used with the condition none";
-        return Err(broken(object, rule));
+        return Err(invalid(object, rule));
     }
     let grace = task.container.as_ref().and_then(|container| container.stop_grace_period.as_ref());
     for (name, wait) in
         [("a restart delay", restart.delay.as_ref()), ("a stop grace period", grace)]
     {
-        if wait.is_some_and(|wait| std_duration(wait) > DAY) {
+        if wait.is_some_and(|wait| std_duration(wait) > MAX_TASK_WAIT) {
             let rule = format!("{name} of more than 24 h is not allowed");
-            return Err(broken(object, rule));
+            return Err(invalid(object, rule));
         }
     }
     let Some(schedule) = &spec.schedule else { return Ok(()) };
     if !is_job {
         let rule = "schedule: only jobs can be scheduled; use mode replicated-job or global-job";
-        return Err(broken(object, rule));
+        return Err(invalid(object, rule));
     }
-    let checked = Schedule::of(schedule).and_then(|schedule| schedule.check(now));
-    checked.map_err(|error| broken(object, error.to_string()))
+    let checked = Schedule::from_spec(schedule).and_then(|schedule| schedule.check(now));
+    checked.map_err(|error| invalid(object, error.to_string()))
 }
 
-fn one(
+fn check_config(
     object: &str,
     field: &str,
     config: &UpdateConfig,
@@ -74,30 +75,33 @@ fn one(
     if !(0.0..=1.0).contains(&config.max_failure_ratio) {
         let ratio = config.max_failure_ratio;
         let rule = format!("{field}: the max failure ratio {ratio} is not between 0 and 1");
-        return Err(broken(object, rule));
+        return Err(invalid(object, rule));
     }
     for (name, set) in [("delay", &config.delay), ("progress deadline", &config.progress_deadline)]
     {
-        if duration(set).is_some_and(|set| set > LONGEST) {
+        if duration(set).is_some_and(|set| set > MAX_UPDATE_WAIT) {
             let rule = format!("{field}: a {name} of more than a year is not allowed");
-            return Err(broken(object, rule));
+            return Err(invalid(object, rule));
         }
     }
     let deadline = duration(&config.progress_deadline);
     if deadline.is_some_and(|deadline| deadline.is_zero()) {
-        return Err(broken(object, format!("{field}: the progress deadline must be greater than 0")));
+        return Err(invalid(
+            object,
+            format!("{field}: the progress deadline must be greater than 0"),
+        ));
     }
     let monitor = duration(&config.monitor).unwrap_or_default();
-    if monitor > DAY {
+    if monitor > MAX_TASK_WAIT {
         let rule = format!("{field}: a monitor period of more than a day is not allowed");
-        return Err(broken(object, rule));
+        return Err(invalid(object, rule));
     }
     if config.order() == UpdateOrder::StartFirst {
         if task.fenced {
             let rule = format!(
                 "{field}: start-first runs two tasks of a slot at once, which fencing forbids"
             );
-            return Err(broken(object, rule));
+            return Err(invalid(object, rule));
         }
         let mode = spec.mode.as_ref().and_then(|mode| mode.mode.as_ref());
         let host = spec
@@ -109,7 +113,7 @@ fn one(
                 "{field}: start-first needs host port {} twice on each node; use stop-first",
                 port.published_port
             );
-            return Err(broken(object, rule));
+            return Err(invalid(object, rule));
         }
     }
     Ok(())

@@ -7,14 +7,15 @@ use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use prost::bytes::Bytes;
 
-use crate::store::{Key, Only};
+use crate::store::{Key, SingletonId};
 
-/// Base length of a topic's change log. The log grows by one for every `PART` entries.
-const FEW: usize = 64;
-const PART: usize = 16;
+/// Base length of a topic's change log. The log grows by one for every `ENTRIES_PER_LOG_SLOT`
+/// entries.
+const MIN_LOG_LEN: usize = 64;
+const ENTRIES_PER_LOG_SLOT: usize = 16;
 
 /// The smallest possible key.
-const FIRST: Key = Key::Cluster(Only);
+const MIN_KEY: Key = Key::Cluster(SingletonId);
 
 /// An encoded [`AssignmentChange`](shoal_proto::v1::AssignmentChange). Clones share their buffer,
 /// so equality is usually a pointer comparison.
@@ -37,7 +38,7 @@ pub(crate) struct Entries {
     /// Recent changes, ordered by commit version.
     changes: OrdMap<(u64, Key), Changed>,
     /// Version of the latest commit for which `changes` may be incomplete.
-    forgotten: u64,
+    truncated_at: u64,
 }
 
 #[derive(Debug, Clone)]
@@ -45,7 +46,7 @@ struct Changed {
     /// The new entry, or `None` if it was removed.
     now: Option<Entry>,
     /// Whether the entry changed more than once in the commit, possibly back to its original value.
-    again: bool,
+    repeated: bool,
 }
 
 /// Compares only the current entries, not the change log.
@@ -57,8 +58,8 @@ impl PartialEq for Entries {
 
 impl Entries {
     /// Creates an empty topic at `version`.
-    pub(super) fn begin(version: u64) -> Self {
-        Self { version, forgotten: version, ..Self::default() }
+    pub(super) fn new(version: u64) -> Self {
+        Self { version, truncated_at: version, ..Self::default() }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -66,7 +67,7 @@ impl Entries {
     }
 
     /// Returns whether both snapshots share the same map, using a pointer comparison.
-    pub(crate) fn is_same(&self, other: &Self) -> bool {
+    pub(crate) fn ptr_eq(&self, other: &Self) -> bool {
         self.all.ptr_eq(&other.all)
     }
 
@@ -86,31 +87,31 @@ impl Entries {
             None => drop(self.all.remove(&key)),
         }
         self.version = version;
-        if version > self.forgotten {
-            let again = self.changes.contains_key(&(version, key));
-            self.changes.insert((version, key), Changed { now: entry, again });
+        if version > self.truncated_at {
+            let repeated = self.changes.contains_key(&(version, key));
+            self.changes.insert((version, key), Changed { now: entry, repeated });
         }
-        while self.changes.len() > FEW + self.all.len() / PART {
+        while self.changes.len() > MIN_LOG_LEN + self.all.len() / ENTRIES_PER_LOG_SLOT {
             let Some(oldest) = self.changes.get_min().map(|(oldest, _)| *oldest) else { break };
             self.changes.remove(&oldest);
-            self.forgotten = oldest.0;
+            self.truncated_at = oldest.0;
         }
     }
 
     /// Returns the entries changed since `before`, with `None` for removals. Uses the change log if
     /// possible, which is cheaper than diffing the maps.
     pub(crate) fn since<'a>(&'a self, before: &'a Self) -> Differences<'a> {
-        if !(self.forgotten..=self.version).contains(&before.version) {
+        if !(self.truncated_at..=self.version).contains(&before.version) {
             return Box::new(before.compare(self));
         }
-        let (mut changed, mut again) = (BTreeMap::new(), Vec::new());
-        for ((_, key), one) in self.changes.range((before.version + 1, FIRST)..) {
-            if changed.insert(*key, one.now.as_ref()).is_some() || one.again {
-                again.push(*key);
+        let (mut changed, mut repeated) = (BTreeMap::new(), Vec::new());
+        for ((_, key), one) in self.changes.range((before.version + 1, MIN_KEY)..) {
+            if changed.insert(*key, one.now.as_ref()).is_some() || one.repeated {
+                repeated.push(*key);
             }
         }
         // Entries that changed repeatedly may be back to their original value.
-        for key in again {
+        for key in repeated {
             if changed.get(&key) == Some(&before.get(key)) {
                 changed.remove(&key);
             }
@@ -143,7 +144,7 @@ mod tests {
     #[test]
     fn change_log_matches_full_diff() {
         let mut random = crate::testing::Lcg(1);
-        let mut now = Entries::begin(5);
+        let mut now = Entries::new(5);
         let mut all = vec![now.clone()];
         for version in 6..600 {
             for _ in 0..=random.below(4) {
@@ -154,19 +155,21 @@ mod tests {
                 }
             }
             for before in &all {
-                let told: Vec<_> = now.since(before).collect();
-                assert_eq!(told, before.compare(&now).collect::<Vec<_>>(), "{version}");
+                let delta: Vec<_> = now.since(before).collect();
+                assert_eq!(delta, before.compare(&now).collect::<Vec<_>>(), "{version}");
             }
             all.push(now.clone());
             if all.len() > 100 {
                 all.remove(0);
             }
         }
-        assert!(now.changes.len() <= FEW + 40 / PART && now.forgotten > 500);
+        assert!(
+            now.changes.len() <= MIN_LOG_LEN + 40 / ENTRIES_PER_LOG_SLOT && now.truncated_at > 500
+        );
         // Unrelated history: the topic was recreated or comes from another manager.
-        let mut anew = Entries::begin(700);
-        anew.set(700, key(1), Some(Entry(Bytes::from_static(b"new"))));
-        assert_eq!(anew.since(&now).count(), now.compare(&anew).count());
+        let mut recreated = Entries::new(700);
+        recreated.set(700, key(1), Some(Entry(Bytes::from_static(b"new"))));
+        assert_eq!(recreated.since(&now).count(), now.compare(&recreated).count());
         assert_eq!(Entries::default().since(&now).count(), now.all.len());
     }
 }

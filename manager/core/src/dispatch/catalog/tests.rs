@@ -9,9 +9,10 @@ use shoal_proto::{ContainerId, NodeId, PayloadId, ServiceId, TaskId};
 
 use super::Catalog;
 use crate::dispatch::session::Session;
-use crate::store::{Change, Key, Meta, Object, Payload, Seen, Service, Store, Task};
+use crate::store::{Change, Key, Meta, Object, Observation, Payload, Service, Store, Task};
 use crate::testing::{
-    Agent, Cluster, Lcg, at_work, found, lone, network, node, reachable, task_spec_of,
+    Agent, Cluster, Lcg, attached_task, network, networked_service, node, standalone_container,
+    task_spec_of, with_address,
 };
 
 const NODES: u128 = 3;
@@ -44,9 +45,9 @@ fn login(number: u128) -> Payload {
 fn any_change(cluster: &Cluster, random: &mut Lcg) -> Vec<Change> {
     use TaskState::{Complete, Failed, Ready, Running, Shutdown, Starting};
     let number = u128::from(random.below(12)) + 1;
-    let place = u128::from(random.below(NODES as u64)) + 1;
+    let node_number = u128::from(random.below(NODES as u64)) + 1;
     let net = number % 2 + 1;
-    let mut web = reachable(number % 3 + 1, net, random.below(3) == 0);
+    let mut web = networked_service(number % 3 + 1, net, random.below(3) == 0);
     let known = cluster.store.task(TaskId::from_bits(number));
     let mut gone = Vec::new();
     let object: Object = match (random.below(23), known) {
@@ -57,7 +58,7 @@ fn any_change(cluster: &Cluster, random: &mut Lcg) -> Vec<Change> {
         }
         (1 | 2, _) => {
             // Attach the service to two networks, or to a different network than its tasks.
-            let attached = reachable(1, 3 - net, false);
+            let attached = networked_service(1, 3 - net, false);
             let more = attached.spec.task.as_ref().unwrap().networks.clone();
             let networks = &mut task_spec_of(&mut web).networks;
             match random.below(3) {
@@ -68,25 +69,25 @@ fn any_change(cluster: &Cluster, random: &mut Lcg) -> Vec<Change> {
             web.into()
         }
         (3..=5, _) => {
-            let mut node = found(node(place));
+            let mut node = with_address(node(node_number));
             node.status.set_state([NodeState::Ready, NodeState::Down][random.below(2) as usize]);
             if cluster.store.node(node.id).is_some() {
-                let seen = Seen::Status(node.status);
+                let seen = Observation::Status(node.status);
                 return vec![Change::Observe { node: node.id, seen }];
             }
             node.into()
         }
-        (6 | 7, _) => lone(number, net, place).into(),
+        (6 | 7, _) => standalone_container(number, net, node_number).into(),
         // Payloads are immutable.
         (20, _) if cluster.store.payload(login(number % 3 + 1).id).is_some() => return gone,
         (20, _) => login(number % 3 + 1).into(),
-        (21, _) => Service { login: Some(login(1).id), ..web }.into(),
+        (21, _) => Service { registry_auth: Some(login(1).id), ..web }.into(),
         (kind @ (8..=11 | 22), _) => {
             let key = match kind {
                 22 => Key::Payload(PayloadId::from_bits(number % 3 + 1)),
                 8 => Key::Container(ContainerId::from_bits(number)),
                 9 => Key::Service(ServiceId::from_bits(number % 3 + 1)),
-                10 => Key::Node(NodeId::from_bits(place)),
+                10 => Key::Node(NodeId::from_bits(node_number)),
                 _ => Key::Task(TaskId::from_bits(number)),
             };
             removal(&cluster.store, key, &mut gone);
@@ -100,7 +101,7 @@ fn any_change(cluster: &Cluster, random: &mut Lcg) -> Vec<Change> {
         }
         (_, None) => {
             let state = [Ready, Running][random.below(2) as usize];
-            at_work(number, &web, net, place, state).into()
+            attached_task(number, &web, net, node_number, state).into()
         }
     };
     vec![Change::Put { expected: cluster.version_of(object.key()), object }]
@@ -108,23 +109,23 @@ fn any_change(cluster: &Cluster, random: &mut Lcg) -> Vec<Change> {
 
 #[test]
 fn deltas_keep_agents_in_sync() {
-    let (mut told, mut unconcerned) = (0, 0);
+    let (mut sent, mut unaffected) = (0, 0);
     for seed in 0..60 {
         let mut random = Lcg(seed);
         let mut cluster = Cluster::default();
         for number in 1..=NODES {
-            cluster.put(found(node(number)));
+            cluster.put(with_address(node(number)));
         }
         for number in 1..=2 {
             cluster.put(network(number, &format!("net-{number}"), ""));
         }
-        let mut catalog = Catalog::of(&cluster.store);
+        let mut catalog = Catalog::from_store(&cluster.store);
         let mut nodes: Vec<_> = (1..=NODES)
             .map(|number| {
                 let id = NodeId::from_bits(number);
                 let (session, first) = Session::begin(&cluster.store, &catalog, id);
                 let mut agent = Agent::default();
-                agent.take(first);
+                agent.apply(first);
                 (id, session, agent, false)
             })
             .collect();
@@ -135,22 +136,25 @@ fn deltas_keep_agents_in_sync() {
             let Ok(events) = cluster.store.apply(index, changes) else { continue };
             let audience = catalog.observe(&cluster.store, &events);
             let case = format!("seed {seed}, step {step}: {events:#?}");
-            assert_eq!(catalog, Catalog::of(&cluster.store), "{case}");
+            assert_eq!(catalog, Catalog::from_store(&cluster.store), "{case}");
             for (id, session, agent, is_behind) in &mut nodes {
-                *is_behind |= audience.has(*id);
+                *is_behind |= audience.contains(*id);
                 // Simulate a slow connection that coalesces several commits into one message.
                 if *is_behind && random.below(3) == 0 {
                     continue;
                 }
                 let next = session.next(&cluster.store, &catalog, Duration::ZERO, |_| true);
-                assert!(*is_behind || next.is_none(), "{case} unexpectedly affected {id}: {next:?}");
-                unconcerned += u32::from(!*is_behind);
-                told += u32::from(next.is_some());
-                next.into_iter().for_each(|next| agent.take(next));
+                assert!(
+                    *is_behind || next.is_none(),
+                    "{case} unexpectedly affected {id}: {next:?}"
+                );
+                unaffected += u32::from(!*is_behind);
+                sent += u32::from(next.is_some());
+                next.into_iter().for_each(|next| agent.apply(next));
                 assert_eq!(*agent, Agent::expected(&cluster.store, *id), "{case} for {id}");
                 *is_behind = false;
             }
         }
     }
-    assert!(told > 3000 && unconcerned > 1000, "{told} messages sent, {unconcerned} skipped");
+    assert!(sent > 3000 && unaffected > 1000, "{sent} messages sent, {unaffected} skipped");
 }

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use shoal_proto::NodeId;
 
-use crate::dispatch::catalog::Audience;
+use crate::dispatch::catalog::AffectedNodes;
 
 /// The sent and acknowledged assignment versions of all connected nodes.
 #[derive(Debug, Default)]
-pub struct InForce {
+pub struct AckedVersions {
     /// Version of the last observed commit.
     version: u64,
-    nodes: BTreeMap<NodeId, Told>,
+    nodes: BTreeMap<NodeId, DeliveryState>,
     /// Nodes that are behind, each with its oldest unacknowledged version.
     behind: BTreeSet<(u64, NodeId)>,
     /// Last assigned session number. Numbers are never reused.
@@ -20,44 +20,44 @@ pub struct InForce {
 
 /// Delivery state of one session. Each stage records the oldest commit version that it contains.
 #[derive(Debug, Default)]
-struct Told {
+struct DeliveryState {
     session: u64,
     /// Changes that are not yet part of a message.
     due: Option<u64>,
     /// Changes in the message that is being built.
-    in_making: Option<u64>,
+    building: Option<u64>,
     /// Unacknowledged messages, as (sequence number, version).
-    under_way: VecDeque<(u64, u64)>,
+    in_flight: VecDeque<(u64, u64)>,
 }
 
 /// Maximum number of unacknowledged messages tracked individually per node.
-const UNDER_WAY: usize = 64;
+const MAX_IN_FLIGHT: usize = 64;
 
-impl Told {
+impl DeliveryState {
     /// Records a sent message. If the queue is full, merges it into the last entry, which bounds
     /// memory for nodes that never acknowledge.
     fn sent(&mut self, sequence: u64, version: u64) {
-        let is_full = self.under_way.len() >= UNDER_WAY;
-        match self.under_way.back_mut().filter(|_| is_full) {
+        let is_full = self.in_flight.len() >= MAX_IN_FLIGHT;
+        match self.in_flight.back_mut().filter(|_| is_full) {
             Some(newest) => *newest = (sequence, version.min(newest.1)),
-            None => self.under_way.push_back((sequence, version)),
+            None => self.in_flight.push_back((sequence, version)),
         }
     }
 
-    fn lacks(&self) -> Option<u64> {
-        let under_way = self.under_way.iter().map(|(_, version)| *version);
-        under_way.chain(self.in_making).chain(self.due).min()
+    fn oldest_unacked(&self) -> Option<u64> {
+        let in_flight = self.in_flight.iter().map(|(_, version)| *version);
+        in_flight.chain(self.building).chain(self.due).min()
     }
 }
 
-impl InForce {
+impl AckedVersions {
     /// Starts a session and returns its number. The node counts as behind until it acknowledges the
     /// first message.
     pub fn begin(&mut self, node: NodeId) -> u64 {
         self.last_session += 1;
         let session = self.last_session;
-        self.change(node, |told| {
-            *told = Told { session, in_making: Some(0), ..Told::default() };
+        self.change(node, |state| {
+            *state = DeliveryState { session, building: Some(0), ..DeliveryState::default() };
         });
         session
     }
@@ -65,15 +65,15 @@ impl InForce {
     /// Ends a session, so that other nodes no longer wait for it.
     pub fn end(&mut self, node: NodeId, session: u64) {
         if self.is_current(node, session) {
-            self.change(node, |told| *told = Told::default());
+            self.change(node, |state| *state = DeliveryState::default());
             self.nodes.remove(&node);
         }
     }
 
     /// Records that commit `version` affects the nodes in `audience`.
-    pub fn note(&mut self, version: u64, audience: &Audience) {
+    pub fn record_commit(&mut self, version: u64, audience: &AffectedNodes) {
         self.version = version;
-        let nodes: Vec<NodeId> = match audience.everyone {
+        let nodes: Vec<NodeId> = match audience.all {
             true => self.nodes.keys().copied().collect(),
             false => {
                 let known = audience.nodes.iter().filter(|node| self.nodes.contains_key(node));
@@ -81,15 +81,15 @@ impl InForce {
             }
         };
         for node in nodes {
-            self.change(node, |told| told.due = told.due.or(Some(version)));
+            self.change(node, |state| state.due = state.due.or(Some(version)));
         }
     }
 
     /// Records that a message with all pending changes is being built.
-    pub fn make(&mut self, node: NodeId, session: u64) {
+    pub fn start_message(&mut self, node: NodeId, session: u64) {
         if self.is_current(node, session) {
-            self.change(node, |told| {
-                told.in_making = told.in_making.into_iter().chain(told.due.take()).min();
+            self.change(node, |state| {
+                state.building = state.building.into_iter().chain(state.due.take()).min();
             });
         }
     }
@@ -97,10 +97,10 @@ impl InForce {
     /// Records that the message was sent with `sequence`, or that it was empty (`None`).
     pub fn sent(&mut self, node: NodeId, session: u64, sequence: Option<u64>) {
         if self.is_current(node, session) {
-            self.change(node, |told| {
-                let version = told.in_making.take().unwrap_or(u64::MAX);
+            self.change(node, |state| {
+                let version = state.building.take().unwrap_or(u64::MAX);
                 if let Some(sequence) = sequence {
-                    told.sent(sequence, version);
+                    state.sent(sequence, version);
                 }
             });
         }
@@ -109,15 +109,15 @@ impl InForce {
     /// Records that the agent has applied all messages up to `sequence`.
     pub fn acknowledged(&mut self, node: NodeId, sequence: u64) {
         if self.nodes.contains_key(&node) {
-            self.change(node, |told| {
-                told.under_way.retain(|(number, _)| *number > sequence);
+            self.change(node, |state| {
+                state.in_flight.retain(|(number, _)| *number > sequence);
             });
         }
     }
 
     /// Returns whether all nodes other than `except` have applied commit `version`.
     #[must_use]
-    pub fn others_know(&self, version: u64, except: NodeId) -> bool {
+    pub fn others_acked(&self, version: u64, except: NodeId) -> bool {
         let mut behind = self.behind.iter().filter(|(_, node)| *node != except);
         self.version >= version && behind.next().is_none_or(|(oldest, _)| *oldest > version)
     }
@@ -125,20 +125,20 @@ impl InForce {
     /// Returns the two nodes that are furthest behind. Waiters only need to recheck when this
     /// changes.
     #[must_use]
-    pub fn last(&self) -> [Option<(u64, NodeId)>; 2] {
+    pub fn furthest_behind(&self) -> [Option<(u64, NodeId)>; 2] {
         let mut behind = self.behind.iter().copied();
         [behind.next(), behind.next()]
     }
 
     fn is_current(&self, node: NodeId, session: u64) -> bool {
-        self.nodes.get(&node).is_some_and(|told| told.session == session)
+        self.nodes.get(&node).is_some_and(|state| state.session == session)
     }
 
-    fn change(&mut self, node: NodeId, change: impl FnOnce(&mut Told)) {
-        let told = self.nodes.entry(node).or_default();
-        let before = told.lacks();
-        change(told);
-        let now = told.lacks();
+    fn change(&mut self, node: NodeId, change: impl FnOnce(&mut DeliveryState)) {
+        let state = self.nodes.entry(node).or_default();
+        let before = state.oldest_unacked();
+        change(state);
+        let now = state.oldest_unacked();
         if before != now {
             if let Some(version) = before {
                 self.behind.remove(&(version, node));

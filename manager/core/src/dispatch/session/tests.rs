@@ -5,10 +5,12 @@ use std::time::Duration;
 use shoal_proto::v1::{NodeState, TaskState};
 use shoal_proto::{NodeId, TaskId};
 
-use super::{InForce, PATIENCE, Session};
-use crate::dispatch::catalog::{Audience, Catalog};
+use super::{AckedVersions, DRAIN_TIMEOUT, Session};
+use crate::dispatch::catalog::{AffectedNodes, Catalog};
 use crate::store::Task;
-use crate::testing::{Agent, Cluster, at_work, found, network, node, reachable};
+use crate::testing::{
+    Agent, Cluster, attached_task, network, networked_service, node, with_address,
+};
 
 const HERE: NodeId = NodeId::from_bits(1);
 
@@ -19,23 +21,31 @@ fn at(seconds: u64) -> Duration {
 #[test]
 fn down_node_gets_connections_only_as_last_resort() {
     let mut cluster = Cluster::default();
-    let web = reachable(1, 1, true);
+    let web = networked_service(1, 1, true);
     cluster.put(network(1, "net", ""));
-    cluster.put(at_work(1, &web, 1, 1, TaskState::Running));
-    cluster.put(at_work(2, &web, 1, 2, TaskState::Running));
+    cluster.put(attached_task(1, &web, 1, 1, TaskState::Running));
+    cluster.put(attached_task(2, &web, 1, 2, TaskState::Running));
     cluster.put(web);
-    [1, 2].into_iter().for_each(|number| drop(cluster.put(found(node(number)))));
-    let mut catalog = Catalog::of(&cluster.store);
+    [1, 2].into_iter().for_each(|number| drop(cluster.put(with_address(node(number)))));
+    let mut catalog = Catalog::from_store(&cluster.store);
     let (mut session, first) = Session::begin(&cluster.store, &catalog, HERE);
     let mut agent = Agent::default();
-    agent.take(first);
+    agent.apply(first);
     let mut note = |cluster: &mut Cluster, number: u128, state: NodeState| {
-        let mut other = found(node(number));
+        let mut other = with_address(node(number));
         other.status.set_state(state);
         let events = cluster.put(other);
-        assert!(catalog.observe(&cluster.store, &events).has(HERE));
-        agent.take(session.next(&cluster.store, &catalog, at(0), |_| true).expect("the assignments changed"));
-        (agent.answering(), agent.endpoints.len(), agent.peers.values().any(|peer| peer.silent))
+        assert!(catalog.observe(&cluster.store, &events).contains(HERE));
+        agent.apply(
+            session
+                .next(&cluster.store, &catalog, at(0), |_| true)
+                .expect("the assignments changed"),
+        );
+        (
+            agent.serving_count(),
+            agent.endpoints.len(),
+            agent.peers.values().any(|peer| peer.heartbeat_expired),
+        )
     };
     assert_eq!(note(&mut cluster, 2, NodeState::Down), (1, 2, true));
     // With both nodes down, use both endpoints: only the agents may have failed.
@@ -48,15 +58,15 @@ fn down_node_gets_connections_only_as_last_resort() {
 fn shutdown_waits_until_other_nodes_stop_routing() {
     for others_come_first in [true, false] {
         let mut cluster = Cluster::default();
-        let web = reachable(1, 1, false);
+        let web = networked_service(1, 1, false);
         cluster.put(network(1, "net", ""));
-        cluster.put(at_work(1, &web, 1, 1, TaskState::Running));
-        cluster.put(at_work(2, &web, 1, 1, TaskState::Starting));
+        cluster.put(attached_task(1, &web, 1, 1, TaskState::Running));
+        cluster.put(attached_task(2, &web, 1, 1, TaskState::Starting));
         cluster.put(web);
-        let mut catalog = Catalog::of(&cluster.store);
+        let mut catalog = Catalog::from_store(&cluster.store);
         let (mut session, first) = Session::begin(&cluster.store, &catalog, HERE);
         let mut agent = Agent::default();
-        agent.take(first);
+        agent.apply(first);
         for number in [1, 2] {
             let events =
                 cluster.put(Task { desired: TaskState::Shutdown, ..cluster.task(number).clone() });
@@ -64,16 +74,17 @@ fn shutdown_waits_until_other_nodes_stop_routing() {
         }
         let stops = cluster.store.task(TaskId::from_bits(1)).unwrap().meta.version;
         let mut next = |now, known: u64| {
-            let told = session.next(&cluster.store, &catalog, now, |version| version <= known);
-            told.into_iter().for_each(|told| agent.take(told));
+            let delta = session.next(&cluster.store, &catalog, now, |version| version <= known);
+            delta.into_iter().for_each(|delta| agent.apply(delta));
             let wanted = agent.tasks.values().map(|task| task.desired_state());
-            (agent.answering(), wanted.collect::<Vec<_>>(), session.held_until())
+            (agent.serving_count(), wanted.collect::<Vec<_>>(), session.held_until())
         };
         let (running, shutdown) = (TaskState::Running, TaskState::Shutdown);
         // The second task never accepted connections, so it stops immediately.
-        let held = (0, vec![running, shutdown], Some(at(5) + PATIENCE));
+        let held = (0, vec![running, shutdown], Some(at(5) + DRAIN_TIMEOUT));
         assert_eq!(next(at(5), stops - 1), held);
-        let (now, known) = if others_come_first { (at(5), stops) } else { (at(5) + PATIENCE, 0) };
+        let (now, known) =
+            if others_come_first { (at(5), stops) } else { (at(5) + DRAIN_TIMEOUT, 0) };
         assert_eq!(next(now, known), (0, vec![shutdown, shutdown], None));
     }
 }
@@ -81,46 +92,46 @@ fn shutdown_waits_until_other_nodes_stop_routing() {
 #[test]
 fn tracks_acknowledged_and_irrelevant_versions() {
     let (a, b) = (NodeId::from_bits(1), NodeId::from_bits(2));
-    let to = |node| Audience { everyone: false, nodes: [node].into() };
-    let mut all = InForce::default();
-    all.note(4, &to(b));
-    assert!(all.others_know(4, a), "there are no others");
-    assert!(!all.others_know(5, a), "the commit has not been observed yet");
+    let to = |node| AffectedNodes { all: false, nodes: [node].into() };
+    let mut all = AckedVersions::default();
+    all.record_commit(4, &to(b));
+    assert!(all.others_acked(4, a), "there are no others");
+    assert!(!all.others_acked(5, a), "the commit has not been observed yet");
     let session = all.begin(b);
-    assert!(!all.others_know(4, a), "nothing was sent to b");
+    assert!(!all.others_acked(4, a), "nothing was sent to b");
     all.sent(b, session, Some(1));
-    assert!(!all.others_know(4, a), "b has not acknowledged");
+    assert!(!all.others_acked(4, a), "b has not acknowledged");
     all.acknowledged(b, 1);
-    assert!(all.others_know(4, a));
-    all.note(5, &to(a));
-    assert!(all.others_know(5, a), "the commit does not affect b");
-    all.note(6, &to(b));
-    all.note(7, &Audience { everyone: true, ..Audience::default() });
+    assert!(all.others_acked(4, a));
+    all.record_commit(5, &to(a));
+    assert!(all.others_acked(5, a), "the commit does not affect b");
+    all.record_commit(6, &to(b));
+    all.record_commit(7, &AffectedNodes { all: true, ..AffectedNodes::default() });
     for (number, step) in ["noted", "being built", "in flight"].into_iter().enumerate() {
-        assert!(all.others_know(5, a) && !all.others_know(6, a), "{step}");
-        assert!(all.others_know(7, b), "a node does not wait for itself");
+        assert!(all.others_acked(5, a) && !all.others_acked(6, a), "{step}");
+        assert!(all.others_acked(7, b), "a node does not wait for itself");
         match number {
-            0 => all.make(b, session),
+            0 => all.start_message(b, session),
             _ => all.sent(b, session, Some(2)),
         }
     }
     all.acknowledged(b, 2);
-    assert!(all.others_know(7, a));
+    assert!(all.others_acked(7, a));
     // A node that never acknowledges uses bounded memory and is still waited for.
     for number in 3..1000 {
-        all.note(number + 5, &to(b));
-        all.make(b, session);
+        all.record_commit(number + 5, &to(b));
+        all.start_message(b, session);
         all.sent(b, session, Some(number));
     }
     all.acknowledged(b, 998);
-    assert!(!all.others_know(1004, a));
+    assert!(!all.others_acked(1004, a));
     all.acknowledged(b, 999);
-    assert!(all.others_know(1004, a));
+    assert!(all.others_acked(1004, a));
     // A new session starts unacknowledged and is unaffected by the end of the old session.
     let again = all.begin(b);
     all.end(b, session);
-    assert!(!all.others_know(1, a));
+    assert!(!all.others_acked(1, a));
     all.end(b, again);
-    assert!(all.others_know(7, a), "a disconnected node is not waited for");
-    assert_eq!(all.last(), [None, None]);
+    assert!(all.others_acked(7, a), "a disconnected node is not waited for");
+    assert_eq!(all.furthest_behind(), [None, None]);
 }

@@ -25,10 +25,10 @@ fn status(state: TaskState, health: Health) -> TaskStatus {
 }
 
 /// Queues a status report from `node` for `task`.
-fn say(reports: &mut Reports, cluster: &Cluster, node: u128, task: u128, said: TaskStatus) {
+fn report(reports: &mut Reports, cluster: &Cluster, node: u128, task: u128, reported: TaskStatus) {
     let task_id = TaskId::from_bits(task).to_string();
-    let update = TaskStatusUpdate { task_id, status: Some(said) };
-    reports.note_tasks(&cluster.store, NodeId::from_bits(node), vec![update], cluster.now);
+    let update = TaskStatusUpdate { task_id, status: Some(reported) };
+    reports.queue_tasks(&cluster.store, NodeId::from_bits(node), vec![update], cluster.now);
 }
 
 /// Commits the next batch and returns its number of changes.
@@ -44,12 +44,12 @@ fn write(reports: &mut Reports, cluster: &mut Cluster, now: Instant) -> usize {
 #[test]
 fn writes_latest_report_and_terminal_state_is_final() {
     let (mut cluster, mut reports) = (cluster(), Reports::default());
-    for said in [
+    for reported in [
         status(TaskState::Running, Health::Healthy),
         status(TaskState::Failed, Health::None),
         status(TaskState::Running, Health::Healthy),
     ] {
-        say(&mut reports, &cluster, 1, 1, said);
+        report(&mut reports, &cluster, 1, 1, reported);
     }
     assert_eq!(write(&mut reports, &mut cluster, BEGIN), 1);
     assert_eq!(cluster.task(1).state(), TaskState::Failed);
@@ -60,13 +60,13 @@ fn unchanged_and_foreign_reports_are_free() {
     let (mut cluster, mut reports) = (cluster(), Reports::default());
     for _ in 0..10_000 {
         let known = cluster.task(1).status.clone();
-        say(&mut reports, &cluster, 1, 1, known);
-        say(&mut reports, &cluster, 1, 2, status(TaskState::Failed, Health::None));
-        reports.note_inventory(NodeId::from_bits(1), Inventory::default());
+        report(&mut reports, &cluster, 1, 1, known);
+        report(&mut reports, &cluster, 1, 2, status(TaskState::Failed, Health::None));
+        reports.queue_inventory(NodeId::from_bits(1), Inventory::default());
         assert_eq!(write(&mut reports, &mut cluster, BEGIN), 0);
     }
-    assert_eq!(reports.next_turn(), None);
-    say(&mut reports, &cluster, 1, 1, status(TaskState::Failed, Health::None));
+    assert_eq!(reports.next_due(), None);
+    report(&mut reports, &cluster, 1, 1, status(TaskState::Failed, Health::None));
     assert_eq!(write(&mut reports, &mut cluster, BEGIN), 1);
 }
 
@@ -77,25 +77,25 @@ fn noisy_node_is_throttled_without_delaying_others() {
     for number in 0..10_000 {
         now += SECOND / 1000;
         let health = if number % 2 == 0 { Health::Healthy } else { Health::Unhealthy };
-        say(&mut reports, &cluster, 1, 1, status(TaskState::Running, health));
+        report(&mut reports, &cluster, 1, 1, status(TaskState::Running, health));
         let volumes = vec![format!("volume-{number}")];
         let inventory = Inventory { volumes, ..Inventory::default() };
-        reports.note_inventory(NodeId::from_bits(1), inventory);
+        reports.queue_inventory(NodeId::from_bits(1), inventory);
         written += write(&mut reports, &mut cluster, now);
     }
     // Each of the two queues allows the burst plus 20 writes per second.
     assert!((400..=602).contains(&written), "{written}");
-    say(&mut reports, &cluster, 2, 2, status(TaskState::Failed, Health::None));
+    report(&mut reports, &cluster, 2, 2, status(TaskState::Failed, Health::None));
     assert_eq!(write(&mut reports, &mut cluster, now), 1);
     assert_eq!(cluster.task(2).state(), TaskState::Failed);
     // The final reports are not lost.
-    let next = reports.next_turn().unwrap_or(now);
+    let next = reports.next_due().unwrap_or(now);
     assert!(next < now + SECOND, "{next:?}");
     write(&mut reports, &mut cluster, next + SECOND);
     let node = cluster.store.node(NodeId::from_bits(1)).unwrap();
     assert_eq!(node.description.volumes, ["volume-9999"]);
     assert_eq!(cluster.task(1).status.health(), Health::Unhealthy);
-    assert_eq!(reports.next_turn(), None);
+    assert_eq!(reports.next_due(), None);
 }
 
 #[test]
@@ -116,10 +116,10 @@ fn normal_load_of_many_tasks_is_not_throttled() {
             now += SECOND / 200;
             let container_id = "0123456789abcdef".repeat(4);
             let message = "a few words of what goes on".to_owned();
-            let said = TaskStatus { container_id, message, ..status(state, Health::None) };
-            say(&mut reports, &cluster, 1, number, said);
+            let reported = TaskStatus { container_id, message, ..status(state, Health::None) };
+            report(&mut reports, &cluster, 1, number, reported);
             write(&mut reports, &mut cluster, now);
-            let next = reports.next_turn().unwrap_or(now);
+            let next = reports.next_due().unwrap_or(now);
             assert!(next < now + SECOND / 10, "the {state} report of task {number} was delayed");
         }
     }
@@ -132,17 +132,17 @@ fn batch_size_is_bounded() {
         cluster.put(node(number));
         let volumes = vec!["x".repeat(100_000); 9];
         let inventory = Inventory { volumes, ..Inventory::default() };
-        reports.note_inventory(NodeId::from_bits(number), inventory);
+        reports.queue_inventory(NodeId::from_bits(number), inventory);
     }
     let mut rounds = 0;
-    while reports.next_turn().is_some() {
+    while reports.next_due().is_some() {
         let count = write(&mut reports, &mut cluster, BEGIN);
         assert!((1..=2).contains(&count), "{count}");
         rounds += 1;
     }
     assert_eq!(rounds, 20);
     let volumes = vec!["x".repeat(1 << 20); 2];
-    reports.note_inventory(NodeId::from_bits(1), Inventory { volumes, ..Inventory::default() });
+    reports.queue_inventory(NodeId::from_bits(1), Inventory { volumes, ..Inventory::default() });
     let later = BEGIN + SECOND * 60;
     assert_eq!(reports.take(&cluster.store, later).refused.len(), 1);
 }

@@ -15,7 +15,7 @@ use crate::testing::{Cluster, node, placed, service, spec_of, task};
 /// A cluster with service `web` and a rollout watch on it.
 struct Wait {
     cluster: Cluster,
-    awaited: Awaited,
+    awaited: RolloutTarget,
 }
 
 impl Wait {
@@ -23,7 +23,7 @@ impl Wait {
         let mut cluster = Cluster::default();
         cluster.put(node(1));
         cluster.put(node(2));
-        let awaited = Awaited {
+        let awaited = RolloutTarget {
             service: service.id,
             name: service.spec.name.clone(),
             spec_version: service.spec_version,
@@ -64,19 +64,21 @@ impl Wait {
         self.cluster.put(task);
     }
 
-    fn outlook(&self) -> Outlook {
-        judge(&self.cluster.store, &self.awaited, self.cluster.now).0
+    fn outcome(&self) -> RolloutOutcome {
+        evaluate(&self.cluster.store, &self.awaited, self.cluster.now).0
     }
 
     #[track_caller]
-    fn waits(&self) {
-        let outlook = self.outlook();
-        assert!(matches!(outlook, Outlook::OnTheWay(_)), "{outlook:?}");
+    fn assert_in_progress(&self) {
+        let outcome = self.outcome();
+        assert!(matches!(outcome, RolloutOutcome::InProgress(_)), "{outcome:?}");
     }
 
     #[track_caller]
-    fn fails(&self, reason: &str) {
-        let Outlook::Hopeless(reasons) = self.outlook() else { panic!("{:?}", self.outlook()) };
+    fn assert_failed(&self, reason: &str) {
+        let RolloutOutcome::Failed(reasons) = self.outcome() else {
+            panic!("{:?}", self.outcome())
+        };
         assert_eq!(reasons[0], reason);
     }
 }
@@ -94,15 +96,15 @@ fn web() -> Service {
 #[test]
 fn converges_when_only_current_task_runs() {
     let mut wait = Wait::new(web());
-    wait.waits();
+    wait.assert_in_progress();
     wait.add(1, TaskState::Starting, "");
-    wait.waits();
+    wait.assert_in_progress();
     wait.add(1, TaskState::Running, "");
-    assert_eq!(wait.outlook(), Outlook::There);
+    assert_eq!(wait.outcome(), RolloutOutcome::Converged);
     let mut older = wait.task(2, TaskState::Running, "");
     older.spec_version = 0;
     wait.cluster.put(older);
-    wait.waits();
+    wait.assert_in_progress();
 }
 
 #[test]
@@ -114,33 +116,33 @@ fn ignores_tasks_on_down_nodes() {
     let mut other = wait.task(2, TaskState::Running, "");
     other.node = Some(node(2).id);
     wait.cluster.put(other);
-    wait.waits();
+    wait.assert_in_progress();
     let mut down = node(1);
     down.status.set_state(NodeState::Down);
     wait.cluster.put(down);
-    assert_eq!(wait.outlook(), Outlook::There);
+    assert_eq!(wait.outcome(), RolloutOutcome::Converged);
 }
 
 #[test]
 fn fails_on_rejection_or_repeated_exits() {
     let mut wait = Wait::new(web());
     wait.add(1, TaskState::Rejected, "no such image");
-    wait.fails("web.1: no such image");
+    wait.assert_failed("web.1: no such image");
 
     let mut wait = Wait::new(web());
     wait.add(1, TaskState::Failed, "exit code 1");
-    wait.waits();
+    wait.assert_in_progress();
     let mut third = wait.task(1, TaskState::Failed, "exit code 1");
     third.failures = 2;
     wait.cluster.put(third);
-    wait.fails("web.1: exit code 1");
+    wait.assert_failed("web.1: exit code 1");
 
     // The command exits immediately with code 0.
     let mut wait = Wait::new(web());
     let mut third = wait.task(1, TaskState::Complete, "");
     third.failures = 2;
     wait.cluster.put(third);
-    wait.fails(
+    wait.assert_failed(
         "web.1: exited 3 times in a row with exit code 0; does it have a long-running foreground \
          command?",
     );
@@ -154,14 +156,14 @@ fn intended_completion_counts_as_converged() {
         Some(RestartPolicy { condition, ..RestartPolicy::default() });
     let mut wait = Wait::new(migrate);
     let judged = |wait: &Wait| {
-        let (outlook, progress) = judge(&wait.cluster.store, &wait.awaited, wait.cluster.now);
+        let (outcome, progress) = evaluate(&wait.cluster.store, &wait.awaited, wait.cluster.now);
         let progress = progress.unwrap();
-        (outlook, progress.up, progress.state)
+        (outcome, progress.up, progress.state)
     };
     wait.add(1, TaskState::Running, "");
-    assert_eq!(judged(&wait), (Outlook::There, 1, TaskState::Running));
+    assert_eq!(judged(&wait), (RolloutOutcome::Converged, 1, TaskState::Running));
     wait.add(1, TaskState::Complete, "");
-    assert_eq!(judged(&wait), (Outlook::There, 1, TaskState::Complete));
+    assert_eq!(judged(&wait), (RolloutOutcome::Converged, 1, TaskState::Complete));
 }
 
 #[test]
@@ -170,7 +172,7 @@ fn ignores_earlier_failures_unless_final() {
     wait.add(1, TaskState::Rejected, "no such image");
     wait.cluster.now += Duration::from_secs(60);
     wait.awaited.since = wait.cluster.now;
-    wait.waits();
+    wait.assert_in_progress();
 
     let policy = RestartPolicy { max_attempts: 1, ..RestartPolicy::default() };
     let mut bounded = web();
@@ -181,7 +183,7 @@ fn ignores_earlier_failures_unless_final() {
     wait.cluster.put(last);
     wait.cluster.now += Duration::from_secs(60);
     wait.awaited.since = wait.cluster.now;
-    wait.fails("web.1: exit code 1");
+    wait.assert_failed("web.1: exit code 1");
 }
 
 #[test]
@@ -190,14 +192,14 @@ fn defers_to_updater_during_update() {
     updated.update = update(UpdateState::Updating, "");
     let mut wait = Wait::new(updated);
     wait.add(1, TaskState::Rejected, "no such image");
-    wait.waits();
+    wait.assert_in_progress();
     wait.update(UpdateState::Paused, "web.1: no such image");
-    wait.fails("service web update is paused: web.1: no such image");
+    wait.assert_failed("service web update is paused: web.1: no such image");
     wait.add(2, TaskState::Running, "");
     wait.update(UpdateState::Updating, "");
-    wait.waits();
+    wait.assert_in_progress();
     wait.update(UpdateState::Completed, "");
-    assert_eq!(wait.outlook(), Outlook::There);
+    assert_eq!(wait.outcome(), RolloutOutcome::Converged);
 }
 
 #[test]
@@ -207,13 +209,13 @@ fn reports_concurrent_changes() {
         service.spec_version = 2;
         service.update = update(UpdateState::Updating, "");
     });
-    wait.fails("service web was modified by another request during the rollout");
+    wait.assert_failed("service web was modified by another request during the rollout");
     wait.update(UpdateState::RollingBack, "exit code 1");
-    wait.waits();
+    wait.assert_in_progress();
     wait.update(UpdateState::RolledBack, "exit code 1");
-    wait.fails("service web was rolled back: exit code 1");
+    wait.assert_failed("service web was rolled back: exit code 1");
     wait.change(|service| service.removing = true);
-    wait.fails("service web was removed during the rollout");
+    wait.assert_failed("service web was removed during the rollout");
 }
 
 #[test]
@@ -222,11 +224,11 @@ fn already_paused_update_counts_all_spec_versions() {
     paused.spec_version = 2;
     paused.update = update(UpdateState::Paused, "exit code 1");
     let mut wait = Wait::new(paused);
-    wait.waits();
+    wait.assert_in_progress();
     let mut older = wait.task(1, TaskState::Running, "");
     older.spec_version = 1;
     wait.cluster.put(older);
-    assert_eq!(wait.outlook(), Outlook::There);
+    assert_eq!(wait.outcome(), RolloutOutcome::Converged);
 }
 
 #[test]
@@ -235,18 +237,18 @@ fn global_service_needs_task_on_each_reachable_node() {
     spec_of(&mut global).mode.get_or_insert_default().mode = Some(Mode::Global(GlobalMode {}));
     let mut wait = Wait::new(global);
     for number in [1, 2] {
-        wait.waits();
+        wait.assert_in_progress();
         let mut task = wait.task(number, TaskState::Running, "");
         task.slot = Slot(u64::try_from(number).unwrap());
         task.node = Some(node(number).id);
-        task.only_node = task.node;
+        task.pinned_node = task.node;
         wait.cluster.put(task);
     }
-    assert_eq!(wait.outlook(), Outlook::There);
+    assert_eq!(wait.outcome(), RolloutOutcome::Converged);
     let mut down = node(2);
     down.status.set_state(NodeState::Down);
     wait.cluster.put(down);
-    assert_eq!(wait.outlook(), Outlook::There);
+    assert_eq!(wait.outcome(), RolloutOutcome::Converged);
 }
 
 #[test]
@@ -257,12 +259,12 @@ fn job_converges_when_current_run_completes() {
     job.job.iteration = 2;
     let mut wait = Wait::new(job);
     for number in [1, 2] {
-        wait.waits();
+        wait.assert_in_progress();
         let mut done = wait.task(number, TaskState::Complete, "");
         done.slot = Slot(u64::try_from(number).unwrap());
         wait.cluster.put(done);
     }
-    assert_eq!(wait.outlook(), Outlook::There);
+    assert_eq!(wait.outcome(), RolloutOutcome::Converged);
     let ended = |at| JobStatus {
         iteration: 2,
         ended_at: Some(timestamp(at)),
@@ -271,15 +273,15 @@ fn job_converges_when_current_run_completes() {
     };
     let now = wait.cluster.now;
     wait.change(|service| service.job = ended(now));
-    wait.fails("job web: 1 of 2 tasks failed");
+    wait.assert_failed("job web: 1 of 2 tasks failed");
     // Ignore the message of a run that finished before the change.
     wait.change(|service| service.job = ended(UNIX_EPOCH));
-    assert_eq!(wait.outlook(), Outlook::There);
+    assert_eq!(wait.outcome(), RolloutOutcome::Converged);
     // That run still fails the rollout if it is incomplete.
     wait.add(1, TaskState::Failed, "exit code 1");
-    wait.fails("job web: 1 of 2 tasks failed");
+    wait.assert_failed("job web: 1 of 2 tasks failed");
     wait.change(|service| service.job.iteration = 3);
-    wait.fails("job web was restarted by another request");
+    wait.assert_failed("job web was restarted by another request");
 }
 
 #[test]
@@ -288,8 +290,8 @@ fn a_scheduled_job_is_not_waited_for() {
     spec_of(&mut job).schedule =
         Some(Schedule { cron: "@daily".to_owned(), ..Schedule::default() });
     let wait = Wait::new(job);
-    let judged = judge(&wait.cluster.store, &wait.awaited, wait.cluster.now);
-    assert_eq!(judged, (Outlook::There, None));
+    let judged = evaluate(&wait.cluster.store, &wait.awaited, wait.cluster.now);
+    assert_eq!(judged, (RolloutOutcome::Converged, None));
 }
 
 #[test]
@@ -315,7 +317,10 @@ fn scheduling_error_takes_precedence_over_waiting_reason() {
     let mut task = wait.task(1, TaskState::Pending, "no suitable node");
     task.waiting_for = "waiting for the old web.1 to stop".to_owned();
     wait.cluster.put(task);
-    assert_eq!(wait.outlook(), Outlook::OnTheWay(vec!["web.1: no suitable node".to_owned()]));
+    assert_eq!(
+        wait.outcome(),
+        RolloutOutcome::InProgress(vec!["web.1: no suitable node".to_owned()])
+    );
 }
 
 #[test]
@@ -326,5 +331,8 @@ fn image_pull_is_reported_instead_of_the_wait_for_the_old_task() {
     task.status.set_activity(shoal_proto::v1::TaskActivity::PullingImage);
     task.status.message = "pulling image web:2".to_owned();
     wait.cluster.put(task);
-    assert_eq!(wait.outlook(), Outlook::OnTheWay(vec!["web.1: pulling image web:2".to_owned()]));
+    assert_eq!(
+        wait.outcome(),
+        RolloutOutcome::InProgress(vec!["web.1: pulling image web:2".to_owned()])
+    );
 }

@@ -59,7 +59,7 @@ fn depends_on_holds_a_task_ready_until_its_condition_is_met() {
 
 #[test]
 fn waits_for_health_check_or_failure_of_optional_dependency() {
-    for (required, state, health, words) in [
+    for (required, state, health, expected) in [
         (true, TaskState::Running, Health::Healthy, ""),
         (
             true,
@@ -78,7 +78,7 @@ fn waits_for_health_check_or_failure_of_optional_dependency() {
         own.status.set_state(state);
         own.status.set_health(health);
         cluster.put(own);
-        assert_waits(&mut cluster, words, &state.to_string());
+        assert_waits(&mut cluster, expected, &state.to_string());
     }
 }
 

@@ -7,17 +7,17 @@ use shoal_proto::v1::{
 };
 use shoal_proto::{NodeId, TaskId};
 
-use super::{WEB, newest, picture, reconcile};
+use super::{WEB, newest, reconcile, render_tasks};
 use crate::orchestrator::counts;
 use crate::store::{Change, Meta, Node, Service, Task};
 use crate::testing::{Cluster, node, placed, service, spec_of, task_spec_of};
 
 /// Creates a cluster with global service web running on nodes 1 to 3.
-fn everywhere() -> Cluster {
-    everywhere_with(RestartPolicy::default())
+fn global_cluster() -> Cluster {
+    global_cluster_with(RestartPolicy::default())
 }
 
-fn everywhere_with(restart: RestartPolicy) -> Cluster {
+fn global_cluster_with(restart: RestartPolicy) -> Cluster {
     let mut cluster = Cluster::default();
     (1..=3).for_each(|number| drop(cluster.put(node(number))));
     let mut web = service(1, "web", 1);
@@ -29,7 +29,7 @@ fn everywhere_with(restart: RestartPolicy) -> Cluster {
     task_spec_of(&mut web).restart = Some(restart);
     cluster.put(web);
     run(&mut cluster);
-    assert_eq!(picture(&cluster), "1:running 2:running 3:running");
+    assert_eq!(render_tasks(&cluster), "1:running 2:running 3:running");
     cluster
 }
 
@@ -43,7 +43,7 @@ fn run(cluster: &mut Cluster) {
         .map(|task| (**task).clone())
         .collect();
     for task in waiting {
-        let own = task.only_node.expect("the task is pinned to a node").bits();
+        let own = task.pinned_node.expect("the task is pinned to a node").bits();
         cluster.put(placed(task, own, TaskState::Running));
     }
     reconcile(cluster);
@@ -64,26 +64,26 @@ fn running_and_wanted(cluster: &Cluster) -> (u64, u64) {
 
 #[test]
 fn each_eligible_node_has_one_stable_slot() {
-    let mut cluster = everywhere();
+    let mut cluster = global_cluster();
     change(&mut cluster, 2, |node| node.spec.set_availability(NodeAvailability::Drain));
-    assert_eq!(picture(&cluster), "1:running 2:running/remove 3:running");
+    assert_eq!(render_tasks(&cluster), "1:running 2:running/remove 3:running");
     let stopped = cluster.store.tasks().find(|task| task.desired == TaskState::Remove).unwrap();
     assert_eq!(stopped.stop_reason, "node is drained");
-    cluster.agents();
+    cluster.run_agents();
     reconcile(&mut cluster);
-    assert_eq!(picture(&cluster), "1:running 3:running");
+    assert_eq!(render_tasks(&cluster), "1:running 3:running");
     cluster.put(node(4));
     run(&mut cluster);
-    assert_eq!(picture(&cluster), "1:running 2:running 3:running");
+    assert_eq!(render_tasks(&cluster), "1:running 2:running 3:running");
     change(&mut cluster, 2, |node| node.spec.set_availability(NodeAvailability::Active));
     run(&mut cluster);
-    assert_eq!(picture(&cluster), "1:running 2:running 3:running 4:running");
+    assert_eq!(render_tasks(&cluster), "1:running 2:running 3:running 4:running");
     assert_eq!(running_and_wanted(&cluster), (4, 4));
 }
 
 #[test]
 fn reactivated_node_runs_current_spec_with_retained_storage() {
-    let mut cluster = everywhere();
+    let mut cluster = global_cluster();
     let mut first = (**cluster.store.task(newest(&cluster, "web.2")).unwrap()).clone();
     first.status.container_id = first.id.to_string();
     cluster.apply(vec![Change::Report { task: first.id, status: first.status.clone() }]);
@@ -91,7 +91,7 @@ fn reactivated_node_runs_current_spec_with_retained_storage() {
     first.status.set_state(TaskState::Shutdown);
     cluster.apply(vec![Change::Report { task: first.id, status: first.status.clone() }]);
     reconcile(&mut cluster);
-    assert_eq!(picture(&cluster), "1:running 2:shutdown/shutdown 3:running");
+    assert_eq!(render_tasks(&cluster), "1:running 2:shutdown/shutdown 3:running");
     // The other slots were updated during the drain.
     let web = (**cluster.store.service(WEB).unwrap()).clone();
     cluster.put(Service { spec_version: 2, ..web });
@@ -100,7 +100,7 @@ fn reactivated_node_runs_current_spec_with_retained_storage() {
         cluster.put(Task { spec_version: 2, ..task });
     }
     change(&mut cluster, 2, |node| node.spec.set_availability(NodeAvailability::Active));
-    assert_eq!(picture(&cluster), "1:running 2:shutdown/shutdown 2:new 3:running");
+    assert_eq!(render_tasks(&cluster), "1:running 2:shutdown/shutdown 2:new 3:running");
     let next = cluster.store.task(newest(&cluster, "web.2")).unwrap();
     assert_eq!((next.spec_version, next.predecessors[0].task), (2, first.id));
     assert_eq!(cluster.store.service(WEB).unwrap().update.state(), UpdateState::None);
@@ -108,7 +108,7 @@ fn reactivated_node_runs_current_spec_with_retained_storage() {
 
 #[test]
 fn old_storage_is_superseded_on_paused_node_after_update() {
-    let mut cluster = everywhere();
+    let mut cluster = global_cluster();
     change(&mut cluster, 2, |node| node.spec.set_availability(NodeAvailability::Pause));
     let new = (**cluster.store.task(newest(&cluster, "web.2")).unwrap()).clone();
     let id = TaskId::from_bits(99);
@@ -125,44 +125,44 @@ fn old_storage_is_superseded_on_paused_node_after_update() {
         cluster.apply(vec![Change::Report { task, status }]);
     }
     reconcile(&mut cluster);
-    assert!(cluster.task(99).spent);
+    assert!(cluster.task(99).storage_superseded);
 }
 
 #[test]
 fn label_change_removes_task() {
-    let mut cluster = everywhere();
+    let mut cluster = global_cluster();
     change(&mut cluster, 3, |node| {
         node.spec.labels.insert("web".to_owned(), "no".to_owned());
     });
-    assert_eq!(picture(&cluster), "1:running 2:running 3:running/remove");
+    assert_eq!(render_tasks(&cluster), "1:running 2:running 3:running/remove");
 }
 
 #[test]
 fn a_paused_node_keeps_its_task_and_gets_none() {
-    let mut cluster = everywhere();
+    let mut cluster = global_cluster();
     change(&mut cluster, 3, |node| node.spec.set_availability(NodeAvailability::Pause));
     let mut new = node(4);
     new.spec.set_availability(NodeAvailability::Pause);
     cluster.put(new);
     run(&mut cluster);
-    assert_eq!(picture(&cluster), "1:running 2:running 3:running");
+    assert_eq!(render_tasks(&cluster), "1:running 2:running 3:running");
 }
 
 #[test]
 fn task_is_unchanged_by_temporary_node_outage() {
-    let mut cluster = everywhere();
+    let mut cluster = global_cluster();
     change(&mut cluster, 2, |node| node.status.set_state(NodeState::Down));
-    assert_eq!(picture(&cluster), "1:running 2:running 3:running");
+    assert_eq!(render_tasks(&cluster), "1:running 2:running 3:running");
     assert_eq!(running_and_wanted(&cluster), (2, 2));
     change(&mut cluster, 2, |node| node.status.set_state(NodeState::Ready));
-    assert_eq!(picture(&cluster), "1:running 2:running 3:running");
+    assert_eq!(render_tasks(&cluster), "1:running 2:running 3:running");
 }
 
 #[test]
 fn completed_task_is_not_rerun_after_drain() {
     let mut restart = RestartPolicy::default();
     restart.set_condition(RestartCondition::OnFailure);
-    let mut cluster = everywhere_with(restart);
+    let mut cluster = global_cluster_with(restart);
     let counted = |cluster: &Cluster| {
         let counts = counts(&cluster.store, cluster.store.service(WEB).unwrap());
         (counts.running, counts.desired, counts.completed)
@@ -172,16 +172,16 @@ fn completed_task_is_not_rerun_after_drain() {
     }
     reconcile(&mut cluster);
     let done = "1:running 2:complete 3:complete";
-    assert_eq!((picture(&cluster).as_str(), counted(&cluster)), (done, (1, 1, 2)));
+    assert_eq!((render_tasks(&cluster).as_str(), counted(&cluster)), (done, (1, 1, 2)));
     change(&mut cluster, 2, |node| node.spec.set_availability(NodeAvailability::Drain));
-    assert_eq!((picture(&cluster).as_str(), counted(&cluster)), (done, (1, 1, 1)));
+    assert_eq!((render_tasks(&cluster).as_str(), counted(&cluster)), (done, (1, 1, 1)));
     change(&mut cluster, 2, |node| node.spec.set_availability(NodeAvailability::Active));
     run(&mut cluster);
-    assert_eq!((picture(&cluster).as_str(), counted(&cluster)), (done, (1, 1, 2)));
+    assert_eq!((render_tasks(&cluster).as_str(), counted(&cluster)), (done, (1, 1, 2)));
     // A completion does not carry over to a newer spec.
     change(&mut cluster, 2, |node| node.spec.set_availability(NodeAvailability::Drain));
     let web = (**cluster.store.service(WEB).unwrap()).clone();
     cluster.put(Service { spec_version: web.spec_version + 1, ..web });
     reconcile(&mut cluster);
-    assert!(!picture(&cluster).contains("2:"), "{}", picture(&cluster));
+    assert!(!render_tasks(&cluster).contains("2:"), "{}", render_tasks(&cluster));
 }

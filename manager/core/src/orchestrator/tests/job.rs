@@ -12,7 +12,7 @@ use shoal_proto::v1::{
     RestartCondition, RestartPolicy, Schedule, ServiceMode, ServiceSpec, TaskState,
 };
 
-use super::{Memory, WEB, newest, picture, place, reconcile_with};
+use super::{LeaderState, WEB, newest, place, reconcile_with, render_tasks};
 use crate::orchestrator::counts;
 use crate::revision;
 use crate::store::Service;
@@ -20,7 +20,7 @@ use crate::testing::{Cluster, node, placed, service_spec};
 
 struct Script {
     cluster: Cluster,
-    memory: Memory,
+    memory: LeaderState,
 }
 
 fn job(concurrent: u64, total: u64) -> ServiceSpec {
@@ -50,38 +50,38 @@ impl Script {
         cluster.now = std::time::UNIX_EPOCH + Duration::from_secs(1_700_002_800);
         cluster.put(node(1));
         cluster.commit(|store, context, changes| {
-            revision::first(WEB, spec, None, "web", context).put(store, context, changes);
+            revision::initial(WEB, spec, None, "web", context).put(store, context, changes);
         });
-        let mut script = Self { cluster, memory: Memory::default() };
-        script.look();
+        let mut script = Self { cluster, memory: LeaderState::default() };
+        script.reconcile();
         script
     }
 
-    fn look(&mut self) {
+    fn reconcile(&mut self) {
         reconcile_with(&mut self.cluster, &mut self.memory);
     }
 
     fn wait(&mut self, seconds: u64) {
         self.cluster.now += Duration::from_secs(seconds);
-        self.look();
+        self.reconcile();
     }
 
     fn run(&mut self) {
         place(&mut self.cluster);
-        self.cluster.agents();
-        self.look();
+        self.cluster.run_agents();
+        self.reconcile();
     }
 
     fn end(&mut self, slot: &str, state: TaskState) {
         let id = newest(&self.cluster, slot);
         self.cluster.report(id, state);
-        self.look();
+        self.reconcile();
     }
 
     /// Runs the slot's task to successful completion on its pinned node.
     fn complete(&mut self, slot: &str) {
         let task = self.cluster.store.task(newest(&self.cluster, slot)).unwrap();
-        let own = task.only_node.expect("the task is pinned to a node").bits();
+        let own = task.pinned_node.expect("the task is pinned to a node").bits();
         let running = placed((**task).clone(), own, TaskState::Running);
         self.cluster.put(running);
         self.end(slot, TaskState::Complete);
@@ -92,31 +92,31 @@ impl Script {
     }
 
     #[track_caller]
-    fn is(&self, expected: &str) {
-        assert_eq!(picture(&self.cluster), expected);
+    fn assert_tasks(&self, expected: &str) {
+        assert_eq!(render_tasks(&self.cluster), expected);
     }
 }
 
 #[test]
 fn reaches_completions_within_concurrency_limit() {
     let mut script = Script::new(job(2, 3));
-    script.is("1:new 2:new");
+    script.assert_tasks("1:new 2:new");
     script.run();
     script.end("web.1", TaskState::Complete);
-    script.is("1:complete 2:running 3:new");
+    script.assert_tasks("1:complete 2:running 3:new");
     script.run();
     script.end("web.2", TaskState::Failed);
-    script.is("1:complete 2:failed/shutdown 2:new 3:running");
+    script.assert_tasks("1:complete 2:failed/shutdown 2:new 3:running");
     let shown = counts(&script.cluster.store, &script.service());
     assert_eq!((shown.running, shown.desired, shown.completed, shown.completions), (1, 2, 1, 3));
     assert_eq!(script.service().job.ended_at, None);
     script.run();
     script.end("web.2", TaskState::Complete);
     script.end("web.3", TaskState::Complete);
-    script.is("1:complete 2:failed/shutdown 2:complete 3:complete");
+    script.assert_tasks("1:complete 2:failed/shutdown 2:complete 3:complete");
     assert!(script.service().job.ended_at.is_some());
     script.wait(3600);
-    script.is("1:complete 2:failed/shutdown 2:complete 3:complete");
+    script.assert_tasks("1:complete 2:failed/shutdown 2:complete 3:complete");
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn reports_exhausted_retries() {
     script.end("web.1", TaskState::Failed);
     script.wait(60);
     script.end("web.2", TaskState::Complete);
-    script.is("1:failed/shutdown 1:failed 2:complete");
+    script.assert_tasks("1:failed/shutdown 1:failed 2:complete");
     assert_eq!(script.service().job.message, "1 of 2 tasks failed; web.1: ");
     assert!(script.service().job.ended_at.is_some());
 }
@@ -140,9 +140,9 @@ fn reports_exhausted_retries() {
 fn spec_change_starts_new_run() {
     let mut script = Script::new(job(1, 1));
     script.run();
-    script.run_anew();
+    script.rerun();
     // The new run's task is created immediately, while the old task is still stopping.
-    script.is("1:running/shutdown 1:new");
+    script.assert_tasks("1:running/shutdown 1:new");
     script.run();
     script.run();
     script.end("web.1", TaskState::Complete);
@@ -152,14 +152,14 @@ fn spec_change_starts_new_run() {
 
 impl Script {
     /// Forces an update that starts a new run.
-    fn run_anew(&mut self) {
+    fn rerun(&mut self) {
         let old = self.service();
         let mut spec = (*old.spec).clone();
         spec.task.get_or_insert_default().force_update += 1;
         self.cluster.commit(|store, context, changes| {
             revision::with_spec(store, &old, spec, "new", context).put(store, context, changes);
         });
-        self.look();
+        self.reconcile();
     }
 }
 
@@ -169,22 +169,22 @@ fn fenced_run_waits_for_previous_run_to_stop() {
     spec.task.get_or_insert_default().fenced = true;
     let mut script = Script::new(spec);
     script.run();
-    script.run_anew();
-    script.is("1:running/shutdown");
+    script.rerun();
+    script.assert_tasks("1:running/shutdown");
     script.end("web.1", TaskState::Shutdown);
-    script.is("1:shutdown/shutdown 1:new");
+    script.assert_tasks("1:shutdown/shutdown 1:new");
 
     script.run();
-    script.run_anew();
+    script.rerun();
     let mut lost = node(1);
     lost.status.set_state(NodeState::Down);
     script.cluster.put(lost);
-    script.look();
+    script.reconcile();
     script.wait(1);
-    script.is("1:shutdown/shutdown 1:running/shutdown");
+    script.assert_tasks("1:shutdown/shutdown 1:running/shutdown");
     script.cluster.now += crate::settings::FENCING_LEASE;
     script.wait(2);
-    script.is("1:shutdown/shutdown 1:running/shutdown 1:new");
+    script.assert_tasks("1:shutdown/shutdown 1:running/shutdown 1:new");
 }
 
 #[test]
@@ -196,8 +196,8 @@ fn unneeded_task_on_down_node_is_deleted() {
     script.cluster.put(lost);
     let old = script.service();
     script.cluster.put(Service { spec: job(1, 1).into(), ..old });
-    script.look();
-    script.is("1:running/shutdown 1:new");
+    script.reconcile();
+    script.assert_tasks("1:running/shutdown 1:new");
 }
 
 #[test]
@@ -205,8 +205,8 @@ fn global_job_completes_once_per_node() {
     let mut script = Script::new(global_job());
     // A node joins during the run.
     script.cluster.put(node(2));
-    script.look();
-    script.is("1:new 2:new");
+    script.reconcile();
+    script.assert_tasks("1:new 2:new");
     script.complete("web.1");
     script.complete("web.2");
     assert!(script.service().job.ended_at.is_some());
@@ -219,13 +219,13 @@ fn global_job_waits_for_eligible_node() {
         Placement { constraints: vec!["node.labels.disk==ssd".to_owned()], ..Placement::default() };
     spec.task.get_or_insert_default().placement = Some(placement);
     let mut script = Script::new(spec);
-    script.is("");
+    script.assert_tasks("");
     assert_eq!(script.service().job.ended_at, None);
     assert!(!super::super::job::has_succeeded(&script.cluster.store, &script.service()));
     let mut fits = node(2);
     fits.spec.labels.insert("disk".to_owned(), "ssd".to_owned());
     script.cluster.put(fits);
-    script.look();
+    script.reconcile();
     script.complete("web.1");
     assert!(script.service().job.ended_at.is_some());
 }
@@ -241,8 +241,8 @@ fn finished_global_job_ignores_new_nodes_until_rerun() {
     assert!(ended_at.is_some());
     script.cluster.put(node(2));
     script.cluster.put(node(3));
-    script.look();
-    script.is("1:complete");
+    script.reconcile();
+    script.assert_tasks("1:complete");
     assert_eq!(script.service().job.ended_at, ended_at);
     let shown = counts(&script.cluster.store, &script.service());
     assert_eq!((shown.completed, shown.completions), (1, 1));
@@ -250,24 +250,24 @@ fn finished_global_job_ignores_new_nodes_until_rerun() {
     let mut again = script.service();
     script.cluster.with(|_, context| revision::begin_run(&mut again, context));
     script.cluster.put(again);
-    script.look();
-    script.is("1:complete 1:new 2:new 3:new");
+    script.reconcile();
+    script.assert_tasks("1:complete 1:new 2:new 3:new");
 }
 
 #[test]
 fn schedule_starts_run_when_due() {
     let mut script = Script::new(scheduled("*/5 * * * *", ConcurrencyPolicy::Forbid));
-    script.is("");
+    script.assert_tasks("");
     script.wait(299);
-    script.is("");
+    script.assert_tasks("");
     script.wait(1);
-    script.is("1:new");
+    script.assert_tasks("1:new");
     script.run();
     script.end("web.1", TaskState::Complete);
     script.wait(299);
-    script.is("1:complete");
+    script.assert_tasks("1:complete");
     script.wait(1);
-    script.is("1:complete 1:new");
+    script.assert_tasks("1:complete 1:new");
     assert_eq!(script.service().job.iteration, 2);
 }
 
@@ -282,10 +282,10 @@ fn applies_concurrency_policy_to_overlapping_runs() {
         script.wait(300);
         script.run();
         script.wait(300);
-        script.is(expected);
+        script.assert_tasks(expected);
         if policy == ConcurrencyPolicy::Forbid {
-            let words = "the last scheduled run was skipped: run 1 was still in progress";
-            assert_eq!(script.service().job.message, words);
+            let message = "the last scheduled run was skipped: run 1 was still in progress";
+            assert_eq!(script.service().job.message, message);
         }
     }
 }
@@ -294,7 +294,7 @@ fn applies_concurrency_policy_to_overlapping_runs() {
 fn missed_runs_are_caught_up_once_or_skipped() {
     let mut script = Script::new(scheduled("*/5 * * * *", ConcurrencyPolicy::Forbid));
     script.wait(3600 + 60);
-    script.is("1:new");
+    script.assert_tasks("1:new");
     assert_eq!(script.service().job.iteration, 1);
 
     let mut spec = scheduled("*/5 * * * *", ConcurrencyPolicy::Forbid);
@@ -302,11 +302,11 @@ fn missed_runs_are_caught_up_once_or_skipped() {
     spec.schedule.as_mut().unwrap().starting_deadline = deadline;
     let mut script = Script::new(spec);
     script.wait(3600 + 60);
-    script.is("");
-    let words = "the last scheduled run was skipped: it was 60 s late";
-    assert_eq!(script.service().job.message, words);
+    script.assert_tasks("");
+    let message = "the last scheduled run was skipped: it was 60 s late";
+    assert_eq!(script.service().job.message, message);
     script.wait(240);
-    script.is("1:new");
+    script.assert_tasks("1:new");
 }
 
 #[test]
@@ -317,12 +317,12 @@ fn schedule_recovers_from_fast_clock() {
     script.run();
     script.end("web.1", TaskState::Complete);
     script.cluster.now -= Duration::from_secs(month);
-    script.look();
-    script.is("1:complete");
+    script.reconcile();
+    script.assert_tasks("1:complete");
     script.wait(299);
-    script.is("1:complete");
+    script.assert_tasks("1:complete");
     script.wait(1);
-    script.is("1:complete 1:new");
+    script.assert_tasks("1:complete 1:new");
 }
 
 #[test]
@@ -332,11 +332,11 @@ fn small_clock_skew_does_not_repeat_run() {
     script.run();
     script.end("web.1", TaskState::Complete);
     script.cluster.now -= Duration::from_secs(60);
-    script.look();
+    script.reconcile();
     script.wait(60);
-    script.is("1:complete");
+    script.assert_tasks("1:complete");
     script.wait(300);
-    script.is("1:complete 1:new");
+    script.assert_tasks("1:complete 1:new");
 }
 
 #[test]
@@ -345,7 +345,7 @@ fn suspended_schedule_starts_no_runs() {
     spec.schedule.as_mut().unwrap().suspended = true;
     let mut script = Script::new(spec);
     script.wait(3600);
-    script.is("");
+    script.assert_tasks("");
     assert_eq!(script.service().job.next_at, None);
 }
 
@@ -360,9 +360,9 @@ fn lost_task_is_replaced_despite_restart_none() {
     let mut lost = node(1);
     lost.status.set_state(NodeState::Down);
     script.cluster.put(lost);
-    script.look();
+    script.reconcile();
     assert_eq!(script.service().job.ended_at, None, "{}", script.service().job.message);
-    script.is("1:running/shutdown 1:new");
+    script.assert_tasks("1:running/shutdown 1:new");
 }
 
 #[test]
@@ -372,10 +372,10 @@ fn stopping_task_counts_toward_concurrency() {
     let mut drained = node(1);
     drained.spec.set_availability(NodeAvailability::Drain);
     script.cluster.put(drained);
-    script.look();
-    script.is("1:running/shutdown");
+    script.reconcile();
+    script.assert_tasks("1:running/shutdown");
     script.end("web.1", TaskState::Shutdown);
-    script.is("1:shutdown/shutdown 1:new");
+    script.assert_tasks("1:shutdown/shutdown 1:new");
 }
 
 #[test]
@@ -386,8 +386,8 @@ fn completed_task_is_not_rerun_after_drain() {
         let mut changed = node(1);
         changed.spec.set_availability(availability);
         script.cluster.put(changed);
-        script.look();
-        script.is("1:complete");
+        script.reconcile();
+        script.assert_tasks("1:complete");
         assert!(script.service().job.ended_at.is_some());
     }
 }

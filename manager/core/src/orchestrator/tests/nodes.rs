@@ -3,7 +3,7 @@
 use shoal_proto::NodeId;
 use shoal_proto::v1::{NodeAvailability, NodeState, TaskState};
 
-use super::{Memory, newest, picture, reconcile, reconcile_with};
+use super::{LeaderState, newest, reconcile, reconcile_with, render_tasks};
 use crate::store::Attachment;
 use crate::testing::{Cluster, attached, network, node, placed, service};
 
@@ -14,13 +14,13 @@ fn running() -> Cluster {
     cluster.put(node(2));
     cluster.put(service(1, "web", 2));
     reconcile(&mut cluster);
-    for (slot, place) in [("web.1", 1), ("web.2", 2)] {
+    for (slot, node_number) in [("web.1", 1), ("web.2", 2)] {
         let id = newest(&cluster, slot);
         let task = (**cluster.store.task(id).unwrap()).clone();
-        cluster.put(placed(task, place, TaskState::Running));
+        cluster.put(placed(task, node_number, TaskState::Running));
     }
     reconcile(&mut cluster);
-    assert_eq!(picture(&cluster), "1:running 2:running");
+    assert_eq!(render_tasks(&cluster), "1:running 2:running");
     cluster
 }
 
@@ -35,17 +35,17 @@ fn change(cluster: &mut Cluster, number: u128, change: impl FnOnce(&mut crate::s
 fn task_on_down_node_is_replaced_immediately() {
     let mut cluster = running();
     change(&mut cluster, 1, |node| node.status.set_state(NodeState::Down));
-    assert_eq!(picture(&cluster), "1:running 1:new 2:running");
+    assert_eq!(render_tasks(&cluster), "1:running 1:new 2:running");
     let id = newest(&cluster, "web.1");
     let task = (**cluster.store.task(id).unwrap()).clone();
     cluster.put(placed(task, 2, TaskState::Running));
     reconcile(&mut cluster);
     // When the node returns, it must stop the replaced task.
     change(&mut cluster, 1, |node| node.status.set_state(NodeState::Ready));
-    assert_eq!(picture(&cluster), "1:running/shutdown 1:running 2:running");
-    cluster.agents();
+    assert_eq!(render_tasks(&cluster), "1:running/shutdown 1:running 2:running");
+    cluster.run_agents();
     reconcile(&mut cluster);
-    assert_eq!(picture(&cluster), "1:shutdown/shutdown 1:running 2:running");
+    assert_eq!(render_tasks(&cluster), "1:shutdown/shutdown 1:running 2:running");
 }
 
 #[test]
@@ -53,10 +53,10 @@ fn node_that_returns_before_replacement_keeps_task() {
     let mut cluster = running();
     let id = newest(&cluster, "web.1");
     change(&mut cluster, 1, |node| node.status.set_state(NodeState::Down));
-    assert_eq!(picture(&cluster), "1:running 1:new 2:running");
+    assert_eq!(render_tasks(&cluster), "1:running 1:new 2:running");
     change(&mut cluster, 1, |node| node.status.set_state(NodeState::Ready));
     reconcile(&mut cluster);
-    assert_eq!(picture(&cluster), "1:running 1:shutdown/shutdown 2:running");
+    assert_eq!(render_tasks(&cluster), "1:running 1:shutdown/shutdown 2:running");
     assert!(cluster.store.task(id).unwrap().is_live());
 }
 
@@ -64,8 +64,8 @@ fn node_that_returns_before_replacement_keeps_task() {
 fn lost_task_releases_static_address() {
     let mut cluster = running();
     let net = network(1, "net", "10.9.0.0/24");
-    let mut asked = attached(&net);
-    asked.address = "10.9.0.9".to_owned();
+    let mut requested = attached(&net);
+    requested.address = "10.9.0.9".to_owned();
     let held = Attachment {
         network: net.id,
         address: "10.9.0.9/24".parse().unwrap(),
@@ -74,7 +74,7 @@ fn lost_task_releases_static_address() {
     cluster.put(net);
     let web = (**cluster.store.service_by_name("web").unwrap()).clone();
     let mut spec = (*web.spec).clone();
-    spec.task.get_or_insert_default().networks = vec![asked];
+    spec.task.get_or_insert_default().networks = vec![requested];
     cluster.put(crate::store::Service { spec: spec.into(), ..web });
     let id = newest(&cluster, "web.1");
     let old = (**cluster.store.task(id).unwrap()).clone();
@@ -82,7 +82,7 @@ fn lost_task_releases_static_address() {
     change(&mut cluster, 1, |node| node.status.set_state(NodeState::Down));
     reconcile(&mut cluster);
     assert_eq!(cluster.store.task(id).unwrap().networks, []);
-    assert_eq!(picture(&cluster), "1:running 1:new 2:running");
+    assert_eq!(render_tasks(&cluster), "1:running 1:new 2:running");
 }
 
 #[test]
@@ -92,9 +92,9 @@ fn service_removal_completes_despite_down_node() {
     let web = (**cluster.store.service_by_name("web").unwrap()).clone();
     cluster.put(crate::store::Service { removing: true, ..web });
     reconcile(&mut cluster);
-    cluster.agents();
+    cluster.run_agents();
     reconcile(&mut cluster);
-    assert_eq!((picture(&cluster), cluster.store.services().count()), (String::new(), 0));
+    assert_eq!((render_tasks(&cluster), cluster.store.services().count()), (String::new(), 0));
 }
 
 #[test]
@@ -102,15 +102,18 @@ fn drain_stops_task_once_replacement_is_ready() {
     let mut cluster = running();
     change(&mut cluster, 1, |node| node.spec.set_availability(NodeAvailability::Drain));
     let waits = "(waiting for the old web.1 to stop)";
-    assert_eq!(picture(&cluster), format!("1:running 1:new/ready {waits} 2:running"));
+    assert_eq!(render_tasks(&cluster), format!("1:running 1:new/ready {waits} 2:running"));
     let id = newest(&cluster, "web.1");
     let task = (**cluster.store.task(id).unwrap()).clone();
     cluster.put(placed(task, 2, TaskState::Ready));
     reconcile(&mut cluster);
-    assert_eq!(picture(&cluster), format!("1:running/shutdown 1:ready/ready {waits} 2:running"));
-    cluster.agents();
+    assert_eq!(
+        render_tasks(&cluster),
+        format!("1:running/shutdown 1:ready/ready {waits} 2:running")
+    );
+    cluster.run_agents();
     reconcile(&mut cluster);
-    assert_eq!(picture(&cluster), "1:shutdown/shutdown 1:ready 2:running");
+    assert_eq!(render_tasks(&cluster), "1:shutdown/shutdown 1:ready 2:running");
 }
 
 #[test]
@@ -123,9 +126,9 @@ fn drain_stops_task_without_schedulable_replacement() {
     cluster.put(task);
     reconcile(&mut cluster);
     assert!(
-        picture(&cluster).starts_with("1:running/shutdown 1:new/ready"),
+        render_tasks(&cluster).starts_with("1:running/shutdown 1:new/ready"),
         "{}",
-        picture(&cluster)
+        render_tasks(&cluster)
     );
 }
 
@@ -146,18 +149,21 @@ fn fenced() -> Cluster {
 
 fn lose(cluster: &mut Cluster, number: u128) {
     let now = cluster.now;
-    change(cluster, number, |node| *node = crate::node::lost(node, now));
+    change(cluster, number, |node| *node = crate::node::marked_down(node, now));
 }
 
 #[test]
 fn fenced_task_is_replaced_after_lease_expires() {
     let mut cluster = fenced();
-    let mut memory = Memory::default();
+    let mut memory = LeaderState::default();
     let mut node = (**cluster.store.node(NodeId::from_bits(1)).unwrap()).clone();
     node.status.set_state(NodeState::Down);
     cluster.put(node);
     reconcile_with(&mut cluster, &mut memory);
-    assert!(picture(&cluster).starts_with("1:running 1:new/ready (waiting for unreachable node node-1"));
+    assert!(
+        render_tasks(&cluster)
+            .starts_with("1:running 1:new/ready (waiting for unreachable node node-1")
+    );
     let id = newest(&cluster, "web.1");
     let task = (**cluster.store.task(id).unwrap()).clone();
     cluster.put(placed(task, 2, TaskState::Ready));
@@ -179,7 +185,7 @@ fn fence_is_lifted_when_node_returns_or_is_removed() {
     lose(&mut cluster, 1);
     change(&mut cluster, 1, |node| node.status.set_state(NodeState::Ready));
     reconcile(&mut cluster);
-    assert_eq!(picture(&cluster), "1:running 1:shutdown/shutdown 2:running");
+    assert_eq!(render_tasks(&cluster), "1:running 1:shutdown/shutdown 2:running");
 
     let mut cluster = fenced();
     lose(&mut cluster, 1);
@@ -188,7 +194,7 @@ fn fence_is_lifted_when_node_returns_or_is_removed() {
         .commit(|store, context, changes| crate::node::remove(store, &node, true, context, changes))
         .unwrap();
     reconcile(&mut cluster);
-    assert_eq!(picture(&cluster), "1:new 2:running");
+    assert_eq!(render_tasks(&cluster), "1:new 2:running");
 }
 
 #[test]
@@ -207,5 +213,10 @@ fn fencing_survives_scaling_down_and_up() {
     scale(&mut cluster, 1);
     scale(&mut cluster, 2);
     let id = newest(&cluster, "web.1");
-    assert_eq!(cluster.store.task(id).unwrap().desired, TaskState::Ready, "{}", picture(&cluster));
+    assert_eq!(
+        cluster.store.task(id).unwrap().desired,
+        TaskState::Ready,
+        "{}",
+        render_tasks(&cluster)
+    );
 }

@@ -3,12 +3,12 @@
 use shoal_proto::v1::{Dependency, TaskState};
 use shoal_proto::{NodeId, StackId};
 
-use super::{act, newest, picture, reconcile};
+use super::{act, newest, reconcile, render_tasks};
 use crate::store::{Key, Stack};
 use crate::testing::{Cluster, attached, network, service, spec_of, stack, task_spec_of};
 
 /// Returns the keys of all objects except tasks.
-fn standing(cluster: &Cluster) -> Vec<Key> {
+fn non_task_keys(cluster: &Cluster) -> Vec<Key> {
     let keys = cluster.store.objects().map(|object| object.key());
     keys.filter(|key| !matches!(key, Key::Task(_))).collect()
 }
@@ -27,17 +27,17 @@ fn stack_is_deleted_after_last_task() {
     reconcile(&mut cluster);
     act(&mut cluster, "agents");
     act(&mut cluster, "scale 4");
-    let whole = standing(&cluster);
+    let whole = non_task_keys(&cluster);
 
     cluster.put(Stack { removing: true, ..stack(1, "app") });
     reconcile(&mut cluster);
-    assert_eq!(picture(&cluster), "1:running/remove 2:running/remove 3:running/remove");
+    assert_eq!(render_tasks(&cluster), "1:running/remove 2:running/remove 3:running/remove");
     for (ended, left) in
         [("web.3", "1:running/remove 2:running/remove"), ("web.1", "2:running/remove")]
     {
         act(&mut cluster, &format!("shutdown {ended}"));
-        assert_eq!(picture(&cluster), left);
-        assert_eq!(standing(&cluster), whole, "after {ended} stopped");
+        assert_eq!(render_tasks(&cluster), left);
+        assert_eq!(non_task_keys(&cluster), whole, "after {ended} stopped");
     }
     let last = newest(&cluster, "web.2");
     cluster.report(last, TaskState::Failed);

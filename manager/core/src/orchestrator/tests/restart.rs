@@ -8,8 +8,8 @@ use shoal_proto::api::time::{proto_duration, system_time, timestamp};
 use shoal_proto::v1::{Health, RestartCondition, RestartPolicy, TaskState, TaskStatus};
 use shoal_proto::{ProtoDuration, TaskId};
 
-use super::super::{counts, try_again};
-use super::{WEB, act, newest, picture, reconcile};
+use super::super::{counts, retry_now};
+use super::{WEB, act, newest, reconcile, render_tasks};
 use crate::node;
 use crate::store::Change;
 use crate::testing::{Cluster, placed, service, task_spec_of};
@@ -148,7 +148,7 @@ fn slot_keeps_five_newest_terminated_tasks() {
 
 #[test]
 fn backoff_message_has_time_and_cause() {
-    for (end, words) in [
+    for (end, expected) in [
         (TaskState::Failed, "restarting at 22:13:25 UTC after a failure"),
         (TaskState::Rejected, "restarting at 22:13:25 UTC after a failure"),
         (TaskState::Complete, "restarting at 22:13:25 UTC"),
@@ -163,7 +163,7 @@ fn backoff_message_has_time_and_cause() {
         cluster.report(newest(&cluster, "web.1"), end);
         reconcile(&mut cluster);
         let held = cluster.store.task(newest(&cluster, "web.1")).unwrap();
-        assert_eq!(held.status.message, words, "{end}");
+        assert_eq!(held.status.message, expected, "{end}");
     }
 }
 
@@ -172,7 +172,7 @@ fn repeated_clean_exits_show_command_hint() {
     let mut cluster = Cluster::default();
     cluster.put(service(1, "web", 1));
     reconcile(&mut cluster);
-    let mut is_asked = Vec::new();
+    let mut has_hint = Vec::new();
     for _ in 0..3 {
         let task = cluster.store.tasks().find(|task| task.is_live()).cloned().unwrap();
         cluster.now = task.not_before.as_ref().map_or(cluster.now, system_time);
@@ -182,9 +182,9 @@ fn repeated_clean_exits_show_command_hint() {
         let held = cluster.store.task(newest(&cluster, "web.1")).unwrap();
         let hint = ": exited 3 times in a row with exit code 0; does it have a long-running foreground \
              command";
-        is_asked.push(held.status.message.contains(hint));
+        has_hint.push(held.status.message.contains(hint));
     }
-    assert_eq!(is_asked, [false, false, true]);
+    assert_eq!(has_hint, [false, false, true]);
 }
 
 #[test]
@@ -211,13 +211,13 @@ fn repeated_preemption_backs_off() {
         let next = cluster.store.task(newest(&cluster, "web.1")).unwrap();
         let until = next.not_before.as_ref().map_or(cluster.now, system_time);
         waits.push(until.duration_since(cluster.now).unwrap().as_secs());
-        cluster.agents();
+        cluster.run_agents();
     }
     assert_eq!(waits, [0, 1, 2, 4, 0]);
 }
 
 /// Creates service web with the on-failure restart policy.
-fn that_may_end(replicas: u64) -> Cluster {
+fn on_failure_cluster(replicas: u64) -> Cluster {
     let mut cluster = Cluster::default();
     let mut web = service(1, "web", replicas);
     let condition = RestartCondition::OnFailure.into();
@@ -229,7 +229,7 @@ fn that_may_end(replicas: u64) -> Cluster {
 
 #[test]
 fn completion_survives_node_removal() {
-    let mut cluster = that_may_end(1);
+    let mut cluster = on_failure_cluster(1);
     act(&mut cluster, "place");
     act(&mut cluster, "complete web.1");
     let counts = |cluster: &Cluster| counts(&cluster.store, cluster.store.service(WEB).unwrap());
@@ -239,27 +239,27 @@ fn completion_survives_node_removal() {
         .commit(|store, context, changes| node::remove(store, &gone, true, context, changes))
         .unwrap();
     reconcile(&mut cluster);
-    assert_eq!(picture(&cluster), "1:complete");
+    assert_eq!(render_tasks(&cluster), "1:complete");
     // A completion does not carry over to a new spec.
     act(&mut cluster, "update");
-    assert_eq!(picture(&cluster), "1:complete/shutdown 1:new");
+    assert_eq!(render_tasks(&cluster), "1:complete/shutdown 1:new");
 }
 
 #[test]
 fn replicas_complete_independently_and_scaling_adds_slots() {
-    let mut cluster = that_may_end(2);
+    let mut cluster = on_failure_cluster(2);
     act(&mut cluster, "place");
     act(&mut cluster, "complete web.1");
-    assert_eq!(picture(&cluster), "1:complete 2:assigned");
+    assert_eq!(render_tasks(&cluster), "1:complete 2:assigned");
     act(&mut cluster, "failed web.2");
-    assert_eq!(picture(&cluster), "1:complete 2:failed/shutdown 2:new");
+    assert_eq!(render_tasks(&cluster), "1:complete 2:failed/shutdown 2:new");
     act(&mut cluster, "scale 3");
-    assert_eq!(picture(&cluster), "1:complete 2:failed/shutdown 2:new 3:new");
+    assert_eq!(render_tasks(&cluster), "1:complete 2:failed/shutdown 2:new 3:new");
 }
 
 #[test]
 fn retry_restarts_failed_but_not_completed_slots() {
-    let mut cluster = that_may_end(2);
+    let mut cluster = on_failure_cluster(2);
     let mut web = (**cluster.store.service(WEB).unwrap()).clone();
     let never = RestartCondition::None.into();
     task_spec_of(&mut web).restart =
@@ -274,23 +274,23 @@ fn retry_restarts_failed_but_not_completed_slots() {
     act(&mut cluster, "agents");
     act(&mut cluster, "failed web.2");
     let live = |cluster: &Cluster| cluster.store.tasks().filter(|task| task.is_live()).count();
-    assert_eq!(live(&cluster), 0, "{}", picture(&cluster));
-    cluster.commit(|store, context, changes| try_again(store, &web, context, changes));
+    assert_eq!(live(&cluster), 0, "{}", render_tasks(&cluster));
+    cluster.commit(|store, context, changes| retry_now(store, &web, context, changes));
     reconcile(&mut cluster);
     let again: Vec<u64> =
         cluster.store.tasks().filter(|task| task.is_live()).map(|task| task.slot.0).collect();
-    assert_eq!(again, [2], "{}", picture(&cluster));
+    assert_eq!(again, [2], "{}", render_tasks(&cluster));
 }
 
 #[test]
 fn completion_survives_clock_moving_backward() {
-    let mut cluster = that_may_end(1);
+    let mut cluster = on_failure_cluster(1);
     act(&mut cluster, "place");
     cluster.now -= Duration::from_secs(1800);
     act(&mut cluster, "failed web.1");
     act(&mut cluster, "place");
     act(&mut cluster, "complete web.1");
-    assert_eq!(picture(&cluster), "1:failed/shutdown 1:complete");
+    assert_eq!(render_tasks(&cluster), "1:failed/shutdown 1:complete");
 }
 
 #[test]
@@ -337,5 +337,5 @@ fn node_removal_does_not_retry_with_restart_none() {
         .commit(|store, context, changes| node::remove(store, &gone, true, context, changes))
         .unwrap();
     reconcile(&mut cluster);
-    assert_eq!(picture(&cluster), "1:failed");
+    assert_eq!(render_tasks(&cluster), "1:failed");
 }

@@ -13,7 +13,7 @@ use shoal_proto::v1::{
 };
 use shoal_proto::{ProtoDuration, TaskId};
 
-use super::{Memory, WEB, newest, place, reconcile_with};
+use super::{LeaderState, WEB, newest, place, reconcile_with};
 use crate::revision;
 use crate::store::{Service, Task};
 use crate::testing::{Cluster, Lcg, node, port, service_spec};
@@ -28,13 +28,13 @@ fn config() -> UpdateConfig {
 
 fn create(cluster: &mut Cluster, spec: ServiceSpec) {
     cluster.commit(|store, context, changes| {
-        revision::first(WEB, spec, None, "web", context).put(store, context, changes);
+        revision::initial(WEB, spec, None, "web", context).put(store, context, changes);
     });
 }
 
 struct Script {
     cluster: Cluster,
-    memory: Memory,
+    memory: LeaderState,
 }
 
 impl Script {
@@ -51,8 +51,8 @@ impl Script {
         spec.update = Some(update);
         spec.rollback = Some(rollback);
         create(&mut cluster, spec);
-        let mut script = Self { cluster, memory: Memory::default() };
-        script.up();
+        let mut script = Self { cluster, memory: LeaderState::default() };
+        script.run_agents();
         script.wait(60);
         script
     }
@@ -61,13 +61,13 @@ impl Script {
         (**self.cluster.store.service(WEB).expect("the service exists")).clone()
     }
 
-    fn look(&mut self) {
+    fn reconcile(&mut self) {
         reconcile_with(&mut self.cluster, &mut self.memory);
     }
 
     fn wait(&mut self, seconds: u64) {
         self.cluster.now += Duration::from_secs(seconds);
-        self.look();
+        self.reconcile();
     }
 
     /// Updates the service's spec.
@@ -76,7 +76,7 @@ impl Script {
         self.cluster.commit(|store, context, changes| {
             revision::with_spec(store, &old, spec, "updated", context).put(store, context, changes);
         });
-        self.look();
+        self.reconcile();
     }
 
     /// Updates the service's image.
@@ -90,15 +90,15 @@ impl Script {
     }
 
     /// Runs the orchestrator and agents until they are idle, without advancing time.
-    fn up(&mut self) {
+    fn run_agents(&mut self) {
         for _ in 0..30 {
-            self.look();
+            self.reconcile();
             place(&mut self.cluster);
-            if self.cluster.agents().is_empty() {
+            if self.cluster.run_agents().is_empty() {
                 break;
             }
         }
-        self.look();
+        self.reconcile();
     }
 
     /// Terminates the slot's newest task with `state` and an error, then reconciles.
@@ -110,7 +110,7 @@ impl Script {
         status.error = "exit code 1".to_owned();
         status.since = Some(shoal_proto::api::time::timestamp(self.cluster.now));
         self.cluster.apply(vec![crate::store::Change::Report { task: id, status }]);
-        self.look();
+        self.reconcile();
     }
 
     fn line(&self) -> String {
@@ -134,7 +134,7 @@ impl Script {
     }
 
     #[track_caller]
-    fn is(&self, expected: &str) {
+    fn assert_state(&self, expected: &str) {
         assert_eq!(self.line(), expected);
     }
 }
@@ -146,7 +146,7 @@ fn rollback_is_blocked_by_port_conflict() {
     let mut spec = (*script.service().spec).clone();
     spec.ports = vec![port(8080)];
     script.change(spec.clone());
-    script.up();
+    script.run_agents();
     script.wait(60);
     spec.ports = vec![port(8081)];
     spec.task.as_mut().unwrap().container.as_mut().unwrap().image = "app:bad".to_owned();
@@ -155,7 +155,7 @@ fn rollback_is_blocked_by_port_conflict() {
     other.ports = vec![port(8080)];
     let id = shoal_proto::ServiceId::from_bits(77);
     script.cluster.commit(|store, context, changes| {
-        revision::first(id, other, None, "created", context).put(store, context, changes);
+        revision::initial(id, other, None, "created", context).put(store, context, changes);
     });
     script.fail("web.1", TaskState::Rejected);
     script.wait(1);
@@ -175,19 +175,22 @@ fn rollback_is_blocked_by_container_name_conflict() {
     };
     let spec = (*script.service().spec).clone();
     script.change(named(spec.clone(), "db", "app:1"));
-    script.up();
+    script.run_agents();
     script.wait(60);
     script.change(named(spec, "db2", "app:bad"));
     let other = named(service_spec("other", 0), "db", "app:1");
     let id = shoal_proto::ServiceId::from_bits(77);
     script.cluster.commit(|store, context, changes| {
-        revision::first(id, other, None, "created", context).put(store, context, changes);
+        revision::initial(id, other, None, "created", context).put(store, context, changes);
     });
     script.fail("web.1", TaskState::Rejected);
     script.wait(1);
     let update = script.service().update;
     assert_eq!(update.state(), UpdateState::Paused, "{update:?}");
-    assert!(update.message.contains("container name db is now used by service other"), "{update:?}");
+    assert!(
+        update.message.contains("container name db is now used by service other"),
+        "{update:?}"
+    );
 }
 
 #[test]
@@ -208,7 +211,7 @@ fn rollback_skips_revisions_that_never_worked() {
     script.cluster.now += Duration::from_secs(1);
     script.change(spec);
     script.fail("web.1", TaskState::Rejected);
-    script.up();
+    script.run_agents();
     let service = script.service();
     assert_eq!(service.spec_version, 1, "{}", script.line());
     assert_eq!(service.task_spec().container.as_ref().unwrap().image, "app:1");
@@ -219,15 +222,15 @@ fn rolls_back_to_revision_that_worked_but_now_fails() {
     let action = UpdateFailureAction::Rollback.into();
     let mut script = Script::new(1, UpdateConfig { failure_action: action, ..config() });
     script.deploy("app:2");
-    script.up();
+    script.run_agents();
     script.wait(60);
     assert_eq!(script.service().update.state(), UpdateState::Completed);
     // An external outage breaks both the current and the next spec.
     script.fail("web.1", TaskState::Failed);
     script.deploy("app:3");
-    script.up();
+    script.run_agents();
     script.fail("web.1", TaskState::Failed);
-    script.up();
+    script.run_agents();
     let task = script.service().task_spec();
     assert_eq!(task.container.as_ref().unwrap().image, "app:2", "{}", script.line());
 }
@@ -239,15 +242,15 @@ fn first_update_rolls_back_to_failing_initial_revision() {
     // An external outage breaks both the current and the next spec.
     script.fail("web.1", TaskState::Failed);
     script.deploy("app:2");
-    script.up();
+    script.run_agents();
     script.fail("web.1", TaskState::Failed);
-    script.up();
+    script.run_agents();
     let service = script.service();
     assert_eq!(service.update.state(), UpdateState::RollingBack, "{}", script.line());
     assert_eq!(service.task_spec().container.as_ref().unwrap().image, "app:1");
     // The outage ends.
     script.wait(5);
-    script.up();
+    script.run_agents();
     script.wait(5);
     assert_eq!(script.service().update.state(), UpdateState::RolledBack, "{}", script.line());
 }
@@ -255,23 +258,23 @@ fn first_update_rolls_back_to_failing_initial_revision() {
 #[test]
 fn next_slot_updates_after_monitor_period() {
     let mut script = Script::new(3, config());
-    script.is("1:1 2:1 3:1, none");
+    script.assert_state("1:1 2:1 3:1, none");
     script.deploy("app:2");
-    script.is("1:1 1:2 new 2:1 3:1, updating");
-    script.up();
-    script.is("1:2 2:1 3:1, updating");
+    script.assert_state("1:1 1:2 new 2:1 3:1, updating");
+    script.run_agents();
+    script.assert_state("1:2 2:1 3:1, updating");
     script.wait(4);
-    script.up();
-    script.is("1:2 2:1 3:1, updating");
+    script.run_agents();
+    script.assert_state("1:2 2:1 3:1, updating");
     script.wait(1);
-    script.up();
-    script.is("1:2 2:2 3:1, updating");
+    script.run_agents();
+    script.assert_state("1:2 2:2 3:1, updating");
     script.wait(5);
-    script.up();
+    script.run_agents();
     script.wait(4);
-    script.is("1:2 2:2 3:2, updating");
+    script.assert_state("1:2 2:2 3:2, updating");
     script.wait(1);
-    script.is("1:2 2:2 3:2, completed");
+    script.assert_state("1:2 2:2 3:2, completed");
 }
 
 #[test]
@@ -279,32 +282,32 @@ fn respects_parallelism() {
     let parallel = |parallelism| UpdateConfig { parallelism: Some(parallelism), ..config() };
     let mut script = Script::new(5, parallel(2));
     script.deploy("app:2");
-    script.up();
-    script.is("1:2 2:2 3:1 4:1 5:1, updating");
+    script.run_agents();
+    script.assert_state("1:2 2:2 3:1 4:1 5:1, updating");
     script.wait(5);
-    script.up();
-    script.is("1:2 2:2 3:2 4:2 5:1, updating");
+    script.run_agents();
+    script.assert_state("1:2 2:2 3:2 4:2 5:1, updating");
 
     let mut script = Script::new(3, parallel(0));
     script.deploy("app:2");
-    script.up();
-    script.is("1:2 2:2 3:2, updating");
+    script.run_agents();
+    script.assert_state("1:2 2:2 3:2, updating");
 }
 
 #[test]
 fn respects_delay_longer_than_monitor_period() {
     let mut script = Script::new(2, UpdateConfig { delay: seconds(20), ..config() });
     script.deploy("app:2");
-    script.up();
+    script.run_agents();
     script.wait(19);
-    script.up();
-    script.is("1:2 2:1, updating");
+    script.run_agents();
+    script.assert_state("1:2 2:1, updating");
     script.wait(1);
-    script.up();
-    script.is("1:2 2:2, updating");
+    script.run_agents();
+    script.assert_state("1:2 2:2, updating");
     // The last slot only waits for the monitor period.
     script.wait(5);
-    script.is("1:2 2:2, completed");
+    script.assert_state("1:2 2:2, completed");
 }
 
 #[test]
@@ -312,18 +315,18 @@ fn start_first_runs_the_new_task_before_the_old_one_stops() {
     let order = UpdateOrder::StartFirst.into();
     let mut script = Script::new(2, UpdateConfig { order, ..config() });
     script.deploy("app:2");
-    script.is("1:1 1:2 new 2:1, updating");
+    script.assert_state("1:1 1:2 new 2:1, updating");
     place(&mut script.cluster);
     let id = newest(&script.cluster, "web.1");
     assert_eq!(script.cluster.store.task(id).unwrap().desired, TaskState::Running);
     script.cluster.report(id, TaskState::Starting);
-    script.look();
-    script.is("1:1 1:2 starting 2:1, updating");
+    script.reconcile();
+    script.assert_state("1:1 1:2 starting 2:1, updating");
     script.cluster.report(id, TaskState::Running);
-    script.look();
-    script.is("1:1 stopping 1:2 2:1, updating");
-    script.up();
-    script.is("1:2 2:1, updating");
+    script.reconcile();
+    script.assert_state("1:1 stopping 1:2 2:1, updating");
+    script.run_agents();
+    script.assert_state("1:2 2:1, updating");
 }
 
 #[test]
@@ -332,21 +335,21 @@ fn failure_pauses_update_and_keeps_old_spec() {
     script.deploy("app:2");
     script.fail("web.1", TaskState::Rejected);
     let paused = "paused (web.1: exit code 1)";
-    script.is(&format!("1:1 1:2 new 2:1 3:1, {paused}"));
+    script.assert_state(&format!("1:1 1:2 new 2:1 3:1, {paused}"));
     // A failed old-spec task is replaced using the old spec.
     script.fail("web.2", TaskState::Failed);
-    script.is(&format!("1:1 1:2 assigned 2:1 new 3:1, {paused}"));
-    script.up();
+    script.assert_state(&format!("1:1 1:2 assigned 2:1 new 3:1, {paused}"));
+    script.run_agents();
     // The retried task eventually runs.
-    script.is(&format!("1:2 2:1 3:1, {paused}"));
+    script.assert_state(&format!("1:2 2:1 3:1, {paused}"));
     let resumed = {
         let old = script.service();
         script.cluster.now += Duration::from_secs(1);
         script.cluster.with(|_, context| revision::resumed(&old, context))
     };
     script.cluster.put(resumed);
-    script.up();
-    script.is("1:2 2:2 3:1, updating");
+    script.run_agents();
+    script.assert_state("1:2 2:2 3:1, updating");
 }
 
 impl Script {
@@ -358,11 +361,11 @@ impl Script {
         let own: Vec<TaskId> = own.map(|task| task.id).collect();
         assert_eq!(own.len(), 1, "{}", self.line());
         self.cluster.report(own[0], state);
-        self.look();
+        self.reconcile();
     }
 
     /// Advances only the tasks of `spec_version` to their desired state.
-    fn up_alone(&mut self, spec_version: u64) {
+    fn run_agents_for(&mut self, spec_version: u64) {
         place(&mut self.cluster);
         let tasks: Vec<Arc<Task>> = self.cluster.store.tasks().cloned().collect();
         for task in tasks.iter().filter(|task| task.is_live()) {
@@ -370,7 +373,7 @@ impl Script {
                 self.cluster.report(task.id, task.desired);
             }
         }
-        self.look();
+        self.reconcile();
     }
 }
 
@@ -386,13 +389,16 @@ fn old_spec_is_restarted_until_new_spec_succeeds() {
         for _ in 0..3 {
             script.end(2, TaskState::Rejected);
             script.end(1, TaskState::Failed);
-            script.up_alone(1);
+            script.run_agents_for(1);
             let line = script.line();
-            assert!(line.starts_with("1:1 1:2"), "the old spec should run while the new spec is retried: {line}");
+            assert!(
+                line.starts_with("1:1 1:2"),
+                "the old spec should run while the new spec is retried: {line}"
+            );
             script.wait(20);
         }
         // The image becomes available.
-        script.up();
+        script.run_agents();
         script.wait(5);
         let line = script.line();
         assert!(line.starts_with("1:2, "), "{line}");
@@ -405,14 +411,14 @@ fn old_spec_is_restarted_after_several_failed_specs() {
     for (image, spec_version) in [("ap:2", 2), ("ap:3", 3)] {
         script.deploy(image);
         script.end(spec_version, TaskState::Rejected);
-        script.up_alone(1);
+        script.run_agents_for(1);
     }
     let tasks: Vec<Arc<Task>> = script.cluster.store.tasks().cloned().collect();
     for task in tasks.iter().filter(|task| task.spec_version == 2 && !task.state().is_terminal()) {
         script.cluster.report(task.id, TaskState::Shutdown);
     }
     script.end(1, TaskState::Failed);
-    script.up_alone(1);
+    script.run_agents_for(1);
     let line = script.line();
     assert!(line.starts_with("1:1 1:3"), "{line}");
 }
@@ -425,13 +431,14 @@ fn old_task_leaves_drained_node_during_stalled_update() {
     let mut drained = node(1);
     drained.spec.set_availability(shoal_proto::v1::NodeAvailability::Drain);
     script.cluster.put(drained);
-    script.look();
+    script.reconcile();
     assert_eq!(script.cluster.task(old.bits()).desired, TaskState::Shutdown);
     script.cluster.report(old, TaskState::Shutdown);
-    script.look();
+    script.reconcile();
     let mut tasks = script.cluster.store.tasks();
-    let is_like = |task: &Arc<Task>| task.spec_version == 1 && task.desired == TaskState::Running;
-    assert!(tasks.any(is_like), "{}", script.line());
+    let is_old_spec =
+        |task: &Arc<Task>| task.spec_version == 1 && task.desired == TaskState::Running;
+    assert!(tasks.any(is_old_spec), "{}", script.line());
 }
 
 #[test]
@@ -439,14 +446,14 @@ fn new_spec_inherits_storage_of_latest_task() {
     let mut script = Script::new(1, config());
     script.deploy("app:2");
     script.end(1, TaskState::Failed);
-    script.up_alone(1);
+    script.run_agents_for(1);
     let id = newest(&script.cluster, "web.1");
     let mut status = script.cluster.store.task(id).unwrap().status.clone();
     status.container_id = id.to_string();
     script.cluster.apply(vec![crate::store::Change::Report { task: id, status }]);
-    script.is("1:1 1:2 assigned, updating");
-    script.up();
-    script.is("1:2, updating");
+    script.assert_state("1:1 1:2 assigned, updating");
+    script.run_agents();
+    script.assert_state("1:2, updating");
     let running = script.cluster.task(newest(&script.cluster, "web.1").bits());
     assert!(running.predecessors.iter().any(|one| one.task == id), "{:?}", running.predecessors);
 }
@@ -461,7 +468,7 @@ fn start_first_marks_running_predecessor() {
     script.cluster.apply(vec![crate::store::Change::Report { task: old, status }]);
     script.deploy("app:2");
     let new = script.cluster.store.tasks().find(|task| task.spec_version == 2).unwrap();
-    assert!(matches!(new.predecessors[..], [one] if one.task == old && one.beside));
+    assert!(matches!(new.predecessors[..], [one] if one.task == old && one.start_first));
 }
 
 #[test]
@@ -469,17 +476,17 @@ fn failure_rolls_back_and_keeps_old_tasks() {
     let failure_action = UpdateFailureAction::Rollback.into();
     let mut script = Script::new(3, UpdateConfig { failure_action, ..config() });
     script.deploy("app:2");
-    script.up();
+    script.run_agents();
     script.wait(5);
-    script.up();
-    script.is("1:2 2:2 3:1, updating");
+    script.run_agents();
+    script.assert_state("1:2 2:2 3:1, updating");
     let untouched = newest(&script.cluster, "web.3");
     script.fail("web.2", TaskState::Failed);
-    let why = "(web.2: exit code 1)";
-    script.up();
-    script.is(&format!("1:1 2:1 3:1, rolling back {why}"));
+    let reason = "(web.2: exit code 1)";
+    script.run_agents();
+    script.assert_state(&format!("1:1 2:1 3:1, rolling back {reason}"));
     script.wait(5);
-    script.is(&format!("1:1 2:1 3:1, rolled back {why}"));
+    script.assert_state(&format!("1:1 2:1 3:1, rolled back {reason}"));
     assert_eq!(newest(&script.cluster, "web.3"), untouched);
     let revisions = script.cluster.store.revisions(WEB);
     let origins = revisions.map(|one| (one.id.number, one.origin.as_str()));
@@ -487,8 +494,8 @@ fn failure_rolls_back_and_keeps_old_tasks() {
     assert_eq!(origins, [(1, "created"), (2, "updated"), (3, "rolled back to revision 1")]);
     // Spec versions are not reused.
     script.deploy("app:3");
-    script.up();
-    script.is("1:3 2:1 3:1, updating");
+    script.run_agents();
+    script.assert_state("1:3 2:1 3:1, updating");
 }
 
 #[test]
@@ -497,7 +504,7 @@ fn tolerates_failures_up_to_ratio() {
     let mut script = Script::new(4, ratio);
     script.deploy("app:2");
     script.fail("web.1", TaskState::Rejected);
-    script.is("1:1 1:2 new 2:1 2:2 new 3:1 4:1, updating");
+    script.assert_state("1:1 1:2 new 2:1 2:2 new 3:1 4:1, updating");
     script.fail("web.2", TaskState::Rejected);
     assert_eq!(script.service().update.state(), UpdateState::Paused, "two of four");
     assert_eq!(script.service().update.message, "web.1: exit code 1 (2 of 4 tasks failed)");
@@ -508,19 +515,19 @@ fn continue_action_ignores_failures() {
     let failure_action = UpdateFailureAction::Continue.into();
     let mut script = Script::new(2, UpdateConfig { failure_action, ..config() });
     script.deploy("app:2");
-    script.up();
+    script.run_agents();
     script.fail("web.1", TaskState::Failed);
     // The slot counts as updating until its second attempt passes the monitor period.
-    script.is("1:2 new 2:1, updating");
-    script.up();
+    script.assert_state("1:2 new 2:1, updating");
+    script.run_agents();
     script.wait(4);
-    script.up();
-    script.is("1:2 2:1, updating");
+    script.run_agents();
+    script.assert_state("1:2 2:1, updating");
     script.wait(1);
-    script.up();
-    script.is("1:2 2:2, updating");
+    script.run_agents();
+    script.assert_state("1:2 2:2, updating");
     script.wait(5);
-    script.is("1:2 2:2, completed");
+    script.assert_state("1:2 2:2, completed");
 }
 
 #[test]
@@ -529,14 +536,14 @@ fn failing_slot_is_skipped_at_deadline() {
     config.set_failure_action(UpdateFailureAction::Continue);
     let mut script = Script::new(2, config);
     script.deploy("app:2");
-    script.up();
+    script.run_agents();
     script.fail("web.1", TaskState::Failed);
     script.wait(15);
     script.fail("web.1", TaskState::Failed);
     script.wait(14);
-    script.is("1:2 new 2:1, updating");
+    script.assert_state("1:2 new 2:1, updating");
     script.wait(1);
-    script.is("1:2 new 2:1 2:2 new, updating");
+    script.assert_state("1:2 new 2:1 2:2 new, updating");
 }
 
 #[test]
@@ -545,16 +552,16 @@ fn rejected_slot_waits_for_budget_before_takeover() {
     let mut script = Script::new(3, UpdateConfig { failure_action, ..config() });
     script.deploy("app:2");
     script.fail("web.1", TaskState::Rejected);
-    script.is("1:1 1:2 new 2:1 2:2 new 3:1, updating");
-    script.up();
-    script.is("1:1 1:2 ready 2:2 3:1, updating");
+    script.assert_state("1:1 1:2 new 2:1 2:2 new 3:1, updating");
+    script.run_agents();
+    script.assert_state("1:1 1:2 ready 2:2 3:1, updating");
     script.wait(5);
-    script.is("1:1 stopping 1:2 ready 2:2 3:1, updating");
-    script.up();
-    script.is("1:2 2:2 3:1, updating");
+    script.assert_state("1:1 stopping 1:2 ready 2:2 3:1, updating");
+    script.run_agents();
+    script.assert_state("1:2 2:2 3:1, updating");
     script.wait(5);
-    script.up();
-    script.is("1:2 2:2 3:2, updating");
+    script.run_agents();
+    script.assert_state("1:2 2:2 3:2, updating");
 }
 
 #[test]
@@ -564,17 +571,17 @@ fn stalled_update_pauses_at_deadline_with_task_status() {
     place(&mut script.cluster);
     let id: TaskId = newest(&script.cluster, "web.1");
     script.cluster.report(id, TaskState::Ready);
-    script.look();
-    script.cluster.agents();
-    script.look();
+    script.reconcile();
+    script.cluster.run_agents();
+    script.reconcile();
     let mut status = script.cluster.store.task(id).unwrap().status.clone();
     status.set_state(TaskState::Starting);
     status.message = "health check: exit code 1: no".to_owned();
     script.cluster.apply(vec![crate::store::Change::Report { task: id, status }]);
     script.wait(29);
-    script.is("1:2 starting 2:1, updating");
+    script.assert_state("1:2 starting 2:1, updating");
     script.wait(1);
-    script.is(
+    script.assert_state(
         "1:2 starting 2:1, paused (web.1: health check: exit code 1: no: did not reach the \
          running state within 30 s)",
     );
@@ -586,40 +593,42 @@ fn new_service_that_never_starts_is_reported_at_deadline() {
     let mut spec = service_spec("web", 1);
     spec.update = Some(UpdateConfig { progress_deadline: seconds(30), ..config() });
     create(&mut cluster, spec);
-    let mut script = Script { cluster, memory: Memory::default() };
-    script.look();
-    script.is("1:1 new, none");
+    let mut script = Script { cluster, memory: LeaderState::default() };
+    script.reconcile();
+    script.assert_state("1:1 new, none");
     script.wait(30);
-    script.is("1:1 new, paused (web.1: created: did not reach the running state within 30 s)");
-    script.up();
-    script.is("1:1, completed");
+    script.assert_state(
+        "1:1 new, paused (web.1: created: did not reach the running state within 30 s)",
+    );
+    script.run_agents();
+    script.assert_state("1:1, completed");
 }
 
 #[test]
 fn leader_change_restarts_monitor_period() {
     let mut script = Script::new(2, config());
     script.deploy("app:2");
-    script.up();
+    script.run_agents();
     script.wait(4);
-    script.memory = Memory::default();
-    script.look();
+    script.memory = LeaderState::default();
+    script.reconcile();
     script.wait(4);
-    script.up();
-    script.is("1:2 2:1, updating");
+    script.run_agents();
+    script.assert_state("1:2 2:1, updating");
     script.wait(1);
-    script.up();
-    script.is("1:2 2:2, updating");
+    script.run_agents();
+    script.assert_state("1:2 2:2, updating");
 }
 
 #[test]
 fn lost_node_does_not_fail_update() {
     let mut script = Script::new(2, config());
     script.deploy("app:2");
-    script.up();
+    script.run_agents();
     let mut lost = node(1);
     lost.status.set_state(NodeState::Down);
     script.cluster.put(lost);
-    script.look();
+    script.reconcile();
     assert_eq!(script.service().update.state(), UpdateState::Updating, "{}", script.line());
 }
 
@@ -633,9 +642,9 @@ fn rollback_skips_label_only_revision() {
     spec.labels.insert("team".to_owned(), "a".to_owned());
     script.change(spec);
     script.fail("web.1", TaskState::Rejected);
-    script.up();
+    script.run_agents();
     script.wait(5);
-    script.is("1:1 2:1, rolled back (web.1: exit code 1)");
+    script.assert_state("1:1 2:1, rolled back (web.1: exit code 1)");
 }
 
 #[test]
@@ -643,15 +652,15 @@ fn late_task_gets_own_progress_deadline() {
     let deadline = UpdateConfig { progress_deadline: seconds(30), ..config() };
     let mut script = Script::new(2, deadline);
     script.fail("web.1", TaskState::Complete);
-    script.is("1:1 new 2:1, none");
+    script.assert_state("1:1 new 2:1, none");
     script.wait(29);
-    script.is("1:1 new 2:1, none");
+    script.assert_state("1:1 new 2:1, none");
 
     // A series of short-lived tasks does not extend the deadline.
     let mut script = Script::new(1, deadline);
     script.deploy("app:2");
     for _ in 0..5 {
-        script.up();
+        script.run_agents();
         script.fail("web.1", TaskState::Complete);
         script.wait(7);
     }
@@ -668,15 +677,15 @@ fn exhausted_slot_pauses_resumed_update() {
     once.set_condition(RestartCondition::None);
     task.restart = Some(once);
     script.change(spec);
-    script.up();
+    script.run_agents();
     script.fail("web.1", TaskState::Failed);
-    script.is("2:1, paused (web.1: exit code 1)");
+    script.assert_state("2:1, paused (web.1: exit code 1)");
     let old = script.service();
     script.cluster.now += Duration::from_secs(1);
     let resumed = script.cluster.with(|_, context| revision::resumed(&old, context));
     script.cluster.put(resumed);
-    script.look();
-    script.is("2:1, paused (web.1: exit code 1)");
+    script.reconcile();
+    script.assert_state("2:1, paused (web.1: exit code 1)");
 }
 
 #[test]
@@ -707,7 +716,7 @@ fn update_respects_availability_budget() {
         };
         let mut script = Script::new(replicas, config);
         script.deploy("app:2");
-        let least = match (order, parallelism) {
+        let min_running = match (order, parallelism) {
             (UpdateOrder::StartFirst, _) => replicas,
             (UpdateOrder::StopFirst, 0) => 0,
             (UpdateOrder::StopFirst, bound) => replicas.saturating_sub(bound),
@@ -737,7 +746,11 @@ fn update_respects_availability_budget() {
                 task.state() == TaskState::Running && task.desired <= TaskState::Running
             });
             let running = running.count() as u64;
-            assert!(running >= least, "seed {seed}: {running} of {least}: {}", script.line());
+            assert!(
+                running >= min_running,
+                "seed {seed}: {running} of {min_running}: {}",
+                script.line()
+            );
             script.wait(random.below(3));
         }
         let all_new = script.cluster.store.tasks().filter(|task| !task.state().is_terminal());

@@ -7,7 +7,7 @@ use proptest::prelude::any;
 use shoal_proto::v1::{PayloadKind, PayloadReference, TaskState, UpdateState, UpdateStatus};
 use shoal_proto::{PayloadId, TaskId};
 
-use super::{collect, make, update, using};
+use super::{collect, create_payload, update, using};
 use crate::deploy::{create_service, roll_back_service};
 use crate::payload::PayloadUpdate;
 use crate::store::{Key, Service, Store};
@@ -61,7 +61,7 @@ fn collects_exactly_the_unused_versions() {
         let mut cluster = Cluster::default();
         let mut newest = BTreeMap::new();
         for name in NAMES {
-            make(&mut cluster, PayloadKind::Secret, name, b"first").unwrap();
+            create_payload(&mut cluster, PayloadKind::Secret, name, b"first").unwrap();
             newest.insert(name, 1);
         }
         for step in 0..60 {
@@ -73,10 +73,10 @@ fn collects_exactly_the_unused_versions() {
                     let name = NAMES[random.below(2) as usize];
                     let data = Some(format!("data {step}").into_bytes());
                     let wanted = PayloadUpdate { data, ..PayloadUpdate::default() };
-                    let (made, changes) = cluster.propose(|store, context, changes| {
+                    let (updated, changes) = cluster.propose(|store, context, changes| {
                         update(store, PayloadKind::Secret, name, &wanted, context, changes)
                     });
-                    made.unwrap();
+                    updated.unwrap();
                     cluster.apply(changes);
                     *newest.entry(name).or_insert(0) += 1;
                 }

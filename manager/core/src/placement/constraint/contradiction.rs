@@ -21,34 +21,34 @@ pub fn contradiction(constraints: &[String]) -> Option<String> {
     let mut by_subject: BTreeMap<Subject, Vec<(Constraint, &str)>> = BTreeMap::new();
     for text in constraints {
         let Ok(rule) = text.parse::<Constraint>() else { continue };
-        if let Some(words) = no_role(&rule, text) {
-            return Some(words);
+        if let Some(message) = invalid_role(&rule, text) {
+            return Some(message);
         }
         by_subject.entry(rule.subject.clone()).or_default().push((rule, text.trim()));
     }
-    by_subject.values().find_map(|rules| of_one_subject(rules))
+    by_subject.values().find_map(|rules| find_for_subject(rules))
 }
 
 /// Finds a contradiction among constraints on one attribute, naming as few constraints as possible.
-fn of_one_subject(rules: &[(Constraint, &str)]) -> Option<String> {
-    if let Some((rule, text)) = rules.iter().find(|(rule, _)| !is_possible(&[rule])) {
-        return Some(format!("no node can satisfy {text}{}", why(rule)));
+fn find_for_subject(rules: &[(Constraint, &str)]) -> Option<String> {
+    if let Some((rule, text)) = rules.iter().find(|(rule, _)| !is_satisfiable(&[rule])) {
+        return Some(format!("no node can satisfy {text}{}", hint(rule)));
     }
     for (index, (second, after)) in rules.iter().enumerate() {
         let mut earlier = rules[..index].iter();
-        if let Some((_, before)) = earlier.find(|(first, _)| !is_possible(&[first, second])) {
+        if let Some((_, before)) = earlier.find(|(first, _)| !is_satisfiable(&[first, second])) {
             return Some(format!("no node can satisfy both {before} and {after}"));
         }
     }
     let all: Vec<&Constraint> = rules.iter().map(|(rule, _)| rule).collect();
-    if is_possible(&all) {
+    if is_satisfiable(&all) {
         return None;
     }
     let texts: Vec<&str> = rules.iter().map(|(_, text)| *text).collect();
     Some(format!("no node can satisfy all of {}", texts.join(", ")))
 }
 
-fn no_role(rule: &Constraint, text: &str) -> Option<String> {
+fn invalid_role(rule: &Constraint, text: &str) -> Option<String> {
     let (Subject::Role, Rule::OneOf { values, .. }) = (&rule.subject, &rule.rule) else {
         return None;
     };
@@ -61,7 +61,7 @@ fn no_role(rule: &Constraint, text: &str) -> Option<String> {
     Some(ConstraintError::Value { text, value, wanted }.to_string())
 }
 
-fn why(rule: &Constraint) -> &'static str {
+fn hint(rule: &Constraint) -> &'static str {
     match &rule.rule {
         Rule::OneOf { values, wanted: true } if values.is_empty() => ": the list is empty",
         Rule::Exists { wanted: false } => ": every node has this attribute",
@@ -70,7 +70,7 @@ fn why(rule: &Constraint) -> &'static str {
 }
 
 /// Returns whether any value satisfies all `rules`, which must have the same subject.
-fn is_possible(rules: &[&Constraint]) -> bool {
+fn is_satisfiable(rules: &[&Constraint]) -> bool {
     let Some(first) = rules.first() else { return true };
     let holds = |own: Option<&str>| rules.iter().all(|rule| rule.holds(own));
     let (own, may_lack) = match first.subject {
@@ -174,20 +174,23 @@ mod tests {
             &["node.ip==10.0.0.0/24", "node.ip!=10.0.0.0/16"],
             &["node.ip in (10.0.0.0/24, fd00::/64)", "node.ip==fd01::1"],
         ] {
-            let words =
+            let message =
                 format!("no node can satisfy both {} and {}", constraints[0], constraints[1]);
-            assert_eq!(check(constraints), Some(words));
+            assert_eq!(check(constraints), Some(message));
         }
     }
 
     #[test]
     fn detects_single_and_three_way_contradictions() {
-        for (constraints, words) in [
+        for (constraints, message) in [
             (
                 &["node.labels.x in ()"][..],
                 "no node can satisfy node.labels.x in (): the list is empty",
             ),
-            (&["node.id not exists"][..], "no node can satisfy node.id not exists: every node has this attribute"),
+            (
+                &["node.id not exists"][..],
+                "no node can satisfy node.id not exists: every node has this attribute",
+            ),
             (&["node.role > 1"][..], "no node can satisfy node.role > 1"),
             (&["node.ip < 1"][..], "no node can satisfy node.ip < 1"),
             (
@@ -208,7 +211,7 @@ mod tests {
                 "constraint \"node.role in (manager, boss)\": \"boss\" is not a role: manager or worker",
             ),
         ] {
-            assert_eq!(check(constraints).as_deref(), Some(words));
+            assert_eq!(check(constraints).as_deref(), Some(message));
         }
     }
 

@@ -11,7 +11,7 @@ use shoal_proto::v1::{
 };
 use shoal_proto::{NodeId, StackId, TaskId};
 
-use super::{label, places, reserve, schedule};
+use super::{label, reserve, schedule, task_nodes};
 use crate::store::{Service, Task};
 use crate::testing::{Cluster, GIB, Lcg, node, pending, placed, service, spec_of, task};
 
@@ -33,7 +33,7 @@ fn placement(placement: Placement) -> impl Fn(&mut Task) {
 }
 
 /// Creates `count` pending tasks with IDs from 1 and schedules them.
-fn wait(cluster: &mut Cluster, web: &Service, count: u128, set: impl Fn(&mut Task)) {
+fn schedule_tasks(cluster: &mut Cluster, web: &Service, count: u128, set: impl Fn(&mut Task)) {
     for number in 1..=count {
         let mut waiting = pending(task(number, web, number as u64));
         set(&mut waiting);
@@ -52,8 +52,8 @@ fn balances_zones_before_nodes() {
     let mut cluster = zoned(&["eu", "eu", "eu", "us"]);
     let web = service(1, "web", 8);
     let spread = vec!["node.labels.zone".to_owned()];
-    wait(&mut cluster, &web, 8, placement(Placement { spread, ..Placement::default() }));
-    assert_eq!(sorted(places(&cluster, &web)), [1, 1, 2, 3, 4, 4, 4, 4]);
+    schedule_tasks(&mut cluster, &web, 8, placement(Placement { spread, ..Placement::default() }));
+    assert_eq!(sorted(task_nodes(&cluster, &web)), [1, 1, 2, 3, 4, 4, 4, 4]);
 }
 
 #[test]
@@ -61,8 +61,8 @@ fn unlabeled_nodes_form_own_group() {
     let mut cluster = zoned(&["eu", "eu", "", ""]);
     let web = service(1, "web", 4);
     let spread = vec!["node.labels.zone".to_owned()];
-    wait(&mut cluster, &web, 4, placement(Placement { spread, ..Placement::default() }));
-    assert_eq!(sorted(places(&cluster, &web)), [1, 2, 3, 4]);
+    schedule_tasks(&mut cluster, &web, 4, placement(Placement { spread, ..Placement::default() }));
+    assert_eq!(sorted(task_nodes(&cluster, &web)), [1, 2, 3, 4]);
 }
 
 #[test]
@@ -71,13 +71,13 @@ fn packed_tasks_fill_one_node_before_the_next() {
     let web = service(1, "web", 6);
     let strategy = PlacementStrategy::Pack.into();
     let packed = placement(Placement { strategy, ..Placement::default() });
-    wait(&mut cluster, &web, 6, |task| {
+    schedule_tasks(&mut cluster, &web, 6, |task| {
         packed(task);
         let placement = task.spec.placement.clone();
         reserve(task, 0, GIB);
         Arc::make_mut(&mut task.spec).placement = placement;
     });
-    assert_eq!(sorted(places(&cluster, &web)), [1, 1, 1, 1, 2, 2]);
+    assert_eq!(sorted(task_nodes(&cluster, &web)), [1, 1, 1, 1, 2, 2]);
 }
 
 #[test]
@@ -85,13 +85,13 @@ fn respects_max_replicas_per_node() {
     let mut cluster = zoned(&["", ""]);
     let web = service(1, "web", 5);
     let bound = Placement { max_replicas_per_node: 2, ..Placement::default() };
-    wait(&mut cluster, &web, 5, placement(bound));
-    assert_eq!(sorted(places(&cluster, &web)), [0, 1, 1, 2, 2]);
+    schedule_tasks(&mut cluster, &web, 5, placement(bound));
+    assert_eq!(sorted(task_nodes(&cluster, &web)), [0, 1, 1, 2, 2]);
     let waiting = cluster.store.pending_tasks().next().unwrap();
     assert_eq!(waiting.status.error, "no suitable node (2 have their 2 replicas already)");
 }
 
-fn near(service: &str, topology: &str, anti: bool, preferred: bool) -> Placement {
+fn affinity(service: &str, topology: &str, anti: bool, preferred: bool) -> Placement {
     let (service, topology) = (service.to_owned(), topology.to_owned());
     let affinities = vec![Affinity { service, topology, anti, preferred }];
     Placement { affinities, ..Placement::default() }
@@ -122,8 +122,8 @@ fn applies_affinity_and_anti_affinity() {
         let mut cluster = with_db(&zones);
         let web = service(1, "web", 3);
         cluster.put(web.clone());
-        wait(&mut cluster, &web, 3, placement(near(name, topology, anti, preferred)));
-        let found = sorted(places(&cluster, &web));
+        schedule_tasks(&mut cluster, &web, 3, placement(affinity(name, topology, anti, preferred)));
+        let found = sorted(task_nodes(&cluster, &web));
         assert_eq!(found, expected, "{name} by {topology:?}, anti {anti}, preferred {preferred}");
     }
 }
@@ -139,8 +139,8 @@ fn tasks_of_one_service_stay_together_or_apart() {
         let mut cluster = zoned(&zones);
         let web = service(1, "web", 3);
         cluster.put(web.clone());
-        wait(&mut cluster, &web, 3, placement(near("web", topology, anti, false)));
-        assert_eq!(sorted(places(&cluster, &web)), expected, "{topology:?}, anti {anti}");
+        schedule_tasks(&mut cluster, &web, 3, placement(affinity("web", topology, anti, false)));
+        assert_eq!(sorted(task_nodes(&cluster, &web)), expected, "{topology:?}, anti {anti}");
     }
 }
 
@@ -150,7 +150,7 @@ fn replacement_ignores_anti_affinity_to_predecessor() {
         let mut cluster = zoned(&["eu", "us"]);
         let web = service(1, "web", 2);
         cluster.put(web.clone());
-        let apart = placement(near("web", topology, true, false));
+        let apart = placement(affinity("web", topology, true, false));
         for number in 1..=2 {
             let mut old = task(number + 10, &web, number as u64);
             apart(&mut old);
@@ -169,7 +169,12 @@ fn replacement_ignores_anti_affinity_to_predecessor() {
 fn reports_unmet_affinity() {
     let mut cluster = with_db(&["eu", "us"]);
     let web = service(1, "web", 1);
-    wait(&mut cluster, &web, 1, placement(near("cache", "node.labels.zone", false, false)));
+    schedule_tasks(
+        &mut cluster,
+        &web,
+        1,
+        placement(affinity("cache", "node.labels.zone", false, false)),
+    );
     let reason = "no suitable node (2 have no task of cache in its node.labels.zone)";
     assert_eq!(cluster.task(1).status.error, reason);
 }
@@ -208,8 +213,8 @@ fn task_follows_its_volume() {
         host.status.set_state(state);
         cluster.put(host);
         let web = service(1, "web", 1);
-        wait(&mut cluster, &web, 1, |task| mount(task, "data", movable));
-        assert_eq!(places(&cluster, &web), [expected], "{state}, movable {movable}");
+        schedule_tasks(&mut cluster, &web, 1, |task| mount(task, "data", movable));
+        assert_eq!(task_nodes(&cluster, &web), [expected], "{state}, movable {movable}");
         assert_eq!(cluster.task(1).status.error, reason);
     }
 }
@@ -224,12 +229,12 @@ fn ignores_unrelated_volume_with_same_name() {
         cluster.put(host);
     }
     let web = service(1, "web", 1);
-    wait(&mut cluster, &web, 1, |task| {
+    schedule_tasks(&mut cluster, &web, 1, |task| {
         mount(task, "data", false);
         task.node = Some(NodeId::from_bits(3));
         task.status.set_state(TaskState::Orphaned);
     });
-    wait(&mut cluster, &web, 1, |task| {
+    schedule_tasks(&mut cluster, &web, 1, |task| {
         mount(task, "data", false);
         task.id = TaskId::from_bits(9);
     });
@@ -246,17 +251,17 @@ fn tasks_follow_templated_volumes() {
         cluster.put(host);
     }
     let web = service(1, "web", 4);
-    wait(&mut cluster, &web, 4, |task| mount(task, "data-{{.Task.Slot}}", false));
-    assert_eq!(places(&cluster, &web)[..3], [2, 3, 1]);
-    assert_ne!(places(&cluster, &web)[3], 0, "the fourth volume does not exist yet");
+    schedule_tasks(&mut cluster, &web, 4, |task| mount(task, "data-{{.Task.Slot}}", false));
+    assert_eq!(task_nodes(&cluster, &web)[..3], [2, 3, 1]);
+    assert_ne!(task_nodes(&cluster, &web)[3], 0, "the fourth volume does not exist yet");
 }
 
 #[test]
 fn new_volume_does_not_constrain_placement() {
     let mut cluster = zoned(&["", ""]);
     let web = service(1, "web", 2);
-    wait(&mut cluster, &web, 2, |task| mount(task, "data", false));
-    assert_eq!(sorted(places(&cluster, &web)), [1, 2]);
+    schedule_tasks(&mut cluster, &web, 2, |task| mount(task, "data", false));
+    assert_eq!(sorted(task_nodes(&cluster, &web)), [1, 2]);
 }
 
 #[test]
@@ -279,8 +284,8 @@ fn filters_nodes_by_platform() {
         }
         let web = service(1, "web", 2);
         let placed = Placement { platforms: vec![of(platform)], ..Placement::default() };
-        wait(&mut cluster, &web, 2, placement(placed));
-        assert_eq!(places(&cluster, &web), expected, "{platform}");
+        schedule_tasks(&mut cluster, &web, 2, placement(placed));
+        assert_eq!(task_nodes(&cluster, &web), expected, "{platform}");
     }
 }
 
@@ -296,7 +301,7 @@ fn node_with_repeated_failures_is_temporarily_avoided() {
     // Node 2 is busier but still preferred.
     let other = service(2, "other", 1);
     cluster.put(placed(task(20, &other, 1), 2, TaskState::Running));
-    wait(&mut cluster, &web, 1, |_| ());
+    schedule_tasks(&mut cluster, &web, 1, |_| ());
     assert_eq!(cluster.task(1).node, Some(node(2).id));
     cluster.now += Duration::from_secs(300);
     cluster.put(pending(task(2, &web, 2)));
@@ -346,14 +351,18 @@ fn incremental_loads_match_rebuilt_loads() {
                 };
                 scheduler.observe(cluster.store.version(), &events);
             }
-            let anew = super::Scheduler::new(&cluster.store);
-            assert_eq!(scheduler.loads.sorted(), anew.loads.sorted(), "seed {seed}, task {number}");
+            let rebuilt = super::Scheduler::new(&cluster.store);
+            assert_eq!(
+                scheduler.loads.sorted(),
+                rebuilt.loads.sorted(),
+                "seed {seed}, task {number}"
+            );
         }
     }
 }
 
 /// Creates a service in stack 1 with network mode `shares`.
-fn of_stack(number: u128, name: &str, shares: &str) -> Service {
+fn stack_service(number: u128, name: &str, shares: &str) -> Service {
     let mut service = service(number, name, 1);
     service.stack = Some(StackId::from_bits(1));
     let task = spec_of(&mut service).task.get_or_insert_default();
@@ -369,20 +378,20 @@ fn prefers_node_eligible_for_colocated_services() {
     label(&mut third, "zone", "eu");
     third.description.volumes.push("data".to_owned());
     cluster.put(third);
-    let vpn = of_stack(1, "app_vpn", "");
-    let mut near = of_stack(2, "app_near", "service:app_vpn");
+    let vpn = stack_service(1, "app_vpn", "");
+    let mut near = stack_service(2, "app_near", "service:app_vpn");
     let constraints = vec!["node.labels.zone==eu".to_owned()];
     let task = spec_of(&mut near).task.get_or_insert_default();
     task.placement = Some(Placement { constraints, ..Placement::default() });
-    let mut further = of_stack(3, "app_further", "service:app_near");
+    let mut further = stack_service(3, "app_further", "service:app_near");
     let mount = Mount { source: "data".to_owned(), target: "/x".to_owned(), ..Mount::default() };
     let task = spec_of(&mut further).task.get_or_insert_default();
     task.container.get_or_insert_default().mounts.push(mount);
     for service in [&vpn, &near, &further] {
         cluster.put(service.clone());
     }
-    wait(&mut cluster, &vpn, 1, |_| {});
-    assert_eq!(places(&cluster, &vpn), [3]);
+    schedule_tasks(&mut cluster, &vpn, 1, |_| {});
+    assert_eq!(task_nodes(&cluster, &vpn), [3]);
 }
 
 #[test]
@@ -391,12 +400,12 @@ fn prefers_node_with_capacity_for_colocated_services() {
     let mut small = node(1);
     small.description.resources.get_or_insert_default().memory_bytes = 2 * GIB;
     cluster.put(small);
-    let vpn = of_stack(1, "app_vpn", "");
-    let mut near = of_stack(2, "app_near", "service:app_vpn");
+    let vpn = stack_service(1, "app_vpn", "");
+    let mut near = stack_service(2, "app_near", "service:app_vpn");
     let reserved = Resources { memory_bytes: 3 * GIB, ..Resources::default() };
     spec_of(&mut near).task.get_or_insert_default().reservations = Some(reserved);
     cluster.put(vpn.clone());
     cluster.put(near);
-    wait(&mut cluster, &vpn, 1, |_| {});
-    assert_eq!(places(&cluster, &vpn), [2]);
+    schedule_tasks(&mut cluster, &vpn, 1, |_| {});
+    assert_eq!(task_nodes(&cluster, &vpn), [2]);
 }

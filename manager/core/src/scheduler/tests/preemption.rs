@@ -9,7 +9,7 @@ use super::{reserve, schedule};
 use crate::store::{Node, Task};
 use crate::testing::{Cluster, GIB, Lcg, host_port, node, pending, placed, service, task};
 
-fn important(mut task: Task, priority: i32, memory: i64) -> Task {
+fn with_priority(mut task: Task, priority: i32, memory: i64) -> Task {
     reserve(&mut task, 0, memory * GIB);
     Arc::make_mut(&mut task.spec).priority = priority;
     task
@@ -21,7 +21,7 @@ fn full(running: &[(u128, u128, i32, i64)]) -> Cluster {
     (1..=2).for_each(|number| drop(cluster.put(node(number))));
     let low = service(2, "low", 9);
     for &(number, host, priority, memory) in running {
-        let running = important(task(number, &low, number as u64), priority, memory);
+        let running = with_priority(task(number, &low, number as u64), priority, memory);
         cluster.put(placed(running, host, TaskState::Running));
     }
     cluster
@@ -36,14 +36,14 @@ fn stopped(cluster: &Cluster) -> Vec<u128> {
 fn preempts_fewest_lowest_priority_tasks() {
     let mut cluster = full(&[(11, 1, 0, 2), (12, 1, 0, 2), (13, 2, 1, 4)]);
     let web = service(1, "web", 1);
-    cluster.put(important(pending(task(1, &web, 1)), 5, 2));
+    cluster.put(with_priority(pending(task(1, &web, 1)), 5, 2));
     schedule(&mut cluster);
     assert_eq!(stopped(&cluster).len(), 1);
     let victim = cluster.store.tasks().find(|task| task.desired == TaskState::Shutdown).unwrap();
     assert_eq!(victim.stop_reason, "preempted by web.1 of priority 5");
     assert!(victim.preempted);
-    let words = "waiting for lower-priority tasks to stop on node-1";
-    assert_eq!(cluster.task(1).status.error, words);
+    let expected = "waiting for lower-priority tasks to stop on node-1";
+    assert_eq!(cluster.task(1).status.error, expected);
     // No further task is preempted while the victim is stopping.
     let before = stopped(&cluster);
     schedule(&mut cluster);
@@ -58,8 +58,8 @@ fn replacement_counts_resources_of_predecessor() {
     // Web's first version and two others fill the node.
     let mut cluster = full(&[(11, 1, 0, 1), (12, 1, 0, 1), (13, 2, 9, 4)]);
     let web = service(1, "web", 1);
-    cluster.put(placed(important(task(1, &web, 1), 5, 2), 1, TaskState::Running));
-    let mut new = important(pending(task(2, &web, 1)), 5, 3);
+    cluster.put(placed(with_priority(task(1, &web, 1), 5, 2), 1, TaskState::Running));
+    let mut new = with_priority(pending(task(2, &web, 1)), 5, 3);
     new.desired = TaskState::Ready;
     cluster.put(new);
     schedule(&mut cluster);
@@ -76,7 +76,7 @@ fn concurrent_replacements_count_their_predecessors() {
     let mut cluster = full(&[(11, 1, 0, 1), (12, 1, 0, 1), (13, 2, 9, 4)]);
     for number in [1, 2] {
         let web = service(3 + number, &format!("web{number}"), 1);
-        let mut old = important(task(number, &web, 1), 5, 1);
+        let mut old = with_priority(task(number, &web, 1), 5, 1);
         old = placed(old, 1, TaskState::Running);
         let mut new = pending(task(20 + number, &web, 1));
         reserve(&mut new, 0, 3 * GIB / 2);
@@ -94,7 +94,7 @@ fn no_preemption_without_higher_priority_or_benefit() {
     for (priority, memory) in [(0, 2), (-1, 2), (9, 5)] {
         let mut cluster = full(&[(11, 1, 0, 4), (12, 2, 0, 4)]);
         let web = service(1, "web", 1);
-        cluster.put(important(pending(task(1, &web, 1)), priority, memory));
+        cluster.put(with_priority(pending(task(1, &web, 1)), priority, memory));
         schedule(&mut cluster);
         assert!(stopped(&cluster).is_empty(), "{priority}, {memory} GiB");
         assert_eq!(cluster.task(1).status.error, "no suitable node (2 lack memory)");
@@ -106,11 +106,11 @@ fn freed_capacity_is_claimed_once() {
     let mut cluster = full(&[(11, 1, 0, 4), (12, 2, 0, 4)]);
     let web = service(1, "web", 2);
     for number in 1..=2 {
-        cluster.put(important(pending(task(number, &web, number as u64)), 5, 4));
+        cluster.put(with_priority(pending(task(number, &web, number as u64)), 5, 4));
     }
     schedule(&mut cluster);
     assert_eq!(stopped(&cluster), [11, 12]);
-    cluster.agents();
+    cluster.run_agents();
     schedule(&mut cluster);
     let mut hosts: Vec<_> = (1..=2).map(|number| cluster.task(number).node).collect();
     hosts.sort_unstable();
@@ -126,17 +126,17 @@ fn high_priority_tasks_eventually_run() {
         let (low, high) = (service(2, "low", 9), service(1, "web", 2));
         for number in 11..=18 {
             let memory = 1 + random.below(3) as i64;
-            let low = important(pending(task(number, &low, number as u64)), 0, memory);
+            let low = with_priority(pending(task(number, &low, number as u64)), 0, memory);
             cluster.put(low);
             schedule(&mut cluster);
         }
         for number in 1..=2 {
             let memory = 2 + random.below(3) as i64;
-            cluster.put(important(pending(task(number, &high, number as u64)), 1, memory));
+            cluster.put(with_priority(pending(task(number, &high, number as u64)), 1, memory));
         }
         for _ in 0..6 {
             schedule(&mut cluster);
-            cluster.agents();
+            cluster.run_agents();
         }
         for number in 1..=2 {
             assert!(cluster.task(number).node.is_some(), "seed {seed}: {:?}", cluster.task(number));
@@ -148,11 +148,11 @@ fn high_priority_tasks_eventually_run() {
 fn victim_replacement_cannot_reclaim_capacity() {
     let mut cluster = full(&[(11, 1, 0, 4), (12, 2, 5, 4)]);
     let web = service(1, "web", 1);
-    cluster.put(important(pending(task(1, &web, 1)), 5, 4));
+    cluster.put(with_priority(pending(task(1, &web, 1)), 5, 4));
     schedule(&mut cluster);
     assert_eq!(stopped(&cluster), [11]);
     let low = service(2, "low", 9);
-    let mut next = important(pending(task(21, &low, 11)), 0, 4);
+    let mut next = with_priority(pending(task(21, &low, 11)), 0, 4);
     next.desired = TaskState::Ready;
     cluster.put(next);
     schedule(&mut cluster);
@@ -163,12 +163,12 @@ fn victim_replacement_cannot_reclaim_capacity() {
 fn gradually_freed_capacity_stays_reserved() {
     let mut cluster = full(&[(11, 1, 0, 2), (12, 1, 0, 2), (13, 2, 9, 4)]);
     let (web, low) = (service(1, "web", 1), service(2, "low", 9));
-    cluster.put(important(pending(task(1, &web, 1)), 5, 4));
+    cluster.put(with_priority(pending(task(1, &web, 1)), 5, 4));
     schedule(&mut cluster);
     assert_eq!(stopped(&cluster), [11, 12]);
     for (ended, next) in [(11, 21), (12, 22)] {
         cluster.report(TaskId::from_bits(ended), TaskState::Shutdown);
-        cluster.put(important(pending(task(next, &low, ended as u64)), 0, 2));
+        cluster.put(with_priority(pending(task(next, &low, ended as u64)), 0, 2));
         schedule(&mut cluster);
         assert_eq!(cluster.task(next).node, None);
     }
@@ -199,7 +199,7 @@ fn victim_does_not_hand_over_generic_resources() {
         let (web, low) = (service(1, "web", 1), service(2, "low", 1));
         cluster.put(with_gpus(pending(task(11, &low, 1)), 0, 2));
         schedule(&mut cluster);
-        cluster.agents();
+        cluster.run_agents();
         cluster.put(with_gpus(pending(task(1, &web, 1)), 5, 2));
         schedule(&mut cluster);
         assert_eq!(stopped(&cluster), [11]);
@@ -266,7 +266,7 @@ fn high_priority_tasks_eventually_get_generic_resources() {
                 cluster.put(Task { desired: TaskState::Ready, ..next });
             }
             schedule(&mut cluster);
-            cluster.agents();
+            cluster.run_agents();
         }
         for number in 1..=2 {
             assert!(cluster.task(number).node.is_some(), "seed {seed}: {:?}", cluster.task(number));

@@ -67,29 +67,32 @@ fn wanted(task: &Task) -> u64 {
     task.spec.generic_reservations.iter().map(|wanted| wanted.count).sum()
 }
 
-fn assert_kept(store: &Store, bound: u64) {
+fn assert_invariants(store: &Store, bound: u64) {
     for host in store.nodes() {
         let name = &host.spec.name;
         assert!(count(store, host.id, BOUND) <= bound, "{name} has more than {bound}");
         assert!(count(store, host.id, PORT) <= 1, "{name} has the host port allocated twice");
         let mut names = BTreeSet::new();
-        let mut given = 0;
+        let mut allocated = 0;
         for task in store.node_tasks(host.id).filter(|task| task.holds_resources()) {
             let of_task: u64 =
                 task.generic_resources.iter().map(|one| one.count + one.names.len() as u64).sum();
             assert_eq!(of_task, wanted(task), "{} holds what it reserved", task.id);
-            given += of_task;
+            allocated += of_task;
             for held in task.generic_resources.iter().flat_map(|one| &one.names) {
                 assert!(names.insert(held), "{held} of {name} is allocated twice");
             }
         }
         let total = &host.description.generic_resources[0];
         let all = total.count + total.names.len() as u64;
-        assert!(given <= all, "{given} of {all} GPUs of {name} are allocated");
+        assert!(allocated <= all, "{allocated} of {all} GPUs of {name} are allocated");
         assert!(names.iter().all(|held| total.names.contains(held)), "{names:?} of {name}");
         if host.spec.availability() == NodeAvailability::Active {
             let waits = |kind| store.pending_tasks().any(|task| is_of(task, kind));
-            assert!(!waits(BOUND) || count(store, host.id, BOUND) == bound, "a task is pending although {name} has capacity");
+            assert!(
+                !waits(BOUND) || count(store, host.id, BOUND) == bound,
+                "a task is pending although {name} has capacity"
+            );
             assert!(!waits(PORT) || count(store, host.id, PORT) == 1, "{name}'s port is free");
         }
     }
@@ -137,7 +140,7 @@ fn resources_are_allocated_once_and_by_priority() {
                 cluster.report(task, TaskState::Shutdown);
             }
             schedule(&mut cluster);
-            assert_kept(&cluster.store, bound);
+            assert_invariants(&cluster.store, bound);
         }
         // Without new tasks, the scheduler must converge.
         let mut rounds = 0;
@@ -145,8 +148,8 @@ fn resources_are_allocated_once_and_by_priority() {
             let (_, changes) = cluster.propose(super::run);
             let is_done = changes.is_empty();
             cluster.apply(changes);
-            assert_kept(&cluster.store, bound);
-            if cluster.agents().is_empty() && is_done {
+            assert_invariants(&cluster.store, bound);
+            if cluster.run_agents().is_empty() && is_done {
                 break;
             }
             rounds += 1;

@@ -10,11 +10,11 @@ use crate::testing::{Cluster, node, placed, service, task};
 fn put(cluster: &mut Cluster, author: Option<&str>, object: impl Into<Object>) {
     let events = cluster.put(object);
     let author = author.map(|user| Author { user: user.to_owned(), node: "m1".to_owned() });
-    cluster.store.remember(&Origin { time: timestamp(cluster.now), author }, &events);
+    cluster.store.record_history(&Origin { time: timestamp(cluster.now), author }, &events);
 }
 
 /// Renders the entries after `after` as `KIND ACTION NAME ATTRIBUTE=VALUE…`.
-fn told(store: &Store, after: u64) -> Vec<String> {
+fn rendered(store: &Store, after: u64) -> Vec<String> {
     let entries = store.history(after);
     let line = |entry: &Arc<HistoryEntry>| {
         let mut line = format!("{} {} {}", entry.kind, entry.action, entry.name);
@@ -45,7 +45,10 @@ fn records_task_lifecycle() {
     put(&mut cluster, None, placed(task(2, &web, 3), 1, TaskState::Running));
     put(&mut cluster, None, long);
     let last = cluster.store.history(0).last().unwrap().clone();
-    assert!(last.attributes.iter().all(|attribute| attribute.value.len() <= LONGEST), "{last:?}");
+    assert!(
+        last.attributes.iter().all(|attribute| attribute.value.len() <= MAX_VALUE_LEN),
+        "{last:?}"
+    );
     let expected = [
         "node create node-1 role=worker",
         "service create web image=app:1",
@@ -53,9 +56,9 @@ fn records_task_lifecycle() {
         "task start web.2 service=web node=node-1",
         "task die web.2 service=web node=node-1 state=failed exitCode=3 error=exit code 3",
     ];
-    assert_eq!(told(&cluster.store, 0)[..5], expected);
-    assert_eq!(told(&cluster.store, 3)[..2], expected[3..]);
-    assert!(told(&cluster.store, u64::MAX).is_empty());
+    assert_eq!(rendered(&cluster.store, 0)[..5], expected);
+    assert_eq!(rendered(&cluster.store, 3)[..2], expected[3..]);
+    assert!(rendered(&cluster.store, u64::MAX).is_empty());
     let author = cluster.store.history(0)[1].author.clone().unwrap();
     assert_eq!((&*author.user, &*author.node), ("alice", "m1"));
     // A task's exit has no author.
@@ -73,8 +76,8 @@ fn records_untag_and_delete_for_removed_images() {
         reason: "the disk is nearly full".to_owned(),
     };
     let own = Arc::clone(cluster.store.nodes().next().unwrap());
-    let told_by_it = removed_image(&own, &image, timestamp(cluster.now));
-    let changes: Vec<_> = told_by_it.map(|entry| Change::Tell(Box::new(entry))).collect();
+    let entries = removed_image(&own, &image, timestamp(cluster.now));
+    let changes: Vec<_> = entries.map(|entry| Change::RecordEvent(Box::new(entry))).collect();
     // Round-trip through the Raft log format.
     let wire = changes.iter().map(shoal_proto::v1::Change::from);
     let read: Vec<Change> = wire.map(|change| change.try_into().unwrap()).collect();
@@ -83,7 +86,7 @@ fn records_untag_and_delete_for_removed_images() {
     let end = "node=node-1 reason=the disk is nearly full";
     let expected = [("untag", "app:1"), ("untag", "app:2"), ("delete", "")];
     let expected = expected.map(|(action, name)| format!("image {action} {name} {end}"));
-    assert_eq!(told(&cluster.store, 1), expected);
+    assert_eq!(rendered(&cluster.store, 1), expected);
     assert_eq!(cluster.store.history(0).last().unwrap().number, 4);
 }
 
@@ -92,18 +95,18 @@ fn user_changes_are_kept_longer_and_history_survives_restore() {
     let mut cluster = Cluster::default();
     put(&mut cluster, Some("alice"), service(1, "web", 1));
     put(&mut cluster, None, service(2, "db", 1));
-    cluster.now += KEPT;
+    cluster.now += RETENTION;
     put(&mut cluster, None, service(3, "api", 1));
-    assert_eq!(told(&cluster.store, 0).len(), 3);
+    assert_eq!(rendered(&cluster.store, 0).len(), 3);
     cluster.now += Duration::from_secs(1);
     put(&mut cluster, None, service(4, "cache", 1));
     let expected = ["service create web", "service create api", "service create cache"];
     let expected = expected.map(|line| format!("{line} image=app:1"));
-    assert_eq!(told(&cluster.store, 0), expected);
+    assert_eq!(rendered(&cluster.store, 0), expected);
     let mut restored = Store::restore(cluster.store.snapshot()).unwrap();
-    assert_eq!(told(&restored, 0), expected);
+    assert_eq!(rendered(&restored, 0), expected);
     let events = restored.apply(100, Vec::new()).unwrap();
-    restored.remember(&Origin::default(), &events);
+    restored.record_history(&Origin::default(), &events);
     assert_eq!(restored.history(0).last().unwrap().number, 4);
 }
 
@@ -112,11 +115,11 @@ fn image_events_do_not_evict_other_events() {
     let mut cluster = Cluster::default();
     put(&mut cluster, None, service(1, "web", 1));
     let time = timestamp(cluster.now);
-    for _ in 0..=MOST {
+    for _ in 0..=MAX_ENTRIES {
         let entry = HistoryEntry { kind: IMAGE.to_owned(), time: Some(time), ..Default::default() };
         cluster.store.history.add(entry);
     }
-    cluster.store.history.forget(&time);
+    cluster.store.history.expire(&time);
     let kept = cluster.store.history(0);
-    assert_eq!((kept.len(), kept[0].name.as_str()), (MOST + 1, "web"));
+    assert_eq!((kept.len(), kept[0].name.as_str()), (MAX_ENTRIES + 1, "web"));
 }

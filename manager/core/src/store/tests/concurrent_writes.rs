@@ -12,11 +12,7 @@ type Decide = dyn Fn(&Store, &mut Context<'_>, &mut Changes) -> Result<(), Strin
 
 /// Races two writers. Returns the second writer's conflict and the result of its retry.
 #[track_caller]
-fn rivals(
-    cluster: &mut Cluster,
-    first: &Decide,
-    second: &Decide,
-) -> (Conflict, Result<(), String>) {
+fn race(cluster: &mut Cluster, first: &Decide, second: &Decide) -> (Conflict, Result<(), String>) {
     let (decided, one) = cluster.propose(first);
     decided.unwrap();
     let (decided, other) = cluster.propose(second);
@@ -24,9 +20,9 @@ fn rivals(
     cluster.apply(one);
     let index = cluster.store.version() + 1;
     let conflict = cluster.store.apply(index, other).expect_err("the writers must conflict");
-    let (decided, again) = cluster.propose(second);
+    let (decided, retry) = cluster.propose(second);
     if decided.is_ok() {
-        cluster.apply(again);
+        cluster.apply(retry);
     }
     (conflict, decided)
 }
@@ -35,7 +31,7 @@ fn text<T>(result: Result<T, impl ToString>) -> Result<(), String> {
     result.map(drop).map_err(|error| error.to_string())
 }
 
-fn make_network(name: &'static str) -> Box<Decide> {
+fn create_network(name: &'static str) -> Box<Decide> {
     Box::new(move |store, context, changes| {
         let spec = NetworkSpec { name: name.to_owned(), ..NetworkSpec::default() };
         text(network::create(store, spec, context, changes))
@@ -49,7 +45,7 @@ fn remove_network() -> Box<Decide> {
     })
 }
 
-fn make_service(name: &'static str, edit: fn(&mut ServiceSpec)) -> Box<Decide> {
+fn create_service(name: &'static str, edit: fn(&mut ServiceSpec)) -> Box<Decide> {
     Box::new(move |store, context, changes| {
         let mut spec = service_spec(name, 1);
         edit(&mut spec);
@@ -86,9 +82,9 @@ fn cluster() -> Cluster {
 #[test]
 fn concurrent_networks_get_distinct_subnets() {
     let mut cluster = cluster();
-    let (conflict, again) = rivals(&mut cluster, &*make_network("a"), &*make_network("b"));
+    let (conflict, retry) = race(&mut cluster, &*create_network("a"), &*create_network("b"));
     assert!(matches!(conflict, Conflict::Taken { .. }), "{conflict}");
-    assert_eq!(again, Ok(()));
+    assert_eq!(retry, Ok(()));
     let subnet = |name| cluster.store.network_by_name(name).unwrap().subnet;
     assert_ne!(subnet("a"), subnet("b"));
 }
@@ -96,10 +92,10 @@ fn concurrent_networks_get_distinct_subnets() {
 #[test]
 fn a_port_is_published_by_one_service() {
     let published = |spec: &mut ServiceSpec| spec.ports = vec![port(8080)];
-    let (a, b) = (make_service("a", published), make_service("b", published));
-    let (conflict, again) = rivals(&mut cluster(), &*a, &*b);
+    let (a, b) = (create_service("a", published), create_service("b", published));
+    let (conflict, retry) = race(&mut cluster(), &*a, &*b);
     assert!(conflict.to_string().starts_with("port 8080/tcp is taken by"), "{conflict}");
-    assert!(again.unwrap_err().contains("already published by service a"));
+    assert!(retry.unwrap_err().contains("already published by service a"));
 }
 
 #[test]
@@ -108,12 +104,12 @@ fn concurrent_use_and_removal_conflict() {
         (on_net as fn(&mut ServiceSpec), remove_network as fn() -> Box<Decide>),
         (with_key, remove_key),
     ] {
-        let (conflict, again) = rivals(&mut cluster(), &*make_service("web", edit), &*remove());
+        let (conflict, retry) = race(&mut cluster(), &*create_service("web", edit), &*remove());
         assert!(matches!(conflict, Conflict::InUse { .. }), "{conflict}");
-        assert!(again.unwrap_err().contains("is used by web"));
+        assert!(retry.unwrap_err().contains("is used by web"));
 
-        let (conflict, again) = rivals(&mut cluster(), &*remove(), &*make_service("web", edit));
+        let (conflict, retry) = race(&mut cluster(), &*remove(), &*create_service("web", edit));
         assert!(matches!(conflict, Conflict::Missing { .. }), "{conflict}");
-        assert!(again.unwrap_err().starts_with("no such "));
+        assert!(retry.unwrap_err().starts_with("no such "));
     }
 }

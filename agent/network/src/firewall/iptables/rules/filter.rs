@@ -1,22 +1,22 @@
 //! iptables rules for packet filtering and network isolation.
 
-use super::{SENT_BY_A_PROGRAM, Writer};
+use super::{FROM_LOCAL_PROCESS, RuleBuilder};
 use crate::firewall::iptables::bytecode;
 use crate::firewall::iptables::chains::Table;
 use crate::model::desired::Protocol;
-use crate::model::firewall::{Device, Family, Others, Range};
+use crate::model::firewall::{Device, Family, OverlayPeers, Subnet};
 use crate::model::marks;
-use crate::model::masquerade::AGREED;
-use crate::model::name::sender;
+use crate::model::masquerade::SYN_ACK_LABEL;
+use crate::model::name::node_mac;
 use crate::overlay;
 
 /// Matches TCP segments with neither SYN nor RST set.
 const NO_HANDSHAKE: &str = "-p tcp -m tcp --tcp-flags SYN,RST NONE";
 
-impl Writer<'_> {
+impl RuleBuilder<'_> {
     /// Drops all IPv6 from containers and the overlay when no network uses IPv6. The host would
     /// otherwise be reachable through link-local addresses.
-    pub(super) fn no_ipv6(&mut self) {
+    pub(super) fn drop_ipv6(&mut self) {
         for device in [self.veths(), self.names.overlay()] {
             self.add(Table::Raw, "PREROUTING", format!("-i {device} -j DROP"));
         }
@@ -25,7 +25,7 @@ impl Writer<'_> {
     /// Lets a container send ICMP errors only about its own connections. Conntrack treats such
     /// errors as RELATED, so forged ones could leak data from internal networks, or reset or slow
     /// down other connections.
-    pub(super) fn strange_errors(&mut self) {
+    pub(super) fn drop_forged_icmp_errors(&mut self) {
         let (veths, errors) = (self.veths(), self.chains.named("ERRORS"));
         // Do not match on the ICMP protocol: `-p` stops at an Authentication Header, but conntrack
         // does not.
@@ -46,37 +46,37 @@ impl Writer<'_> {
     pub(super) fn input(&mut self) {
         let gateways = self.chains.named("GATEWAYS");
         if self.view.family == Family::V4 {
-            self.wraps_nothing();
-            if let Some(others) = &self.view.others {
-                self.nodes_alone(others);
+            self.block_container_vxlan();
+            if let Some(others) = &self.view.peers {
+                self.restrict_vxlan_to_peers(others);
             }
         }
-        if self.view.others.is_some() {
+        if self.view.peers.is_some() {
             // The overlay is for container traffic. Nodes only probe it, with ICMP echo and with
             // TCP connections that may be reset.
             let (device, icmp) = (self.names.overlay(), self.icmp());
-            let begun = "-m conntrack ! --ctstate RELATED,ESTABLISHED";
-            let reset = format!("-i {device} -p tcp {begun} -j REJECT --reject-with tcp-reset");
+            let is_new = "-m conntrack ! --ctstate RELATED,ESTABLISHED";
+            let reset = format!("-i {device} -p tcp {is_new} -j REJECT --reject-with tcp-reset");
             self.add(Table::Filter, "INPUT", reset);
-            self.add(Table::Filter, "INPUT", format!("-i {device} ! -p {icmp} {begun} -j DROP"));
+            self.add(Table::Filter, "INPUT", format!("-i {device} ! -p {icmp} {is_new} -j DROP"));
         }
         let veths = self.veths();
-        let troubles: &[&str] = match self.view.family {
+        let icmp_errors: &[&str] = match self.view.family {
             Family::V4 => &["-p icmp -m icmp --icmp-type 3", "-p icmp -m icmp --icmp-type 5"],
             Family::V6 => &["-p ipv6-icmp -m icmp6 --icmpv6-type 2"],
         };
-        for trouble in troubles {
+        for icmp_error in icmp_errors {
             // ICMP errors without a tracked connection could target the overlay's untracked outer
             // packets.
             let state = "-m conntrack --ctstate INVALID,UNTRACKED -j DROP";
-            self.add(Table::Filter, "INPUT", format!("-i {veths} {trouble} {state}"));
+            self.add(Table::Filter, "INPUT", format!("-i {veths} {icmp_error} {state}"));
         }
         // A broadcast would bypass DNAT, and the proxy would relay it with the node's source
         // address.
-        let to_all = format!("-i {veths} -p udp -m addrtype ! --dst-type LOCAL -j DROP");
-        self.add(Table::Filter, "INPUT", to_all);
-        self.not_led();
-        self.moved_ports();
+        let broadcast = format!("-i {veths} -p udp -m addrtype ! --dst-type LOCAL -j DROP");
+        self.add(Table::Filter, "INPUT", broadcast);
+        self.drop_untranslated();
+        self.drop_remapped_ports();
         if self.view.family == Family::V6 {
             // Allow router solicitations and neighbor discovery, which use multicast (RFC 4861).
             for kind in [133, 135, 136] {
@@ -85,20 +85,20 @@ impl Writer<'_> {
             }
             // Containers need no other link-local traffic.
             let veths = self.veths();
-            for nobody in ["::/128", "fe80::/10"] {
-                self.add(Table::Filter, "INPUT", format!("-s {nobody} -i {veths} -j DROP"));
+            for source in ["::/128", "fe80::/10"] {
+                self.add(Table::Filter, "INPUT", format!("-s {source} -i {veths} -j DROP"));
             }
         }
-        for address in &self.view.crowding {
+        for address in &self.view.throttled {
             let rule = format!("-s {address} -m conntrack --ctstate NEW -j DROP");
             self.add(Table::Filter, "INPUT", rule);
         }
-        self.each(Table::Filter, "INPUT", |network| {
+        self.add_per_network(Table::Filter, "INPUT", |network| {
             format!("-d {} -j {gateways}", network.gateway)
         });
         let enclosed = self.chains.named("ENCLOSED");
         let view = self.view;
-        for Range { subnet, .. } in view.networks.iter().filter(|network| network.internal) {
+        for Subnet { subnet, .. } in view.networks.iter().filter(|network| network.internal) {
             self.add(Table::Filter, "INPUT", format!("-s {subnet} -j {enclosed}"));
         }
         if view.networks.iter().any(|network| network.internal) {
@@ -113,14 +113,14 @@ impl Writer<'_> {
             self.add(Table::Filter, "ENCLOSED", "-j DROP".to_owned());
         }
         self.add(Table::Filter, "GATEWAYS", "-i lo -j RETURN".to_owned());
-        self.each(Table::Filter, "GATEWAYS", |Range { subnet, gateway, .. }| {
+        self.add_per_network(Table::Filter, "GATEWAYS", |Subnet { subnet, gateway, .. }| {
             format!("! -s {subnet} -d {gateway} -j DROP")
         });
-        self.questions();
+        self.dns_access();
     }
 
     /// Drops INVALID packets to published ports. They bypass NAT and would reach the proxy.
-    fn not_led(&mut self) {
+    fn drop_untranslated(&mut self) {
         let invalid =
             format!("! -i lo -m conntrack --ctstate INVALID -j {}", self.chains.named("NOT-LED"));
         self.add(Table::Filter, "INPUT", invalid);
@@ -129,7 +129,7 @@ impl Writer<'_> {
             "NOT-LED",
             "-p tcp -m tcp --tcp-flags SYN NONE -j RETURN".to_owned(),
         );
-        for (protocol, port) in self.view.led_ports() {
+        for (protocol, port) in self.view.forwarded_ports() {
             self.add(
                 Table::Filter,
                 "NOT-LED",
@@ -140,8 +140,8 @@ impl Writer<'_> {
 
     /// Drops replies to host flows whose source port was remapped to a published port after a
     /// conntrack clash. Such flows would intercept client traffic.
-    fn moved_ports(&mut self) {
-        let (ports, moved) = (self.view.led_ports(), self.chains.named("MOVED"));
+    fn drop_remapped_ports(&mut self) {
+        let (ports, moved) = (self.view.forwarded_ports(), self.chains.named("MOVED"));
         if !ports.is_empty() {
             let reply = "-m conntrack --ctstate SNAT --ctdir REPLY";
             self.add(Table::Filter, "INPUT", format!("{reply} -j {moved}"));
@@ -154,7 +154,7 @@ impl Writer<'_> {
 
     /// Disables tracking of packets with an IPv6 Authentication Header (RFC 4302). Conntrack parses
     /// past the header but rules do not, so such a packet could create an unchecked flow.
-    pub(super) fn authenticated(&mut self) {
+    pub(super) fn untrack_auth_header(&mut self) {
         for which in
             [format!("-i {} -p 51", self.veths()), "-p 51 -m addrtype --dst-type LOCAL".into()]
         {
@@ -164,18 +164,18 @@ impl Writer<'_> {
 
     /// Accepts redirected DNS queries regardless of the host's rules, and rejects port 53 on
     /// gateways where the embedded DNS server is not listening.
-    fn questions(&mut self) {
-        let led = "-m conntrack --ctstate DNAT -j ACCEPT";
-        self.add(Table::Filter, "GATEWAYS", led.to_owned());
+    fn dns_access(&mut self) {
+        let dnat = "-m conntrack --ctstate DNAT -j ACCEPT";
+        self.add(Table::Filter, "GATEWAYS", dnat.to_owned());
         let view = self.view;
         let refusal = match view.family {
             Family::V4 => "icmp-port-unreachable",
             Family::V6 => "icmp6-port-unreachable",
         };
-        for Range { gateway, .. } in view.networks.iter().filter(|one| one.dns.is_none()) {
+        for Subnet { gateway, .. } in view.networks.iter().filter(|one| one.dns.is_none()) {
             for protocol in ["udp", "tcp"] {
-                let asked = format!("-d {gateway} -p {protocol} -m {protocol} --dport 53");
-                let rule = format!("{asked} -j REJECT --reject-with {refusal}");
+                let query = format!("-d {gateway} -p {protocol} -m {protocol} --dport 53");
+                let rule = format!("{query} -j REJECT --reject-with {refusal}");
                 self.add(Table::Filter, "GATEWAYS", rule);
             }
         }
@@ -195,45 +195,49 @@ impl Writer<'_> {
                 Protocol::Tcp => ("--tcp-flags FIN,SYN,RST,ACK SYN ", "tcp-reset"),
                 Protocol::Udp | Protocol::Sctp => ("", unreachable),
             };
-            let asks = format!("{at}-p {protocol} -m {protocol} --dport {port} {first}");
-            let rule = format!("{asks}-j REJECT --reject-with {refusal}");
+            let matches = format!("{at}-p {protocol} -m {protocol} --dport {port} {first}");
+            let rule = format!("{matches}-j REJECT --reject-with {refusal}");
             self.add(Table::Filter, "INPUT", rule);
         }
     }
 
     /// Blocks containers from sending forged overlay packets. Peers trust encapsulated traffic from
     /// this node on any of their addresses, so only the kernel may generate it.
-    fn wraps_nothing(&mut self) {
+    fn block_container_vxlan(&mut self) {
         let (veths, inside) = (self.veths(), self.chains.named("INSIDE"));
-        let wrapped = format!("-p udp -m udp --dport {}", overlay::PORT);
+        let vxlan = format!("-p udp -m udp --dport {}", overlay::PORT);
         // Replies from remote containers leave with this node's address, and NAT on this node may
         // give them the overlay port.
-        let elsewhere = self.view.others.as_ref().map(|_| self.names.overlay());
+        let elsewhere = self.view.peers.as_ref().map(|_| self.names.overlay());
         // Also match the VXLAN header, because checksum offload can overwrite the port after
         // filtering.
         let ([flags, vni], udp) = (overlay::HEADER, "0x0>>0x16&0x3c@");
-        let begins_so = format!("-p udp -m u32 --u32 \"{udp}0x8={flags:#x}&&{udp}0xc={vni:#x}\"");
+        let vxlan_header =
+            format!("-p udp -m u32 --u32 \"{udp}0x8={flags:#x}&&{udp}0xc={vni:#x}\"");
         for from in [veths].into_iter().chain(elsewhere) {
-            for known in [&wrapped, &begins_so] {
+            for known in [&vxlan, &vxlan_header] {
                 self.add(Table::Filter, "FORWARD", format!("-i {from} {known} -j {inside}"));
             }
         }
-        self.forges_nothing();
+        self.block_host_vxlan();
     }
 
     /// Blocks host processes from sending forged overlay packets.
-    pub(super) fn forges_nothing(&mut self) {
-        let wrapped = format!("-p udp -m udp --dport {}", overlay::PORT);
-        let forged = format!("{SENT_BY_A_PROGRAM} -m mark ! --mark {:#x} -j DROP", marks::WRAPPED);
-        self.add(Table::Raw, "OUTPUT", format!("! -o lo {wrapped} {forged}"));
+    pub(super) fn block_host_vxlan(&mut self) {
+        let vxlan = format!("-p udp -m udp --dport {}", overlay::PORT);
+        let forged = format!(
+            "{FROM_LOCAL_PROCESS} -m mark ! --mark {:#x} -j DROP",
+            marks::ENCAPSULATED_MARK
+        );
+        self.add(Table::Raw, "OUTPUT", format!("! -o lo {vxlan} {forged}"));
     }
 
     /// Accepts overlay packets only from peer nodes.
-    fn nodes_alone(&mut self, others: &Others) {
+    fn restrict_vxlan_to_peers(&mut self, others: &OverlayPeers) {
         let nodes = self.chains.named("NODES");
         let rule = format!("-p udp -m udp --dport {} -j {nodes}", overlay::PORT);
         self.add(Table::Filter, "INPUT", rule);
-        for (peer, _) in others.marks.iter().filter(|_| others.are_heard) {
+        for (peer, _) in others.marks.iter().filter(|_| others.accept_vxlan) {
             self.add(Table::Filter, "NODES", format!("-s {peer} -j RETURN"));
         }
         self.add(Table::Filter, "NODES", "-j DROP".to_owned());
@@ -241,7 +245,7 @@ impl Writer<'_> {
         if others.marks.is_empty() {
             return;
         }
-        let wrapped = self.chains.named("WRAPPED");
+        let vxlan = self.chains.named("WRAPPED");
         let rule = format!("-p udp -m udp --dport {}", overlay::PORT);
         // Nodes never send IP options. A container can add them by aiming checksum offload at the
         // header length, after its node's rules have checked different ports.
@@ -249,7 +253,7 @@ impl Writer<'_> {
         self.add(Table::Raw, "PREROUTING", options);
         let into = format!("{rule} -m addrtype --dst-type LOCAL -j CT --notrack");
         self.add(Table::Raw, "PREROUTING", into);
-        self.add(Table::Raw, "OUTPUT", format!("{rule} -j {wrapped}"));
+        self.add(Table::Raw, "OUTPUT", format!("{rule} -j {vxlan}"));
         for (peer, _) in &others.marks {
             self.add(Table::Raw, "WRAPPED", format!("-d {peer} -j CT --notrack"));
         }
@@ -272,54 +276,58 @@ impl Writer<'_> {
             Family::V4 => "icmp-host-unreachable",
             Family::V6 => "icmp6-addr-unreachable",
         };
-        if self.view.others.is_some() {
+        if self.view.peers.is_some() {
             // Route traffic from peers only to containers.
-            let begun = "-m conntrack ! --ctstate RELATED,ESTABLISHED";
+            let is_new = "-m conntrack ! --ctstate RELATED,ESTABLISHED";
             let inside = self.chains.named("INSIDE");
-            self.add(Table::Filter, "FORWARD", format!("-i {device} {begun} -j {inside}"));
+            self.add(Table::Filter, "FORWARD", format!("-i {device} {is_new} -j {inside}"));
         }
-        self.each(Table::Filter, "INSIDE", |one| format!("-d {} -j RETURN", one.subnet));
+        self.add_per_network(Table::Filter, "INSIDE", |one| format!("-d {} -j RETURN", one.subnet));
         self.add(Table::Filter, "INSIDE", "-j DROP".to_owned());
-        self.each(Table::Filter, "FORWARD", |one| format!("-s {} -j {networks}", one.subnet));
-        self.each(Table::Filter, "FORWARD", |one| format!("-d {} -j {networks}", one.subnet));
+        self.add_per_network(Table::Filter, "FORWARD", |one| {
+            format!("-s {} -j {networks}", one.subnet)
+        });
+        self.add_per_network(Table::Filter, "FORWARD", |one| {
+            format!("-d {} -j {networks}", one.subnet)
+        });
         // Replies pass every firewall, so a spoofed first packet must not let a container open a
         // connection in the reply direction.
-        let answer = "-m conntrack --ctstate DNAT --ctdir REPLY";
-        let begins = format!("-p tcp -m tcp --tcp-flags SYN,ACK SYN {answer} -j DROP");
+        let reply = "-m conntrack --ctstate DNAT --ctdir REPLY";
+        let begins = format!("-p tcp -m tcp --tcp-flags SYN,ACK SYN {reply} -j DROP");
         self.add(Table::Filter, "NETWORKS", begins);
         self.handshake();
         let established = "-m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT";
         self.add(Table::Filter, "NETWORKS", established.to_owned());
         // Block new connections of the containers that are exhausting the conntrack table.
-        for address in &self.view.crowding {
+        for address in &self.view.throttled {
             self.add(Table::Filter, "NETWORKS", format!("-s {address} -j DROP"));
             self.add(Table::Filter, "NETWORKS", format!("-d {address} -j DROP"));
         }
         self.add(Table::Filter, "NETWORKS", "-m addrtype --src-type LOCAL -j DROP".to_owned());
-        if let Some(others) = &self.view.others {
+        if let Some(others) = &self.view.peers {
             self.add(Table::Filter, "NETWORKS", format!("-i {device} -o {device} -j DROP"));
-            self.passed_by(others);
+            self.overlay_ingress(others);
         }
         let reset = format!("-o {anchor} -p tcp -j REJECT --reject-with tcp-reset");
         self.add(Table::Filter, "NETWORKS", reset);
         let refusal = format!("-o {anchor} -j REJECT --reject-with {unreachable}");
         self.add(Table::Filter, "NETWORKS", refusal);
-        for Range { subnet, .. } in self.view.networks.iter().filter(|network| network.internal) {
+        for Subnet { subnet, .. } in self.view.networks.iter().filter(|network| network.internal) {
             self.add(Table::Filter, "NETWORKS", format!("-s {subnet} ! -d {subnet} -j DROP"));
         }
         let (first, last) = self.view.source_ports.possible.clone().into_inner();
-        let led = format!("-m conntrack --ctstate DNAT --ctorigdstport {first}:{last}");
+        let dnat = format!("-m conntrack --ctstate DNAT --ctorigdstport {first}:{last}");
         self.add(
             Table::Filter,
             "NETWORKS",
-            format!("{NO_HANDSHAKE} {led} -j REJECT --reject-with tcp-reset"),
+            format!("{NO_HANDSHAKE} {dnat} -j REJECT --reject-with tcp-reset"),
         );
-        let rules: [fn(&Range) -> String; 3] = [
+        let rules: [fn(&Subnet) -> String; 3] = [
             |one| format!("-d {} -m conntrack --ctstate DNAT -j ACCEPT", one.subnet),
             |one| format!("-s {} -d {} -j ACCEPT", one.subnet, one.subnet),
             |one| format!("-d {} -j DROP", one.subnet),
         ];
-        rules.iter().for_each(|rule| self.each(Table::Filter, "NETWORKS", rule));
+        rules.iter().for_each(|rule| self.add_per_network(Table::Filter, "NETWORKS", rule));
         // A network's overlay routes are installed before its rules.
         self.add(Table::Filter, "NETWORKS", format!("-o {device} -j DROP"));
         // Only outbound container traffic reaches this point.
@@ -345,13 +353,13 @@ impl Writer<'_> {
         let early = "-m conntrack --ctstate SNAT ! --ctstatus ASSURED";
         let rule = format!("-p tcp {early} -j {}", self.chains.named("HANDSHAKE"));
         self.add(Table::Filter, "NETWORKS", rule);
-        self.each(Table::Filter, "HANDSHAKE", |one| {
+        self.add_per_network(Table::Filter, "HANDSHAKE", |one| {
             format!("-m conntrack --ctreplsrc {} -j RETURN", one.subnet)
         });
-        let agreed = format!("-m connlabel --label {AGREED}");
-        let answer = "-p tcp -m tcp --tcp-flags SYN,ACK SYN,ACK -m conntrack --ctdir REPLY";
+        let agreed = format!("-m connlabel --label {SYN_ACK_LABEL}");
+        let reply = "-p tcp -m tcp --tcp-flags SYN,ACK SYN,ACK -m conntrack --ctdir REPLY";
         for rule in [
-            &format!("{answer} {agreed} --set"),
+            &format!("{reply} {agreed} --set"),
             &agreed,
             "-p tcp -m tcp ! --tcp-flags SYN,RST NONE",
         ] {
@@ -368,15 +376,15 @@ impl Writer<'_> {
 
     /// Accepts only the overlay traffic that a peer may legitimately forward: within one network,
     /// from the peer's host, or to the target of a published port.
-    fn passed_by(&mut self, others: &Others) {
+    fn overlay_ingress(&mut self, others: &OverlayPeers) {
         let (device, anchor) = (self.names.overlay(), self.names.anchor());
         let passed = self.chains.named("PASSED");
         self.add(Table::Filter, "NETWORKS", format!("-i {device} ! -o {anchor} -j {passed}"));
-        for (node, newcomer) in &others.unheard {
-            let rule = format!("-d {newcomer} -m mac --mac-source {} -j DROP", sender(*node));
+        for (node, newcomer) in &others.stale_endpoints {
+            let rule = format!("-d {newcomer} -m mac --mac-source {} -j DROP", node_mac(*node));
             self.add(Table::Filter, "PASSED", rule);
         }
-        self.each(Table::Filter, "PASSED", |Range { subnet, .. }| {
+        self.add_per_network(Table::Filter, "PASSED", |Subnet { subnet, .. }| {
             format!("-s {subnet} -d {subnet} -j ACCEPT")
         });
         let view = self.view;
@@ -392,13 +400,14 @@ impl Writer<'_> {
 
     /// Drops traffic between host interfaces that had forwarding disabled before the engine enabled
     /// it. Traffic within a bridge is exempt, because br_netfilter also sends it through FORWARD.
-    pub(super) fn strangers(&mut self) {
+    pub(super) fn restrict_host_forwarding(&mut self) {
         let between = self.chains.named("BETWEEN");
         let view = self.view;
-        for Device { name, .. } in view.closed.iter().filter(|device| device.is_bridge) {
+        for Device { name, .. } in view.restricted_devices.iter().filter(|device| device.is_bridge)
+        {
             self.add(Table::Filter, "FORWARD", format!("-i {name} -o {name} -j RETURN"));
         }
-        for Device { name, .. } in &view.closed {
+        for Device { name, .. } in &view.restricted_devices {
             self.add(Table::Filter, "FORWARD", format!("-i {name} -j {between}"));
             self.add(Table::Filter, "BETWEEN", format!("-o {name} -j DROP"));
         }
@@ -406,21 +415,21 @@ impl Writer<'_> {
 
     /// Drops container packets with spoofed source addresses. rp_filter is not enough: IPv6 has
     /// none, and the host may force loose mode.
-    pub(super) fn own_senders(&mut self) {
+    pub(super) fn antispoof(&mut self) {
         let (senders, veths) = (self.chains.named("SENDERS"), self.veths());
         self.add(Table::Raw, "PREROUTING", format!("-i {veths} -j {senders}"));
-        let of_the_link: &[&str] = match self.view.family {
+        let link_rules: &[&str] = match self.view.family {
             // The kernel's reverse path check accepts these sources for the sake of DHCP.
             Family::V4 => &["-s 0.0.0.0/8 -j DROP"],
             Family::V6 => &["-s ::/128 -j RETURN", "-s fe80::/10 -j RETURN"],
         };
-        for rule in of_the_link.iter().chain(&["-m rpfilter --invert -j DROP"]) {
+        for rule in link_rules.iter().chain(&["-m rpfilter --invert -j DROP"]) {
             self.add(Table::Raw, "SENDERS", (*rule).to_owned());
         }
         // Also stop hosts on the LAN from spoofing container addresses.
         let forged = self.chains.named("FORGED");
         self.add(Table::Raw, "PREROUTING", format!("! -i {veths} -j {forged}"));
         self.add(Table::Raw, "FORGED", format!("-i {} -j RETURN", self.names.overlay()));
-        self.each(Table::Raw, "FORGED", |one| format!("-s {} -j {senders}", one.subnet));
+        self.add_per_network(Table::Raw, "FORGED", |one| format!("-s {} -j {senders}", one.subnet));
     }
 }

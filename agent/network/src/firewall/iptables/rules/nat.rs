@@ -3,34 +3,34 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use super::{SENT_BY_A_PROGRAM, Writer};
+use super::{FROM_LOCAL_PROCESS, RuleBuilder};
 use crate::firewall::iptables::chains::Table;
 use crate::firewall::iptables::load_balance;
 use crate::model::desired::Protocol;
-use crate::model::firewall::{Family, Front, Others, Range};
+use crate::model::firewall::{Family, Frontend, OverlayPeers, Subnet};
 use crate::model::marks;
 use crate::model::masquerade::SourcePorts;
-use crate::model::name::sender;
+use crate::model::name::node_mac;
 
-impl Writer<'_> {
+impl RuleBuilder<'_> {
     /// Marks overlay connections that fail the reverse path check with the forwarding node, so that
     /// replies return through it. The mark is cleared before encapsulation, or the outer packet
     /// would follow it too. Each peer has its own conntrack zone, because a client may connect
     /// through two nodes from the same port.
     pub(super) fn marks(&mut self) {
-        let Some(others) = &self.view.others else { return };
+        let Some(others) = &self.view.peers else { return };
         let (device, arriving) = (self.names.overlay(), self.chains.named("ARRIVING"));
         if !others.marks.is_empty() {
             let arrive = format!("-i {device} -m conntrack --ctstate NEW -m rpfilter --invert");
             self.add(Table::Mangle, "PREROUTING", format!("{arrive} -j {arriving}"));
-            let apart = self.chains.named("APART");
-            self.add(Table::Raw, "PREROUTING", format!("-i {device} -j {apart}"));
-            for Range { subnet, .. } in self.view.networks.iter().filter(|one| one.is_shared) {
+            let zones = self.chains.named("APART");
+            self.add(Table::Raw, "PREROUTING", format!("-i {device} -j {zones}"));
+            for Subnet { subnet, .. } in self.view.networks.iter().filter(|one| one.is_shared) {
                 self.add(Table::Raw, "APART", format!("-s {subnet} -j RETURN"));
             }
         }
         for (peer, mark) in &others.marks {
-            let mac = sender(*peer);
+            let mac = node_mac(*peer);
             let sender = format!("-m mac --mac-source {mac}");
             let rule = format!("{sender} -j CONNMARK --set-mark {mark:#x}");
             self.add(Table::Mangle, "ARRIVING", rule);
@@ -52,52 +52,59 @@ impl Writer<'_> {
         self.add(Table::Mangle, "PREROUTING", reply);
         if self.view.family == Family::V4 {
             // Route replies to reachability probes back through the overlay.
-            let answer = format!("-p icmp -m icmp --icmp-type 0 -m conntrack --ctdir REPLY {back}");
-            self.add(Table::Mangle, "OUTPUT", answer);
+            let echo_reply =
+                format!("-p icmp -m icmp --icmp-type 0 -m conntrack --ctdir REPLY {back}");
+            self.add(Table::Mangle, "OUTPUT", echo_reply);
         }
         self.add(Table::Mangle, "POSTROUTING", format!("-o {device} -j MARK --set-mark 0x0"));
-        let wrapped =
-            format!("-o {device} {SENT_BY_A_PROGRAM} -j MARK --set-mark {:#x}", marks::WRAPPED);
-        self.add(Table::Mangle, "POSTROUTING", wrapped);
+        let encapsulated = format!(
+            "-o {device} {FROM_LOCAL_PROCESS} -j MARK --set-mark {:#x}",
+            marks::ENCAPSULATED_MARK
+        );
+        self.add(Table::Mangle, "POSTROUTING", encapsulated);
     }
 
     /// Adds DNAT rules for DNS and service VIPs. Each network's VIPs have one chain, used by its
     /// containers and by the host.
-    pub(super) fn names_and_services(&mut self) {
-        for Range { subnet, gateway, dns, .. } in &self.view.networks {
+    pub(super) fn dns_and_vips(&mut self) {
+        for Subnet { subnet, gateway, dns, .. } in &self.view.networks {
             let Some(port) = dns else { continue };
             let to = match gateway {
                 IpAddr::V4(gateway) => format!("{gateway}:{port}"),
                 IpAddr::V6(gateway) => format!("[{gateway}]:{port}"),
             };
             for protocol in ["udp", "tcp"] {
-                let ask =
+                let matches =
                     format!("-s {subnet} -d {gateway} -p {protocol} -m {protocol} --dport 53");
-                self.add(Table::Nat, "PREROUTING", format!("{ask} -j DNAT --to-destination {to}"));
+                self.add(
+                    Table::Nat,
+                    "PREROUTING",
+                    format!("{matches} -j DNAT --to-destination {to}"),
+                );
             }
         }
-        let mut of_network = BTreeMap::<usize, String>::new();
+        let mut by_network = BTreeMap::<usize, String>::new();
         let mut elsewhere = Vec::new();
-        for balanced in &self.view.balanced {
-            let Front::Vip(vip) = balanced.front else { continue };
-            let lead = format!("-d {vip} -j {}", self.chains.of(&balanced.name));
+        for balanced in &self.view.balancers {
+            let Frontend::Vip(vip) = balanced.frontend else { continue };
+            let jump = format!("-d {vip} -j {}", self.chains.hashed(&balanced.name));
             match self.view.networks.iter().position(|network| network.subnet.contains(&vip)) {
                 Some(index) => {
                     let network = format!("network {}", self.view.networks[index].subnet);
-                    of_network.insert(index, self.add_of(Table::Nat, &network, lead));
+                    by_network.insert(index, self.add_hashed(Table::Nat, &network, jump));
                 }
-                None => elsewhere.push(lead),
+                None => elsewhere.push(jump),
             }
         }
-        for (index, chain) in &of_network {
+        for (index, chain) in &by_network {
             let subnet = self.view.networks[*index].subnet;
             self.add(Table::Nat, "PREROUTING", format!("-s {subnet} -d {subnet} -j {chain}"));
             self.add(Table::Nat, "OUTPUT", format!("-d {subnet} -j {chain}"));
         }
-        elsewhere.into_iter().for_each(|lead| self.add(Table::Nat, "OUTPUT", lead));
-        for balanced in &self.view.balanced {
+        elsewhere.into_iter().for_each(|jump| self.add(Table::Nat, "OUTPUT", jump));
+        for balanced in &self.view.balancers {
             for rule in load_balance::rules(self.view.family, balanced) {
-                self.add_of(Table::Nat, &balanced.name, rule);
+                self.add_hashed(Table::Nat, &balanced.name, rule);
             }
         }
     }
@@ -105,11 +112,13 @@ impl Writer<'_> {
     /// Adds DNAT rules for published ports. Ports on a specific address take precedence.
     pub(super) fn ports(&mut self) {
         let mut rules = BTreeMap::<bool, Vec<String>>::new();
-        for balanced in &self.view.balanced {
-            let Front::Port { address, protocol, published, .. } = balanced.front else { continue };
+        for balanced in &self.view.balancers {
+            let Frontend::Port { address, protocol, published, .. } = balanced.frontend else {
+                continue;
+            };
             let at = address.map(|address| format!("-d {address} ")).unwrap_or_default();
-            let ask = format!("{at}-p {protocol} -m {protocol} --dport {published}");
-            let rule = format!("{ask} -j {}", self.chains.of(&balanced.name));
+            let matches = format!("{at}-p {protocol} -m {protocol} --dport {published}");
+            let rule = format!("{matches} -j {}", self.chains.hashed(&balanced.name));
             rules.entry(address.is_none()).or_default().push(rule);
         }
         if !rules.is_empty() {
@@ -121,46 +130,48 @@ impl Writer<'_> {
     }
 
     /// Adds SNAT rules for outbound and hairpin connections.
-    pub(super) fn senders(&mut self) {
-        let (itself, leaving) = (self.chains.named("ITSELF"), self.chains.named("LEAVING"));
+    pub(super) fn snat(&mut self) {
+        let (hairpin, outbound) = (self.chains.named("ITSELF"), self.chains.named("LEAVING"));
         // Hairpin NAT: a container that is load balanced to itself sees the gateway as the client.
         let view = self.view;
         let targets: BTreeSet<&IpAddr> =
-            view.balanced.iter().flat_map(|one| &one.targets).collect();
-        let own = view.own.iter().filter(|address| targets.contains(address));
+            view.balancers.iter().flat_map(|one| &one.targets).collect();
+        let own = view.local_addresses.iter().filter(|address| targets.contains(address));
         for address in own {
             let network = view.networks.iter().find(|network| network.subnet.contains(address));
-            let Some(Range { gateway, .. }) = network else { continue };
+            let Some(Subnet { gateway, .. }) = network else { continue };
             let rule = format!("-s {address} -d {address} -j SNAT --to-source {gateway}");
             self.add(Table::Nat, "ITSELF", rule);
         }
-        if self.rules.tables.get(&Table::Nat).is_some_and(|nat| nat.contains_key(&itself)) {
-            self.each(Table::Nat, "POSTROUTING", |Range { subnet, .. }| {
-                format!("-s {subnet} -d {subnet} -m conntrack --ctstate DNAT -j {itself}")
+        if self.rules.tables.get(&Table::Nat).is_some_and(|nat| nat.contains_key(&hairpin)) {
+            self.add_per_network(Table::Nat, "POSTROUTING", |Subnet { subnet, .. }| {
+                format!("-s {subnet} -d {subnet} -m conntrack --ctstate DNAT -j {hairpin}")
             });
         }
-        self.each(Table::Nat, "POSTROUTING", |one| format!("-s {} -j {leaving}", one.subnet));
-        self.each(Table::Nat, "LEAVING", |one| format!("-d {} -j RETURN", one.subnet));
+        self.add_per_network(Table::Nat, "POSTROUTING", |one| {
+            format!("-s {} -j {outbound}", one.subnet)
+        });
+        self.add_per_network(Table::Nat, "LEAVING", |one| format!("-d {} -j RETURN", one.subnet));
         // Do not masquerade host processes, which could provoke a conntrack clash to be remapped to
         // an arbitrary port.
-        self.add(Table::Nat, "LEAVING", format!("{SENT_BY_A_PROGRAM} -j RETURN"));
+        self.add(Table::Nat, "LEAVING", format!("{FROM_LOCAL_PROCESS} -j RETURN"));
         self.source_ports();
-        self.of_programs();
-        if let Some(others) = &view.others
+        self.host_source_ports();
+        if let Some(others) = &view.peers
             && view.family == Family::V4
         {
-            self.by_a_detour(others);
+            self.overlay_snat(others);
         }
     }
 
     /// Restricts source port remapping for host flows to VIPs, and for flows that can clash with
     /// them, so that they never get a port on which the host serves.
-    fn of_programs(&mut self) {
+    fn host_source_ports(&mut self) {
         let (veths, programs) = (self.veths(), self.chains.named("PROGRAMS"));
         self.add(
             Table::Nat,
             "POSTROUTING",
-            format!("-o {veths} {SENT_BY_A_PROGRAM} -j {programs}"),
+            format!("-o {veths} {FROM_LOCAL_PROCESS} -j {programs}"),
         );
         let (first, last) = self.view.source_ports.possible.clone().into_inner();
         for protocol in [Protocol::Tcp, Protocol::Udp, Protocol::Sctp] {
@@ -174,17 +185,18 @@ impl Writer<'_> {
 
     /// Adds the masquerade rules that select source ports for outbound connections.
     fn source_ports(&mut self) {
-        let SourcePorts { range, own, .. } = &self.view.source_ports;
+        let SourcePorts { range, preserved, .. } = &self.view.source_ports;
         let mut chains = BTreeMap::new();
-        for (address, port) in own {
+        for (address, port) in preserved {
             let rule = format!("-p udp -m udp --sport {port} -j MASQUERADE --to-ports {port}");
-            chains.insert(address, self.add_of(Table::Nat, &format!("sender {address}"), rule));
+            chains.insert(address, self.add_hashed(Table::Nat, &format!("sender {address}"), rule));
         }
-        let own = chains.iter().map(|(address, chain)| format!("-s {address} -p udp -j {chain}"));
+        let preserved =
+            chains.iter().map(|(address, chain)| format!("-s {address} -p udp -j {chain}"));
         let others = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp].map(|protocol| {
             format!("-p {protocol} -j MASQUERADE --to-ports {}-{}", range.start(), range.end())
         });
-        for rule in own.chain(others).chain(["-j MASQUERADE".to_owned()]) {
+        for rule in preserved.chain(others).chain(["-j MASQUERADE".to_owned()]) {
             self.add(Table::Nat, "LEAVING", rule);
         }
     }
@@ -192,21 +204,21 @@ impl Writer<'_> {
     /// Rewrites the source of overlay traffic to this node's advertised address when replies would
     /// not return otherwise. This covers peers that are forwarded back to their own containers,
     /// host processes, and containers on the node-local network, whose subnet exists on every node.
-    fn by_a_detour(&mut self, others: &Others) {
+    fn overlay_snat(&mut self, others: &OverlayPeers) {
         let mut nodes = BTreeMap::new();
-        for (address, node) in &others.homes {
-            let rule = format!("-d {address} -j SNAT --to-source {}", others.own);
-            nodes.insert(node, self.add_of(Table::Nat, &format!("node {node}"), rule));
+        for (address, node) in &others.container_nodes {
+            let rule = format!("-d {address} -j SNAT --to-source {}", others.local_addr);
+            nodes.insert(node, self.add_hashed(Table::Nat, &format!("node {node}"), rule));
         }
         let device = self.names.overlay();
         for (node, chain) in nodes {
             self.add(Table::Nat, "POSTROUTING", format!("-s {node} -o {device} -j {chain}"));
         }
-        let own = format!("-m addrtype --src-type LOCAL -j SNAT --to-source {}", others.own);
+        let own = format!("-m addrtype --src-type LOCAL -j SNAT --to-source {}", others.local_addr);
         self.add(Table::Nat, "POSTROUTING", format!("-o {device} {own}"));
         let (first, last) = self.view.source_ports.possible.clone().into_inner();
-        for Range { subnet, .. } in self.view.networks.iter().filter(|one| !one.is_shared) {
-            let (from, to) = (format!("-s {subnet} -o {device}"), others.own);
+        for Subnet { subnet, .. } in self.view.networks.iter().filter(|one| !one.is_shared) {
+            let (from, to) = (format!("-s {subnet} -o {device}"), others.local_addr);
             for protocol in [Protocol::Tcp, Protocol::Udp, Protocol::Sctp] {
                 let rule = format!("{from} -p {protocol} -j SNAT --to-source {to}:{first}-{last}");
                 self.add(Table::Nat, "POSTROUTING", rule);

@@ -8,21 +8,21 @@ use super::super::restore_script;
 use super::super::save_parser::Listing;
 use super::*;
 use crate::model::desired::Protocol;
-use crate::model::firewall::{Balanced, Device, Front, Others};
+use crate::model::firewall::{Device, Frontend, LoadBalancer, OverlayPeers};
 use crate::model::marks;
 use crate::model::masquerade::SourcePorts;
 
 fn chains() -> Chains {
-    Chains::new(&Names::new(""))
+    Chains::new(&InstanceNames::new(""))
 }
 
-fn rules(view: &View) -> Rules {
-    Rules::new(&chains(), &Names::new(""), view)
+fn rules(view: &FirewallModel) -> Rules {
+    Rules::new(&chains(), &InstanceNames::new(""), view)
 }
 
 #[track_caller]
-fn assert_text(view: &View, expected: &str) {
-    let actual = restore_script::from_found(&chains(), &Listing::default(), &rules(view));
+fn assert_text(view: &FirewallModel, expected: &str) {
+    let actual = restore_script::full_rewrite(&chains(), &Listing::default(), &rules(view));
     if actual != expected {
         let same = actual.lines().zip(expected.lines()).take_while(|(a, b)| a == b).count();
         panic!("rules differ at line {}; actual rules:\n{actual}", same + 1);
@@ -34,8 +34,8 @@ fn address(network: u8, host: u8) -> IpAddr {
     [10, network, 0, host].into()
 }
 
-fn range(number: u8) -> Range {
-    Range {
+fn range(number: u8) -> Subnet {
+    Subnet {
         subnet: format!("10.{number}.0.0/24").parse().unwrap(),
         gateway: address(number, 1),
         internal: false,
@@ -44,31 +44,36 @@ fn range(number: u8) -> Range {
     }
 }
 
-fn view(networks: Vec<Range>) -> View {
-    View {
+fn view(networks: Vec<Subnet>) -> FirewallModel {
+    FirewallModel {
         family: Family::V4,
         networks,
-        own: [address(1, 11)].into(),
-        balanced: Vec::new(),
+        local_addresses: [address(1, 11)].into(),
+        balancers: Vec::new(),
         endpoints: BTreeSet::new(),
-        others: None,
-        closed: Vec::new(),
-        crowding: BTreeSet::new(),
+        peers: None,
+        restricted_devices: Vec::new(),
+        throttled: BTreeSet::new(),
         refused: BTreeSet::new(),
         source_ports: SourcePorts::default(),
         targets: BTreeSet::new(),
     }
 }
 
-fn vip(name: &str, vip: IpAddr, targets: &[IpAddr]) -> Balanced {
-    let front = Front::Vip(vip);
-    Balanced { name: format!("vip_{name}_0"), front, targets: targets.to_vec(), sticky: false }
+fn vip(name: &str, vip: IpAddr, targets: &[IpAddr]) -> LoadBalancer {
+    let frontend = Frontend::Vip(vip);
+    LoadBalancer {
+        name: format!("vip_{name}_0"),
+        frontend,
+        targets: targets.to_vec(),
+        sticky: false,
+    }
 }
 
-fn port(protocol: Protocol, published: u16, target: u16, targets: &[IpAddr]) -> Balanced {
-    Balanced {
+fn port(protocol: Protocol, published: u16, target: u16, targets: &[IpAddr]) -> LoadBalancer {
+    LoadBalancer {
         name: format!("port_web_{protocol}_{published}"),
-        front: Front::Port { address: None, protocol, published, target },
+        frontend: Frontend::Port { address: None, protocol, published, target },
         targets: targets.to_vec(),
         sticky: false,
     }
@@ -85,25 +90,25 @@ fn network_has_dns_and_masquerading() {
 
 #[test]
 fn vip_balances_round_robin_for_network_and_host() {
-    let networks = vec![range(1), Range { internal: true, ..range(2) }];
+    let networks = vec![range(1), Subnet { internal: true, ..range(2) }];
     let elsewhere = vip("far", address(9, 2), &[address(9, 11)]);
-    let balanced = vec![vip("web", address(1, 2), &three()), elsewhere];
-    let view = View { balanced, ..view(networks) };
+    let balancers = vec![vip("web", address(1, 2), &three()), elsewhere];
+    let view = FirewallModel { balancers, ..view(networks) };
     assert_text(&view, include_str!("golden/service_vip.rules"));
 }
 
 #[test]
 fn forwards_published_ports_with_specific_addresses_first() {
     let mut at_one = port(Protocol::Tcp, 8080, 443, &three()[..1]);
-    let Front::Port { address, .. } = &mut at_one.front else { unreachable!() };
+    let Frontend::Port { address, .. } = &mut at_one.frontend else { unreachable!() };
     *address = Some(IpAddr::from([192, 0, 2, 10]));
-    let balanced = vec![
+    let balancers = vec![
         port(Protocol::Tcp, 8080, 80, &three()[..2]),
         port(Protocol::Udp, 5353, 53, &three()[..1]),
         port(Protocol::Sctp, 3868, 3868, &three()[..1]),
-        Balanced { name: "port_web_at".to_owned(), ..at_one },
+        LoadBalancer { name: "port_web_at".to_owned(), ..at_one },
     ];
-    let view = View { balanced, ..view(vec![range(1)]) };
+    let view = FirewallModel { balancers, ..view(vec![range(1)]) };
     assert_text(&view, include_str!("golden/published_ports.rules"));
 }
 
@@ -114,7 +119,7 @@ fn rejects_ports_without_endpoints_per_protocol() {
         (Protocol::Tcp, 8443, Some("::1".parse().unwrap())),
         (Protocol::Udp, 53, None),
     ];
-    let six = View { family: Family::V6, refused: refused.into(), ..view(Vec::new()) };
+    let six = FirewallModel { family: Family::V6, refused: refused.into(), ..view(Vec::new()) };
     assert_text(
         &six,
         "*filter\n:SHOAL-INPUT - [0:0]\n-I INPUT -j SHOAL-INPUT\n\
@@ -128,22 +133,22 @@ fn rejects_ports_without_endpoints_per_protocol() {
     );
 }
 
-fn others(home: IpAddr) -> Others {
+fn others(home: IpAddr) -> OverlayPeers {
     let node = |last: u8| Ipv4Addr::new(192, 0, 2, last);
-    Others {
-        unheard: Default::default(),
-        are_heard: true,
-        own: node(11),
+    OverlayPeers {
+        stale_endpoints: Default::default(),
+        accept_vxlan: true,
+        local_addr: node(11),
         marks: vec![(node(12), marks::MARK | 1), (node(13), marks::MARK | 2)],
-        homes: BTreeMap::from([(home, node(12))]),
+        container_nodes: BTreeMap::from([(home, node(12))]),
     }
 }
 
 #[test]
 fn routes_replies_through_forwarding_node() {
-    let balanced = vec![port(Protocol::Tcp, 8080, 80, &[address(1, 12)])];
-    let others = Some(others(address(1, 12)));
-    let view = View { balanced, others, ..view(vec![range(1)]) };
+    let balancers = vec![port(Protocol::Tcp, 8080, 80, &[address(1, 12)])];
+    let peers = Some(others(address(1, 12)));
+    let view = FirewallModel { balancers, peers, ..view(vec![range(1)]) };
     assert_text(&view, include_str!("golden/other_nodes.rules"));
 }
 
@@ -151,15 +156,15 @@ fn routes_replies_through_forwarding_node() {
 fn ipv6_rules_allow_neighbor_discovery() {
     let address = |host: u16| IpAddr::from([0xfd00, 1, 0, 0, 0, 0, 0, host]);
     let subnet = "fd00:1::/64".parse().unwrap();
-    let network = Range { subnet, gateway: address(1), ..range(1) };
+    let network = Subnet { subnet, gateway: address(1), ..range(1) };
     let targets = [address(0x11), address(0x12)];
-    let balanced =
+    let balancers =
         vec![vip("web", address(2), &targets), port(Protocol::Tcp, 8080, 80, &targets[..1])];
-    let view = View {
+    let view = FirewallModel {
         family: Family::V6,
-        own: [targets[0]].into(),
-        balanced,
-        others: Some(others(targets[1])),
+        local_addresses: [targets[0]].into(),
+        balancers,
+        peers: Some(others(targets[1])),
         ..view(vec![network])
     };
     assert_text(&view, include_str!("golden/ipv6.rules"));
@@ -167,26 +172,28 @@ fn ipv6_rules_allow_neighbor_discovery() {
 
 #[test]
 fn redirects_or_rejects_dns_queries() {
-    let networks = vec![Range { dns: Some(40_001), ..range(1) }, Range { dns: None, ..range(2) }];
-    let text = restore_script::from_found(&chains(), &Listing::default(), &rules(&view(networks)));
+    let networks = vec![Subnet { dns: Some(40_001), ..range(1) }, Subnet { dns: None, ..range(2) }];
+    let text =
+        restore_script::full_rewrite(&chains(), &Listing::default(), &rules(&view(networks)));
     let refused = "-A SHOAL-GATEWAYS -d 10.2.0.1 -p udp -m udp --dport 53 -j REJECT \
                    --reject-with icmp-port-unreachable\n";
     assert!(text.contains(refused), "{text}");
-    let led = text.lines().filter(|line| line.contains("--dport 53 -j DNAT"));
-    let led: Vec<&str> = led.filter_map(|line| line.split("--to-destination ").nth(1)).collect();
-    assert_eq!(led, ["10.1.0.1:40001"; 2]);
+    let redirects = text.lines().filter(|line| line.contains("--dport 53 -j DNAT"));
+    let redirects: Vec<&str> =
+        redirects.filter_map(|line| line.split("--to-destination ").nth(1)).collect();
+    assert_eq!(redirects, ["10.1.0.1:40001"; 2]);
 }
 
 #[test]
 fn protects_host_and_peers_without_networks() {
-    let balanced = vec![vip("web", address(1, 2), &three())];
-    let idle = View { balanced, ..view(Vec::new()) };
+    let balancers = vec![vip("web", address(1, 2), &three())];
+    let idle = FirewallModel { balancers, ..view(Vec::new()) };
     assert!(rules(&idle).is_empty());
     let device = |name: &str, is_bridge| Device { name: name.to_owned(), is_bridge };
-    let closed = vec![device("br0", true), device("eth0", false)];
-    let others = Some(others(address(1, 12)));
+    let restricted_devices = vec![device("br0", true), device("eth0", false)];
+    let peers = Some(others(address(1, 12)));
     assert_text(
-        &View { others, closed, ..idle },
+        &FirewallModel { peers, restricted_devices, ..idle },
         "*filter\n:SHOAL-BETWEEN - [0:0]\n:SHOAL-FORWARD - [0:0]\n-I FORWARD -j SHOAL-FORWARD\n\
          -A SHOAL-BETWEEN -o br0 -j DROP\n-A SHOAL-BETWEEN -o eth0 -j DROP\n\
          -A SHOAL-FORWARD -i br0 -o br0 -j RETURN\n-A SHOAL-FORWARD -i br0 -j SHOAL-BETWEEN\n\
@@ -200,14 +207,15 @@ fn protects_host_and_peers_without_networks() {
 #[test]
 fn adding_endpoint_rewrites_only_service_chain() {
     let of = |count: usize| {
-        let balanced = vec![
+        let balancers = vec![
             vip("db", address(1, 3), &three()[..1]),
             vip("web", address(1, 2), &three()[1..count]),
         ];
-        rules(&View { balanced, ..view(vec![range(1)]) })
+        rules(&FirewallModel { balancers, ..view(vec![range(1)]) })
     };
-    let change = |from: usize, to: usize| restore_script::from_known(&chains(), &of(from), &of(to));
-    let chain = chains().of("vip_web_0");
+    let change =
+        |from: usize, to: usize| restore_script::incremental(&chains(), &of(from), &of(to));
+    let chain = chains().hashed("vip_web_0");
     assert_eq!(change(2, 2), "");
     assert_eq!(
         change(2, 3),
@@ -222,8 +230,8 @@ fn adding_endpoint_rewrites_only_service_chain() {
 #[test]
 fn removes_obsolete_chains_and_jumps() {
     let alone = rules(&view(vec![range(1)]));
-    let with = View { others: Some(others(address(1, 12))), ..view(vec![range(1)]) };
-    let text = restore_script::from_known(&chains(), &rules(&with), &alone);
+    let with = FirewallModel { peers: Some(others(address(1, 12))), ..view(vec![range(1)]) };
+    let text = restore_script::incremental(&chains(), &rules(&with), &alone);
     let (_, mangle) = text.split_once("*mangle\n").unwrap();
     let (mangle, _) = mangle.split_once("COMMIT\n").unwrap();
     assert_eq!(
@@ -238,27 +246,31 @@ fn removes_obsolete_chains_and_jumps() {
 
 #[test]
 fn non_endpoint_containers_do_not_change_rules() {
-    let balanced = vec![vip("web", address(1, 2), &three())];
-    let with = View { balanced, ..view(vec![range(1)]) };
+    let balancers = vec![vip("web", address(1, 2), &three())];
+    let with = FirewallModel { balancers, ..view(vec![range(1)]) };
     let mut more = with.clone();
-    more.own.insert(address(1, 77));
+    more.local_addresses.insert(address(1, 77));
     assert_eq!(rules(&with), rules(&more));
 }
 
 #[test]
 fn declares_all_jump_targets_without_peers() {
-    let alone = Others { marks: Vec::new(), homes: BTreeMap::new(), ..others(address(1, 12)) };
-    let view = View { others: Some(alone), ..view(vec![range(1)]) };
-    let text = restore_script::from_found(&chains(), &Listing::default(), &rules(&view));
-    let led_to = text.lines().filter_map(|line| line.split(" -j SHOAL-").nth(1));
-    for chain in led_to.filter_map(|rest| rest.split_whitespace().next()) {
+    let alone = OverlayPeers {
+        marks: Vec::new(),
+        container_nodes: BTreeMap::new(),
+        ..others(address(1, 12))
+    };
+    let view = FirewallModel { peers: Some(alone), ..view(vec![range(1)]) };
+    let text = restore_script::full_rewrite(&chains(), &Listing::default(), &rules(&view));
+    let jumps = text.lines().filter_map(|line| line.split(" -j SHOAL-").nth(1));
+    for chain in jumps.filter_map(|rest| rest.split_whitespace().next()) {
         assert!(text.contains(&format!(":SHOAL-{chain} ")), "{chain}: {text}");
     }
 }
 
 #[test]
 fn drops_ipv6_without_ipv6_networks() {
-    let six = View { family: Family::V6, ..view(Vec::new()) };
+    let six = FirewallModel { family: Family::V6, ..view(Vec::new()) };
     let wanted = "*raw\n:SHOAL-PREROUTING - [0:0]\n-I PREROUTING -j SHOAL-PREROUTING\n\
         -A SHOAL-PREROUTING -i sh00+ -j DROP\n-A SHOAL-PREROUTING -i shoalvx-00 -j DROP\nCOMMIT\n";
     assert_text(&six, wanted);

@@ -29,7 +29,7 @@ pub(super) const IDLE_PORTS: &str = r#"  chain idle_ports {
 
 /// Drops traffic between host interfaces that had forwarding disabled before the engine enabled it.
 /// Traffic within a bridge is exempt, because br_netfilter also sends it through this hook.
-pub(super) const STRANGERS: &str = "    iifname . oifname @bridges accept
+pub(super) const RESTRICT_HOST_FORWARDING: &str = "    iifname . oifname @bridges accept
     iifname @closed oifname @closed drop\n";
 
 /// The base chains of every table with networks. Established flows keep their original translation.
@@ -190,12 +190,12 @@ pub(super) const OVERLAY: &str = r#"
 
 /// Assigns a conntrack zone per peer, because a client may connect through two nodes from the same
 /// port. On a clash, the container sees a remapped port.
-pub(super) const TOLD_APART: &str = "    iifname \"OVERLAY_DEVICE\" FAMILY saddr != @shared \
+pub(super) const PEER_ZONES: &str = "    iifname \"OVERLAY_DEVICE\" FAMILY saddr != @shared \
      ct original zone set ether saddr map @zones\n";
 
 /// Matches packets sent by a local process. No user has this UID, and packets without a socket
 /// never match.
-pub(super) const SENT_BY_A_PROGRAM: &str = "meta skuid != 4294967295";
+pub(super) const FROM_LOCAL_PROCESS: &str = "meta skuid != 4294967295";
 
 /// IPv4-only overlay chains.
 ///
@@ -221,17 +221,17 @@ pub(super) const OVERLAY_V4: &str = r#"  chain by_a_detour {
 "#;
 
 /// Accepts overlay packets only from peers. Comes first because this traffic is frequent.
-pub(super) const BETWEEN_NODES: &str = "    udp dport OVERLAY_PORT FAMILY saddr @peers accept
+pub(super) const VXLAN_FROM_PEERS: &str = "    udp dport OVERLAY_PORT FAMILY saddr @peers accept
     udp dport OVERLAY_PORT drop\n";
-pub(super) const NOT_HEARD: &str = "    udp dport OVERLAY_PORT drop\n";
+pub(super) const DROP_VXLAN: &str = "    udp dport OVERLAY_PORT drop\n";
 
 /// Blocks containers from sending forged overlay packets, which peers would trust on any of their
 /// addresses. The VXLAN header is matched as well as the port, because a container with `NET_RAW`
 /// can overwrite the port after filtering through checksum offload (`PACKET_VNET_HDR`).
-pub(super) const WRAPPED_BY_CONTAINERS: &str =
+pub(super) const BLOCK_CONTAINER_VXLAN: &str =
     "    udp dport OVERLAY_PORT iifname \"VETHS\" FAMILY daddr != @subnets drop
     meta l4proto udp @th,64,64 OVERLAY_HEADER FAMILY saddr @subnets FAMILY daddr != @subnets drop\n";
-pub(super) const WRAPPED_BY_PROGRAMS: &str = r#"
+pub(super) const BLOCK_HOST_VXLAN: &str = r#"
   chain not_wrapped {
     type filter hook output priority raw; policy accept;
     udp dport OVERLAY_PORT oifname != "lo" SENT_BY_A_PROGRAM meta mark != WRAPPED drop
@@ -239,25 +239,26 @@ pub(super) const WRAPPED_BY_PROGRAMS: &str = r#"
   }
 "#;
 /// Disables tracking of outgoing VXLAN packets. The inner packets are tracked instead.
-pub(super) const WRAPPED_OUT: &str = "    udp dport OVERLAY_PORT FAMILY daddr @peers notrack\n";
+pub(super) const UNTRACK_VXLAN_OUT: &str =
+    "    udp dport OVERLAY_PORT FAMILY daddr @peers notrack\n";
 
 /// Lets a container send ICMP errors only about its own connections. Conntrack treats such errors
 /// as related, so forged ones could leak data from internal networks, or reset or slow down other
 /// connections.
-pub(super) const STRANGE_ERRORS: &str = "    iifname \"VETHS\" ct state related \
+pub(super) const DROP_FORGED_ICMP: &str = "    iifname \"VETHS\" ct state related \
      FAMILY saddr . ct original FAMILY saddr != @own FAMILY saddr . ct reply FAMILY saddr != @own drop\n";
 
 /// Blocks forged overlay packets from hosts that this node routes for and from remote containers.
 /// Replies from the latter leave with this node's address, and NAT on this node may give them the
 /// overlay port.
-pub(super) const WRAPPED_BY_OTHERS: &str =
+pub(super) const BLOCK_RELAYED_VXLAN: &str =
     "    udp dport OVERLAY_PORT FAMILY daddr @peers FAMILY saddr != @peers drop
     udp dport OVERLAY_PORT iifname \"OVERLAY_DEVICE\" FAMILY daddr != @subnets drop\n";
 
 /// Rejects connections from the overlay to host processes, which would bypass the host's
 /// interface-based firewall rules. Probes still work, because they use ICMP echo or accept a TCP
 /// reset.
-pub(super) const NOT_FOR_THE_HOST: &str = "    iifname \"OVERLAY_DEVICE\" meta l4proto != { icmp, icmpv6 } ct state != { established, related } goto refuse\n";
+pub(super) const REJECT_OVERLAY_TO_HOST: &str = "    iifname \"OVERLAY_DEVICE\" meta l4proto != { icmp, icmpv6 } ct state != { established, related } goto refuse\n";
 
 /// Accepts overlay traffic only within one network or to the target of a published port, so that
 /// peers cannot use this node as a router.
@@ -269,7 +270,7 @@ pub(super) const FROM_NODES: &str = r#"    iifname "OVERLAY_DEVICE" oifname != "
 /// Drops new overlay flows that would go back out through the overlay, whose replies could be
 /// reflected to any host. Also drops flows from unresponsive peers to addresses that have been
 /// reassigned.
-pub(super) const BACK_TO_NODES: &str = r#"    iifname "OVERLAY_DEVICE" oifname "OVERLAY_DEVICE" drop
+pub(super) const DROP_OVERLAY_TRANSIT: &str = r#"    iifname "OVERLAY_DEVICE" oifname "OVERLAY_DEVICE" drop
     iifname "OVERLAY_DEVICE" ether saddr . FAMILY daddr @unheard drop
 "#;
 
@@ -285,7 +286,7 @@ pub(super) const NEIGHBOURS: &str = "    \
 /// Anti-spoofing rules that run before conntrack. Containers may send only from their own
 /// addresses, and hosts on the LAN may not use them. rp_filter is not enough: IPv6 has none, and
 /// the host may force loose mode.
-pub(super) const ARRIVING: &str = r#"
+pub(super) const ANTISPOOF: &str = r#"
   chain arriving {
     type filter hook prerouting priority raw; policy accept;
     AUTHENTICATED
@@ -301,13 +302,13 @@ pub(super) const ARRIVING: &str = r#"
 /// Disables tracking of packets with an IPv6 Authentication Header (RFC 4302). Conntrack parses
 /// past the header but rules do not, so such a packet could create an unchecked flow. Packets
 /// decapsulated by the host's IPsec are still tracked.
-pub(super) const AUTHENTICATED: &str = "    meta l4proto ah iifname \"VETHS\" notrack
+pub(super) const UNTRACK_AUTH_HEADER: &str = "    meta l4proto ah iifname \"VETHS\" notrack
     meta l4proto ah fib daddr type local notrack\n";
 /// Disables tracking of VXLAN packets from peers, addressed to the advertised address or, behind
 /// NAT, to any local one. Packets with IP options are dropped: nodes never send them, but a
 /// container can add them by aiming checksum offload at the header length, after its node's rules
 /// have checked different ports.
-pub(super) const WRAPPED_IN: &str = "    udp dport OVERLAY_PORT ip hdrlength != 5 drop
+pub(super) const UNTRACK_VXLAN_IN: &str = "    udp dport OVERLAY_PORT ip hdrlength != 5 drop
     udp dport OVERLAY_PORT FAMILY saddr @peers FAMILY daddr OWN_ADDRESS notrack accept
     udp dport OVERLAY_PORT FAMILY saddr @peers fib daddr type local notrack\n";
 /// Drops sources in 0.0.0.0/8. They pass the reverse path check for the sake of DHCP, match no

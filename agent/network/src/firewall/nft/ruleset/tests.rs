@@ -3,18 +3,18 @@
 
 use super::*;
 use crate::model::desired::{
-    Attachment, Container, Desired, Endpoint, Network, Overlay, OwnPort, Peer, PortMode, Protocol,
+    Attachment, Container, Desired, Endpoint, HostPort, Network, Overlay, Peer, PortMode, Protocol,
     PublishedPort, Service,
 };
-use crate::model::firewall::Host;
+use crate::model::firewall::HostState;
 use crate::model::marks::Marks;
 use ipnet::Ipv4Net;
 use std::net::Ipv4Addr;
 
 fn rules_of(instance: &str, desired: &Desired, marks: &Marks) -> Rules {
     let has_ipv6 = desired.networks.iter().any(|network| network.subnet6.is_some());
-    let host = Host { has_ipv6, ..Host::default() };
-    Rules::new(&Names::new(instance), &View::all(desired, marks, &host))
+    let host = HostState { has_ipv6, ..HostState::default() };
+    Rules::new(&InstanceNames::new(instance), &FirewallModel::all(desired, marks, &host))
 }
 
 fn rules(desired: &Desired) -> String {
@@ -51,8 +51,8 @@ fn network(number: u8) -> Network {
     }
 }
 
-fn container(id: &str, places: &[(u8, u8)]) -> Container {
-    let attachments = places.iter().map(|&(network, host)| Attachment {
+fn container(id: &str, networks: &[(u8, u8)]) -> Container {
+    let attachments = networks.iter().map(|&(network, host)| Attachment {
         aliases: Vec::new(),
         network: format!("net{network}"),
         address: address(network, host),
@@ -67,15 +67,15 @@ fn container(id: &str, places: &[(u8, u8)]) -> Container {
     }
 }
 
-fn endpoint(slot: u64, local: bool, places: &[(u8, u8)]) -> Endpoint {
+fn endpoint(slot: u64, local: bool, networks: &[(u8, u8)]) -> Endpoint {
     let addresses =
-        places.iter().map(|&(network, host)| (format!("net{network}"), address(network, host)));
+        networks.iter().map(|&(network, host)| (format!("net{network}"), address(network, host)));
     Endpoint {
         task: format!("task{slot}"),
         slot,
         local,
         addresses: addresses.collect(),
-        way_out: None,
+        default_network: None,
     }
 }
 
@@ -108,8 +108,8 @@ fn publishing(ports: Vec<PublishedPort>) -> Desired {
         networks: vec![network(1)],
         services: vec![Service { ports, ..service("web", endpoints) }],
         containers: vec![container("task1", &[(1, 11)])],
-        elsewhere: Vec::new(),
-        held: BTreeSet::new(),
+        remote_containers: Vec::new(),
+        allocated: BTreeSet::new(),
     }
 }
 
@@ -123,35 +123,37 @@ fn elements<'a>(script: &'a str, map: &str) -> Option<&'a str> {
 
 /// Returns an overlay whose peers have the given last address bytes, with `containers` on the first
 /// peer.
-fn others(nodes: &[u8], containers: &[Ipv4Addr]) -> (Overlay, Marks) {
+fn overlay_with(nodes: &[u8], containers: &[Ipv4Addr]) -> (Overlay, Marks) {
     let node = |last: &u8| Ipv4Addr::new(192, 0, 2, *last);
-    let peers = nodes.iter().map(|last| (node(last), Peer { port: 2377, is_silent: false }));
+    let peers = nodes.iter().map(|last| (node(last), Peer { port: 2377, is_unresponsive: false }));
     let routes = containers.iter().map(|address| (*address, node(&nodes[0])));
-    let overlay = Overlay { own: node(&11), peers: peers.collect(), routes: routes.collect() };
+    let overlay =
+        Overlay { local_addr: node(&11), peers: peers.collect(), routes: routes.collect() };
     let mut marks = Marks::default();
-    marks.follow(&overlay.peers.keys().copied().collect());
+    marks.update(&overlay.peers.keys().copied().collect());
     (overlay, marks)
 }
 
 /// Returns the script for a host that has a peer and whose interfaces had forwarding disabled.
-fn closed(networks: Vec<Network>) -> String {
+fn restricted_script(networks: Vec<Network>) -> String {
     let device = |name: &str, is_bridge| Device { name: name.to_owned(), is_bridge };
-    let closed = vec![device("br0", true), device("eth0", false)];
-    let closed = [Family::V4, Family::V6].map(|family| (family, closed.clone())).into();
-    let host = Host { has_ipv6: true, closed, ..Host::default() };
-    let (overlay, marks) = others(&[12], &[]);
+    let restricted_devices = vec![device("br0", true), device("eth0", false)];
+    let restricted_devices =
+        [Family::V4, Family::V6].map(|family| (family, restricted_devices.clone())).into();
+    let host = HostState { has_ipv6: true, restricted_devices, ..HostState::default() };
+    let (overlay, marks) = overlay_with(&[12], &[]);
     let desired = Desired { networks, overlay: Some(overlay), ..Desired::default() };
-    Rules::new(&Names::new(""), &View::all(&desired, &marks, &host)).script()
+    Rules::new(&InstanceNames::new(""), &FirewallModel::all(&desired, &marks, &host)).script()
 }
 
 #[test]
 fn protects_host_and_peers_without_networks() {
-    assert_script(&closed(Vec::new()), include_str!("golden/no_networks.nft"));
+    assert_script(&restricted_script(Vec::new()), include_str!("golden/no_networks.nft"));
 }
 
 #[test]
 fn does_not_forward_non_container_traffic() {
-    let script = closed(vec![network(1)]);
+    let script = restricted_script(vec![network(1)]);
     let rules = "    ip saddr @subnets drop\n    iifname . oifname @bridges accept\n    \
                  iifname @closed oifname @closed drop\n  }\n";
     assert!(script.contains(rules), "{script}");
@@ -165,15 +167,15 @@ fn generates_rules_for_one_network() {
         services: vec![service("web", endpoints)],
         containers: vec![container("task1", &[(1, 11)]), container("task2", &[(1, 12)])],
         overlay: None,
-        elsewhere: Vec::new(),
-        held: BTreeSet::new(),
+        remote_containers: Vec::new(),
+        allocated: BTreeSet::new(),
     };
     assert_rules(&desired, include_str!("golden/one_network.nft"));
 }
 
 #[test]
 fn dual_stack_network_adds_ipv6_table() {
-    let six = "fd00:1:2:3::/64".parse().unwrap();
+    let v6 = "fd00:1:2:3::/64".parse().unwrap();
     let endpoints = vec![endpoint(1, true, &[(1, 11)]), endpoint(2, true, &[(1, 12)])];
     let vips =
         BTreeMap::from([("net1".to_owned(), address(1, 2)), ("net2".to_owned(), address(2, 2))]);
@@ -182,17 +184,17 @@ fn dual_stack_network_adds_ipv6_table() {
         ..port(Protocol::Tcp, 8443, 443)
     };
     let ports = vec![port(Protocol::Udp, 53, 53), at("2001:db8::7"), at("192.0.2.11")];
-    let (overlay, marks) = others(&[12], &[address(1, 13), address(2, 13)]);
+    let (overlay, marks) = overlay_with(&[12], &[address(1, 13), address(2, 13)]);
     let desired = Desired {
         networks: vec![
-            Network { subnet6: Some(six), ..network(1) },
+            Network { subnet6: Some(v6), ..network(1) },
             Network { internal: true, ..network(2) },
         ],
         services: vec![Service { ports, vips, ..service("web", endpoints) }],
         containers: vec![container("task1", &[(1, 11), (2, 11)])],
         overlay: Some(overlay),
-        elsewhere: Vec::new(),
-        held: BTreeSet::new(),
+        remote_containers: Vec::new(),
+        allocated: BTreeSet::new(),
     };
     assert_script(&rules_of("", &desired, &marks).script(), include_str!("golden/dual_stack.nft"));
     let alone = rules_of("", &desired.without_ipv6(), &marks).script();
@@ -206,8 +208,8 @@ fn isolates_networks() {
         networks: vec![network(1), Network { internal: true, ..network(2) }],
         services: Vec::new(),
         containers: vec![container("task1", &[(1, 11)]), container("task2", &[(1, 13), (2, 13)])],
-        elsewhere: Vec::new(),
-        held: BTreeSet::new(),
+        remote_containers: Vec::new(),
+        allocated: BTreeSet::new(),
     };
     assert_rules(&desired, include_str!("golden/two_networks.nft"));
 }
@@ -256,15 +258,15 @@ fn updates_endpoints_incrementally() {
 
 #[test]
 fn updates_rejected_ports_incrementally_per_family() {
-    let of = |idle: &[OwnPort]| {
-        let idle = idle.iter().copied().collect();
-        let host = Host { has_ipv6: true, idle, ..Host::default() };
+    let of = |idle_ports: &[HostPort]| {
+        let idle_ports = idle_ports.iter().copied().collect();
+        let host = HostState { has_ipv6: true, idle_ports, ..HostState::default() };
         let desired = Desired { networks: vec![network(1)], ..Desired::default() };
-        let views = View::all(&desired, &Marks::default(), &host);
-        Rules::new(&Names::new(""), &views)
+        let views = FirewallModel::all(&desired, &Marks::default(), &host);
+        Rules::new(&InstanceNames::new(""), &views)
     };
     let at = |address: &str| Some(address.parse().unwrap());
-    let idle = [
+    let idle_ports = [
         (Protocol::Tcp, 80, None),
         (Protocol::Udp, 53, at("0.0.0.0")),
         (Protocol::Tcp, 81, at("::")),
@@ -272,7 +274,7 @@ fn updates_rejected_ports_incrementally_per_family() {
         (Protocol::Tcp, 83, at("::1")),
     ];
     assert_eq!(
-        of(&idle).change_from(&of(&[])).unwrap(),
+        of(&idle_ports).change_from(&of(&[])).unwrap(),
         "add element ip shoal refused { tcp . 80, udp . 53 }\n\
          add element ip shoal refused_at { 192.0.2.10 . tcp . 82 }\n\
          add element ip6 shoal refused { tcp . 80, tcp . 81 }\n\
@@ -316,8 +318,8 @@ fn published_ports_prefer_local_endpoints() {
             Service { ports: vec![on_host], ..service("b_probe", probe) },
         ],
         containers: vec![container("task1", &[(1, 11)])],
-        elsewhere: Vec::new(),
-        held: BTreeSet::new(),
+        remote_containers: Vec::new(),
+        allocated: BTreeSet::new(),
     };
     assert_rules(&desired, include_str!("golden/published_ports.nft"));
 }
@@ -326,14 +328,14 @@ fn published_ports_prefer_local_endpoints() {
 fn routes_replies_through_forwarding_node() {
     let far = vec![endpoint(1, false, &[(1, 11)]), endpoint(2, false, &[(1, 12)])];
     let ports = vec![port(Protocol::Tcp, 8080, 80)];
-    let (overlay, marks) = others(&[12, 13], &[address(1, 11)]);
+    let (overlay, marks) = overlay_with(&[12, 13], &[address(1, 11)]);
     let desired = Desired {
         overlay: Some(overlay),
         networks: vec![network(1)],
         services: vec![Service { ports, ..service("web", far) }],
         containers: Vec::new(),
-        elsewhere: Vec::new(),
-        held: BTreeSet::new(),
+        remote_containers: Vec::new(),
+        allocated: BTreeSet::new(),
     };
     assert_script(&rules_of("", &desired, &marks).script(), include_str!("golden/other_nodes.nft"));
 }
@@ -354,8 +356,8 @@ fn vip_targets_endpoints_on_same_network() {
         networks: vec![network(1), network(2)],
         services: vec![Service { vips: vips.into(), ..service("web", endpoints) }],
         containers: vec![container("task1", &[(1, 11), (2, 11)])],
-        elsewhere: Vec::new(),
-        held: BTreeSet::new(),
+        remote_containers: Vec::new(),
+        allocated: BTreeSet::new(),
     };
     assert_rules(&desired, include_str!("golden/service_vip.nft"));
 }
@@ -372,8 +374,8 @@ fn omits_rules_without_endpoints() {
         networks: vec![network(1)],
         services: vec![idle, Service { ports: vec![remote], ..elsewhere }],
         containers: Vec::new(),
-        elsewhere: Vec::new(),
-        held: BTreeSet::new(),
+        remote_containers: Vec::new(),
+        allocated: BTreeSet::new(),
     };
     let script = rules(&desired);
     assert_eq!(elements(&script, "vips"), None);
@@ -422,14 +424,16 @@ fn skips_unallocated_port() {
 #[test]
 fn script_replaces_only_own_table() {
     for (instance, table, anchor) in
-        [("", "shoal", "shoal-00".to_owned()), ("b", "shoal_b", Names::new("b").anchor())]
+        [("", "shoal", "shoal-00".to_owned()), ("b", "shoal_b", InstanceNames::new("b").anchor())]
     {
         let desired = publishing(vec![port(Protocol::Tcp, 8080, 80)]);
         let script = rules_of(instance, &desired, &Marks::default()).script();
         // The table is declared first so that deleting it cannot fail.
         let head = format!("table ip {table} {{}}\ndelete table ip {table}\ntable ip {table} {{\n");
-        let body = script.strip_prefix(&head).unwrap_or_else(|| panic!("unexpected prefix: {script}"));
-        let body = body.strip_suffix("\n}\n").unwrap_or_else(|| panic!("unexpected suffix: {script}"));
+        let body =
+            script.strip_prefix(&head).unwrap_or_else(|| panic!("unexpected prefix: {script}"));
+        let body =
+            body.strip_suffix("\n}\n").unwrap_or_else(|| panic!("unexpected suffix: {script}"));
         // Everything else must be inside the table block.
         let outside = body.lines().find(|line| !line.is_empty() && !line.starts_with("  "));
         assert_eq!(outside, None, "{script}");
@@ -454,8 +458,8 @@ fn declares_chains_before_maps() {
             Service { ports: vec![port(Protocol::Tcp, 81, 80)], ..service("b", endpoints) },
         ],
         containers: Vec::new(),
-        elsewhere: Vec::new(),
-        held: BTreeSet::new(),
+        remote_containers: Vec::new(),
+        allocated: BTreeSet::new(),
     };
     let script = rules(&desired);
     let mut targets = Vec::new();
@@ -476,7 +480,7 @@ fn excludes_endpoints_on_unreachable_nodes() {
     let endpoints = |hosts: &[u8]| {
         hosts.iter().map(|host| endpoint(u64::from(*host), *host == 11, &[(1, *host)])).collect()
     };
-    let (overlay, _) = others(&[12, 13], &[address(1, 12)]);
+    let (overlay, _) = overlay_with(&[12, 13], &[address(1, 12)]);
     let ports = vec![port(Protocol::Tcp, 8080, 80)];
     let of = |hosts: &[u8]| Desired {
         overlay: Some(overlay.clone()),
@@ -485,13 +489,13 @@ fn excludes_endpoints_on_unreachable_nodes() {
         ..Desired::default()
     };
     let lost = |nodes: &[u8]| nodes.iter().map(|last| Ipv4Addr::new(192, 0, 2, *last)).collect();
-    let rest = of(&[11, 12]).without(&lost(&[12]));
+    let rest = of(&[11, 12]).without_endpoints_on(&lost(&[12]));
     assert_eq!(rest.services, of(&[11]).services);
-    assert!(rest.overlay.unwrap().peers[&Ipv4Addr::new(192, 0, 2, 12)].is_silent);
-    assert_eq!(of(&[11, 12]).without(&lost(&[13])).services, of(&[11, 12]).services);
-    assert_eq!(of(&[11, 12]).without(&lost(&[])), of(&[11, 12]));
+    assert!(rest.overlay.unwrap().peers[&Ipv4Addr::new(192, 0, 2, 12)].is_unresponsive);
+    assert_eq!(of(&[11, 12]).without_endpoints_on(&lost(&[13])).services, of(&[11, 12]).services);
+    assert_eq!(of(&[11, 12]).without_endpoints_on(&lost(&[])), of(&[11, 12]));
     // Without endpoints there is no DNAT rule, so the node rejects connections immediately.
-    assert_eq!(elements(&rules(&of(&[12]).without(&lost(&[12]))), "published"), None);
+    assert_eq!(elements(&rules(&of(&[12]).without_endpoints_on(&lost(&[12]))), "published"), None);
 }
 
 /// Order in `Desired` is not significant. Order-dependent rules would be reapplied needlessly and
@@ -523,8 +527,8 @@ fn script_is_independent_of_input_order() {
             container("task4", &[(3, 11)]),
             container("task9", &[(1, 19), (3, 19)]),
         ],
-        elsewhere: Vec::new(),
-        held: BTreeSet::new(),
+        remote_containers: Vec::new(),
+        allocated: BTreeSet::new(),
     };
     let mut second = first.clone();
     second.networks.reverse();
@@ -548,11 +552,12 @@ fn redirects_or_rejects_dns_queries() {
     let networks = vec![network(1), network(2), network(3)];
     let desired = Desired { networks, ..Desired::default() };
     let [second, third] = [2, 3].map(|network| IpAddr::from(address(network, 1)));
-    let host = Host { dns: [(second, Some(40_001)), (third, None)].into(), ..Host::default() };
-    let views = View::all(&desired, &Marks::default(), &host);
-    let script = Rules::new(&Names::new(""), &views).script();
-    let led = "{ 10.1.0.1 : 10.1.0.1 . 453, 10.2.0.1 : 10.2.0.1 . 40001 }";
-    assert_eq!(elements(&script, "dns"), Some(led));
+    let host =
+        HostState { dns: [(second, Some(40_001)), (third, None)].into(), ..HostState::default() };
+    let views = FirewallModel::all(&desired, &Marks::default(), &host);
+    let script = Rules::new(&InstanceNames::new(""), &views).script();
+    let redirects = "{ 10.1.0.1 : 10.1.0.1 . 453, 10.2.0.1 : 10.2.0.1 . 40001 }";
+    assert_eq!(elements(&script, "dns"), Some(redirects));
     let refused = "    ip daddr 10.3.0.1 meta l4proto { tcp, udp } th dport 53 reject\n";
     assert_eq!(script.matches("dport 53 reject\n").count(), 1);
     assert!(script.contains(refused), "{script}");
@@ -562,12 +567,12 @@ fn redirects_or_rejects_dns_queries() {
 #[test]
 fn drops_ipv6_from_ipv4_only_networks() {
     let desired = Desired { networks: vec![network(1)], ..Desired::default() };
-    let host = Host { has_ipv6: true, ..Host::default() };
-    let views = View::all(&desired, &Marks::default(), &host);
-    let [_, six] = &Rules::new(&Names::new(""), &views).tables[..] else {
+    let host = HostState { has_ipv6: true, ..HostState::default() };
+    let views = FirewallModel::all(&desired, &Marks::default(), &host);
+    let [_, v6] = &Rules::new(&InstanceNames::new(""), &views).tables[..] else {
         panic!("expected an IPv6 table")
     };
-    assert_script(&six.script(), include_str!("golden/no_ipv6.nft"));
-    let without = View::all(&Desired::default(), &Marks::default(), &host);
+    assert_script(&v6.script(), include_str!("golden/no_ipv6.nft"));
+    let without = FirewallModel::all(&Desired::default(), &Marks::default(), &host);
     assert!(without.len() == 1 && without[0].is_idle());
 }

@@ -29,11 +29,11 @@ fn network(id: &str, number: u8) -> Network {
 
 fn endpoint(task: &str, slot: u64, network: &str, address: [u8; 4]) -> Endpoint {
     let addresses = BTreeMap::from([(network.to_owned(), Ipv4Addr::from(address))]);
-    Endpoint { task: task.to_owned(), slot, local: false, addresses, way_out: None }
+    Endpoint { task: task.to_owned(), slot, local: false, addresses, default_network: None }
 }
 
-fn container(id: &str, names: &[&str], places: &[(&str, [u8; 4])]) -> Container {
-    let attachments = places.iter().map(|&(network, address)| Attachment {
+fn container(id: &str, names: &[&str], networks: &[(&str, [u8; 4])]) -> Container {
+    let attachments = networks.iter().map(|&(network, address)| Attachment {
         network: network.into(),
         address: address.into(),
         aliases: Vec::new(),
@@ -70,8 +70,8 @@ fn desired() -> Desired {
     let aliases = vec!["www".to_owned(), "Shop".to_owned()];
     let other = vec![endpoint("t7", 1, "other", [10, 3, 0, 13])];
     Desired {
-        elsewhere: Vec::new(),
-        held: Default::default(),
+        remote_containers: Vec::new(),
+        allocated: Default::default(),
         overlay: None,
         networks: vec![network("front", 1), network("back", 2), network("other", 3)],
         services: vec![
@@ -118,7 +118,7 @@ fn query(name: &str, kind: RecordType) -> Message {
 }
 
 fn send(client: impl Into<IpAddr>, query: &Message) -> Answer {
-    answer(&Zones::of(&desired()), client.into(), &query.to_vec().unwrap(), true)
+    answer(&Zones::from_desired(&desired()), client.into(), &query.to_vec().unwrap(), true)
 }
 
 #[track_caller]
@@ -280,8 +280,8 @@ fn resolves_ptr_queries() {
         ("12.0.2.10", "shop_db.2."),
         ("50.0.2.10", "shop_edge.1."),
     ] {
-        let asked = query(&format!("{address}.in-addr.arpa."), RecordType::PTR);
-        let response = read(send(EDGE, &asked));
+        let request = query(&format!("{address}.in-addr.arpa."), RecordType::PTR);
+        let response = read(send(EDGE, &request));
         assert_eq!(response.metadata.response_code, ResponseCode::NoError);
         let found: Vec<String> =
             response.answers.iter().map(|record| record.data.to_string()).collect();
@@ -293,7 +293,7 @@ fn resolves_ptr_queries() {
 fn dual_stack_network_resolves_a_and_aaaa() {
     let mut desired = desired();
     desired.networks[0].subnet6 = Some("fd00:1:2:3::/64".parse().unwrap());
-    let zones = Zones::of(&desired);
+    let zones = Zones::from_desired(&desired);
     let ask = |client: &str, name: &str, kind| -> Vec<String> {
         let query = query(name, kind).to_vec().unwrap();
         let response = read(answer(&zones, client.parse().unwrap(), &query, true));
@@ -331,10 +331,10 @@ fn forwards_unknown_ptr_queries() {
 
 #[test]
 fn response_matches_query() {
-    let asked = query("web", RecordType::A);
-    let response = read(send(EDGE, &asked));
+    let request = query("web", RecordType::A);
+    let response = read(send(EDGE, &request));
     let head = &response.metadata;
-    assert_eq!(head.id, asked.metadata.id);
+    assert_eq!(head.id, request.metadata.id);
     assert_eq!(head.message_type, MessageType::Response);
     assert!(head.recursion_desired && head.recursion_available && head.authoritative);
     assert!(!head.truncation);
@@ -348,9 +348,9 @@ fn response_matches_query() {
 fn rotates_endpoints_round_robin() {
     let mut firsts = Vec::new();
     for id in 0..4 {
-        let mut asked = query("tasks.web", RecordType::A);
-        asked.metadata.id = id;
-        let found = addresses(&read(send(EDGE, &asked)));
+        let mut request = query("tasks.web", RecordType::A);
+        request.metadata.id = id;
+        let found = addresses(&read(send(EDGE, &request)));
         assert_eq!(found.len(), 2);
         firsts.push(found[0]);
     }
@@ -360,7 +360,7 @@ fn rotates_endpoints_round_robin() {
 }
 
 /// Queries a service with `count` endpoints. Returns the response and its length in bytes.
-fn ask_for_many(count: u8, payload: Option<u16>, datagram: bool) -> (Message, usize) {
+fn query_many_endpoints(count: u8, payload: Option<u16>, datagram: bool) -> (Message, usize) {
     let client = Ipv4Addr::new(10, 9, 0, 250);
     let endpoints =
         (1..=count).map(|host| endpoint("t", host.into(), "big", [10, 9, 0, host])).collect();
@@ -369,17 +369,17 @@ fn ask_for_many(count: u8, payload: Option<u16>, datagram: bool) -> (Message, us
         services: vec![service("shop", "many", endpoints)],
         containers: vec![container("c", &[], &[("big", client.octets())])],
         overlay: None,
-        elsewhere: Vec::new(),
-        held: Default::default(),
+        remote_containers: Vec::new(),
+        allocated: Default::default(),
     };
-    let mut asked = query("many", RecordType::A);
+    let mut request = query("many", RecordType::A);
     if let Some(payload) = payload {
         let mut edns = Edns::new();
         edns.set_max_payload(payload);
-        asked.set_edns(edns);
+        request.set_edns(edns);
     }
-    let packet = asked.to_vec().unwrap();
-    match answer(&Zones::of(&desired), client.into(), &packet, datagram) {
+    let packet = request.to_vec().unwrap();
+    match answer(&Zones::from_desired(&desired), client.into(), &packet, datagram) {
         Answer::Response(bytes) => (Message::from_vec(&bytes).unwrap(), bytes.len()),
         other => panic!("expected a response, found {other:?}"),
     }
@@ -395,7 +395,7 @@ fn truncates_oversized_udp_response() {
         (200, Some(1232), false),
         (200, Some(65535), false),
     ] {
-        let (response, length) = ask_for_many(count, payload, true);
+        let (response, length) = query_many_endpoints(count, payload, true);
         let expected = if fits { usize::from(count) } else { 0 };
         assert_eq!(response.metadata.truncation, !fits, "{count} {payload:?}");
         assert_eq!(response.answers.len(), expected, "{count} {payload:?}");
@@ -404,7 +404,7 @@ fn truncates_oversized_udp_response() {
         assert!(length <= limit, "{count} {payload:?}: {length}");
         assert_eq!(response.edns.is_some(), payload.is_some());
     }
-    let (response, _) = ask_for_many(200, None, false);
+    let (response, _) = query_many_endpoints(200, None, false);
     assert_eq!((response.answers.len(), response.metadata.truncation), (200, false));
 }
 
@@ -412,7 +412,7 @@ fn truncates_oversized_udp_response() {
 fn ignores_responses() {
     let mut packet = query("web", RecordType::A).to_vec().unwrap();
     packet[2] |= 0x80;
-    let zones = Zones::of(&desired());
+    let zones = Zones::from_desired(&desired());
     assert_eq!(answer(&zones, EDGE.into(), &packet, true), Answer::Ignore);
     // Malformed responses are ignored too, or two servers could exchange errors forever.
     packet.pop();
@@ -422,11 +422,11 @@ fn ignores_responses() {
 #[test]
 fn other_opcodes_return_notimp() {
     for code in [OpCode::Status, OpCode::Notify] {
-        let mut asked = query("web", RecordType::A);
-        asked.metadata.op_code = code;
-        let response = read(send(EDGE, &asked));
+        let mut request = query("web", RecordType::A);
+        request.metadata.op_code = code;
+        let response = read(send(EDGE, &request));
         assert_eq!(response.metadata.response_code, ResponseCode::NotImp);
-        assert_eq!(response.metadata.id, asked.metadata.id);
+        assert_eq!(response.metadata.id, request.metadata.id);
     }
 }
 
@@ -434,10 +434,13 @@ fn other_opcodes_return_notimp() {
 fn unknown_client_on_internal_network_has_no_external_access() {
     let mut desired = desired();
     desired.networks[0].internal = true;
-    let zones = Zones::of(&desired);
+    let zones = Zones::from_desired(&desired);
     let last = |number: usize| desired.networks[number].subnet.hosts().next_back().unwrap().into();
-    assert!(!zones.has_way_out(last(0)) && zones.has_way_out(last(1)));
-    assert!(!Zones::of(&Desired::default()).has_way_out(last(0)), "the network was removed from the node");
+    assert!(!zones.has_external_access(last(0)) && zones.has_external_access(last(1)));
+    assert!(
+        !Zones::from_desired(&Desired::default()).has_external_access(last(0)),
+        "the network was removed from the node"
+    );
 }
 
 #[test]
@@ -454,8 +457,8 @@ fn requires_exactly_one_question() {
     none.queries.clear();
     let mut two = query("web", RecordType::A);
     two.add_query(Query::query(Name::from_ascii("db").unwrap(), RecordType::A));
-    for asked in [none, two] {
-        let response = read(send(EDGE, &asked));
+    for request in [none, two] {
+        let response = read(send(EDGE, &request));
         assert_eq!(response.metadata.response_code, ResponseCode::FormErr);
         assert!(response.answers.is_empty());
     }
@@ -463,16 +466,16 @@ fn requires_exactly_one_question() {
 
 /// Returns a typical EDNS query.
 fn packet() -> Vec<u8> {
-    let mut asked = query("tasks.web", RecordType::A);
+    let mut request = query("tasks.web", RecordType::A);
     let mut edns = Edns::new();
     edns.set_max_payload(1232);
-    asked.set_edns(edns);
-    asked.to_vec().unwrap()
+    request.set_edns(edns);
+    request.to_vec().unwrap()
 }
 
 #[test]
 fn truncated_query_with_header_returns_formerr() {
-    let zones = Zones::of(&desired());
+    let zones = Zones::from_desired(&desired());
     let whole = packet();
     for length in 0..whole.len() {
         let answer = answer(&zones, EDGE.into(), &whole[..length], true);
@@ -503,7 +506,7 @@ fn assert_harmless(zones: &Zones, packet: &[u8]) {
 
 #[test]
 fn tolerates_any_single_byte_mutation() {
-    let zones = Zones::of(&desired());
+    let zones = Zones::from_desired(&desired());
     let whole = packet();
     for at in 0..whole.len() {
         for value in 0..=u8::MAX {
@@ -524,7 +527,7 @@ fn random(state: &mut u64) -> usize {
 
 #[test]
 fn tolerates_random_packets() {
-    let zones = Zones::of(&desired());
+    let zones = Zones::from_desired(&desired());
     let whole = packet();
     let mut state = 0x9e37_79b9_7f4a_7c15;
     for round in 0..20_000 {
@@ -547,19 +550,19 @@ fn tolerates_random_packets() {
 
 #[test]
 fn builds_servfail_response() {
-    let asked = query("example.com.", RecordType::A);
-    let failure = server_failure(&asked.to_vec().unwrap()).unwrap();
+    let request = query("example.com.", RecordType::A);
+    let failure = server_failure(&request.to_vec().unwrap()).unwrap();
     let failure = Message::from_vec(&failure).unwrap();
     assert_eq!(failure.metadata.response_code, ResponseCode::ServFail);
-    assert_eq!(failure.metadata.id, asked.metadata.id);
+    assert_eq!(failure.metadata.id, request.metadata.id);
     assert!(!failure.metadata.authoritative);
-    assert_eq!(failure.queries, asked.queries);
+    assert_eq!(failure.queries, request.queries);
     assert_eq!(server_failure(b"no packet"), None);
 }
 
 /// Returns the zones of two stacks that each have a `db` service on a shared network.
 fn sharing(own: Vec<Endpoint>) -> Zones {
-    Zones::of(&two_stacks(own))
+    Zones::from_desired(&two_stacks(own))
 }
 
 fn two_stacks(own: Vec<Endpoint>) -> Desired {
@@ -592,12 +595,12 @@ fn two_stacks(own: Vec<Endpoint>) -> Desired {
 
 #[test]
 fn removed_name_does_not_resolve_to_other_stack() {
-    let found = |zones: &Zones| zones.lookup([10, 9, 0, 1].into(), "db").unwrap().four.len();
+    let found = |zones: &Zones| zones.lookup([10, 9, 0, 1].into(), "db").unwrap().v4.len();
     let mut desired = two_stacks(vec![endpoint("t1", 1, "shared", [10, 9, 0, 11])]);
-    let mut zones = Zones::of(&desired);
+    let mut zones = Zones::from_desired(&desired);
     let mut change = |desired: &Desired| {
-        let mut next = Zones::of(desired);
-        next.follow(&zones);
+        let mut next = Zones::from_desired(desired);
+        next.inherit_removed_names(&zones);
         zones = next;
         found(&zones)
     };
@@ -613,12 +616,12 @@ fn removed_name_does_not_resolve_to_other_stack() {
 fn removed_name_is_reusable_on_unshared_network() {
     let mut desired = two_stacks(Vec::new());
     desired.services.retain(|service| service.stack() == Some("a"));
-    let before = Zones::of(&desired);
+    let before = Zones::from_desired(&desired);
     desired.services.retain(|service| service.name != "a_db");
     desired.containers[2].names = vec!["db".to_owned()];
-    let mut zones = Zones::of(&desired);
-    zones.follow(&before);
-    let found = |name| zones.lookup([10, 9, 0, 1].into(), name).map(|found| found.four.len());
+    let mut zones = Zones::from_desired(&desired);
+    zones.inherit_removed_names(&before);
+    let found = |name| zones.lookup([10, 9, 0, 1].into(), name).map(|found| found.v4.len());
     assert_eq!((found("db"), found("tasks.db")), (Some(1), None));
 }
 
@@ -630,8 +633,8 @@ fn prefers_hostname_on_private_network_to_other_stack() {
     let both = container("a", &[], &[("shared", [10, 9, 0, 1]), ("own", [10, 8, 0, 1])]);
     desired.containers[0].attachments = both.attachments;
     desired.containers.push(container("postgres", &["db"], &[("own", [10, 8, 0, 2])]));
-    let found = Zones::of(&desired).lookup([10, 9, 0, 1].into(), "db").unwrap();
-    assert_eq!(found.four, [Ipv4Addr::new(10, 8, 0, 2)].into());
+    let found = Zones::from_desired(&desired).lookup([10, 9, 0, 1].into(), "db").unwrap();
+    assert_eq!(found.v4, [Ipv4Addr::new(10, 8, 0, 2)].into());
 }
 
 #[test]
@@ -639,7 +642,8 @@ fn internal_network_uses_only_internal_resolvers() {
     let dns = [[192, 0, 2, 1], [10, 9, 0, 7], [10, 9, 0, 8]].map(std::net::IpAddr::from).to_vec();
     let client = Container { dns: dns.clone(), ..container("a", &[], &[("inner", [10, 9, 0, 1])]) };
     let networks = vec![Network { internal: true, ..network("inner", 9) }];
-    let zones = Zones::of(&Desired { networks, containers: vec![client], ..Desired::default() });
+    let zones =
+        Zones::from_desired(&Desired { networks, containers: vec![client], ..Desired::default() });
     assert_eq!(zones.resolvers([10, 9, 0, 1].into()), &dns[1..]);
 }
 
@@ -647,8 +651,8 @@ fn internal_network_uses_only_internal_resolvers() {
 fn prefers_own_stack_on_shared_network() {
     let ask = |zones: &Zones, client: u8, name: &str| {
         let client = Ipv4Addr::new(10, 9, 0, client).into();
-        let asked = query(name, RecordType::A).to_vec().unwrap();
-        let found = addresses(&read(answer(zones, client, &asked, true)));
+        let request = query(name, RecordType::A).to_vec().unwrap();
+        let found = addresses(&read(answer(zones, client, &request, true)));
         found.iter().map(|address| address.octets()[3]).collect::<Vec<u8>>()
     };
     let zones = sharing(vec![endpoint("t1", 1, "shared", [10, 9, 0, 11])]);
@@ -666,7 +670,7 @@ fn prefers_own_stack_on_shared_network() {
 fn zones_round_trip_through_json() {
     let mut desired = desired();
     desired.networks[0].subnet6 = Some("fd00:1::/64".parse().unwrap());
-    let zones = Zones::of(&desired);
+    let zones = Zones::from_desired(&desired);
     let text = serde_json::to_string(&zones).unwrap();
     assert_eq!(serde_json::from_str::<Zones>(&text).unwrap(), zones, "{text}");
 }

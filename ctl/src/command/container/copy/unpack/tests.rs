@@ -28,16 +28,16 @@ fn archive(entries: &[(&str, EntryType, u32, &str)]) -> Vec<u8> {
     builder.into_inner().unwrap()
 }
 
-fn unpack(path: &str, target: &Path, archive: &[u8]) -> anyhow::Result<LeftOut> {
-    Unpack::new(path, target, false, false, &Foreign::default())?.unpack(archive)
+fn unpack(path: &str, target: &Path, archive: &[u8]) -> anyhow::Result<Dropped> {
+    Extractor::new(path, target, false, false, &UntrustedDirs::default())?.unpack(archive)
 }
 
 #[test]
 fn preserves_directory_times() {
     let target = tempfile::tempdir().unwrap();
-    let folder = |path| (path, EntryType::Directory, 0o755, "");
+    let dir = |path| (path, EntryType::Directory, 0o755, "");
     let file = ("app/a/file", EntryType::Regular, 0o644, "text");
-    let entries = [folder("app"), folder("app/a"), file, folder("app/b")];
+    let entries = [dir("app"), dir("app/a"), file, dir("app/b")];
     unpack("/app", target.path(), &archive(&entries)).unwrap();
     for path in ["app", "app/a", "app/b"] {
         assert_eq!(fs::metadata(target.path().join(path)).unwrap().mtime(), 0, "{path}");
@@ -122,8 +122,8 @@ fn replaces_files_atomically() {
     assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
     assert_eq!(fs::read_dir(home.path()).unwrap().count(), 2);
     unpack("/app", Path::new("/dev/null"), &whole).unwrap();
-    let folder = archive(&[("app", EntryType::Directory, 0o755, "")]);
-    assert!(unpack("/app", Path::new("/dev/null"), &folder).is_err());
+    let dir = archive(&[("app", EntryType::Directory, 0o755, "")]);
+    assert!(unpack("/app", Path::new("/dev/null"), &dir).is_err());
     assert!(!fs::metadata("/dev/null").unwrap().is_file());
 }
 
@@ -146,7 +146,7 @@ fn archive_mode_preserves_owners() {
         builder.append_data(&mut header, path, io::empty()).unwrap();
     }
     let archive = builder.into_inner().unwrap();
-    Unpack::new("/app", home.path(), true, true, &Foreign::default())
+    Extractor::new("/app", home.path(), true, true, &UntrustedDirs::default())
         .unwrap()
         .unpack(&archive[..])
         .unwrap();
@@ -178,7 +178,7 @@ fn named_target_never_becomes_symlink_or_device() {
     let target = home.path().join("backup");
     for kind in [EntryType::Symlink, EntryType::Block, EntryType::Char] {
         let archive = archive(&[("app", kind, 0o644, "x")]);
-        let refused = Unpack::new("/app", &target, false, true, &Foreign::default())
+        let refused = Extractor::new("/app", &target, false, true, &UntrustedDirs::default())
             .unwrap()
             .unpack(&archive[..]);
         assert!(refused.unwrap_err().to_string().contains("in the container"));
@@ -221,7 +221,7 @@ fn drops_devices_and_setid_bits() {
     ];
     let left_out = unpack("/app", home.path(), &archive(&entries)).unwrap();
     let devices = [home.path().join("app/disk")].into();
-    assert_eq!(left_out, LeftOut { devices, raising: 1 });
+    assert_eq!(left_out, Dropped { devices, setid_files: 1 });
     let mode = |name| fs::metadata(home.path().join(name)).unwrap().permissions().mode();
     assert_eq!(
         ["app", "app/su", "app/pipe"].map(mode).map(|mode| mode & 0o7777),
@@ -235,16 +235,13 @@ fn fuzz_copies_out_of_containers() {
     if !rustix::process::geteuid().is_root() {
         return;
     }
-    shoal_fuzz::fuzz(
-        &archives::target(shoal_fuzz::test!("fuzz_copies_out_of_containers")),
-        |bytes| {
-            let copy = |(asked, keep_all)| {
-                let done = archives::beside_a_victim(|to| {
-                    Unpack::new(asked, to, true, keep_all, &Foreign::default())?.unpack(bytes)
-                });
-                done.map(drop).map_err(|error| error.root_cause().to_string())
-            };
-            format!("{:?}", [("/.", true), ("/a", false)].map(copy))
-        },
-    );
+    shoal_fuzz::fuzz(&archives::target(shoal_fuzz::test!()), |bytes| {
+        let copy = |(asked, keep_all)| {
+            let done = archives::assert_no_escape(|to| {
+                Extractor::new(asked, to, true, keep_all, &UntrustedDirs::default())?.unpack(bytes)
+            });
+            done.map(drop).map_err(|error| error.root_cause().to_string())
+        };
+        format!("{:?}", [("/.", true), ("/a", false)].map(copy))
+    });
 }

@@ -39,7 +39,7 @@ fn in_state(script: &Script, state: TaskState) -> Vec<Slot> {
     tasks.map(|task| task.slot).collect()
 }
 
-fn going(script: &Script) -> Vec<Slot> {
+fn active_slots(script: &Script) -> Vec<Slot> {
     let tasks = script.cluster.store.tasks().filter(|task| !task.state().is_terminal());
     tasks.map(|task| task.slot).collect()
 }
@@ -49,15 +49,15 @@ fn reaches_completions_within_concurrency_limit() {
     let inputs = (1u64..8, 0u64..5, 0u64..60, any::<u64>());
     for_any(100, inputs, |(total, concurrent, failing, seed)| {
         let mut random = Lcg(seed);
-        let most = if concurrent == 0 { total } else { concurrent.min(total) };
+        let limit = if concurrent == 0 { total } else { concurrent.min(total) };
         let mut script = Script::new(job(concurrent, total));
         let mut rounds = 0;
         while script.service().job.ended_at.is_none() {
             advance(&mut script, &mut random, failing);
             script.wait(random.below(4));
-            let (going, done) = (going(&script), in_state(&script, TaskState::Complete));
-            assert!(going.len() as u64 <= most, "{going:?} are active at once");
-            assert!(going.iter().all(|slot| !done.contains(slot)), "{going:?} after {done:?}");
+            let (active, done) = (active_slots(&script), in_state(&script, TaskState::Complete));
+            assert!(active.len() as u64 <= limit, "{active:?} are active at once");
+            assert!(active.iter().all(|slot| !done.contains(slot)), "{active:?} after {done:?}");
             rounds += 1;
             assert!(rounds < 2000, "the job did not finish: {:?}", script.service().job);
         }
@@ -65,7 +65,7 @@ fn reaches_completions_within_concurrency_limit() {
         let different: BTreeSet<Slot> = done.iter().copied().collect();
         assert_eq!((done.len() as u64, different.len() as u64), (total, total));
         script.wait(3600);
-        assert!(going(&script).is_empty(), "a finished job was restarted");
+        assert!(active_slots(&script).is_empty(), "a finished job was restarted");
     });
 }
 
@@ -82,24 +82,24 @@ fn attempts_never_exceed_policy_limit() {
         // No time passes, so all failures are consecutive.
         while script.service().job.ended_at.is_none() {
             advance(&mut script, &mut random, 70);
-            script.look();
+            script.reconcile();
             for task in script.cluster.store.tasks() {
                 tried.entry(task.slot).or_default().insert(task.id);
             }
             rounds += 1;
             assert!(rounds < 2000, "the job did not finish: {:?}", script.service().job);
         }
-        let most = max_attempts as usize + 1;
+        let limit = max_attempts as usize + 1;
         let done: BTreeSet<Slot> = in_state(&script, TaskState::Complete).into_iter().collect();
         for (slot, tasks) in &tried {
-            assert!(tasks.len() <= most, "{slot} was tried {} times", tasks.len());
+            assert!(tasks.len() <= limit, "{slot} was tried {} times", tasks.len());
             // A slot is only abandoned after its last attempt.
-            assert!(done.contains(slot) || tasks.len() == most, "{slot} was given up early");
+            assert!(done.contains(slot) || tasks.len() == limit, "{slot} was given up early");
         }
         let failed = total - done.len() as u64;
         let message = script.service().job.message;
-        let words = format!("{failed} of {total} tasks failed; ");
-        assert!(message.starts_with(&words) || (failed == 0 && message.is_empty()), "{message}");
+        let expected = format!("{failed} of {total} tasks failed; ");
+        assert!(message.starts_with(&expected) || (failed == 0 && message.is_empty()), "{message}");
     });
 }
 
@@ -125,7 +125,7 @@ fn scheduled_runs_start_once_and_follow_concurrency_policy() {
                 _ => script.cluster.now += Duration::from_secs(random.below(100)),
             }
             latest = latest.max(script.cluster.now);
-            script.look();
+            script.reconcile();
             let job = script.service().job;
             if job.iteration != before.iteration {
                 assert_eq!(job.iteration, before.iteration + 1);

@@ -11,7 +11,7 @@ use shoal_proto::v1::{RestartCondition, RestartPolicy, TaskState};
 use super::{reconcile, seconds};
 use crate::testing::{Cluster, for_any, placed, service, task_spec_of};
 
-const LONGEST: Duration = Duration::from_secs(300);
+const MAX_BACKOFF: Duration = Duration::from_secs(300);
 
 /// The outcome of one task in the slot.
 #[derive(Debug, Clone, Copy)]
@@ -46,8 +46,8 @@ fn attempts(policy: RestartPolicy, lives: &[(u64, TaskState)]) -> (Vec<Attempt>,
     // An abandoned slot must stay abandoned.
     cluster.now += Duration::from_secs(3600);
     reconcile(&mut cluster);
-    let goes_on = cluster.store.tasks().any(|task| task.is_live());
-    (attempts, goes_on)
+    let has_next = cluster.store.tasks().any(|task| task.is_live());
+    (attempts, has_next)
 }
 
 #[test]
@@ -68,26 +68,26 @@ fn backoff_grows_and_respects_max_attempts() {
             max_attempts,
             window: window.and_then(seconds),
         };
-        let (attempts, goes_on) = attempts(policy, &lives);
+        let (attempts, has_next) = attempts(policy, &lives);
         let window = Duration::from_secs(window.unwrap_or(10));
-        let least = Duration::from_secs(delay.unwrap_or(0)).min(LONGEST);
+        let min_delay = Duration::from_secs(delay.unwrap_or(0)).min(MAX_BACKOFF);
         // Number of restarts since a task last survived the window.
         let mut in_row = 0;
         for (index, attempt) in attempts.iter().enumerate() {
-            let lived_well = attempt.end != Rejected && attempt.lived >= window;
-            in_row = if lived_well { 1 } else { in_row + 1 };
+            let was_stable = attempt.end != Rejected && attempt.lived >= window;
+            in_row = if was_stable { 1 } else { in_row + 1 };
             let is_wanted = match condition {
                 Any => true,
                 OnFailure => attempt.end != Complete,
                 Never => false,
             };
             let next = attempts.get(index + 1);
-            let follows = next.is_some() || goes_on;
+            let follows = next.is_some() || has_next;
             let may_follow = is_wanted && (max_attempts == 0 || in_row <= max_attempts);
             assert_eq!(follows, may_follow, "after task {index} of {attempts:?}");
             let Some(next) = next else { break };
-            assert!(next.waited <= LONGEST && next.waited >= least, "{attempts:?}");
-            assert!(lived_well || next.waited >= attempt.waited, "{index}: {attempts:?}");
+            assert!(next.waited <= MAX_BACKOFF && next.waited >= min_delay, "{attempts:?}");
+            assert!(was_stable || next.waited >= attempt.waited, "{index}: {attempts:?}");
         }
     });
 }

@@ -43,7 +43,7 @@ fn advance(script: &mut Script, random: &mut Lcg, failing: Failing) {
         };
         script.cluster.report(task.id, next);
     }
-    script.look();
+    script.reconcile();
 }
 
 /// Time after which a failing slot is skipped.
@@ -64,7 +64,7 @@ fn running(script: &Script, version: Option<u64>) -> BTreeSet<Slot> {
 struct Outages(BTreeMap<Slot, SystemTime>);
 
 impl Outages {
-    fn look(&mut self, script: &Script) {
+    fn observe(&mut self, script: &Script) {
         let up = running(script, None);
         let slots: BTreeSet<Slot> = script.cluster.store.tasks().map(|task| task.slot).collect();
         self.0.retain(|slot, _| !up.contains(slot));
@@ -123,12 +123,13 @@ fn failing_update_respects_budget_and_failure_action() {
         let ends_late = state == TaskState::Running && percent > 0;
         let at_once = |parallelism| if parallelism == 0 { replicas } else { parallelism };
         let costs = |start_first, parallelism| if start_first { 0 } else { at_once(parallelism) };
-        let most = costs(start_first, parallelism).max(costs(back_start_first, back_parallelism));
+        let max_down =
+            costs(start_first, parallelism).max(costs(back_start_first, back_parallelism));
         let mut outages = Outages::default();
         let mut check = |script: &Script| {
-            outages.look(script);
+            outages.observe(script);
             let down = outages.recent(script.cluster.now);
-            assert!(ends_late || down <= most, "{down} of {most}: {}", script.line());
+            assert!(ends_late || down <= max_down, "{down} of {max_down}: {}", script.line());
         };
 
         let mut random = Lcg(seed);
@@ -177,7 +178,12 @@ fn failing_update_respects_budget_and_failure_action() {
                     script.wait(random.below(3));
                     check(&script);
                 }
-                assert_eq!(begun(&script), before, "a slot started updating while paused: {}", script.line());
+                assert_eq!(
+                    begun(&script),
+                    before,
+                    "a slot started updating while paused: {}",
+                    script.line()
+                );
             }
             _ => {}
         }
