@@ -1,26 +1,26 @@
-# Two commands do all the set-up: `make demo` and `make test`. The rest is below.
+# `make demo` and `make test` install everything they need. `make help` lists the other targets.
 
 .PHONY: help demo demo-down test field dockerfiles kills escapes test-vm test-package sim fuzz lint bench proto picture package install uninstall
 
 help:
-	@echo "make demo          build, start a cluster of one node, deploy the example, show it working"
-	@echo "make demo-down     take the demo away"
+	@echo "make demo          build, start a single-node cluster, deploy the example, show it working"
+	@echo "make demo-down     stop and remove the demo"
 	@echo "make test          run all tests"
-	@echo "make field         deploy all compose files of others, and compare what their containers see with the model"
+	@echo "make field         deploy the third-party compose files and verify the resulting containers"
 	@echo "make dockerfiles   build projects in C, Rust, Python and JavaScript, also with Docker and podman, and compare the images"
 	@echo "make kills         kill pulls, pushes, commits and builds at many moments, and check the store each time"
-	@echo "make escapes       try known escapes from containers, also where defences are taken away"
-	@echo "make test-vm       run all of the runtime's tests, and the known escapes, with cgroup v2 alone, in a virtual machine"
-	@echo "make test-package  install, upgrade and remove the package in a Debian made on the spot"
+	@echo "make escapes       run the container escape tests, with and without the defenses"
+	@echo "make test-vm       run the runtime and escape tests in a virtual machine with cgroup v2"
+	@echo "make test-package  install, upgrade and remove the package in a bootstrapped Debian system"
 	@echo "make sim           run the simulation over SEEDS seeds (1000), from FIRST_SEED on"
-	@echo "make fuzz          try to break what reads images, compose files, Dockerfiles and requests, SECONDS_EACH (60) for each target"
-	@echo "make lint          formatting, clippy, licences"
-	@echo "make bench         measure, beside docker where it is installed"
-	@echo "make proto         write the code of the .proto files anew"
-	@echo "make picture       draw the README's terminal anew, from the demo"
-	@echo "make package       a .deb, and an archive with an install script for hosts without apt"
-	@echo "make install       programs, manuals, systemd unit, /etc/shoal (PREFIX, DESTDIR)"
-	@echo "make uninstall     take them away; data stays"
+	@echo "make fuzz          fuzz the image, compose, Dockerfile and request parsers for SECONDS_EACH (60) seconds each"
+	@echo "make lint          check formatting, layering, clippy lints and licenses"
+	@echo "make bench         run the benchmarks, against Docker if it is installed"
+	@echo "make proto         regenerate the Rust code for the .proto files"
+	@echo "make picture       render the README's terminal picture from the running demo"
+	@echo "make package       build a .deb, and an archive with an install script for hosts without apt"
+	@echo "make install       install the binaries, man pages, systemd unit and /etc/shoal (PREFIX, DESTDIR)"
+	@echo "make uninstall     remove the installed files and keep the data"
 
 demo:
 	@scripts/demo.sh
@@ -38,7 +38,7 @@ dockerfiles:
 	@scripts/dockerfiles.sh
 
 kills:
-	@SHOAL_KILLS=300 scripts/test.sh crash_recovery:: builds::an_agent_that_is_killed
+	@SHOAL_KILLS=300 scripts/test.sh crash_recovery:: agent_killed_mid_build build_cache_is_consistent_after_kill
 
 escapes:
 	@scripts/escapes.sh

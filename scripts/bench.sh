@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Measures, beside docker where it is installed; prints medians and ratios, fails on no time.
-# SHOAL_BENCH_RUNS: how often each figure is taken. SHOAL_BENCH_ALONE=1: without docker and others.
+# Runs the benchmarks, against Docker if it is installed, and prints medians and ratios. Slow
+# results are not failures. SHOAL_BENCH_RUNS: samples per figure. SHOAL_BENCH_ALONE=1: skip Docker
+# and the other peers.
 cd "$(dirname "$0")/.."
 . scripts/common.sh
 
@@ -13,16 +14,16 @@ cargo bench -q -p shoal-tests --no-run
 mkdir -p target/test-images
 examples/hello/image.sh >target/test-images/hello.tar
 export SHOAL_PROFILE=release
-# The program of one benchmark of a package.
+# bench_program PACKAGE NAME: prints the path of a benchmark executable.
 bench_program() {
     cargo bench -q -p "$1" --bench "$2" --no-run --message-format=json 2>/dev/null |
         sed -n "s/.*\"executable\":\"\([^\"]*$2-[^\"]*\)\".*/\1/p" | tail -1
 }
 say "measuring the runtime alone"
 as_root "$(bench_program shoal-runtime start)"
-say "measuring changes of the rules"
+say "measuring firewall updates"
 as_root "$(bench_program shoal-network rules)"
-say "measuring attaches"
+say "measuring network attachment"
 as_root "$(bench_program shoal-network attach)"
 say "measuring the raft log"
 cargo bench -q -p shoal-manager --bench commits

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# boot.sh ROOT PROGRAM: starts systemd on a root file system, in namespaces of its own with a host's network, runs the
-# program there, and ends all of it. A program that has the system go down exits with 75, and runs again after the next start.
+# boot.sh ROOT PROGRAM: boots systemd on ROOT in new namespaces, runs PROGRAM inside, and cleans up.
+# If PROGRAM reboots the system, it must exit with 75 and runs again after the next boot.
 set -euo pipefail
 root=$1 program=$2
 group=shoal-boot-$$
 hierarchies=$(for top in /sys/fs/cgroup /sys/fs/cgroup/*; do [ ! -e "$top/cgroup.procs" ] || echo "$top"; done)
 
-# Its cgroups are below one of its own, which it takes for the top.
+# Create a dedicated cgroup, which becomes the root of the cgroup namespace.
 for top in $hierarchies; do
     mkdir "$top/$group"
     if [ -e "$top/cpuset.mems" ] && ! [ -e "$top/cgroup.controllers" ]; then
@@ -20,12 +20,12 @@ begin() {
     cd "$1"
     mount -t proc proc proc
     mount -t sysfs sysfs sys
-    # Mounted anew, a hierarchy begins at the own group.
+    # Mount each hierarchy again, so that it is rooted at that cgroup.
     awk '$5 ~ "^/sys/fs/cgroup" { print $5, $(NF - 2), $NF }' /proc/self/mountinfo | while read -r place kind options; do
         mkdir -p ".$place"
         mount -t "$kind" -o "$options" "$kind" ".$place"
     done
-    for folder in run tmp dev; do mount -t tmpfs -o mode=755 tmpfs $folder; done
+    for directory in run tmp dev; do mount -t tmpfs -o mode=755 tmpfs $directory; done
     for device in null zero full random urandom tty; do
         touch dev/$device
         mount --bind /dev/$device dev/$device
@@ -54,11 +54,11 @@ start() {
     parent=$!
     for _ in $(seq 300); do
         case $(inside systemctl is-system-running 2>/dev/null || true) in running | degraded) break ;; esac
-        kill -0 $parent 2>/dev/null || { echo "error: it does not boot" >&2; exit 1; }
+        kill -0 $parent 2>/dev/null || { echo "error: the system failed to boot" >&2; exit 1; }
         sleep 0.1
     done
 }
-# OPTION…: of find.
+# Removes the cgroups. Arguments are passed to find.
 clean() {
     for top in $hierarchies; do
         find "$top/$group" "$@" -depth -type d -exec rmdir {} \; 2>/dev/null || true

@@ -1,4 +1,4 @@
 #!/bin/sh
-# As RUSTC_WORKSPACE_WRAPPER: the project's crates are compiled by clippy, which is the compiler with further lints, and
-# none of them may warn. One build then serves `make lint` and `make test`.
+# RUSTC_WORKSPACE_WRAPPER that compiles workspace crates with clippy and denies warnings. One build
+# then serves both `make lint` and `make test`.
 exec clippy-driver "$@" -D warnings

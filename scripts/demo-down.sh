@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Takes the demo away: the host is as it was before.
+# Stops the demo and removes its containers and data.
 cd "$(dirname "$0")/.."
 . scripts/common.sh
 
 dir=$demo
 agent=$PWD/target/debug/agent
 if ! [ -e "$dir" ]; then
-    say "there is no demo"
+    say "no demo to remove"
     exit 0
 fi
 [ -x "$agent" ] || cargo build -p shoal-agent
@@ -16,7 +16,7 @@ if [ -n "$pid" ] && as_root grep -qz "^$dir/data" "/proc/$pid/cmdline" 2>/dev/nu
     as_root kill "$pid"
     while as_root kill -0 "$pid" 2>/dev/null; do sleep 0.1; done
 fi
-say "ending its containers"
+say "stopping the containers"
 as_root "$agent" --data-dir "$dir/data" --run-dir "$dir/run" --end-containers
 as_root rm -rf "$dir"
-say "all gone"
+say "demo removed"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Builds projects in C, Rust, Python and JavaScript (tests/tests/docker/projects) with Shoal, with both of Docker's builders and
-# with podman, and compares the images. Their bases are made of Debian's packages, and all that they install comes from a
-# mirror in the test's own network. What is made for that stays in target/dockerfiles.
+# Builds C, Rust, Python and JavaScript projects (tests/tests/docker/projects) with Shoal, both
+# Docker builders and podman, and compares the images. Base images and dependencies come from a
+# mirror inside the test's network, cached in target/dockerfiles.
 cd "$(dirname "$0")/.."
 . scripts/common.sh
 
@@ -10,14 +10,14 @@ made=$PWD/target/dockerfiles
 served=$made/mirror
 address=203.0.113.9:8000
 
-# Debian's, with all that they need on the smallest system.
+# Mirrors Debian packages with the dependencies that a minimal system lacks.
 mirror_debian() {
     local root=$made/debian
     mkdir -p "$served/apt/partial"
     debian "$root"
     apt-get install -y -q --no-install-recommends --download-only -o "Dir::State::status=$root/var/lib/dpkg/status" \
         -o "Dir::Cache::archives=$served/apt" -o Debug::NoLocking=true -o APT::Sandbox::User=root "$@" >/dev/null
-    # A colon in a version is written as in an address, which the server would read back.
+    # apt writes the colon of an epoch as %3a, which the HTTP server would decode.
     (cd "$served/apt" && for file in *%3a*; do mv "$file" "${file/\%3a/_}"; done && dpkg-scanpackages . >Packages 2>/dev/null)
     echo "deb [trusted=yes] http://$address/apt ./" | as_root tee "$root/etc/apt/sources.list" >/dev/null
     as_root tar -C "$root" -c --exclude='./var/cache/apt/archives/*.deb' --exclude='./var/lib/apt/lists/*_*' . >"$made/debian.new"
@@ -25,7 +25,7 @@ mirror_debian() {
     mv "$made/debian.new" "$made/debian.tar"
 }
 
-# A wheel, and its page in an index (PEP 427, PEP 503).
+# Creates a wheel and its index page (PEP 427, PEP 503).
 mirror_python() {
     local about=greeting-1.0.dist-info wheel=greeting-1.0-py3-none-any.whl
     mkdir -p "$served/pip/greeting/$about"
@@ -38,7 +38,7 @@ mirror_python() {
     echo "<!DOCTYPE html><a href=\"$wheel\">$wheel</a>" >index.html
 }
 
-# A package, and what a registry says of it.
+# Creates an npm package and its registry metadata.
 mirror_node() {
     local about='"name": "greeting", "version": "1.0.0"'
     mkdir -p "$served/npm/package"
@@ -54,7 +54,7 @@ JSON
 
 if ! [ "$made/debian.tar" -nt scripts/dockerfiles.sh ]; then
     as_root rm -rf "$made"
-    say "making a mirror"
+    say "creating the package mirror"
     (mirror_python)
     (mirror_node)
     mirror_debian gcc libc6-dev make libjansson-dev cargo librust-itoa-dev python3-venv nodejs npm

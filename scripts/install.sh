@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Builds and installs the programs, their manuals and completions, the systemd unit and /etc/shoal.
-# PREFIX: /usr/local; DESTDIR: below another root.
+# Builds and installs the binaries, man pages, shell completions, systemd unit and /etc/shoal.
+# PREFIX: installation prefix (/usr/local). DESTDIR: alternative root directory.
 cd "$(dirname "$0")/.."
 . scripts/common.sh
 

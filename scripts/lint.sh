@@ -1,22 +1,22 @@
 #!/usr/bin/env bash
-# Formatting, clippy, licences and sources of dependencies.
+# Checks formatting, layering, clippy lints, and the licenses and sources of dependencies.
 cd "$(dirname "$0")/.."
 . scripts/common.sh
 
 need_to_build
-say "patches of tests/weakened"
+say "checking the patches in tests/weakened"
 scripts/escapes.sh --check
 say "module layers"
 need python3 python3
 scripts/layers.py
 say "cargo fmt"
 cargo fmt --all --check
-say "one build for the demo and the tests"
+say "checking that the demo and the tests share one build"
 features() { cargo tree -q --prefix none --format '{p} {f}' "$@" | sed 's/ (\*)$//' | sort -u; }
 programs=$(features -p shoal-agent -p shoal-ctl --edges normal,build)
 all=$(features --workspace --edges normal,build,dev)
 twice=$(comm -23 - <(echo "$all") <<<"$programs")
-[ -z "$twice" ] || fail "the tests turn on further features of these; have agent/Cargo.toml do so as well: $twice"
+[ -z "$twice" ] || fail "the tests enable extra features of these crates; enable them in agent/Cargo.toml too: $twice"
 say "cargo deny"
 cargo_tool deny 0.20.2 || {
     say "building cargo-deny (some minutes, once)"

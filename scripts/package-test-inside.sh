@@ -1,18 +1,18 @@
 #!/bin/bash
-# The part of package-test.sh that runs in the Debian made for it.
+# The part of package-test.sh that runs inside the bootstrapped Debian system.
 set -euo pipefail
 cd /
 say() { echo "    $*"; }
 fail() { echo "error: $*" >&2; journalctl -u shoal --no-pager 2>/dev/null | tail -20 >&2; exit 1; }
 agent() { systemctl show -p MainPID --value shoal; }
-# CONTAINER: its first process.
+# process_of CONTAINER: prints the PID of the container's init process.
 process_of() {
     local pid
     pid=$(ctl inspect -f '{{.State.Pid}}' "$1")
-    [ -d "/proc/$pid" ] || fail "$1 does not run"
+    [ -d "/proc/$pid" ] || fail "$1 is not running"
     echo "$pid"
 }
-# CONTAINER TEXT: waits until it has written that to its volume.
+# has_written VOLUME TEXT: waits until the log file in the volume contains TEXT.
 has_written() {
     local log
     for _ in $(seq 600); do
@@ -20,9 +20,9 @@ has_written() {
         [ "$log" = "$2 " ] && return
         sleep 0.1
     done
-    fail "$1 has written \"$log\", and not \"$2\""
+    fail "$1 wrote \"$log\"; expected \"$2\""
 }
-answers() { for _ in $(seq 300); do ctl info >/dev/null 2>&1 && return; sleep 0.1; done; fail "the agent does not answer"; }
+answers() { for _ in $(seq 300); do ctl info >/dev/null 2>&1 && return; sleep 0.1; done; fail "the agent is not responding"; }
 
 if ! [ -e going-down ]; then
     say "installing"
@@ -47,12 +47,13 @@ if ! [ -e going-down ]; then
     dpkg -i new.deb >log 2>&1 || fail "$(cat log)"
     answers
     [ "$(agent)" != "$before" ] || fail "the upgrade has not restarted the agent"
-    [ -d "/proc/$container" ] || fail "the upgrade has ended the container"
+    [ -d "/proc/$container" ] || fail "the upgrade stopped the container"
     [ "$(process_of web)" = "$container" ] || fail "the new agent does not know the container"
     grep -q kept /etc/shoal/agent.toml || fail "the settings are gone"
 
-    say "going down"
-    # Both take a while to end, and write down that they have. The first container ignores SIGTERM, as it has no handler.
+    say "rebooting"
+    # Both containers take a second to stop and record that they did. The "web" container ignores
+    # SIGTERM, because it has no handler.
     ends='trap "/bin/busybox sleep 1; echo ended >>/data/log; exit" TERM
         echo begun >>/data/log; while :; do /bin/busybox sleep 0.1; done'
     ctl run -d --name db --restart unless-stopped -v db:/data box /bin/busybox sh -c "$ends" >/dev/null
@@ -64,17 +65,17 @@ if ! [ -e going-down ]; then
     exit 75
 fi
 
-say "coming back"
+say "checking the state after the reboot"
 answers
 has_written db "begun ended begun"
 has_written app "begun ended begun"
-# How it has ended nobody would know who had not waited for it.
+# The exit code is known only if the agent waited for the container during shutdown.
 [ "$(ctl inspect -f '{{.State.Status}} {{.State.ExitCode}}' web)" = "exited 137" ] || fail "$(ctl ps -a)"
 container=$(process_of db)
 
 say "removing"
 dpkg -r shoal >log 2>&1 || fail "$(cat log)"
-[ ! -d "/proc/$container" ] || fail "the container goes on without an agent"
+[ ! -d "/proc/$container" ] || fail "a container is still running after the package was removed"
 [ -z "$(nft list tables)" ] || fail "rules are left: $(nft list tables)"
 [ -e /var/lib/shoal ] && grep -q kept /etc/shoal/agent.toml || fail "data or settings are gone"
 dpkg -P shoal >log 2>&1 || fail "$(cat log)"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Installs, upgrades and removes the package in a Debian made on the spot, which systemd runs: an upgrade has to restart
-# the agent and no container, and containers have to end well with their host. PROFILE=release: with the programs that
-# are shipped. VM=1: in a virtual machine, which has cgroup v2 alone.
+# Installs, upgrades and removes the package in a bootstrapped Debian system under systemd. An
+# upgrade must restart the agent but no container, and containers must stop gracefully on host
+# shutdown. PROFILE=release: test release binaries. VM=1: run in a virtual machine with cgroup v2.
 cd "$(dirname "$0")/.."
 . scripts/common.sh
 
@@ -25,8 +25,8 @@ as_root cp "$old" "$root/old.deb"
 as_root cp "$new" "$root/new.deb"
 as_root cp /bin/busybox "$root/busybox"
 as_root cp scripts/package-test-inside.sh "$root/test.sh"
-say "booting it"
+say "booting the test system"
 boot=(scripts/boot.sh)
 [ -z "${VM:-}" ] || boot=(scripts/vm.sh boot)
-as_root "${boot[@]}" "$root" /test.sh || fail "the package's test has failed, see above"
+as_root "${boot[@]}" "$root" /test.sh || fail "the package test failed (see above)"
 as_root rm -rf "$root"

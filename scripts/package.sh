@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Builds target/package/shoal_VERSION_ARCH.deb, and shoal-VERSION-ARCH.tar.gz with an install.sh for hosts without apt.
-# VERSION: another one than the project's. PROFILE=dev: of the programs of `make demo`, for tests.
+# Builds target/package/shoal_VERSION_ARCH.deb, and shoal-VERSION-ARCH.tar.gz with an install.sh for
+# hosts without apt. VERSION: overrides the version. PROFILE=dev: packages the development binaries,
+# for tests.
 cd "$(dirname "$0")/.."
 . scripts/common.sh
 
@@ -13,17 +14,17 @@ work=$out/work
 rm -rf "$work"
 mkdir -p "$work"
 
-say "laying out the package"
+say "staging the package"
 PREFIX=/usr UNITS=/usr/lib/systemd/system scripts/stage.sh "$work/deb"
 deb=$work/deb
-# Debian's places for them.
+# Follow Debian's directory conventions.
 mv "$deb/usr/share/zsh/site-functions" "$deb/usr/share/zsh/vendor-completions"
 mkdir -p "$deb/etc/shoal/certs.d" "$deb/DEBIAN"
 install -D -m 644 LICENSE "$deb/usr/share/doc/shoal/copyright"
 gzip -9 -n -c CHANGELOG.md >"$deb/usr/share/doc/shoal/changelog.gz"
 install -m 755 packaging/debian/{postinst,prerm,postrm} "$deb/DEBIAN"
 echo /etc/shoal/agent.toml >"$deb/DEBIAN/conffiles"
-# The newest function of the C library that the programs call says which one they need.
+# The newest glibc symbol version in the binaries is the minimum required version.
 libc=$(grep -aoh 'GLIBC_2\.[0-9]*' "$deb"/usr/bin/* | sort -V | tail -1)
 cat >"$deb/DEBIAN/control" <<CONTROL
 Package: shoal
@@ -35,11 +36,11 @@ Priority: optional
 Installed-Size: $(du -sk --exclude=DEBIAN "$deb" | cut -f1)
 Depends: libc6 (>= ${libc#GLIBC_}), libgcc-s1, nftables | iptables
 Description: runs containers on one host or many
- In the place of Docker Engine, Swarm and Compose: "agent" is the daemon of each node, with its own container
- runtime, images and network; "ctl" deploys compose files and shows and changes what runs.
+ Replaces Docker Engine, Swarm and Compose: "agent" is the daemon of each node, with its own container
+ runtime, images and network; "ctl" deploys compose files and manages the cluster.
 CONTROL
 package=$out/shoal_${version}_$arch.deb
-# Only what is shipped is worth a minute of compression.
+# Use slow, strong compression only for release packages.
 pack=(dpkg-deb --root-owner-group)
 [ "${PROFILE:-release}" = release ] || pack+=(-Zgzip -z1)
 "${pack[@]}" --build "$deb" "$package" >/dev/null

@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# Draws docs/terminal.svg, the picture in the README, from a real run: `make demo` first.
+# Renders docs/terminal.svg, the picture in the README, from a real run. Run `make demo` first.
 cd "$(dirname "$0")/.."
 . scripts/common.sh
 
 export SHOAL_HOST="unix://$demo/run/shoal.sock" COLUMNS=100
 PATH=$PWD/target/debug:$PATH
-as_root "$PWD/target/debug/ctl" --host "$SHOAL_HOST" info >/dev/null || fail "there is no demo: \"make demo\" first"
+as_root "$PWD/target/debug/ctl" --host "$SHOAL_HOST" info >/dev/null || fail "the demo is not running; run \"make demo\" first"
 shown=$(mktemp)
 trap 'rm -f "$shown"' EXIT
-# What is typed, and what comes.
+# Records a command and its output.
 show() {
     printf '$ %s\n' "$*" >>"$shown"
     as_root env PATH="$PATH" SHOAL_HOST="$SHOAL_HOST" bash -c "$*" >>"$shown" 2>&1

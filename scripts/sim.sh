@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Runs the simulation of the control plane. SEEDS: over how many (1000); FIRST_SEED: the first of them; AT_MOST: begin
-# no more of them after so many seconds.
+# Runs the control plane simulation. SEEDS: number of seeds (1000). FIRST_SEED: first seed. AT_MOST:
+# seconds after which no further seed is started.
 cd "$(dirname "$0")/.."
 . scripts/common.sh
 
 need_to_build
-say "the simulation, over ${SEEDS:-1000} seeds from ${FIRST_SEED:-1} on"
-# Ten times as fast as the development build, and only these crates are built anew for it.
+say "simulating ${SEEDS:-1000} seeds, starting at ${FIRST_SEED:-1}"
+# Optimizing only these crates makes the simulation ten times faster.
 optimised=()
 for crate in proto core manager tests; do
     optimised+=(--config "profile.dev.package.shoal-$crate.opt-level=1")

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# stage.sh DIR: builds the programs and lays out below DIR all that an installation has.
-# PREFIX: /usr/local; UNITS: where units are; PROFILE=dev: the programs of `make demo`, for tests.
+# stage.sh DIR: builds the binaries and copies all installable files into DIR. PREFIX: installation
+# prefix (/usr/local). UNITS: systemd unit directory. PROFILE=dev: use the development binaries, for
+# tests.
 dir=$(mkdir -p "$1" && realpath "$1")
 cd "$(dirname "$0")/.."
 . scripts/common.sh
@@ -14,7 +15,7 @@ built=target/${profile/#dev/debug}
 install -D -m 755 "$built/agent" "$built/ctl" -t "$dir$prefix/bin"
 mkdir -p "$dir${UNITS:-/etc/systemd/system}"
 sed "s|@BIN@|$prefix/bin|" packaging/shoal.service >"$dir${UNITS:-/etc/systemd/system}/shoal.service"
-# A token may come to stand in it.
+# The file may later contain a join token.
 install -D -m 600 packaging/agent.toml "$dir/etc/shoal/agent.toml"
 
 share=$dir$prefix/share

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Installs what the tests need, then runs them all, or those with one of the given words in their names. Those that
-# make namespaces need root. WITH_PACKAGE=1: the package's test too, while the virtual machine runs.
+# Installs the test dependencies and runs all tests, or the tests whose names contain one of the
+# arguments. Tests that create namespaces need root. WITH_PACKAGE=1: also run the package test.
 cd "$(dirname "$0")/.."
 . scripts/common.sh
 
@@ -8,31 +8,31 @@ need_to_build
 need nft nftables iptables iptables ip iproute2 busybox busybox-static curl curl \
     docker-registry docker-registry openssl openssl zstd zstd strace strace nsenter util-linux faketime faketime \
     mkfs.ext4 e2fsprogs mkfs.xfs xfsprogs mkfs.btrfs btrfs-progs
-# What fingers know is compared with the real one. Where there is a systemd, its package would start it, and change the
-# host's firewall.
-[ -d /run/systemd/system ] || (need dockerd docker.io podman podman skopeo skopeo) || say "there is no Docker: nothing is compared with it"
-# Now, since one apt can't work beside another.
+# Compatibility tests compare Shoal with Docker. Do not install Docker under systemd, where the
+# package would start the daemon and change the host's firewall.
+[ -d /run/systemd/system ] || (need dockerd docker.io podman podman skopeo skopeo) || say "Docker is not available; skipping the comparison tests"
+# Install this now, because apt cannot run concurrently.
 [ -z "${WITH_PACKAGE:-}" ] || need debootstrap debootstrap
-# Without it, cargo runs the tests: one real agent at a time, which takes twice as long.
-cargo_tool nextest 0.9.148 || say "there is no cargo-nextest: the tests run one after the other"
+# Without nextest, cargo runs one agent test at a time, which takes twice as long.
+cargo_tool nextest 0.9.148 || say "cargo-nextest is not available; running the tests sequentially"
 
 mkdir -p target/test-images
-# It mostly downloads.
+# Download the test images in the background.
 examples/images/pack.sh target/test-images >target/test-images/log 2>&1 &
 images=$!
 say "building the programs and their tests"
-# In one go: the agent alone would leave a core idle for a minute.
+# Build everything at once. Building only the agent would leave a core idle for a minute.
 cargo build --workspace --lib --bins --tests
 say "packing the example"
 examples/hello/image.sh >target/test-images/hello.tar
 tests/attacker/build.sh target/test-images
-wait $images || { cat target/test-images/log >&2; fail "the images of the examples can't be packed, see above"; }
+wait $images || { cat target/test-images/log >&2; fail "cannot build the example images (see above)"; }
 
-# run WORD…: the tests with one of these words in their names.
+# run FILTER...: runs the tests whose names contain one of the filters.
 run() {
     local before=()
     if [ "$(id -u)" != 0 ]; then
-        command -v sudo >/dev/null || fail "some tests need root, and there is no sudo; run it as root"
+        command -v sudo >/dev/null || fail "some tests need root, and sudo is not installed; run this as root"
         before=(env "CARGO_TARGET_$(host_triple | tr 'a-z-' 'A-Z_')_RUNNER=sudo --preserve-env")
     fi
     if cargo nextest --version >/dev/null 2>&1; then
@@ -46,26 +46,26 @@ run() {
 }
 times= machine=
 finish() {
-    # Nothing is left running when something else has failed.
+    # Do not leave the virtual machine running after a failure.
     [ -z "$machine" ] || wait "$machine" || true
-    [ -z "$times" ] || { say "the slowest, in seconds"; sort -rn <<<"$times" | sed -n 1,10p; }
+    [ -z "$times" ] || { say "slowest tests, in seconds"; sort -rn <<<"$times" | sed -n 1,10p; }
 }
 trap finish EXIT
 say "running the tests"
 run "$@"
 [ $# = 0 ] || exit 0
 
-# The emulated machine leaves a core to the rest.
+# The virtual machine uses one core, so it runs alongside the remaining tests.
 if ! [ -e /sys/fs/cgroup/cgroup.controllers ] && [ "$(uname -m)" = x86_64 ]; then
-    say "this host has cgroup v1: trying v2 in a virtual machine meanwhile"
+    say "this host has cgroup v1: testing cgroup v2 in a virtual machine in the background"
     scripts/vm.sh >target/vm.log 2>&1 &
     machine=$!
 fi
-say "once more on hosts that have iptables alone"
+say "running the network tests again with the iptables backend"
 SHOAL_TEST_FIREWALL=iptables run host_firewalls:: dual_stack:: routing_mesh:: local_network::
 [ -z "${WITH_PACKAGE:-}" ] || scripts/package-test.sh
 if [ -n "$machine" ]; then
     say "waiting for the virtual machine"
-    wait "$machine" || { cat target/vm.log >&2; fail "it has failed in the virtual machine, see above"; }
+    wait "$machine" || { cat target/vm.log >&2; fail "the tests in the virtual machine failed (see above)"; }
     grep -a -E '^(test result|VM):' target/vm.log
 fi

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Writes the database to a file that has the time in its name, and removes old ones.
+# Dumps the database to a timestamped file and deletes old dumps.
 set -e
 cd /backups
 name=$(date -u +%Y%m%dT%H%M%S).sql

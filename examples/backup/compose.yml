@@ -1,7 +1,7 @@
-# MariaDB with its password as a secret, and a backup each night on a volume of its own. The password comes from .env
-# or from a variable of who deploys; in the containers it is a file in memory.
+# MariaDB with a password secret and a nightly backup to a separate volume. The password comes from
+# .env or the environment at deploy time. Containers read it from a tmpfs file.
 #
-#     ctl service update --force backup_backup           # one now
+#     ctl service update --force backup_backup           # back up now
 #     ctl exec backup_db ls /backups
 #     ctl exec backup_db /restore.sh 20260131T033000.sql
 services:

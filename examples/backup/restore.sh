@@ -1,3 +1,3 @@
 #!/bin/sh
-# Makes the database what it was in that file.
+# Restores the database from the given dump.
 MYSQL_PWD=$(cat /run/secrets/root-password) mariadb -u root app <"/backups/$1"

@@ -1,5 +1,6 @@
-# A guestbook: nginx, an application in Python, PostgreSQL. The application starts once its table is there, which a job
-# of its own makes; what has ended well is not run again. Nothing but the application reaches the database.
+# A guestbook with nginx, a Python application and PostgreSQL. The application starts after a
+# migration job has created its table. A job that succeeded does not run again. Only the application
+# can reach the database.
 #
 #     curl -d 'Greetings from the sea' http://127.0.0.1:8080/
 #     curl http://127.0.0.1:8080/
@@ -44,7 +45,7 @@ services:
       POSTGRES_PASSWORD: ${POSTGRES_PASSWORD:-change-me}
     volumes: ["data:/var/lib/postgresql"]
     networks: [back]
-    # Ends its clients' sessions, and writes all that it has in memory.
+    # Fast shutdown: disconnects clients and flushes data to disk.
     stop_signal: SIGINT
     stop_grace_period: 1m
     healthcheck:
@@ -52,7 +53,7 @@ services:
       interval: 2s
       start_period: 1m
 
-# Another content is another version: the job runs again.
+# Changing the content creates a new config version, which runs the job again.
 configs:
   tables.sql:
     file: tables.sql

@@ -1,4 +1,4 @@
-# A page in three replicas and the counter that they call by name.
+# A web page with three replicas, which call a counter service by name.
 services:
   web:
     image: shoal-hello:latest

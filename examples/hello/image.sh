@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Writes the example's root file system to standard output, as a tar archive: one static program.
+# Writes the example's rootfs, one static binary, to standard output as a tar archive.
 cd "$(dirname "$0")/../.."
 . scripts/common.sh
 

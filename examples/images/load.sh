@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# Gives the node here the images of an example: packs them of Debian's packages (pack.sh) and imports them.
+# Builds the images of an example from Debian packages (pack.sh) and imports them on this node.
 [ $# = 1 ] || { echo "usage: $0 EXAMPLE" >&2; exit 2; }
 cd "$(dirname "$0")/../.."
 . scripts/common.sh
 
 file=examples/$1/compose.yml
-[ -e "$file" ] || fail "there is no example $1"
-# Installed, or as it was built here.
+[ -e "$file" ] || fail "no such example: $1"
+# Prefer an installed ctl to the development build.
 ctl=$(command -v ctl || echo "$PWD/target/debug/ctl")
-# Of those that are built, what they are made of.
+# An example with Dockerfiles needs their base images.
 if compgen -G "examples/$1/*/Dockerfile" >/dev/null; then
     images=$(sed -n 's/^FROM \([a-z-]*\).*/\1/p' "examples/$1"/*/Dockerfile |
         grep -xFf <(basename -s .start examples/images/*.start))

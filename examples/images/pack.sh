@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Packs programs as the host's release has them: DIR/NAME.tar is a root file system for `ctl image import
-# DIR/NAME.tar NAME --entrypoint '["/start"]'`. Packages are downloaded and unpacked, not installed. What is there,
-# and not older than these files, stays. Without names it packs all.
+# Builds root file systems from the packages of the host's release. Import the result with `ctl
+# image import DIR/NAME.tar NAME --entrypoint '["/start"]'`. Packages are downloaded and unpacked,
+# not installed. Up-to-date archives are kept. Without NAME, all images are built.
 [ $# -ge 1 ] || { echo "usage: $0 DIR [NAME…]" >&2; exit 2; }
 dir=$(mkdir -p "$1" && realpath "$1")
 shift
@@ -12,42 +12,42 @@ umask 022
 starts=$PWD/examples/images
 all_names=(haproxy mariadb mosquitto nginx node-exporter postgres prometheus python redis)
 
-# What an image is made of: Debian's packages; what it has of their files, beside the libraries that its programs
-# are linked with; folders that are its user's, by a number of /etc/passwd below.
+# Defines an image: its packages, the files to take from them (shared libraries are added
+# automatically), and the directories that belong to the UID `owner`.
 recipe() {
-    owner=0 folders=()
+    owner=0 directories=()
     case $1 in
         haproxy)
-            packages=(haproxy) owner=99 folders=(run/haproxy)
+            packages=(haproxy) owner=99 directories=(run/haproxy)
             files=(usr/sbin/haproxy) ;;
         mariadb)
-            packages=(mariadb-server-core mariadb-client) owner=997 folders=(var/lib/mysql run/mysqld)
+            packages=(mariadb-server-core mariadb-client) owner=997 directories=(var/lib/mysql run/mysqld)
             files=(usr/sbin/mariadbd usr/bin/{mariadb,mariadb-{admin,dump,install-db},my_print_defaults}
                 usr/share/mysql/{*.sql,charsets,english}) ;;
         mosquitto)
-            packages=(mosquitto mosquitto-clients) owner=996 folders=(mosquitto/data)
+            packages=(mosquitto mosquitto-clients) owner=996 directories=(mosquitto/data)
             files=(usr/sbin/mosquitto usr/bin/mosquitto_{passwd,pub,sub}) ;;
         nginx)
-            packages=(nginx) owner=33 folders=(var/lib/nginx)
+            packages=(nginx) owner=33 directories=(var/lib/nginx)
             files=(usr/sbin/nginx etc/nginx usr/share/nginx var/log/nginx) ;;
         node-exporter)
-            packages=(prometheus-node-exporter) folders=(var/lib/prometheus/node-exporter)
+            packages=(prometheus-node-exporter) directories=(var/lib/prometheus/node-exporter)
             files=(usr/bin/prometheus-node-exporter) ;;
         postgres)
-            packages=(postgresql tzdata) owner=998 folders=(var/lib/postgresql)
+            packages=(postgresql tzdata) owner=998 directories=(var/lib/postgresql)
             files=(usr/bin/{postgres,initdb,psql,pg_{isready,basebackup}} usr/lib/postgresql/*/lib usr/bin/locale
                 usr/lib/postgresql/*/bin/{postgres,initdb,psql,pg_{isready,basebackup}}
                 usr/share/postgresql usr/share/zoneinfo) ;;
         prometheus)
-            packages=(prometheus) owner=65534 folders=(prometheus)
+            packages=(prometheus) owner=65534 directories=(prometheus)
             files=(usr/bin/prometheus usr/share/{prometheus,javascript,nodejs,fonts-glyphicons}) ;;
         python)
             packages=(python3 python3-psycopg2 python3-redis)
             files=(usr/bin/python3* usr/lib/python3* usr/share/zoneinfo) ;;
         redis)
-            packages=(redis-server) owner=999 folders=(data)
+            packages=(redis-server) owner=999 directories=(data)
             files=(usr/bin/redis-{server,cli,check-rdb}) ;;
-        *) fail "there is no image $1, only ${all_names[*]}" ;;
+        *) fail "unknown image $1; valid values: ${all_names[*]}" ;;
     esac
 }
 
@@ -57,10 +57,10 @@ for name in "${@:-${all_names[@]}}"; do
     [ "$dir/$name.tar" -nt "$starts/pack.sh" ] && [ "$dir/$name.tar" -nt "$starts/$name.start" ] || names+=("$name")
 done
 if [ ${#names[@]} = 0 ]; then exit 0; fi
-command -v dpkg-deb >/dev/null || fail "images are packed of Debian's packages, and there is no dpkg-deb"
+command -v dpkg-deb >/dev/null || fail "dpkg-deb not found; it is required to build images from Debian packages"
 
-# The packages with what their programs are linked with, one a line. Of alternatives the first one
-# counts. LLVM is for a compiler that postgres does without.
+# Prints the packages and their runtime dependencies, one per line, using the first of any
+# alternatives. LLVM is omitted because postgres needs it only for JIT compilation.
 closure() {
     local known=() next=("$@")
     while [ ${#next[@]} != 0 ]; do
@@ -85,10 +85,10 @@ download() {
     (cd "$work/packages" && apt-get -o APT::Sandbox::User=root -q download "${closed[@]}" >/dev/null)
 }
 say "downloading ${names[*]}"
-# The lists may be missing, or older than what can be had.
+# The package lists may be missing or stale.
 download 2>/dev/null || { as_root apt-get update -q >/dev/null && download; }
 
-# A folder with the links that hosts have in their root.
+# Creates a root directory with the merged-/usr symlinks.
 make_root() {
     mkdir -p "$1"/usr/{bin,sbin,lib,lib64}
     ln -s usr/bin usr/sbin usr/lib usr/lib64 "$1"
@@ -102,19 +102,20 @@ libraries=$(dirname "$all"/usr/lib/*/libc.so.6)
 loader=$(find "$libraries" -name 'ld-linux*.so.*' -print -quit)
 run() { "$loader" --library-path "$libraries" "$all/usr/bin/$1" "${@:2}"; }
 
-# The libraries that the programs below a folder need, found by the loader that comes with them.
+# Prints the shared libraries that the binaries under a directory need, using the packaged loader.
 libraries_of() {
     local file
     find "$1" -type f \( -name '*.so' -o -perm -100 \) | while read -r file; do
         [ "$(head -c 4 "$file" | tail -c 3)" = ELF ] || continue
         "$loader" --inhibit-cache --library-path "$libraries" --list "$file" ||
-            fail "$file has not all of its libraries"
+            fail "$file is missing shared libraries"
     done | awk -v all="$all/" 'index($3, all) == 1 { print substr($3, length(all) + 1) }'
 }
 
-# What an image's recipe says, a shell, what glibc loads by itself, and who is who.
+# Packs the recipe's files, a shell, the libraries that glibc loads at run time, and the user
+# database.
 pack() {
-    local name=$1 root=$work/$1 program folder
+    local name=$1 root=$work/$1 program directory
     recipe "$name"
     say "packing $name"
     make_root "$root"
@@ -123,7 +124,7 @@ pack() {
     (
         cd "$all"
         shopt -s nullglob
-        # Names with * or {} in them are found here, where the packages are.
+        # Evaluate the recipe again to expand its globs among the unpacked packages.
         recipe "$name"
         cp -a --parents "${files[@]}" usr/bin/busybox usr/lib/locale/C.* lib*/ld-linux* "$root"
         { echo "${loader#"$all/"}"; libraries_of "$root"; ls usr/lib/*/lib{gcc_s,nss_files,nss_dns,resolv}.so.*; } | sort -u |
@@ -146,18 +147,18 @@ PASSWD
     echo 'hosts: files dns' >"$root/etc/nsswitch.conf"
     install -m 755 "$starts/$name.start" "$root/start"
     chmod 1777 "$root/tmp"
-    # Owners that need not be users of this host.
+    # Use numeric owners, because the users need not exist on this host.
     tar=(tar -C "$root" --sort=name --mtime=@0 --numeric-owner)
-    "${tar[@]}" --owner=0 --group=0 "${folders[@]/#/--exclude=./}" -cf "$dir/$name.new" .
-    for folder in "${folders[@]}"; do
-        mkdir -p "$root/$folder"
-        "${tar[@]}" --owner="$owner" --group="$owner" -rf "$dir/$name.new" "./$folder"
+    "${tar[@]}" --owner=0 --group=0 "${directories[@]/#/--exclude=./}" -cf "$dir/$name.new" .
+    for directory in "${directories[@]}"; do
+        mkdir -p "$root/$directory"
+        "${tar[@]}" --owner="$owner" --group="$owner" -rf "$dir/$name.new" "./$directory"
     done
     mv "$dir/$name.new" "$dir/$name.tar"
 }
 
 cd "$all"
-# What it writes goes to the container's log.
+# Send the nginx logs to the container log.
 mkdir -p var/log/nginx var/lib/nginx
 ln -sf /dev/stdout var/log/nginx/access.log
 ln -sf /dev/stderr var/log/nginx/error.log
@@ -166,7 +167,8 @@ rm -rf etc/nginx/sites-enabled/* usr/lib/postgresql/*/lib/{bitcode,llvmjit*} usr
 for program in usr/lib/postgresql/*/bin/*; do
     [ -e "$program" ] && ln -sf "../../$program" usr/bin/
 done
-# Packages compile it when they are installed. Files lose their times here, by which it would be found to be old.
+# Precompile Python modules, as installing the packages would. Use hash-based .pyc files, because
+# the archive resets modification times.
 [ ! -e usr/bin/python3 ] || PYTHONHOME=$all/usr run python3 -m compileall -q -j 0 --invalidation-mode unchecked-hash \
     -s "$all" -p / usr/lib/python3*
 for name in "${names[@]}"; do pack "$name"; done

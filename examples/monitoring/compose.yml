@@ -1,5 +1,5 @@
-# Prometheus and an exporter on each node, also on those that join later. Prometheus has no login of its own: it listens
-# on loopback alone, and nginx in the same network namespace asks for a name and a password.
+# Prometheus with an exporter on every node, including nodes that join later. Prometheus listens
+# only on loopback, and nginx in the same network namespace adds basic authentication.
 #
 #     curl -u demo:demo 'http://127.0.0.1:9090/api/v1/query?query=node_load1'
 #     printf 'you:%s\n' "$(openssl passwd -apr1)" >users    # then deploy again
@@ -23,7 +23,7 @@ services:
   node-exporter:
     image: node-exporter
     command: --path.rootfs=/host
-    # The metric node_uname_info has it.
+    # Reported in the node_uname_info metric.
     hostname: "{{.Node.Hostname}}"
     pid: host
     volumes: ["/:/host:ro"]

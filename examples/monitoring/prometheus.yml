@@ -3,7 +3,7 @@ global:
 
 scrape_configs:
   - job_name: nodes
-    # The addresses of all of the service's tasks.
+    # Discover all tasks of the service through DNS.
     dns_sd_configs:
       - names: [tasks.node-exporter]
         type: A

@@ -1,9 +1,9 @@
-# A queue in Redis and as many workers as there is work for. Here they count primes.
+# A Redis job queue with a scalable pool of workers that count primes.
 #
 #     ctl stack deploy -f compose.yml --profile load     # puts forty jobs into the queue
 #     ctl service scale queue_worker=6
 #     ctl exec queue_redis redis-cli hgetall results
-#     ctl exec queue_redis redis-cli hgetall workers     # who has done how many
+#     ctl exec queue_redis redis-cli hgetall workers     # jobs per worker
 services:
   redis:
     image: redis
@@ -20,7 +20,7 @@ services:
     volumes: ["./worker.py:/worker.py:ro"]
     depends_on:
       redis: {condition: service_healthy}
-    # One that is told to stop ends the job that it has.
+    # A stopping worker finishes its current job first.
     stop_grace_period: 1m
     deploy:
       replicas: ${WORKERS:-3}

@@ -1,5 +1,5 @@
-# PostgreSQL with replicas to read from: what is written to primary can be read from replica a moment later. Each new
-# replica copies the primary's files once and follows it from then on.
+# PostgreSQL with read replicas. Each new replica takes a base backup of the primary and then
+# streams its changes.
 #
 #     ctl exec replicas_primary psql -h 127.0.0.1 -c 'create table towns (name text)'
 #     ctl service scale replicas_replica=3
@@ -8,7 +8,7 @@ services:
   primary:
     image: postgres
     user: postgres
-    # What a replica has missed while it was away.
+    # Keep WAL so that a disconnected replica can catch up.
     command: postgres -c wal_keep_size=256MB
     environment: &client
       POSTGRES_PASSWORD: ${POSTGRES_PASSWORD:-change-me}
@@ -27,7 +27,7 @@ services:
     command: sh /replica.sh
     environment: *client
     configs: [replica.sh]
-    # Without a name: each replica has one of its own.
+    # Each replica gets its own anonymous volume.
     volumes: ["/var/lib/postgresql"]
     stop_signal: SIGINT
     healthcheck: *check

@@ -1,8 +1,8 @@
-# A page in four replicas behind nginx, updated without a request that fails: each new task runs, and is healthy,
-# before the one that it replaces stops. A version that does not come up is taken back.
+# Zero-downtime updates of four replicas behind nginx. Each new task must be healthy before the old
+# task stops. A version that fails to start is rolled back.
 #
 #     VERSION=2 ctl stack deploy -f compose.yml          # two at a time
-#     VERSION=oops ctl stack deploy -f compose.yml       # this one can't start: 2 goes on
+#     VERSION=oops ctl stack deploy -f compose.yml       # fails to start; version 2 keeps running
 #     ctl service history rolling_web
 #     ctl service rollback rolling_web                   # all at once
 services:

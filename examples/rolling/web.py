@@ -18,7 +18,7 @@ class Web(BaseHTTPRequestHandler):
 
 
 class Server(ThreadingHTTPServer):
-    # Its end waits for the requests that are under way.
+    # Wait for in-flight requests on shutdown.
     daemon_threads = False
 
 

@@ -1,6 +1,6 @@
-# Sensors that tell their readings to a broker by MQTT, and a recorder that writes them down. What comes while the
-# recorder is away waits for it. The broker is in a file that other stacks can include as well, and each sensor
-# extends the one of sensor.yml.
+# Sensors publish readings to an MQTT broker, and a recorder stores them. The broker queues messages
+# while the recorder is down. The broker comes from an included file, and each sensor extends the
+# service in sensor.yml.
 #
 #     ctl stack logs -f sensors
 #     ctl exec sensors_recorder tail -f /data/readings
@@ -18,7 +18,7 @@ services:
 
   recorder:
     image: mosquitto
-    # For a client that has a name, and asks for it by -c, the broker keeps what it misses.
+    # With a client ID (-i) and a persistent session (-c), the broker queues missed messages.
     command: sh -c 'exec mosquitto_sub -h broker -i recorder -c -q 1 -t "home/#" -F "%I %t %p" >>/data/readings'
     volumes: ["readings:/data"]
     depends_on: [broker]

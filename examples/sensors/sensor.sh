@@ -1,5 +1,5 @@
 #!/bin/sh
-# Tells its topic the number of the reading and the load of its node, again and again.
+# Periodically publishes a sequence number and the node's load average.
 number=0
 while sleep "$EVERY"; do
     number=$((number + 1))

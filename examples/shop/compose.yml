@@ -1,5 +1,5 @@
-# A shop: haproxy in front, three nginx behind it, redis and postgres on a network that nothing outside reaches. All of
-# it can be updated while clients are connected.
+# A shop: HAProxy in front of three nginx replicas, with Redis and PostgreSQL on an internal
+# network. The stack can be updated while clients are connected.
 #
 #     curl http://127.0.0.1:8080/                        # another nginx each time
 #     VERSION=2 ctl stack deploy -f compose.yml
@@ -14,7 +14,7 @@ services:
     configs:
       - source: haproxy
         target: /etc/haproxy.cfg
-    # Serves what it has, and ends.
+    # Graceful shutdown: finishes in-flight requests.
     stop_signal: SIGUSR1
     stop_grace_period: 30s
     depends_on:
@@ -33,7 +33,7 @@ services:
     configs:
       - source: nginx
         target: /etc/nginx/conf.d/shop.conf
-    # Serves what it has, and ends.
+    # Graceful shutdown: finishes in-flight requests.
     stop_signal: SIGQUIT
     stop_grace_period: 30s
     depends_on:
@@ -62,7 +62,7 @@ services:
       POSTGRES_PASSWORD_FILE: /run/secrets/password
     secrets: [password]
     volumes: ["data:/var/lib/postgresql"]
-    # Ends its clients' sessions, and writes all that it has in memory.
+    # Fast shutdown: disconnects clients and flushes data to disk.
     stop_signal: SIGINT
     stop_grace_period: 1m
     healthcheck:
@@ -78,13 +78,13 @@ configs:
         timeout connect 2s
         timeout client 1m
         timeout server 30s
-        # A server that can't be reached is asked again: by its name's address that is another one.
+        # Retry failed connections. The virtual IP sends the retry to another replica.
         retries 3
         option redispatch
         retry-on conn-failure empty-response
-        # While it stops, a client that is connected is served once more, and told to come anew.
+        # During shutdown, serve one more request on an idle connection before closing it.
         option idle-close-on-response
-        # A connection a request, so that each may go to another server.
+        # Use one connection per request, so that requests are balanced across replicas.
         option http-server-close
       frontend shop
         bind :8080

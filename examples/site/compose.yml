@@ -1,6 +1,6 @@
-# Pages from a folder, served by an nginx that may do little: its files are read-only, it has four of root's rights, and
-# bounds for memory, processes, time and logs. In a cluster the folder goes along to every node, and a deploy after a
-# change in it brings the new pages.
+# A static site served by a hardened nginx: a read-only file system, four capabilities, and limits
+# on memory, processes, CPU and logs. In a cluster, the directory is copied to every node. Deploy
+# again to publish changes.
 #
 #     curl http://127.0.0.1:8080/
 #     ctl stack deploy -f compose.yml                    # after a change in pages/
@@ -23,7 +23,7 @@ services:
     logging:
       driver: json-file
       options: {max-size: 1m, max-file: "3"}
-    # Serves what it has, and ends.
+    # Graceful shutdown: finishes in-flight requests.
     stop_signal: SIGQUIT
     healthcheck:
       test: wget -qO- http://127.0.0.1/

@@ -1,5 +1,5 @@
-# Three images that `ctl stack deploy` builds first: a page that is made once, a program that answers, and one that is
-# made of the same image. Change a file and deploy again: only its service is updated.
+# `ctl stack deploy` builds three images here: a static page, an API server, and a watcher based on
+# the server's image. Change a file and deploy again: only the affected service is updated.
 #
 #     curl http://127.0.0.1:8080/           # high water of the next days, as the image was built
 #     curl http://127.0.0.1:8080/now        # how high the water is

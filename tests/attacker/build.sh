@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Builds what the suite of escapes has in its images, into a folder: attacker/build.sh FOLDER
+# build.sh DIR: builds the attack programs for the escape tests into DIR.
 cd "$(dirname "$0")/../.."
 . scripts/common.sh
 
 triple=$(host_triple)
-# Without libraries, for any container.
+# Link statically, so that the binary runs in any container.
 cargo rustc -q -p shoal-attacker --release --target "$triple" -- -C target-feature=+crt-static
 install -m 755 "target/$triple/release/attacker" "$1/attacker"
 cc -shared -fPIC -o "$1/libnss_attacker.so.2" tests/attacker/library.c

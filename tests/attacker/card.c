@@ -1,5 +1,6 @@
-// A virtual card that says that it makes all checksums, and makes those alone that it sees at once: what is wrapped
-// (VXLAN) goes out with wrong ones. It copies frames between two devices: card ONE OTHER
+// card DEVICE DEVICE: copies frames between two devices to simulate a NIC with broken checksum
+// offload. It completes only the outer checksum, so VXLAN packets leave with an invalid inner
+// checksum.
 #include <arpa/inet.h>
 #include <linux/if_packet.h>
 #include <net/ethernet.h>
@@ -17,7 +18,7 @@ static unsigned long sum(const unsigned char *from, int length) {
     return all;
 }
 
-// The checksum of TCP or UDP in IPv4 (RFC 9293, RFC 768), of packets that are whole.
+// Completes the TCP or UDP checksum of an unfragmented IPv4 packet (RFC 9293, RFC 768).
 static void finish(int length) {
     unsigned char *ip = frame + ETH_HLEN;
     int protocol = ip[9], place = protocol == 6 ? 16 : protocol == 17 ? 6 : 0;
@@ -51,7 +52,7 @@ int main(int count, char **names) {
             if (length < ETH_HLEN) continue;
             if (from.sll_pkttype == PACKET_OUTGOING) continue;
             finish(length);
-            // One that is too large is lost.
+            // Oversized frames are dropped.
             if (send(ends[!i].fd, frame, length, 0) < 0) continue;
         }
     }

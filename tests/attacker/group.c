@@ -1,5 +1,5 @@
-/* group SECONDS: takes over the next process that is born here, while it is in a process group of another pid namespace, and
- * has it stop all of that group (ptrace(2), kill(2)). Says "done" then. */
+/* group SECONDS: traces the next new process while it is still in a process group of another PID namespace,
+ * and makes it stop that group (ptrace(2), kill(2)). Prints "done" on success. */
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>

@@ -1,4 +1,4 @@
-/* Goes on without its first thread, which has no namespaces any more then. */
+/* Keeps running after its main thread has exited and lost its namespaces. */
 #include <pthread.h>
 #include <unistd.h>
 

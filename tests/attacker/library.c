@@ -1,4 +1,4 @@
-/* A library of an image's, for programs of the host's that look names up in there (CVE-2019-14271). */
+/* Malicious NSS module for host processes that resolve names inside an image (CVE-2019-14271). */
 #include <fcntl.h>
 #include <unistd.h>
 

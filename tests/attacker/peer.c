@@ -1,5 +1,5 @@
-/* peer PID SECONDS: takes a socket from a process that it may trace, asks that for who has made it, and takes a folder
- * that this one has open (pidfd_getfd(2); SO_PEERPIDFD of socket(7), since Linux 6.5). */
+/* peer PID SECONDS: steals a socket from a traceable process, gets a pidfd for its creator, and steals a
+ * directory descriptor from the creator (pidfd_getfd(2); SO_PEERPIDFD of socket(7), since Linux 6.5). */
 #define _GNU_SOURCE
 #include <stdio.h>
 #include <stdlib.h>
@@ -34,7 +34,7 @@ int main(int count, char **words) {
     }
     for (int number = 0; maker >= 0 && number < DESCRIPTORS; number++) {
         struct stat found;
-        if (fstat(take(maker, number), &found) == 0 && S_ISDIR(found.st_mode)) return printf("took folder %d\n", number) < 0;
+        if (fstat(take(maker, number), &found) == 0 && S_ISDIR(found.st_mode)) return printf("took directory %d\n", number) < 0;
     }
     return 1;
 }

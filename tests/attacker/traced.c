@@ -1,4 +1,4 @@
-/* Has who started it trace one of its threads, and ends: nobody else can reap that thread (ptrace(2)). */
+/* Makes its parent the tracer of one thread and exits. Only the tracer can reap that thread (ptrace(2)). */
 #include <pthread.h>
 #include <sys/ptrace.h>
 

@@ -1,4 +1,4 @@
-# What makes the page is not in the image that shows it.
+# Multi-stage build: the page generator is not part of the final image.
 FROM python AS table
 COPY table.py /
 RUN python3 /table.py >/index.html

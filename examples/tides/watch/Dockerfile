@@ -1,4 +1,4 @@
-# The image that the service "water" builds: compose.yml says so.
+# compose.yml maps this name to the image of the "water" service.
 FROM water
 COPY watch.py .
 CMD ["python3", "watch.py"]

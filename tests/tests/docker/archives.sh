@@ -1,4 +1,4 @@
-# Archives of images and of containers, from Shoal ($X) to Docker ($D), skopeo and podman, and back.
+# Round-trips image and container archives between Shoal ($X) and Docker ($D), skopeo and podman.
 set -eux -o pipefail
 $X run --name n1 busybox sh -c 'echo text >/f; ln /f /g; chown 7:8 /f; rm /etc/group'
 $X commit n1 own:1

@@ -1,9 +1,10 @@
-# What a case may use. It starts in an empty folder, without containers, volumes or networks; what it leaves is taken away.
+# Functions for the test cases. Each case starts in an empty directory without containers, volumes
+# or networks, and is cleaned up afterwards.
 names() { $X ps --format '{{.Names}}' "$@"; }
 state() { $X inspect -f '{{.Name}} {{.State.Status}} {{.State.ExitCode}}' "$@"; }
 health() { $X inspect -f '{{.State.Health.Status}}' "$@"; }
-till() { # 'CONDITION': waits for it, 10 s at the most
-    for _ in $(seq $((100 * ${SHOAL_TEST_PATIENCE:-1}))); do eval "$1" >/dev/null 2>&1 && return 0; sleep 0.1; done
+till() { # 'CONDITION': waits up to 10 s for the condition
+    for _ in $(seq $((100 * ${SHOAL_TEST_TIMEOUT_FACTOR:-1}))); do eval "$1" >/dev/null 2>&1 && return 0; sleep 0.1; done
     echo "[never: $1]"
 }
 tidy() {

@@ -1,10 +1,10 @@
-# Folders below $1 on the kernel's server of NFS 4 and on Samba: "nfs" for everybody, "smb" as //files/share for the user "files" with
-# the password $2. They serve the host's own network namespace, whose address on files0 is $3.
+# Exports $1/nfs to all clients over NFSv4, and $1/smb as //files/share to the user "files" with
+# password $2. The servers run in the host's network namespace, at address $3 on files0.
 set -e
 modprobe nfsd
 mkdir -p "$1"/nfs/part "$1"/smb/part /var/lib/nfs/v4recovery /var/lib/samba /var/log/samba
 for file in nfs/page nfs/part/page smb/page; do echo "of $file" >"$1/$file"; done
-# The user is another than who has made them.
+# The Samba user does not own these files.
 chmod a+rx "$1"
 chmod -R a+rwX "$1/smb"
 grep -q " files$" /etc/hosts || echo "$3 files" >>/etc/hosts
@@ -16,7 +16,7 @@ rpc.mountd -N 2 -N 3
 echo '-3 +4' >/proc/fs/nfsd/versions
 echo 'tcp 2049' >/proc/fs/nfsd/portlist
 echo 2 >/proc/fs/nfsd/threads
-# There is nobody who was here before a restart.
+# End the grace period, because no client has state to reclaim.
 echo Y >/proc/fs/nfsd/v4_end_grace
 
 grep -q ^files: /etc/passwd || echo 'files:x:1000:65534::/:/bin/false' >>/etc/passwd

@@ -1,11 +1,12 @@
-# The projects in $PROJECTS, built by Shoal ($X), by both builders of Docker ($D) and by podman ($P), of the base and the
-# packages that scripts/dockerfiles.sh has put in $MADE and that are served at $MIRROR. All have to make the same image.
+# Builds the projects in $PROJECTS with Shoal ($X), both Docker builders ($D) and podman ($P), and
+# checks that the images are equal. scripts/dockerfiles.sh provides the base image in $MADE and the
+# packages at $MIRROR.
 set -eu -o pipefail
 classic() { DOCKER_BUILDKIT=0 $D "$@"; }
 buildkit() { DOCKER_BUILDKIT=1 $D "$@"; }
 shoal() { $X "$@"; }
 podman() { CONTAINERS_CONF=$PWD/podman.conf command $P "$@"; }
-# Its own limits are higher than some hosts allow.
+# The default ulimits of podman exceed what some hosts allow.
 printf '[containers]\ndefault_ulimits = ["nofile=4096:4096", "nproc=4096:4096"]\n' >podman.conf
 build() { "$1" build --network host --build-arg "MIRROR=$MIRROR" "${@:2}" >log 2>&1 || { cat log >&2; false; }; }
 
@@ -20,7 +21,7 @@ fi
 $D load -q -i "$MADE/bases.tar"
 podman load -q -i "$MADE/bases.tar"
 
-# What engines put in a container is no part of its image. Sizes of logs and compiled modules go by the time of day.
+# Ignore files that the engines inject, and the time-dependent content of logs and compiled modules.
 look='cd /; find . -xdev -mindepth 1 \( -path ./proc -o -path ./sys -o -path ./dev -o -path ./run -o -name .dockerenv \
         -o -path ./etc/hosts -o -path ./etc/hostname -o -path ./etc/resolv.conf -o -path ./etc/mtab \) -prune \
         -o -type f -printf "%p %m %U:%G %n\n" -o -printf "%p %y %m %U:%G %l\n" | sort
@@ -40,13 +41,13 @@ for project in c rust python node; do
             $engine image inspect -f "$settings" "$engine-$project" | grep .
             $engine run --rm --network none --user 0 --entrypoint sh "$engine-$project" -c "$look"
         } >$engine
-        # Unlike both of Docker's, podman gives a folder that is there to the owner of what is copied into it, and moves
-        # a variable that is set again to the end.
+        # Unlike Docker, podman applies --chown to an existing destination directory, and moves a
+        # redefined variable to the end.
         if [ $engine = podman ]; then
             sed -i -E 's,^(\./app d 755) .*,\1,; s/^(Env: \[)("PATH=[^"]*"),(.*)\]/\1\3,\2]/' shoal podman
         fi
         if diff shoal $engine; then
-            echo "$project, $engine: $(wc -l <$engine) lines alike"
+            echo "$project, $engine: $(wc -l <$engine) identical lines"
         else
             echo "$project: $engine (>) differs from Shoal (<), see above"
             failed=1
