@@ -15,9 +15,11 @@ use super::zone::Zones;
 const TTL: u32 = 0;
 /// Largest UDP response with EDNS, in bytes. This size avoids fragmentation on common paths.
 const MAX_EDNS_PAYLOAD: u16 = 1232;
-/// Maximum number of entries in each section of a query. Name compression would otherwise let a
-/// small packet expand to thousands of names.
-const MAX_SECTION_ENTRIES: u16 = 4;
+/// Maximum size of a query in bytes. Together with [`MAX_QUERY_ENTRIES`], this bounds the time spent
+/// following chains of compression pointers, which the decoder does not limit.
+const MAX_QUERY_BYTES: usize = 1024;
+/// Maximum number of questions and records in a query: a question, EDNS and a signature.
+const MAX_QUERY_ENTRIES: usize = 3;
 
 /// The action to take for a received packet.
 #[derive(Debug, PartialEq, Eq)]
@@ -100,9 +102,12 @@ fn rotated<T>(addresses: &BTreeSet<T>, id: u16) -> impl Iterator<Item = &T> {
 /// Decodes a query. Returns `None` for a response and for a malformed or oversized message.
 fn parse_query(packet: &[u8]) -> Option<Message> {
     let Header { metadata, counts } = Header::from_bytes(packet).ok()?;
-    let largest =
-        counts.queries.max(counts.answers).max(counts.authorities).max(counts.additionals);
-    if metadata.message_type != MessageType::Query || largest > MAX_SECTION_ENTRIES {
+    let sections = [counts.queries, counts.answers, counts.authorities, counts.additionals];
+    let entries: usize = sections.into_iter().map(usize::from).sum();
+    if metadata.message_type != MessageType::Query
+        || entries > MAX_QUERY_ENTRIES
+        || packet.len() > MAX_QUERY_BYTES
+    {
         return None;
     }
     Message::from_vec(packet).ok()

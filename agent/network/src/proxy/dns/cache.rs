@@ -17,6 +17,9 @@ const MAX_NEGATIVE_TTL: Duration = Duration::from_secs(60);
 const MAX_BYTES: usize = 1 << 20;
 /// Estimated overhead per entry in bytes.
 const OVERHEAD: usize = 256;
+/// Maximum size of a cached response in bytes. Decoding time can be quadratic in the size, because
+/// compression pointers can form chains.
+const MAX_RESPONSE_BYTES: usize = 1232;
 
 /// A two-generation cache. When the young generation reaches half the capacity, it replaces the old
 /// one. This avoids scanning for expired entries.
@@ -96,6 +99,9 @@ impl<K: Hash + Eq> Cache<K> {
 /// Returns the offsets of the TTL fields and how long the response may be cached, or `None` if it
 /// is not cacheable.
 fn lifetime(response: &[u8]) -> Option<(Vec<usize>, Duration)> {
+    if response.len() > MAX_RESPONSE_BYTES {
+        return None;
+    }
     let mut decoder = BinDecoder::new(response);
     let Header { metadata, counts } = Header::read(&mut decoder).ok()?;
     let code = metadata.response_code;
@@ -207,7 +213,8 @@ mod tests {
     fn evicts_oldest_entries_when_full() {
         let mut cache = Cache::default();
         let now = Instant::now();
-        let large = response(ResponseCode::NoError, &[300; 1000], None);
+        assert!(lifetime(&response(ResponseCode::NoError, &[300; 100], None)).is_none());
+        let large = response(ResponseCode::NoError, &[300; 70], None);
         for _ in 0..3 {
             (0..10).for_each(|key| cache.put(key, &large, now));
         }

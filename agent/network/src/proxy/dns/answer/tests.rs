@@ -674,3 +674,17 @@ fn zones_round_trip_through_json() {
     let text = serde_json::to_string(&zones).unwrap();
     assert_eq!(serde_json::from_str::<Zones>(&text).unwrap(), zones, "{text}");
 }
+
+#[test]
+fn rejects_queries_that_are_expensive_to_decode() {
+    let with_records = |count: usize, bytes: usize| {
+        let data = RData::NULL(hickory_proto::rr::rdata::NULL::with(vec![0; bytes]));
+        let mut query = query("example.com.", RecordType::A);
+        query.add_additionals(vec![Record::from_rdata(Name::root(), 0, data); count]);
+        send(WEB, &query)
+    };
+    assert_eq!(with_records(2, 100), Answer::Forward);
+    for expensive in [with_records(3, 1), with_records(1, MAX_QUERY_BYTES)] {
+        assert_eq!(read(expensive).metadata.response_code, ResponseCode::FormErr);
+    }
+}
