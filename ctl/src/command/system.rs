@@ -6,6 +6,8 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
+use shoal_proto::StatusExt;
+use shoal_proto::v1::ErrorReason;
 
 use super::inspect::FormatArgs;
 use super::prune::{PruneFilter, Rule, print_reclaimed, rule};
@@ -97,7 +99,7 @@ async fn prune(client: &mut Client, args: &Prune) -> anyhow::Result<ExitCode> {
     let is_worker = |error: &anyhow::Error| {
         error
             .downcast_ref()
-            .is_some_and(|status: &tonic::Status| status.code() == tonic::Code::FailedPrecondition)
+            .is_some_and(|status: &tonic::Status| status.reason() == ErrorReason::NotManager)
     };
     match networks {
         Err(error) if !is_worker(&error) => Err(error),

@@ -199,12 +199,16 @@ async fn rm(client: &mut Client, volumes: Vec<String>, force: bool) -> anyhow::R
     Ok(outcome.code)
 }
 
-pub(super) async fn prune(client: &mut Client, args: &Prune) -> anyhow::Result<ExitCode> {
-    let what = match args.all {
+/// Describes the volumes that `args` would delete, for the confirmation prompt.
+fn prune_scope(args: &Prune) -> &'static str {
+    match prune_request(args).all {
         true => "all unused volumes on this node, including their data",
         false => "all unused anonymous volumes on this node",
-    };
-    if !args.force && !confirm(what)? {
+    }
+}
+
+pub(super) async fn prune(client: &mut Client, args: &Prune) -> anyhow::Result<ExitCode> {
+    if !args.force && !confirm(prune_scope(args))? {
         return Ok(ExitCode::SUCCESS);
     }
     let mut freed = 0;
@@ -249,6 +253,13 @@ mod tests {
     struct Line {
         #[command(flatten)]
         prune: Prune,
+    }
+
+    #[test]
+    fn prune_prompt_covers_named_volumes_whenever_they_are_deleted() {
+        let scope = |line: &str| prune_scope(&Line::parse_from(line.split(' ')).prune);
+        assert_eq!(scope("prune --filter all=true"), scope("prune --all"));
+        assert_ne!(scope("prune"), scope("prune --all"));
     }
 
     fn volume(name: &str, anonymous: bool, used_by: &[&str]) -> Volume {
