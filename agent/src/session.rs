@@ -54,7 +54,7 @@ const MAX_REDIRECTS: usize = 3;
 /// Number of queued outbound messages.
 const BACKLOG: usize = 16;
 const EXPIRED_HINT: &str = "this node's certificate has expired; if its clock is correct, remove it with \"ctl node \
-     rm\" and rejoin with an empty --data-dir";
+     rm\" and rejoin with a new --data-dir";
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The reason that a session closed without an error.

@@ -1,17 +1,19 @@
-//! Compose files: from texts to a project, and from that to the spec of a stack. Pure: texts, the
-//! environment and the folder come in as arguments, other files by a callback.
+//! Loads compose files into a project and converts the project to a stack spec.
 //!
-//! 1. [`yaml`]: each file is a [`tree`] whose nodes know their place and tag.
-//! 2. [`load`]: variables are replaced ([`interpolate`]), everything becomes what the table of the
-//!    specification ([`spec`]) wants ([`mod@normalize`]), short forms become long ones
-//!    ([`short_syntax`]), and other files are included and extended.
-//! 3. [`merge`]: files go over each other, by the same table.
-//! 4. [`Project`]: what nobody said is filled in ([`defaults`]), and all of it must fit together
-//!    ([`validate`]); it can be printed ([`print`]).
-//! 5. [`stack`]: what the cluster is asked for. Only this step refuses what the specification
-//!    allows.
+//! This crate performs no I/O. File contents, the environment and the working directory are
+//! arguments, and referenced files are read through a callback.
 //!
-//! What nobody understands is an error at its place, never passed over.
+//! 1. [`yaml`] parses each file into a [`tree`] of nodes with source locations and tags.
+//! 2. [`load`] substitutes variables ([`interpolate`]), normalizes values ([`mod@normalize`])
+//!    against the schema ([`spec`]), expands short syntax ([`short_syntax`]), and resolves
+//!    `include` and `extends`.
+//! 3. [`merge`] combines the files according to the same schema.
+//! 4. [`Project`] applies defaults ([`defaults`]), validates the result ([`validate`]) and can
+//!    render it ([`print`]).
+//! 5. [`stack`] builds the spec to deploy. Only this step rejects input that the Compose
+//!    Specification allows.
+//!
+//! Unrecognized input is always reported as an error with its location, never ignored.
 
 mod defaults;
 mod diagnostic;

@@ -62,7 +62,7 @@ pub(crate) enum Value {
     /// An invalid value whose error has already been logged.
     Invalid,
     Bool(bool),
-    /// As written, until [`crate::normalize`] has seen what it is for.
+    /// A number, kept as written until [`crate::normalize`] normalizes it for its attribute.
     Number(String),
     Text(String),
     List(Vec<Node>),

@@ -53,8 +53,8 @@ const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Time within which a new session must send its Hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What calls cost their node ([`shoal_core::dispatch::rate_limit`]). Agents make some each time
-/// that a container starts or a layer is pulled.
+/// Rate limit cost of a simple query ([`shoal_core::dispatch::rate_limit`]). Agents send several
+/// for each container start or layer pull.
 const QUERY_COST: Duration = Duration::from_millis(1);
 /// Rate limit cost of a call that writes to the Raft log.
 const WRITE_COST: Duration = Duration::from_millis(20);

@@ -33,8 +33,8 @@ use crate::transaction;
 pub(crate) const MAX_REQUEST: usize = 8 << 10;
 /// Metadata key that marks a request as forwarded by another manager.
 const FORWARDED_KEY: &str = "shoal-passed-on";
-/// What a certificate costs whoever asks for it ([`shoal_core::dispatch::rate_limit`]): a hundred
-/// at once, then 20 a second.
+/// Rate limit cost of a certificate ([`shoal_core::dispatch::rate_limit`]): a burst of 100, then 20
+/// per second.
 const CERTIFICATE_COST: Duration = Duration::from_millis(50);
 /// Rate limit cost of fetching the root certificate before joining.
 const ROOT_COST: Duration = Duration::from_millis(5);
@@ -323,7 +323,7 @@ pub(crate) fn is_removed(store: &Store, node: NodeId) -> bool {
 /// Returns the error that tells a node that it was removed from the cluster.
 pub(crate) fn removed(node: NodeId) -> Status {
     let mut status = Status::permission_denied(format!(
-        "node {node} was removed from the cluster; to join again, start the agent with an empty \
+        "node {node} was removed from the cluster; to join again, start the agent with a new \
          --data-dir, --join and --token"
     ));
     status.metadata_mut().insert("shoal-removed", MetadataValue::from_static("1"));

@@ -33,8 +33,8 @@ impl<K: Ord> Throttle<K> {
         limiter.admit(client, cost, Duration::MAX, self.origin.elapsed()).unwrap_or_default()
     }
 
-    /// Returns when the asker may have something that costs so much
-    /// ([`shoal_core::dispatch::rate_limit`]): mostly at once.
+    /// Waits until the client's rate limit allows a request of the given cost (see
+    /// [`shoal_core::dispatch::rate_limit`]). Fails if the wait would exceed the maximum delay.
     pub(crate) async fn admit(&self, client: K, cost: Duration) -> Result<(), Status> {
         let wait = {
             let mut limiter = self.limiter.lock().unwrap_or_else(PoisonError::into_inner);

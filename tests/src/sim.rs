@@ -1,10 +1,10 @@
-//! The whole control plane in one process on a clock and a network of its own: the store, raft with
-//! its log on disk, the control loops, the scheduler, the sessions' rules, and agents that run
-//! nothing. Everything that happens follows from a seed, so that a failure can be had again.
+//! Deterministic simulation of the control plane in one process, with a virtual clock and network.
+//! It runs the real store, Raft with its on-disk log, control loops, scheduler and session logic
+//! against simulated agents. A seed determines every event, so failures are reproducible.
 //!
-//! Messages are delayed, lost, doubled and overtake each other; hosts are cut off, crash in the
-//! middle of a write and come back; clocks are off and jump. After each step [`invariants`] looks
-//! whether what must always hold does, and when everything has healed, whether all comes to rest.
+//! Messages are delayed, dropped, duplicated and reordered. Hosts are partitioned, crash during
+//! writes and restart. Clocks are skewed and jump. [`invariants`] verifies the invariants after
+//! each step, and convergence once all faults have been healed.
 
 mod agent;
 mod agent_catalog;

@@ -82,11 +82,7 @@ fn write_and_rename(path: &Path, write: impl FnOnce(&Path) -> io::Result<()>) ->
     })
 }
 
-/// Makes the folder with all of the files in it, or nothing. It must be missing or empty.
-///
-/// # Errors
-///
-/// Fails if `dir` is not empty or cannot be written.
+/// Atomically creates `dir` with `files` in it. `dir` must be missing or empty.
 pub fn create_dir_with_files(dir: &Path, files: [(&str, &str); 2]) -> Result<(), FileError> {
     let partial = dir.with_extension(PARTIAL_EXTENSION);
     let create = || {
@@ -102,7 +98,7 @@ pub fn create_dir_with_files(dir: &Path, files: [(&str, &str); 2]) -> Result<(),
     create().map_err(error(dir))
 }
 
-/// Whether the folder has anything in it.
+/// Returns whether the directory has any entries.
 ///
 /// # Errors
 ///

@@ -1,18 +1,17 @@
-//! Builds images from Dockerfiles: what `docker build` gives, in the time of its commands.
+//! Builds images from Dockerfiles, with the same results as `docker build` and little overhead.
 //!
-//! [`shoal_dockerfile`] evaluates the Dockerfile, and a [`Builder`] executes it on the store's
+//! [`shoal_dockerfile`] parses and plans. This module executes the plan directly on the store's
 //! layers:
 //!
-//! - `solve` runs the stages that the target needs, concurrently.
-//! - `source` provides build contexts, URLs and Git repositories.
+//! - `source` provides the build contexts: directories, URLs and Git repositories.
+//! - `solve` runs the required stages concurrently.
 //! - `copy` executes COPY and ADD without mounting anything.
 //! - `run` executes RUN through a [`Runner`] and turns the upper directory into a layer.
-//! - `cache` shares step results between concurrent builds and through registries.
-//! - `output` stores the result as an image or writes it as an archive.
+//! - `cache` deduplicates identical steps, and imports and exports the build cache.
+//! - `output` exports images and archives.
 //!
-//! What always holds: a result is known by all that went into it, and by nothing else; a secret is
-//! in no key, no layer and no message; whoever drops a build stops it, and it leaves nothing but
-//! what its finished steps have made.
+//! Invariants: a cache key covers exactly the inputs of its step. Secrets never appear in keys,
+//! layers or messages. Dropping a build cancels it and leaves only the results of completed steps.
 
 mod cache;
 mod copy;

@@ -1,4 +1,4 @@
-//! What the shim and a container's init process share while a container starts: settings,
+//! State that the shim and the init process share while a container starts: settings,
 //! namespaces and mount locking.
 //!
 //! Must not depend on `shim` or `init`.

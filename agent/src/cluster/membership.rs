@@ -61,12 +61,12 @@ pub(crate) async fn establish(config: &Config, address: &str) -> anyhow::Result<
         }
     } else if config.restore.is_some() && !dir.restore_file().exists() {
         bail!(
-            "{} belongs to a cluster already; to restore a backup, use an empty --data-dir",
+            "{} belongs to a cluster already; to restore a backup, use a new --data-dir",
             config.data_dir.display()
         );
     } else if config.join.is_some() && dir.is_first_node()? {
         bail!(
-            "{} belongs to a cluster of its own already; to join another, use an empty --data-dir",
+            "{} belongs to a cluster of its own already; to join another, use a new --data-dir",
             config.data_dir.display()
         );
     }
@@ -137,7 +137,7 @@ pub(crate) fn load(
     {
         bail!(
             "{} is missing, but the node is a manager; restore it, or remove the node from the \
-             cluster and rejoin with an empty --data-dir",
+             cluster and rejoin with a new --data-dir",
             dir.raft_dir().display()
         );
     }

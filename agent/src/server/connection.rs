@@ -36,8 +36,8 @@ const PREAUTH_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_PREAUTH_BYTES: usize = 32 << 10;
 /// Maximum number of calls per unauthenticated connection. A join needs one.
 const MAX_PREAUTH_CALLS: usize = 2;
-/// What a connection costs his host ([`shoal_core::dispatch::rate_limit`]), and one that he has
-/// made more calls by.
+/// Rate limit cost ([`shoal_core::dispatch::rate_limit`]) of an unauthenticated connection, and the
+/// penalty for exceeding the call limit.
 const CONNECTION_COST: Duration = Duration::from_millis(10);
 const EXCESS_CALL_COST: Duration = Duration::from_secs(1);
 /// Bytes included in the connection's cost, and the cost of each further byte.

@@ -82,7 +82,7 @@ pub trait ProjectSource: Sync {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TreeError {
     /// The path does not exist, so the node creates it.
-    #[error("is made there")]
+    #[error("will be created as an empty directory")]
     Missing,
     /// The path is a directory that is mounted read-write.
     #[error("is mounted writable (add :ro to copy it to all nodes)")]

@@ -1,12 +1,11 @@
-//! Gives each task with addresses a node, or the reason why none will do.
+//! Assigns each pending task to a node, or records why no node is suitable.
 //!
-//! Filters are small and stateless, one rule each ([`filter`]); nodes that pass all are ranked
-//! ([`task_group`]): spread evenly over the values that the spec names, or packed. A task that
-//! finds no room may end others of a lower priority ([`preemption`]). With its node a task gets its
-//! part of that node's generic resources. Decisions commit against the versions that they were made
-//! from, of tasks and of nodes.
+//! Each filter is a small, stateless rule ([`filter`]). Nodes that pass all filters are ranked
+//! ([`task_group`]) by the spread or pack strategy. A task that fits nowhere may preempt
+//! lower-priority tasks ([`preemption`]). Generic resources are assigned together with the node.
+//! Decisions only commit if the task and node versions are unchanged.
 //!
-//! What the nodes have taken on is kept from run to run and follows the committed events.
+//! Node loads are cached between runs and updated from committed events.
 
 mod capacity;
 mod colocation;

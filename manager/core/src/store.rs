@@ -1,11 +1,11 @@
-//! The state of the cluster in memory: typed tables with their indexes.
+//! The in-memory cluster state: typed tables and their indexes.
 //!
-//! The store is what the committed entries of the raft log make, one after the other, the same on
-//! every manager: [`Store::apply`] is a function of the store and the entry alone. It is a
-//! persistent structure: a clone costs a few pointers and stays as it was, so that readers and
-//! control loops work on a view of their own. What must always hold is checked here: versions, no
-//! task state going down, and the rules between objects ([`invariants`]). Whoever proposes a change
-//! looks first only to say in better words what stands against it.
+//! The store is the Raft state machine. [`Store::apply`] is deterministic, so every manager derives
+//! the same state from the log. The store is a persistent data structure: clones are cheap
+//! snapshots, so readers and control loops each work on their own view.
+//!
+//! All invariants are enforced here: object versions, monotonic task states and cross-object rules
+//! ([`invariants`]). Callers validate beforehand only to give better error messages.
 
 mod change;
 mod convert;

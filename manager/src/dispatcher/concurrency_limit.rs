@@ -21,8 +21,8 @@ const MAX_CONCURRENT_CALLS: usize = 16;
 /// Path and concurrency limit of PublishLogs, which has one long-lived call per log reader. Matches
 /// the per-connection stream limit.
 const LOGS: (&str, usize) = ("/PublishLogs", 200);
-/// What a kilobyte costs ([`shoal_core::dispatch::rate_limit`]), whatever is in it: 5 MB a second,
-/// and 50 MB of logs.
+/// Rate limit cost per kilobyte received ([`shoal_core::dispatch::rate_limit`]): 5 MB/s in general
+/// and 50 MB/s for logs.
 const KILOBYTE_COST: Duration = Duration::from_micros(200);
 const LOG_KILOBYTE_COST: Duration = Duration::from_micros(20);
 

@@ -305,8 +305,8 @@ impl LogStorage {
         self.last_compacted
     }
 
-    /// Writes entries and raft's state in one record; on disk when it returns. No write goes
-    /// without a sync: that only the last record can be torn is what [`log_integrity`] builds on.
+    /// Writes the entries and hard state as one record and syncs it to disk. Every write must be
+    /// synced: [`log_integrity`] assumes that only the last record can be torn.
     pub(super) fn append(
         &mut self,
         entries: &[Entry],

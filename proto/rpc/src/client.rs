@@ -76,7 +76,7 @@ pub struct Client {
     pub containers: ContainersClient<Channel>,
     /// The node's volumes.
     pub volumes: VolumesClient<Channel>,
-    /// The node's builds.
+    /// The gRPC service for builds on this node.
     pub builds: BuildsClient<Channel>,
 }
 

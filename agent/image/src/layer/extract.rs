@@ -1,8 +1,8 @@
-//! Turns a tar archive into a layer's directory, in the form that overlayfs reads.
+//! Extracts a tar archive into a layer directory in overlayfs format.
 //!
-//! Nothing is ever made outside the root, whatever the archive's paths and links say (see
-//! [`super::dir_handles`]). A later entry replaces an earlier one of the same path, except that a
-//! directory stays and takes the new attributes.
+//! No path or symlink can cause a write outside the root (see [`super::dir_handles`]). A later
+//! entry replaces an earlier entry with the same path, except that a repeated directory keeps its
+//! contents and takes the new metadata.
 
 use std::collections::BTreeMap;
 use std::fs::File;

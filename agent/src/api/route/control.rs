@@ -34,7 +34,7 @@ impl Control {
             Role::Worker | Role::Unknown if self.managers.is_removed() => refuse(
                 ErrorReason::NodeRemoved,
                 "this node was removed from the cluster, or the cluster was recovered without \
-                 it; to join again, start the agent with an empty --data-dir, --join and --token"
+                 it; to join again, start the agent with a new --data-dir, --join and --token"
                     .to_owned(),
             ),
             Role::Worker | Role::Unknown => {

@@ -1,8 +1,7 @@
-//! Volumes: a folder each, which outlives the containers that use it where it has a name. Its
-//! labels, and what it is made of where its files are elsewhere ([`options`], [`external_mount`]),
-//! are in files beside its own.
+//! Local volume store. Each volume is a directory, and named volumes outlive their containers.
+//! Labels and driver options ([`options`], [`external_mount`]) are stored next to the data.
 //!
-//! One is made or taken away at a time: whoever asks for one that is just being taken away gets a
+//! Creation and removal are serialized, so a request for a volume that is being removed creates a
 //! new one.
 
 mod anonymous;

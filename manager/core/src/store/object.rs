@@ -116,8 +116,7 @@ pub struct Service {
     pub update: UpdateStatus,
     /// Status of the most recent run, for jobs.
     pub job: JobStatus,
-    /// Its login at its image's registry, where it has one of its own. See
-    /// [`crate::image::registry_auth`].
+    /// The service's own registry credentials, if any. See [`crate::image::registry_auth`].
     pub registry_auth: Option<PayloadId>,
 }
 
