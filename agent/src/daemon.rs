@@ -29,8 +29,8 @@ use crate::distribution::image_p2p;
 use crate::distribution::registry::Registry;
 use crate::engine::build::CommandRunner;
 use crate::engine::node::{
-    Fabric, HealthResults, Lease, Node, Payloads, PeerAddresses, Ports, Reports, Restarts, Shared,
-    StateFiles, StatusStore, UsernsPolicy, Volumes, WritableDirStore, disk,
+    HealthResults, Lease, Node, NodeNetwork, Payloads, PeerAddresses, Ports, Reports, Restarts,
+    Shared, StateFiles, StatusStore, UsernsPolicy, Volumes, WritableDirStore, disk,
 };
 use crate::engine::standalone::StandaloneContainers;
 use crate::engine::task::{Tasks, collect_garbage};
@@ -86,7 +86,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     let (images, volumes) =
         (ImagesApi::new(standalone.clone()), VolumesApi::new(standalone.clone()));
     let registry = Registry::new(node.clone(), role.clone(), managers.clone(), credentials.clone());
-    node.images.set_peers(image_p2p::PeerClient::new(&node.uplink, credentials.clone()));
+    node.images.set_peers(image_p2p::PeerClient::new(&node.leader_client, credentials.clone()));
     let blobs = image_p2p::BlobServer::new(node.images.clone());
     let lock = LockApi::new(role.clone(), attempts);
     let apis = server::Apis { builds, images, containers, volumes, blobs, lock };
@@ -360,7 +360,7 @@ async fn open_node(config: &Config, identity: &Identity, address: &str) -> anyho
     let statuses = StatusStore::open(records("agent", "agent")?, records("agent/tasks", "tasks")?)
         .context("can't read the tasks' statuses")?;
     let subnet = config.data_dir.join("agent/subnet");
-    let fabric = Fabric::open(network.clone(), &subnet).await?;
+    let fabric = NodeNetwork::open(network.clone(), &subnet).await?;
     // Unlike build commands, registry requests are also blocked from the node-local network (SSRF).
     let (is_isolated, own) =
         (fabric.cluster_address_filter(), ipnet::IpNet::from(fabric.network().subnet));
@@ -400,7 +400,7 @@ async fn open_node(config: &Config, identity: &Identity, address: &str) -> anyho
         health_results: HealthResults::default(),
         lease: Lease::default(),
         statuses,
-        uplink: Arc::default(),
+        leader_client: Arc::default(),
         cluster: watch::Sender::default(),
         network_error: watch::Sender::default(),
         unschedulable_reason: watch::Sender::default(),

@@ -201,7 +201,7 @@ async fn run_session(
         }
     };
     node.reports.resend_all();
-    let _uplink = node.uplink.open(channel);
+    let _uplink = node.leader_client.open(channel);
     let mut logs = logs::Publishers::new(node.clone(), manager);
     let mut heartbeat = tokio::time::interval(HEARTBEAT_INTERVAL);
     heartbeat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

@@ -30,7 +30,6 @@ use clap::error::ErrorKind;
 use clap::{ArgAction, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::cli::lazy_args::LazyArgs;
-pub(crate) use crate::cli::unsupported::command as typed;
 use crate::cli::{
     bool_flag, completion, docker_config, help, lazy_args, man_pages, suggest, unsupported,
 };

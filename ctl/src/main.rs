@@ -41,7 +41,7 @@ async fn main() -> ExitCode {
 fn usage_exit_code(code: i32) -> u8 {
     let words: Vec<OsString> = std::env::args_os().collect();
     match code {
-        2 if command::read_raw_line(&words) == "run" => 125,
+        2 if cli::unsupported::command(&words) == "run" => 125,
         code => u8::try_from(code).unwrap_or(2),
     }
 }

@@ -352,7 +352,7 @@ impl Proxy {
                 sockets: sockets
                     .map(|(listen_addr, socket)| (socket.id(), role(listen_addr)))
                     .collect(),
-                leads_elsewhere: self.has_remote_backends,
+                has_remote_backends: self.has_remote_backends,
                 devices: self.setup.veth_prefix.clone(),
             });
             self.config.send_if_modified(|config| {

@@ -35,9 +35,9 @@ use crate::host::opaque_arc::Handle;
 
 pub(crate) use cluster_view::ClusterView;
 pub(crate) use health_results::HealthResults;
-pub(crate) use leader_client::{LeaderError, Uplink};
+pub(crate) use leader_client::{LeaderClient, LeaderError};
 pub(crate) use lease::Lease;
-pub(crate) use network::{Fabric, LocalNetwork};
+pub(crate) use network::{LocalNetwork, NodeNetwork};
 pub(crate) use payload::Payloads;
 pub(crate) use peer_addresses::PeerAddresses;
 pub(crate) use ports::{PortError, Ports, Publisher, port};
@@ -67,7 +67,7 @@ pub(crate) struct Shared {
     pub(crate) images: ImageStore,
     pub(crate) builder: Builder,
     pub(crate) network: Engine,
-    pub(crate) fabric: Fabric,
+    pub(crate) fabric: NodeNetwork,
     pub(crate) ports: Ports,
     pub(crate) volumes: Volumes,
     pub(crate) writable_dirs: WritableDirStore,
@@ -81,7 +81,7 @@ pub(crate) struct Shared {
     pub(crate) health_results: HealthResults,
     pub(crate) lease: Lease,
     pub(crate) statuses: StatusStore,
-    pub(crate) uplink: Arc<Uplink>,
+    pub(crate) leader_client: Arc<LeaderClient>,
     /// The cluster's network state, published once it has been applied.
     pub(crate) cluster: watch::Sender<ClusterView>,
     /// Error that is impairing container connectivity, if any.

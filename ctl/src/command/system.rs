@@ -145,7 +145,7 @@ mod tests {
         let checked = |line: &str| Line::try_parse_from(line.split(' ')).unwrap().prune.checked();
         let configured =
             checked("ctl --volumes --usual-filter until=24h --usual-filter label!=keep");
-        let filters = configured.unwrap().only;
+        let filters = configured.unwrap().filters;
         assert!(filters.until().is_some() && filters.without_labels() == ["keep"]);
         assert!(checked("ctl --filter until=24h").is_ok());
         let refused = checked("ctl --volumes --filter until=24h").unwrap_err().to_string();

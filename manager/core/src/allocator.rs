@@ -72,7 +72,7 @@ impl Allocator {
                 };
             }
             Event::Deleted(Object::Service(service)) => {
-                drop(self.static_services.remove(&service.id))
+                self.static_services.remove(&service.id);
             }
             _ => {}
         }

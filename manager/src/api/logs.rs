@@ -99,9 +99,9 @@ pub(super) fn stream(
     Box::pin(async_stream::try_stream! {
         let (store, mut commits) = raft.commits();
         let mut subscription = broker.subscribe();
-        let mut arrivals = broker.arrivals();
+        let mut arrivals = broker.connections();
         let mut reader = LogReader::new(options);
-        for error in reader.ask(&store, selection.all(&store), &mut subscription) {
+        for error in reader.request_logs(&store, selection.all(&store), &mut subscription) {
             yield error;
         }
         drop(store);
@@ -121,7 +121,7 @@ pub(super) fn stream(
                 () = raft.deposed() => break,
                 commit = commits.recv(), if options.follow => {
                     found = match commit {
-                        Ok(commit) if !commit.whole => {
+                        Ok(commit) if !commit.from_snapshot => {
                             let changed = selection.changed(&commit);
                             Some((commit.store, changed))
                         }
@@ -159,7 +159,7 @@ pub(super) fn stream(
                     }
                 }
                 Some(LogEvent::Lost(question, node)) if options.follow => {
-                    reader.lose(&question, node);
+                    reader.mark_disconnected(&question, node);
                     // The node may already have reconnected.
                     found = Some(selection.newest(&raft));
                 }
@@ -169,7 +169,7 @@ pub(super) fn stream(
                 None => {}
             }
             let Some((store, tasks)) = found else { continue };
-            for error in reader.ask(&store, tasks, &mut subscription) {
+            for error in reader.request_logs(&store, tasks, &mut subscription) {
                 yield error;
             }
         }

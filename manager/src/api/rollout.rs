@@ -102,7 +102,7 @@ pub(super) fn stream(raft: Raft, request: WatchRolloutRequest) -> Result<Statuse
         loop {
             let (store, mut commits) = raft.commits();
             let mut status = evaluate(&store, &awaited);
-            let uptime = uptime(&store, &awaited);
+            let uptime = running_for(&store, &awaited);
             drop(store);
             if status.state() == RolloutState::Done {
                 // Time that the tasks have already been running counts toward the monitor period.

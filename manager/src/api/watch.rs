@@ -119,7 +119,7 @@ pub(super) fn stream(raft: Raft, request: WatchRequest) -> Result<Events, Lookup
             if commit.index <= first {
                 continue;
             }
-            if commit.whole {
+            if commit.from_snapshot {
                 Err(Status::data_loss("this manager restored a snapshot and skipped changes; restart the watch"))?;
             }
             for event in commit.events.iter() {

@@ -20,10 +20,10 @@ impl Member {
         }
         let all = self.node.raft.prs().iter();
         // A member that has replicated nothing may not be running at all.
-        let has_most = |matched: u64| matched > 0 && matched + MAX_LAG >= self.applied.index;
+        let is_caught_up = |matched: u64| matched > 0 && matched + MAX_LAG >= self.applied.index;
         let own = self.config.raft_id;
         let caught_up = all.filter(|(id, member)| {
-            (member.recent_active || **id == own) && has_most(member.matched)
+            (member.recent_active || **id == own) && is_caught_up(member.matched)
         });
         Ok(caught_up.map(|(id, _)| *id).collect())
     }

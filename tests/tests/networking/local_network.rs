@@ -26,7 +26,7 @@ fn creates_inspects_and_removes_networks() {
         serde_json::from_str(&agent.must(&["network", "inspect", "--format", "api", "back"]))
             .unwrap();
     assert_eq!(shown[0]["network"]["subnet"], "10.44.0.0/24");
-    let held = shown[0]["held"].as_array().unwrap();
+    let held = shown[0]["allocated"].as_array().unwrap();
     let holders: Vec<&str> = held.iter().map(|one| one["holder"].as_str().unwrap()).collect();
     assert_eq!(holders, ["service db", "task db.1"]);
     let six = ["--ipv6", "--subnet", "10.46.0.0/24", "--subnet", "fd00:46::/64", "six"];

@@ -42,7 +42,7 @@ pub(crate) struct StepResult {
 /// A persisted cache entry.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Entry {
-    made: StepResult,
+    result: StepResult,
     /// All cache keys that map to this result.
     keys: BTreeSet<Digest>,
     used: SystemTime,
@@ -114,7 +114,7 @@ impl BuildCache {
             let path = dir.join(&name);
             let entry = fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
             let is_valid = |entry: &Entry| {
-                let layer = entry.made.layer.as_ref();
+                let layer = entry.result.layer.as_ref();
                 layer.is_none_or(|layer| content.layer_size(layer).is_some())
                     && (entry.boot == boot || entry.number <= synced)
             };
@@ -122,7 +122,7 @@ impl BuildCache {
             match (id, entry.filter(is_valid)) {
                 (Ok(id), Some(entry)) => {
                     state.number = state.number.max(entry.number);
-                    content.pin(entry.made.layer.as_slice());
+                    content.pin(entry.result.layer.as_slice());
                     state.insert(id, entry);
                 }
                 // Remove partial and stale entries.
@@ -162,7 +162,7 @@ impl State {
         for key in &entry.keys {
             self.ids.insert(key.clone(), id.clone());
         }
-        *self.operations.entry(entry.made.about.clone()).or_default() += 1;
+        *self.operations.entry(entry.result.about.clone()).or_default() += 1;
         self.entries.insert(id, entry);
     }
 
@@ -175,10 +175,10 @@ impl State {
                 self.ids.remove(key);
             }
         }
-        if let Some(count) = self.operations.get_mut(&entry.made.about) {
+        if let Some(count) = self.operations.get_mut(&entry.result.about) {
             *count -= 1;
             if *count == 0 {
-                self.operations.remove(&entry.made.about);
+                self.operations.remove(&entry.result.about);
             }
         }
         Some(entry)
@@ -213,9 +213,9 @@ impl Inner {
     /// Returns the directory of the most recent layer produced by the same operation.
     pub(crate) fn last_layer(&self, operation: &Digest) -> Option<PathBuf> {
         let state = self.steps.state();
-        let same = state.entries.values().filter(|entry| entry.made.about == *operation);
+        let same = state.entries.values().filter(|entry| entry.result.about == *operation);
         let last = same.max_by_key(|entry| entry.number)?;
-        self.content.layer_files(last.made.layer.as_ref()?)
+        self.content.layer_files(last.result.layer.as_ref()?)
     }
 
     /// Returns the result for the first known key, and registers the other keys as aliases.
@@ -235,7 +235,7 @@ impl Inner {
         entry.used = now;
         entry.uses += 1;
         *used.entry(id).or_default() |= is_dirty;
-        Some(entry.made.clone())
+        Some(entry.result.clone())
     }
 
     /// Persists new aliases and last-use times with hourly granularity. With `at_shutdown`,
@@ -255,10 +255,10 @@ impl Inner {
     }
 
     /// Caches a result, replacing any entries for `keys`. Its layer must be stored and leased.
-    pub(crate) fn cache_step(&self, keys: &[Digest], made: StepResult) -> Result<(), ImageError> {
+    pub(crate) fn cache_step(&self, keys: &[Digest], result: StepResult) -> Result<(), ImageError> {
         let Some(id) = keys.first().cloned() else { return Ok(()) };
         let mut state = self.steps.state();
-        self.content.pin(made.layer.as_slice());
+        self.content.pin(result.layer.as_slice());
         for key in keys {
             let old = state.ids.get(key).cloned();
             if let Some(old) = old.and_then(|old| Some((state.remove(&old)?, old))) {
@@ -267,7 +267,7 @@ impl Inner {
         }
         state.number += 1;
         let entry = Entry {
-            made,
+            result,
             keys: keys.iter().cloned().collect(),
             used: SystemTime::now(),
             uses: 0,
@@ -276,7 +276,7 @@ impl Inner {
         };
         let written = self.steps.write(&id, &entry);
         if written.is_err() {
-            self.content.unpin(entry.made.layer.as_slice());
+            self.content.unpin(entry.result.layer.as_slice());
             return written;
         }
         state.insert(id, entry);
@@ -288,13 +288,13 @@ impl Inner {
         if let Err(error) = fs::remove_file(&path) {
             tracing::warn!(path = %path.display(), %error, "can't remove a cached step");
         }
-        self.content.unpin(entry.made.layer.as_slice());
+        self.content.unpin(entry.result.layer.as_slice());
     }
 
     pub(crate) fn cached_steps(&self) -> Vec<CachedStep> {
         let state = self.steps.state();
         let mut own: BTreeMap<&Digest, usize> = BTreeMap::new();
-        for layer in state.entries.values().filter_map(|entry| entry.made.layer.as_ref()) {
+        for layer in state.entries.values().filter_map(|entry| entry.result.layer.as_ref()) {
             *own.entry(layer).or_default() += 1;
         }
         let needed = self.catalog.with_locked(|index| self.content.needed(index));
@@ -302,15 +302,15 @@ impl Inner {
             .entries
             .iter()
             .map(|(id, entry)| {
-                let layer = entry.made.layer.as_ref();
+                let layer = entry.result.layer.as_ref();
                 let others = |layer: &Digest| {
                     needed.contains(layer) || self.content.pins(layer) > own[layer]
                 };
                 CachedStep {
                     id: id.clone(),
-                    description: entry.made.description.clone(),
+                    description: entry.result.description.clone(),
                     size: layer.map_or(0, |layer| self.content.layer_disk_usage(layer)),
-                    created: entry.made.created,
+                    created: entry.result.created,
                     used: entry.used,
                     uses: entry.uses,
                     in_use: layer.is_some_and(others),

@@ -183,7 +183,7 @@ impl Content {
     /// Returns whether the layer was built locally, so that its archive can be regenerated from its
     /// files.
     pub(crate) fn is_built_locally(&self, diff_id: &Digest) -> bool {
-        self.state().layers.get(diff_id).is_some_and(|layer| layer.is_made)
+        self.state().layers.get(diff_id).is_some_and(|layer| layer.is_built)
     }
 
     /// Removes the regenerable blobs that were packed for peers. Returns the bytes freed.
@@ -191,7 +191,7 @@ impl Content {
         let mut state = self.state();
         let State { layers, blobs, .. } = &mut *state;
         let mut freed = 0;
-        for (diff_id, _) in layers.iter().filter(|(_, layer)| layer.is_made) {
+        for (diff_id, _) in layers.iter().filter(|(_, layer)| layer.is_built) {
             if !blobs.contains(diff_id) {
                 continue;
             }
@@ -213,7 +213,7 @@ impl Content {
         let moved = fs::rename(files, staging.path().join("fs"));
         moved.map_err(|error| ImageError::io("move", files, error))?;
         let blob = LayerBlob { digest: name.clone(), size: 0, compression: Compression::None };
-        let layer = Layer { number, size: 0, blob, is_made: true, retain_until: None };
+        let layer = Layer { number, size: 0, blob, is_built: true, retain_until: None };
         write_description(staging.path(), name, &layer)?;
         let target = self.layout().layer(number);
         let mut state = self.state();
@@ -238,7 +238,7 @@ impl Content {
         }
         let blob =
             LayerBlob { digest: diff_id.clone(), size: length, compression: Compression::None };
-        let layer = Layer { number, size, blob, is_made: true, retain_until: None };
+        let layer = Layer { number, size, blob, is_built: true, retain_until: None };
         write_description(&self.layout().layer(layer.number), diff_id, &layer)?;
         state.layers.insert(diff_id.clone(), layer);
         Ok(())
@@ -277,8 +277,8 @@ impl Content {
 
 /// Serializes a layer's `layer.json`.
 fn description(diff_id: &Digest, layer: &Layer) -> Vec<u8> {
-    let Layer { size, blob, is_made, .. } = layer.clone();
-    let description = Description { diff_id: diff_id.clone(), size, blob, is_made };
+    let Layer { size, blob, is_built, .. } = layer.clone();
+    let description = Description { diff_id: diff_id.clone(), size, blob, is_built };
     serde_json::to_vec(&description).unwrap_or_default()
 }
 

@@ -61,7 +61,7 @@ pub(super) struct Layer {
     pub(super) blob: LayerBlob,
     /// Whether the layer was built locally, so that its blob can be regenerated from its files (see
     /// `built_layers`).
-    pub(super) is_made: bool,
+    pub(super) is_built: bool,
     /// The time until which the layer is kept even if it is unreferenced (see `retained_layers`).
     pub(super) retain_until: Option<Instant>,
 }
@@ -80,7 +80,7 @@ pub(super) struct Description {
     pub(super) diff_id: Digest,
     pub(super) size: u64,
     pub(super) blob: LayerBlob,
-    pub(super) is_made: bool,
+    pub(super) is_built: bool,
 }
 
 impl Content {
@@ -156,7 +156,7 @@ impl Content {
         }
         // Discard the blobs packed for peers (see `built_layers`), which a power failure may have
         // truncated.
-        for (diff_id, _) in state.layers.iter().filter(|(_, layer)| layer.is_made) {
+        for (diff_id, _) in state.layers.iter().filter(|(_, layer)| layer.is_built) {
             if state.blobs.remove(diff_id) {
                 janitor.discard(&layout.blob(diff_id))?;
             }
@@ -281,7 +281,7 @@ impl Content {
     pub(crate) fn layer_blob(&self, diff_id: &Digest) -> Option<LayerBlob> {
         let state = self.state();
         let layer = state.layers.get(diff_id)?;
-        let is_available = layer.is_made || state.blobs.contains(&layer.blob.digest);
+        let is_available = layer.is_built || state.blobs.contains(&layer.blob.digest);
         is_available.then(|| layer.blob.clone())
     }
 
@@ -372,7 +372,7 @@ impl Content {
         };
         let path = staging.path().join("layer.json");
         let description =
-            Description { diff_id: diff_id.clone(), size, blob: blob.clone(), is_made: false };
+            Description { diff_id: diff_id.clone(), size, blob: blob.clone(), is_built: false };
         let bytes = serde_json::to_vec(&description).unwrap_or_default();
         fs::write(&path, bytes).map_err(|error| ImageError::io("write", &path, error))?;
         let mut state = self.state();
@@ -382,14 +382,14 @@ impl Content {
             if !blobs.contains(&known.blob.digest) {
                 let target = self.layout.layer(known.number).join("layer.json");
                 fs::rename(&path, &target).map_err(|e| ImageError::io("replace", &target, e))?;
-                (known.blob, known.is_made) = (blob, false);
+                (known.blob, known.is_built) = (blob, false);
             }
             return Ok(());
         }
         let number = self.number();
         let target = self.layout.layer(number);
         fs::rename(staging.path(), &target).map_err(|e| ImageError::io("create", &target, e))?;
-        layers.insert(diff_id, Layer { number, size, blob, is_made: false, retain_until: None });
+        layers.insert(diff_id, Layer { number, size, blob, is_built: false, retain_until: None });
         Ok(())
     }
 
@@ -449,7 +449,7 @@ impl Content {
 impl Layer {
     /// Returns whether this is a locally built layer that has not been hashed yet.
     fn is_unhashed(&self) -> bool {
-        self.is_made && self.blob.size == 0
+        self.is_built && self.blob.size == 0
     }
 
     pub(super) fn disk_usage(&self, blobs: &BTreeSet<Digest>) -> u64 {
@@ -475,8 +475,8 @@ fn load_layer(layout: &Layout, number: u64) -> Result<Option<(Digest, Layer)>, I
     };
     let described: Option<Description> = serde_json::from_slice(&bytes).ok();
     let described = described.filter(|_| files.is_dir());
-    Ok(described.map(|Description { diff_id, size, blob, is_made }| {
+    Ok(described.map(|Description { diff_id, size, blob, is_built }| {
         let retain_until = retained_layers::load_deadline(&layout.layer(number));
-        (diff_id, Layer { number, size, blob, is_made, retain_until })
+        (diff_id, Layer { number, size, blob, is_built, retain_until })
     }))
 }

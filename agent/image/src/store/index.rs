@@ -29,7 +29,7 @@ pub(crate) struct Index {
     /// The manifest or index digest that each name was assigned with. Exports by name use only
     /// this, because any pull or load of the same image can add indexes to its record that list
     /// arbitrary images.
-    tops: BTreeMap<String, Digest>,
+    root_digests: BTreeMap<String, Digest>,
     /// When each name was last resolved at a registry.
     pulled: BTreeMap<String, SystemTime>,
     /// A revision counter, incremented on every change.
@@ -75,7 +75,7 @@ impl Default for Index {
             version: VERSION,
             images: BTreeMap::new(),
             names: BTreeMap::new(),
-            tops: BTreeMap::new(),
+            root_digests: BTreeMap::new(),
             pulled: BTreeMap::new(),
             changes: 0,
         }
@@ -146,8 +146,8 @@ impl Index {
     fn set_name(&mut self, name: &Reference, id: Digest, top: Option<Digest>) {
         let name = name.to_string();
         match top {
-            Some(top) => self.tops.insert(name.clone(), top),
-            None => self.tops.remove(&name),
+            Some(top) => self.root_digests.insert(name.clone(), top),
+            None => self.root_digests.remove(&name),
         };
         self.names.insert(name, id);
     }
@@ -156,7 +156,7 @@ impl Index {
     /// ID.
     pub(crate) fn top_digest(&self, name: &Reference) -> Option<Digest> {
         let image = self.images.get(&self.by_reference(name)?)?;
-        let top = name.digest().or_else(|| self.tops.get(&name.to_string()));
+        let top = name.digest().or_else(|| self.root_digests.get(&name.to_string()));
         top.filter(|top| image.documents.contains(top)).cloned()
     }
 
@@ -262,7 +262,7 @@ impl Index {
 
     fn prune_name_metadata(&mut self) {
         self.pulled.retain(|name, _| self.names.contains_key(name));
-        self.tops.retain(|name, _| self.names.contains_key(name));
+        self.root_digests.retain(|name, _| self.names.contains_key(name));
     }
 
     pub(crate) fn set_pulled(&mut self, name: &Reference, at: SystemTime) {
@@ -347,7 +347,7 @@ impl Index {
     /// Returns whether an image is tagged, directly or as one platform of a tagged index.
     pub(crate) fn is_tagged(&self, id: &Digest) -> bool {
         let is_listed = |name: &String| {
-            let top = self.tops.get(name);
+            let top = self.root_digests.get(name);
             top.zip(self.images.get(id)).is_some_and(|(top, image)| image.documents.contains(top))
         };
         let mut tags = self.names.iter().filter(|(name, _)| !name.contains('@'));

@@ -28,7 +28,7 @@ pub(super) struct Listeners {
     /// The role of each listening socket.
     pub(super) sockets: BTreeMap<SocketId, Role>,
     /// Whether any port forwards to a container on another node.
-    pub(super) leads_elsewhere: bool,
+    pub(super) has_remote_backends: bool,
     /// Name prefix of the local containers' veth interfaces.
     pub(super) devices: String,
 }
@@ -58,11 +58,11 @@ mod tests {
         };
         let listeners = Listeners {
             sockets: BTreeMap::from([(7, Role::Dns), (u64::MAX, Role::Port(backends))]),
-            leads_elsewhere: true,
+            has_remote_backends: true,
             devices: "sh00".to_owned(),
         };
         assert_eq!(serde_json::from_slice::<Listeners>(&encoded(&listeners)).unwrap(), listeners);
-        let text = r#"{"sockets":{},"leads_elsewhere":false,"devices":"","more":1}"#;
+        let text = r#"{"sockets":{},"has_remote_backends":false,"devices":"","more":1}"#;
         assert!(serde_json::from_str::<Listeners>(text).is_err());
     }
 }

@@ -148,8 +148,8 @@ impl Server {
 
     /// Starts serving the configured sockets and closes all others.
     async fn listen(&mut self, listeners: Listeners) -> io::Result<()> {
-        let Listeners { sockets, leads_elsewhere, devices } = listeners;
-        (self.has_remote_backends, self.devices) = (leads_elsewhere, devices);
+        let Listeners { sockets, has_remote_backends, devices } = listeners;
+        (self.has_remote_backends, self.devices) = (has_remote_backends, devices);
         self.close_others(&sockets).await;
         let backends = |(id, role): (&SocketId, &Role)| match role {
             Role::Dns => None,

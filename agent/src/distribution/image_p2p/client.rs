@@ -24,7 +24,7 @@ use tokio::time::timeout;
 use tonic::Code;
 use tonic::transport::Channel;
 
-use crate::engine::node::Uplink;
+use crate::engine::node::LeaderClient;
 
 /// How long a pull waits for a manager session before falling back to the registry.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -38,17 +38,21 @@ const MAX_CHANNELS: usize = 16;
 
 /// Finds blobs through the managers and reads them from other nodes.
 pub(crate) struct PeerClient {
-    uplink: Arc<Uplink>,
+    leader_client: Arc<LeaderClient>,
     credentials: watch::Receiver<Option<Credentials>>,
     channels: Mutex<BTreeMap<NodeId, (String, Channel)>>,
 }
 
 impl PeerClient {
     pub(crate) fn new(
-        uplink: &Arc<Uplink>,
+        leader_client: &Arc<LeaderClient>,
         credentials: watch::Receiver<Option<Credentials>>,
     ) -> Arc<Self> {
-        Arc::new(Self { uplink: Arc::clone(uplink), credentials, channels: Mutex::default() })
+        Arc::new(Self {
+            leader_client: Arc::clone(leader_client),
+            credentials,
+            channels: Mutex::default(),
+        })
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, (String, Channel)>> {
@@ -88,7 +92,7 @@ impl PeerClient {
             avoid: avoid.iter().map(ToString::to_string).collect(),
             registry_failed: wanted.is_last_resort,
         };
-        let mut leader = self.uplink.leader(LEADER_TIMEOUT).await?;
+        let mut leader = self.leader_client.leader(LEADER_TIMEOUT).await?;
         let found = timeout(REQUEST_TIMEOUT, leader.find_blob(request)).await.ok()?.ok()?;
         let peer = |BlobSource { node_id, address }| {
             Some(Peer { node: node_id.parse().ok()?, address })
@@ -130,7 +134,7 @@ impl PeerClient {
             KnownImage { manifests: ContentKey::pack(keys), names: image.names.clone() }
         };
         let request = CheckImagesRequest { images: images.iter().map(known).collect() };
-        let mut leader = self.uplink.leader(LEADER_TIMEOUT).await?;
+        let mut leader = self.leader_client.leader(LEADER_TIMEOUT).await?;
         let checked = timeout(REQUEST_TIMEOUT, leader.check_images(request)).await.ok()?.ok()?;
         Some(checked.into_inner().needed)
     }
@@ -156,12 +160,12 @@ impl Peers for PeerClient {
     }
 
     fn report_finished(&self, blob: &Digest, found: bool) {
-        let (uplink, digest) = (Arc::clone(&self.uplink), blob.to_string());
+        let (leader_client, digest) = (Arc::clone(&self.leader_client), blob.to_string());
         // Without a runtime, the agent is shutting down.
         let Ok(runtime) = Handle::try_current() else { return };
         runtime.spawn(async move {
             // Closing a session also ends its searches.
-            if let Some(mut leader) = uplink.leader(Duration::ZERO).await {
+            if let Some(mut leader) = leader_client.leader(Duration::ZERO).await {
                 let _ = leader.end_search(EndSearchRequest { digest, found }).await;
             }
         });
@@ -180,14 +184,14 @@ impl Peers for PeerClient {
             reason: image.reason.to_owned(),
         });
         let request = ReportRemovedImagesRequest { images: images.collect() };
-        runtime.spawn(report_removed(Arc::clone(&self.uplink), request));
+        runtime.spawn(report_removed(Arc::clone(&self.leader_client), request));
     }
 }
 
 /// Reports removed images, retrying until a leader accepts. Delivery is at least once.
-async fn report_removed(uplink: Arc<Uplink>, request: ReportRemovedImagesRequest) {
+async fn report_removed(leader_client: Arc<LeaderClient>, request: ReportRemovedImagesRequest) {
     let report = async {
-        while let Some(mut leader) = uplink.leader(REPORT_TIMEOUT).await {
+        while let Some(mut leader) = leader_client.leader(REPORT_TIMEOUT).await {
             match timeout(REQUEST_TIMEOUT, leader.report_removed_images(request.clone())).await {
                 Ok(Ok(_)) => return,
                 _ => tokio::time::sleep(LEADER_TIMEOUT).await,

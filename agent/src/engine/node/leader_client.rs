@@ -28,12 +28,12 @@ pub(crate) enum LeaderError {
 }
 
 #[derive(Default)]
-pub(crate) struct Uplink {
+pub(crate) struct LeaderClient {
     channel: watch::Sender<Option<Channel>>,
 }
 
 /// Guard that keeps the uplink available until it is dropped.
-pub(crate) struct UplinkGuard<'a>(&'a Uplink);
+pub(crate) struct UplinkGuard<'a>(&'a LeaderClient);
 
 impl Drop for UplinkGuard<'_> {
     fn drop(&mut self) {
@@ -41,7 +41,7 @@ impl Drop for UplinkGuard<'_> {
     }
 }
 
-impl Uplink {
+impl LeaderClient {
     /// Makes a new session's channel available for requests.
     pub(crate) fn open(&self, channel: Channel) -> UplinkGuard<'_> {
         self.channel.send_replace(Some(channel));

@@ -29,7 +29,7 @@ pub(crate) struct LocalNetwork {
     pub(crate) services: Vec<shoal_network::Service>,
 }
 
-pub(crate) struct Fabric {
+pub(crate) struct NodeNetwork {
     engine: Engine,
     network: Network,
     parts: Mutex<FabricState>,
@@ -51,7 +51,7 @@ struct FabricState {
     is_applied: bool,
 }
 
-impl Fabric {
+impl NodeNetwork {
     /// Selects the node-local subnet, or loads the earlier choice from `file`.
     pub(crate) async fn open(engine: Engine, file: &Path) -> Result<Self, NetworkError> {
         let saved = fs::read_to_string(file).ok().and_then(|text| text.trim().parse().ok());

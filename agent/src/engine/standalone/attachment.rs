@@ -164,15 +164,16 @@ impl StandaloneContainers {
         if wanted.networks.is_empty() && record.networks.is_empty() {
             return Ok(Vec::new());
         }
-        let response = self.node().uplink.set_container_networks(&wanted).await.map_err(
-            |error| match error {
-                LeaderError::Invalid(message) => StandaloneError::Invalid(message),
-                LeaderError::Conflict(message) => StandaloneError::Conflict(message),
-                LeaderError::Failed(message) => {
-                    StandaloneError::Failed(format!("cannot allocate an IP address: {message}"))
+        let response =
+            self.node().leader_client.set_container_networks(&wanted).await.map_err(|error| {
+                match error {
+                    LeaderError::Invalid(message) => StandaloneError::Invalid(message),
+                    LeaderError::Conflict(message) => StandaloneError::Conflict(message),
+                    LeaderError::Failed(message) => {
+                        StandaloneError::Failed(format!("cannot allocate an IP address: {message}"))
+                    }
                 }
-            },
-        )?;
+            })?;
         Ok(response.networks)
     }
 

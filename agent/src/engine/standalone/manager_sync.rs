@@ -46,7 +46,7 @@ impl StandaloneContainers {
                 all_synced = false;
                 continue;
             };
-            all_synced &= self.node().uplink.set_container_networks(&wanted).await.is_ok();
+            all_synced &= self.node().leader_client.set_container_networks(&wanted).await.is_ok();
         }
         let is_here = |id: &String| lock(&self.shared.list).contains_key(id);
         for id in known.into_keys() {
@@ -57,7 +57,7 @@ impl StandaloneContainers {
                 container_id: id,
                 ..SetContainerNetworksRequest::default()
             };
-            all_synced &= self.node().uplink.set_container_networks(&removal).await.is_ok();
+            all_synced &= self.node().leader_client.set_container_networks(&removal).await.is_ok();
         }
         all_synced
     }

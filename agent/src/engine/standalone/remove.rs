@@ -94,7 +94,7 @@ impl StandaloneContainers {
             ..SetContainerNetworksRequest::default()
         };
         if has_attachments {
-            let release = self.node().uplink.set_container_networks(&request);
+            let release = self.node().leader_client.set_container_networks(&request);
             // The background sync retries on failure.
             let _ = tokio::time::timeout(RELEASE_TIMEOUT, release).await;
         }

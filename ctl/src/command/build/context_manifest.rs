@@ -40,9 +40,9 @@ fn inode(entry: &Entry) -> String {
 }
 
 /// Maps the path of each versioned file to its version and whether the agent has it cached.
-pub(super) struct CachedFiles(HashMap<Vec<u8>, (Vec<u8>, bool)>);
+pub(super) struct CachedVersions(HashMap<Vec<u8>, (Vec<u8>, bool)>);
 
-impl CachedFiles {
+impl CachedVersions {
     pub(super) fn new(list: &[ListedFile], response: &CachedFiles) -> Self {
         let is_cached = |number: usize| {
             response.bits.get(number / 8).is_some_and(|bits| bits & (1 << (number % 8)) != 0)
@@ -87,7 +87,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("file"), "").unwrap();
         let entry = Walk::new(&SafeDir::from_path(dir.path()).unwrap()).next().unwrap().unwrap();
-        let has = |file| CachedFiles::new(&[file], &CachedFiles::default()).has(&entry);
+        let has = |file| CachedVersions::new(&[file], &CachedFiles::default()).has(&entry);
         assert!(!has(manifest_entry(&entry)).unwrap());
         assert!(
             has(ListedFile { version: b"another".to_vec(), ..manifest_entry(&entry) }).is_err()

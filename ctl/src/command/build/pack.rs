@@ -14,7 +14,7 @@ use shoal_proto::v1::{BuildRequest, CachedFiles, ContextArchive, ContextList, Li
 use tokio::sync::mpsc::Sender;
 
 use super::context::{ContextDir, Contexts, Source};
-use super::context_manifest::{CachedFiles, manifest_entry};
+use super::context_manifest::{CachedVersions, manifest_entry};
 
 /// Target size in bytes of an archive message.
 const CHUNK_SIZE: usize = 128 << 10;
@@ -83,7 +83,7 @@ fn send_dir(
         messages.list(&list)?;
         let response = responses.recv().map_err(|_| ErrorKind::BrokenPipe)?;
         let cached =
-            CachedFiles::new(&list, &if no_cache { CachedFiles::default() } else { response });
+            CachedVersions::new(&list, &if no_cache { CachedFiles::default() } else { response });
         let mut packer = Packer::new(&mut *messages);
         walk_included(context_dir, &ignore, |entry| match cached.has(entry)? {
             true => Ok(()),

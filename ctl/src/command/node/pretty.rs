@@ -23,7 +23,7 @@ pub(super) fn page(node: &Node) -> String {
         page.field("State", status.state());
         page.field("Message", &status.message);
         page.field(
-            "Trouble",
+            "Unschedulable",
             status.unschedulable_reason.as_ref().map(ToString::to_string).unwrap_or_default(),
         );
         page.field("Availability", spec.availability());

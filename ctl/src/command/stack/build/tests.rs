@@ -51,7 +51,7 @@ fn compose_file_alone_cannot_grant_insecure_entitlement() {
     let LoadedStack { source, stack } = LoadedStack::from_text(dir.path(), "compose.yml", text);
     let entitlements = |line: &[&str]| {
         let builds = select_builds(&stack, &[], false).unwrap();
-        let overrides = Line::try_parse_from(line).ok().unwrap().build.how;
+        let overrides = Line::try_parse_from(line).ok().unwrap().build.overrides;
         let mut jobs = overrides.jobs(&source, &stack, &builds).unwrap();
         jobs.swap_remove(0).spec.entitlements
     };
