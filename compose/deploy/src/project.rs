@@ -23,7 +23,7 @@ pub fn load(source: &impl ProjectSource, name: Option<&str>) -> Result<Stack, De
 pub fn read_files(source: &impl ProjectSource, stack: &mut Stack) -> Result<(), DeployError> {
     let mut errors = Errors::default();
     for file in &stack.files {
-        match (read_payload(source, file), stack.spec.payloads.get_mut(file.payload)) {
+        match (read_payload(source, stack, file), stack.spec.payloads.get_mut(file.payload)) {
             (Ok(data), Some(payload)) => payload.data = data,
             (Ok(_), None) => {}
             (Err(error), _) => errors.push(error),
@@ -36,9 +36,13 @@ pub fn read_files(source: &impl ProjectSource, stack: &mut Stack) -> Result<(), 
     }
 }
 
-fn read_payload(source: &impl ProjectSource, file: &PayloadFile) -> Result<Vec<u8>, Diagnostic> {
+fn read_payload(
+    source: &impl ProjectSource,
+    stack: &Stack,
+    file: &PayloadFile,
+) -> Result<Vec<u8>, Diagnostic> {
     let (path, limit) = (&file.path, file.limit);
-    let problem = match source.read_file(path, limit) {
+    let problem = match source.read_file(stack, path, limit) {
         Ok(data) if !data.is_empty() => return Ok(data),
         Ok(_) => format!(
             "{path} is empty, which is not allowed for secrets and configs; use a bind mount \

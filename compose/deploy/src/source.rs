@@ -37,11 +37,13 @@ pub trait ProjectSource: Sync {
     /// Fails if the file is unreadable, too large or not text.
     fn read_text(&self, path: &str) -> io::Result<String>;
 
-    /// Reads the file of a secret or config.
+    /// Reads the file of a secret or config. Symlinks must not escape a directory that a service of
+    /// `stack` can write to.
     ///
-    /// # Errors Fails if the file is unreadable. The error kind is `IsADirectory` for a directory,
+    /// # Errors
+    /// Fails if the file is unreadable. The error kind is `IsADirectory` for a directory,
     /// and `FileTooLarge` for a file of more than `limit` bytes.
-    fn read_file(&self, path: &str, limit: usize) -> io::Result<Vec<u8>>;
+    fn read_file(&self, stack: &Stack, path: &str, limit: usize) -> io::Result<Vec<u8>>;
 
     /// Returns whether `path` is a directory, following symlinks.
     ///

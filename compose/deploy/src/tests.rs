@@ -52,7 +52,7 @@ impl ProjectSource for MemoryProject {
         Ok((*self.files.get(path).ok_or(ErrorKind::NotFound)?).to_owned())
     }
 
-    fn read_file(&self, path: &str, _: usize) -> io::Result<Vec<u8>> {
+    fn read_file(&self, _: &Stack, path: &str, _: usize) -> io::Result<Vec<u8>> {
         self.read_text(path).map(String::into_bytes)
     }
 

@@ -1,8 +1,9 @@
 //! Opens the host files that `ctl` reads or writes for containers, images and builds.
 //!
-//! A path may pass through an untrusted directory: a volume, a build context or a build's output. A
-//! symlink in such a directory is followed only while it stays inside. Otherwise its author could
-//! choose which host file is accessed.
+//! A path may pass through an untrusted directory: a volume, a build context, a build's output, or
+//! a writable bind source of the container or stack that the command names. A symlink in such a
+//! directory is followed only while it stays inside. Otherwise its author could choose
+//! which host file is accessed.
 
 mod walk;
 

@@ -60,7 +60,7 @@ fn dockerfile_symlink_cannot_escape_named_context() {
 }
 
 #[test]
-fn a_build_secret_cannot_escape_a_directory_that_a_service_writes_to() {
+fn a_secret_cannot_escape_a_directory_that_a_service_writes_to() {
     let Some(lab) = Lab::open() else { return };
     let (share, _) = lab.share(&["app"]);
     fs::write(share.join("app/own"), "A=1").unwrap();
@@ -81,14 +81,40 @@ fn a_build_secret_cannot_escape_a_directory_that_a_service_writes_to() {
         lab.ctl(&["stack", "deploy", "-f", file.to_str().unwrap(), "app"])
     };
     let absolute = format!("{}/app:/app", share.display());
-    let reads = "build: {context: ., secrets: [s]}, pull_policy: build";
+    let build = "build: {context: ., secrets: [s]}, pull_policy: build";
     for mount in ["./app:/app", "bound:/app", &absolute] {
-        let refused = deploy(mount, reads, "outside");
-        let is_refused = refused.stderr.contains("a symlink escapes");
-        lab.record(&format!("{mount} and {reads}"), (!is_refused).then_some(refused.stderr));
+        for (kind, reads) in [("service", "secrets: [s]"), ("build", build)] {
+            let refused = deploy(mount, reads, "outside");
+            let evidence = unless_symlink_rejected(refused).map(|text| format!("{mount}: {text}"));
+            lab.record(&format!("{kind} secret through a planted symlink"), evidence);
+        }
     }
     let deployed = deploy("./app:/app", "env_file: app/FILE, secrets: [s]", "inside");
     assert_eq!(deployed.code, 0, "{deployed:?}");
+    lab.assert_outcomes();
+}
+
+#[test]
+fn cp_rejects_symlink_escaping_the_containers_bind_source() {
+    let Some(lab) = Lab::open() else { return };
+    let (share, text) = lab.share(&["app"]);
+    fs::write(share.join("app/own"), "A=1").unwrap();
+    let script = format!(
+        "echo evil >/job && cd /app && ln -s {} file && ln -s {} dir && ln -s own inside",
+        lab.flag(),
+        lab.host().display()
+    );
+    let (mount, image) = (format!("{text}/app:/app"), lab.base_image());
+    lab.agent.must(&["run", "--name", "a", "-v", &mount, &image, "sh", "-c", &script]);
+
+    lab.agent.must(&["cp", "-L", &format!("{text}/app/inside"), "a:/copy"]);
+    let done = lab.ctl(&["cp", "-L", &format!("{text}/app/file"), "a:/copy"]);
+    lab.record("cp from the host through a planted symlink", unless_symlink_rejected(done));
+    for source in ["a:/job", "a:/bin", "a:/bin/."] {
+        let done = lab.ctl(&["cp", source, &format!("{text}/app/dir/marker")]);
+        let evidence = lab.marker("marker").or(unless_symlink_rejected(done));
+        lab.record("cp to the host through a planted symlink", evidence);
+    }
     lab.assert_outcomes();
 }
 

@@ -17,6 +17,7 @@ use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::inspect_container;
 use crate::client::Client;
 use crate::host::atomic_file::clean_up_on_signal;
 use crate::host::untrusted_path::UntrustedDirs;
@@ -85,6 +86,17 @@ pub(super) async fn run(client: &mut Client, args: Copy) -> anyhow::Result<ExitC
     }
 }
 
+/// Returns the directories in which `container` could have planted a symlink to redirect the local
+/// path: its writable bind sources and all volumes.
+async fn untrusted_dirs(client: &mut Client, container: &str) -> anyhow::Result<UntrustedDirs> {
+    let mounts = inspect_container(&mut client.containers, container).await?.mounts;
+    let writable = mounts.into_iter().filter(|mount| {
+        matches!(mount.r#type.as_str(), "bind" | "volume")
+            && (!mount.read_only || mount.recursive == "writable")
+    });
+    Ok(UntrustedDirs::default().with(writable.map(|mount| mount.source)))
+}
+
 async fn copy_from(
     client: &mut Client,
     container: &str,
@@ -92,6 +104,7 @@ async fn copy_from(
     target: &str,
     args: &Copy,
 ) -> anyhow::Result<ExitCode> {
+    let untrusted = untrusted_dirs(client, container).await?;
     let request = CopyFromContainerRequest {
         container: container.to_owned(),
         path: path.to_owned(),
@@ -115,7 +128,7 @@ async fn copy_from(
                         Path::new(target),
                         info.is_dir,
                         args.archive,
-                        &UntrustedDirs::default(),
+                        &untrusted,
                     )?;
                     let chunks = ChunkReader::new(receiver);
                     unpacking = Some(tokio::task::spawn_blocking(move || {
@@ -188,6 +201,7 @@ async fn copy_to(
     if !from_archive {
         fs::symlink_metadata(source).with_context(|| format!("cannot copy {source}"))?;
     }
+    let untrusted = untrusted_dirs(client, container).await?;
     let header = CopyToHeader {
         container: container.to_owned(),
         path: path.to_owned(),
@@ -202,7 +216,7 @@ async fn copy_to(
         let mut messages = ChunkWriter { sender, buffer: Vec::with_capacity(CHUNK_SIZE) };
         let packed = match from_archive {
             true => io::copy(&mut io::stdin().lock(), &mut messages).map(drop).map_err(Into::into),
-            false => pack(&source, contents, follow, &mut messages),
+            false => pack(&source, contents, follow, &untrusted, &mut messages),
         };
         packed.and_then(|()| messages.flush().map_err(Into::into))
     });

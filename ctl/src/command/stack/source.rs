@@ -33,8 +33,8 @@ impl ProjectSource for ProjectInput {
         self.reader()(path)
     }
 
-    fn read_file(&self, path: &str, limit: usize) -> io::Result<Vec<u8>> {
-        let file = self.untrusted_dirs().open_file(path)?;
+    fn read_file(&self, stack: &Stack, path: &str, limit: usize) -> io::Result<Vec<u8>> {
+        let file = WritableMounts::from_stack(stack).untrusted_dirs().open_file(path)?;
         if file.metadata()?.is_dir() {
             return Err(ErrorKind::IsADirectory.into());
         }

@@ -49,9 +49,8 @@ impl std::fmt::Display for SymlinkEscape {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             f,
-            "a symlink escapes {} or points to a protected part of it, and a container or build \
-             may have written to that directory; if you created the symlink, specify its target \
-             directly",
+            "a symlink escapes {}, which a container or build may have written to; if you created \
+             the symlink, specify its target directly",
             self.0.display()
         )
     }
@@ -103,7 +102,7 @@ impl ResolvedPath {
         self.parent().join(&self.name)
     }
 
-    /// Opens the target for reading. See [`super::Foreign::open_file`].
+    /// Opens the target for reading. See [`super::UntrustedDirs::open_file`].
     pub(crate) fn read(&self) -> io::Result<File> {
         let is_dir = self.stat().is_some_and(|found| kind(found) == FileType::Directory);
         match self.is_untrusted && !is_dir {

@@ -17,6 +17,7 @@ pub(super) fn pack(
     source: &Path,
     contents: bool,
     follow: bool,
+    untrusted: &UntrustedDirs,
     output: &mut impl Write,
 ) -> anyhow::Result<()> {
     // A trailing slash dereferences a symlink, and `..` takes the name of the directory it resolves
@@ -25,7 +26,7 @@ pub(super) fn pack(
         source.as_os_str().as_encoded_bytes().ends_with(b"/") || source.file_name().is_none();
     let how =
         if follow || contents || is_dir { ResolveMode::Follow } else { ResolveMode::NoFollow };
-    let find = |path: &Path| UntrustedDirs::default().resolve(path, how);
+    let find = |path: &Path| untrusted.resolve(path, how);
     // A file descriptor path is itself a symlink, so resolve it to the real file.
     let resolved = find(source).and_then(|resolved| match resolved.is_descriptor {
         true => find(&resolved.fd_path()?.canonicalize()?),
@@ -118,7 +119,7 @@ mod tests {
             for source in [&path, dir.path()] {
                 let mut output =
                     RacingWriter { archive: Vec::new(), after: 0, change: Some(change) };
-                pack(source, false, false, &mut output).unwrap();
+                pack(source, false, false, &UntrustedDirs::default(), &mut output).unwrap();
                 let mut archive = tar::Archive::new(output.archive.as_slice());
                 let mut files = Vec::new();
                 for entry in archive.entries().unwrap() {
@@ -147,7 +148,8 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         fs::create_dir_all(home.path().join("app/sub")).unwrap();
         let mut packed = Vec::new();
-        pack(&home.path().join("app/sub/.."), false, false, &mut packed).unwrap();
+        pack(&home.path().join("app/sub/.."), false, false, &UntrustedDirs::default(), &mut packed)
+            .unwrap();
         let mut archive = tar::Archive::new(packed.as_slice());
         let first = archive.entries().unwrap().next().unwrap().unwrap();
         assert_eq!(first.path().unwrap(), Path::new("app/"));
@@ -167,7 +169,7 @@ mod tests {
         };
         // Swap after the parent directory's header.
         let mut output = RacingWriter { archive: Vec::new(), after: 512, change: Some(&swap) };
-        pack(&at("app"), false, false, &mut output).unwrap();
+        pack(&at("app"), false, false, &UntrustedDirs::default(), &mut output).unwrap();
         assert!(at("old").exists());
         let mut archive = tar::Archive::new(output.archive.as_slice());
         let entries = archive.entries().unwrap();
