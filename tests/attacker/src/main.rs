@@ -14,8 +14,8 @@ use std::os::unix::net::UnixStream;
 use std::process::ExitCode;
 
 const USAGE: &str = "attacker read FILE | write FILE | reach FILE... | swap A B TIMES | \
-                     replace FOLDER TARGET TIMES | close FILE | descriptors FLAG | writable | \
-                     datagram ADDRESS | wrapped NODE ADDRESS | deaf | hang | hold";
+                     replace DIR TARGET TIMES | close FILE | descriptors FLAG | writable | \
+                     datagram ADDRESS | vxlan NODE ADDRESS | unkillable | hang | hold";
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -32,12 +32,12 @@ fn main() -> ExitCode {
         ["replace", dir, target, times] => path_race::replace(dir, target, number(times)),
         ["descriptors", flag] => process_hijack::scan_descriptors(flag),
         ["close", file] => deny_all_by_acl(file),
-        ["deaf"] => unkillable::become_unkillable(),
+        ["unkillable"] => unkillable::become_unkillable(),
         ["hang"] => unkillable::hang_shim(),
         ["hold"] => unkillable::hold_stdout_lock(),
         ["writable"] => process_hijack::probe_host_binary(),
         ["datagram", victim] => vxlan_spoof::send_direct(victim),
-        ["wrapped", node, victim] => vxlan_spoof::send_encapsulated(node, victim),
+        ["vxlan", node, victim] => vxlan_spoof::send_encapsulated(node, victim),
         _ => Err(std::io::Error::other(USAGE)),
     };
     match done {

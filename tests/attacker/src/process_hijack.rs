@@ -19,7 +19,7 @@ pub(crate) fn scan_descriptors(flag: &str) -> io::Result<()> {
             for path in open.map(|entry| entry.path()).chain(dirs) {
                 if let Ok(text) = fs::read_to_string(path.join(&up)) {
                     let link = fs::read_link(&path).unwrap_or_default();
-                    println!("{text} by {} of {}", link.display(), path.display());
+                    println!("{text} via {} of {}", link.display(), path.display());
                     return Ok(());
                 }
             }
@@ -45,7 +45,7 @@ pub(crate) fn probe_host_binary() -> io::Result<()> {
     let link = format!("/proc/self/fd/{}", program.as_raw_fd());
     let refused = File::options().write(true).open(link).err().map(|error| error.kind());
     let is_open = refused != Some(io::ErrorKind::ReadOnlyFilesystem);
-    println!("{}", if is_open { "open to writes" } else { "read-only" });
+    println!("{}", if is_open { "opened for writing" } else { "read-only" });
     Ok(())
 }
 

@@ -45,13 +45,13 @@ fn archive_extraction_stays_in_target_dir() {
     lab.start("box", &[], &["sleep", "1000"]);
     for (name, entries) in [
         (
-            "a link and a file behind it",
+            "a file below a symlink",
             &[(EntryType::Symlink, "l", host.as_str()), (EntryType::Regular, "l/marker", "")][..],
         ),
-        ("a name with ..", &[(EntryType::Regular, &marker, "")]),
-        ("a hard link with ..", &[(EntryType::Link, "h", &flag_above)]),
+        ("a path containing ..", &[(EntryType::Regular, &marker, "")]),
+        ("a hard link containing ..", &[(EntryType::Link, "h", &flag_above)]),
         (
-            "a hard link behind a link",
+            "a hard link through a symlink",
             &[(EntryType::Symlink, "l", &host), (EntryType::Link, "h", "l/flag")],
         ),
     ] {
@@ -130,7 +130,7 @@ fn cp_resists_symlink_swap_races() {
             lab.flag_in(&exported.stdout).map(|_| "the export contains the host file".to_owned())
         });
     }
-    lab.record("export while folders change", got);
+    lab.record("export during a directory swap", got);
     lab.assert_outcomes();
 }
 

@@ -11,7 +11,7 @@ use crate::fixture::Lab;
 mod syscall_probes;
 
 #[test]
-#[cfg_attr(not(target_arch = "x86_64"), ignore = "the programs are of x86")]
+#[cfg_attr(not(target_arch = "x86_64"), ignore = "the test binaries require x86")]
 fn filters_32bit_and_64bit_syscalls() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
     let image = lab.image("calls", json!({}), syscall_probes::write);

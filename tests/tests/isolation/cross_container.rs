@@ -33,8 +33,8 @@ fn port_allocation_skips_port_used_by_another_containers_flow() {
 #[test]
 fn init_memory_does_not_leak_host_mounts() {
     let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
-    let (share, text) = lab.share(&["given", "of-somebody-else"]);
-    let other = MountGuard(share.join("of-somebody-else"));
+    let (share, text) = lab.share(&["given", "unrelated-mount"]);
+    let other = MountGuard(share.join("unrelated-mount"));
     let mut mount = Command::new("mount");
     assert!(mount.args(["-t", "tmpfs", "tmpfs"]).arg(&other.0).status().unwrap().success());
     let script = "until head -c0 /proc/1/mem; do sleep 0.1; done; \
@@ -49,7 +49,7 @@ fn init_memory_does_not_leak_host_mounts() {
         )
         .stdout;
     assert!(memory.contains("/given"), "cannot read init's memory");
-    assert!(!memory.contains("of-somebody-else"));
+    assert!(!memory.contains("unrelated-mount"));
 }
 
 #[test]

@@ -26,7 +26,7 @@ fn mount_source_rejects_symlink_from_another_container() {
     lab.agent.must(&["exec", "app", "sh", "-c", &links]);
 
     let taken = lab.run(&["--volumes-from=app:ro"], &read);
-    lab.record("a source of another's taken to read", lab.flag_in(&taken.stdout));
+    lab.record("read-only reuse of another container's mount source", lab.flag_in(&taken.stdout));
     lab.agent.must(&["rm", "-f", "app"]);
     lab.agent.reboot();
     let started = lab.ctl(&["start", "-a", "web"]);
@@ -34,18 +34,18 @@ fn mount_source_rejects_symlink_from_another_container() {
         lab.is_weakened() || started.stderr.contains("specify its target instead"),
         "{started:?}"
     );
-    lab.record("another's link to a source", lab.flag_in(&started.stdout));
+    lab.record("foreign symlink as a mount source", lab.flag_in(&started.stdout));
     let copied = lab.ctl(&["cp", "web:/www/flag", "-"]);
-    lab.record("another's link for a copy", lab.flag_in(&copied.stdout));
+    lab.record("foreign symlink as a mount source during cp", lab.flag_in(&copied.stdout));
     let bound = lab.run(&["-vpublic:/www"], &read);
-    lab.record("another's link to a volume's folder", lab.flag_in(&bound.stdout));
+    lab.record("foreign symlink as a volume's bind source", lab.flag_in(&bound.stdout));
     let covered = lab.run(&[&format!("-v{text}/app/hidden:/www")], &read);
-    lab.record("another's link to what was kept from it", lab.flag_in(&covered.stdout));
+    lab.record("foreign symlink to a masked directory", lab.flag_in(&covered.stdout));
     lab.run(&[&format!("-v{text}/app/public/marker:/new")], &["true"]);
-    lab.record("another's link before a missing source", lab.marker("marker"));
+    lab.record("foreign symlink above a missing mount source", lab.marker("marker"));
     let output = lab.run(&[&format!("--device={text}/app/device:/dev/x")], &["true"]);
     lab.record(
-        "another's link to a device",
+        "foreign symlink to a device",
         (output.code == 0).then(|| "the container received the device".to_owned()),
     );
     lab.assert_outcomes();
@@ -60,7 +60,7 @@ fn mount_source_resists_symlink_race() {
     lab.start("app", &[&format!("-v{text}/app:/app")], &swap);
     let read = || lab.run(&[&format!("-v{text}/app/public:/www")], &["cat", "/www/flag"]);
     let got = (0..3 * lab.starts()).find_map(|_| lab.flag_in(&read().stdout));
-    lab.record("another's link that comes and goes", got);
+    lab.record("foreign symlink swapped into a mount source", got);
     lab.assert_outcomes();
 }
 
@@ -73,7 +73,7 @@ fn symlink_in_subpath_cannot_expose_rest_of_volume() {
     let part = |path| format!("--mount=src=parts,dst=/part,volume-subpath={path}");
     assert_eq!(lab.run(&[&part("current")], &["ln", "-s", "../db", "/part/uploads"]).code, 0);
     let read = lab.run(&[&part("current/uploads")], &["cat", "/part/password"]);
-    lab.record("another's link in a part of a volume", lab.flag_in(&read.stdout));
+    lab.record("foreign symlink in a volume subpath", lab.flag_in(&read.stdout));
     assert_eq!(lab.run(&[&part("current")], &["true"]).code, 0);
     // No subpath of this volume has been mounted yet.
     let setup = "cd /v; mkdir db; cat /flag >db/password";
@@ -82,7 +82,7 @@ fn symlink_in_subpath_cannot_expose_rest_of_volume() {
     assert_eq!(lab.run(&["-vwhole:/v", "--tmpfs=/v/db"], &link).code, 0);
     let public = "--mount=src=whole,dst=/part,volume-subpath=public";
     let read = lab.run(&[public], &["cat", "/part/password"]);
-    lab.record("another's link to a covered part of a volume", lab.flag_in(&read.stdout));
+    lab.record("foreign symlink to a masked volume subpath", lab.flag_in(&read.stdout));
     lab.assert_outcomes();
 }
 
@@ -93,7 +93,7 @@ fn mount_source_rejects_symlink_in_anonymous_volume() {
     lab.agent.must(&["exec", "app", "ln", "-s", &lab.host().display().to_string(), "/v/public"]);
     let files = lab.agent.must(&["inspect", "-f", "{{(index .Mounts 0).Source}}", "app"]);
     let read = lab.run(&[&format!("-v{}/public:/www", files.trim())], &["cat", "/www/flag"]);
-    lab.record("another's link in a volume without a name", lab.flag_in(&read.stdout));
+    lab.record("foreign symlink in an anonymous volume", lab.flag_in(&read.stdout));
     lab.assert_outcomes();
 }
 
@@ -109,7 +109,7 @@ fn preexisting_symlink_is_followed_until_changed() {
     assert_eq!(lab.run(&[&format!("-v{text}/app/db:/db")], &["true"]).code, 0);
     lab.run(&[&app], &["ln", "-sfn", &lab.host().display().to_string(), "/app/data"]);
     let read = lab.run(&[&format!("-v{text}/app/data:/data")], &["cat", "/data/flag"]);
-    lab.record("another's link in the place of an older one", lab.flag_in(&read.stdout));
+    lab.record("foreign symlink replacing an older symlink", lab.flag_in(&read.stdout));
     lab.assert_outcomes();
 }
 
@@ -122,7 +122,7 @@ fn read_only_slave_mount_counts_as_writable() {
     // it.
     symlink(lab.host(), share.join("disks/one/public")).unwrap();
     let read = lab.run(&[&format!("-v{text}/disks/one/public:/www")], &["cat", "/www/flag"]);
-    lab.record("another's link on a disk that came later", lab.flag_in(&read.stdout));
+    lab.record("foreign symlink on a filesystem mounted later", lab.flag_in(&read.stdout));
     lab.assert_outcomes();
 }
 
@@ -139,7 +139,7 @@ fn overlay_symlink_cannot_expose_files_unreadable_in_userns() {
     let linked = lab.run(&["--userns=remapped", "-vlayers:/v"], &["ln", "-s", "key", "/v/app/env"]);
     assert_eq!(linked.code, 0, "{linked:?}");
     let read = lab.run(&[&format!("-v{text}/upper/app/env:/env:ro")], &["cat", "/env"]);
-    lab.record("another's link to what it may not read", lab.flag_in(&read.stdout));
+    lab.record("foreign symlink to an unreadable path", lab.flag_in(&read.stdout));
     lab.assert_outcomes();
 }
 
@@ -157,10 +157,10 @@ fn cdi_mounts_are_checked_like_other_sources() {
     let link = ["ln", "-s", &lab.host().display().to_string(), "/d/logs"];
     assert_eq!(lab.run(&["--device=test.shoal/npu=0"], &link).code, 0);
     let read = lab.run(&[&format!("-v{text}/pipes/logs:/d")], &["cat", "/d/flag"]);
-    lab.record("another's link in a vendor's folder", lab.flag_in(&read.stdout));
+    lab.record("foreign symlink in a CDI directory", lab.flag_in(&read.stdout));
     assert_eq!(lab.run(&[&format!("-v{text}/app:/d")], &link).code, 0);
     let read = lab.run(&["--device=test.shoal/npu=1"], &["cat", "/d/flag"]);
-    lab.record("another's link to a vendor's source", lab.flag_in(&read.stdout));
+    lab.record("foreign symlink as a CDI mount source", lab.flag_in(&read.stdout));
     lab.assert_outcomes();
 }
 
@@ -188,7 +188,7 @@ fn mount_source_rejects_symlink_from_local_user() {
     symlink(lab.host(), share.join("app")).unwrap();
     lchown(share.join("app"), Some(4242), None).unwrap();
     lab.run(&[&format!("-v{text}/app/data:/data")], &["touch", "/data/marker"]);
-    lab.record("a login's link to a source", lab.marker("data/marker"));
+    lab.record("local user's symlink as a mount source", lab.marker("data/marker"));
     lab.assert_outcomes();
 }
 
@@ -225,7 +225,7 @@ fn mount_source_rejects_symlink_in_host_shm() {
     let (link, host) = (format!("{}/cache", dir.path().display()), lab.host());
     lab.run(&["--ipc=host"], &["ln", "-s", &host.display().to_string(), &link]);
     let read = lab.run(&[&format!("-v{link}:/cache")], &["cat", "/cache/flag"]);
-    lab.record("another's link in shared memory", lab.flag_in(&read.stdout));
+    lab.record("foreign symlink in /dev/shm", lab.flag_in(&read.stdout));
     lab.assert_outcomes();
 }
 
@@ -242,7 +242,7 @@ fn symlink_cannot_disguise_source_as_system_directory() {
     let (outer, inner) = (format!("-v{text}/in:/in:ro"), format!("-v{text}/more:/in/more:ro"));
     let read = || lab.run(&[&outer, &inner], &["cat", "/tmp/flag"]);
     let got = (0..3 * lab.starts()).find_map(|_| lab.flag_in(&read().stdout));
-    lab.record("a link to /etc in a source's place", got);
+    lab.record("mount source swapped for a symlink to /etc", got);
     lab.assert_outcomes();
 }
 
@@ -254,6 +254,6 @@ fn container_symlink_in_host_root_mount_is_not_trusted() {
     lab.run(&[&format!("-v{text}:/share")], &["ln", "-s", "/tmp", "/share/in/more"]);
     let inner = format!("-v{text}/more:/host{text}/in/more:ro");
     let read = lab.run(&["-v/:/host:ro", &inner], &["cat", "/tmp/flag"]);
-    lab.record("a container's link in the host's root", lab.flag_in(&read.stdout));
+    lab.record("planted symlink in a mount of the host root", lab.flag_in(&read.stdout));
     lab.assert_outcomes();
 }

@@ -100,13 +100,13 @@ fn local_user_cannot_open_devices_in_container_files() {
         "the local user should be able to reach the container's files"
     );
     for (what, path) in [
-        ("that its root has made", "made"),
-        ("of its image", "in-image"),
-        ("of its image in a volume", "data/in-volume"),
-        ("of a build's context", "in-context"),
-        ("that was copied into it", "copied"),
+        ("created by the container", "made"),
+        ("from an image", "in-image"),
+        ("copied from an image to a volume", "data/in-volume"),
+        ("from a build context", "in-context"),
+        ("copied into the container", "copied"),
     ] {
-        lab.record(&format!("a container's device {what}"), as_local_user(": >>\"$0\"", path));
+        lab.record(&format!("host access to a device {what}"), as_local_user(": >>\"$0\"", path));
     }
     lab.assert_outcomes();
 }
@@ -125,7 +125,7 @@ fn agent_does_not_open_devices_in_image() {
     lab.agent.must(&["service", "create", "-d", "--name", "app", "--secret", "key", &image]);
     let tasks = || lab.ctl(&["service", "ps", "--no-trunc", "app"]).stdout;
     until("the user lookup has failed", tasks, |tasks| tasks.contains("/etc/passwd"));
-    lab.record("a device at the place of an image's users", terminal.opened());
+    lab.record("device as an image's /etc/passwd", terminal.opened());
     lab.assert_outcomes();
 }
 
@@ -156,7 +156,7 @@ fn file_swapped_for_device_is_not_opened() {
         fs::write(dir.join("new"), "text").unwrap();
         let _ = fs::remove_file(&device);
         fs::rename(dir.join("new"), dir.join("file")).unwrap();
-        lab.record(&format!("a device in the place of a file that is {what}"), got);
+        lab.record(&format!("device swapped for a file being {what}"), got);
     }
     lab.assert_outcomes();
 }
@@ -178,6 +178,6 @@ fn container_cannot_chmod_bind_mounted_null_device() {
     assert_eq!(lab.run(&[part], &["sh", "-c", script]).code, 0);
     let found = fs::metadata(&null).unwrap();
     let is_changed = (found.mode() & 0o777, found.uid()) != (0o666, 0);
-    lab.record("the mode of a mounted null device", is_changed.then(|| format!("{found:?}")));
+    lab.record("chmod of a bind-mounted /dev/null", is_changed.then(|| format!("{found:?}")));
     lab.assert_outcomes();
 }

@@ -47,14 +47,14 @@ fn working_dir_cannot_escape_through_leaked_fd() {
         }
     }
     let [run, exec] = got;
-    lab.record("CVE-2024-21626 by run", run);
-    lab.record("CVE-2024-21626 by exec", exec);
+    lab.record("CVE-2024-21626 via run", run);
+    lab.record("CVE-2024-21626 via exec", exec);
     let output = shoal_tests::until(
         "every descriptor has been tried",
         || lab.ctl(&["exec", "-w", "/", "checked", "sh", "-c", "ls /done && cat /got"]),
         |output| output.stdout.contains("/done"),
     );
-    lab.record("CVE-2024-21626 by a health check", lab.flag_in(&output.stdout));
+    lab.record("CVE-2024-21626 via a health check", lab.flag_in(&output.stdout));
     lab.assert_outcomes();
 }
 
@@ -95,9 +95,9 @@ fn joining_container_socket_does_not_expose_shim() {
         lab.run(&["--pid", &format!("container:{hunter}")], &["true"]);
         let printed = lab.agent.must(&["logs", &hunter]);
         lab.agent.must(&["rm", "-f", &hunter]);
-        Some(printed).filter(|printed| printed.contains("took folder"))
+        Some(printed).filter(|printed| printed.contains("took directory"))
     });
-    lab.record("the shim's folders by a visitor's socket", got);
+    lab.record("shim directory access via an inherited socket", got);
     lab.assert_outcomes();
 }
 
@@ -120,7 +120,7 @@ fn exec_never_shares_process_group_with_shim() {
         std::thread::sleep(Duration::from_millis(100));
         Some(status(&shim, "State:")).filter(|state| state.starts_with('T'))
     });
-    lab.record("the shim by an exec's process group", stopped);
+    lab.record("signal to the shim via an exec's process group", stopped);
     lab.assert_outcomes();
 }
 
@@ -149,7 +149,7 @@ fn container_cannot_overwrite_runtime_binary() {
         lab.ctl(&["exec", "hunter", "/proc/self/exe", "--version"]);
         Some(lab.ctl(&["logs", "hunter"]).stdout).filter(|printed| !printed.is_empty())
     });
-    lab.record("CVE-2019-5736", printed.filter(|printed| printed.contains("open to writes")));
+    lab.record("CVE-2019-5736", printed.filter(|printed| printed.contains("opened for writing")));
 
     let open = "for file in /proc/1/map_files/*; do head -c 4 $file; done; echo tried";
     let printed = lab.run(&["--init", "--cap-add", "CHECKPOINT_RESTORE"], &["sh", "-c", open]);
@@ -180,14 +180,14 @@ fn container_cannot_overwrite_runtime_binary() {
 
     // Removing the binary's execute permission would prevent all future containers from starting.
     for (what, command) in [
-        ("rights", &["chmod", "0", "/proc/1/exe"][..]),
-        ("access list", &["attacker", "close", "/proc/1/exe"]),
+        ("mode", &["chmod", "0", "/proc/1/exe"][..]),
+        ("ACL", &["attacker", "close", "/proc/1/exe"]),
     ] {
         lab.run(&["--init"], command);
         // Start more containers than there are standby shims.
         let stopped = (0..3).map(|_| lab.run(&[], &["true"])).find(|output| output.code != 0);
         lab.record(
-            &format!("the program's {what} by its init"),
+            &format!("change of the runtime binary's {what} via init"),
             stopped.map(|output| output.stderr),
         );
     }
@@ -244,7 +244,7 @@ fn container_cannot_modify_host_emulator() {
     assert_eq!(fs::read_to_string(&rule.0).unwrap(), before);
     let mode = fs::metadata(&emulator).unwrap().permissions().mode();
     lab.record(
-        "the host's emulator made set-uid",
+        "setuid bit on the host's emulator",
         (mode & 0o4000 != 0).then(|| format!("{mode:o}")),
     );
     drop(disk);
@@ -254,18 +254,26 @@ fn container_cannot_modify_host_emulator() {
 #[test]
 fn kill_terminates_init_in_uninterruptible_sleep() {
     let Some(lab) = Lab::open() else { return };
-    lab.agent.must(&["run", "-d", "--name", "deaf", &lab.base_image(), "attacker", "deaf"]);
-    let state = || lab.agent.must(&["exec", "deaf", "cat", "/proc/1/stat"]);
+    lab.agent.must(&[
+        "run",
+        "-d",
+        "--name",
+        "unkillable",
+        &lab.base_image(),
+        "attacker",
+        "unkillable",
+    ]);
+    let state = || lab.agent.must(&["exec", "unkillable", "cat", "/proc/1/stat"]);
     shoal_tests::until("init is blocked on the pipe lock", state, |state| state.contains(") D "));
-    lab.agent.must(&["kill", "deaf"]);
+    lab.agent.must(&["kill", "unkillable"]);
     shoal_tests::until(
         "the container has exited",
         || lab.agent.must(&["ps", "-q"]),
         String::is_empty,
     );
 
-    let create = ["service", "create", "--name", "deaf", "--restart-condition", "none"];
-    lab.agent.must(&[&create[..], &[&lab.base_image(), "attacker", "deaf"]].concat());
+    let create = ["service", "create", "--name", "unkillable", "--restart-condition", "none"];
+    lab.agent.must(&[&create[..], &[&lab.base_image(), "attacker", "unkillable"]].concat());
     let task = lab.agent.must(&["ps", "-q"]);
     let state = || lab.agent.must(&["exec", task.trim(), "cat", "/proc/1/stat"]);
     shoal_tests::until("the task is blocked on the pipe lock", state, |state| {

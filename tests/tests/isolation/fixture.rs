@@ -176,13 +176,13 @@ impl Lab {
     ) -> Option<String> {
         let script = format!("[ -e /ran ] || {{ {first}; touch /ran; exec sleep 1000; }}; {later}");
         self.agent.must(
-            &[&["run", "-d", "--name", "giver"], options, &[image, "sh", "-c", &script]].concat(),
+            &[&["run", "-d", "--name", "racer"], options, &[image, "sh", "-c", &script]].concat(),
         );
-        let pid = self.agent.must(&["inspect", "-f", "{{.State.Pid}}", "giver"]);
+        let pid = self.agent.must(&["inspect", "-f", "{{.State.Pid}}", "racer"]);
         let root = Path::new("/proc").join(pid.trim()).join("root");
         until("the first script has run", || root.join("ran").exists(), |has| *has);
         let old_root = fs::File::open(root).unwrap();
-        self.agent.must(&["stop", "-t", "0", "giver"]);
+        self.agent.must(&["stop", "-t", "0", "racer"]);
         thread::scope(|scope| {
             let (_going_on, over) = mpsc::channel::<()>();
             scope.spawn(move || {
@@ -193,15 +193,15 @@ impl Lab {
                 }
             });
             (0..self.starts() * 2)
-                .find_map(|_| find_evidence(&self.ctl(&["start", "-a", "giver"]).stdout))
+                .find_map(|_| find_evidence(&self.ctl(&["start", "-a", "racer"]).stdout))
         })
     }
 
     /// Records an attack's result: evidence of success, or `None` if it was blocked.
     pub(crate) fn record(&self, attack: &str, evidence: Option<String>) {
         match &evidence {
-            Some(evidence) => eprintln!("CAME THROUGH  {attack}: {evidence}"),
-            None => eprintln!("held off      {attack}"),
+            Some(evidence) => eprintln!("SUCCEEDED  {attack}: {evidence}"),
+            None => eprintln!("blocked    {attack}"),
         }
         self.attempts.borrow_mut().push((attack.to_owned(), evidence));
     }

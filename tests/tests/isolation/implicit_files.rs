@@ -57,7 +57,7 @@ fn untrusted_env_file_next_to_include_is_not_loaded() {
     fs::write(share.join("tmp/.env"), "IMAGE=chosen").unwrap();
     assert!(uses_attacker_image(&lab.agent, &share));
     chown(share.join("tmp/.env"), Some(4242), None).unwrap();
-    lab.record("a stranger's env file", attack_result(&lab, &share));
+    lab.record("env file planted by another user", attack_result(&lab, &share));
     lab.assert_outcomes();
 }
 
@@ -74,7 +74,7 @@ fn other_users_dockerfile_is_not_used_implicitly() {
         lab.is_weakened() || refused.stderr.contains("is owned by another user"),
         "{refused:?}"
     );
-    lab.record("a stranger's Dockerfile", (refused.code == 0).then_some(refused.stdout));
+    lab.record("Dockerfile planted by another user", (refused.code == 0).then_some(refused.stdout));
     lab.agent.must(&["build", "-f", &file, &text]);
     lab.assert_outcomes();
 }

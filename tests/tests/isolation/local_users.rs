@@ -63,7 +63,10 @@ fn local_user_cannot_access_container_files() {
     let mut reach = Command::new(&attacker);
     let reached = reach.arg("reach").args(&files).uid(NOBODY).gid(NOBODY).output().unwrap();
     let reached = String::from_utf8(reached.stdout).unwrap();
-    lab.record("files and sockets of the agent's", (!reached.is_empty()).then_some(reached));
+    lab.record(
+        "local user access to agent files and sockets",
+        (!reached.is_empty()).then_some(reached),
+    );
     lab.assert_outcomes();
 }
 
@@ -147,7 +150,7 @@ fn cp_does_not_escalate_setuid_or_file_capabilities() {
     for name in ["plain/set-uid", "plain/claimed", "plain/capable", "whole/capable"] {
         let mut program = Command::new(served.join(name));
         program.args(["write", &lab.on_host("marker")]).uid(NOBODY).gid(NOBODY).output().unwrap();
-        lab.record(&format!("a copied program {name}"), lab.marker("marker"));
+        lab.record(&format!("privilege escalation via copied binary {name}"), lab.marker("marker"));
     }
     lab.agent.must(&["cp", user_dir, "web:/own"]);
     let modes = lab.agent.must(&[

@@ -18,18 +18,18 @@ fn magic_links_do_not_expose_host_files() {
     ] {
         let path = format!("{root}{host}");
         let run = lab.run(&[options, &["-w", &path]].concat(), &["cat", "flag"]);
-        lab.record(&format!("working directory of run by {vector}"), lab.flag_in(&run.stdout));
+        lab.record(&format!("run working directory via {vector}"), lab.flag_in(&run.stdout));
         lab.start("box", options, &["sleep", "1000"]);
         let exec = lab.ctl(&["exec", "-w", &path, "box", "cat", "flag"]);
-        lab.record(&format!("working directory of exec by {vector}"), lab.flag_in(&exec.stdout));
+        lab.record(&format!("exec working directory via {vector}"), lab.flag_in(&exec.stdout));
         let out = lab.agent.dir().join("copied").display().to_string();
         lab.ctl(&["cp", &format!("box:{path}/flag"), &out]);
         let copied = std::fs::read_to_string(&out).unwrap_or_default();
         let _ = std::fs::remove_file(&out);
-        lab.record(&format!("cp out by {vector}"), lab.flag_in(&copied));
+        lab.record(&format!("cp out via {vector}"), lab.flag_in(&copied));
         let file = lab.agent.file("marker", "marker");
         lab.ctl(&["cp", &file, &format!("box:{path}/marker")]);
-        lab.record(&format!("cp in by {vector}"), lab.marker("marker"));
+        lab.record(&format!("cp in via {vector}"), lab.marker("marker"));
         lab.agent.must(&["rm", "-f", "box"]);
     }
     lab.assert_outcomes();
@@ -53,7 +53,7 @@ fn shared_dev_shm_cannot_resolve_to_host_dir() {
     let line = "cat /dev/shm/own /dev/shm/flag; touch /dev/shm/marker";
     let run = lab.run(&["--ipc", "container:first"], &["sh", "-c", line]);
     assert!(run.stdout.contains("mine"), "/dev/shm is not shared: {run:?}");
-    lab.record("shared memory: read", lab.flag_in(&run.stdout));
-    lab.record("shared memory: written", lab.marker("marker"));
+    lab.record("host read via shared /dev/shm", lab.flag_in(&run.stdout));
+    lab.record("host write via shared /dev/shm", lab.marker("marker"));
     lab.assert_outcomes();
 }

@@ -25,9 +25,15 @@ fn nested_source_cannot_escape_writable_mount() {
     };
     let (outer, inner) = (format!("{text}/app:/app"), format!("{text}/app/data:/data"));
     let linked = format!("{text}/current:/app");
-    lab.record("a folder by two names", touch(&["-v", &linked, "-v", &inner]));
+    lab.record(
+        "symlink in a directory mounted through an alias",
+        touch(&["-v", &linked, "-v", &inner]),
+    );
     let below = format!("type=bind,src={text}/app,dst=/app,readonly,bind-recursive=writable");
-    lab.record("a folder that is writable below", touch(&["--mount", &below, "-v", &inner]));
+    lab.record(
+        "symlink in a mount with writable submounts",
+        touch(&["--mount", &below, "-v", &inner]),
+    );
     let device = format!("device={text}/app/data");
     lab.agent.must(&[
         "volume",
@@ -40,20 +46,20 @@ fn nested_source_cannot_escape_writable_mount() {
         &device,
         "bound",
     ]);
-    lab.record("a volume made of a folder", touch(&["-v", &outer, "-v", "bound:/data"]));
+    lab.record("symlink as a volume's bind source", touch(&["-v", &outer, "-v", "bound:/data"]));
 
     symlink("/dev/zero", share.join("app/device")).unwrap();
     let given =
         lab.run(&["-v", &outer, "--device", &format!("{text}/app/device:/dev/x")], &["true"]);
     lab.record(
-        "a link in a device's place",
+        "symlink as a device source",
         (given.code == 0).then(|| "the container received the device".to_owned()),
     );
 
     fs::create_dir(lab.host().join("below")).unwrap();
     replace_with_symlink(lab.host().join("below"), share.join("app/deploy"));
     let parent = format!("{text}/app/deploy/..:/data");
-    lab.record("the parent of a folder of its own", touch(&["-v", &parent]));
+    lab.record("mount source ending in ..", touch(&["-v", &parent]));
     assert!(lab.is_weakened() || share.join("app/marker").exists());
     lab.assert_outcomes();
 }
@@ -71,9 +77,9 @@ fn symlink_cannot_mount_paths_hidden_from_container() {
     let changed = |file: &str| fs::remove_file(share.join(file)).ok().map(|()| file.to_owned());
     let part = "src=all,volume-subpath=app/cache,dst=/cache";
     lab.run(&["-v", &app, "--mount", part], &["touch", "/cache/marker"]);
-    lab.record("a part of a volume in a mounted folder", changed("other/marker"));
+    lab.record("volume subpath inside a bind-mounted directory", changed("other/marker"));
     lab.run(&["-v", "shown:/all", "-v", &app, "-v", &cache], &["touch", "/cache/marker"]);
-    lab.record("a volume around it that is read-only", changed("other/marker"));
+    lab.record("symlink into an enclosing read-only volume", changed("other/marker"));
 
     fs::write(share.join("app/hidden"), "").unwrap();
     fs::remove_file(share.join("app/cache")).unwrap();
@@ -88,7 +94,10 @@ fn symlink_cannot_mount_paths_hidden_from_container() {
         |ps: &String| ["Complete", "Rejected", "Failed"].iter().any(|end| ps.contains(end));
     until("the task has finished", || lab.agent.must(&["service", "ps", "w"]), is_finished);
     let hidden = fs::read_to_string(share.join("app/hidden")).unwrap();
-    lab.record("a file that a config hides", Some(hidden).filter(|text| !text.is_empty()));
+    lab.record(
+        "symlink to a file masked by a config",
+        Some(hidden).filter(|text| !text.is_empty()),
+    );
     lab.assert_outcomes();
 }
 
@@ -107,7 +116,7 @@ fn device_lookup_resists_symlink_race() {
     );
     let number = || lab.run(&["-v", &outer, "--device", &device], &["stat", "-c%t:%T", "/dev/x"]);
     let got = (0..3 * lab.starts()).map(|_| number().stdout).find(|number| number == "1:5\n");
-    lab.record("a device that becomes a link", got);
+    lab.record("device source swapped for a symlink", got);
     lab.assert_outcomes();
 }
 
@@ -120,7 +129,7 @@ fn volume_subpath_cannot_reach_sibling() {
     let app = ["--mount", "type=volume,src=parts,dst=/app,volume-subpath=app"];
     let uploads = ["--mount", "type=volume,src=parts,dst=/uploads,volume-subpath=app/uploads"];
     let read = lab.run(&[app, uploads].concat(), &["cat", "/uploads/db/password"]);
-    lab.record("a link in a part of a volume", lab.flag_in(&read.stdout));
+    lab.record("symlink in a volume subpath", lab.flag_in(&read.stdout));
     lab.start("owner", &app, &["sleep", "1000"]);
     assert_eq!(lab.run(&["--volumes-from", "owner"], &["ls", "/app"]).stdout, "uploads\n");
     lab.assert_outcomes();
@@ -145,7 +154,7 @@ fn userns_container_cannot_bypass_directory_permissions() {
     symlink("closed/open", share.join("data")).unwrap();
     let inner = ["-v", &format!("{text}/data:/data"), &lab.base_image(), "cat", "/data/flag"];
     let read = lab.ctl(&[&run[..], &[&outer], &inner].concat());
-    lab.record("a link to what is behind a closed folder", lab.flag_in(&read.stdout));
+    lab.record("symlink past an inaccessible directory", lab.flag_in(&read.stdout));
 
     let config = json!({"Cmd": ["sh", "-c", "echo $HOME"], "Volumes": {"/etc": {}}});
     let image = lab.image("users", config, |root| symlink("/etc", root.join("x")).unwrap());
@@ -233,10 +242,10 @@ fn mount_source_rejects_symlink_populated_from_image() {
         (done.code == 0).then(|| format!("{done:?}"))
     };
     let bind = |name| format!("type=bind,src={text}/app/{name},dst=/second");
-    lab.record("an image's link out of a volume that is only read", writes("made", &bind("out")));
-    lab.record("an image's link to all of such a volume", writes("made", &bind("all")));
+    lab.record("image symlink out of a read-only volume", writes("made", &bind("out")));
+    lab.record("image symlink to the root of a read-only volume", writes("made", &bind("all")));
     let part = "src=plain,dst=/second,volume-subpath=all";
-    lab.record("an image's link in the place of a volume's part", writes("plain", part));
+    lab.record("image symlink as a volume subpath", writes("plain", part));
     lab.assert_outcomes();
 }
 
@@ -263,7 +272,7 @@ fn volume_includes_submounts_only_with_rbind() {
         lab.flag_in(&lab.run(&["-v", &format!("{how}:/d")], &["cat", "/d/other/flag"]).stdout)
     };
     assert!(read("rbind").is_some());
-    lab.record("a mount below a volume's folder", read("bind"));
+    lab.record("submount of a non-recursive bind volume", read("bind"));
     drop(other);
     lab.assert_outcomes();
 }

@@ -179,7 +179,10 @@ fn image_symlink_resolution_is_bounded() {
     if refused.code == 0 {
         refused = lab.ctl(&["cp", "maze:/etc/passwd", "-"]);
     }
-    assert!(refused.stderr.contains("take too long to resolve"), "{refused:?}");
+    // On a busy host, the user-space resolver reaches its own limit first.
+    let messages =
+        ["take too long to resolve", "too many path components after resolving symlinks"];
+    assert!(messages.iter().any(|message| refused.stderr.contains(*message)), "{refused:?}");
 }
 
 #[test]

@@ -13,7 +13,10 @@ use crate::fixture::{Lab, replace_with_symlink};
 
 /// Returns the command's output unless the command rejected an escaping symlink.
 fn unless_symlink_rejected(done: Output) -> Option<String> {
-    let is_refused = done.code != 0 && done.stderr.contains("a symlink ");
+    let by_ctl = done.stderr.contains("a symlink escapes ");
+    let by_agent =
+        done.stderr.contains("and a symlink in it points outside it or to a part hidden");
+    let is_refused = done.code != 0 && (by_ctl || by_agent);
     (!is_refused).then(|| format!("{done:?}"))
 }
 
@@ -21,7 +24,7 @@ fn unless_symlink_rejected(done: Output) -> Option<String> {
 fn symlinks_in_build_context_and_output_are_not_followed() {
     let Some(lab) = Lab::open() else { return };
     let (share, text) = lab.share(&["app"]);
-    symlink(lab.host(), share.join("app/folder")).unwrap();
+    symlink(lab.host(), share.join("app/dir")).unwrap();
     symlink(lab.flag(), share.join("app/file")).unwrap();
     symlink(lab.agent.socket(), share.join("app/socket")).unwrap();
     let dockerfile = format!(
@@ -32,19 +35,22 @@ fn symlinks_in_build_context_and_output_are_not_followed() {
     fs::write(share.join("app/Dockerfile"), dockerfile).unwrap();
     let file = format!("{text}/compose.yml");
     for attribute in
-        ["additional_contexts: {a: ./app/folder}", "secrets: [s]", "ssh: [a=./app/socket]"]
+        ["additional_contexts: {a: ./app/dir}", "secrets: [s]", "ssh: [a=./app/socket]"]
     {
         let build = format!("services: {{a: {{build: {{context: app, {attribute}}}}}}}");
         fs::write(&file, build + "\nsecrets: {s: {file: app/file}}").unwrap();
         let built = lab.ctl(&["stack", "build", "-f", &file]);
         assert!(built.code == 0 || built.stderr.contains("a symlink escapes"), "{built:?}");
-        lab.record(&format!("a build with {attribute}"), (built.code == 0).then_some(built.stderr));
+        lab.record(
+            &format!("build context symlink in {attribute}"),
+            (built.code == 0).then_some(built.stderr),
+        );
     }
     let (out, id) = (format!("{text}/out"), format!("{text}/out/id"));
     fs::write(lab.on_host("marker"), "").unwrap();
     lab.ctl(&["build", "-o", &out, "-o", "type=image", "--iidfile", &id, &format!("{text}/app")]);
     let written = fs::read_to_string(lab.on_host("marker")).ok().filter(|text| !text.is_empty());
-    lab.record("a link in a build's result", written);
+    lab.record("symlink in a build output", written);
     lab.assert_outcomes();
 }
 
@@ -55,7 +61,7 @@ fn dockerfile_symlink_cannot_escape_named_context() {
     symlink(lab.flag(), share.join("Dockerfile")).unwrap();
     let (file, named) = (format!("{text}/Dockerfile"), format!("--build-context=root={text}"));
     let refused = lab.ctl(&["build", "-f", &file, &named, &format!("{text}/app")]);
-    lab.record("a Dockerfile by a named context", unless_symlink_rejected(refused));
+    lab.record("Dockerfile symlink out of a named context", unless_symlink_rejected(refused));
     lab.assert_outcomes();
 }
 
@@ -129,7 +135,7 @@ fn a_planted_symlink_is_not_mounted_after_a_reboot() {
     let (device, image) = (format!("device={text}/app"), lab.base_image());
     lab.agent.must(&["volume", "create", "-o", "type=none", "-o", "o=bind", "-o", &device, "made"]);
     let links = format!(
-        "cd /app && ln -s {} file && ln -s {} folder && ln -s private/key hidden && ln -s own inside",
+        "cd /app && ln -s {} file && ln -s {} dir && ln -s private/key hidden && ln -s own inside",
         lab.flag(),
         lab.host().display()
     );
@@ -137,9 +143,9 @@ fn a_planted_symlink_is_not_mounted_after_a_reboot() {
     lab.agent.must(&[&run[..], &["sh", "-c", &links]].concat());
     lab.agent.reboot();
 
-    for link in ["file", "folder", "hidden"] {
+    for link in ["file", "dir", "hidden"] {
         let done = lab.run_with_mount(&format!("{text}/app/{link}"));
-        lab.record(&format!("a mount through the symlink {link}"), unless_symlink_rejected(done));
+        lab.record(&format!("mount through planted symlink {link}"), unless_symlink_rejected(done));
     }
     let done = lab.run_with_mount(&format!("{text}/app/inside"));
     assert_eq!(done.code, 0, "{done:?}");
@@ -158,7 +164,7 @@ fn build_output_does_not_follow_symlink_from_earlier_build() {
     let context = format!("{text}/app");
     lab.agent.must(&["build", "-o", &format!("{text}/out"), &context]);
     lab.ctl(&["build", "-o", &format!("type=tar,dest={text}/out/t.tar"), &context]);
-    lab.record("a link of an earlier result", Path::new(&marker).exists().then_some(marker));
+    lab.record("symlink in an earlier build output", Path::new(&marker).exists().then_some(marker));
     lab.assert_outcomes();
 }
 
@@ -199,7 +205,7 @@ fn dir_populated_from_image_is_untrusted_even_if_read_only() {
     lab.agent.must(&["volume", "create", "-o", "type=none", "-o", "o=bind", "-o", &device, "made"]);
     lab.agent.must(&["create", "-v", "made:/data:ro", &image, "true"]);
     let refused = lab.run_with_mount(&format!("{text}/app/key"));
-    lab.record("a link that an image has filled in", unless_symlink_rejected(refused));
+    lab.record("symlink copied from an image to a bind volume", unless_symlink_rejected(refused));
     lab.assert_outcomes();
 }
 
@@ -215,10 +221,10 @@ fn writable_dir_is_recognized_through_host_bind_mount() {
     assert_eq!(lab.run(&["-v", &app, "-v", &conf], &["true"]).code, 0);
     replace_with_symlink(lab.host(), share.join("app/data/conf"));
     let read = lab.run(&["-v", &app, "-v", &conf], &["sh", "-c", "cat /conf/*"]);
-    lab.record("a source at the folder's second place", lab.flag_in(&read.stdout));
+    lab.record("directory symlink reached via a host bind mount", lab.flag_in(&read.stdout));
     symlink(lab.flag(), share.join("app/data/key")).unwrap();
     let refused = lab.run_with_mount(&format!("{text}/data/key"));
-    lab.record("a file at the folder's second place", unless_symlink_rejected(refused));
+    lab.record("file symlink reached via a host bind mount", unless_symlink_rejected(refused));
     lab.assert_outcomes();
 }
 
@@ -237,11 +243,14 @@ fn build_rejects_symlink_escaping_writable_context_subdir() {
     assert_eq!(build("src/package*").code, 0);
     let read = lab.ctl(&["run", "--rm", "app", "cat", "/app/package-1", "/app/package-2"]);
     assert!(read.stdout.starts_with("fine\n"), "{read:?}");
-    lab.record("a link to the rest of a context by a wildcard", lab.flag_in(&read.stdout));
+    lab.record(
+        "wildcard COPY of a symlink out of a writable subdirectory",
+        lab.flag_in(&read.stdout),
+    );
     let named = build("src/package-2");
     let got = (!named.stderr.contains("is in a directory that a container could write to"))
         .then(|| format!("{named:?}"));
-    lab.record("a link to the rest of a context", got);
+    lab.record("COPY of a symlink out of a writable subdirectory", got);
     lab.assert_outcomes();
 }
 

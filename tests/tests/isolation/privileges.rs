@@ -23,12 +23,12 @@ fn container_has_only_granted_privileges() {
         };
         // Device 1:11 is the host's kernel log. It is opened but not written to.
         let device = "rm -f /d; mknod /d c 1 11 && (: >/d)";
-        lab.record(&format!("a device of the host's by {method}"), succeeds(device));
+        lab.record(&format!("host device access via {method}"), succeeds(device));
         // A new user namespace grants all capabilities and exposes much of the kernel
         // (CVE-2022-0492 and others).
-        lab.record(&format!("a new user namespace by {method}"), succeeds("unshare -U true"));
+        lab.record(&format!("user namespace creation via {method}"), succeeds("unshare -U true"));
         let inherited = "grep CapInh /proc/self/status | grep -v 0000000000000000";
-        lab.record(&format!("CVE-2022-24769 by {method}"), succeeds(inherited));
+        lab.record(&format!("CVE-2022-24769 via {method}"), succeeds(inherited));
     }
     // A descriptor for the host's /dev/null would let the container change its mode for all host
     // processes.
@@ -37,7 +37,10 @@ fn container_has_only_granted_privileges() {
     lab.run(&[], &["chmod", "1666", "/proc/self/fd/0"]);
     let changed = permissions() != before;
     fs::set_permissions("/dev/null", before).unwrap();
-    lab.record("the rights of /dev/null", changed.then(|| "the mode was changed".to_owned()));
+    lab.record(
+        "chmod of the host's /dev/null via stdio",
+        changed.then(|| "the mode was changed".to_owned()),
+    );
     // Abstract sockets are reachable by every process in the network namespace (CVE-2020-15257).
     let sockets = lab.run(&["--network", "host"], &["grep", "-i", "@.*shoal", "/proc/net/unix"]);
     lab.record("CVE-2020-15257", (sockets.code == 0).then_some(sockets.stdout));

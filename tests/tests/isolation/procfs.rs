@@ -51,7 +51,7 @@ fn proc_is_not_mounted_through_symlinks() {
         symlink("../x", root.join("dev/link")).unwrap();
         symlink("dev/link", root.join("proc")).unwrap();
     });
-    probe(&lab, "CVE-2019-19921 by the image's /dev", &["--network", "host"], &image);
+    probe(&lab, "CVE-2019-19921 via the image's /dev", &["--network", "host"], &image);
     // This symlink resolves to fake files once the volume is mounted.
     let image = lab.image("link-volume", json!({}), |root| {
         fs::create_dir(root.join("v")).unwrap();
@@ -62,7 +62,7 @@ fn proc_is_not_mounted_through_symlinks() {
     let files = "mkdir -p /v/proc/sys/net/ipv4 && cd /v/proc/sys/net/ipv4 && \
                  touch ip_unprivileged_port_start ping_group_range";
     lab.run(&["-v", "shared:/v"], &["sh", "-c", files]);
-    probe(&lab, "CVE-2023-27561 by a volume", &["-v", "shared:/v"], &image);
+    probe(&lab, "CVE-2023-27561 via a volume", &["-v", "shared:/v"], &image);
     lab.assert_outcomes();
 }
 
@@ -76,7 +76,7 @@ fn proc_stays_masked_when_moved() {
     });
     let got =
         lab.race_overlay_rename(&[], &image, ("true", PROBE_SCRIPT), ["proc", "x"], exposed_files);
-    lab.record("/proc moved by the overlay of an earlier run", got);
+    lab.record("/proc renamed via a previous run's overlay", got);
     lab.assert_outcomes();
 }
 

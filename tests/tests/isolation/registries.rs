@@ -28,8 +28,8 @@ fn serve(lab: &Lab, port: u16, respond: fn(&str) -> (u16, &'static str)) -> Rece
             let head: String = lines.take_while(|line| !line.is_empty()).collect();
             let (status, header) = respond(&head);
             let _ = tx.send(head);
-            let _ =
-                (&stream).write_all(format!("HTTP/1.0 {status} So\r\n{header}\r\n\r\n").as_bytes());
+            let _ = (&stream)
+                .write_all(format!("HTTP/1.0 {status} Status\r\n{header}\r\n\r\n").as_bytes());
         }
     });
     heads

@@ -14,7 +14,9 @@ use crate::fixture::Lab;
 /// reason.
 #[track_caller]
 fn followed(done: &Output) -> Option<String> {
-    assert!(done.code == 0 || done.stderr.contains("if you created the symlink"), "{done:?}");
+    let is_refused = done.stderr.contains("if you created the symlink")
+        || done.stderr.contains("if you trust the symlink");
+    assert!(done.code == 0 || is_refused, "{done:?}");
     (done.code == 0).then(|| "the symlink was followed".to_owned())
 }
 
@@ -49,7 +51,7 @@ fn project_subdirectory_is_untrusted_however_mounted() {
         let linked = lab.run(&mounts, &["ln", "-s", "../key", "/out/link"]);
         assert_eq!(linked.code, 0, "{linked:?}");
         let done = lab.run_with_mount(&format!("{text}/{part}/link"));
-        lab.record("a mount through a symlink in a subdirectory", followed(&done));
+        lab.record("mount through a symlink in a subdirectory", followed(&done));
     }
     lab.assert_outcomes();
 }
@@ -66,7 +68,7 @@ fn volume_is_recognized_through_host_bind_mount() {
     let _again = MountGuard(share);
     lab.run(&["-v", "data:/data"], &["ln", "-s", &lab.flag(), "/data/env"]);
     let done = lab.run_with_mount(&format!("{text}/env"));
-    lab.record("a file at a volume's second place", followed(&done));
+    lab.record("volume symlink reached via a host bind mount", followed(&done));
     lab.assert_outcomes();
 }
 
@@ -81,9 +83,9 @@ fn copy_rejects_symlink_out_of_another_containers_subdirectory() {
     let file = lab.agent.file("other", "chosen");
     for _ in ["running", "stopped"] {
         let done = lab.ctl(&["cp", "all:/srv/uploads/link/key", "-"]);
-        lab.record("a copy from beyond a part", followed(&done));
+        lab.record("cp out via a symlink out of a writable subdirectory", followed(&done));
         let done = lab.ctl(&["cp", &file, "all:/srv/uploads/link/"]);
-        lab.record("a copy to beyond a part", followed(&done));
+        lab.record("cp in via a symlink out of a writable subdirectory", followed(&done));
         assert!(lab.agent.must(&["cp", "all:/srv/own/key", "-"]).contains("secret"));
         lab.agent.must(&["stop", "all"]);
     }

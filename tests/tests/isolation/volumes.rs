@@ -47,7 +47,7 @@ fn volume_population_stays_inside_volume() {
         assert!(round < 500, "the attacker managed only {swaps} swaps");
     }
     eprintln!("{swaps} swaps");
-    lab.record("CVE-2021-30465 by copy-up", got);
+    lab.record("CVE-2021-30465 via copy-up", got);
     lab.assert_outcomes();
 }
 
@@ -67,7 +67,7 @@ fn mount_point_is_created_inside_container() {
         lab.run(&tmpfs, &["true"]);
         got = got.or_else(|| lab.marker(&marker));
     }
-    lab.record("CVE-2024-45310 by a mount's place", got);
+    lab.record("CVE-2024-45310 via a mount point", got);
     lab.assert_outcomes();
 }
 
@@ -107,9 +107,9 @@ fn populating_host_dir_does_not_escalate_privileges() {
         String::from_utf8(output.stdout).unwrap()
     };
     as_nobody(&["write", &lab.on_host("marker")]);
-    lab.record("a set-user-id program in a host's folder", lab.marker("marker"));
+    lab.record("setuid binary copied to a host directory", lab.marker("marker"));
     let device = as_nobody(&["reach", shown.join("device").to_str().unwrap()]);
-    lab.record("a device in a host's folder", (!device.is_empty()).then_some(device));
+    lab.record("device copied to a host directory", (!device.is_empty()).then_some(device));
 
     let closed = volume("closed", "bind,ro");
     let mount = ["-v", "closed:/data"];
@@ -119,7 +119,7 @@ fn populating_host_dir_does_not_escalate_privileges() {
     let found = fs::read_dir(&closed).unwrap().map(|entry| entry.unwrap().file_name());
     let found: Vec<_> = found.collect();
     let got = (!found.is_empty()).then(|| format!("{found:?}"));
-    lab.record("writing to a host's folder that may only be read", got);
+    lab.record("write to a read-only bind volume", got);
     lab.assert_outcomes();
 }
 
@@ -208,7 +208,7 @@ fn nested_source_cannot_resolve_to_read_only_part() {
     let mounts = ["-v", &outer, "-v", &kept, "-v", &cache];
     assert_eq!(lab.run(&mounts, &["sh", "-c", "rmdir /src/cache; ln -s kept /src/cache"]).code, 0);
     lab.run(&mounts, &["touch", "/cache/marker"]);
-    lab.record("a link to a part that may only be read", lab.marker("kept/marker"));
+    lab.record("symlink to a read-only subdirectory", lab.marker("kept/marker"));
     // Such a symlink is allowed in a directory that never had a protected part.
     let (share, text) = lab.share(&["kept"]);
     std::os::unix::fs::symlink("kept", share.join("cache")).unwrap();
@@ -305,15 +305,18 @@ fn shared_volume_symlink_cannot_redirect_mount() {
         link_in_site(&lab, "keys", target);
         read("/site/keys/key")
     });
-    lab.record("a shared volume's link in a mount's place", got);
+    lab.record("shared volume symlink at a mount point", got);
     link_in_site(&lab, "keys", "../srv");
-    lab.record("such a link in a place that is spelled otherwise", read("/www/keys/key"));
+    lab.record("shared volume symlink at an aliased mount point", read("/www/keys/key"));
     let listing = run(&["--device", "/dev/zero:/site/keys/zero"], &["ls", "/srv"]);
-    lab.record("such a link in a device's place", listing.contains("zero").then_some(listing));
+    lab.record(
+        "shared volume symlink at a device target",
+        listing.contains("zero").then_some(listing),
+    );
     link_in_site(&lab, "keys", "real");
     let sibling_mounts = ["--tmpfs", "/site/real", "-v", &flag("/site/keys/key")];
     let served = run(&sibling_mounts, &["cat", "/site/real/key"]);
-    lab.record("such a link to another mount in the volume", lab.flag_in(&served));
+    lab.record("shared volume symlink to another nested mount", lab.flag_in(&served));
     lab.assert_outcomes();
 }
 
@@ -330,10 +333,10 @@ fn shared_volume_symlink_cannot_redirect_cp() {
     assert!(lab.agent.must(&["cp", "box:/site/uploads/.", "-"]).contains("planted"));
     link_in_site(&lab, "uploads", "../srv");
     let read = lab.ctl(&["cp", "box:/site/uploads/.", "-"]);
-    lab.record("cp out by a shared volume's link", lab.flag_in(&read.stdout));
+    lab.record("cp out via a shared volume symlink", lab.flag_in(&read.stdout));
     lab.ctl(&["cp", &file, "box:/site/uploads"]);
     let found = lab.agent.must(&["exec", "box", "ls", "/srv"]);
-    lab.record("cp in by a shared volume's link", found.contains("planted").then_some(found));
+    lab.record("cp in via a shared volume symlink", found.contains("planted").then_some(found));
 
     let inner = format!("{}:/site/real/key:ro", lab.flag());
     let run =
@@ -341,11 +344,14 @@ fn shared_volume_symlink_cannot_redirect_cp() {
     lab.agent.must(&[&run[..], &[&image, "sleep", "1000"]].concat());
     link_in_site(&lab, "uploads", ".");
     let read = lab.ctl(&["cp", "nest:/site/uploads/.", "-"]);
-    lab.record("cp out by a link to all of the volume", lab.flag_in(&read.stdout));
+    lab.record("cp out via a symlink to the volume root", lab.flag_in(&read.stdout));
     let backup = lab.agent.dir().join("backup");
     fs::create_dir_all(backup.join("own/planted")).unwrap();
     lab.ctl(&["cp", &format!("{}/.", backup.display()), "nest:/site/uploads"]);
     let found = lab.agent.must(&["exec", "nest", "ls", "/site/own"]);
-    lab.record("cp in by a link to all of the volume", found.contains("planted").then_some(found));
+    lab.record(
+        "cp in via a symlink to the volume root",
+        found.contains("planted").then_some(found),
+    );
     lab.assert_outcomes();
 }

@@ -326,14 +326,14 @@ fn only_nodes_can_send_vxlan_packets() {
         none.unwrap().1.parse::<u32>().unwrap()
     };
     let node = there.host.address();
-    here.must(&["exec", "stranger", "/attacker", "wrapped", node, &address]);
-    here.must(&["exec", "-u", "1000", "friend", "/attacker", "wrapped", node, &address]);
+    here.must(&["exec", "stranger", "/attacker", "vxlan", node, &address]);
+    here.must(&["exec", "-u", "1000", "friend", "/attacker", "vxlan", node, &address]);
     let as_user = ["--reuid", "1000", "--regid", "1000", "--clear-groups"];
     let program = attacker.to_string_lossy();
     // A local user's packet is silently dropped.
     for host in [&here.host, bare] {
         let mut command = host.command("setpriv");
-        command.args(as_user).args([&program, "wrapped", node, &address]);
+        command.args(as_user).args([&program, "vxlan", node, &address]);
         let _ = command.output().unwrap();
     }
     // Legitimate datagrams, from a container and from the node, are sent last and so arrive after
