@@ -14,40 +14,8 @@ pub fn new_conf_change_single(node_id: u64, ty: ConfChangeType) -> ConfChangeSin
     single
 }
 
-/// Parses a Space-delimited sequence of operations into a slice of ConfChangeSingle.
-/// The supported operations are:
-/// - vn: make n a voter,
-/// - ln: make n a learner,
-/// - rn: remove n
-pub fn parse_conf_change(s: &str) -> Result<Vec<ConfChangeSingle>, String> {
-    let s = s.trim();
-    if s.is_empty() {
-        return Ok(vec![]);
-    }
-    let mut ccs = vec![];
-    let splits = s.split_ascii_whitespace();
-    for tok in splits {
-        if tok.len() < 2 {
-            return Err(format!("unknown token {}", tok));
-        }
-        let mut cc = ConfChangeSingle::default();
-        let mut chars = tok.chars();
-        cc.set_change_type(match chars.next().unwrap() {
-            'v' => ConfChangeType::AddNode,
-            'l' => ConfChangeType::AddLearnerNode,
-            'r' => ConfChangeType::RemoveNode,
-            _ => return Err(format!("unknown token {}", tok)),
-        });
-        cc.node_id = match chars.as_str().parse() {
-            Ok(id) => id,
-            Err(e) => return Err(format!("parse token {} fail: {}", tok, e)),
-        };
-        ccs.push(cc);
-    }
-    Ok(ccs)
-}
-
-/// The inverse to `parse_conf_change`.
+/// Formats changes as a space-separated list: `vN` adds voter N, `lN` adds learner N and `rN`
+/// removes node N.
 pub fn stringify_conf_change(ccs: &[ConfChangeSingle]) -> String {
     let mut s = String::new();
     for (i, cc) in ccs.iter().enumerate() {

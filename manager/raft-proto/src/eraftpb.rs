@@ -1,4 +1,4 @@
-//! The messages as `eraftpb.proto` of raft-proto 0.7.0 has them, with the accessors that the raft
+//! The messages defined in `eraftpb.proto` of raft-proto 0.7.0, with the accessors that the raft
 //! crate calls.
 
 use std::sync::LazyLock;

@@ -1,6 +1,6 @@
 // Copyright 2019 TiKV Project Authors. Licensed under Apache-2.0.
 
-//! Stands in place of raft-proto 0.7.0: see the manifest.
+//! Replacement for raft-proto 0.7.0 that builds without `protoc`. See Cargo.toml.
 
 #![allow(clippy::all)]
 
@@ -9,7 +9,7 @@ mod confstate;
 pub mod eraftpb;
 
 pub use crate::confchange::{
-    ConfChangeI, new_conf_change_single, parse_conf_change, stringify_conf_change,
+    ConfChangeI, new_conf_change_single, stringify_conf_change,
 };
 pub use crate::confstate::conf_state_eq;
 
