@@ -281,7 +281,7 @@ async fn close(config: &Config, node: &Node, tasks: &Tasks, standalone: &Standal
         tracing::warn!(%error, "cannot remove the network configuration");
     }
     node.runtime.close();
-    tracing::info!("stopping; nothing is left on the host");
+    tracing::info!("stopping; host cleanup is complete");
 }
 
 /// Kills all containers on this host and removes their networking, for uninstalling Shoal.

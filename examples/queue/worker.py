@@ -1,4 +1,4 @@
-"""Takes numbers from the list "jobs" and notes how many primes there are below each of them."""
+"""Pops numbers from the "jobs" list and records the count of primes below each number."""
 
 import signal
 import socket

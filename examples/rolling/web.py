@@ -1,4 +1,4 @@
-"""Answers with its host's name and its version, which has to be a number."""
+"""Responds with the host name and the version, which must be a number."""
 
 import os
 import signal

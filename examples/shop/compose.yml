@@ -1,7 +1,7 @@
 # A shop: HAProxy in front of three nginx replicas, with Redis and PostgreSQL on an internal
 # network. The stack can be updated while clients are connected.
 #
-#     curl http://127.0.0.1:8080/                        # another nginx each time
+#     curl http://127.0.0.1:8080/                        # load balanced across the replicas
 #     VERSION=2 ctl stack deploy -f compose.yml
 #     ctl run --rm --network shop_back redis redis-cli -h cache incr visits
 #     ctl run --rm --network shop_back -e PGPASSWORD=change-me postgres psql -h db -U postgres -c 'select 1'

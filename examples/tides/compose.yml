@@ -1,9 +1,9 @@
 # `ctl stack deploy` builds three images here: a static page, an API server, and a watcher based on
 # the server's image. Change a file and deploy again: only the affected service is updated.
 #
-#     curl http://127.0.0.1:8080/           # high water of the next days, as the image was built
-#     curl http://127.0.0.1:8080/now        # how high the water is
-#     ctl service logs tides_watch          # when it turns
+#     curl http://127.0.0.1:8080/           # high tide table, generated at build time
+#     curl http://127.0.0.1:8080/now        # current water level
+#     ctl service logs tides_watch          # logs each turn of the tide
 #     HARBOUR=Weser ctl stack deploy -f compose.yml
 services:
   page:

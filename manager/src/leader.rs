@@ -40,7 +40,7 @@ pub(crate) async fn run(
         tokio::select! {
             () = lead(&raft, &dispatcher, &mut bootstrap) => {}
             () = raft.deposed() => {
-                tracing::info!("no longer leading");
+                tracing::info!("lost leadership");
                 continue;
             }
         }

@@ -265,7 +265,7 @@ fn changed_volume_options_apply_without_hiding_data() {
     agent.must(&["exec", "web", "test", "-e", "/x/kept"]);
 
     // A volume backed by a host directory.
-    let dir = agent.dir().join("folder");
+    let dir = agent.dir().join("directory");
     fs::create_dir(&dir).unwrap();
     fs::write(dir.join("page"), "of the node's").unwrap();
     let device = format!("device={}", dir.display());

@@ -17,7 +17,7 @@ pub const HARMLESS: [(u32, u32); 8] =
 /// Major number of pts(4) terminals, which can be opened only on devpts.
 pub const PTS_MAJOR: u32 = 136;
 
-/// Major number that no driver has (the kernel's devices.txt, "Unnamed devices").
+/// Major number unused by drivers (the kernel's devices.txt, "Unnamed devices").
 pub const UNNAMED_MAJOR: u32 = 0;
 
 /// Bits used to encode each of the major and minor numbers. Driver majors are below 512

@@ -47,7 +47,7 @@ impl Source {
         Self::open(entry, SafeDir::open_file)
     }
 
-    /// Opens a walk entry with [`Folder::open_file_checked`], which never opens a device.
+    /// Opens a walk entry with [`SafeDir::open_file_checked`], which never opens a device.
     ///
     /// # Errors
     ///

@@ -296,16 +296,16 @@ mod tests {
     fn checked_open_accepts_only_regular_files() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("file"), "text").unwrap();
-        fs::create_dir(dir.path().join("folder")).unwrap();
+        fs::create_dir(dir.path().join("directory")).unwrap();
         symlink("file", dir.path().join("link")).unwrap();
         let top = SafeDir::from_path(dir.path()).unwrap();
         let open = |name: &str| top.open_file_checked(OsStr::new(name));
         assert_eq!(io::read_to_string(open("file").unwrap().unwrap()).unwrap(), "text");
-        for other in ["folder", "link"] {
+        for other in ["directory", "link"] {
             assert!(open(other).unwrap().is_none(), "{other}");
         }
         let walk = |path: &str| top.resolve_file_checked(Path::new(path), ResolveFlags::BENEATH);
-        assert!(walk("link").unwrap().is_some() && walk("folder").unwrap().is_none());
+        assert!(walk("link").unwrap().is_some() && walk("directory").unwrap().is_none());
         assert_eq!(open("none").unwrap_err().kind(), io::ErrorKind::NotFound);
     }
 

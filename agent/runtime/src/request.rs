@@ -38,7 +38,7 @@ pub struct CreateRequest {
     pub user: String,
     /// Supplementary groups, by name or ID.
     pub additional_groups: Vec<String>,
-    /// Capability bitmask, where bit n is capability n. See [`capability::set`].
+    /// Capability bitmask, where bit n is capability n. See [`crate::security::capability::set`].
     pub capabilities: u64,
     /// Seccomp profile.
     pub seccomp: Seccomp,

@@ -172,7 +172,7 @@ fn load_program(kind: u32, program: &[u64]) -> io::Result<OwnedFd> {
     let fd = check(unsafe {
         libc::syscall(libc::SYS_bpf, BPF_PROG_LOAD, &raw const load, size_of::<Load>())
     })?;
-    // SAFETY: the descriptor is new and ours.
+    // SAFETY: the new descriptor has no owner.
     Ok(unsafe { OwnedFd::from_raw_fd(fd as RawFd) })
 }
 
@@ -300,7 +300,7 @@ pub(crate) fn trim_heap() {
 pub(crate) fn open_terminal_peer(master: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     let unlock: libc::c_int = 0;
     let flags = libc::O_RDWR | libc::O_NOCTTY | libc::O_CLOEXEC;
-    // SAFETY: TIOCSPTLCK reads one number, TIOCGPTPEER takes flags; the descriptor is new and ours.
+    // SAFETY: TIOCSPTLCK reads one number, TIOCGPTPEER takes flags; the new descriptor has no owner.
     unsafe {
         check(libc::ioctl(master.as_raw_fd(), libc::TIOCSPTLCK, &raw const unlock).into())?;
         let fd = check(libc::ioctl(master.as_raw_fd(), libc::TIOCGPTPEER, flags).into())?;
@@ -489,7 +489,7 @@ fn open_tree(dir: RawFd, path: &CStr, flags: libc::c_int, recursive: bool) -> io
     const OPEN_TREE_CLONE: libc::c_int = 1;
     let depth = if recursive { libc::AT_RECURSIVE } else { 0 };
     let flags = OPEN_TREE_CLONE | libc::O_CLOEXEC | flags | depth;
-    // SAFETY: the path is a C string; the descriptor is new and ours.
+    // SAFETY: the path is a C string; the new descriptor has no owner.
     let fd = check(unsafe { libc::syscall(libc::SYS_open_tree, dir, path.as_ptr(), flags) })?;
     // SAFETY: see above.
     Ok(unsafe { OwnedFd::from_raw_fd(fd as RawFd) })

@@ -50,7 +50,7 @@ pub(crate) fn acquire(dir: &Path, mode: u32, flag: &str) -> anyhow::Result<Lock>
             Err((_, Errno::EWOULDBLOCK)) => {
                 let pid = fs::read_to_string(&path).unwrap_or_default();
                 bail!(
-                    "another agent (pid {}) uses {}; stop it, or give this one its own {flag}",
+                    "another agent (pid {}) uses {}; stop it, or use a different {flag}",
                     pid.trim(),
                     dir.display()
                 );

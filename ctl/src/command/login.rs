@@ -37,7 +37,7 @@ pub(crate) struct Login {
     /// Username
     #[arg(short, long)]
     username: Option<String>,
-    /// Take the password from standard input
+    /// Read the password from standard input
     #[arg(long, requires = "username")]
     password_stdin: bool,
     /// Password (visible to other users on this host; prefer --password-stdin)

@@ -284,7 +284,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::set_permissions(dir.path(), Permissions::from_mode(0o1777)).unwrap();
         let [victim, link, attacker_file] =
-            ["victim", "link", "his"].map(|name| dir.path().join(name));
+            ["victim", "link", "attacker"].map(|name| dir.path().join(name));
         symlink(&victim, &link).unwrap();
         fs::write(&attacker_file, "").unwrap();
         if [&link, &attacker_file]
@@ -306,7 +306,7 @@ mod tests {
     fn detects_planted_file_under_race() {
         let dir = tempfile::tempdir().unwrap();
         fs::set_permissions(dir.path(), Permissions::from_mode(0o1777)).unwrap();
-        let [name, attacker_file] = ["name", "his"].map(|name| dir.path().join(name));
+        let [name, attacker_file] = ["name", "attacker"].map(|name| dir.path().join(name));
         fs::write(&attacker_file, "").unwrap();
         if std::os::unix::fs::chown(&attacker_file, Some(4242), None).is_err() {
             return;

@@ -1,4 +1,4 @@
-"""A guestbook: POST signs it, GET reads it. Where the database is, libpq takes from PGHOST and its like."""
+"""A guestbook: POST adds an entry, GET lists the entries. libpq reads the connection settings from PG* variables."""
 
 from contextlib import closing
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer

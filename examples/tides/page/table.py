@@ -1,6 +1,6 @@
-"""Prints a page with the high waters of the first days of an epoch that never ends."""
+"""Prints an HTML page with the high tide times for the first few days."""
 
-PERIOD = 12.42  # hours, of the moon's tide
+PERIOD = 12.42  # lunar tidal period in hours
 
 print("<!doctype html><title>Tides</title><h1>High water</h1><ul>")
 for number in range(14):

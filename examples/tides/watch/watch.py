@@ -1,4 +1,4 @@
-"""Says when the tide turns."""
+"""Prints a message when the tide turns."""
 
 import time
 

@@ -1,4 +1,4 @@
-"""The moon's tide."""
+"""A simple model of the lunar tide."""
 
 import math
 import time
@@ -7,7 +7,7 @@ PERIOD = 44714  # seconds
 
 
 def height(now=None):
-    """Metres above the middle."""
+    """Returns the height above mean sea level in metres."""
     now = time.time() if now is None else now
     return 1.5 * math.cos(2 * math.pi * now / PERIOD)
 

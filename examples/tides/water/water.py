@@ -1,4 +1,4 @@
-"""Answers how high the water is."""
+"""Serves the current water level over HTTP."""
 
 import http.server
 import os

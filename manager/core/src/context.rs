@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use shoal_proto::Timestamp;
 use shoal_proto::api::time::timestamp;
 
-/// Time and randomness for one run of a loop.
+/// The clock and random source for one run of a control loop.
 pub struct Context<'a> {
     /// The time at which the run happens.
     pub now: SystemTime,

@@ -58,7 +58,7 @@ pub enum NodeError {
     /// The remaining managers would not have a quorum.
     #[error(
         "without node {name} the managers would lose their quorum: of the {left} left, {reachable} \
-         can be reached and {needed} are needed; bring back or promote others first"
+         can be reached and {needed} are needed; restore or promote other managers first"
     )]
     Quorum {
         /// The node.

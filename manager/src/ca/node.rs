@@ -238,7 +238,7 @@ impl NodeCertificate {
             text = key + "\n" + rest;
         }
         let Some([key_pem, cert_pem, roots_pem]) = blocks(&text) else {
-            let what = "it does not hold a key, a certificate and a root".to_owned();
+            let what = "it must contain a key, a certificate and a root CA".to_owned();
             return Err(CaError::Damaged { path, what });
         };
         let key = KeyPair::from_pem(key_pem)

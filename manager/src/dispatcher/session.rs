@@ -158,7 +158,7 @@ async fn send(
                 continue;
             }
             beat = heartbeats.changed() => {
-                // The session is over.
+                // The session has ended.
                 if beat.is_err() {
                     return;
                 }

@@ -53,8 +53,8 @@ mod tests {
         for wrong in ["", "dns.example", "192.0.2.53:53", "192.0.2.0/24"] {
             assert!(server(wrong).is_err(), "{wrong}");
         }
-        for good in [".", "example.com", "ndots:2"] {
-            assert_eq!(word(good).as_deref(), Ok(good));
+        for valid in [".", "example.com", "ndots:2"] {
+            assert_eq!(word(valid).as_deref(), Ok(valid));
         }
         for wrong in ["", "a b", "a\nnameserver 192.0.2.53"] {
             assert!(word(wrong).is_err(), "{wrong:?}");

@@ -210,7 +210,7 @@ fn respond(socket: &UdpSocket, query: &[u8], client: SocketAddr) {
     };
     let Some(question) = query.get(HEADER..HEADER + name + 5) else { return };
     let mut response = query[..2].to_vec();
-    // A response, with recursion; one question and one answer.
+    // Response with recursion flags, one question and one answer.
     response.extend([0x81, 0x80, 0, 1, 0, 1, 0, 0, 0, 0]);
     response.extend(question);
     // Pointer to the query name, type A, class IN, TTL 60, data length 4.

@@ -33,7 +33,7 @@ fn copies_files_in_and_out() {
     assert_eq!(fs::read_to_string(here.join("all/sub/page")).unwrap(), "content");
     let none = agent.ctl(&["cp", "box:/nowhere", &path("x")]);
     assert!(none.code == 1 && none.stderr.contains("/nowhere"), "{none:#?}");
-    let none = agent.ctl(&["cp", &path("back"), "box:/no/such/folder/x"]);
+    let none = agent.ctl(&["cp", &path("back"), "box:/no/such/directory/x"]);
     assert!(none.code == 1 && none.stderr.contains("does not exist in the container"), "{none:#?}");
     // A symlink that points above the root resolves inside the container.
     agent.must(&["exec", "box", "ln", "-s", "/../../../../etc", "/srv/out"]);

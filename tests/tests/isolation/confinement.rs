@@ -21,10 +21,16 @@ fn filters_32bit_and_64bit_syscalls() {
         &image,
         "sh",
         "-c",
-        syscall_probes::ALL,
+        syscall_probes::RUN_ALL_SCRIPT,
     ]));
     lab.agent.must(&["run", "-d", "--name", "box", &image, "sleep", "1000"]);
-    syscall_probes::check(&lab.agent.must(&["exec", "box", "sh", "-c", syscall_probes::ALL]));
+    syscall_probes::check(&lab.agent.must(&[
+        "exec",
+        "box",
+        "sh",
+        "-c",
+        syscall_probes::RUN_ALL_SCRIPT,
+    ]));
 }
 
 /// Checks only the features that the host has.

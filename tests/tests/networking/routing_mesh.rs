@@ -311,7 +311,7 @@ fn only_nodes_can_send_vxlan_packets() {
     };
     run(there, "victim", "own");
     run(here, "friend", "own");
-    run(here, "stranger", "other");
+    run(here, "outsider", "other");
     let shown: serde_json::Value =
         serde_json::from_str(&there.must(&["inspect", "--format", "api", "victim"])).unwrap();
     let address = shown[0]["networks"][0]["address"].as_str().unwrap();
@@ -326,7 +326,7 @@ fn only_nodes_can_send_vxlan_packets() {
         none.unwrap().1.parse::<u32>().unwrap()
     };
     let node = there.host.address();
-    here.must(&["exec", "stranger", "/attacker", "vxlan", node, &address]);
+    here.must(&["exec", "outsider", "/attacker", "vxlan", node, &address]);
     here.must(&["exec", "-u", "1000", "friend", "/attacker", "vxlan", node, &address]);
     let as_user = ["--reuid", "1000", "--regid", "1000", "--clear-groups"];
     let program = attacker.to_string_lossy();

@@ -1,5 +1,6 @@
 //! Deploys the stacks in examples/ unmodified, with real applications, and checks that each starts,
-//! works and cleans up. examples/shop is covered by `workloads`, and examples/hello by `one_host`.
+//! works and cleans up. examples/shop is covered by `workloads`, and examples/hello by
+//! `single_node`.
 
 #![allow(clippy::unwrap_used)]
 

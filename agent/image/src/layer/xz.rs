@@ -28,7 +28,7 @@ impl<R: BufRead> Read for XzReader<R> {
                 }
                 Some(inner) => format!("the xz data is damaged: {inner}"),
                 None if error.kind() == ErrorKind::UnexpectedEof => {
-                    return io::Error::new(error.kind(), "the xz data ends too early");
+                    return io::Error::new(error.kind(), "the xz data is truncated");
                 }
                 None => return error,
             };

@@ -166,7 +166,7 @@ impl Client {
             let next =
                 next.ok_or_else(|| self.redirect_error(&at, "which sent an invalid redirect"))?;
             if at.scheme() == "https" && next.scheme() != "https" {
-                return Err(self.redirect_error(&next, "which has no TLS"));
+                return Err(self.redirect_error(&next, "which does not use TLS"));
             }
             if next.origin() != url.origin() {
                 redirected_to = Some(origin(&next));

@@ -54,7 +54,7 @@ pub enum RegistryError {
          [registries.\"{host}\"] in this node's /etc/shoal/agent.toml and restart the agent"
     )]
     PlainHttp { host: String },
-    #[error("the connection to registry {host} broke: {reason}")]
+    #[error("the connection to registry {host} was lost: {reason}")]
     Broken { host: String, reason: String },
     #[error("registry {host} returned HTTP {status} for {what}{}{}", detail(.reason), retry_hint(.retry_after))]
     Status {

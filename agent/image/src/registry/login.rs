@@ -59,7 +59,7 @@ impl Session {
         // Never send the credentials of an HTTPS registry over plain HTTP, except on loopback.
         let is_local = is_loopback(&self.host) && url.host_str().is_some_and(is_loopback);
         if url.scheme() != "https" && self.base.scheme() == "https" && !is_local {
-            return Err(failed("it has no TLS"));
+            return Err(failed("it does not use TLS"));
         }
         let scopes = scope.map_or_else(|| self.scopes.clone(), |scope| vec![scope]);
         let scopes = scopes.into_iter().map(|scope| ("scope", scope));
@@ -147,8 +147,8 @@ mod tests {
             authorization: Mutex::new(Authorization::None),
         };
         for (realm, word) in [
-            ("http://127.0.0.1:1/token?key=SECRET", "it has no TLS"),
-            ("http://192.0.2.2/token?key=SECRET", "it has no TLS"),
+            ("http://127.0.0.1:1/token?key=SECRET", "it does not use TLS"),
+            ("http://192.0.2.2/token?key=SECRET", "it does not use TLS"),
             ("https://127.0.0.1:1/token?key=SECRET", "this machine"),
             ("https://169.254.169.254/token?key=SECRET", "link-local"),
         ] {

@@ -227,7 +227,7 @@ impl Session {
             reason: "the upload response has no valid Location header".to_owned(),
         })?;
         match self.base.scheme() == "https" && upload.scheme() != "https" {
-            true => Err(self.client.redirect_error(&upload, "which has no TLS")),
+            true => Err(self.client.redirect_error(&upload, "which does not use TLS")),
             false => Ok(upload),
         }
     }

@@ -147,7 +147,7 @@ mod tests {
         let (jobs, queue) = channel();
         let janitor = Janitor { trash: dir.path().into(), jobs, gc_queued: Arc::default() };
         std::thread::spawn(move || work(&queue, &AtomicBool::default()));
-        let (directory, layer) = (dir.path().join("folder"), dir.path().join("folder/layer"));
+        let (directory, layer) = (dir.path().join("directory"), dir.path().join("directory/layer"));
         // Deletion fails while the parent is a regular file.
         fs::write(&directory, "").unwrap();
         janitor.send(Job::Delete(layer.clone()));

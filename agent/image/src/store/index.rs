@@ -373,7 +373,7 @@ impl Index {
             }
         };
         let mut all: Vec<_> = self.images.iter().map(summary).collect();
-        // The newest first, as Docker lists them.
+        // Newest first, as in Docker.
         all.sort_by(|a, b| b.created.cmp(&a.created).then_with(|| a.id.cmp(&b.id)));
         all
     }

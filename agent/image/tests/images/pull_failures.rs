@@ -153,7 +153,7 @@ async fn download_without_progress_fails_after_retries() {
         server.fault(&blob, Fault::Disconnect(0));
     }
     let error = pull_error(&server).await.to_string();
-    assert!(error.contains("broke"), "{error}");
+    assert!(error.contains("was lost"), "{error}");
     assert_eq!(server.request_count(&blob), 5);
 }
 

@@ -24,7 +24,7 @@ pub(super) const SOCKET: u8 = b'S';
 pub(super) const HAND_OVER: u8 = b'H';
 /// Request to stop listening and to exit once all client connections have closed.
 pub(super) const DRAIN: u8 = b'F';
-/// Payload: [`crate::proxy::dns::Names`].
+/// Payload: [`crate::proxy::dns::DnsConfig`].
 pub(super) const SET_DNS: u8 = b'N';
 /// Payload: [`super::config::Listeners`].
 pub(super) const SET_LISTENERS: u8 = b'P';

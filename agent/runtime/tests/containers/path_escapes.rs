@@ -74,17 +74,17 @@ pub(super) fn rejects_host_fd_as_workdir(fixture: &Fixture) {
 
 pub(super) fn workdir_is_created_for_container_but_not_exec(fixture: &Fixture) {
     let request = fixture.request("box", &["sh", "-c", "pwd; sleep 60"], |options| {
-        options.cwd = "/new/folder".into();
+        options.cwd = "/new/directory".into();
         options.read_only = true;
     });
     fixture.start("box", request);
-    until("the working directory is printed", || fixture.output("box") == "/new/folder\n");
+    until("the working directory is printed", || fixture.output("box") == "/new/directory\n");
     let (code, output) = exec(fixture, "box", "/nowhere", "pwd");
     assert!(code == 126 && output.contains("no such directory"), "{code} {output}");
     assert_eq!(exec(fixture, "box", "relative", "pwd").0, 126);
     assert_eq!(
         exec(fixture, "box", "", "pwd; ls /nowhere"),
-        (1, "/new/folder\nls: /nowhere: No such file or directory\n".to_owned())
+        (1, "/new/directory\nls: /nowhere: No such file or directory\n".to_owned())
     );
 }
 
@@ -145,7 +145,7 @@ pub(super) fn rejects_symlinked_proc_sys_and_dev(fixture: &Fixture) {
 
 /// CVE-2019-16884: a mount over /proc makes the runtime's writes there ineffective.
 pub(super) fn nothing_is_mounted_over_procfs(fixture: &Fixture) {
-    let dir = fixture.dir.path().join("folder");
+    let dir = fixture.dir.path().join("directory");
     fs::create_dir(&dir).unwrap();
     let file = dir.join("file");
     fs::write(&file, "replaced").unwrap();

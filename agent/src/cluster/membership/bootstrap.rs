@@ -158,7 +158,7 @@ fn founder(
 pub(crate) fn check(config: &Config) -> anyhow::Result<()> {
     if config.force_new_cluster && !Identity::exists(&config.data_dir) {
         bail!(
-            "--force-new-cluster is for a manager that has lost the others; {} belongs to no cluster",
+            "--force-new-cluster is for a manager that has lost quorum; {} belongs to no cluster",
             config.data_dir.display()
         );
     }

@@ -59,7 +59,7 @@ pub(crate) async fn stop<F: Future<Output = ()>>(
             // A paused container cannot handle signals.
             if runtime.is_paused(&id) { runtime.pause(&id, false) } else { Ok(()) }
         });
-        // The container can make its shim hang.
+        // The container can cause its shim to hang.
         let signaled = tokio::time::timeout(grace.max(SIGNAL_TIMEOUT), signaled).await;
         if matches!(signaled, Ok(Ok(()))) && tokio::time::timeout(grace, exited()).await.is_ok() {
             return;

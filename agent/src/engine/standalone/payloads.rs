@@ -46,7 +46,7 @@ impl StandaloneContainers {
         })
     }
 
-    /// Prepares the secrets and configs of a starting container. See [`payloads::give`].
+    /// Prepares the secrets and configs of a starting container. See [`payloads::inject`].
     pub(super) async fn inject_payloads(
         &self,
         record: &ContainerRecord,

@@ -1,4 +1,4 @@
-//! The node's assignments; [`desired_network`] has the network that they ask for.
+//! The node's assignments; [`desired_network`] derives their network state.
 
 mod desired_network;
 

@@ -13,7 +13,7 @@ use crate::engine::node::Node;
 pub(super) async fn grant(node: &Node, id: &str) -> Result<(), RuntimeError> {
     let mut lease = node.lease.watch();
     let good = lease.wait_for(|until| until.is_some_and(|until| until > uptime())).await;
-    // The node, and with it the sender, outlives this.
+    // The node owns the sender and outlives this receiver.
     let until = good.ok().and_then(|until| *until).unwrap_or_default();
     set(node, id, until).await
 }
@@ -30,7 +30,7 @@ pub(super) async fn keep_renewed(node: &Node, id: &str) -> Infallible {
             // expires.
             tracing::debug!(task.id = id, %error, "cannot renew the container's lease");
         }
-        // The node, and with it the sender, outlives this.
+        // The node owns the sender and outlives this receiver.
         let _ = lease.changed().await;
     }
 }

@@ -64,7 +64,7 @@ pub(crate) struct ContextDir {
     pub(super) path: PathBuf,
     /// Ignore rules that override the directory's `.dockerignore`.
     pub(super) ignore: Option<String>,
-    /// Untrusted directories, from [`UntrustedDirs::named`].
+    /// Untrusted directories, from [`UntrustedDirs::extra_dirs`].
     pub(super) untrusted_dirs: Vec<PathBuf>,
 }
 
@@ -367,8 +367,8 @@ mod tests {
             Dockerfile { name: "other".into(), text: Some("other".into()), ignore: None };
         assert_eq!(other, expected);
         assert!(format!("{:#}", of(Some("none")).unwrap_err()).contains("/none: "));
-        fs::create_dir(dir.path().join("folder")).unwrap();
-        let refused = format!("{:#}", of(Some("folder")).unwrap_err());
+        fs::create_dir(dir.path().join("directory")).unwrap();
+        let refused = format!("{:#}", of(Some("directory")).unwrap_err());
         assert!(refused.ends_with("is a directory"), "{refused}");
     }
 

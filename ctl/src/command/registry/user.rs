@@ -44,7 +44,7 @@ pub(crate) struct Add {
     /// Allow pulls but not pushes
     #[arg(long)]
     pull_only: bool,
-    /// Take the password from standard input
+    /// Read the password from standard input
     #[arg(long)]
     password_stdin: bool,
     /// Password (visible to other users on this host; prefer --password-stdin)

@@ -1,4 +1,4 @@
-# What popular applications' files do without.
+# Covers features that the compose files of popular applications do not use.
 x-usual: &usual
   image: app
   stop_grace_period: 5s

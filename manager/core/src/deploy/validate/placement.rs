@@ -39,7 +39,7 @@ pub(super) fn check(object: &str, spec: &ServiceSpec, task: &TaskSpec) -> Result
         let key = (affinity.service.as_str(), affinity.topology.as_str());
         if required.insert(key, affinity.anti).is_some_and(|other| other != affinity.anti) {
             let rule = format!(
-                "affinity and anti-affinity to {} contradict each other: no node meets both",
+                "affinity and anti-affinity to {} contradict each other: no node can satisfy both",
                 affinity.service
             );
             return Err(invalid(object, rule));

@@ -305,7 +305,7 @@ fn up_since_uses_newest_task() {
     wait.cluster.now += Duration::from_secs(60);
     let mut second = wait.task(2, TaskState::Running, "");
     second.slot = Slot(2);
-    // Its node's clock is behind.
+    // The node's clock is behind.
     second.status.since = Some(timestamp(UNIX_EPOCH));
     wait.cluster.put(second);
     assert_eq!(up(&wait), Some(wait.cluster.now), "the start time is clamped to the creation time");

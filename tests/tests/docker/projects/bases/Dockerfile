@@ -1,4 +1,4 @@
-# What the official images of these names are, made of Debian's packages.
+# Substitutes for the official images of the same names, built from Debian packages.
 FROM debian AS gcc
 RUN apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev make && rm -rf /var/lib/apt/lists/*
 

@@ -1,4 +1,4 @@
-# As servers written in C are built: redis, memcached, haproxy.
+# A typical build of a C server such as redis, memcached or haproxy.
 ARG BASE=debian
 FROM gcc AS build
 RUN set -eux; \

@@ -1,4 +1,4 @@
-# Dependencies, a build, and what is needed to run, each in its stage.
+# Separate stages for dependencies, the build and the runtime image.
 FROM node AS deps
 ARG MIRROR
 WORKDIR /app

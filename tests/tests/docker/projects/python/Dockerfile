@@ -1,4 +1,4 @@
-# A virtual environment, made in one stage and used in the next.
+# Creates a virtual environment in one stage and uses it in the next.
 FROM python AS base
 ENV PYTHONDONTWRITEBYTECODE=1 \
     PYTHONUNBUFFERED=1 \

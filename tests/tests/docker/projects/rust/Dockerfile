@@ -1,4 +1,4 @@
-# Dependencies first, in a layer of their own; then the program, alone in its image.
+# Builds the dependencies in a separate layer. The final image contains only the binary.
 FROM rust AS builder
 RUN apt-get update && apt-get install -y --no-install-recommends librust-itoa-dev
 ENV CARGO_HOME=/usr/local/cargo
