@@ -1,6 +1,6 @@
 # `make demo` and `make test` install everything they need. `make help` lists the other targets.
 
-.PHONY: help demo demo-down test field dockerfiles kills escapes test-vm test-package sim fuzz lint bench proto picture package install uninstall
+.PHONY: help demo demo-down test field dockerfiles kills escapes test-vm test-package sim fuzz lint docs docs-generate bench proto picture package install uninstall
 
 help:
 	@echo "make demo          build, start a single-node cluster, deploy the example, show it working"
@@ -14,7 +14,9 @@ help:
 	@echo "make test-package  install, upgrade and remove the package in a bootstrapped Debian system"
 	@echo "make sim           run the simulation over SEEDS seeds (1000), from FIRST_SEED on"
 	@echo "make fuzz          fuzz the image, compose, Dockerfile and request parsers for SECONDS_EACH (60) seconds each"
-	@echo "make lint          check formatting, layering, clippy lints and licenses"
+	@echo "make lint          check formatting, layering, clippy lints, licenses and the documentation"
+	@echo "make docs          build the documentation site in target/book"
+	@echo "make docs-generate regenerate the CLI reference and the Compose support matrix"
 	@echo "make bench         run the benchmarks, against Docker if it is installed"
 	@echo "make proto         regenerate the Rust code for the .proto files"
 	@echo "make picture       render the README's terminal picture from the running demo"
@@ -58,6 +60,12 @@ fuzz:
 
 lint:
 	@scripts/lint.sh
+
+docs:
+	@scripts/docs.sh
+
+docs-generate:
+	@scripts/docs-generate.sh
 
 bench:
 	@scripts/bench.sh

@@ -29,7 +29,7 @@ if ! is_running && (exec 3<>"/dev/tcp/127.0.0.1/$port") 2>/dev/null; then
     fail "port $port is already in use; try PORT=$((port + 1)) make demo"
 fi
 
-# The estimate is based on docs/decisions/0016-build-in-minutes.md.
+# The estimate is based on docs/internals/decisions/0016.
 [ "$is_built" ] || say "building: about $((9 / $(nproc) + 1)) minutes on $(nproc) cores (first run only)"
 cargo build -p shoal-agent -p shoal-ctl
 

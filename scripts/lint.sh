@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks formatting, layering, clippy lints, and the licenses and sources of dependencies.
+# Checks formatting, layering, clippy lints, dependency licenses and sources, and the documentation.
 cd "$(dirname "$0")/.."
 . scripts/common.sh
 
@@ -9,6 +9,8 @@ scripts/escapes.sh --check
 say "module layers"
 need python3 python3
 scripts/layers.py
+say "documentation links"
+scripts/docs-links.py
 say "cargo fmt"
 cargo fmt --all --check
 say "checking that the demo and the tests share one build"
@@ -29,3 +31,5 @@ if [ "${RUSTC_WORKSPACE_WRAPPER:-}" -ef scripts/clippy-compiler.sh ]; then
 else
     cargo clippy --workspace --all-targets -- -D warnings
 fi
+say "generated documentation"
+scripts/docs-generate.sh --check

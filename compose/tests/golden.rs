@@ -229,12 +229,13 @@ fn examples_load_without_warnings() {
     }
 }
 
-/// Every YAML code block on the page is a compose file that starts with `# example:`.
+/// A YAML code block in the guides that starts with `# example:` is a complete compose file.
 #[test]
-fn services_doc_examples_load_without_warnings() {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/services.md");
-    let page = fs::read_to_string(&page).unwrap();
-    let fences = page.split("```yaml\n").skip(1);
+fn guide_examples_load_without_warnings() {
+    let guides = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/guides");
+    let paths = fs::read_dir(guides).unwrap().map(|entry| entry.unwrap().path());
+    let pages: String = paths.map(|path| fs::read_to_string(path).unwrap()).collect();
+    let fences = pages.split("```yaml\n").skip(1).filter(|fence| fence.starts_with("# example: "));
     let examples: Vec<&str> = fences.filter_map(|fence| fence.split("```").next()).collect();
     assert!(examples.len() > 10, "{} examples", examples.len());
     let environment = BTreeMap::new();
@@ -246,8 +247,7 @@ fn services_doc_examples_load_without_warnings() {
         profiles: &[],
     };
     for example in examples {
-        assert!(example.starts_with("# example: "), "{example}");
-        let source = SourceFile::new("services.md", example);
+        let source = SourceFile::new("example.yml", example);
         let loaded = load_stack(vec![source], &options, &not_found)
             .unwrap_or_else(|errors| panic!("{errors}"));
         assert!(loaded.warnings.is_empty(), "{:?}", loaded.warnings);

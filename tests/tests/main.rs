@@ -19,6 +19,7 @@ mod resilience;
 mod services;
 mod single_node;
 mod stacks;
+mod tutorial;
 mod upstream_issues;
 mod volumes;
 mod workloads;

@@ -199,7 +199,7 @@ fn containers_match_model_on_three_nodes() {
 #[test]
 fn every_supported_attribute_is_covered() {
     let dir = tempfile::tempdir().unwrap();
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/compose.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/compose.md");
     let page = fs::read_to_string(page).unwrap();
     let services = page.split("\n## ").find(|part| part.starts_with("Services\n")).unwrap();
     let rows = services.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | "));

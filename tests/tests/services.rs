@@ -1,4 +1,4 @@
-//! End-to-end service tests: the examples in docs/services.md, updates under load, rollbacks, jobs,
+//! End-to-end service tests: the examples in docs/guides, updates under load, rollbacks, jobs,
 //! secrets and placement.
 
 #![allow(clippy::unwrap_used)]
@@ -13,7 +13,7 @@ use shoal_tests::{Agent, Host, TestCluster, serial_guard, skip, until};
 /// Flags that shorten the monitoring periods for tests.
 const QUICK: [&str; 4] = ["--update-monitor", "500ms", "--rollback-monitor", "500ms"];
 
-/// Compose keys that must appear in an example in docs/services.md.
+/// Compose keys that must appear in an example in docs/guides.
 const DOCUMENTED_KEYS: [&str; 26] = [
     "condition",
     "constraints",
@@ -66,7 +66,7 @@ fn in_state(agent: &Agent, service: &str, state: &str) -> usize {
 }
 
 #[test]
-fn services_doc_examples_deploy() {
+fn guide_examples_deploy() {
     let _turn = serial_guard();
     if skip() {
         return;
@@ -83,9 +83,11 @@ fn services_doc_examples_deploy() {
     let mut agent = Agent::on(Host::new(), &flags);
     agent.restart();
     agent.import_busybox();
-    let page = include_str!("../../docs/services.md");
+    let guides = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guides")).unwrap();
+    let paths: BTreeSet<_> = guides.map(|entry| entry.unwrap().path()).collect();
+    let pages: String = paths.iter().map(|path| fs::read_to_string(path).unwrap()).collect();
     let (mut names, mut examples) = (Vec::new(), String::new());
-    for block in page.split("```yaml\n").skip(1) {
+    for block in pages.split("```yaml\n").skip(1) {
         let text = block.split("```").next().unwrap();
         let Some(name) = text.strip_prefix("# example: ").and_then(|text| text.lines().next())
         else {

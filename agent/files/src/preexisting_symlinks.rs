@@ -1,5 +1,5 @@
 //! Finds the symlinks that exist in a directory before any container mounts it. These are trusted
-//! because the directory's owner created them (docs/decisions/0037).
+//! because the directory's owner created them (docs/internals/decisions/0037).
 
 use std::collections::VecDeque;
 use std::ffi::OsStr;

@@ -3,7 +3,7 @@
 //! proves nothing, because a container's root user is the host's.
 //!
 //! The agent extends the list when it prepares a container's mounts, and consults it for mount
-//! sources, build contexts and `cp` (docs/decisions/0034).
+//! sources, build contexts and `cp` (docs/internals/decisions/0034).
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -39,7 +39,7 @@ pub struct WritableDirs {
     /// a mount on top.
     pub guarded: BTreeSet<PathBuf>,
     /// Mount sources that contain symlinks, as `(path as specified, approved resolved path)`
-    /// (docs/decisions/0037).
+    /// (docs/internals/decisions/0037).
     pub sources: BTreeSet<(String, String)>,
     /// Symlinks that existed before their directory was recorded as writable, as `(path, target)`.
     pub prior_links: BTreeSet<(String, String)>,

@@ -2,7 +2,7 @@
 //!
 //! To prove that a future is `Send`, the compiler walks every type reachable from it, once per gRPC
 //! method. For futures that hold a node, this took a third of the crate's build time
-//! (docs/decisions/0016-build-in-minutes.md). With this pointer it is proved once, in
+//! (docs/internals/decisions/0016). With this pointer it is proved once, in
 //! [`Handle::new`].
 
 use std::borrow::Borrow;

@@ -8,7 +8,7 @@ use clap::{Arg, Command, CommandFactory, Error};
 use crate::command::Cli;
 
 /// An unsupported feature: its parent command (empty for any), its names and the explanation.
-/// `docs/cli.md` must list the same entries.
+/// `docs/reference/docker-differences.md` must list the same entries.
 struct Unsupported(&'static str, &'static [&'static str], &'static str);
 
 /// Unsupported Docker options.
@@ -194,7 +194,7 @@ mod tests {
     use super::*;
 
     const DOCKER: &str = include_str!("unsupported/docker.txt");
-    const DOCS: &str = include_str!("../../../docs/cli.md");
+    const DOCS: &str = include_str!("../../../docs/reference/docker-differences.md");
 
     fn find<'a>(all: &'a Command, words: &[&str]) -> Option<&'a Command> {
         words.iter().try_fold(all, |command, word| command.find_subcommand(word))
@@ -271,7 +271,7 @@ mod tests {
             let names: Vec<String> = names.iter().map(|name| format!("`{name}`")).collect();
             let parent = if parent.is_empty() { String::new() } else { format!("`{parent}` ") };
             let line = format!("| {parent}{} | {explanation} |\n", names.join(", "));
-            assert!(DOCS.contains(&line), "docs/cli.md lacks this line:\n{line}");
+            assert!(DOCS.contains(&line), "docker-differences.md lacks this line:\n{line}");
         }
     }
 }

@@ -1,5 +1,5 @@
 //! Syncs a container's record to disk before its command runs, after it exits, and before
-//! responding to a client that changed it or waited for it (docs/decisions/0036).
+//! responding to a client that changed it or waited for it (docs/internals/decisions/0036).
 
 use std::io;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
 //! Spreads a gateway's UDP DNS queries over several sockets by source address
-//! (docs/decisions/0026), and keeps foreign sockets out of the group.
+//! (docs/internals/decisions/0026), and keeps foreign sockets out of the group.
 //!
 //! `SO_REUSEPORT` lets any socket of the same user join the group and steer its traffic
 //! (socket(7)), and a container's root is the host's root. The sockets are therefore owned by an

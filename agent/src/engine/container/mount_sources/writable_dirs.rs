@@ -1,5 +1,5 @@
 //! Records a container's mounts in the node's list of container-writable directories
-//! (docs/decisions/0034).
+//! (docs/internals/decisions/0034).
 
 use std::path::{Path, PathBuf};
 
