@@ -20,7 +20,7 @@ use shoal_rpc::auth::Principal;
 use tonic::{Code, Request, Status};
 
 use super::error::RegistryError;
-use super::{RequestContext, json as answer, query_param};
+use super::{RequestContext, json as json_response, query_param};
 
 /// How long to wait for a committed change to reach this manager's store.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -190,7 +190,7 @@ impl RequestContext<'_> {
 }
 
 fn list_response(list: serde_json::Value, next: Option<String>) -> Response<Body> {
-    let mut response = response(&list);
+    let mut response = json_response(&list);
     if let Some(next) = next.and_then(|next| next.parse().ok()) {
         response.headers_mut().insert(http::header::LINK, next);
     }

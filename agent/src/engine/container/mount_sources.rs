@@ -16,7 +16,7 @@ use shoal_files::shared_dirs::{SharedDirs, is_system_dir};
 use shoal_files::traced_path::{Symlink, TracedPath};
 use shoal_files::writable_dirs::WritableDirs;
 use shoal_proto::v1::{ContainerSpec, Mount, MountType};
-use shoal_runtime::{MountSources, spec};
+use shoal_runtime::spec;
 
 use super::mounts::{clean, uses_userns, volume};
 use super::payloads;
@@ -326,7 +326,11 @@ fn pair(first: &Path, second: &Path) -> Option<(String, String)> {
 }
 
 /// Returns the host source of each mount, for checks during a copy.
-pub(crate) fn origins(node: &Node, container: &str, spec: &ContainerSpec) -> MountSources {
+pub(crate) fn origins(
+    node: &Node,
+    container: &str,
+    spec: &ContainerSpec,
+) -> shoal_runtime::MountSources {
     let origin = |mount: &Mount| {
         let source = match volume(&node.volumes, container, mount) {
             Some(name) => {
@@ -337,7 +341,7 @@ pub(crate) fn origins(node: &Node, container: &str, spec: &ContainerSpec) -> Mou
         Some((PathBuf::from(&mount.target), clean(&source).join(&mount.subpath)))
     };
     let mounts = spec.mounts.iter().filter_map(origin).collect();
-    MountSources { list: node.writable_dirs.public_path().to_owned(), mounts }
+    shoal_runtime::MountSources { list: node.writable_dirs.public_path().to_owned(), mounts }
 }
 
 /// Normalizes an absolute path lexically. As in Docker, `project/deploy/..` is `project` even if

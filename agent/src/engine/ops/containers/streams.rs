@@ -78,7 +78,7 @@ pub(super) async fn logs(
                         }
                         .into(),
                         line: entry.line,
-                        unfinished: entry.unfinished,
+                        partial: entry.unfinished,
                         after: entry.after.into_iter().flatten().map(cursor).collect(),
                         node_id: node.id.to_string(),
                         ..LogEntry::default()
