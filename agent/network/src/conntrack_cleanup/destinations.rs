@@ -33,8 +33,8 @@ pub(crate) struct Destinations {
     pub(super) unresponsive: BTreeSet<IpAddr>,
     /// See [`SourcePorts::published`].
     pub(super) published: BTreeSet<(Protocol, u16)>,
-    /// See [`SourcePorts::preserved`].
-    pub(super) own_ports: BTreeSet<(IpAddr, u16)>,
+    /// See [`SourcePorts::preserved`](SourcePorts::own).
+    pub(super) preserved_ports: BTreeSet<(IpAddr, u16)>,
     /// Mappings from published UDP ports to endpoints on any node.
     pub(super) udp_mappings: BTreeSet<PortMapping>,
     /// Published TCP and SCTP ports, paired with each of their endpoints.
@@ -105,7 +105,7 @@ impl Destinations {
             streams,
             marks: remote().flat_map(|others| &others.marks).map(|(_, mark)| *mark).collect(),
             published: ports().flat_map(|ports| &ports.published).copied().collect(),
-            own_ports: ports().flat_map(|ports| &ports.preserved).copied().collect(),
+            preserved_ports: ports().flat_map(|ports| &ports.preserved).copied().collect(),
             subnets: networks().map(|network| network.subnet).collect(),
             gateways: networks().map(|network| network.gateway).collect(),
             endpoints: views.iter().flat_map(|view| &view.endpoints).copied().collect(),
@@ -118,8 +118,8 @@ impl Destinations {
 
     /// Returns the scope of flows that may have become stale since `before`.
     pub(super) fn stale_since(&self, before: &Self) -> ScanScope {
-        let has_other_ports =
-            !self.published.is_subset(&before.published) || self.own_ports != before.own_ports;
+        let has_other_ports = !self.published.is_subset(&before.published)
+            || self.preserved_ports != before.preserved_ports;
         let fronts = |destinations: &Self| {
             destinations.udp_mappings.iter().map(PortMapping::frontend).collect::<BTreeSet<_>>()
         };
@@ -179,7 +179,7 @@ impl Destinations {
         let protocols: &[Protocol] =
             if flow.is_udp { &[Protocol::Udp] } else { &[Protocol::Tcp, Protocol::Sctp] };
         let is_published = |protocol: &Protocol| self.published.contains(&(*protocol, snat_port));
-        match flow.is_udp && self.own_ports.contains(&(flow.from, own)) {
+        match flow.is_udp && self.preserved_ports.contains(&(flow.from, own)) {
             true => snat_port != own,
             false => protocols.iter().any(is_published) || !EPHEMERAL.contains(&snat_port),
         }

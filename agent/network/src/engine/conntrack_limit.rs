@@ -59,9 +59,9 @@ pub(crate) async fn run(engine: Engine) {
             continue;
         }
         let usage = engine.flow_counts().await;
-        let crowding = over_fair_share(&usage, size);
-        if engine.set_throttled(crowding.clone()).await {
-            for container in crowding {
+        let throttled = over_fair_share(&usage, size);
+        if engine.set_throttled(throttled.clone()).await {
+            for container in throttled {
                 let count = usage[&container];
                 tracing::warn!(
                     %container,

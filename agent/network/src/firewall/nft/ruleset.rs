@@ -73,9 +73,9 @@ pub(crate) struct Table {
 
 /// Name of the set that pairs each local container address with itself, to detect hairpin
 /// connections.
-pub(crate) const HAIRPIN_SET: &str = "own";
+pub(crate) const HAIRPIN_SET: &str = "hairpin";
 /// Template placeholders for the hairpin set and the dynamic chains.
-const HAIRPIN_PLACEHOLDER: &str = "OWN_PLACE";
+const HAIRPIN_PLACEHOLDER: &str = "HAIRPIN_PLACE";
 const CHAINS_PLACEHOLDER: &str = "CHAINS_PLACE";
 
 /// A set or map whose elements are updated incrementally.
@@ -89,10 +89,10 @@ struct DynamicSet {
 
 const DYNAMIC_SETS: [DynamicSet; 11] = [
     DynamicSet {
-        name: "led",
-        head: "set led",
+        name: "dnat_ports",
+        head: "set dnat_ports",
         kind: "inet_proto . inet_service",
-        placeholder: "LED_PLACE",
+        placeholder: "DNAT_PORTS_PLACE",
     },
     DynamicSet {
         name: "targets",
@@ -101,10 +101,10 @@ const DYNAMIC_SETS: [DynamicSet; 11] = [
         placeholder: "TARGETS_PLACE",
     },
     DynamicSet {
-        name: "own_ports",
-        head: "set own_ports",
+        name: "preserved_ports",
+        head: "set preserved_ports",
         kind: "ADDRESS . inet_service",
-        placeholder: "OWN_PORTS_PLACE",
+        placeholder: "PRESERVED_PORTS_PLACE",
     },
     DynamicSet {
         name: "vips",
@@ -125,22 +125,22 @@ const DYNAMIC_SETS: [DynamicSet; 11] = [
         placeholder: "PUBLISHED_AT_PLACE",
     },
     DynamicSet {
-        name: "at_home",
-        head: "set at_home",
+        name: "peer_containers",
+        head: "set peer_containers",
         kind: "ipv4_addr . ADDRESS",
-        placeholder: "AT_HOME_PLACE",
+        placeholder: "PEER_CONTAINERS_PLACE",
     },
     DynamicSet {
-        name: "unheard",
-        head: "set unheard",
+        name: "stale_endpoints",
+        head: "set stale_endpoints",
         kind: "ether_addr . ADDRESS",
-        placeholder: "UNHEARD_PLACE",
+        placeholder: "STALE_ENDPOINTS_PLACE",
     },
     DynamicSet {
-        name: "crowding",
-        head: "set crowding",
+        name: "throttled",
+        head: "set throttled",
         kind: "ADDRESS",
-        placeholder: "CROWDING_PLACE",
+        placeholder: "THROTTLED_PLACE",
     },
     DynamicSet {
         name: "refused",
@@ -262,11 +262,11 @@ fn table(names: &InstanceNames, view: &FirewallModel) -> Table {
     let [
         forwarded,
         targets,
-        own_ports,
+        preserved_ports,
         vips,
         published,
         published_at,
-        at_home,
+        peer_containers,
         stale,
         throttled,
         refused,
@@ -274,7 +274,7 @@ fn table(names: &InstanceNames, view: &FirewallModel) -> Table {
     ] = DYNAMIC_SETS;
     let sets = [
         &forwarded,
-        &own_ports,
+        &preserved_ports,
         &vips,
         &published,
         &published_at,
@@ -283,7 +283,7 @@ fn table(names: &InstanceNames, view: &FirewallModel) -> Table {
         &refused_at,
     ];
     sets.iter().for_each(|part| text.push_str(part.placeholder));
-    let (mut homes, mut stale_elements) = (Vec::new(), Vec::new());
+    let (mut peer_elements, mut stale_elements) = (Vec::new(), Vec::new());
     let mut chains = CHAINS.to_owned() + IDLE_PORTS + ANTISPOOF;
     let (mut from_nodes, mut between_nodes, mut relayed_vxlan) = ("", "", "");
     let (mut peer_zones, mut vxlan_in, mut vxlan_out, mut from_hosts) = ("", "", "", "");
@@ -296,10 +296,10 @@ fn table(names: &InstanceNames, view: &FirewallModel) -> Table {
     }
     let mut own_address = String::new();
     if let Some(others) = &view.peers {
-        homes = nodes(&mut text, others, at_home.placeholder);
+        peer_elements = nodes(&mut text, others, peer_containers.placeholder);
         let shared = view.networks.iter().filter(|network| network.is_shared);
         let shared: Vec<String> = shared.map(|network| network.subnet.to_string()).collect();
-        set(&mut text, "set shared", "ADDRESS; flags interval", &shared);
+        set(&mut text, "set overlay_subnets", "ADDRESS; flags interval", &shared);
         chains.push_str(OVERLAY);
         if family == Family::V4 {
             chains.push_str(OVERLAY_V4);
@@ -321,25 +321,28 @@ fn table(names: &InstanceNames, view: &FirewallModel) -> Table {
     };
     let chains = chains
         .replace("    RESTRICT_HOST_FORWARDING\n", restricted)
-        .replace("    WRAPPED_BY_CONTAINERS\n", container_vxlan)
-        .replace("    WRAPPED_BY_OTHERS\n", relayed_vxlan)
-        .replace("    STRANGE_ERRORS\n", DROP_FORGED_ICMP)
-        .replace("    BACK_TO_NODES\n", view.peers.as_ref().map_or("", |_| DROP_OVERLAY_TRANSIT))
+        .replace("    BLOCK_CONTAINER_VXLAN\n", container_vxlan)
+        .replace("    BLOCK_RELAYED_VXLAN\n", relayed_vxlan)
+        .replace("    DROP_FORGED_ICMP\n", DROP_FORGED_ICMP)
+        .replace(
+            "    DROP_OVERLAY_TRANSIT\n",
+            view.peers.as_ref().map_or("", |_| DROP_OVERLAY_TRANSIT),
+        )
         .replace("    FROM_HOSTS\n", from_hosts)
         .replace("    FROM_NODES\n", from_nodes)
         .replace(
-            "    NOT_FOR_THE_HOST\n",
+            "    REJECT_OVERLAY_TO_HOST\n",
             view.peers.as_ref().map_or("", |_| REJECT_OVERLAY_TO_HOST),
         )
-        .replace("    TOLD_APART\n", peer_zones)
-        .replace("    WRAPPED_IN\n", vxlan_in)
-        .replace("    WRAPPED_OUT\n", vxlan_out)
-        .replace("    AUTHENTICATED\n", authenticated)
+        .replace("    PEER_ZONES\n", peer_zones)
+        .replace("    UNTRACK_VXLAN_IN\n", vxlan_in)
+        .replace("    UNTRACK_VXLAN_OUT\n", vxlan_out)
+        .replace("    UNTRACK_AUTH_HEADER\n", authenticated)
         .replace("    NEIGHBOURS\n", neighbours)
         .replace("    BETWEEN_NODES\n", between_nodes)
-        .replace("    WITHOUT_NAMES\n", &reject_dns_rules(view))
+        .replace("    REJECT_DNS\n", &reject_dns_rules(view))
         .replace("NO_ADDRESS", no_address)
-        .replace("AGREED", &SYN_ACK_LABEL.to_string())
+        .replace("SYN_ACK_LABEL", &SYN_ACK_LABEL.to_string())
         .replace(
             "EPHEMERAL",
             &format!("{}-{}", view.source_ports.possible.start(), view.source_ports.possible.end()),
@@ -350,8 +353,8 @@ fn table(names: &InstanceNames, view: &FirewallModel) -> Table {
         .replace("OWN_ADDRESS", &own_address)
         .replace("OVERLAY_HEADER", &format!("{:#x}{:08x}", overlay::HEADER[0], overlay::HEADER[1]))
         .replace("OVERLAY_PORT", &overlay::PORT.to_string())
-        .replace("SENT_BY_A_PROGRAM", FROM_LOCAL_PROCESS)
-        .replace("WRAPPED", &format!("{:#x}", marks::ENCAPSULATED_MARK))
+        .replace("FROM_LOCAL_PROCESS", FROM_LOCAL_PROCESS)
+        .replace("ENCAPSULATED_MARK", &format!("{:#x}", marks::ENCAPSULATED_MARK))
         .replace("MARKED", &format!("{:#x}", marks::MARK))
         .replace("MASK", &format!("{:#x}", marks::MARK_MASK));
     text.push_str(&chains);
@@ -365,7 +368,7 @@ fn table(names: &InstanceNames, view: &FirewallModel) -> Table {
         range.end()
     );
     chains.push(("source_ports".to_owned(), leave));
-    let own_ports = own.iter().map(|(address, port)| format!("{address} . {port}")).collect();
+    let preserved_ports = own.iter().map(|(address, port)| format!("{address} . {port}")).collect();
     let throttled = view.throttled.iter().map(ToString::to_string).collect();
     let (refused, refused_at) = self::refused(view);
     let targets =
@@ -376,11 +379,11 @@ fn table(names: &InstanceNames, view: &FirewallModel) -> Table {
             .map(|(protocol, port)| format!("{protocol} . {port}"))
             .collect(),
         targets.collect(),
-        own_ports,
+        preserved_ports,
         vips,
         published,
         published_at,
-        homes,
+        peer_elements,
         stale_elements,
         throttled,
         refused,
@@ -433,7 +436,7 @@ impl Family {
         text.replace("FAMILY", family)
             .replace("ADDRESS", address)
             .replace("UNREACHABLE", unreachable)
-            .replace("TROUBLE", icmp_errors)
+            .replace("ICMP_ERRORS", icmp_errors)
             .replace("ECHO", echo)
     }
 }
@@ -456,14 +459,14 @@ fn minimal_table(names: &InstanceNames, view: &FirewallModel, table: &str) -> St
         text.push_str("  }\n");
     }
     if view.family == Family::V4 && view.has_peers() {
-        text.push_str(&BLOCK_HOST_VXLAN.replace("    WRAPPED_OUT\n", ""));
+        text.push_str(&BLOCK_HOST_VXLAN.replace("    UNTRACK_VXLAN_OUT\n", ""));
     }
     text.push_str("}\n");
     text.replace("VETHS", &names.veths())
         .replace("OVERLAY_DEVICE", &names.overlay())
         .replace("OVERLAY_PORT", &overlay::PORT.to_string())
-        .replace("SENT_BY_A_PROGRAM", FROM_LOCAL_PROCESS)
-        .replace("WRAPPED", &format!("{:#x}", marks::ENCAPSULATED_MARK))
+        .replace("FROM_LOCAL_PROCESS", FROM_LOCAL_PROCESS)
+        .replace("ENCAPSULATED_MARK", &format!("{:#x}", marks::ENCAPSULATED_MARK))
 }
 
 /// Appends the sets of interfaces that had forwarding disabled before the engine enabled it.
@@ -473,7 +476,7 @@ fn restricted_sets(text: &mut String, devices: &[Device]) -> &'static str {
         return "";
     }
     let names = devices.iter().map(|device| format!("\"{}\"", device.name));
-    set(text, "set closed", "ifname", &names.collect::<Vec<_>>());
+    set(text, "set no_forward", "ifname", &names.collect::<Vec<_>>());
     let bridges = devices.iter().filter(|device| device.is_bridge);
     let bridges = bridges.map(|Device { name, .. }| format!("\"{name}\" . \"{name}\""));
     set(text, "set bridges", "ifname . ifname", &bridges.collect::<Vec<_>>());
@@ -491,10 +494,10 @@ fn nodes(text: &mut String, others: &OverlayPeers, placeholder: &str) -> Vec<Str
     };
     set(text, "set peers", "ipv4_addr", &peers);
     text.push_str(placeholder);
-    set(text, "map senders", "ether_addr : mark", &by_sender(|mark| format!("{mark:#x}")));
+    set(text, "map peer_marks", "ether_addr : mark", &by_sender(|mark| format!("{mark:#x}")));
     let zones = by_sender(|mark| marks::zone(mark).to_string());
     // The zone type has no name in nft, so use `typeof`.
-    set_of(text, "map zones", "typeof ether saddr : ct zone", &zones);
+    set_of(text, "map peer_zones", "typeof ether saddr : ct zone", &zones);
     others.container_nodes.iter().map(|(address, node)| format!("{node} . {address}")).collect()
 }
 

@@ -26,19 +26,19 @@ impl RuleBuilder<'_> {
     /// errors as RELATED, so forged ones could leak data from internal networks, or reset or slow
     /// down other connections.
     pub(super) fn drop_forged_icmp_errors(&mut self) {
-        let (veths, errors) = (self.veths(), self.chains.named("ERRORS"));
+        let (veths, errors) = (self.veths(), self.chains.named("ICMP-ERRORS"));
         // Do not match on the ICMP protocol: `-p` stops at an Authentication Header, but conntrack
         // does not.
         for protocol in ["tcp", "udp"] {
-            self.add(Table::Filter, "ERRORS", format!("-p {protocol} -j RETURN"));
+            self.add(Table::Filter, "ICMP-ERRORS", format!("-p {protocol} -j RETURN"));
         }
         for chain in ["INPUT", "FORWARD"] {
             let rule = format!("-i {veths} -m conntrack --ctstate RELATED -j {errors}");
             self.add(Table::Filter, chain, rule);
         }
         let own = bytecode::is_own_error(self.view.family);
-        self.add(Table::Filter, "ERRORS", format!("-m bpf --bytecode \"{own}\" -j RETURN"));
-        self.add(Table::Filter, "ERRORS", "-j DROP".to_owned());
+        self.add(Table::Filter, "ICMP-ERRORS", format!("-m bpf --bytecode \"{own}\" -j RETURN"));
+        self.add(Table::Filter, "ICMP-ERRORS", "-j DROP".to_owned());
     }
 
     /// Adds the INPUT rules. A gateway is reachable only from its own network, and internal
@@ -96,10 +96,10 @@ impl RuleBuilder<'_> {
         self.add_per_network(Table::Filter, "INPUT", |network| {
             format!("-d {} -j {gateways}", network.gateway)
         });
-        let enclosed = self.chains.named("ENCLOSED");
+        let internal = self.chains.named("INTERNAL");
         let view = self.view;
         for Subnet { subnet, .. } in view.networks.iter().filter(|network| network.internal) {
-            self.add(Table::Filter, "INPUT", format!("-s {subnet} -j {enclosed}"));
+            self.add(Table::Filter, "INPUT", format!("-s {subnet} -j {internal}"));
         }
         if view.networks.iter().any(|network| network.internal) {
             let echo = match view.family {
@@ -108,9 +108,9 @@ impl RuleBuilder<'_> {
             };
             let established = "-m conntrack --ctstate RELATED,ESTABLISHED";
             for rule in [established, echo].map(|what| format!("{what} -j RETURN")) {
-                self.add(Table::Filter, "ENCLOSED", rule);
+                self.add(Table::Filter, "INTERNAL", rule);
             }
-            self.add(Table::Filter, "ENCLOSED", "-j DROP".to_owned());
+            self.add(Table::Filter, "INTERNAL", "-j DROP".to_owned());
         }
         self.add(Table::Filter, "GATEWAYS", "-i lo -j RETURN".to_owned());
         self.add_per_network(Table::Filter, "GATEWAYS", |Subnet { subnet, gateway, .. }| {
@@ -122,17 +122,17 @@ impl RuleBuilder<'_> {
     /// Drops INVALID packets to published ports. They bypass NAT and would reach the proxy.
     fn drop_untranslated(&mut self) {
         let invalid =
-            format!("! -i lo -m conntrack --ctstate INVALID -j {}", self.chains.named("NOT-LED"));
+            format!("! -i lo -m conntrack --ctstate INVALID -j {}", self.chains.named("INVALID"));
         self.add(Table::Filter, "INPUT", invalid);
         self.add(
             Table::Filter,
-            "NOT-LED",
+            "INVALID",
             "-p tcp -m tcp --tcp-flags SYN NONE -j RETURN".to_owned(),
         );
         for (protocol, port) in self.view.forwarded_ports() {
             self.add(
                 Table::Filter,
-                "NOT-LED",
+                "INVALID",
                 format!("-p {protocol} -m {protocol} --dport {port} -j DROP"),
             );
         }
@@ -141,14 +141,14 @@ impl RuleBuilder<'_> {
     /// Drops replies to host flows whose source port was remapped to a published port after a
     /// conntrack clash. Such flows would intercept client traffic.
     fn drop_remapped_ports(&mut self) {
-        let (ports, moved) = (self.view.forwarded_ports(), self.chains.named("MOVED"));
+        let (ports, remapped) = (self.view.forwarded_ports(), self.chains.named("REMAPPED"));
         if !ports.is_empty() {
             let reply = "-m conntrack --ctstate SNAT --ctdir REPLY";
-            self.add(Table::Filter, "INPUT", format!("{reply} -j {moved}"));
+            self.add(Table::Filter, "INPUT", format!("{reply} -j {remapped}"));
         }
         for (protocol, port) in ports {
             let rule = format!("-p {protocol} -m conntrack --ctrepldstport {port} -j DROP");
-            self.add(Table::Filter, "MOVED", rule);
+            self.add(Table::Filter, "REMAPPED", rule);
         }
     }
 
@@ -204,7 +204,7 @@ impl RuleBuilder<'_> {
     /// Blocks containers from sending forged overlay packets. Peers trust encapsulated traffic from
     /// this node on any of their addresses, so only the kernel may generate it.
     fn block_container_vxlan(&mut self) {
-        let (veths, inside) = (self.veths(), self.chains.named("INSIDE"));
+        let (veths, subnet_only) = (self.veths(), self.chains.named("SUBNET-ONLY"));
         let vxlan = format!("-p udp -m udp --dport {}", overlay::PORT);
         // Replies from remote containers leave with this node's address, and NAT on this node may
         // give them the overlay port.
@@ -216,7 +216,7 @@ impl RuleBuilder<'_> {
             format!("-p udp -m u32 --u32 \"{udp}0x8={flags:#x}&&{udp}0xc={vni:#x}\"");
         for from in [veths].into_iter().chain(elsewhere) {
             for known in [&vxlan, &vxlan_header] {
-                self.add(Table::Filter, "FORWARD", format!("-i {from} {known} -j {inside}"));
+                self.add(Table::Filter, "FORWARD", format!("-i {from} {known} -j {subnet_only}"));
             }
         }
         self.block_host_vxlan();
@@ -234,18 +234,18 @@ impl RuleBuilder<'_> {
 
     /// Accepts overlay packets only from peer nodes.
     fn restrict_vxlan_to_peers(&mut self, others: &OverlayPeers) {
-        let nodes = self.chains.named("NODES");
+        let nodes = self.chains.named("VXLAN-IN");
         let rule = format!("-p udp -m udp --dport {} -j {nodes}", overlay::PORT);
         self.add(Table::Filter, "INPUT", rule);
         for (peer, _) in others.marks.iter().filter(|_| others.accept_vxlan) {
-            self.add(Table::Filter, "NODES", format!("-s {peer} -j RETURN"));
+            self.add(Table::Filter, "VXLAN-IN", format!("-s {peer} -j RETURN"));
         }
-        self.add(Table::Filter, "NODES", "-j DROP".to_owned());
+        self.add(Table::Filter, "VXLAN-IN", "-j DROP".to_owned());
         // Track only the inner packets, not the encapsulating ones.
         if others.marks.is_empty() {
             return;
         }
-        let vxlan = self.chains.named("WRAPPED");
+        let vxlan = self.chains.named("VXLAN-OUT");
         let rule = format!("-p udp -m udp --dport {}", overlay::PORT);
         // Nodes never send IP options. A container can add them by aiming checksum offload at the
         // header length, after its node's rules have checked different ports.
@@ -255,15 +255,15 @@ impl RuleBuilder<'_> {
         self.add(Table::Raw, "PREROUTING", into);
         self.add(Table::Raw, "OUTPUT", format!("{rule} -j {vxlan}"));
         for (peer, _) in &others.marks {
-            self.add(Table::Raw, "WRAPPED", format!("-d {peer} -j CT --notrack"));
+            self.add(Table::Raw, "VXLAN-OUT", format!("-d {peer} -j CT --notrack"));
         }
-        let relayed = self.chains.named("RELAYED");
+        let relayed = self.chains.named("VXLAN-FWD");
         self.add(Table::Filter, "FORWARD", format!("{rule} -j {relayed}"));
         for (peer, _) in &others.marks {
-            self.add(Table::Filter, "RELAYED", format!("-s {peer} -j RETURN"));
+            self.add(Table::Filter, "VXLAN-FWD", format!("-s {peer} -j RETURN"));
         }
         for (peer, _) in &others.marks {
-            self.add(Table::Filter, "RELAYED", format!("-d {peer} -j DROP"));
+            self.add(Table::Filter, "VXLAN-FWD", format!("-d {peer} -j DROP"));
         }
     }
 
@@ -279,11 +279,13 @@ impl RuleBuilder<'_> {
         if self.view.peers.is_some() {
             // Route traffic from peers only to containers.
             let is_new = "-m conntrack ! --ctstate RELATED,ESTABLISHED";
-            let inside = self.chains.named("INSIDE");
-            self.add(Table::Filter, "FORWARD", format!("-i {device} {is_new} -j {inside}"));
+            let subnet_only = self.chains.named("SUBNET-ONLY");
+            self.add(Table::Filter, "FORWARD", format!("-i {device} {is_new} -j {subnet_only}"));
         }
-        self.add_per_network(Table::Filter, "INSIDE", |one| format!("-d {} -j RETURN", one.subnet));
-        self.add(Table::Filter, "INSIDE", "-j DROP".to_owned());
+        self.add_per_network(Table::Filter, "SUBNET-ONLY", |one| {
+            format!("-d {} -j RETURN", one.subnet)
+        });
+        self.add(Table::Filter, "SUBNET-ONLY", "-j DROP".to_owned());
         self.add_per_network(Table::Filter, "FORWARD", |one| {
             format!("-s {} -j {networks}", one.subnet)
         });
@@ -356,11 +358,11 @@ impl RuleBuilder<'_> {
         self.add_per_network(Table::Filter, "HANDSHAKE", |one| {
             format!("-m conntrack --ctreplsrc {} -j RETURN", one.subnet)
         });
-        let agreed = format!("-m connlabel --label {SYN_ACK_LABEL}");
+        let syn_ack_seen = format!("-m connlabel --label {SYN_ACK_LABEL}");
         let reply = "-p tcp -m tcp --tcp-flags SYN,ACK SYN,ACK -m conntrack --ctdir REPLY";
         for rule in [
-            &format!("{reply} {agreed} --set"),
-            &agreed,
+            &format!("{reply} {syn_ack_seen} --set"),
+            &syn_ack_seen,
             "-p tcp -m tcp ! --tcp-flags SYN,RST NONE",
         ] {
             self.add(Table::Filter, "HANDSHAKE", format!("{rule} -j RETURN"));
@@ -378,58 +380,60 @@ impl RuleBuilder<'_> {
     /// from the peer's host, or to the target of a published port.
     fn overlay_ingress(&mut self, others: &OverlayPeers) {
         let (device, anchor) = (self.names.overlay(), self.names.anchor());
-        let passed = self.chains.named("PASSED");
-        self.add(Table::Filter, "NETWORKS", format!("-i {device} ! -o {anchor} -j {passed}"));
+        let overlay_in = self.chains.named("OVERLAY-IN");
+        self.add(Table::Filter, "NETWORKS", format!("-i {device} ! -o {anchor} -j {overlay_in}"));
         for (node, newcomer) in &others.stale_endpoints {
             let rule = format!("-d {newcomer} -m mac --mac-source {} -j DROP", node_mac(*node));
-            self.add(Table::Filter, "PASSED", rule);
+            self.add(Table::Filter, "OVERLAY-IN", rule);
         }
-        self.add_per_network(Table::Filter, "PASSED", |Subnet { subnet, .. }| {
+        self.add_per_network(Table::Filter, "OVERLAY-IN", |Subnet { subnet, .. }| {
             format!("-s {subnet} -d {subnet} -j ACCEPT")
         });
         let view = self.view;
         for (at, protocol, port) in &view.targets {
             let rule = format!("-d {at} -p {protocol} -m {protocol} --dport {port} -j ACCEPT");
-            self.add(Table::Filter, "PASSED", rule);
+            self.add(Table::Filter, "OVERLAY-IN", rule);
         }
         for (peer, _) in others.marks.iter().filter(|_| view.family == Family::V4) {
-            self.add(Table::Filter, "PASSED", format!("-s {peer} -j ACCEPT"));
+            self.add(Table::Filter, "OVERLAY-IN", format!("-s {peer} -j ACCEPT"));
         }
-        self.add(Table::Filter, "PASSED", "-j DROP".to_owned());
+        self.add(Table::Filter, "OVERLAY-IN", "-j DROP".to_owned());
     }
 
     /// Drops traffic between host interfaces that had forwarding disabled before the engine enabled
     /// it. Traffic within a bridge is exempt, because br_netfilter also sends it through FORWARD.
     pub(super) fn restrict_host_forwarding(&mut self) {
-        let between = self.chains.named("BETWEEN");
+        let block_forward = self.chains.named("BLOCK-FWD");
         let view = self.view;
         for Device { name, .. } in view.restricted_devices.iter().filter(|device| device.is_bridge)
         {
             self.add(Table::Filter, "FORWARD", format!("-i {name} -o {name} -j RETURN"));
         }
         for Device { name, .. } in &view.restricted_devices {
-            self.add(Table::Filter, "FORWARD", format!("-i {name} -j {between}"));
-            self.add(Table::Filter, "BETWEEN", format!("-o {name} -j DROP"));
+            self.add(Table::Filter, "FORWARD", format!("-i {name} -j {block_forward}"));
+            self.add(Table::Filter, "BLOCK-FWD", format!("-o {name} -j DROP"));
         }
     }
 
     /// Drops container packets with spoofed source addresses. rp_filter is not enough: IPv6 has
     /// none, and the host may force loose mode.
     pub(super) fn antispoof(&mut self) {
-        let (senders, veths) = (self.chains.named("SENDERS"), self.veths());
-        self.add(Table::Raw, "PREROUTING", format!("-i {veths} -j {senders}"));
+        let (rpf_check, veths) = (self.chains.named("RPF-CHECK"), self.veths());
+        self.add(Table::Raw, "PREROUTING", format!("-i {veths} -j {rpf_check}"));
         let link_rules: &[&str] = match self.view.family {
             // The kernel's reverse path check accepts these sources for the sake of DHCP.
             Family::V4 => &["-s 0.0.0.0/8 -j DROP"],
             Family::V6 => &["-s ::/128 -j RETURN", "-s fe80::/10 -j RETURN"],
         };
         for rule in link_rules.iter().chain(&["-m rpfilter --invert -j DROP"]) {
-            self.add(Table::Raw, "SENDERS", (*rule).to_owned());
+            self.add(Table::Raw, "RPF-CHECK", (*rule).to_owned());
         }
         // Also stop hosts on the LAN from spoofing container addresses.
-        let forged = self.chains.named("FORGED");
+        let forged = self.chains.named("ANTISPOOF");
         self.add(Table::Raw, "PREROUTING", format!("! -i {veths} -j {forged}"));
-        self.add(Table::Raw, "FORGED", format!("-i {} -j RETURN", self.names.overlay()));
-        self.add_per_network(Table::Raw, "FORGED", |one| format!("-s {} -j {senders}", one.subnet));
+        self.add(Table::Raw, "ANTISPOOF", format!("-i {} -j RETURN", self.names.overlay()));
+        self.add_per_network(Table::Raw, "ANTISPOOF", |one| {
+            format!("-s {} -j {rpf_check}", one.subnet)
+        });
     }
 }

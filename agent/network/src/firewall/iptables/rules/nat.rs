@@ -19,30 +19,30 @@ impl RuleBuilder<'_> {
     /// through two nodes from the same port.
     pub(super) fn marks(&mut self) {
         let Some(others) = &self.view.peers else { return };
-        let (device, arriving) = (self.names.overlay(), self.chains.named("ARRIVING"));
+        let (device, mark_peer) = (self.names.overlay(), self.chains.named("MARK-PEER"));
         if !others.marks.is_empty() {
-            let arrive = format!("-i {device} -m conntrack --ctstate NEW -m rpfilter --invert");
-            self.add(Table::Mangle, "PREROUTING", format!("{arrive} -j {arriving}"));
-            let zones = self.chains.named("APART");
+            let unroutable = format!("-i {device} -m conntrack --ctstate NEW -m rpfilter --invert");
+            self.add(Table::Mangle, "PREROUTING", format!("{unroutable} -j {mark_peer}"));
+            let zones = self.chains.named("PEER-ZONES");
             self.add(Table::Raw, "PREROUTING", format!("-i {device} -j {zones}"));
             for Subnet { subnet, .. } in self.view.networks.iter().filter(|one| one.is_shared) {
-                self.add(Table::Raw, "APART", format!("-s {subnet} -j RETURN"));
+                self.add(Table::Raw, "PEER-ZONES", format!("-s {subnet} -j RETURN"));
             }
         }
         for (peer, mark) in &others.marks {
             let mac = node_mac(*peer);
             let sender = format!("-m mac --mac-source {mac}");
             let rule = format!("{sender} -j CONNMARK --set-mark {mark:#x}");
-            self.add(Table::Mangle, "ARRIVING", rule);
+            self.add(Table::Mangle, "MARK-PEER", rule);
             let zone = format!("{sender} -j CT --zone-orig {}", marks::zone(*mark));
-            self.add(Table::Raw, "APART", zone);
+            self.add(Table::Raw, "PEER-ZONES", zone);
         }
         let (mark, mask) = (marks::MARK, marks::MARK_MASK);
         if !others.marks.is_empty() {
             // Drop connections from unknown peers. Replies would go to whichever source address
             // they claim.
             let unknown = format!("-m connmark ! --mark {mark:#x}/{mask:#x} -j DROP");
-            self.add(Table::Mangle, "ARRIVING", unknown);
+            self.add(Table::Mangle, "MARK-PEER", unknown);
         }
         let back = format!("-m connmark --mark {mark:#x}/{mask:#x} -j CONNMARK --restore-mark");
         let marked = format!("-m conntrack --ctdir REPLY -m connmark --mark {mark:#x}/{mask:#x}");
@@ -131,7 +131,7 @@ impl RuleBuilder<'_> {
 
     /// Adds SNAT rules for outbound and hairpin connections.
     pub(super) fn snat(&mut self) {
-        let (hairpin, outbound) = (self.chains.named("ITSELF"), self.chains.named("LEAVING"));
+        let (hairpin, outbound) = (self.chains.named("HAIRPIN"), self.chains.named("EGRESS-SNAT"));
         // Hairpin NAT: a container that is load balanced to itself sees the gateway as the client.
         let view = self.view;
         let targets: BTreeSet<&IpAddr> =
@@ -141,7 +141,7 @@ impl RuleBuilder<'_> {
             let network = view.networks.iter().find(|network| network.subnet.contains(address));
             let Some(Subnet { gateway, .. }) = network else { continue };
             let rule = format!("-s {address} -d {address} -j SNAT --to-source {gateway}");
-            self.add(Table::Nat, "ITSELF", rule);
+            self.add(Table::Nat, "HAIRPIN", rule);
         }
         if self.rules.tables.get(&Table::Nat).is_some_and(|nat| nat.contains_key(&hairpin)) {
             self.add_per_network(Table::Nat, "POSTROUTING", |Subnet { subnet, .. }| {
@@ -151,10 +151,12 @@ impl RuleBuilder<'_> {
         self.add_per_network(Table::Nat, "POSTROUTING", |one| {
             format!("-s {} -j {outbound}", one.subnet)
         });
-        self.add_per_network(Table::Nat, "LEAVING", |one| format!("-d {} -j RETURN", one.subnet));
+        self.add_per_network(Table::Nat, "EGRESS-SNAT", |one| {
+            format!("-d {} -j RETURN", one.subnet)
+        });
         // Do not masquerade host processes, which could provoke a conntrack clash to be remapped to
         // an arbitrary port.
-        self.add(Table::Nat, "LEAVING", format!("{FROM_LOCAL_PROCESS} -j RETURN"));
+        self.add(Table::Nat, "EGRESS-SNAT", format!("{FROM_LOCAL_PROCESS} -j RETURN"));
         self.source_ports();
         self.host_source_ports();
         if let Some(others) = &view.peers
@@ -167,18 +169,18 @@ impl RuleBuilder<'_> {
     /// Restricts source port remapping for host flows to VIPs, and for flows that can clash with
     /// them, so that they never get a port on which the host serves.
     fn host_source_ports(&mut self) {
-        let (veths, programs) = (self.veths(), self.chains.named("PROGRAMS"));
+        let (veths, host_snat) = (self.veths(), self.chains.named("HOST-SNAT"));
         self.add(
             Table::Nat,
             "POSTROUTING",
-            format!("-o {veths} {FROM_LOCAL_PROCESS} -j {programs}"),
+            format!("-o {veths} {FROM_LOCAL_PROCESS} -j {host_snat}"),
         );
         let (first, last) = self.view.source_ports.possible.clone().into_inner();
         for protocol in [Protocol::Tcp, Protocol::Udp, Protocol::Sctp] {
             let among = format!("-m conntrack --ctorigsrcport {first}:{last}");
             for which in ["-m conntrack --ctstate DNAT", &among] {
                 let rule = format!("-p {protocol} {which} -j SNAT --to-source :{first}-{last}");
-                self.add(Table::Nat, "PROGRAMS", rule);
+                self.add(Table::Nat, "HOST-SNAT", rule);
             }
         }
     }
@@ -197,7 +199,7 @@ impl RuleBuilder<'_> {
             format!("-p {protocol} -j MASQUERADE --to-ports {}-{}", range.start(), range.end())
         });
         for rule in preserved.chain(others).chain(["-j MASQUERADE".to_owned()]) {
-            self.add(Table::Nat, "LEAVING", rule);
+            self.add(Table::Nat, "EGRESS-SNAT", rule);
         }
     }
 

@@ -194,10 +194,10 @@ fn protects_host_and_peers_without_networks() {
     let peers = Some(others(address(1, 12)));
     assert_text(
         &FirewallModel { peers, restricted_devices, ..idle },
-        "*filter\n:SHOAL-BETWEEN - [0:0]\n:SHOAL-FORWARD - [0:0]\n-I FORWARD -j SHOAL-FORWARD\n\
-         -A SHOAL-BETWEEN -o br0 -j DROP\n-A SHOAL-BETWEEN -o eth0 -j DROP\n\
-         -A SHOAL-FORWARD -i br0 -o br0 -j RETURN\n-A SHOAL-FORWARD -i br0 -j SHOAL-BETWEEN\n\
-         -A SHOAL-FORWARD -i eth0 -j SHOAL-BETWEEN\nCOMMIT\n\
+        "*filter\n:SHOAL-BLOCK-FWD - [0:0]\n:SHOAL-FORWARD - [0:0]\n-I FORWARD -j SHOAL-FORWARD\n\
+         -A SHOAL-BLOCK-FWD -o br0 -j DROP\n-A SHOAL-BLOCK-FWD -o eth0 -j DROP\n\
+         -A SHOAL-FORWARD -i br0 -o br0 -j RETURN\n-A SHOAL-FORWARD -i br0 -j SHOAL-BLOCK-FWD\n\
+         -A SHOAL-FORWARD -i eth0 -j SHOAL-BLOCK-FWD\nCOMMIT\n\
          *raw\n:SHOAL-OUTPUT - [0:0]\n-I OUTPUT -j SHOAL-OUTPUT\n\
          -A SHOAL-OUTPUT ! -o lo -p udp -m udp --dport 2377 -m owner --uid-owner 0-4294967294 \
          -m mark ! --mark 0x5a200000 -j DROP\nCOMMIT\n",
@@ -236,12 +236,12 @@ fn removes_obsolete_chains_and_jumps() {
     let (mangle, _) = mangle.split_once("COMMIT\n").unwrap();
     assert_eq!(
         mangle,
-        ":SHOAL-ARRIVING - [0:0]\n:SHOAL-OUTPUT - [0:0]\n:SHOAL-POSTROUTING - [0:0]\n\
+        ":SHOAL-MARK-PEER - [0:0]\n:SHOAL-OUTPUT - [0:0]\n:SHOAL-POSTROUTING - [0:0]\n\
          :SHOAL-PREROUTING - [0:0]\n-D OUTPUT -j SHOAL-OUTPUT\n\
          -D POSTROUTING -j SHOAL-POSTROUTING\n-D PREROUTING -j SHOAL-PREROUTING\n\
-         -X SHOAL-ARRIVING\n-X SHOAL-OUTPUT\n-X SHOAL-POSTROUTING\n-X SHOAL-PREROUTING\n"
+         -X SHOAL-MARK-PEER\n-X SHOAL-OUTPUT\n-X SHOAL-POSTROUTING\n-X SHOAL-PREROUTING\n"
     );
-    assert!(text.contains("-X SHOAL-NODES\n"), "{text}");
+    assert!(text.contains("-X SHOAL-VXLAN-IN\n"), "{text}");
 }
 
 #[test]

@@ -30,7 +30,7 @@ pub(super) const IDLE_PORTS: &str = r#"  chain idle_ports {
 /// Drops traffic between host interfaces that had forwarding disabled before the engine enabled it.
 /// Traffic within a bridge is exempt, because br_netfilter also sends it through this hook.
 pub(super) const RESTRICT_HOST_FORWARDING: &str = "    iifname . oifname @bridges accept
-    iifname @closed oifname @closed drop\n";
+    iifname @no_forward oifname @no_forward drop\n";
 
 /// The base chains of every table with networks. Established flows keep their original translation.
 ///
@@ -75,47 +75,47 @@ pub(super) const CHAINS: &str = r#"
   }
   chain postrouting {
     type nat hook postrouting priority srcnat; policy accept;
-    FAMILY saddr . FAMILY daddr @own snat FAMILY to FAMILY saddr map @gateway_of
-    FAMILY saddr @subnets FAMILY daddr != @subnets goto leaving
-    oifname "VETHS" SENT_BY_A_PROGRAM goto from_programs
+    FAMILY saddr . FAMILY daddr @hairpin snat FAMILY to FAMILY saddr map @gateway_of
+    FAMILY saddr @subnets FAMILY daddr != @subnets goto egress_snat
+    oifname "VETHS" FROM_LOCAL_PROCESS goto host_snat
   }
-  chain from_programs {
+  chain host_snat {
     meta l4proto { tcp, udp, sctp } ct status dnat snat to :EPHEMERAL
     meta l4proto { tcp, udp, sctp } th sport EPHEMERAL snat to :EPHEMERAL
   }
-  chain moved_ports {
+  chain remapped_ports {
     type filter hook postrouting priority srcnat + 1; policy accept;
-    ct status & (snat | confirmed) == snat SENT_BY_A_PROGRAM meta l4proto . th sport @led drop
+    ct status & (snat | confirmed) == snat FROM_LOCAL_PROCESS meta l4proto . th sport @dnat_ports drop
   }
-  chain leaving {
-    SENT_BY_A_PROGRAM return
-    FAMILY saddr . udp sport @own_ports masquerade to :udp sport
+  chain egress_snat {
+    FROM_LOCAL_PROCESS return
+    FAMILY saddr . udp sport @preserved_ports masquerade to :udp sport
     jump source_ports
     masquerade
   }
   chain input {
     type filter hook input priority filter - 1; policy accept;
     BETWEEN_NODES
-    NOT_FOR_THE_HOST
-    STRANGE_ERRORS
-    iifname "VETHS" TROUBLE ct state != { established, related } drop
+    REJECT_OVERLAY_TO_HOST
+    DROP_FORGED_ICMP
+    iifname "VETHS" ICMP_ERRORS ct state != { established, related } drop
     iifname "VETHS" meta l4proto udp fib daddr type != local drop
-    ct state invalid iifname != "lo" meta l4proto . th dport @led jump not_led
+    ct state invalid iifname != "lo" meta l4proto . th dport @dnat_ports jump drop_invalid
     NEIGHBOURS
-    ct state new FAMILY saddr @crowding drop
+    ct state new FAMILY saddr @throttled drop
     FAMILY daddr @gateways iifname "lo" goto idle_ports
     FAMILY daddr @gateways FAMILY saddr . FAMILY daddr != @same_network drop
-    WITHOUT_NAMES
+    REJECT_DNS
     FAMILY saddr @internal goto from_internal
     goto idle_ports
   }
-  chain not_led {
+  chain drop_invalid {
     tcp flags & syn == 0 return
     drop
   }
   chain handshake {
-    ct direction reply tcp flags & (syn | ack) == syn | ack ct label set AGREED
-    ct label AGREED return
+    ct direction reply tcp flags & (syn | ack) == syn | ack ct label set SYN_ACK_LABEL
+    ct label SYN_ACK_LABEL return
     tcp flags & (syn | rst) != 0 return
     FAMILY saddr @subnets FAMILY daddr @subnets return
     ct direction original FAMILY saddr @subnets drop
@@ -130,17 +130,17 @@ pub(super) const CHAINS: &str = r#"
   }
   chain forward {
     type filter hook forward priority filter; policy accept;
-    WRAPPED_BY_CONTAINERS
-    WRAPPED_BY_OTHERS
+    BLOCK_CONTAINER_VXLAN
+    BLOCK_RELAYED_VXLAN
     tcp flags & (syn | ack) == syn ct direction reply ct status dnat FAMILY saddr @subnets drop
     ct status & (snat | assured) == snat meta l4proto tcp jump handshake
     ct state established accept
-    STRANGE_ERRORS
+    DROP_FORGED_ICMP
     ct state related accept
-    FAMILY saddr @crowding drop
-    FAMILY daddr @crowding drop
+    FAMILY saddr @throttled drop
+    FAMILY daddr @throttled drop
     FAMILY daddr @subnets fib saddr type local drop
-    BACK_TO_NODES
+    DROP_OVERLAY_TRANSIT
     FROM_HOSTS
     FROM_NODES
     oifname "ANCHOR" meta l4proto tcp reject with tcp reset
@@ -169,29 +169,29 @@ pub(super) const CHAINS: &str = r#"
 pub(super) const OVERLAY: &str = r#"
   chain mark_connections {
     type filter hook prerouting priority mangle; policy accept;
-    ct state new iifname "OVERLAY_DEVICE" fib saddr . iif oif missing jump from_afar
-    ct mark and MASK == MARKED ct direction reply goto way_back
+    ct state new iifname "OVERLAY_DEVICE" fib saddr . iif oif missing jump mark_peer
+    ct mark and MASK == MARKED ct direction reply goto restore_mark
   }
-  chain way_back {
+  chain restore_mark {
     iifname "OVERLAY_DEVICE" drop
     meta mark set ct mark
   }
-  chain from_afar {
-    ct mark set ether saddr map @senders return
+  chain mark_peer {
+    ct mark set ether saddr map @peer_marks return
     drop
   }
   chain clear_marks {
     type filter hook postrouting priority mangle; policy accept;
     oifname != "OVERLAY_DEVICE" accept
     meta mark set 0
-    SENT_BY_A_PROGRAM meta mark set WRAPPED
+    FROM_LOCAL_PROCESS meta mark set ENCAPSULATED_MARK
   }
 "#;
 
 /// Assigns a conntrack zone per peer, because a client may connect through two nodes from the same
 /// port. On a clash, the container sees a remapped port.
-pub(super) const PEER_ZONES: &str = "    iifname \"OVERLAY_DEVICE\" FAMILY saddr != @shared \
-     ct original zone set ether saddr map @zones\n";
+pub(super) const PEER_ZONES: &str = "    iifname \"OVERLAY_DEVICE\" FAMILY saddr != @overlay_subnets \
+     ct original zone set ether saddr map @peer_zones\n";
 
 /// Matches packets sent by a local process. No user has this UID, and packets without a socket
 /// never match.
@@ -204,17 +204,17 @@ pub(super) const FROM_LOCAL_PROCESS: &str = "meta skuid != 4294967295";
 /// from an address that peers do not know, such as a gateway; or a container is on the node-local
 /// network. That subnet exists on every node, so ICMP errors and fragments would be mixed up with
 /// another container's. Replies to reachability probes return through the overlay.
-pub(super) const OVERLAY_V4: &str = r#"  chain by_a_detour {
+pub(super) const OVERLAY_V4: &str = r#"  chain overlay_snat {
     type nat hook postrouting priority srcnat; policy accept;
-    oifname "OVERLAY_DEVICE" FAMILY saddr . FAMILY daddr @at_home snat FAMILY to OWN_ADDRESS
+    oifname "OVERLAY_DEVICE" FAMILY saddr . FAMILY daddr @peer_containers snat FAMILY to OWN_ADDRESS
     oifname "OVERLAY_DEVICE" fib saddr type local snat FAMILY to OWN_ADDRESS
-    oifname "OVERLAY_DEVICE" FAMILY saddr @subnets FAMILY saddr != @shared goto as_the_node
+    oifname "OVERLAY_DEVICE" FAMILY saddr @subnets FAMILY saddr != @overlay_subnets goto snat_to_node
   }
-  chain as_the_node {
+  chain snat_to_node {
     meta l4proto { tcp, udp, sctp } snat FAMILY to OWN_ADDRESS:EPHEMERAL
     snat FAMILY to OWN_ADDRESS
   }
-  chain answer_back {
+  chain mark_probe_replies {
     type route hook output priority mangle; policy accept;
     icmp type echo-reply ct direction reply ct mark and MASK == MARKED meta mark set ct mark
   }
@@ -232,10 +232,10 @@ pub(super) const BLOCK_CONTAINER_VXLAN: &str =
     "    udp dport OVERLAY_PORT iifname \"VETHS\" FAMILY daddr != @subnets drop
     meta l4proto udp @th,64,64 OVERLAY_HEADER FAMILY saddr @subnets FAMILY daddr != @subnets drop\n";
 pub(super) const BLOCK_HOST_VXLAN: &str = r#"
-  chain not_wrapped {
+  chain vxlan_output {
     type filter hook output priority raw; policy accept;
-    udp dport OVERLAY_PORT oifname != "lo" SENT_BY_A_PROGRAM meta mark != WRAPPED drop
-    WRAPPED_OUT
+    udp dport OVERLAY_PORT oifname != "lo" FROM_LOCAL_PROCESS meta mark != ENCAPSULATED_MARK drop
+    UNTRACK_VXLAN_OUT
   }
 "#;
 /// Disables tracking of outgoing VXLAN packets. The inner packets are tracked instead.
@@ -246,7 +246,7 @@ pub(super) const UNTRACK_VXLAN_OUT: &str =
 /// as related, so forged ones could leak data from internal networks, or reset or slow down other
 /// connections.
 pub(super) const DROP_FORGED_ICMP: &str = "    iifname \"VETHS\" ct state related \
-     FAMILY saddr . ct original FAMILY saddr != @own FAMILY saddr . ct reply FAMILY saddr != @own drop\n";
+     FAMILY saddr . ct original FAMILY saddr != @hairpin FAMILY saddr . ct reply FAMILY saddr != @hairpin drop\n";
 
 /// Blocks forged overlay packets from hosts that this node routes for and from remote containers.
 /// Replies from the latter leave with this node's address, and NAT on this node may give them the
@@ -271,7 +271,7 @@ pub(super) const FROM_NODES: &str = r#"    iifname "OVERLAY_DEVICE" oifname != "
 /// reflected to any host. Also drops flows from unresponsive peers to addresses that have been
 /// reassigned.
 pub(super) const DROP_OVERLAY_TRANSIT: &str = r#"    iifname "OVERLAY_DEVICE" oifname "OVERLAY_DEVICE" drop
-    iifname "OVERLAY_DEVICE" ether saddr . FAMILY daddr @unheard drop
+    iifname "OVERLAY_DEVICE" ether saddr . FAMILY daddr @stale_endpoints drop
 "#;
 
 /// Allows host processes on peers to reach all containers over IPv4.
@@ -287,15 +287,15 @@ pub(super) const NEIGHBOURS: &str = "    \
 /// addresses, and hosts on the LAN may not use them. rp_filter is not enough: IPv6 has none, and
 /// the host may force loose mode.
 pub(super) const ANTISPOOF: &str = r#"
-  chain arriving {
+  chain antispoof {
     type filter hook prerouting priority raw; policy accept;
-    AUTHENTICATED
-    iifname "VETHS" goto own_senders
-    WRAPPED_IN
-    TOLD_APART
-    FAMILY saddr @subnets iifname != "OVERLAY_DEVICE" goto own_senders
+    UNTRACK_AUTH_HEADER
+    iifname "VETHS" goto rpf_check
+    UNTRACK_VXLAN_IN
+    PEER_ZONES
+    FAMILY saddr @subnets iifname != "OVERLAY_DEVICE" goto rpf_check
   }
-  chain own_senders {
+  chain rpf_check {
     NO_ADDRESSfib saddr . iif oif missing drop
   }
 "#;

@@ -155,7 +155,7 @@ fn protects_host_and_peers_without_networks() {
 fn does_not_forward_non_container_traffic() {
     let script = restricted_script(vec![network(1)]);
     let rules = "    ip saddr @subnets drop\n    iifname . oifname @bridges accept\n    \
-                 iifname @closed oifname @closed drop\n  }\n";
+                 iifname @no_forward oifname @no_forward drop\n  }\n";
     assert!(script.contains(rules), "{script}");
 }
 
@@ -234,7 +234,7 @@ fn updates_endpoints_incrementally() {
          add rule ip shoal port_web_0 meta l4proto tcp dnat ip to numgen inc mod 1 map { 0 : 10.1.0.11 . 80 }\n\
          add chain ip shoal vip_web_0\n\
          add rule ip shoal vip_web_0 dnat ip to numgen inc mod 1 map { 0 : 10.1.0.11 }\n\
-         add element ip shoal led { tcp . 8080 }\n\
+         add element ip shoal dnat_ports { tcp . 8080 }\n\
          add element ip shoal vips { 10.1.0.2 : goto vip_web_0 }\n\
          add element ip shoal published { tcp . 8080 : goto port_web_0 }\n"
     );
@@ -247,7 +247,7 @@ fn updates_endpoints_incrementally() {
     );
     assert_eq!(
         none.change_from(&first).unwrap(),
-        "delete element ip shoal led { tcp . 8080 }\n\
+        "delete element ip shoal dnat_ports { tcp . 8080 }\n\
          delete element ip shoal vips { 10.1.0.2 : goto vip_web_0 }\n\
          delete element ip shoal published { tcp . 8080 : goto port_web_0 }\n\
          flush chain ip shoal port_web_0\ndelete chain ip shoal port_web_0\n\
