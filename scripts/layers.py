@@ -9,9 +9,9 @@ from pathlib import Path
 # before it. Every module of these directories must be listed.
 LAYERS = {
     "agent/src": "host config < cluster < engine < distribution < session < api < server < daemon",
-    "agent/src/engine": "caller < node < container < task < standalone < build < ops",
-    "agent/image/src": "task < oci < progress layer registry error < store < peers < signature"
-    " < archive < manage < transfer < build",
+    "agent/src/engine": "client_disconnect < node < container < task < standalone < build < ops",
+    "agent/image/src": "concurrency < oci < progress layer registry error < store < peers < signature"
+    " < archive < local_images < transfer < build",
     "agent/network/src": "model < error < kernel < endpoint < overlay < firewall"
     " < conntrack_cleanup < proxy < engine",
 }

@@ -4,11 +4,11 @@
 //! this order: `node`, `container`, `task`, `standalone`, `build`, `ops`.
 
 pub(crate) mod build;
-mod caller;
+mod client_disconnect;
 pub(crate) mod container;
 pub(crate) mod node;
 pub(crate) mod ops;
 pub(crate) mod standalone;
 pub(crate) mod task;
 
-pub(crate) use caller::Caller;
+pub(crate) use client_disconnect::Caller;

@@ -1,6 +1,6 @@
 //! The agent's servers: a Unix socket for local clients and a mutual TLS port for nodes.
 
-mod connection;
+mod connection_limits;
 mod detached_call;
 mod handshake;
 mod idle_timeout;
@@ -41,7 +41,7 @@ use tower::{Service, ServiceExt};
 
 pub(crate) use detached_call::DetachedCalls;
 
-use self::connection::UnauthenticatedConns;
+use self::connection_limits::UnauthenticatedConns;
 use crate::api::{BuildsApi, ContainersApi, ImagesApi, LockApi, Router, VolumesApi, local_user};
 use crate::cluster::managers::Managers;
 use crate::cluster::role::{Role, RoleHandle};

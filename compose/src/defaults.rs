@@ -3,7 +3,7 @@
 
 use crate::diagnostic::Log;
 use crate::load::Scope;
-use crate::tree::{Key, Map, Node, Origin, Value, weight_of};
+use crate::syntax_tree::{Key, Map, Node, Origin, Value, weight_of};
 
 /// Resource kinds whose default names are prefixed with the project name.
 const PREFIXED_SECTIONS: [&str; 4] = ["networks", "volumes", "secrets", "configs"];

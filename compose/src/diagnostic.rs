@@ -8,7 +8,7 @@ pub use shoal_proto::text::diagnostic::{Diagnostic, Errors};
 
 use crate::SourceFile;
 use crate::dotenv::UnsetVariable;
-use crate::tree::SourceLocation;
+use crate::syntax_tree::SourceLocation;
 
 /// Maximum number of values in a project after expanding aliases, ranges, variables and `extends`.
 /// Prevents "billion laughs" attacks.

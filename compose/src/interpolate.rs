@@ -5,7 +5,7 @@
 //! a `$` not followed by a name or brace.
 
 use crate::diagnostic::Log;
-use crate::tree::{Node, Value, weight_of};
+use crate::syntax_tree::{Node, Value, weight_of};
 
 /// Callback that returns a variable's value, or `None` if it is unset.
 pub(crate) type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;

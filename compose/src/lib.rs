@@ -3,7 +3,7 @@
 //! This crate performs no I/O. File contents, the environment and the working directory are
 //! arguments, and referenced files are read through a callback.
 //!
-//! 1. [`yaml`] parses each file into a [`tree`] of nodes with source locations and tags.
+//! 1. [`yaml`] parses each file into a [`syntax_tree`] of nodes with source locations and tags.
 //! 2. [`load`] substitutes variables ([`interpolate`]), normalizes values ([`mod@normalize`])
 //!    against the schema ([`spec`]), expands short syntax ([`short_syntax`]), and resolves
 //!    `include` and `extends`.
@@ -34,7 +34,7 @@ mod shellwords;
 mod short_syntax;
 mod spec;
 mod stack;
-mod tree;
+mod syntax_tree;
 mod validate;
 mod value_error;
 mod variable;
@@ -166,7 +166,7 @@ fn resolve(
         documents => {
             if documents.is_some() {
                 let rule = "the file is empty; a compose file needs a services section";
-                loader.log.error(tree::SourceLocation { file: 0, line: 1, column: 1 }, rule);
+                loader.log.error(syntax_tree::SourceLocation { file: 0, line: 1, column: 1 }, rule);
             }
             return Err(loader.log.finish().err().unwrap_or_default());
         }
@@ -176,7 +176,7 @@ fn resolve(
     environment.insert("COMPOSE_PROJECT_NAME".to_owned(), name.clone());
     let scope = loader.root_scope(options.working_dir, environment);
     let root = loader.project(documents, &scope);
-    if root.value == tree::Value::Null {
+    if root.value == syntax_tree::Value::Null {
         loader.log.error(
             root.location,
             "the merged project is empty; a compose file needs a services section",

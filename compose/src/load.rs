@@ -2,8 +2,8 @@
 //! resolved, and is merged over the earlier files.
 
 mod extend;
-mod import;
 mod include;
+mod merge_included;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,7 +14,7 @@ use crate::diagnostic::Log;
 use crate::merge::{merge, strip_resets};
 use crate::normalize::Reader;
 use crate::spec::TOP_LEVEL;
-use crate::tree::{Map, Node, Origin, SourceLocation, Tag, Value, weight_of};
+use crate::syntax_tree::{Map, Node, Origin, SourceLocation, Tag, Value, weight_of};
 use crate::{SourceFile, interpolate, path, yaml};
 
 pub(crate) type Environment = BTreeMap<String, String>;

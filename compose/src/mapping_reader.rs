@@ -9,7 +9,7 @@ use shoal_proto::api::time::proto_duration;
 use shoal_proto::units::duration;
 
 use crate::diagnostic::Log;
-use crate::tree::{Key, Node, SourceLocation, Value};
+use crate::syntax_tree::{Key, Node, SourceLocation, Value};
 use crate::value_error::ValueError;
 
 /// A mapping being converted. Its values already match the schema, so only Shoal's additional

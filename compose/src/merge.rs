@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::spec::{Kind, MergeKey};
-use crate::tree::{Map, Node, Origin, Tag, Value};
+use crate::syntax_tree::{Map, Node, Origin, Tag, Value};
 
 /// Merges `over` into `base`. Nodes tagged `!reset` are kept for further merges until
 /// [`strip_resets`] removes them.

@@ -4,7 +4,7 @@
 use crate::LoadOptions;
 use crate::diagnostic::Log;
 use crate::interpolate::substitute;
-use crate::tree::{Node, SourceLocation};
+use crate::syntax_tree::{Node, SourceLocation};
 use crate::value_error::ValueError;
 
 /// Maximum length of a project name, which prefixes all resource names.

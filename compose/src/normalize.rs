@@ -10,7 +10,7 @@ use shoal_proto::units::duration;
 use crate::diagnostic::Log;
 use crate::shellwords::{self, SplitCommand};
 use crate::spec::{self, Attribute, EXTENSIONS, Kind};
-use crate::tree::{Map, Node, SourceLocation, Tag, Value};
+use crate::syntax_tree::{Map, Node, SourceLocation, Tag, Value};
 use crate::value_error::ValueError;
 use crate::{go_format, merge, number, path};
 

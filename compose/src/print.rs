@@ -6,7 +6,7 @@ use serde_json::{Map as Object, Number, Value as Json};
 
 use crate::Project;
 use crate::spec::{Kind, MergeKey, PrintRule, TOP_LEVEL};
-use crate::tree::{Map, Node, Value};
+use crate::syntax_tree::{Map, Node, Value};
 use crate::{number, yaml};
 
 /// Top-level keys that are printed first.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::diagnostic::Log;
 use crate::dotenv::{DotenvError, UnsetVariable};
 use crate::load::{Environment, Environments, ReadFile};
-use crate::tree::{Key, Map, Node, Value, weight_of};
+use crate::syntax_tree::{Key, Map, Node, Value, weight_of};
 use crate::{defaults, dotenv, path, print, validate};
 
 /// A seccomp profile that cannot be loaded.

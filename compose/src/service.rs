@@ -27,7 +27,7 @@ use shoal_proto::v1::{Resources, RestartCondition, RestartPolicy, ServiceSpec, T
 use crate::diagnostic::Log;
 use crate::mapping_reader::Section;
 use crate::stack::ProjectIndex;
-use crate::tree::Node;
+use crate::syntax_tree::Node;
 pub(crate) use container::{extra_hosts, ulimits};
 pub(crate) use deploy::bytes;
 pub(crate) use image::check_policy;

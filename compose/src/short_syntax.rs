@@ -7,7 +7,7 @@ mod top_level;
 mod volume;
 
 use crate::normalize::Reader;
-use crate::tree::{Key, Map, Node, Value};
+use crate::syntax_tree::{Key, Map, Node, Value};
 
 pub(crate) use extra_hosts::hosts;
 pub(crate) use port::{PortError, address, port_key, ports, protocol, range};

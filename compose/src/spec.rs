@@ -7,7 +7,7 @@ mod service;
 mod top_level;
 
 use crate::short_syntax::{self, Expand};
-use crate::tree::{Node, Value};
+use crate::syntax_tree::{Node, Value};
 use crate::value_error::ValueError;
 use service::SERVICE;
 use top_level::{CONFIG, MODEL, NETWORK, SECRET, VOLUME};

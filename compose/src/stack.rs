@@ -4,7 +4,7 @@ mod build;
 mod driver_opts;
 mod ip_range;
 mod network;
-mod project_path;
+mod project_bind_mounts;
 mod secrets_configs;
 mod volume;
 
@@ -14,13 +14,13 @@ use shoal_proto::v1::{NetworkSpec, PayloadKind, PortSpec, StackService, StackSpe
 
 pub use build::ServiceBuild;
 pub(crate) use network::ranges;
-pub use project_path::ProjectPath;
-pub(crate) use project_path::writable_paths;
+pub use project_bind_mounts::ProjectPath;
+pub(crate) use project_bind_mounts::writable_paths;
 pub use secrets_configs::PayloadFile;
 
 use crate::diagnostic::{Diagnostic, Log};
 use crate::project::SeccompFileError;
-use crate::tree::{Node, SourceLocation, Value};
+use crate::syntax_tree::{Node, SourceLocation, Value};
 use crate::{Project, service};
 
 /// A compose project converted for deployment.
@@ -243,7 +243,7 @@ pub(crate) fn read(project: &Project, log: &mut Log) -> ConvertedStack {
     let (payloads, files) =
         secrets_configs::retain_used(secrets.into_iter().chain(configs), &services);
     let volumes = volumes.into_iter().map(|(volume, _)| volume).collect();
-    let paths = project_path::read(project, &services, log);
+    let paths = project_bind_mounts::read(project, &services, log);
     let builds = build::read(project, &services, log);
     let name = project.name.clone();
     // The caller knows where the files came from and fills this in.

@@ -10,7 +10,7 @@ use shoal_proto::text::suggest::{join_with_or, nearest};
 use crate::diagnostic::Log;
 use crate::name::is_valid_key;
 use crate::spec::{Kind, TOP_LEVEL};
-use crate::tree::{Map, Node, SourceLocation, Value};
+use crate::syntax_tree::{Map, Node, SourceLocation, Value};
 pub(crate) use cycle::{Edges, cycles};
 
 /// A validation rule applied to every service.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::interpolate::{MAX_DEPTH, find_closing_brace, name_length};
-use crate::tree::{Node, Value};
+use crate::syntax_tree::{Node, Value};
 
 /// A variable, as described by its first reference.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -10,7 +10,7 @@ use granit_parser::{Event, Parser, ScalarStyle, Span, StrInput, Tag as YamlTag, 
 
 use crate::diagnostic::Log;
 use crate::number;
-use crate::tree::{Key, Map, Node, SourceLocation, Tag, Value};
+use crate::syntax_tree::{Key, Map, Node, SourceLocation, Tag, Value};
 
 /// Maximum nesting depth after alias expansion. Bounds the recursion of all tree traversals.
 const MAX_DEPTH: usize = 100;

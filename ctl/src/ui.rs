@@ -2,7 +2,7 @@
 //!
 //! May depend on the API client and on the shared flags and defaults in `cli`.
 
-pub(crate) mod batch;
+pub(crate) mod batch_errors;
 pub(crate) mod confirm;
 pub(crate) mod detail_view;
 pub(crate) mod listing;

@@ -9,8 +9,8 @@ mod info;
 mod logs;
 mod networks;
 mod nodes;
-mod payloads;
 mod rollout;
+mod secrets_configs;
 mod services;
 mod stacks;
 mod view;
@@ -18,7 +18,7 @@ mod watch;
 
 use std::sync::Arc;
 
-use shoal_core::context::Context;
+use shoal_core::clock_random::Context;
 use shoal_core::store::{Changes, Store};
 use shoal_proto::NodeId;
 use shoal_proto::v1::Author;

@@ -3,7 +3,7 @@
 use std::num::NonZeroU64;
 use std::time::SystemTime;
 
-use shoal_core::context::Context;
+use shoal_core::clock_random::Context;
 use shoal_core::store::{Changes, Cluster, Meta, Node, Store};
 use shoal_proto::NodeId;
 use shoal_proto::v1::{ClusterState, NodeRole, NodeSpec, NodeState, NodeStatus};

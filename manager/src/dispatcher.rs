@@ -12,8 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use prost::Message as _;
-use shoal_core::container::{self, AttachError, AttachmentRequest};
-use shoal_core::context::Context;
+use shoal_core::clock_random::Context;
 use shoal_core::dispatch::liveness::{Liveness, SessionGeneration};
 use shoal_core::dispatch::rate_limit::log_write_cost;
 use shoal_core::dispatch::status_validation::{self, ObservedError};
@@ -21,6 +20,7 @@ use shoal_core::image::locations::ImageLocations;
 use shoal_core::lookup::LookupError;
 use shoal_core::node::{self, Registration};
 use shoal_core::settings::Settings;
+use shoal_core::standalone_container::{self, AttachError, AttachmentRequest};
 use shoal_core::store::{Changes, Store};
 use shoal_proto::v1::{
     AgentMessage, CheckImagesRequest, CheckImagesResponse, EndSearchRequest, EndSearchResponse,
@@ -237,7 +237,8 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         let store = self.shared.raft.store();
         let (placed, _) =
             transaction::commit(&self.shared.raft, store, |store, context, changes| {
-                container::set_networks(store, &wanted, context, changes).map_err(attach_status)
+                standalone_container::set_networks(store, &wanted, context, changes)
+                    .map_err(attach_status)
             })
             .await?;
         let networks = placed.iter().map(Into::into).collect();

@@ -3,8 +3,8 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
-use shoal_core::context::Context;
-use shoal_core::control::Control;
+use shoal_core::clock_random::Context;
+use shoal_core::control_loops::Control;
 use shoal_core::raft_membership;
 use shoal_core::store::Store;
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use shoal_core::context::Context;
+use shoal_core::clock_random::Context;
 use shoal_core::store::{Changes, Store};
 use shoal_proto::v1::Author;
 

@@ -3,9 +3,9 @@
 //! Performs no I/O and may depend on any other module of this crate.
 
 pub(crate) mod assignments;
-pub(crate) mod credentials;
 pub mod error_info;
 pub mod id;
 pub mod json;
+pub(crate) mod redacted_debug;
 pub(crate) mod task_state;
 pub mod time;

@@ -3,10 +3,10 @@
 //! Performs no I/O. May depend on the API messages, `units` and `text`.
 
 pub mod dual_stack;
-pub mod host_address;
 pub mod interface;
 pub mod ip_range;
 pub mod mac;
 pub mod mtu;
 pub(crate) mod port;
 pub mod resolver;
+pub mod static_ip;

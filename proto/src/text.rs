@@ -3,5 +3,5 @@
 //! Independent of the API messages.
 
 pub mod diagnostic;
-pub mod excerpt;
+pub mod dockerfile_snippet;
 pub mod suggest;

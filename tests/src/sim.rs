@@ -31,7 +31,7 @@ use invariants::Checks;
 use manager::Manager;
 use network::Network;
 use sessions::Meter;
-use shoal_core::context::Context;
+use shoal_core::clock_random::Context;
 use shoal_core::deploy;
 use shoal_core::store::{Changes, Store};
 use shoal_proto::NodeId;

@@ -27,7 +27,7 @@ mod workloads;
 #[test]
 #[ignore = "the client that other tests start on their hosts"]
 fn client_on_a_host() {
-    shoal_tests::client::run();
+    shoal_tests::traffic_generator::run();
 }
 
 /// Test auto-discovery (`autotests`) is disabled, so an unlisted file would never run.

@@ -9,7 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use serde_json::Value;
-use shoal_tests::client::{Client, ClientMode, ClientReport};
+use shoal_tests::traffic_generator::{Client, ClientMode, ClientReport};
 use shoal_tests::{
     Agent, Host, Output, TestCluster, binary, example, images_missing, serial_guard, skip, until,
 };

@@ -4,7 +4,7 @@
 use shoal_proto::text::suggest::did_you_mean;
 
 use crate::diagnostic::{Diagnostic, SourceLocation, truncated};
-use crate::expandable::Expandable;
+use crate::expandable_string::Expandable;
 
 /// The flags of an instruction that have not been consumed yet.
 #[derive(Debug)]

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use crate::diagnostic::{Diagnostic, SourceLocation};
-use crate::expandable::variables;
+use crate::expandable_string::variables;
 use crate::expansion_limit::ExpansionBudget;
 use crate::shell::{self, LexOptions};
 use crate::variable_scope::Scope;

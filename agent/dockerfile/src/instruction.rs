@@ -8,10 +8,10 @@ use shoal_proto::units::duration;
 
 use crate::diagnostic::{Diagnostic, SourceLocation, truncated};
 use crate::dockerignore::Ignore;
-use crate::expandable::Expandable;
+use crate::expandable_string::Expandable;
 use crate::flags::Flags;
 use crate::heredoc::{Heredoc, Marker};
-use crate::line::{Line, Lines};
+use crate::logical_line::{Line, Lines};
 use crate::mount::MountOptions;
 use crate::{
     Add, Argument, Command, Copy, CopyArgs, HealthCheck, Kind, Network, Pair, Run, tokenize,

@@ -2,8 +2,8 @@
 //! (docs.docker.com/reference/build-checks). The `# check=` directive skips rules or turns warnings
 //! into errors.
 
-mod file;
-mod stage;
+mod file_rules;
+mod stage_rules;
 
 use std::collections::BTreeMap;
 
@@ -49,8 +49,8 @@ impl Dockerfile {
         })?;
         let checks = overrides.as_ref().unwrap_or(&self.checks);
         let mut log = WarningLog { checks, warnings: Vec::new() };
-        file::check(self, plan, options, &mut log);
-        stage::check(self, plan, bases, ignore, &mut log);
+        file_rules::check(self, plan, options, &mut log);
+        stage_rules::check(self, plan, bases, ignore, &mut log);
         let mut warnings = log.warnings;
         warnings.sort_by_key(|warning| (warning.diagnostic.line, warning.diagnostic.column));
         if !checks.error {

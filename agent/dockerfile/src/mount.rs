@@ -8,7 +8,7 @@ use shoal_proto::text::suggest::{did_you_mean, join_with_or};
 use shoal_proto::units::bytesize::ByteSizeError;
 
 use crate::diagnostic::{Diagnostic, SourceLocation, truncated};
-use crate::expandable::variables;
+use crate::expandable_string::variables;
 use crate::path::{clean, join};
 use crate::shell::{ExpansionError, LexOptions};
 use crate::variable_scope::Scope;

@@ -3,7 +3,7 @@
 use crate::diagnostic::{Diagnostic, Errors, Source, SourceLocation, truncated};
 use crate::directive::Directives;
 use crate::instruction::{self, Statement};
-use crate::line::{Line, Lines};
+use crate::logical_line::{Line, Lines};
 use crate::{Dockerfile, Instruction, Kind, Stage, tokenize};
 
 impl Dockerfile {

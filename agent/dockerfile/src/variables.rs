@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::diagnostic::SourceLocation;
-use crate::expandable::Expandable;
+use crate::expandable_string::Expandable;
 use crate::mount::MountOptions;
 use crate::{CopyArgs, Kind};
 

@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use rustix::fs::{Timespec, Timestamps};
 
-use crate::truncate::excerpt_bytes;
+use crate::truncate_text::excerpt_bytes;
 use header::{number, unsigned};
 use pax::ExtendedHeaders;
 pub use sparse::Segment;

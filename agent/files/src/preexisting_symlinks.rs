@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{Dir, FileType, OFlags, ResolveFlags};
 
-use crate::traced_path::{Symlink, open_no_symlinks};
+use crate::symlink_safe_path::{Symlink, open_no_symlinks};
 use crate::{SafeDir, kind, resolve};
 
 /// Maximum search depth, enough for `./data`, `./volumes/db` and `./docker/volumes/db`.

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use rustix::fs::fstat;
 
-use crate::traced_path::TracedPath;
+use crate::symlink_safe_path::TracedPath;
 
 /// A `(device, inode)` pair.
 type Identity = (u64, u64);

@@ -16,7 +16,7 @@
 mod cache;
 mod copy;
 mod error;
-mod layered_tree;
+mod merged_layers;
 mod output;
 mod progress;
 mod run;
@@ -45,12 +45,12 @@ pub use run::{
 pub use source::context::Context;
 pub use source::context_sync::RemoteContext;
 
+use crate::concurrency::blocking::run_blocking;
+use crate::concurrency::cancel::CancelToken;
 use crate::error::ImageError;
 use crate::oci::reference::Reference;
 use crate::registry::{RegistryCredentials, SsrfGuard};
 use crate::store::{CachedDir, CachedStep, ImageStore, PruneSteps};
-use crate::task::blocking::run_blocking;
-use crate::task::cancel::CancelToken;
 use cache::remote;
 use cache::step_dedup::InflightSteps;
 use copy::hash_cache::HashCache;

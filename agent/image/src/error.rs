@@ -14,7 +14,7 @@ use crate::oci::manifest::ManifestError;
 use crate::oci::reference::{Reference, ReferenceError};
 use crate::registry::RegistryError;
 use load::LoadError;
-use shoal_files::truncate::excerpt;
+use shoal_files::truncate_text::excerpt;
 
 /// An image index file that cannot be loaded.
 #[derive(Debug, Clone, thiserror::Error)]

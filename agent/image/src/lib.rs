@@ -37,18 +37,18 @@
 
 mod archive;
 pub mod build;
+mod concurrency;
 mod error;
 #[cfg(test)]
 mod fuzz;
 mod layer;
-mod manage;
+mod local_images;
 mod oci;
 mod peers;
 mod progress;
 mod registry;
 mod signature;
 mod store;
-mod task;
 mod transfer;
 
 pub use archive::commit::CommitOptions;
@@ -57,8 +57,8 @@ pub use archive::load::Loaded;
 pub use error::load::LoadError;
 pub use error::{ImageError, IndexError};
 pub use layer::{Compression, ExtractError, LayerError, PackError, TarError, decompress};
-pub use manage::registry_blobs::{BlobUpload, RegistryBlobs};
-pub use manage::{Details, LayerDetails, PruneOptions, Pruned};
+pub use local_images::registry_blobs::{BlobUpload, RegistryBlobs};
+pub use local_images::{Details, LayerDetails, PruneOptions, Pruned};
 pub use oci::digest::{Algorithm, Digest, DigestError};
 pub use oci::image::{HealthCheck, Image, ImageSummary};
 pub use oci::manifest::{ManifestError, read_health_check};

@@ -6,7 +6,7 @@
 //! image and holds an in-toto statement in a DSSE envelope (sigstore, protobuf-specs). Keyless
 //! signatures are not supported.
 
-mod proof;
+mod peer_sharing;
 
 use std::collections::BTreeMap;
 
@@ -21,9 +21,9 @@ use crate::oci::reference::Reference;
 use crate::oci::signature_policy::PublicKey;
 use crate::registry::{RegistryError, Sources};
 use crate::store::Inner;
-use proof::Proof;
+use peer_sharing::Proof;
 
-pub(crate) use proof::Signed;
+pub(crate) use peer_sharing::Signed;
 
 const SIGNATURE: &str = "dev.cosignproject.cosign/signature";
 const BUNDLE: &str = "application/vnd.dev.sigstore.bundle";
@@ -46,7 +46,7 @@ pub(crate) async fn check(
     keys: &[PublicKey],
 ) -> Result<Signed, ImageError> {
     for &manifest in manifests {
-        if let Some(proof) = proof::fetch_from_peers(store, manifest, keys).await {
+        if let Some(proof) = peer_sharing::fetch_from_peers(store, manifest, keys).await {
             return Ok(Signed { manifest: manifest.clone(), proof });
         }
     }

@@ -49,6 +49,7 @@ pub(crate) use lease::Lease;
 pub(crate) use retained_layers::boot_id;
 pub(crate) use staging::Staging;
 
+use crate::concurrency::singleflight::SingleFlight;
 use crate::error::ImageError;
 use crate::oci::digest::Digest;
 use crate::oci::image::{Image, ImageSummary};
@@ -56,7 +57,6 @@ use crate::oci::manifest;
 use crate::oci::reference::Reference;
 use crate::progress::{Counter, PullTracker};
 use crate::registry::{Registries, RegistryConfig, RegistryCredentials};
-use crate::task::singleflight::SingleFlight;
 use background_delete::Janitor;
 use build_cache::BuildCache;
 use cache_mounts::Caches;

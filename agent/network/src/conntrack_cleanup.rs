@@ -30,8 +30,8 @@ use tokio::sync::Notify;
 
 pub(crate) use self::destinations::Destinations;
 use crate::kernel::conntrack::{Conntrack, Flow, FlowFilter, FlowKey};
+use crate::model::conntrack_marks::{MARK, MARK_MASK};
 use crate::model::firewall::Family;
-use crate::model::marks::{MARK, MARK_MASK};
 
 /// Maximum number of addresses to query with filtered dumps. Beyond this, one full dump is cheaper.
 const MAX_FILTERED_DUMPS: usize = 8;

@@ -4,7 +4,7 @@ mod address_owners;
 mod attach;
 pub(crate) mod conntrack_limit;
 pub(crate) mod drift_monitor;
-mod observed;
+mod observed_state;
 mod persisted_state;
 mod port_conflicts;
 pub(crate) mod reachability;

@@ -2,9 +2,9 @@
 //!
 //! Performs no I/O and depends on no other module of this crate.
 
+pub(crate) mod conntrack_marks;
 pub(crate) mod desired;
 pub(crate) mod firewall;
-pub(crate) mod marks;
 pub(crate) mod masquerade;
 pub(crate) mod name;
 pub(crate) mod session_affinity;

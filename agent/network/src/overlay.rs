@@ -8,8 +8,8 @@
 //! Replies to an external client must return through the ingress node. The connection is marked
 //! with that node, and marked replies use a per-node routing table ([`Marks`]).
 
-mod kernel;
 mod peer;
+mod route_check;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -28,12 +28,12 @@ use crate::model::desired::Overlay as Desired;
 use crate::model::firewall::{Family, FirewallModel};
 use crate::model::name;
 
-use crate::model::marks::Marks;
-use kernel::RoutingEntry;
+use crate::model::conntrack_marks::Marks;
 use peer::{
     add_peer, add_peer_ipv6, add_return_route, add_route, add_skip_rules, link_address,
     remove_peer, remove_return_route, remove_route, remove_rules, routes,
 };
+use route_check::RoutingEntry;
 
 /// Shoal's VXLAN network identifier.
 const VNI: u32 = 2377;
@@ -240,7 +240,7 @@ impl Overlay {
         if let Ok(index) = link::index(device)
             && !self.incomplete
         {
-            if kernel::all_exist(netlink, index, &self.expected_entries()).await? {
+            if route_check::all_exist(netlink, index, &self.expected_entries()).await? {
                 self.checks = self.checks.wrapping_add(1);
                 if self.checks.is_multiple_of(CHECKS_PER_REFRESH) {
                     self.refresh_peers(netlink, index).await?;

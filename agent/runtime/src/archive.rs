@@ -9,7 +9,7 @@ mod active_copies;
 mod error;
 #[cfg(test)]
 mod fuzz;
-mod input;
+mod helper_stdin;
 mod mount_sources;
 mod pack;
 mod unpack;
@@ -34,7 +34,7 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 pub(crate) use active_copies::ActiveCopies;
 use active_copies::Copier;
 pub use error::ArchiveError;
-use input::Input;
+use helper_stdin::Input;
 pub use mount_sources::MountSources;
 
 use crate::error::{Context, SetupError};

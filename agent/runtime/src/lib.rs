@@ -15,6 +15,7 @@ mod archive;
 mod binfmt;
 mod cgroup;
 mod console;
+mod container_types;
 mod error;
 mod exec;
 mod exit;
@@ -22,7 +23,6 @@ mod init;
 mod init_config;
 mod lease;
 mod log;
-mod request;
 mod runtime;
 mod sealed_binary;
 mod shim;
@@ -35,6 +35,10 @@ pub use archive::{Archive, ArchiveError, ArchiveProcess, MountSources, StoppedFi
 pub use binfmt::protect_emulators;
 pub use cgroup::{CgroupMode, DeviceUsage, Usage};
 pub use console::{ConsoleEvent, ConsoleInput, ConsoleReader, ConsoleWriter};
+pub use container_types::{
+    AppArmor, ContainerState, CreateRequest, Created, LogConfig, Namespace, NamespaceFile,
+    Namespaces, Seccomp, Streams,
+};
 pub use error::{RuntimeError, SetupError, UserError};
 pub use exec::ExecProcess;
 pub use exit::ExitStatus;
@@ -42,10 +46,6 @@ pub use init_config::{ExecMode, ExecRequest, ExecResult, IdRange, Rootfs};
 pub use lease::uptime;
 pub use log::is_log_read;
 pub use log::reader::{LogEntry, LogQuery, LogReader};
-pub use request::{
-    AppArmor, ContainerState, CreateRequest, Created, LogConfig, Namespace, NamespaceFile,
-    Namespaces, Seccomp, Streams,
-};
 pub use rootfs::diff::{MOUNT_POINTS, diff, mount_points};
 pub use rootfs::volume_populate::{PopulateMode, VolumeFiles};
 pub use runtime::{Runtime, RuntimeConfig};

@@ -19,10 +19,10 @@ use crate::archive::{
     ActiveCopies, Archive, ArchiveProcess, ContainerFs, MountSources, StoppedFiles,
 };
 use crate::cgroup::{CgroupMode, Cgroups, Group, Usage};
+use crate::container_types::ContainerState;
 use crate::error::RuntimeError;
 use crate::exit::ExitStatus;
 use crate::init_config::{IdRange, Plan, Rootfs};
-use crate::request::ContainerState;
 use crate::rootfs::file_owner::owner;
 use crate::rootfs::upperdir_lock;
 use crate::rootfs::volume_populate::{VolumeFiles, populate_volumes};

@@ -4,7 +4,7 @@
 //! children and records the exit status. It is single-threaded and driven by `poll`. Memory-heavy
 //! work, such as parsing the spec or JSON requests, happens in forked children.
 
-mod client;
+mod attached_client;
 mod exec;
 mod exec_status;
 mod lease_watchdog;

@@ -9,7 +9,7 @@ mod directory_size;
 mod disk_usage;
 mod error;
 mod images;
-mod labels;
+mod label_filters;
 mod volumes;
 
 pub(crate) use builds::BuildOps;

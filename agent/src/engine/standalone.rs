@@ -2,7 +2,6 @@
 //! from which a restarted agent resumes. While it runs, a supervisor task records its exit and
 //! applies its restart policy.
 
-mod attachment;
 mod connect;
 mod create;
 mod events;
@@ -11,9 +10,10 @@ mod lookup;
 mod manager_sync;
 mod name;
 mod network;
-mod payloads;
+mod network_attachment;
 mod persist;
 mod remove;
+mod secrets_configs;
 mod start;
 mod stop;
 mod store;
@@ -29,11 +29,11 @@ use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{ContainerRecord, ContainerStateInfo, ContainerStatus};
 use tokio::sync::watch;
 
-pub(crate) use attachment::{Attachment, networks};
 pub(crate) use events::EventLog;
 use exit::{RequestSequence, Run};
 pub(crate) use lookup::Target;
 pub(crate) use network::{port_warning, shown_ports};
+pub(crate) use network_attachment::{Attachment, networks};
 use store::Store;
 
 use crate::cluster::role::RoleHandle;

@@ -12,7 +12,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
 
-use super::connection::{Connection, UnauthenticatedConns, WorkerConns};
+use super::connection_limits::{Connection, UnauthenticatedConns, WorkerConns};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 

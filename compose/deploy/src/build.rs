@@ -1,6 +1,6 @@
 //! Selects the images that a project builds, and makes its services use the results.
 
-mod bases;
+mod base_image_order;
 mod job;
 mod schedule;
 

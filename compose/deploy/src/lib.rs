@@ -14,10 +14,10 @@
 pub mod build;
 mod error;
 mod event;
-pub mod pin;
+pub mod pin_images;
 mod project;
 mod project_mounts;
-mod source;
+mod project_source;
 mod submit;
 #[cfg(test)]
 mod tests;
@@ -26,5 +26,5 @@ pub use error::DeployError;
 pub use event::{Event, EventSink};
 pub use project::{load, read_files};
 pub use project_mounts::tree_digest;
-pub use source::{CredentialLookup, MAX_TREE_SIZE, ProjectSource, SourceError, TreeError};
+pub use project_source::{CredentialLookup, MAX_TREE_SIZE, ProjectSource, SourceError, TreeError};
 pub use submit::{DeployOptions, awaited_services, credentials_to_send, deploy};

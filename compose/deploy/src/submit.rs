@@ -11,7 +11,7 @@ use shoal_proto::v1::{
 use shoal_rpc::client::Client;
 use tonic::{Code, Status};
 
-use crate::pin::{PinTarget, ResolvePolicy, pin};
+use crate::pin_images::{PinTarget, ResolvePolicy, pin};
 use crate::{CredentialLookup, DeployError, Event, EventSink, ProjectSource, project_mounts};
 
 /// Options for [`deploy`].

@@ -6,7 +6,7 @@ use super::{Loader, MAX_DEPTH, Scope};
 use crate::merge::{merge, strip_resets};
 use crate::path;
 use crate::spec::{Kind, TOP_LEVEL};
-use crate::tree::{Key, Map, Node, SourceLocation, Value};
+use crate::syntax_tree::{Key, Map, Node, SourceLocation, Value};
 
 /// The `(file, service)` pairs being resolved, for cycle detection. The current file has an empty
 /// name.

@@ -3,9 +3,9 @@
 use std::io::ErrorKind;
 use std::sync::Arc;
 
-use super::import::merge_over_included;
+use super::merge_included::merge_over_included;
 use super::{Environment, Loader, MAX_DEPTH, Scope};
-use crate::tree::{Map, Node, Value};
+use crate::syntax_tree::{Map, Node, Value};
 use crate::{dotenv, path};
 
 /// Maximum number of included projects. Including the same files with different environments can

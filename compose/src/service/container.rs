@@ -9,7 +9,7 @@ use super::{health, hook, port, secrets_configs, volume};
 use crate::diagnostic::Log;
 use crate::mapping_reader::{Section, parse_int};
 use crate::stack::ProjectIndex;
-use crate::tree::{Node, Value};
+use crate::syntax_tree::{Node, Value};
 use crate::value_error::ValueError;
 
 pub(super) fn read(

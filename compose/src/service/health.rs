@@ -4,7 +4,7 @@ use shoal_proto::v1::HealthCheck;
 
 use crate::diagnostic::Log;
 use crate::mapping_reader::{Section, parse_int};
-use crate::tree::Node;
+use crate::syntax_tree::Node;
 
 pub(super) fn read(service: &mut Section<'_>, log: &mut Log) -> Option<HealthCheck> {
     let mut section = service.subsection("healthcheck")?;

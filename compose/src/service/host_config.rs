@@ -7,7 +7,7 @@ use super::{device, namespace};
 use crate::diagnostic::Log;
 use crate::mapping_reader::Section;
 use crate::stack::ProjectIndex;
-use crate::tree::weight_of;
+use crate::syntax_tree::weight_of;
 
 /// OCI runtimes that are accepted as equivalent to the built-in runtime.
 const RUNTIMES: [&str; 4] = ["runc", "crun", "youki", "io.containerd.runc.v2"];

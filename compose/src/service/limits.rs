@@ -5,7 +5,7 @@ use shoal_proto::v1::{BlockIo, ContainerLimits, DeviceLimit, TaskSpec};
 use super::deploy::{bytes, cpus};
 use crate::diagnostic::Log;
 use crate::mapping_reader::{Section, parse_int};
-use crate::tree::SourceLocation;
+use crate::syntax_tree::SourceLocation;
 use crate::value_error::ValueError;
 
 pub(super) fn read(service: &mut Section<'_>, log: &mut Log) -> ContainerLimits {

@@ -5,7 +5,7 @@ use shoal_proto::v1::{GlobalJobMode, GlobalMode, ReplicatedJobMode, ReplicatedMo
 
 use crate::diagnostic::Log;
 use crate::mapping_reader::{Section, parse_int};
-use crate::tree::SourceLocation;
+use crate::syntax_tree::SourceLocation;
 use crate::value_error::ValueError;
 
 /// A value of `deploy.mode`.

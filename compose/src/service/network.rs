@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use shoal_proto::net::{dual_stack, host_address, interface, mac};
+use shoal_proto::net::{dual_stack, interface, mac, static_ip};
 use shoal_proto::v1::{InterfaceSpec, NetworkAttachmentSpec, NetworkSpec};
 
 use super::namespace;
@@ -61,7 +61,11 @@ pub(super) fn mode(
 }
 
 /// Warns about a name that Docker Compose accepts but that is invalid in DNS (RFC 1035, 2.3.4).
-fn check_name(name: &str, (place, path): (crate::tree::SourceLocation, &str), log: &mut Log) {
+fn check_name(
+    name: &str,
+    (place, path): (crate::syntax_tree::SourceLocation, &str),
+    log: &mut Log,
+) {
     let is_label = |label: &str| label.len() <= 63 && !label.contains(char::is_whitespace);
     if name.len() > 253 || !name.split('.').all(is_label) {
         let rule = "DNS labels are limited to 63 characters and cannot contain spaces";
@@ -156,7 +160,7 @@ fn addresses(
 ) {
     let is_ipv6_only = !section.has("ipv4_address");
     let validate = |address: IpAddr| match network {
-        Some(network) => host_address::check(network, address).map_err(|error| error.to_string()),
+        Some(network) => static_ip::check(network, address).map_err(|error| error.to_string()),
         // The network is external, so its subnets are unknown.
         None => Ok(()),
     };

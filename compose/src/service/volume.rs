@@ -8,7 +8,7 @@ use crate::mapping_reader::Section;
 use crate::number;
 use crate::path;
 use crate::stack::ProjectIndex;
-use crate::tree::{SourceLocation, Value};
+use crate::syntax_tree::{SourceLocation, Value};
 use crate::value_error::ValueError;
 
 pub(super) fn read(

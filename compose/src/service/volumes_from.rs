@@ -7,7 +7,7 @@ use super::volume;
 use crate::diagnostic::Log;
 use crate::mapping_reader::Section;
 use crate::stack::ProjectIndex;
-use crate::tree::Node;
+use crate::syntax_tree::Node;
 
 /// Maximum length of a `volumes_from` chain.
 const MAX_DEPTH: usize = 50;

@@ -1,7 +1,7 @@
 //! Normalizes the forms of `extra_hosts:`.
 
 use crate::normalize::Reader;
-use crate::tree::{Node, Value};
+use crate::syntax_tree::{Node, Value};
 
 /// Expands `NAME:ADDRESS`, `NAME=ADDRESS,ADDRESS` and mappings to one `NAME=ADDRESS` item per
 /// address.

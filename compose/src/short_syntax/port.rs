@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 use crate::normalize::Reader;
-use crate::tree::{Node, Value};
+use crate::syntax_tree::{Node, Value};
 
 /// An invalid part of a port mapping.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -164,7 +164,7 @@ pub(crate) fn range(text: &str, min: u32) -> Result<RangeInclusive<u32>, PortErr
 #[cfg(test)]
 mod tests {
     use super::{PortMapping, port_key};
-    use crate::tree::{Node, SourceLocation};
+    use crate::syntax_tree::{Node, SourceLocation};
 
     #[test]
     fn short_syntax_matches_docker_compose() {

@@ -1,7 +1,7 @@
 //! Normalizes top-level networks, volumes, secrets and configs.
 
 use crate::normalize::Reader;
-use crate::tree::{Key, Node, Value};
+use crate::syntax_tree::{Key, Node, Value};
 
 /// Rewrites the legacy `external: {name: NAME}` to `external: true` and `name: NAME`.
 pub(crate) fn external(reader: &mut Reader<'_>, node: &mut Node) {

@@ -2,7 +2,7 @@
 
 use crate::normalize::Reader;
 use crate::path;
-use crate::tree::{Map, Node, Origin, SourceLocation, Value};
+use crate::syntax_tree::{Map, Node, Origin, SourceLocation, Value};
 
 /// An invalid volume in the short syntax.
 #[derive(Debug, thiserror::Error)]

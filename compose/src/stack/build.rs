@@ -10,7 +10,7 @@ use crate::Project;
 use crate::diagnostic::{Diagnostic, Log};
 use crate::mapping_reader::Section;
 use crate::service::{bytes, extra_hosts, platform, ulimits};
-use crate::tree::Node;
+use crate::syntax_tree::Node;
 use crate::validate::{Edges, cycles};
 use crate::value_error::ValueError;
 

@@ -5,7 +5,7 @@ use shoal_proto::v1::NetworkSpec;
 
 use crate::diagnostic::Log;
 use crate::mapping_reader::Section;
-use crate::tree::SourceLocation;
+use crate::syntax_tree::SourceLocation;
 
 /// The unvalidated `ip_range` and `aux_addresses` values.
 pub(super) struct RangeOptions {

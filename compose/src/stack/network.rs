@@ -5,14 +5,14 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{Ipv4Net, Ipv6Net};
 use shoal_proto::net::dual_stack::{self, AddressPairs, DualStackError};
-use shoal_proto::net::host_address;
+use shoal_proto::net::static_ip;
 use shoal_proto::v1::{AddressPair, NetworkSpec, StackNetwork, StackService};
 
 use super::{driver_opts, ip_range};
 use crate::Project;
 use crate::diagnostic::Log;
 use crate::mapping_reader::Section;
-use crate::tree::{Key, Node, SourceLocation};
+use crate::syntax_tree::{Key, Node, SourceLocation};
 
 /// Returns the non-external networks, keyed as in the compose file.
 pub(super) fn owned_networks(networks: &[StackNetwork]) -> BTreeMap<String, NetworkSpec> {
@@ -43,7 +43,7 @@ pub(super) fn record_address_pairs(
         let Some(spec) = &mut network.spec else { continue };
         let Some((subnet, subnet6)) = ranges(spec) else { continue };
         // Invalid addresses have already been reported.
-        let is_valid = |address: IpAddr| host_address::check(spec, address).is_ok();
+        let is_valid = |address: IpAddr| static_ip::check(spec, address).is_ok();
         let pairs = requested
             .iter()
             .filter(|(one, two)| is_valid((*one).into()) && is_valid((*two).into()));

@@ -9,7 +9,7 @@ use crate::Project;
 use crate::diagnostic::{Diagnostic, Log};
 use crate::load::Environment;
 use crate::mapping_reader::Section;
-use crate::tree::{Key, Node, weight_of};
+use crate::syntax_tree::{Key, Node, weight_of};
 
 /// A file that holds the data of a secret or config. The caller must read it.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use shoal_proto::v1::{StackVolume, VolumeOptions};
 
 use crate::diagnostic::Log;
 use crate::mapping_reader::Section;
-use crate::tree::{Key, Node};
+use crate::syntax_tree::{Key, Node};
 
 /// Returns each volume and whether its tasks may move to another node, which is true for
 /// `x-shoal-movable`, shared storage and tmpfs.

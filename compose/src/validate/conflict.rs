@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::Checker;
 use crate::diagnostic::Log;
 use crate::short_syntax::address;
-use crate::tree::{Node, Value};
+use crate::syntax_tree::{Node, Value};
 
 pub(super) fn image(_: &Checker<'_>, at: &str, service: &Node, log: &mut Log) {
     let is_set = |name| match service.get(name).map(|node| &node.value) {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Checker;
 use crate::diagnostic::Log;
-use crate::tree::Node;
+use crate::syntax_tree::Node;
 
 /// Dependency graph: maps each service to the services it depends on.
 pub(crate) type Edges<'a> = BTreeMap<&'a str, Vec<&'a str>>;

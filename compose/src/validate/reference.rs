@@ -2,7 +2,7 @@
 
 use super::{Checker, report_undefined};
 use crate::diagnostic::Log;
-use crate::tree::{Node, SourceLocation};
+use crate::syntax_tree::{Node, SourceLocation};
 
 /// Attributes that can share a namespace with another service.
 const NAMESPACES: [&str; 4] = ["network_mode", "ipc", "pid", "uts"];

@@ -3,7 +3,7 @@
 
 use super::Checker;
 use crate::diagnostic::Log;
-use crate::tree::{Node, Value};
+use crate::syntax_tree::{Node, Value};
 
 /// Attributes that supply the data of a secret or config.
 const SOURCES: [&str; 3] = ["file", "environment", "content"];

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use shoal_proto::v1::PayloadKind;
 
-use super::payload;
+use super::secrets_configs;
 use crate::client::Client;
 
 #[derive(Debug, Subcommand)]
@@ -14,35 +14,35 @@ pub(crate) enum Command {
     #[command(
         after_help = "Examples:\n  ctl config create app.conf app.conf\n  ctl config create --template-driver golang app.conf app.conf.tmpl\n  ctl service create --name web --config source=app.conf,target=/etc/app.conf web:1.0"
     )]
-    Create(payload::Create),
+    Create(secrets_configs::Create),
     /// Update a config's data or labels
     ///
     /// New data creates a new version, and services that use the config are updated to it.
     #[command(
         after_help = "Examples:\n  ctl config update app.conf new.conf\n  ctl config update --label-rm old app.conf"
     )]
-    Update(payload::Update),
+    Update(secrets_configs::Update),
     /// List configs
     #[command(
         visible_alias = "list",
         after_help = "Examples:\n  ctl config ls\n  ctl config ls -f name=shop_"
     )]
-    Ls(payload::Ls),
+    Ls(secrets_configs::Ls),
     /// Display detailed information on one or more configs
-    Inspect(payload::Inspect),
+    Inspect(secrets_configs::Inspect),
     /// Remove configs that no service uses
     #[command(visible_alias = "remove")]
-    Rm(payload::Remove),
+    Rm(secrets_configs::Remove),
 }
 
 const KIND: PayloadKind = PayloadKind::Config;
 
 pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Create(args) => payload::create(client, KIND, args).await,
-        Command::Update(args) => payload::update(client, KIND, args).await,
-        Command::Ls(args) => payload::ls(client, KIND, args).await,
-        Command::Inspect(args) => payload::inspect(client, KIND, args).await,
-        Command::Rm(args) => payload::remove(client, KIND, args).await,
+        Command::Create(args) => secrets_configs::create(client, KIND, args).await,
+        Command::Update(args) => secrets_configs::update(client, KIND, args).await,
+        Command::Ls(args) => secrets_configs::ls(client, KIND, args).await,
+        Command::Inspect(args) => secrets_configs::inspect(client, KIND, args).await,
+        Command::Rm(args) => secrets_configs::remove(client, KIND, args).await,
     }
 }

@@ -1,5 +1,6 @@
 //! Commands for standalone containers, equivalent to `docker run` and related commands.
 
+mod attach_stdio;
 mod commit;
 pub(super) mod copy;
 mod create;
@@ -21,7 +22,6 @@ pub(super) mod port;
 mod port_list;
 mod reattach;
 pub(crate) mod run;
-mod session;
 mod stats;
 pub(super) mod terminal;
 mod top;

@@ -27,7 +27,7 @@ use super::{ListArgs, inspect};
 use crate::cli::all_nodes;
 use crate::cli::lazy_args::LazyArgs;
 use crate::client::Client;
-use crate::ui::batch::Batch;
+use crate::ui::batch_errors::Batch;
 use crate::ui::confirm::confirm;
 use crate::ui::listing::{Row, Table};
 use crate::ui::{output, time};

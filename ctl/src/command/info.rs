@@ -93,7 +93,7 @@ fn docker_info(info: &GetInfoResponse, containers: &[ContainerSummary], images: 
         "Labels": labels,
         "Swarm": object! {
             "NodeID": &info.node_id,
-            "NodeAddr": shoal_docker::view::without_port(&info.advertise_address),
+            "NodeAddr": shoal_docker::inspect_json::without_port(&info.advertise_address),
             "LocalNodeState": "active",
             "ControlAvailable": info.managers > 0,
             "Nodes": info.nodes,

@@ -15,7 +15,7 @@ pub(crate) use find::{Kind, summary};
 
 use crate::client::Client;
 use crate::template::Template;
-use crate::ui::batch::Batch;
+use crate::ui::batch_errors::Batch;
 use crate::ui::output;
 
 /// Display detailed information on containers, images, networks, volumes, services, tasks, nodes,

@@ -22,7 +22,7 @@ use super::container::options::pairs;
 use super::inspect;
 use super::prune::{PruneFilter, print_deleted};
 use crate::client::Client;
-use crate::ui::batch::Batch;
+use crate::ui::batch_errors::Batch;
 use crate::ui::confirm::confirm;
 use crate::ui::output;
 

@@ -19,7 +19,7 @@ use tonic::Status;
 use super::tasks::{self, TaskListing};
 use super::{ListArgs, inspect};
 use crate::client::Client;
-use crate::ui::batch::Batch;
+use crate::ui::batch_errors::Batch;
 use crate::ui::listing::{Row, Table};
 use crate::ui::natural_sort::natural_key;
 use crate::ui::output;

@@ -13,7 +13,7 @@ use shoal_proto::v1::{
 
 use super::ListArgs;
 use crate::client::Client;
-use crate::ui::batch::Batch;
+use crate::ui::batch_errors::Batch;
 use crate::ui::confirm::confirm;
 use crate::ui::listing::{Row, Table};
 use crate::ui::natural_sort::natural_key;

@@ -26,7 +26,7 @@ use super::logs::{self, LogArgs};
 use super::tasks::{self, TaskListing};
 use crate::cli::lazy_args::LazyArgs;
 use crate::client::Client;
-use crate::ui::batch::Batch;
+use crate::ui::batch_errors::Batch;
 use crate::ui::output;
 use crate::ui::rollout_progress::wait_for_removal;
 

@@ -16,7 +16,7 @@ use super::container::options::pairs;
 use super::prune::{PruneFilter, print_reclaimed, report};
 use super::{ListArgs, inspect};
 use crate::client::Client;
-use crate::ui::batch::Batch;
+use crate::ui::batch_errors::Batch;
 use crate::ui::confirm::confirm;
 use crate::ui::listing::{Row, Table, label, labels};
 use crate::ui::natural_sort::natural_key;

@@ -1,7 +1,7 @@
 //! Checks that templates written for `docker inspect --format` work on Shoal's views.
 
 use shoal_docker::Value;
-use shoal_docker::view::{container, image, network, node, node_network, payload, service};
+use shoal_docker::inspect_json::{container, image, network, node, node_network, payload, service};
 use shoal_proto::ProtoDuration;
 use shoal_proto::v1::{
     AllocatedAddress, ContainerConfig, ContainerLimits, ContainerMountInfo, ContainerNetworkInfo,

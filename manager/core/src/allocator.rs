@@ -21,7 +21,7 @@ use ipnet::IpNet;
 use shoal_proto::v1::{EndpointMode, NetworkAttachmentSpec, NetworkSpec, TaskState};
 use shoal_proto::{NetworkId, ServiceId};
 
-use crate::context::Context;
+use crate::clock_random::Context;
 use crate::store::{
     Attachment, Changes, Event, Network, Object, Service, Stamped, Store, Task, Vip,
 };

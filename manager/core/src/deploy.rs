@@ -1,13 +1,13 @@
 //! Control API operations on stacks and services. Each is validated and then committed as one
 //! atomic change.
 
-mod attachments;
 mod conflicts;
 mod error;
 mod label;
+mod network_attachments;
 mod network_mode;
 mod rename;
-mod restart;
+mod restart_dependents;
 mod service;
 mod source_location;
 mod stack;

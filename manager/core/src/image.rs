@@ -1,6 +1,6 @@
 //! Cluster-wide image state: which nodes hold which images, registry credentials and registry tags.
 //!
-//! May depend on `store` and `payload`.
+//! May depend on `store` and `secrets_configs`.
 
 pub mod locations;
 pub mod registry;

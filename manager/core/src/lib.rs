@@ -2,13 +2,12 @@
 //!
 //! This crate is pure: it uses no clocks, sockets, files or randomness, and never blocks. Time and
 //! random bits are passed in, and changes are returned. The loops never call each other; they
-//! communicate through the store ([`control`] runs them in sequence over a shared view).
+//! communicate through the store ([`control_loops`] runs them in sequence over a shared view).
 
 pub mod allocator;
+pub mod clock_random;
 mod colocation;
-pub mod container;
-pub mod context;
-pub mod control;
+pub mod control_loops;
 pub mod cron_schedule;
 pub mod deploy;
 pub mod dispatch;
@@ -18,12 +17,13 @@ mod name;
 pub mod network;
 pub mod node;
 pub mod orchestrator;
-pub mod payload;
 pub mod placement;
 pub mod raft_membership;
 pub mod revision;
 pub mod scheduler;
+pub mod secrets_configs;
 pub mod settings;
+pub mod standalone_container;
 pub mod store;
 
 #[cfg(test)]

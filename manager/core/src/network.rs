@@ -10,7 +10,7 @@ use shoal_proto::net::{ip_range, mtu};
 use shoal_proto::v1::{NetworkSpec, PruneNetworksRequest};
 
 use crate::allocator;
-use crate::context::Context;
+use crate::clock_random::Context;
 use crate::name::{NAME_RULE, is_name};
 use crate::revision;
 use crate::store::{Changes, Container, Key, Network, Object, Store};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use shoal_proto::api::time::{std_duration, system_time, timestamp};
 use shoal_proto::v1::{NodeAvailability, NodeRole, NodeState, RemovedNode, TaskState};
 
-use crate::context::Context;
+use crate::clock_random::Context;
 use crate::raft_membership;
 use crate::settings::Settings;
 use crate::store::{Changes, Node, Object, Store, Task};

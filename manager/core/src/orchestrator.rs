@@ -34,7 +34,7 @@ pub use rebalance::rebalance;
 pub use removal::reconcile_stack;
 pub(crate) use restart::retry_now;
 
-use crate::context::Context;
+use crate::clock_random::Context;
 use crate::store::{Change, Changes, Object, Service, ServiceMode, Store, Task};
 use fencing::Lost;
 

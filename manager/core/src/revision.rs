@@ -13,7 +13,7 @@ use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{JobStatus, PortSpec, ServiceSpec, TaskState, UpdateState, UpdateStatus};
 use shoal_proto::{ServiceId, StackId};
 
-use crate::context::Context;
+use crate::clock_random::Context;
 use crate::store::{
     Changes, Key, Meta, Object, Revision, RevisionId, Service, ServiceMode, Store, Task,
 };

@@ -25,7 +25,7 @@ use std::time::SystemTime;
 use shoal_proto::v1::TaskState;
 use shoal_proto::{NodeId, ServiceId};
 
-use crate::context::{Context, earliest};
+use crate::clock_random::{Context, earliest};
 use crate::store::{Changes, ColocatedTask, Event, Object, Store, Task};
 pub use capacity::{NodeCapacity, node_capacity};
 use node_usage::Loads;

@@ -20,7 +20,7 @@ use shoal_proto::{ContainerId, NetworkId, NodeId, ServiceId, StackId, TaskId};
 pub(crate) use agent::Agent;
 pub(crate) use property::for_any;
 
-use crate::context::Context;
+use crate::clock_random::Context;
 use crate::store::{
     Attachment, Change, Changes, Conflict, Container, Event, Key, Meta, Network, Node, Object,
     Observation, Service, Slot, Stack, Store, Task,

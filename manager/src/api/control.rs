@@ -33,7 +33,7 @@ use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
 use super::error::not_found;
-use super::{Api, cluster, events, logs, networks, nodes, payloads, rollout, view, watch};
+use super::{Api, cluster, events, logs, networks, nodes, rollout, secrets_configs, view, watch};
 
 #[tonic::async_trait]
 impl Control for Api {
@@ -191,7 +191,7 @@ impl Control for Api {
     ) -> Result<Response<ListPayloadsResponse>, Status> {
         let store = self.store_for(&request).await?;
         let kind = request.into_inner().kind();
-        Ok(Response::new(ListPayloadsResponse { payloads: payloads::list(&store, kind) }))
+        Ok(Response::new(ListPayloadsResponse { payloads: secrets_configs::list(&store, kind) }))
     }
 
     async fn get_payload(
@@ -199,7 +199,7 @@ impl Control for Api {
         request: Request<GetPayloadRequest>,
     ) -> Result<Response<GetPayloadResponse>, Status> {
         let store = self.store_for(&request).await?;
-        payloads::get(&store, &request.into_inner()).map(Response::new)
+        secrets_configs::get(&store, &request.into_inner()).map(Response::new)
     }
 
     async fn remove_payload(

@@ -6,7 +6,7 @@ use shoal_proto::StatusExt;
 use shoal_proto::v1::ErrorReason;
 use tonic::Status;
 
-use super::{networks, payloads};
+use super::{networks, secrets_configs};
 
 /// Error metadata key for the offending compose file path, such as `services/web/ports`.
 const SOURCE_PATH_KEY: &str = "shoal-place";
@@ -56,6 +56,6 @@ pub(super) fn deploy_status(error: DeployError) -> Status {
         DeployError::Stale { .. } => Status::aborted(message),
         DeployError::Network(error) => not_found(error),
         DeployError::Addresses(error) => networks::to_status(error),
-        DeployError::Payload(error) => payloads::to_status(error),
+        DeployError::Payload(error) => secrets_configs::to_status(error),
     }
 }

@@ -12,7 +12,7 @@ use shoal_proto::v1::{
 use tonic::Status;
 
 use super::error::{deploy_status, not_found, with_source_path};
-use super::{Api, payloads};
+use super::{Api, secrets_configs};
 
 /// How long a deploy waits for nodes to report missing external volumes.
 const VOLUME_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -70,7 +70,7 @@ impl Api {
             deploy::remove_stack(stack, context, changes);
             let services = store.stack_services(stack.id);
             let networks = store.stack_networks(stack.id);
-            let (secrets, configs) = payloads::stack_payload_names(store, stack.id);
+            let (secrets, configs) = secrets_configs::stack_payload_names(store, stack.id);
             Ok(RemoveStackResponse {
                 secrets,
                 configs,

@@ -1,6 +1,6 @@
 //! Docker-compatible representations of Shoal's objects, for `ctl` and for a Docker API front end.
 //!
-//! - [`view`] converts API messages to the documents that `docker inspect` prints.
+//! - [`inspect_json`] converts API messages to the documents that `docker inspect` prints.
 //! - [`Value`] holds such a document, with Go's rules for printing and JSON encoding.
 //! - [`filter`] implements the `--filter` options of Docker's listings.
 //! - [`status`] derives the states that listings display and filters match.
@@ -9,9 +9,9 @@
 //! `shoal-proto`.
 
 pub mod filter;
+pub mod inspect_json;
 pub mod status;
+mod template_value;
 pub mod text;
-mod value;
-pub mod view;
 
-pub use value::{Method, Nothing, Value};
+pub use template_value::{Method, Nothing, Value};

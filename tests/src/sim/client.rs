@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_core::context::Context;
+use shoal_core::clock_random::Context;
 use shoal_core::deploy;
 use shoal_core::node::{self, NodeUpdate};
 use shoal_core::settings::Settings;

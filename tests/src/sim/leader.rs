@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
-use shoal_core::context::Context;
-use shoal_core::control::Control;
+use shoal_core::clock_random::Context;
+use shoal_core::control_loops::Control;
 use shoal_core::dispatch::liveness::{Liveness, SessionGeneration};
 use shoal_core::dispatch::status_reports::Reports;
 use shoal_core::node::{self, Registration};

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use shoal_core::context::Context;
+use shoal_core::clock_random::Context;
 use shoal_core::dispatch::status_validation;
 use shoal_core::store::{Change, Changes, Cluster, Meta, Node};
 use shoal_manager::raft::{

@@ -5,7 +5,7 @@ use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
 
 use prost::Message;
-use shoal_core::context::Context;
+use shoal_core::clock_random::Context;
 use shoal_core::dispatch::catalog::Catalog;
 use shoal_core::node::{self, NodeUpdate};
 use shoal_core::store::{Changes, Store};

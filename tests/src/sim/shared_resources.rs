@@ -1,8 +1,8 @@
 //! Random operations on networks and secrets that are shared between stacks.
 
-use shoal_core::context::Context;
+use shoal_core::clock_random::Context;
 use shoal_core::network;
-use shoal_core::payload::{self, PayloadUpdate};
+use shoal_core::secrets_configs::{self, PayloadUpdate};
 use shoal_core::store::{Changes, Store};
 use shoal_proto::v1::{
     NetworkAttachmentSpec, NetworkSpec, PayloadKind, PayloadReference, PayloadSpec, StackNetwork,
@@ -41,13 +41,13 @@ pub(super) fn change(
             let network = store.network_by_name(&network_name(choice))?;
             network::remove(store, network, changes).ok()
         }
-        3 => payload::create(store, secret(choice), &data, context, changes).ok().map(drop),
+        3 => secrets_configs::create(store, secret(choice), &data, context, changes).ok().map(drop),
         4 => {
             let update = PayloadUpdate { data: Some(data), ..PayloadUpdate::default() };
             let name = secret(choice).name;
-            payload::update(store, SECRET, &name, &update, context, changes).ok().map(drop)
+            secrets_configs::update(store, SECRET, &name, &update, context, changes).ok().map(drop)
         }
-        _ => payload::remove(store, SECRET, &secret(choice).name, changes).ok().map(drop),
+        _ => secrets_configs::remove(store, SECRET, &secret(choice).name, changes).ok().map(drop),
     }
 }
 

@@ -8,7 +8,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use shoal_tests::bench_stats::{anonymous_kilobytes, processes};
-use shoal_tests::client::{Client, ClientMode};
+use shoal_tests::traffic_generator::{Client, ClientMode};
 use shoal_tests::{Agent, example, serial_guard, skip, until};
 
 fn kill(pids: &[u32]) {

@@ -10,7 +10,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use shoal_tests::linearizability::check;
-use shoal_tests::register_client::{Writers, longest_gap};
+use shoal_tests::linearizability_client::{Writers, longest_gap};
 use shoal_tests::{Agent, TestCluster, serial_guard, skip, until};
 
 fn writers(cluster: &TestCluster) -> Writers {

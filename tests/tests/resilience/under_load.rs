@@ -5,8 +5,8 @@
 use std::thread;
 use std::time::Duration;
 
-use shoal_tests::client::{self, Client, ClientMode, ClientReport, Failure};
 use shoal_tests::connectivity::{get, running};
+use shoal_tests::traffic_generator::{self, Client, ClientMode, ClientReport, Failure};
 use shoal_tests::{Agent, TestCluster, serial_guard, skip, until};
 
 /// Number of lines to stream, enough to outlast the period in which the clients read slowly.
@@ -151,12 +151,12 @@ fn node_failure_affects_requests_only_until_detected() {
         (0..6).map(|_| Client::start(&outside, &open, ClientMode::KeepAlive)).collect();
     thread::sleep(Duration::from_secs(1));
 
-    let pulled = client::now();
+    let pulled = traffic_generator::now();
     cluster.switch.plug(4, false);
-    let cut = client::now();
+    let cut = traffic_generator::now();
     let state = || cluster.nodes(manager)["w3"].state.clone();
     until("the node is marked down", state, |state| state != "READY");
-    let detected = client::now();
+    let detected = traffic_generator::now();
     assert!(detected - pulled <= DOWN_AFTER + SLACK, "detected after {} ms", detected - pulled);
     let others = || running(&cluster, "load_web");
     until("the task is rescheduled", others, |placements| !placements.contains_key("w3"));

@@ -10,7 +10,7 @@ use std::process::Command;
 use std::sync::MutexGuard;
 
 use serde_json::Value;
-use shoal_tests::client::{Client, ClientMode};
+use shoal_tests::traffic_generator::{Client, ClientMode};
 use shoal_tests::{Agent, Output, TestCluster, example, images_missing, serial_guard, skip, until};
 
 /// Takes the test lock and returns it with the example's compose file. Returns `None` if the test

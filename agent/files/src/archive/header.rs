@@ -1,7 +1,7 @@
 //! Decodes the numeric fields and the checksum of tar headers.
 
 use super::TarError;
-use crate::truncate::excerpt_bytes;
+use crate::truncate_text::excerpt_bytes;
 
 /// Parses an octal field, or a big-endian binary field if the high bit is set. A blank field is
 /// zero.

@@ -11,6 +11,7 @@ use shoal_proto::spec::platform::Platform;
 use tokio::sync::mpsc;
 
 use crate::archive::import::import_layer;
+use crate::concurrency::cancel::CancelToken;
 use crate::error::ImageError;
 use crate::layer::{Feed, PackError, PackLimit, Unpacked, pack_untrusted};
 use crate::oci::image::Image;
@@ -19,7 +20,6 @@ use crate::oci::reference::Reference;
 use crate::store::assemble::{self, Documents, LayerHistory};
 use crate::store::ingest::IngestError;
 use crate::store::{ImageStore, Inner, Lease};
-use crate::task::cancel::CancelToken;
 
 const BUFFER_SIZE: usize = 256 << 10;
 const CHANNEL_CAPACITY: usize = 8;

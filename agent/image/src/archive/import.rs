@@ -12,6 +12,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::mpsc;
 
 use crate::archive::load::ChannelReader;
+use crate::concurrency::cancel::CancelToken;
 use crate::error::ImageError;
 use crate::layer::{
     ArchiveCompression, Expected, Feed, LayerError, PEEK_LEN, Unpacked, decompress,
@@ -21,7 +22,6 @@ use crate::oci::reference::Reference;
 use crate::store::assemble::{self, Documents, LayerHistory};
 use crate::store::ingest::{IngestError, pump, receive};
 use crate::store::{ImageStore, Inner, Lease};
-use crate::task::cancel::CancelToken;
 
 const CHUNK_SIZE: usize = 256 << 10;
 const CHANNEL_CAPACITY: usize = 8;

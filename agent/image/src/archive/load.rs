@@ -18,6 +18,7 @@ use tokio::sync::mpsc;
 
 use crate::archive::import::send;
 use crate::archive::save::{FULL_NAME, REF_NAME};
+use crate::concurrency::cancel::CancelToken;
 use crate::error::load::{LoadError, MAX_DOCUMENTS, MAX_FILES, MAX_IMAGES, MAX_NAME_BYTES};
 use crate::error::{ImageError, is_full};
 use crate::layer::{Archive, Expected, Feed, FreeSpaceGuard, Kind, TarError, clean, decompress};
@@ -28,8 +29,7 @@ use crate::oci::reference::Reference;
 use crate::store::assemble::Documents;
 use crate::store::ingest::{IngestError, receive_file};
 use crate::store::{ImageStore, Inner, Lease, Staging};
-use crate::task::cancel::CancelToken;
-use shoal_files::truncate::{excerpt, excerpt_bytes};
+use shoal_files::truncate_text::{excerpt, excerpt_bytes};
 
 const CHANNEL_CAPACITY: usize = 8;
 const BUFFER_SIZE: usize = 256 << 10;

@@ -19,8 +19,8 @@ use rustix::fs::FileType;
 use shoal_files::kind;
 
 use super::error::CopyError;
-use super::layered_tree::{Dir, ResolvedPath, Tree, TreeEntry, check_path_length};
-use crate::task::cancel::CancelToken;
+use super::merged_layers::{Dir, ResolvedPath, Tree, TreeEntry, check_path_length};
+use crate::concurrency::cancel::CancelToken;
 use filter::{Filter, Verdict};
 use plan::{Content, CopyOptions, CopyPlan, Item, Origin, modified};
 

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use shoal_dockerfile::{Diagnostic, Errors, SourceLocation};
 
-use super::layered_tree::check_path_length;
+use super::merged_layers::check_path_length;
 use crate::error::ImageError;
-use shoal_files::truncate::excerpt;
+use shoal_files::truncate_text::excerpt;
 
 /// An error that aborts a build. The message includes the Dockerfile location where applicable.
 #[derive(Debug, Clone, thiserror::Error)]

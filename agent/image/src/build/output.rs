@@ -15,7 +15,7 @@ use shoal_proto::spec::platform::Platform;
 use shoal_proto::v1::BuildSpec;
 
 use super::error::BuildError;
-use super::layered_tree::Tree;
+use super::merged_layers::Tree;
 use super::solve::solver::{HistoryEntry, Stage};
 use crate::archive::save::{Bundle, write_archive};
 use crate::error::ImageError;

@@ -22,7 +22,7 @@ use super::attributes;
 use super::dir_handles::{self, Directories};
 use super::path::{self, Name};
 use shoal_files::archive::{Archive, Entry, Kind, TarError};
-use shoal_files::truncate::excerpt_bytes;
+use shoal_files::truncate_text::excerpt_bytes;
 
 /// Maximum memory in bytes for deferred directory timestamps, enough for a few hundred thousand. A
 /// tiny archive can contain a million directory entries.

@@ -16,7 +16,7 @@ use shoal_files::{Entry, Packer, SafeDir, Source, Walk, kind};
 
 use super::dir_handles::{OPAQUE, is_whiteout};
 use super::path::{self, Name};
-use shoal_files::truncate::excerpt_bytes;
+use shoal_files::truncate_text::excerpt_bytes;
 
 /// The xattr that marks a renamed directory whose contents are in a lower layer.
 const REDIRECT: &str = "trusted.overlay.redirect";

@@ -21,8 +21,8 @@ use super::decompress::{Compression, PEEK_LEN};
 use super::extract::{ExtractError, extract};
 use super::stream_bridge::{Feed, FeedReader};
 use super::{LayerError, decompression_limit};
+use crate::concurrency::cancel::CancelToken;
 use crate::oci::digest::{Digest, Hasher};
-use crate::task::cancel::CancelToken;
 use shoal_files::archive::{Archive, TarError};
 
 const BLOCK: usize = 256 << 10;

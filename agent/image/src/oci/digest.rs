@@ -11,7 +11,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use sha2::Digest as _;
 
-use shoal_files::truncate::excerpt;
+use shoal_files::truncate_text::excerpt;
 
 /// A digest such as `sha256:9f86…`; cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

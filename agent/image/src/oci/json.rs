@@ -5,7 +5,7 @@
 
 use serde::de::DeserializeOwned;
 
-use shoal_files::truncate::excerpt;
+use shoal_files::truncate_text::excerpt;
 
 /// Maximum number of keys and values in a document. An index with 100 platforms or a config with
 /// 1,000 variables has a few thousand.

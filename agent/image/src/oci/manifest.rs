@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use oci_spec::image::{Arch, Descriptor, ImageConfiguration, ImageIndex, ImageManifest};
 use shoal_files::MAX_PATH;
-use shoal_files::truncate::excerpt;
+use shoal_files::truncate_text::excerpt;
 use shoal_proto::spec::platform::Platform;
 
 use crate::oci::digest::{Digest, DigestError};

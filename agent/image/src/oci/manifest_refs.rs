@@ -8,7 +8,7 @@ use serde::Deserialize;
 use crate::oci::digest::Digest;
 use crate::oci::json;
 use crate::oci::manifest::{ManifestError, OCI_INDEX, OCI_MANIFEST};
-use shoal_files::truncate::excerpt;
+use shoal_files::truncate_text::excerpt;
 
 /// The references and metadata that a registry needs from a manifest.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use std::str::FromStr;
 use shoal_proto::spec::image_name::{DOCKER_HUB, split_registry};
 
 use crate::oci::digest::{Digest, DigestError};
-use shoal_files::truncate::excerpt;
+use shoal_files::truncate_text::excerpt;
 
 const OFFICIAL: &str = "library/";
 const DEFAULT_TAG: &str = "latest";

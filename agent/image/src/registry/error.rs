@@ -10,7 +10,7 @@ use super::ssrf_guard::BlockedHost;
 use super::tls::is_authority;
 use crate::oci::digest::Digest;
 use crate::oci::reference::Reference;
-use shoal_files::truncate::excerpt;
+use shoal_files::truncate_text::excerpt;
 use shoal_proto::spec::image_name::CLUSTER;
 
 /// An error from a registry request.

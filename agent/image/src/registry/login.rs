@@ -9,7 +9,7 @@ use super::config::is_loopback;
 use super::credentials::Credentials;
 use super::session::MAX_RESPONSE_BYTES;
 use super::{RegistryError, Session};
-use shoal_files::truncate::excerpt;
+use shoal_files::truncate_text::excerpt;
 
 impl Session {
     /// Parses the challenge in a response, which must come from the registry itself.

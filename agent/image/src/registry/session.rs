@@ -12,7 +12,7 @@ use super::client::{Client, HttpRequest, HttpResponse};
 use super::credentials::Credentials;
 use super::error::is_transient_status;
 use super::{Backoff, RegistryError};
-use shoal_files::truncate::excerpt;
+use shoal_files::truncate_text::excerpt;
 
 /// Maximum size in bytes of an error or token response.
 pub(super) const MAX_RESPONSE_BYTES: u64 = 64 << 10;

@@ -10,7 +10,7 @@ use super::client::{MAX_REDIRECTS, READ_TIMEOUT, builder, is_redirect};
 use super::config::TlsFiles;
 use super::error::RegistryError;
 use super::ssrf_guard::{BlockedHost, SsrfGuard};
-use shoal_files::truncate::excerpt;
+use shoal_files::truncate_text::excerpt;
 
 /// `url::ParseError`, which reqwest does not re-export.
 type UrlError = <Url as std::str::FromStr>::Err;

@@ -18,13 +18,13 @@ use super::layout::{Layout, names};
 use super::retained_layers;
 use super::snapshot::{self, SnapshotRecord};
 use super::staging::Staging;
+use crate::concurrency::blocking::run_blocking;
 use crate::error::ImageError;
 use crate::layer::{Compression, Unpacked};
 use crate::oci::digest::Digest;
 use crate::oci::manifest::MAX_DOCUMENT;
 use crate::store::blob_reader::OpenBlob;
 use crate::store::inflight_blobs::InflightBlobs;
-use crate::task::blocking::run_blocking;
 
 const MINUTE: Duration = Duration::from_secs(60);
 

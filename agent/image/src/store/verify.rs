@@ -2,12 +2,12 @@
 
 use std::io::{self, Write};
 
+use crate::concurrency::cancel::CancelToken;
 use crate::error::ImageError;
 use crate::layer::{Expected, pack_without_dir_times};
 use crate::oci::digest::{Algorithm, Digest, Hasher};
 use crate::store::ingest::{IngestError, receive_file};
 use crate::store::{ImageStore, Inner, Lease};
-use crate::task::cancel::CancelToken;
 
 /// A corruption found in an image.
 #[derive(Debug, Clone, PartialEq, Eq)]

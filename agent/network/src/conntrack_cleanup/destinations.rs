@@ -7,9 +7,9 @@ use ipnet::IpNet;
 
 use super::ScanScope;
 use crate::kernel::conntrack::Flow;
+use crate::model::conntrack_marks::{MARK, MARK_MASK};
 use crate::model::desired::{Desired, Network, Protocol};
 use crate::model::firewall::FirewallModel;
-use crate::model::marks::{MARK, MARK_MASK};
 use crate::model::masquerade::EPHEMERAL;
 
 /// Snapshot of the addresses and ports that flows may use.

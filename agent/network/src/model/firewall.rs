@@ -8,10 +8,10 @@ use std::ops::RangeInclusive;
 use ipnet::IpNet;
 
 use crate::model::DNS_PORT;
+use crate::model::conntrack_marks::Marks;
 use crate::model::desired::{
     Desired, Endpoint, HostPort, Network, PortMode, Protocol, PublishedPort, Service,
 };
-use crate::model::marks::Marks;
 use crate::model::masquerade::SourcePorts;
 
 /// An IP address family.

@@ -12,11 +12,11 @@ use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleFlags};
 use rtnetlink::{Handle, IpVersion, NeighbourAddRequest, RouteMessageBuilder};
 
 use super::NextHop;
-use super::kernel::RoutingEntry;
+use super::route_check::RoutingEntry;
 use crate::error::NetworkError;
 use crate::kernel::link;
+use crate::model::conntrack_marks::{MARK, MARK_MASK};
 use crate::model::firewall::Family;
-use crate::model::marks::{MARK, MARK_MASK};
 use crate::model::name;
 
 /// Priority of the return path rules, ahead of the host's own mark-based rules.

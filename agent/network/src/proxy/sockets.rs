@@ -1,7 +1,7 @@
 //! The proxy's listening sockets. The agent opens them because the proxy lacks the privileges, and
 //! both processes keep a copy.
 
-mod queues;
+mod dns_queues;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -80,7 +80,7 @@ impl ListenAddr {
     /// Returns the keys of all DNS sockets at `address`.
     pub(super) fn for_dns(address: SocketAddr) -> impl Iterator<Item = Self> {
         let queue = move |queue| Self { queue, ..Self::new(Protocol::Udp, address) };
-        (0..queues::COUNT).map(queue).chain([Self::new(Protocol::Tcp, address)])
+        (0..dns_queues::COUNT).map(queue).chain([Self::new(Protocol::Tcp, address)])
     }
 
     /// Returns whether the protocol and port match, regardless of the IP address.
@@ -239,7 +239,7 @@ impl Sockets {
         let listen_addr = ListenAddr::new(Protocol::Tcp, (gateway, port));
         let stream = listen_addr.listen(|socket| listen_addr.set_freebind(socket))?;
         let address = SocketAddr::try_from(getsockname(&stream)?)?;
-        let queues = queues::open(ListenAddr::new(Protocol::Udp, address))?;
+        let queues = dns_queues::open(ListenAddr::new(Protocol::Udp, address))?;
         let all = ListenAddr::for_dns(address).zip(queues.into_iter().chain([stream]));
         self.0.extend(all);
         Ok(address.port())

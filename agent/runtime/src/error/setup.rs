@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::ExitStatus;
 
 use nix::errno::Errno;
-use shoal_files::truncate::excerpt;
+use shoal_files::truncate_text::excerpt;
 
 /// A failure to set up or enter a container.
 ///

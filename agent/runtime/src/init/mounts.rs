@@ -23,7 +23,7 @@ use rustix::fs::{OFlags, ResolveFlags};
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
 use shoal_files::MountEntry;
 use shoal_files::SafeDir;
-use shoal_files::traced_path::open_no_symlinks;
+use shoal_files::symlink_safe_path::open_no_symlinks;
 
 use super::mount_options::Options;
 use super::nested_mounts::{

@@ -15,7 +15,7 @@ use std::path::{Component, Path, PathBuf};
 use rustix::fs::{AtFlags, OFlags, ResolveFlags, StatxFlags, readlinkat, statx};
 use rustix::io::Errno;
 use shoal_files::shared_dirs::SharedDirs;
-use shoal_files::truncate::excerpt;
+use shoal_files::truncate_text::excerpt;
 
 use crate::rootfs::root_dir::{Root, is_procfs};
 use crate::sys;

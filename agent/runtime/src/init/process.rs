@@ -16,7 +16,7 @@ use nix::unistd::{
 use oci_spec::runtime::{PosixRlimitType, Process};
 use rustix::fs::OFlags;
 use rustix::thread::CapabilitySet;
-use shoal_files::truncate::excerpt;
+use shoal_files::truncate_text::excerpt;
 
 use super::terminal;
 use super::user::{self, Identity};

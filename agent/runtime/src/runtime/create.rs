@@ -11,13 +11,13 @@ use rustix::thread::CapabilitySet;
 
 use super::{Runtime, is_safe_name, parent_file};
 use crate::cgroup::{CgroupMode, Group};
+use crate::container_types::{
+    ContainerState, CreateRequest, Created, Namespace, NamespaceFile, Namespaces, Seccomp,
+};
 use crate::error::RuntimeError;
 use crate::init_config::Plan;
 use crate::launch::namespace_fds::SharedNamespaces;
 use crate::launch::settings::{Settings, StreamSettings};
-use crate::request::{
-    ContainerState, CreateRequest, Created, Namespace, NamespaceFile, Namespaces, Seccomp,
-};
 use crate::rootfs::upperdir_lock;
 use crate::security::apparmor;
 use crate::security::seccomp::{self, Program};

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
-use crate::request::AppArmor;
+use crate::container_types::AppArmor;
 
 const NAME: &str = "shoal-default";
 const PROFILE: &str = include_str!("apparmor/profile");

@@ -12,7 +12,7 @@ use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sched::{CloneFlags, setns};
 
-use super::client::Client;
+use super::attached_client::Client;
 use super::exec_status::{self, EXEC_TIMEOUT, read_until};
 use super::stdio_relay::{Relay, Streams, Token};
 use super::{Pipes, Settings, StreamSettings, exit_status, make_pipe, wait_for};

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use nix::poll::{PollFd, PollFlags};
 
-use super::client::Client;
+use super::attached_client::Client;
 use super::exec_status::{self, is_readable, read_until};
 use super::lease_watchdog::LeaseWatchdog;
 use super::stdio_relay::Token;

@@ -1,5 +1,5 @@
 //! Relays a process's standard streams to its log and to attached clients. Neither the log nor a
-//! passive client can block the process for long (see `client`).
+//! passive client can block the process for long (see `attached_client`).
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::poll::{PollFd, PollFlags, PollTimeout};
 
-use super::client::{Client, Message};
+use super::attached_client::{Client, Message};
 use crate::exit::ExitStatus;
 use crate::log::sink::Sink;
 use crate::log::writer::Stream;

@@ -5,7 +5,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FileType, Stat, fstat, major, minor};
-use shoal_files::traced_path::TracedPath;
+use shoal_files::symlink_safe_path::TracedPath;
 use shoal_files::{SafeDir, Walk, kind};
 use shoal_proto::v1::{self, ContainerSpec};
 use shoal_runtime::spec::Device;

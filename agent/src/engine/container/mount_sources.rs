@@ -13,13 +13,13 @@ use std::path::{Path, PathBuf};
 
 use shoal_files::MountTable;
 use shoal_files::shared_dirs::{SharedDirs, is_system_dir};
-use shoal_files::traced_path::{Symlink, TracedPath};
+use shoal_files::symlink_safe_path::{Symlink, TracedPath};
 use shoal_files::writable_dirs::WritableDirs;
 use shoal_proto::v1::{ContainerSpec, Mount, MountType};
 use shoal_runtime::spec;
 
 use super::mounts::{clean, uses_userns, volume};
-use super::payloads;
+use super::secret_config_paths;
 use crate::engine::node::{Node, Volumes};
 
 /// Files injected into every container.
@@ -97,7 +97,8 @@ impl<'a> MountSources<'a> {
         let host = host.map_err(|error| format!("cannot read {}: {error}", MountTable::FILE))?;
         let real = dirs.iter().filter_map(|dir| dir.canonicalize().ok());
         let aliases: Vec<PathBuf> = real.flat_map(|dir| mount_aliases(&host, &dir)).collect();
-        let files = payloads::targets(spec).chain(ETC_FILES.map(PathBuf::from)).collect();
+        let files =
+            secret_config_paths::targets(spec).chain(ETC_FILES.map(PathBuf::from)).collect();
         let is_top_alone = |mount: &Mount| {
             let source =
                 volume(&node.volumes, container, mount).map(|name| node.volumes.source(&name));

@@ -7,7 +7,7 @@ use std::path::{Component, Path, PathBuf};
 use oci_spec::image::ImageConfiguration;
 use oci_spec::runtime::Mount as OciMount;
 use rustix::fs::FileType;
-use shoal_files::truncate::excerpt;
+use shoal_files::truncate_text::excerpt;
 use shoal_files::{MAX_PATH, remove_tree};
 use shoal_files::{SafeDir, device, kind, split};
 use shoal_image::Snapshot;
@@ -16,9 +16,8 @@ use shoal_proto::spec::tmpfs;
 use shoal_proto::v1::{ContainerSpec, Mount, MountType};
 use shoal_runtime::{PopulateMode, Rootfs, StoppedFiles, VolumeFiles, spec};
 
-use super::images;
 use super::mount_sources::{MountSources, normalize};
-use super::payloads;
+use super::{image_mounts, secret_config_paths};
 use crate::engine::node::{Node, Volumes};
 
 /// Removes `.` and `..` lexically, without resolving symlinks.
@@ -219,8 +218,10 @@ pub(crate) fn stopped_files(
     let mounts: Vec<Mount> = kept.collect();
     // A symlink in the image can redirect any remaining target into one of those mounts.
     let others = all.iter().filter(|one| mounts.iter().all(|kept| kept.target != one.target));
-    let covered =
-        others.map(|one| PathBuf::from(&one.target)).chain(payloads::targets(spec)).collect();
+    let covered = others
+        .map(|one| PathBuf::from(&one.target))
+        .chain(secret_config_paths::targets(spec))
+        .collect();
     let users = super::userns::stopped_id_mapping(node, id, spec)?;
     let sources = prepare_sources(node, id, &mounts, &all, spec)?;
     let mounts = build(node, id, &mounts, &sources)?;
@@ -367,7 +368,7 @@ fn build_one(
             let options: Vec<&str> = options.iter().map(String::as_str).collect();
             spec::mount("tmpfs", Path::new("tmpfs"), target, &options)
         }
-        MountType::Image => return images::mount(node, container, mount),
+        MountType::Image => return image_mounts::mount(node, container, mount),
     };
     built.map_err(|error| error.to_string())
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use oci_spec::image::ImageConfiguration;
 use oci_spec::runtime::{HookBuilder, Hooks, HooksBuilder, Mount as OciMount};
-use shoal_files::truncate::excerpt;
+use shoal_files::truncate_text::excerpt;
 use shoal_network::Network;
 use shoal_proto::net::resolver;
 use shoal_proto::spec::signal;

@@ -9,7 +9,7 @@ use shoal_proto::v1::ContainerSpec;
 use shoal_runtime::security::capability;
 use shoal_runtime::{ContainerState, Namespace, RuntimeError};
 
-use super::images;
+use super::image_mounts;
 use super::mounts::{prepare_volumes, rootfs};
 use super::runtime_request::{self, CreateParams};
 use crate::engine::node::{Node, disk};
@@ -57,7 +57,7 @@ pub(crate) async fn start<T>(
     let CreateParams { id, spec, image, .. } = *params;
     let provided = prepare_volumes(node, (id, id), spec, image, rootfs.clone(), false).await;
     provided.map_err(StartError::Setup)?;
-    images::pin(node, id, spec, image).await.map_err(StartError::Setup)?;
+    image_mounts::pin(node, id, spec, image).await.map_err(StartError::Setup)?;
     // This blocks on host filesystem access and pairwise mount checks.
     let request = tokio::task::block_in_place(|| runtime_request::build(node, params, rootfs));
     let request = request.map_err(StartError::Setup)?;

@@ -1,6 +1,6 @@
 //! The image build API.
 
-mod excerpt;
+mod dockerfile_errors;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -191,7 +191,7 @@ impl BuildOps {
                 () = stop.cancelled() => Err(BuildError::Stopped),
             };
             let built = built.map_err(|error| match &dockerfile {
-                Some(text) => excerpt::annotate(error, &name, text),
+                Some(text) => dockerfile_errors::annotate(error, &name, text),
                 None => error,
             });
             let last = built.map(|done| BuildProgress { progress: Some(Progress::Done(done)) });

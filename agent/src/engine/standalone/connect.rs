@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use shoal_proto::v1::{ContainerNetwork, ContainerRecord, NetworkAttachment};
 
-use super::attachment::{Attachment, check, cluster_networks, is_local, networks};
+use super::network_attachment::{Attachment, check, cluster_networks, is_local, networks};
 use super::{StandaloneContainer, StandaloneContainers, StandaloneError};
 use crate::engine::container;
 

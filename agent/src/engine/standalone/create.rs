@@ -11,8 +11,8 @@ use shoal_proto::v1::{
 };
 
 use super::{
-    StandaloneContainer, StandaloneContainers, StandaloneError, attachment, lock, name, network,
-    now,
+    StandaloneContainer, StandaloneContainers, StandaloneError, lock, name, network,
+    network_attachment, now,
 };
 use crate::engine::{Caller, container};
 use crate::host::identity::random_bits;
@@ -36,7 +36,7 @@ impl StandaloneContainers {
         self.pin_namespaces(kept);
         self.namespaces(kept)?;
         self.check_payloads(&spec)?;
-        attachment::check(&config)?;
+        network_attachment::check(&config)?;
         network::check_ports(&config)?;
         let bits = random_bits().map_err(|error| StandaloneError::Failed(error.to_string()))?;
         // Use the task ID format, since both identify containers.
@@ -128,14 +128,14 @@ impl StandaloneContainers {
         let name = config.spec.as_ref().map_or("", |spec| &spec.image);
         let local = match config.service_id.is_empty() {
             true => images.resolve(name).await,
-            false => container::images::resolve_local(self.node(), name).await,
+            false => container::image_mounts::resolve_local(self.node(), name).await,
         };
         let local = local.map_err(|error| invalid(&error))?;
         let wanted = platform.as_ref().map(Platform::from);
         // Ignore a local image for another platform.
         let local = local.filter(|image| match &wanted {
             Some(wanted) => wanted.rank(&image.platform).is_some(),
-            None => !container::images::is_platform_mismatch(
+            None => !container::image_mounts::is_platform_mismatch(
                 name,
                 &image.manifest_digest,
                 &image.platform,

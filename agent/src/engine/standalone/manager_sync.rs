@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use shoal_proto::v1::{NetworkAttachment, NetworkAttachmentSpec, SetContainerNetworksRequest};
 
-use super::attachment::request;
+use super::network_attachment::request;
 use super::{StandaloneContainers, lock};
 
 /// Delay before retrying a failed update.

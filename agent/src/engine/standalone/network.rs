@@ -9,7 +9,7 @@ use shoal_proto::v1::{
 };
 use shoal_runtime::{Namespace, Namespaces};
 
-use super::{StandaloneContainer, StandaloneContainers, StandaloneError, attachment, lock};
+use super::{StandaloneContainer, StandaloneContainers, StandaloneError, lock, network_attachment};
 use crate::engine::container::{self, etc_files};
 use crate::engine::node::port;
 use crate::engine::node::{LocalNetwork, PortError, Publisher};
@@ -20,7 +20,7 @@ const MAX_AUTO_PORTS: usize = 1024;
 
 /// Returns whether the container has its own network interfaces.
 pub(super) fn is_attached(config: &ContainerConfig) -> bool {
-    !attachment::networks(config).is_empty()
+    !network_attachment::networks(config).is_empty()
 }
 
 /// Returns a warning if ports cannot be published in the container's network mode. As in Docker
@@ -193,25 +193,25 @@ impl StandaloneContainers {
             }
             let attached =
                 self.current_attachments(&record).into_iter().filter_map(|(_, entry)| entry);
-            let attached: Vec<attachment::Attachment> = attached.collect();
+            let attached: Vec<network_attachment::Attachment> = attached.collect();
             let config = record.config.unwrap_or_default();
             let spec = config.spec.unwrap_or_default();
             let hostname = container::hostname(&single.id, &spec);
-            let attachment = |entry: &attachment::Attachment| net::Attachment {
+            let attachment = |entry: &network_attachment::Attachment| net::Attachment {
                 network: entry.network.id.clone(),
                 address: entry.address,
                 aliases: entry.aliases.clone(),
             };
             local.containers.push(net::Container {
                 id: single.id.clone(),
-                names: attachment::names(&single.id, &config.name, hostname),
+                names: network_attachment::names(&single.id, &config.name, hostname),
                 service: String::new(),
                 dns: etc_files::servers(&spec.dns),
                 links: container::links(&spec),
                 attachments: attached.iter().map(attachment).collect(),
             });
             let address =
-                |entry: &attachment::Attachment| (entry.network.id.clone(), entry.address);
+                |entry: &network_attachment::Attachment| (entry.network.id.clone(), entry.address);
             let default_network = attached.iter().find(|entry| !entry.network.internal);
             local.services.push(net::Service {
                 id: single.id.clone(),

@@ -12,7 +12,7 @@ use shoal_files::remove_tree;
 use shoal_runtime::is_log_read;
 use tokio::time::Instant;
 
-use crate::engine::container::{images, remove_layer};
+use crate::engine::container::{image_mounts, remove_layer};
 use crate::engine::node::Node;
 
 /// How long to wait for log readers before deleting a log. Matches how long container output waits
@@ -52,7 +52,7 @@ pub(crate) async fn release_run(node: &Node, task: &str) {
     let (volumes, id) = (node.clone(), task.to_owned());
     let released = tokio::task::spawn_blocking(move || volumes.volumes.release(&id)).await;
     log_failure(task, "volume mounts", released);
-    log_failure(task, "mounted images", images::release(node, task).await);
+    log_failure(task, "mounted images", image_mounts::release(node, task).await);
     log_failure(task, "interfaces", node.network.detach(task).await);
     node.network.release_ports(task).await;
     node.ports.release(task);
@@ -120,11 +120,11 @@ pub(crate) async fn collect_garbage(
     match node.images.snapshots().await {
         Ok(snapshots) => {
             let (pinned, own): (Vec<_>, Vec<_>) =
-                snapshots.into_iter().partition(|one| images::snapshot_owner(one).is_some());
+                snapshots.into_iter().partition(|one| image_mounts::snapshot_owner(one).is_some());
             found.extend(own);
-            for owner in pinned.iter().filter_map(|one| images::snapshot_owner(one)) {
+            for owner in pinned.iter().filter_map(|one| image_mounts::snapshot_owner(one)) {
                 if !running.contains(owner) {
-                    log_failure(owner, "mounted images", images::release(node, owner).await);
+                    log_failure(owner, "mounted images", image_mounts::release(node, owner).await);
                 }
             }
         }

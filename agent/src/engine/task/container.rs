@@ -16,7 +16,7 @@ use shoal_runtime::ContainerState;
 use tokio::sync::watch;
 
 use super::worker::TaskError;
-use super::{assignments, fencing, payloads, template, volumes_from};
+use super::{assignments, fencing, secrets_configs, template, volumes_from};
 use crate::engine::container::{self, CreateParams, Sandbox, StartError, UnknownMode};
 use crate::engine::node::{Node, port};
 use crate::host;
@@ -66,8 +66,9 @@ pub(super) async fn prepare(node: &Node, task: &Task) -> Result<Image, TaskError
         return Err(TaskError::Rejected(message));
     }
     let image = image(node, task).await?;
-    for name in container::images::mounted(&container_spec(task)) {
-        let provided = container::images::ensure(node, name, &node.task_registry_auth(task)).await;
+    for name in container::image_mounts::mounted(&container_spec(task)) {
+        let provided =
+            container::image_mounts::ensure(node, name, &node.task_registry_auth(task)).await;
         provided.map_err(TaskError::Rejected)?;
     }
     let is_task = |owner: &str| node.statuses.status(owner).is_some();
@@ -98,7 +99,7 @@ async fn image(node: &Node, task: &Task) -> Result<Image, TaskError> {
     let (pull, after) = (spec.pull(), spec.pull_after.as_ref().map(std_duration));
     let platform = platform(&spec, &host::platform());
     let name = spec.container.unwrap_or_default().image;
-    let local = container::images::resolve_local(node, &name).await.map_err(rejected)?;
+    let local = container::image_mounts::resolve_local(node, &name).await.map_err(rejected)?;
     let matches_platform =
         |image: &Image| platform.as_ref().is_none_or(|one| one.rank(&image.platform).is_some());
     let local = local.filter(matches_platform);
@@ -186,9 +187,9 @@ pub(super) async fn start(
     let namespaces = container::namespaces(&spec, companion).map_err(rejected)?;
     let ids =
         container::id_mapping(node, &task.id, &spec, &namespaces).map_err(TaskError::Rejected)?;
-    let user = payloads::user(node, &spec, &image.config, &snapshot).await;
-    let sent = |used: &_| payloads::assigned_payload(node, used);
-    let injected = payloads::inject(node, task, &mut spec, (user, ids), &sent);
+    let user = secrets_configs::user(node, &spec, &image.config, &snapshot).await;
+    let sent = |used: &_| secrets_configs::assigned_payload(node, used);
+    let injected = secrets_configs::inject(node, task, &mut spec, (user, ids), &sent);
     let files = injected.map_err(TaskError::Rejected)?;
     // Skip volume population if an earlier attempt already initialized this writable layer.
     if !snapshot.is_initialized() {

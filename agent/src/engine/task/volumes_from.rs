@@ -5,7 +5,7 @@ use std::path::Path;
 use shoal_proto::v1::{ContainerSpec, Mount, Task};
 
 use super::storage_reuse::created_version;
-use crate::engine::container::{clean, payloads};
+use crate::engine::container::{clean, secret_config_paths};
 use crate::engine::node::Node;
 
 /// Adds the other services' anonymous volumes at their original targets, unless something is
@@ -26,7 +26,8 @@ pub(super) fn mount(node: &Node, task: &Task, container: &mut ContainerSpec) -> 
             let is_at_target =
                 |mount: &Mount| clean(Path::new(&mount.target)) == Path::new(&target);
             // A project directory may be injected at this target as a payload.
-            let is_injected = payloads::targets(container).any(|path| path == Path::new(&target));
+            let is_injected =
+                secret_config_paths::targets(container).any(|path| path == Path::new(&target));
             if is_injected || container.mounts.iter().any(is_at_target) {
                 continue;
             }

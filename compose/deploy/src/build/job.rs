@@ -6,7 +6,7 @@ use std::error::Error;
 use shoal_compose::{Errors, ServiceBuild, Stack};
 use shoal_proto::v1::BuildSpec;
 
-use super::{bases, image_of};
+use super::{base_image_order, image_of};
 use crate::{DeployError, ProjectSource};
 
 /// A build context as a [`ProjectSource`] represents it.
@@ -74,7 +74,7 @@ pub fn jobs<S: ProjectSource>(
             }
         }
     }
-    bases::add_dependencies(&mut jobs);
+    base_image_order::add_dependencies(&mut jobs);
     // A lone job needs no label.
     if let [job] = &mut jobs[..] {
         job.name.clear();

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use shoal_deploy::build::{self, BuildError};
-use shoal_proto::text::excerpt::excerpt;
+use shoal_proto::text::dockerfile_snippet::excerpt;
 use shoal_proto::v1::build_output::Kind;
 use shoal_proto::v1::build_progress::Progress;
 use shoal_proto::v1::{BuildDone, BuildWarning};

@@ -11,9 +11,9 @@ use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::attach_stdio::{self, Input, Session};
 use super::options::environment;
 use super::run::DetachKeys;
-use super::session::{self, Input, Session};
 use super::terminal;
 use crate::client::Client;
 
@@ -63,7 +63,7 @@ pub(crate) struct Exec {
 
 pub(super) async fn run(client: &mut Client, args: Exec) -> anyhow::Result<ExitCode> {
     if !args.detach {
-        session::check_terminal(args.interactive, args.tty)?;
+        attach_stdio::check_terminal(args.interactive, args.tty)?;
     }
     let mut words = args.words.into_iter();
     let container = words.next().unwrap_or_default();

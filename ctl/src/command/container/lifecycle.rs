@@ -15,15 +15,15 @@ use tokio::task::JoinHandle;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
+use super::attach_stdio::Session;
 use super::limits::Limits;
 use super::options::restart_policy;
 use super::reattach::exit_code;
 use super::run::{DetachKeys, attach_to};
-use super::session::Session;
 use super::{ContainerNames, inspect_container};
 use crate::client::Client;
 use crate::command::prune::{PruneFilter, print_reclaimed, report};
-use crate::ui::batch::Batch;
+use crate::ui::batch_errors::Batch;
 use crate::ui::confirm::confirm;
 use crate::ui::output;
 

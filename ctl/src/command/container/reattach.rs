@@ -14,9 +14,9 @@ use tokio::sync::mpsc;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
+use super::attach_stdio::Input;
 use super::logs::has_exited;
 use super::run::open;
-use super::session::Input;
 use crate::stream_resume::{RETRY_INTERVAL, should_reconnect, with_retry};
 
 /// A position in an output stream.

@@ -15,9 +15,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
+use super::attach_stdio::{self, Input, Session, SessionEnd};
 use super::options::Options;
 use super::reattach::OutputTracker;
-use super::session::{self, Input, Session, SessionEnd};
 use super::terminal;
 use super::{create, inspect_container};
 use crate::client::Client;
@@ -69,7 +69,7 @@ pub(crate) struct DetachKeys(Vec<u8>);
 
 impl DetachKeys {
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        session::keys(text).map(Self)
+        attach_stdio::keys(text).map(Self)
     }
 
     pub(super) fn bytes(&self) -> &[u8] {
@@ -111,7 +111,7 @@ async fn try_run(client: &mut Client, args: Run) -> anyhow::Result<ExitCode> {
     // As in Docker, `-i` attaches stdin regardless of `--attach`. Otherwise the command would wait
     // for EOF forever.
     let (stdin, tty, remove) = (options.interactive, options.tty, options.rm);
-    if !detach && let Err(error) = session::check_terminal(stdin, tty) {
+    if !detach && let Err(error) = attach_stdio::check_terminal(stdin, tty) {
         output::print_error(&error);
         // Docker exits with 1 here, because no request has been sent yet.
         return Ok(ExitCode::FAILURE);
@@ -238,7 +238,7 @@ pub(super) async fn attach(client: &mut Client, args: Attach) -> anyhow::Result<
     let spec = found.config.and_then(|config| config.spec).unwrap_or_default();
     let tty = spec.tty;
     let stdin = spec.open_stdin && !args.no_stdin;
-    session::check_terminal(stdin, tty)?;
+    attach_stdio::check_terminal(stdin, tty)?;
     let session = Session {
         signals_to: args.sig_proxy.then_some(args.container.as_str()),
         exec: 0,

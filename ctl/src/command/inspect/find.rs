@@ -2,7 +2,7 @@
 
 use clap::ValueEnum;
 use prost::{Message, Name};
-use shoal_docker::{Value, view};
+use shoal_docker::{Value, inspect_json};
 use shoal_proto::v1::{
     GetNetworkRequest, GetNodeRequest, GetPayloadRequest, GetServiceRequest,
     InspectContainerRequest, InspectImageRequest, ListTasksRequest, PayloadKind, PayloadSummary,
@@ -101,44 +101,44 @@ pub(super) async fn by_kind(
         Kind::Container => {
             let request = InspectContainerRequest { container: name, sizes };
             let container = client.containers.inspect_container(request).await?.into_inner();
-            found(view::container(&container), &container)
+            found(inspect_json::container(&container), &container)
         }
         Kind::Image => {
             let request = InspectImageRequest { image: name };
             let image = client.images.inspect_image(request).await?.into_inner();
-            found(view::image(&image), &image)
+            found(inspect_json::image(&image), &image)
         }
         // The built-in networks are local to the node.
         Kind::Network if ["bridge", "host", "none"].contains(&name.as_str()) => {
             let request = GetNetworkRequest { network: name };
             let network = client.containers.get_node_network(request).await?.into_inner();
-            found(view::node_network(&network), &network)
+            found(inspect_json::node_network(&network), &network)
         }
         Kind::Network => {
             let request = GetNetworkRequest { network: name };
             let network = client.control.get_network(request).await?.into_inner();
-            found(view::network(&network), &network)
+            found(inspect_json::network(&network), &network)
         }
         Kind::Volume => {
             let volume = client.volumes.inspect_volume(VolumeRequest { name }).await?.into_inner();
-            found(view::volume(&volume), &volume)
+            found(inspect_json::volume(&volume), &volume)
         }
         Kind::Service => {
             let response = client.control.get_service(GetServiceRequest { service: name }).await?;
             let service = response.into_inner().service.ok_or_else(not_found)?;
-            found(view::service(&service), &service)
+            found(inspect_json::service(&service), &service)
         }
         Kind::Task => {
             let tasks = client.control.list_tasks(ListTasksRequest::default()).await?;
             let is_match = |task: &Task| task.id.starts_with(&name);
             let task = tasks.into_inner().tasks.into_iter().find(is_match).ok_or_else(not_found)?;
-            found(view::task(&task), &task)
+            found(inspect_json::task(&task), &task)
         }
         Kind::Node => {
             let node = node::resolve_self(client, name).await?;
             let response = client.control.get_node(GetNodeRequest { node }).await?;
             let node = response.into_inner().node.ok_or_else(not_found)?;
-            found(view::node(&node), &node)
+            found(inspect_json::node(&node), &node)
         }
         Kind::Secret => payload(client, PayloadKind::Secret, name).await?,
         Kind::Config => payload(client, PayloadKind::Config, name).await?,
@@ -151,7 +151,7 @@ async fn payload(
     name: String,
 ) -> Result<Inspected, Status> {
     let summary = summary(client, kind, name).await?;
-    Ok(found(view::payload(&summary.payload.clone().unwrap_or_default()), &summary))
+    Ok(found(inspect_json::payload(&summary.payload.clone().unwrap_or_default()), &summary))
 }
 
 /// Fetches the summary of a secret or config, including a config's data.

@@ -17,7 +17,7 @@ use tonic::Code;
 use crate::client::Client;
 use crate::command::ListArgs;
 use crate::command::login;
-use crate::ui::batch::Batch;
+use crate::ui::batch_errors::Batch;
 use crate::ui::listing::{Row, Table};
 use crate::ui::time;
 

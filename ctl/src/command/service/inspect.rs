@@ -9,7 +9,7 @@ use shoal_proto::v1::{GetServiceRequest, ListNetworksRequest};
 
 use crate::client::Client;
 use crate::command::inspect::{FormatArgs, Kind, inspect_all};
-use crate::ui::batch::Batch;
+use crate::ui::batch_errors::Batch;
 use crate::ui::output;
 
 /// Display detailed information on one or more services.

@@ -4,13 +4,13 @@
 mod container;
 mod dns;
 mod network;
-mod payload;
 pub(super) mod placement;
 pub(super) mod port;
 mod resources;
 mod restart;
 mod rollout;
 mod schedule;
+mod secrets_configs;
 mod shellwords;
 
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use anyhow::bail;
 use clap::{Args, ValueEnum};
 use shoal_deploy::credentials_to_send;
-use shoal_deploy::pin::{PinTarget, ResolvePolicy, pin};
+use shoal_deploy::pin_images::{PinTarget, ResolvePolicy, pin};
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{EndpointMode, NetworkAttachmentSpec, RegistryAuth, ServiceSpec};
 

@@ -8,8 +8,8 @@ use shoal_compose::{ServiceBuild, Stack};
 use shoal_deploy::build::{self, BuildPolicy, max_parallel, pin, select_builds};
 
 use super::files::{Files, LoadedStack, ProjectInput};
+use super::project_source::{build_job, report};
 use super::push;
-use super::source::{build_job, report};
 use crate::client::Client;
 use crate::command::build::progress::Style;
 use crate::command::build::run::{self, Destination, Job, Outcome};

@@ -8,13 +8,13 @@ use anyhow::bail;
 use clap::{Args, ValueEnum};
 use shoal_compose::Stack;
 use shoal_deploy::build::BuildPolicy;
-use shoal_deploy::{DeployOptions, awaited_services, deploy, pin, read_files};
+use shoal_deploy::{DeployOptions, awaited_services, deploy, pin_images, read_files};
 use shoal_proto::units::duration;
 use shoal_proto::v1::{AwaitedService, RemoveServiceRequest, RenamedService};
 
 use super::build::before_deploy;
 use super::files::{Files, LoadedStack};
-use super::source::report;
+use super::project_source::report;
 use super::variables::is_on;
 use crate::client::Client;
 use crate::ui::confirm::confirm;
@@ -98,7 +98,7 @@ enum ResolvePolicy {
     Never,
 }
 
-impl From<ResolvePolicy> for pin::ResolvePolicy {
+impl From<ResolvePolicy> for pin_images::ResolvePolicy {
     fn from(value: ResolvePolicy) -> Self {
         match value {
             ResolvePolicy::Always => Self::Always,

@@ -13,7 +13,7 @@ use tonic::{Code, Status};
 
 use crate::client::Client;
 use crate::stream_resume::RETRY_INTERVAL;
-use crate::ui::batch::Batch;
+use crate::ui::batch_errors::Batch;
 use crate::ui::output;
 
 /// How long to retry while the node still considers a volume in use by the removed tasks.

@@ -14,7 +14,7 @@ use rustix::fs::{
     readlinkat,
 };
 use rustix::io::Errno;
-use shoal_files::traced_path::is_planted;
+use shoal_files::symlink_safe_path::is_planted;
 use shoal_files::{kind, regular_at};
 
 /// Maximum number of symlinks followed per path (path_resolution(7)).

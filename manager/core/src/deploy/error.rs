@@ -6,7 +6,7 @@ use super::SpecError;
 use crate::allocator::PortInUse;
 use crate::lookup::LookupError;
 use crate::network::NetworkError;
-use crate::payload::PayloadError;
+use crate::secrets_configs::PayloadError;
 
 /// Error returned when a stack or service cannot be created or changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

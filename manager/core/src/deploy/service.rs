@@ -9,13 +9,10 @@ use shoal_proto::{NetworkId, ServiceId};
 
 use super::conflicts::check_claims;
 use super::network_mode::{self, mode_of};
-use super::{DeployError, attachments, restart, validate};
-use crate::allocator;
-use crate::context::Context;
-use crate::lookup;
-use crate::payload;
-use crate::revision;
+use super::{DeployError, network_attachments, restart_dependents, validate};
+use crate::clock_random::Context;
 use crate::store::{Changes, Network, Service, Store};
+use crate::{allocator, lookup, revision, secrets_configs};
 
 /// Resolves the network, secret and config names in a service spec to IDs.
 fn resolve_names(
@@ -29,14 +26,14 @@ fn resolve_names(
     for attached in &mut task.networks {
         attached.network_id = lookup::network(store, &attached.network_id)?.id.to_string();
     }
-    attachments::merge_duplicates(&mut task.networks);
+    network_attachments::merge_duplicates(&mut task.networks);
     let has_mode = |container: &ContainerSpec| !container.network_mode.is_empty();
     if task.networks.is_empty() && !task.container.as_ref().is_some_and(has_mode) {
         let network_id = default_network(store, context, changes).to_string();
         task.networks
             .push(NetworkAttachmentSpec { network_id, ..NetworkAttachmentSpec::default() });
     }
-    Ok(payload::resolve(store, spec)?)
+    Ok(secrets_configs::resolve(store, spec)?)
 }
 
 /// Returns the default network for services that specify none, creating it on first use.
@@ -106,7 +103,7 @@ pub fn update_service(
     let mut new = revision::with_spec(store, service, spec, "updated", context);
     match new.service.spec_version == service.spec_version {
         true => new.service = revision::resumed(&new.service, context),
-        false => restart::restart_dependents(store, service, context, changes),
+        false => restart_dependents::restart_dependents(store, service, context, changes),
     }
     new.put(store, context, changes);
     Ok(())
@@ -147,7 +144,7 @@ pub fn roll_back_service(
     let new = revision::roll_back_to(store, service, revision, "requested by user", context);
     check_claims(store, &new.service.spec)?;
     if new.service.spec_version != service.spec_version {
-        restart::restart_dependents(store, service, context, changes);
+        restart_dependents::restart_dependents(store, service, context, changes);
     }
     new.put(store, context, changes);
     Ok(revision.id.number)

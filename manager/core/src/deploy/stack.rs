@@ -8,14 +8,13 @@ use shoal_proto::{NetworkId, PayloadId, ServiceId, StackId};
 
 use super::conflicts::check_container_name;
 use super::network_mode::{self, mode_of};
-use super::{DeployError, attachments, label, rename, restart, validate, volume};
+use super::{
+    DeployError, label, network_attachments, rename, restart_dependents, validate, volume,
+};
 use crate::allocator::{self, PortInUse};
-use crate::context::Context;
-use crate::network;
-use crate::orchestrator;
-use crate::payload;
-use crate::revision;
+use crate::clock_random::Context;
 use crate::store::{Changes, Meta, Network, Service, Stack, Store, Task, container_name};
+use crate::{network, orchestrator, revision, secrets_configs};
 
 /// The result of a stack deployment. Services are listed by full name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -201,10 +200,17 @@ impl StackPass<'_, '_, '_> {
                 }
                 Some(newest) if *newest.data == *declared.data && *newest.spec == spec => newest.id,
                 _ => {
-                    payload::check(&spec, &declared.data)?;
+                    secrets_configs::check(&spec, &declared.data)?;
                     let stack = Some(self.stack).filter(|_| kind != PayloadKind::Files);
                     let data = &declared.data;
-                    payload::add_version(self.store, spec, data, stack, self.context, self.changes)
+                    secrets_configs::add_version(
+                        self.store,
+                        spec,
+                        data,
+                        stack,
+                        self.context,
+                        self.changes,
+                    )
                 }
             };
             ids.insert((kind, declared.key.clone()), (id, name));
@@ -227,7 +233,7 @@ impl StackPass<'_, '_, '_> {
                 mode_of(self.store, name).filter(|_| network.external)
             })?;
             let mut spec = resolve(spec, networks);
-            for used in payload::references_mut(&mut spec) {
+            for used in secrets_configs::references_mut(&mut spec) {
                 if let Some((id, name)) = payloads.get(&(used.kind(), used.payload_id.clone())) {
                     used.payload_id = id.to_string();
                     used.name.clone_from(name);
@@ -239,7 +245,7 @@ impl StackPass<'_, '_, '_> {
             specs.push(spec);
         }
         let renamed = rename::detect_renames(self.store, &specs, &self.to_remove);
-        restart::restart_in_stack(self.store, &mut specs, &renamed, self.context);
+        restart_dependents::restart_in_stack(self.store, &mut specs, &renamed, self.context);
         for (declared, spec) in self.spec.services.iter().zip(specs) {
             let name = spec.name.clone();
             if let Some(clash) = allocator::find_port_conflict(self.store, &name, &spec.ports)
@@ -338,7 +344,7 @@ fn resolve(mut spec: ServiceSpec, networks: &BTreeMap<String, NetworkId>) -> Ser
                 attached.network_id = id.to_string();
             }
         }
-        attachments::merge_duplicates(&mut task.networks);
+        network_attachments::merge_duplicates(&mut task.networks);
     }
     spec
 }

@@ -13,7 +13,7 @@ use super::{
     roll_back_service, scale_service, update_service,
 };
 use crate::allocator::Allocator;
-use crate::context::Context;
+use crate::clock_random::Context;
 use crate::store::{
     self, Attachment, Change, Changes, Conflict, Network, Object, Service, Stack, Store,
 };

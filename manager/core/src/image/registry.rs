@@ -89,7 +89,7 @@ mod tests {
 
     use super::*;
     use crate::deploy::{create_service, update_service};
-    use crate::payload;
+    use crate::secrets_configs;
     use crate::testing::{Cluster, service_spec};
 
     fn digest(letter: char) -> String {
@@ -107,7 +107,7 @@ mod tests {
         let name = name.to_owned();
         let spec = PayloadSpec { kind: kind.into(), name, labels, ..PayloadSpec::default() };
         let (created, changes) = cluster.propose(|store, context, changes| {
-            payload::create(store, spec, data.as_bytes(), context, changes)
+            secrets_configs::create(store, spec, data.as_bytes(), context, changes)
         });
         created.unwrap();
         cluster.apply(changes);

@@ -6,8 +6,8 @@ use prost::Message as _;
 use shoal_proto::spec::image_name;
 use shoal_proto::v1::{PayloadKind, PayloadSpec, RegistryAuth};
 
-use crate::context::Context;
-use crate::payload;
+use crate::clock_random::Context;
+use crate::secrets_configs;
 use crate::store::{Changes, Service, Store};
 
 /// Maximum size of encoded credentials in bytes. Some identity tokens are several kilobytes long.
@@ -43,7 +43,8 @@ pub fn set_for_service(
     }
     let mut spec = PayloadSpec { name: id.to_string(), ..PayloadSpec::default() };
     spec.set_kind(PayloadKind::ServiceLogin);
-    let registry_auth = Some(payload::add_version(store, spec, &data, None, context, changes));
+    let registry_auth =
+        Some(secrets_configs::add_version(store, spec, &data, None, context, changes));
     match (changes.service_mut(service), old) {
         (Some(next), _) => next.registry_auth = registry_auth,
         (None, Some(old)) => changes.update(context, Service { registry_auth, ..(**old).clone() }),
@@ -58,7 +59,7 @@ mod tests {
 
     use super::*;
     use crate::deploy::create_service;
-    use crate::payload::PayloadError;
+    use crate::secrets_configs::PayloadError;
     use crate::testing::{Agent, Cluster, node, placed, service_spec, task};
 
     fn login(password: &str) -> RegistryAuth {
@@ -82,7 +83,7 @@ mod tests {
         cluster.commit(|store, context, changes| {
             set_for_service(store, "web", Some(&login), context, changes);
         });
-        cluster.commit(|store, _, changes| payload::collect(store, changes));
+        cluster.commit(|store, _, changes| secrets_configs::collect(store, changes));
     }
 
     #[test]
@@ -117,7 +118,7 @@ mod tests {
         cluster.report(task(1, &web, 1).id, TaskState::Failed);
         assert_eq!(passwords(&cluster, 1), [""; 0]);
         cluster.delete(crate::store::Key::Service(web.id));
-        cluster.commit(|store, _, changes| payload::collect(store, changes));
+        cluster.commit(|store, _, changes| secrets_configs::collect(store, changes));
         assert_eq!(cluster.store.payloads().count(), 0);
     }
 
@@ -128,7 +129,7 @@ mod tests {
             let mut spec = PayloadSpec { name: name.to_owned(), ..PayloadSpec::default() };
             spec.set_kind(PayloadKind::Login);
             cluster.commit(|store, context, changes| {
-                payload::create(store, spec, data, context, changes).map(drop)
+                secrets_configs::create(store, spec, data, context, changes).map(drop)
             })
         };
         let data = login("one").encode_to_vec();

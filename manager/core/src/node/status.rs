@@ -7,7 +7,7 @@ use shoal_proto::Timestamp;
 use shoal_proto::api::time::{system_time, timestamp};
 use shoal_proto::v1::{Inventory, NodeDescription, NodeState, PortConflict, UnschedulableReason};
 
-use crate::context::Context;
+use crate::clock_random::Context;
 use crate::dispatch::status_validation::{
     MAX_NAME_LEN, MAX_TEXT_LEN, ObservedError, check_description, truncate,
 };

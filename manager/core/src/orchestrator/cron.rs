@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use shoal_proto::api::time::{std_duration, system_time, timestamp};
 use shoal_proto::v1::ConcurrencyPolicy;
 
-use crate::context::{Context, earliest};
+use crate::clock_random::{Context, earliest};
 use crate::cron_schedule::Schedule;
 use crate::revision;
 use crate::store::{Service, Store};

@@ -8,8 +8,8 @@ use shoal_proto::v1::{NodeAvailability, NodeState, TaskState};
 
 use super::slots::{DesiredSlots, Slots};
 use super::{slot_storage, stopped};
+use crate::clock_random::Context;
 use crate::colocation::ProviderNodes;
-use crate::context::Context;
 use crate::placement::PlacementRules;
 use crate::store::{Changes, Node, Service, Slot, Store, Task};
 

@@ -14,8 +14,8 @@ use super::{
     cron, dependency, global, new_task, reaper, remove_task, slot_storage, stop, supersede_storage,
     unreachable_reason,
 };
+use crate::clock_random::{Context, earliest};
 use crate::colocation;
-use crate::context::{Context, earliest};
 use crate::store::{Changes, Service, ServiceMode, Slot, Store, Task};
 
 pub(super) fn reconcile(

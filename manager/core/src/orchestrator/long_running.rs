@@ -21,7 +21,7 @@ use super::{
     dependency, global, new_task, reaper, remove_task, replicated, slot_storage, stop,
     supersede_storage, unreachable_reason,
 };
-use crate::context::{Context, earliest};
+use crate::clock_random::{Context, earliest};
 use crate::store::{Attachment, Changes, Predecessor, Service, ServiceMode, Slot, Store, Task};
 use crate::{allocator, colocation};
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use shoal_proto::TaskId;
 use shoal_proto::v1::{TaskSpec, TaskState, TaskStatus};
 
-use crate::context::Context;
+use crate::clock_random::Context;
 use crate::store::{Meta, Predecessor, Service, Slot, Task};
 
 /// Creates a task with desired state `Running` for the given spec version, slot and storage

@@ -9,7 +9,7 @@ use shoal_proto::NodeId;
 use shoal_proto::v1::{NodeAvailability, NodeState, PlacementStrategy, TaskState};
 
 use super::leader_state::LeaderState;
-use crate::context::Context;
+use crate::clock_random::Context;
 use crate::node::flapping_until;
 use crate::placement::{PlacementRules, Subject};
 use crate::settings::Settings;

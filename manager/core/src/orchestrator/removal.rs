@@ -10,7 +10,7 @@ use shoal_proto::v1::TaskState;
 use super::fencing::Lost;
 use super::leader_state::LeaderState;
 use super::stop;
-use crate::context::{Context, earliest};
+use crate::clock_random::{Context, earliest};
 use crate::revision;
 use crate::store::{Attachment, Changes, Key, Network, Object, Payload, Service, Stack, Store};
 

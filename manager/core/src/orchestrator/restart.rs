@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use shoal_proto::api::time::{abs_diff, std_duration, system_time, timestamp};
 use shoal_proto::v1::{Health, RestartCondition, RestartPolicy, TaskState};
 
-use crate::context::Context;
+use crate::clock_random::Context;
 use crate::store::{Changes, Service, Store, Task};
 
 /// Default lifetime after which a task resets its slot's consecutive failure count.

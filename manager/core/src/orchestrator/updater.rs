@@ -22,7 +22,7 @@ use super::restart::{Decision, decide, is_done};
 use super::slots::{self, DesiredSlots, Slots};
 use super::update_budget::Budget;
 use crate::allocator;
-use crate::context::{Context, earliest};
+use crate::clock_random::{Context, earliest};
 use crate::revision;
 use crate::store::{Changes, Revision, Service, Slot, Store, Task, container_name};
 

@@ -9,7 +9,7 @@ use shoal_proto::{NodeId, TaskId};
 use super::kind::{Key, Object};
 use super::object::{Meta, Service, Task};
 use super::unique_keys::Claim;
-use crate::context::Context;
+use crate::clock_random::Context;
 
 /// One operation in a change set.
 #[derive(Debug, Clone, PartialEq)]

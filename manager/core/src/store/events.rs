@@ -20,7 +20,7 @@ use super::kind::Object;
 use super::object::{Network, Node, Payload, Service, Stack, Task};
 use super::{ServiceMode, Store};
 use crate::dispatch::status_validation::truncate;
-use crate::payload;
+use crate::secrets_configs;
 
 /// Retention period for events.
 const RETENTION: Duration = Duration::from_secs(3600);
@@ -192,7 +192,7 @@ fn describe_event(store: &Store, event: &Event) -> Option<EntryBuilder> {
             (old, Object::Node(new)) => node(node_of(old.as_ref()), new),
             (old, Object::Stack(new)) => stack(stack_of(old.as_ref()), new),
             (None, Object::Network(new)) => Some(network("create", new)),
-            (None, Object::Payload(new)) if payload::emits_events(new.kind()) => {
+            (None, Object::Payload(new)) if secrets_configs::emits_events(new.kind()) => {
                 let action = if new.number == 1 { "create" } else { "update" };
                 Some(payload_entry(action, new).with("version", new.number))
             }
@@ -203,7 +203,7 @@ fn describe_event(store: &Store, event: &Event) -> Option<EntryBuilder> {
             Object::Node(old) => Some(EntryBuilder::new("node", "remove", old.id, &old.spec.name)),
             Object::Network(old) => Some(network("remove", old)),
             // Garbage collection of an old version is not reported.
-            Object::Payload(old) if payload::emits_events(old.kind()) => store
+            Object::Payload(old) if secrets_configs::emits_events(old.kind()) => store
                 .newest_payload(old.kind(), &old.spec.name)
                 .is_none()
                 .then(|| payload_entry("remove", old)),

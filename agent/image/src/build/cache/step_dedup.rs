@@ -9,8 +9,8 @@ use std::time::Duration;
 use tokio::sync::{Mutex, MutexGuard};
 
 use crate::build::copy::layer::StepOutcome;
+use crate::concurrency::cancel::{CancelToken, Cancelled};
 use crate::oci::digest::Digest;
-use crate::task::cancel::{CancelToken, Cancelled};
 
 /// Interval at which a blocking thread retries the lock.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);

@@ -4,7 +4,7 @@
 use std::io;
 use std::path::Path;
 
-use crate::build::layered_tree::Tree;
+use crate::build::merged_layers::Tree;
 
 /// Resolves `USER[:GROUP]` to a UID and GID. The group defaults to a named user's primary group, or
 /// to the same number as a numeric UID.

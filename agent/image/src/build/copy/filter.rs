@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use shoal_dockerfile::{Ignore, Matches};
 
-use crate::task::cancel::{CancelToken, Cancelled};
+use crate::concurrency::cancel::{CancelToken, Cancelled};
 
 /// Whether a file or directory is copied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

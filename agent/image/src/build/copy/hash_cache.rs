@@ -19,7 +19,7 @@ use rustix::fs::{Stat, fstat};
 use sha2::{Digest as _, Sha256};
 use shoal_files::{SafeDir, XattrReader, has_holes, has_reliable_ctime, next_data};
 
-use crate::task::cancel::CancelToken;
+use crate::concurrency::cancel::CancelToken;
 
 /// Maximum number of entries per generation. Both generations together use about 30 MB.
 const MAX_ENTRIES: usize = 200_000;

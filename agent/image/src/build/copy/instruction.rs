@@ -14,11 +14,11 @@ use super::filter::{Filter, Verdict};
 use super::plan::{CopyOptions, CopyPlan, Origin};
 use super::source_match::{Source, find, is_pattern};
 use crate::build::error::CopyError;
-use crate::build::layered_tree::{Tree, TreeEntry};
+use crate::build::merged_layers::{Tree, TreeEntry};
 use crate::build::source::context::{OpenContext, extract};
+use crate::concurrency::cancel::CancelToken;
 use crate::layer::{Archive, decompress};
 use crate::store::Inner;
-use crate::task::cancel::CancelToken;
 
 /// Maximum bytes of paths that one source may match, about half a million files. Symlinks can make
 /// the same files match repeatedly.

@@ -19,9 +19,9 @@ use crate::build::cache::step_dedup::{BuildInflightSteps, wait};
 use crate::build::error::CopyError;
 use crate::build::solve::stage_rootfs::{Layer, StageRootfs};
 use crate::build::source::context::OpenContext;
+use crate::concurrency::cancel::CancelToken;
 use crate::oci::digest::Digest;
 use crate::store::{Inner, StepResult};
-use crate::task::cancel::CancelToken;
 
 /// Maximum number of files that a layer shares with its previous version through hard links.
 const MAX_SHARED_FILES: usize = 100_000;

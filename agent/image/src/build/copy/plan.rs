@@ -19,8 +19,8 @@ use shoal_files::{MemoryBudget, kind};
 use super::chmod::Chmod;
 use super::hash_cache::{FileHash, FileVersion};
 use crate::build::error::CopyError;
-use crate::build::layered_tree::{Dir, ResolvedPath, Tree, TreeEntry};
-use crate::task::cancel::CancelToken;
+use crate::build::merged_layers::{Dir, ResolvedPath, Tree, TreeEntry};
+use crate::concurrency::cancel::CancelToken;
 
 /// Maximum memory for a plan in bytes, enough for about two million files.
 const MAX_PLAN_BYTES: usize = 1 << 30;

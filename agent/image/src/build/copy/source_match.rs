@@ -9,8 +9,8 @@ use shoal_dockerfile::Pattern;
 use shoal_files::{MemoryBudget, kind};
 
 use crate::build::error::CopyError;
-use crate::build::layered_tree::{ResolvedPath, Tree, check_path_length};
-use crate::task::cancel::CancelToken;
+use crate::build::merged_layers::{ResolvedPath, Tree, check_path_length};
+use crate::concurrency::cancel::CancelToken;
 
 /// A matched source path. It holds no descriptor, because the number of matches can exceed the
 /// descriptor limit.

@@ -24,10 +24,10 @@ use crate::build::solve::builtin_args;
 use crate::build::solve::solver::FileSource;
 use crate::build::solve::stage::StageBuilder;
 use crate::build::solve::stage_rootfs::{Layer, StageRootfs};
+use crate::concurrency::cancel::CancelToken;
 use crate::error::ImageError;
 use crate::oci::digest::{Algorithm, Digest, Hasher};
 use crate::store::{CacheGuard, DirAttrs, Fill, Inner, Sharing};
-use crate::task::cancel::CancelToken;
 
 /// Capacity of the command output channel, in chunks.
 const OUTPUT_CHANNEL_CAPACITY: usize = 16;

@@ -27,10 +27,10 @@ use rustix::mount::{FsOpenFlags, fsconfig_create, fsconfig_set_flag, fsconfig_se
 use shoal_files::{SafeDir, packs_losslessly, remove_tree};
 
 use super::{Command, CommandMount, MountSource, NetworkMode};
+use crate::concurrency::cancel::CancelToken;
 use crate::error::{ImageError, is_full};
 use crate::layer::{Archive, LayerError, PackLimit, extract_layer, pack_untrusted};
 use crate::store::{Inner, Snapshot, Staging};
-use crate::task::cancel::CancelToken;
 
 /// Buffer size in bytes for copying a layer.
 const BUFFER_SIZE: usize = 256 << 10;

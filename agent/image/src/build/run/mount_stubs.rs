@@ -12,7 +12,7 @@ use rustix::fs::{AtFlags, FileType, Stat, Timespec, Timestamps, futimens, unlink
 use rustix::io::Errno;
 use shoal_files::{SafeDir, Source, Walk, XattrReader, kind, split};
 
-use crate::build::layered_tree::Tree;
+use crate::build::merged_layers::Tree;
 use crate::layer::{OPAQUE, xattr_first_byte};
 
 /// The target of a container's `etc/mtab` symlink.

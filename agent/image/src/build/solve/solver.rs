@@ -23,6 +23,7 @@ use crate::build::error::{BuildError, at};
 use crate::build::progress::Reporter;
 use crate::build::run::Runner;
 use crate::build::source::context::OpenContext;
+use crate::concurrency::cancel::CancelToken;
 use crate::error::ImageError;
 use crate::oci::digest::Digest;
 use crate::oci::manifest;
@@ -30,7 +31,6 @@ use crate::oci::reference::Reference;
 use crate::registry::{RegistryCredentials, SsrfGuard};
 use crate::store::assemble::base_config;
 use crate::store::{ImageStore, Inner};
-use crate::task::cancel::CancelToken;
 
 /// The name of the empty base image.
 const SCRATCH: &str = "scratch";

@@ -26,12 +26,12 @@ use crate::build::progress::StepReporter;
 use crate::build::source::context::OpenContext;
 use crate::build::source::fetch;
 use crate::build::source::git::{self, Repository};
+use crate::concurrency::blocking::run_blocking;
 use crate::error::ImageError;
 use crate::oci::digest::Digest;
 use crate::oci::manifest::MAX_LAYERS;
 use crate::store::StepResult;
 use crate::store::assemble::base_config;
-use crate::task::blocking::run_blocking;
 
 /// How long a cancelled build waits for layer digests in order to cache its completed steps.
 const CACHE_WRITE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::{Semaphore, watch};
 
-use crate::build::layered_tree::Tree;
+use crate::build::merged_layers::Tree;
 use crate::error::ImageError;
 use crate::oci::digest::Digest;
 use crate::oci::manifest::MAX_LAYERS;

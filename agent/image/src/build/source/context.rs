@@ -19,14 +19,14 @@ use crate::archive::import::send;
 use crate::archive::load::ChannelReader;
 use crate::build::copy::plan::Origin;
 use crate::build::error::BuildError;
-use crate::build::layered_tree::Tree;
+use crate::build::merged_layers::Tree;
 use crate::build::progress::Reporter;
 use crate::build::solve::builtin_args;
+use crate::concurrency::cancel::CancelToken;
 use crate::error::{ImageError, is_full};
 use crate::layer::{Archive, LayerError, decompress, extract_files};
 use crate::registry::SsrfGuard;
 use crate::store::{Inner, Staging};
-use crate::task::cancel::CancelToken;
 
 const BUFFER_SIZE: usize = 256 << 10;
 const CHANNEL_CAPACITY: usize = 8;

@@ -17,12 +17,12 @@ use tokio_util::io::StreamReader;
 use super::context::{OpenContext, extract, receive, staged};
 use super::git::{Repository, clone};
 use crate::build::copy::instruction::open_if_archive;
+use crate::concurrency::cancel::CancelToken;
 use crate::error::{ImageError, is_full};
 use crate::layer::FreeSpaceGuard;
 use crate::oci::digest::{Digest, Hasher};
 use crate::registry::{SsrfGuard, url_fetch};
 use crate::store::Inner;
-use crate::task::cancel::CancelToken;
 
 /// File mode of downloaded files, as in Docker.
 const DOWNLOAD_MODE: u32 = 0o600;

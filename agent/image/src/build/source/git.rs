@@ -14,7 +14,7 @@ use std::time::Duration;
 use percent_encoding::percent_decode_str;
 use reqwest::Url;
 use rustix::fs::ResolveFlags;
-use shoal_files::truncate::excerpt;
+use shoal_files::truncate_text::excerpt;
 use shoal_files::{SafeDir, remove_tree};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::Command;

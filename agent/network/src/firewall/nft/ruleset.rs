@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
 
+use crate::model::conntrack_marks;
 use crate::model::firewall::{Device, Family, FirewallModel, OverlayPeers, Subnet};
-use crate::model::marks;
 use crate::model::masquerade::{SYN_ACK_LABEL, SourcePorts};
 use crate::model::name::{InstanceNames, node_mac};
 use crate::overlay;
@@ -353,10 +353,10 @@ fn table(names: &InstanceNames, view: &FirewallModel) -> Table {
         .replace("OWN_ADDRESS", &own_address)
         .replace("OVERLAY_HEADER", &format!("{:#x}{:08x}", overlay::HEADER[0], overlay::HEADER[1]))
         .replace("OVERLAY_PORT", &overlay::PORT.to_string())
-        .replace("FROM_LOCAL_PROCESS", FROM_LOCAL_PROCESS)
-        .replace("ENCAPSULATED_MARK", &format!("{:#x}", marks::ENCAPSULATED_MARK))
-        .replace("MARKED", &format!("{:#x}", marks::MARK))
-        .replace("MASK", &format!("{:#x}", marks::MARK_MASK));
+        .replace("SENT_BY_A_PROGRAM", FROM_LOCAL_PROCESS)
+        .replace("WRAPPED", &format!("{:#x}", conntrack_marks::ENCAPSULATED_MARK))
+        .replace("MARKED", &format!("{:#x}", conntrack_marks::MARK))
+        .replace("MASK", &format!("{:#x}", conntrack_marks::MARK_MASK));
     text.push_str(&chains);
     text.push_str("}\n");
     let template = family.expand(&text);
@@ -465,8 +465,8 @@ fn minimal_table(names: &InstanceNames, view: &FirewallModel, table: &str) -> St
     text.replace("VETHS", &names.veths())
         .replace("OVERLAY_DEVICE", &names.overlay())
         .replace("OVERLAY_PORT", &overlay::PORT.to_string())
-        .replace("FROM_LOCAL_PROCESS", FROM_LOCAL_PROCESS)
-        .replace("ENCAPSULATED_MARK", &format!("{:#x}", marks::ENCAPSULATED_MARK))
+        .replace("SENT_BY_A_PROGRAM", FROM_LOCAL_PROCESS)
+        .replace("WRAPPED", &format!("{:#x}", conntrack_marks::ENCAPSULATED_MARK))
 }
 
 /// Appends the sets of interfaces that had forwarding disabled before the engine enabled it.
@@ -494,8 +494,8 @@ fn nodes(text: &mut String, others: &OverlayPeers, placeholder: &str) -> Vec<Str
     };
     set(text, "set peers", "ipv4_addr", &peers);
     text.push_str(placeholder);
-    set(text, "map peer_marks", "ether_addr : mark", &by_sender(|mark| format!("{mark:#x}")));
-    let zones = by_sender(|mark| marks::zone(mark).to_string());
+    set(text, "map senders", "ether_addr : mark", &by_sender(|mark| format!("{mark:#x}")));
+    let zones = by_sender(|mark| conntrack_marks::zone(mark).to_string());
     // The zone type has no name in nft, so use `typeof`.
     set_of(text, "map peer_zones", "typeof ether saddr : ct zone", &zones);
     others.container_nodes.iter().map(|(address, node)| format!("{node} . {address}")).collect()

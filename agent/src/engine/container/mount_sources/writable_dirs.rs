@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use shoal_files::preexisting_symlinks;
 use shoal_files::shared_dirs::is_system_dir;
-use shoal_files::traced_path::TracedPath;
+use shoal_files::symlink_safe_path::TracedPath;
 use shoal_files::writable_dirs::WritableDirs;
 use shoal_proto::v1::Mount;
 

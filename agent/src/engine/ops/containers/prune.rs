@@ -7,7 +7,7 @@ use shoal_proto::v1::{
 
 use super::{ContainerOps, inspect, is_stopped};
 use crate::engine::Caller;
-use crate::engine::ops::{OpError, labels};
+use crate::engine::ops::{OpError, label_filters};
 use crate::engine::standalone::StandaloneError;
 
 impl ContainerOps {
@@ -48,7 +48,7 @@ fn is_selected(request: &PruneContainersRequest, container: &ContainerSummary) -
     container.task_id.is_empty()
         && is_stopped(container)
         && request.until.is_none_or(|until| created < Some(system_time(&until)))
-        && labels::matches(&container.labels, &request.labels, &request.without_labels)
+        && label_filters::matches(&container.labels, &request.labels, &request.without_labels)
 }
 
 #[cfg(test)]

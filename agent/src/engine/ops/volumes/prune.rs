@@ -8,7 +8,7 @@ use shoal_proto::v1::{
 use super::VolumeOps;
 use crate::engine::Caller;
 use crate::engine::node::VolumeError;
-use crate::engine::ops::{OpError, labels};
+use crate::engine::ops::{OpError, label_filters};
 
 impl VolumeOps {
     /// Removes the unused volumes that match `request`. Stops early if the client disconnects.
@@ -49,7 +49,7 @@ fn selector(request: PruneVolumesRequest) -> Result<impl Fn(&Volume) -> bool, Op
         volume.used_by.is_empty()
             && (request.all || volume.anonymous)
             && (names.is_empty() || names.is_match(volume.name.as_bytes()))
-            && labels::matches(&volume.labels, &request.labels, &request.without_labels)
+            && label_filters::matches(&volume.labels, &request.labels, &request.without_labels)
     })
 }
 

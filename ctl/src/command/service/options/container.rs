@@ -10,7 +10,7 @@ use shoal_proto::units::duration;
 use shoal_proto::v1::{ContainerSpec, Mount, PayloadReference, Ulimit};
 
 use super::shellwords::ShellWords;
-use super::{payload, upsert};
+use super::{secrets_configs, upsert};
 use crate::command::container::health::Health;
 use crate::command::container::host_config::HostConfigArgs;
 use crate::command::container::mount;
@@ -34,11 +34,11 @@ pub(super) struct Container {
     mount: Vec<Mount>,
     /// Expose a secret: NAME (mounted in /run/secrets) or
     /// source=NAME,target=PATH,uid=…,gid=…,mode=0400
-    #[arg(long, alias = "secret-add", value_parser = payload::secret)]
+    #[arg(long, alias = "secret-add", value_parser = secrets_configs::secret)]
     secret: Vec<PayloadReference>,
     /// Expose a config: NAME (mounted in /), source=NAME,target=PATH,uid=…,gid=…,mode=0444 or
     /// source=NAME,env=VARIABLE
-    #[arg(long, alias = "config-add", value_parser = payload::config)]
+    #[arg(long, alias = "config-add", value_parser = secrets_configs::config)]
     config: Vec<PayloadReference>,
     /// Username or UID (format: USER[:GROUP])
     #[arg(short, long)]
@@ -165,11 +165,11 @@ impl Container {
             upsert(&mut spec.mounts, mount.clone(), |a, b| a.target == b.target);
         }
         let given: Vec<&PayloadReference> = self.secret.iter().chain(&self.config).collect();
-        if let Some(message) = payload::duplicate_target_error(&given) {
+        if let Some(message) = secrets_configs::duplicate_target_error(&given) {
             bail!(message);
         }
         for reference in given {
-            upsert(&mut spec.payloads, reference.clone(), payload::same_target);
+            upsert(&mut spec.payloads, reference.clone(), secrets_configs::same_target);
         }
         set(&mut spec.user, &self.user);
         for group in &self.group {

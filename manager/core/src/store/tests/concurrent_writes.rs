@@ -3,10 +3,10 @@
 
 use shoal_proto::v1::{NetworkSpec, PayloadKind, PayloadReference, PayloadSpec, ServiceSpec};
 
-use crate::context::Context;
+use crate::clock_random::Context;
 use crate::store::{Changes, Conflict, Store};
 use crate::testing::{Cluster, attached, network as bare_network, port, service_spec};
-use crate::{deploy, lookup, network, payload};
+use crate::{deploy, lookup, network, secrets_configs};
 
 type Decide = dyn Fn(&Store, &mut Context<'_>, &mut Changes) -> Result<(), String>;
 
@@ -64,7 +64,9 @@ fn with_key(spec: &mut ServiceSpec) {
 }
 
 fn remove_key() -> Box<Decide> {
-    Box::new(|store, _, changes| text(payload::remove(store, PayloadKind::Secret, "key", changes)))
+    Box::new(|store, _, changes| {
+        text(secrets_configs::remove(store, PayloadKind::Secret, "key", changes))
+    })
 }
 
 /// Creates a cluster with network `net`, secret `key` and the default network.
@@ -74,7 +76,9 @@ fn cluster() -> Cluster {
     cluster.put(bare_network(2, "cluster", "10.8.0.0/24"));
     let spec = PayloadSpec { name: "key".to_owned(), ..PayloadSpec::default() };
     cluster
-        .commit(|store, context, changes| payload::create(store, spec, b"data", context, changes))
+        .commit(|store, context, changes| {
+            secrets_configs::create(store, spec, b"data", context, changes)
+        })
         .unwrap();
     cluster
 }

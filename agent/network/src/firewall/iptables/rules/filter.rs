@@ -3,9 +3,9 @@
 use super::{FROM_LOCAL_PROCESS, RuleBuilder};
 use crate::firewall::iptables::bytecode;
 use crate::firewall::iptables::chains::Table;
+use crate::model::conntrack_marks;
 use crate::model::desired::Protocol;
 use crate::model::firewall::{Device, Family, OverlayPeers, Subnet};
-use crate::model::marks;
 use crate::model::masquerade::SYN_ACK_LABEL;
 use crate::model::name::node_mac;
 use crate::overlay;
@@ -227,7 +227,7 @@ impl RuleBuilder<'_> {
         let vxlan = format!("-p udp -m udp --dport {}", overlay::PORT);
         let forged = format!(
             "{FROM_LOCAL_PROCESS} -m mark ! --mark {:#x} -j DROP",
-            marks::ENCAPSULATED_MARK
+            conntrack_marks::ENCAPSULATED_MARK
         );
         self.add(Table::Raw, "OUTPUT", format!("! -o lo {vxlan} {forged}"));
     }

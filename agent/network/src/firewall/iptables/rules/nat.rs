@@ -6,9 +6,9 @@ use std::net::IpAddr;
 use super::{FROM_LOCAL_PROCESS, RuleBuilder};
 use crate::firewall::iptables::chains::Table;
 use crate::firewall::iptables::load_balance;
+use crate::model::conntrack_marks;
 use crate::model::desired::Protocol;
 use crate::model::firewall::{Family, Frontend, OverlayPeers, Subnet};
-use crate::model::marks;
 use crate::model::masquerade::SourcePorts;
 use crate::model::name::node_mac;
 
@@ -33,11 +33,11 @@ impl RuleBuilder<'_> {
             let mac = node_mac(*peer);
             let sender = format!("-m mac --mac-source {mac}");
             let rule = format!("{sender} -j CONNMARK --set-mark {mark:#x}");
-            self.add(Table::Mangle, "MARK-PEER", rule);
-            let zone = format!("{sender} -j CT --zone-orig {}", marks::zone(*mark));
-            self.add(Table::Raw, "PEER-ZONES", zone);
+            self.add(Table::Mangle, "ARRIVING", rule);
+            let zone = format!("{sender} -j CT --zone-orig {}", conntrack_marks::zone(*mark));
+            self.add(Table::Raw, "APART", zone);
         }
-        let (mark, mask) = (marks::MARK, marks::MARK_MASK);
+        let (mark, mask) = (conntrack_marks::MARK, conntrack_marks::MARK_MASK);
         if !others.marks.is_empty() {
             // Drop connections from unknown peers. Replies would go to whichever source address
             // they claim.
@@ -59,7 +59,7 @@ impl RuleBuilder<'_> {
         self.add(Table::Mangle, "POSTROUTING", format!("-o {device} -j MARK --set-mark 0x0"));
         let encapsulated = format!(
             "-o {device} {FROM_LOCAL_PROCESS} -j MARK --set-mark {:#x}",
-            marks::ENCAPSULATED_MARK
+            conntrack_marks::ENCAPSULATED_MARK
         );
         self.add(Table::Mangle, "POSTROUTING", encapsulated);
     }

@@ -7,9 +7,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use super::super::restore_script;
 use super::super::save_parser::Listing;
 use super::*;
+use crate::model::conntrack_marks;
 use crate::model::desired::Protocol;
 use crate::model::firewall::{Device, Frontend, LoadBalancer, OverlayPeers};
-use crate::model::marks;
 use crate::model::masquerade::SourcePorts;
 
 fn chains() -> Chains {
@@ -139,7 +139,7 @@ fn others(home: IpAddr) -> OverlayPeers {
         stale_endpoints: Default::default(),
         accept_vxlan: true,
         local_addr: node(11),
-        marks: vec![(node(12), marks::MARK | 1), (node(13), marks::MARK | 2)],
+        marks: vec![(node(12), conntrack_marks::MARK | 1), (node(13), conntrack_marks::MARK | 2)],
         container_nodes: BTreeMap::from([(home, node(12))]),
     }
 }

@@ -2,12 +2,12 @@
 //! `nft -c -f` accepts.
 
 use super::*;
+use crate::model::conntrack_marks::Marks;
 use crate::model::desired::{
     Attachment, Container, Desired, Endpoint, HostPort, Network, Overlay, Peer, PortMode, Protocol,
     PublishedPort, Service,
 };
 use crate::model::firewall::HostState;
-use crate::model::marks::Marks;
 use ipnet::Ipv4Net;
 use std::net::Ipv4Addr;
 

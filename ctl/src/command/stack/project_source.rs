@@ -1,7 +1,7 @@
 //! The [`ProjectSource`] for a project on the local disk.
 
 pub(super) mod build_job;
-mod tree;
+mod file_tree;
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -53,7 +53,7 @@ impl ProjectSource for ProjectInput {
         if is_in_volume(&found.real) {
             return Err(TreeError::InVolume);
         }
-        tree::read(&found)
+        file_tree::read(&found)
     }
 
     fn writing_service(&self, stack: &Stack, path: &str) -> Option<String> {

@@ -8,7 +8,7 @@ use shoal_proto::v1::{MountType, StackService};
 
 use crate::Project;
 use crate::diagnostic::{Diagnostic, Log};
-use crate::tree::{Node, Origin};
+use crate::syntax_tree::{Node, Origin};
 
 /// A bind-mounted project file or directory. The caller must inspect it and make it available to
 /// the service's tasks.

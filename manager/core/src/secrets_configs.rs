@@ -12,7 +12,7 @@ use shoal_proto::spec::template;
 use shoal_proto::v1::{PayloadKind, PayloadReference, PayloadSpec, ServiceSpec};
 use shoal_proto::{PayloadId, StackId};
 
-use crate::context::Context;
+use crate::clock_random::Context;
 use crate::image::{registry, registry_auth};
 use crate::name::{NAME_RULE, is_name};
 use crate::revision;

@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 
 use crate::error::ImageError;
 use crate::layer::{shortfall, with_reclaimer};
-use crate::manage::Pruned;
+use crate::local_images::Pruned;
 use crate::oci::digest::Digest;
 use crate::store::peer_client::{ImageIdentifiers, Removal};
 use crate::store::{ImageStore, Inner, PruneSteps};

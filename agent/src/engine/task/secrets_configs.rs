@@ -16,7 +16,7 @@ use shoal_runtime::{IdRange, spec};
 
 use super::project_files;
 use super::template::TaskContext;
-use crate::engine::container::payloads::{resolve_target, target};
+use crate::engine::container::secret_config_paths::{resolve_target, target};
 use crate::engine::container::{blocking, rootfs};
 use crate::engine::node::Node;
 

@@ -9,7 +9,7 @@ use shoal_proto::{PayloadId, TaskId};
 
 use super::{collect, create_payload, update, using};
 use crate::deploy::{create_service, roll_back_service};
-use crate::payload::PayloadUpdate;
+use crate::secrets_configs::PayloadUpdate;
 use crate::store::{Key, Service, Store};
 use crate::testing::{Cluster, Lcg, for_any, placed, task};
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use shoal_proto::v1::{NodeAvailability, Resources};
 
 use super::*;
-use crate::control::MAX_BATCH_SIZE;
+use crate::control_loops::MAX_BATCH_SIZE;
 use crate::store::{Conflict, Observation, Store};
 
 const SERVICES: [&str; 4] = ["a", "b", "c", "d"];

@@ -6,7 +6,7 @@ use shoal_proto::v1::NetworkAttachmentSpec;
 use shoal_proto::{ContainerId, NodeId};
 
 use crate::allocator;
-use crate::context::Context;
+use crate::clock_random::Context;
 use crate::dispatch::status_validation::MAX_NAME_LEN;
 use crate::lookup::{self, LookupError};
 use crate::store::{Attachment, Changes, Container, Meta, Object, Store};

@@ -14,7 +14,7 @@ use shoal_runtime::Namespaces;
 
 use super::{StandaloneContainers, StandaloneError};
 use crate::engine::container;
-use crate::engine::task::payloads;
+use crate::engine::task::secrets_configs;
 
 /// Slot number of a service's first task.
 const SLOT: u64 = 1;
@@ -46,7 +46,7 @@ impl StandaloneContainers {
         })
     }
 
-    /// Prepares the secrets and configs of a starting container. See [`payloads::inject`].
+    /// Prepares the secrets and configs of a starting container. See [`secrets_configs::inject`].
     pub(super) async fn inject_payloads(
         &self,
         record: &ContainerRecord,
@@ -60,7 +60,7 @@ impl StandaloneContainers {
         }
         let node = self.node();
         let range = container::id_mapping(node, &record.id, spec, namespaces)?;
-        let user = payloads::user(node, spec, image, snapshot).await;
+        let user = secrets_configs::user(node, spec, image, snapshot).await;
         let config = record.config.clone().unwrap_or_default();
         let task = Task {
             id: record.id.clone(),
@@ -70,6 +70,6 @@ impl StandaloneContainers {
             spec: Some(TaskSpec { container: Some(spec.clone()), ..TaskSpec::default() }),
             ..Task::default()
         };
-        payloads::inject(node, &task, spec, (user, range), &|used| self.payload(used))
+        secrets_configs::inject(node, &task, spec, (user, range), &|used| self.payload(used))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use shoal_core::payload::{self, PayloadError, PayloadUpdate};
+use shoal_core::secrets_configs::{self, PayloadError, PayloadUpdate};
 use shoal_core::store::{Payload, Store};
 use shoal_proto::v1::{
     CreatePayloadRequest, CreatePayloadResponse, ErrorReason, GetPayloadRequest,
@@ -53,7 +53,7 @@ fn summary(store: &Store, newest: &Payload) -> PayloadSummary {
     PayloadSummary {
         payload: Some(shown),
         size: newest.data.len() as u64,
-        services: payload::users(store, kind, name),
+        services: secrets_configs::users(store, kind, name),
         versions: store.payload_versions(kind, name).count() as u64,
     }
 }
@@ -74,7 +74,8 @@ pub(super) fn get(
     store: &Store,
     request: &GetPayloadRequest,
 ) -> Result<GetPayloadResponse, Status> {
-    let newest = payload::find(store, request.kind(), &request.payload).map_err(to_status)?;
+    let newest =
+        secrets_configs::find(store, request.kind(), &request.payload).map_err(to_status)?;
     let shown = match newest.kind() {
         PayloadKind::Config => (&**newest).into(),
         _ => without_data(newest),
@@ -97,7 +98,8 @@ impl Api {
         let spec = spec.ok_or_else(|| Status::invalid_argument("the request has no spec"))?;
         let (id, store) = self
             .change(|store, context, changes| {
-                payload::create(store, spec.clone(), &data, context, changes).map_err(to_status)
+                secrets_configs::create(store, spec.clone(), &data, context, changes)
+                    .map_err(to_status)
             })
             .await?;
         let payload = store.payload(id).map(|payload| without_data(payload));
@@ -116,7 +118,8 @@ impl Api {
         };
         let ((id, services), store) = self
             .change(|store, context, changes| {
-                payload::update(store, kind, &name, &update, context, changes).map_err(to_status)
+                secrets_configs::update(store, kind, &name, &update, context, changes)
+                    .map_err(to_status)
             })
             .await?;
         let payload = store.payload(id).map(|payload| without_data(payload));
@@ -129,7 +132,8 @@ impl Api {
     ) -> Result<RemovePayloadResponse, Status> {
         let (name, _) = self
             .change(|store, _, changes| {
-                payload::remove(store, request.kind(), &request.payload, changes).map_err(to_status)
+                secrets_configs::remove(store, request.kind(), &request.payload, changes)
+                    .map_err(to_status)
             })
             .await?;
         Ok(RemovePayloadResponse { name })

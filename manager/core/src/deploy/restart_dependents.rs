@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use shoal_proto::v1::{ServiceSpec, TaskSpec};
 
 use super::rename::Renamed;
-use crate::context::Context;
+use crate::clock_random::Context;
 use crate::revision;
 use crate::store::{Changes, Service, Store};
 

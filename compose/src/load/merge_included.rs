@@ -9,7 +9,7 @@ use indexmap::map::Entry;
 use super::Loader;
 use crate::merge::merge;
 use crate::spec::{Kind, TOP_LEVEL};
-use crate::tree::{Map, Node, Value};
+use crate::syntax_tree::{Map, Node, Value};
 
 impl Loader<'_> {
     /// Merges the resources of an included project into `all`.

@@ -12,7 +12,7 @@ use shoal_proto::v1::{
 use crate::client::Client;
 use crate::command::container::options::pairs;
 use crate::host::untrusted_path::{UntrustedDirs, read_all};
-use crate::ui::batch::Batch;
+use crate::ui::batch_errors::Batch;
 use crate::ui::output;
 
 /// Options for creating a secret or config.

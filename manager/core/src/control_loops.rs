@@ -10,10 +10,10 @@ use std::time::{Duration, SystemTime};
 use shoal_proto::{ServiceId, StackId};
 
 use crate::allocator::Allocator;
-use crate::context::{Context, earliest};
+use crate::clock_random::{Context, earliest};
 use crate::orchestrator::{self, LeaderState};
-use crate::payload;
 use crate::scheduler::Scheduler;
+use crate::secrets_configs;
 use crate::store::{Change, Changes, Conflict, Event, Key, Object, Store};
 use dependents::DependentIndex;
 
@@ -235,7 +235,7 @@ impl Control {
         view.stage(changes);
         if std::mem::take(&mut self.has_old_payloads) {
             let mut changes = Changes::default();
-            payload::collect(&view.store, &mut changes);
+            secrets_configs::collect(&view.store, &mut changes);
             view.stage(changes);
         }
         let mut move_at = None;

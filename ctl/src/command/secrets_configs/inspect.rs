@@ -11,7 +11,7 @@ use shoal_proto::{ByteSize, Timestamp};
 use crate::client::Client;
 use crate::command::ListArgs;
 use crate::command::inspect::{self, FormatArgs};
-use crate::ui::batch::Batch;
+use crate::ui::batch_errors::Batch;
 use crate::ui::listing::{Row, Table, label, labels};
 use crate::ui::natural_sort::natural_key;
 use crate::ui::{output, time};

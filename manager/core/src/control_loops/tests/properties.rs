@@ -13,7 +13,7 @@ use shoal_proto::v1::{
 };
 
 use super::{Leader, replicas, set_image};
-use crate::control::Control;
+use crate::control_loops::Control;
 use crate::settings::REBALANCE_INTERVAL;
 use crate::store::{self, Meta, Node, Object, Store, Task};
 use crate::testing::{

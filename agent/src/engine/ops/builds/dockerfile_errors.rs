@@ -2,7 +2,7 @@
 
 use shoal_image::build::BuildError;
 use shoal_proto::text::diagnostic::Diagnostic;
-use shoal_proto::text::excerpt::excerpt;
+use shoal_proto::text::dockerfile_snippet::excerpt;
 
 /// Limit on all excerpts of one error, which has to fit into a response header.
 const MAX_EXCERPT_BYTES: usize = 64 << 10;
