@@ -262,7 +262,7 @@ async fn run_member(
 async fn close(config: &Config, node: &Node, tasks: &Tasks, standalone: &StandaloneContainers) {
     for socket in ["shoal.sock", REGISTRY_SOCKET] {
         if let Err(error) = std::fs::remove_file(config.run_dir.join(socket)) {
-            tracing::warn!(socket, %error, "can't remove the socket");
+            tracing::warn!(socket, %error, "cannot remove the socket");
         }
     }
     let left = node.runtime.list().unwrap_or_default();
@@ -355,10 +355,10 @@ async fn open_node(config: &Config, identity: &Identity, address: &str) -> anyho
     let records = |name: &str, spare: &str| {
         let spare = config.run_dir.join("records").join(spare);
         StateFiles::open(config.data_dir.join(name), spare)
-            .with_context(|| format!("can't use {}", config.data_dir.join(name).display()))
+            .with_context(|| format!("cannot use {}", config.data_dir.join(name).display()))
     };
     let statuses = StatusStore::open(records("agent", "agent")?, records("agent/tasks", "tasks")?)
-        .context("can't read the tasks' statuses")?;
+        .context("cannot read the tasks' statuses")?;
     let subnet = config.data_dir.join("agent/subnet");
     let fabric = NodeNetwork::open(network.clone(), &subnet).await?;
     // Unlike build commands, registry requests are also blocked from the node-local network (SSRF).

@@ -73,7 +73,7 @@ pub(crate) async fn listen(config: &Config) -> anyhow::Result<TcpListener> {
             Ok(listener)
         }
         bound => bound.with_context(|| {
-            format!("can't listen on {}; choose another address with --listen", config.listen)
+            format!("cannot listen on {}; choose another address with --listen", config.listen)
         }),
     }
 }
@@ -83,7 +83,7 @@ pub(crate) async fn listen(config: &Config) -> anyhow::Result<TcpListener> {
 pub(crate) fn bind_socket(path: &Path, group: Option<&str>) -> anyhow::Result<UnixListener> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
-            return Err(error).with_context(|| format!("can't remove {}", path.display()));
+            return Err(error).with_context(|| format!("cannot remove {}", path.display()));
         }
         _ => {}
     }

@@ -147,7 +147,7 @@ async fn connect(
     let address = managers.next().context("no manager is known")?;
     let endpoint = DIALER.endpoint(&address, credentials.current().client_config())?;
     let session = endpoint.connect().await;
-    let session = session.with_context(|| format!("can't reach the manager at {address}"))?;
+    let session = session.with_context(|| format!("cannot reach the manager at {address}"))?;
     Ok((session, endpoint))
 }
 

@@ -285,7 +285,7 @@ async fn dispatch(
         | Command::Completion(_)
         | Command::Complete(_)
         | Command::Manual(_) => Ok(ExitCode::SUCCESS),
-        Command::Info(look) => info::info(client, &look).await,
+        Command::Info(args) => info::info(client, &args).await,
         Command::Cluster(command) => cluster::run(client, command).await,
         Command::Node(command) => node::run(client, command).await,
         Command::Stack(command) => stack::run(client, command, load).await,

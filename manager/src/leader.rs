@@ -139,7 +139,7 @@ async fn control(raft: &Raft) {
                     wake_at = Some(now + SHRINK_RETRY_DELAY);
                 }
                 Err(error @ (ProposeError::Storage(_) | ProposeError::Members(_))) => {
-                    tracing::error!(%error, "the control loops can't commit");
+                    tracing::error!(%error, "the control loops cannot commit");
                     control.resync(&store);
                     wake_at = Some(now + RETRY_INTERVAL);
                 }

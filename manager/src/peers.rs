@@ -30,7 +30,7 @@ pub(crate) enum PeerError {
     #[error("the address of manager {0} is not known")]
     NoAddress(u64),
     /// The connection failed.
-    #[error("the manager at {address} can't be reached: {what}")]
+    #[error("the manager at {address} cannot be reached: {what}")]
     Unreachable {
         /// The manager's address.
         address: String,

@@ -163,7 +163,7 @@ pub enum RaftError {
         #[source]
         source: std::io::Error,
     },
-    /// The log can't be read or written.
+    /// The log cannot be read or written.
     #[error("raft log in {}: {source}", path.display())]
     Log {
         /// The log directory.
@@ -218,7 +218,7 @@ pub enum ProposeError {
     /// The membership change is invalid, or another is in progress.
     #[error("cannot change the set of managers: {0}")]
     Members(String),
-    /// The log can't be written. The change is not confirmed; it may still commit later.
+    /// The log cannot be written. The change is not confirmed; it may still commit later.
     #[error("{0}, then try again")]
     Storage(String),
     /// The change exceeds the maximum entry size.

@@ -46,8 +46,8 @@ impl Report {
     }
 
     pub fn print(&self) {
-        let beside = self.peer_name;
-        println!("\n| figure | shoal | {beside} | ratio | target |\n|---|---|---|---|---|");
+        let peer_name = self.peer_name;
+        println!("\n| figure | shoal | {peer_name} | ratio | target |\n|---|---|---|---|---|");
         for row in &self.rows {
             let own = median(&row.own);
             let peer = row.peer.as_deref().map(median);

@@ -188,7 +188,7 @@ fn tasks_survive_manager_and_worker_restarts() {
     until(
         "the worker detects the lost manager",
         || cluster.workers[0].log(),
-        |log| log.contains("can't reach the manager"),
+        |log| log.contains("cannot reach the manager"),
     );
     assert_eq!(container_count(&cluster.workers[0]), 2);
     cluster.managers[0].restart();

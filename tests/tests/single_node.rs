@@ -137,7 +137,7 @@ fn stacks_are_isolated() {
         .file("two.yml", "services:\n  web:\n    image: shoal-hello\n    ports: [\"8081:8080\"]\n");
     agent.must(&["stack", "deploy", "-f", &file, "two"]);
     let page = agent.host.get_from_outside(8081, "/").unwrap();
-    assert!(page.contains("can't be reached"), "{page}");
+    assert!(page.contains("cannot be reached"), "{page}");
     let tasks: serde_json::Value =
         serde_json::from_str(&agent.must(&["stack", "ps", "one", "--format", "api"])).unwrap();
     let address = tasks[0]["networks"][0]["address"].as_str().unwrap();

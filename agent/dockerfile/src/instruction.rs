@@ -281,7 +281,7 @@ fn files(statement: &mut Statement<'_>) -> Result<CopyArgs, Diagnostic> {
     })?;
     if !is_list(statement.rest) {
         if Marker::parse(destination.raw()).is_some() {
-            return Err(destination.location().error("a heredoc can't be the destination"));
+            return Err(destination.location().error("a heredoc cannot be the destination"));
         }
         sources.retain(|source| Marker::parse(source.raw()).is_none());
     }

@@ -133,9 +133,9 @@ impl Builder {
         let names = names(&spec)?;
         let exchange = remote::RemoteCache::read(&spec)?;
         let commands = Arc::clone(&runner);
-        let reach =
+        let ssrf_guard =
             SsrfGuard::for_untrusted(Arc::new(move |address| commands.is_isolated(address)));
-        let (contexts, images) = self.open_contexts(&spec, contexts, &reach, &report).await?;
+        let (contexts, images) = self.open_contexts(&spec, contexts, &ssrf_guard, &report).await?;
         let (name, text) = load_dockerfile(&spec, &contexts[""])?;
         let file = Arc::new(run_blocking(|| Dockerfile::parse(&name, &text))?);
         // Validate the platforms, because they are also used as directory names.
@@ -184,7 +184,7 @@ impl Builder {
                 contexts: Arc::clone(&contexts),
                 images: Arc::clone(&images),
                 credentials: credentials.for_untrusted_names(),
-                reach: reach.clone(),
+                ssrf_guard: ssrf_guard.clone(),
                 ssh: Arc::new(ssh.clone()),
                 report: report.clone(),
                 stop: CancelToken::default(),
@@ -227,7 +227,7 @@ impl Builder {
         &self,
         spec: &BuildSpec,
         contexts: BTreeMap<String, Context>,
-        reach: &SsrfGuard,
+        ssrf_guard: &SsrfGuard,
         report: &Reporter,
     ) -> Result<(BTreeMap<String, OpenContext>, BTreeMap<String, String>), BuildError> {
         let (mut dirs, mut images) = (BTreeMap::new(), BTreeMap::new());
@@ -239,7 +239,9 @@ impl Builder {
         let open = contexts.into_iter().map(|(name, context)| async move {
             let opened = match context {
                 Context::Image(image) => Err(image),
-                context => Ok(context::open(store, &name, context, spec, reach, report).await?),
+                context => {
+                    Ok(context::open(store, &name, context, spec, ssrf_guard, report).await?)
+                }
             };
             Ok::<_, BuildError>((name, opened))
         });

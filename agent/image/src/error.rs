@@ -20,11 +20,11 @@ use shoal_files::truncate_text::excerpt;
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum IndexError {
     /// The file is not valid JSON or does not match the schema.
-    #[error("it is damaged: {0}")]
+    #[error("the file is damaged: {0}")]
     Malformed(#[source] Arc<serde_json::Error>),
     /// The file has an unsupported format version.
     #[error(
-        "it was written by another version of the agent (format {found}, expected {expected}); \
+        "the file was written by another version of Shoal (format {found}, expected {expected}); \
          run that version instead"
     )]
     Version {
@@ -34,7 +34,7 @@ pub enum IndexError {
         expected: u32,
     },
     /// A name refers to an image that is not in the index.
-    #[error("it is damaged: a name refers to missing image {0}")]
+    #[error("the file is damaged: a name refers to missing image {0}")]
     MissingImage(Digest),
 }
 
@@ -47,7 +47,7 @@ pub enum ImageError {
     Reference(#[from] ReferenceError),
     #[error(transparent)]
     Registry(#[from] RegistryError),
-    #[error("not available from any reachable node, and {0}")]
+    #[error("not available from any reachable node or from the registry: {0}")]
     Unavailable(RegistryError),
     #[error("invalid {what} of image {image}: {source}")]
     Manifest { image: String, what: &'static str, source: ManifestError },
@@ -57,8 +57,8 @@ pub enum ImageError {
     )]
     Unsigned { image: String, digest: Digest },
     #[error(
-        "image {image} needs a signature that is not available from any reachable node, and \
-         {source}"
+        "image {image} needs a signature that is not available from any reachable node or from \
+         the registry: {source}"
     )]
     NoSignature { image: String, source: Box<RegistryError> },
     #[error(

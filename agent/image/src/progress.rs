@@ -141,6 +141,7 @@ pub(crate) struct PullTracker {
 #[derive(Default)]
 struct Reported {
     resolved: bool,
+    /// State and byte count of each layer, by index.
     rows: HashMap<usize, (LayerState, u64)>,
 }
 

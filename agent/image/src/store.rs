@@ -57,7 +57,7 @@ use crate::oci::manifest;
 use crate::oci::reference::Reference;
 use crate::progress::{Counter, PullTracker};
 use crate::registry::{Registries, RegistryConfig, RegistryCredentials};
-use background_delete::Janitor;
+use background_delete::BackgroundDeleter;
 use build_cache::BuildCache;
 use cache_mounts::Caches;
 use index_file::Catalog;
@@ -110,9 +110,9 @@ impl ImageStore {
         let layout = Layout::new(root);
         let work = move || {
             layout.create()?;
-            let janitor = Janitor::start(&layout)?;
+            let deleter = BackgroundDeleter::start(&layout)?;
             let catalog = Catalog::load(&layout)?;
-            let content = Content::load(layout.clone(), janitor, &catalog.current())?;
+            let content = Content::load(layout.clone(), deleter, &catalog.current())?;
             catalog.update(|index| {
                 index.retain(|id, record| {
                     let has_all = content.has_all(id, record);
@@ -484,7 +484,7 @@ impl Inner {
     }
 
     /// Applies `remove` to the index and collects garbage. Also returns the bytes freed, measured
-    /// with a counter because the janitor may collect them first.
+    /// with a counter because the deleter may collect them first.
     pub(crate) fn remove_and_collect<T>(
         &self,
         remove: impl FnOnce(&mut Index) -> Result<T, ImageError>,

@@ -546,9 +546,9 @@ mod tests {
         };
         assert!(now.stale_since(&without(&[5])).is_none(), "adding an endpoint needs no scan");
         assert_eq!(without(&[5]).stale_since(&now), ScanScope::Addresses(set(&[5])));
-        let heard = Destinations { unresponsive: set(&[]), ..now.clone() };
+        let responsive = Destinations { unresponsive: set(&[]), ..now.clone() };
         assert_eq!(
-            now.stale_since(&heard),
+            now.stale_since(&responsive),
             ScanScope::Addresses(set(&[7, 9])),
             "their nodes became unresponsive"
         );

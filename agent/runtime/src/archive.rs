@@ -387,7 +387,8 @@ fn mount_stopped(
         sys::restrict_mount(tmpfs.as_fd(), MsFlags::MS_RDONLY, false)?;
     }
     for path in &files.covered {
-        hide(&root, &nesting, path).with_context(|| format!("hide {}", path.display()))?;
+        hide(&root, &nesting, path)
+            .with_context(|| format!("mask mount point {}", path.display()))?;
     }
     if files.read_only {
         let flags = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY;

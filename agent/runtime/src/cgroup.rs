@@ -302,7 +302,7 @@ impl Group {
     /// freezing. On timeout, the cgroup is thawed again.
     pub(crate) fn freeze(&self, frozen: bool) -> Result<(), RuntimeError> {
         let Some((file, freeze_value, thaw_value)) = self.freezer() else {
-            let message = "this host has no cgroup freezer: containers can't be paused";
+            let message = "this host has no cgroup freezer: containers cannot be paused";
             return Err(RuntimeError::Invalid(message.to_owned()));
         };
         let set_state =

@@ -120,7 +120,7 @@ struct Shim<'a> {
     waiting: Vec<UnixStream>,
     /// The lease watchdog, once a lease has been set.
     watchdog: Option<LeaseWatchdog>,
-    /// See [`Settings::open_kill`].
+    /// The container's open `cgroup.kill` file, if its cgroup has one.
     kill: Option<fs::File>,
     /// The rootfs without submounts, which exports access through [`BARE_ROOT`].
     bare_root: Option<OwnedFd>,

@@ -83,7 +83,7 @@ pub(super) fn read(dir: &Path) -> anyhow::Result<BTreeMap<String, HostConfig>> {
     let mut all = BTreeMap::new();
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(all),
-        entries => entries.with_context(|| format!("can't read {}", dir.display()))?,
+        entries => entries.with_context(|| format!("cannot read {}", dir.display()))?,
     };
     for entry in entries {
         let entry = entry?;
@@ -95,7 +95,7 @@ pub(super) fn read(dir: &Path) -> anyhow::Result<BTreeMap<String, HostConfig>> {
             {
                 continue;
             }
-            text => text.with_context(|| format!("can't read {}", path.display()))?,
+            text => text.with_context(|| format!("cannot read {}", path.display()))?,
         };
         let registry = entry.file_name().to_string_lossy().into_owned();
         let result = toml::from_str(&text).map_err(anyhow::Error::from);

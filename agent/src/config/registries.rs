@@ -49,7 +49,8 @@ fn host(registry: &Registry) -> anyhow::Result<HostConfig> {
 
 fn signer((scope, keys): (&String, &Vec<PathBuf>)) -> anyhow::Result<(Scope, Vec<PublicKey>)> {
     let read = |path: &PathBuf| {
-        let text = std::fs::read(path).with_context(|| format!("can't read {}", path.display()))?;
+        let text =
+            std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
         PublicKey::read(&text).with_context(|| path.display().to_string())
     };
     let keys = keys.iter().map(read).collect::<anyhow::Result<_>>();

@@ -98,7 +98,7 @@ impl Node {
         Self { shared: Handle::new(shared) }
     }
 
-    /// See [`Shared::leaving`].
+    /// Locks the tasks that are no longer assigned to this node but have not exited yet.
     pub(crate) fn leaving(&self) -> MutexGuard<'_, BTreeMap<String, Task>> {
         self.leaving.lock().unwrap_or_else(PoisonError::into_inner)
     }

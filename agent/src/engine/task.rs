@@ -136,7 +136,7 @@ impl Tasks {
                 }
                 report
                     .overlay
-                    .map(|error| format!("containers on other nodes can't be reached: {error}"))
+                    .map(|error| format!("containers on other nodes cannot be reached: {error}"))
             }
             Err(error) => Some(format!("cannot configure the node's network: {error}")),
         };

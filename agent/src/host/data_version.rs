@@ -22,7 +22,7 @@ const IGNORED_ENTRIES: [&str; 2] = ["agent.lock", "lost+found"];
 pub(crate) fn check(data_dir: &Path) -> anyhow::Result<()> {
     let entries = match fs::read_dir(data_dir) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        entries => entries.with_context(|| format!("can't read {}", data_dir.display()))?,
+        entries => entries.with_context(|| format!("cannot read {}", data_dir.display()))?,
     };
     let is_ours = |name: &OsStr| IGNORED_ENTRIES.iter().all(|other| name != *other);
     let is_used = entries.flatten().any(|entry| is_ours(&entry.file_name()));
@@ -48,7 +48,7 @@ pub(crate) fn write_version(data_dir: &Path) -> anyhow::Result<()> {
         return Ok(());
     }
     shoal_files::atomic::write(&path, format!("{FORMAT}\n"))
-        .with_context(|| format!("can't write {}", path.display()))
+        .with_context(|| format!("cannot write {}", path.display()))
 }
 
 #[cfg(test)]

@@ -41,7 +41,7 @@ pub(crate) fn acquire(dir: &Path, mode: u32, flag: &str) -> anyhow::Result<Lock>
         file.set_permissions(Permissions::from_mode(0o600))?;
         Ok::<_, std::io::Error>(file)
     };
-    let mut file = open_private().with_context(|| format!("can't open {}", path.display()))?;
+    let mut file = open_private().with_context(|| format!("cannot open {}", path.display()))?;
     let until = Instant::now() + LOCK_TIMEOUT;
     let mut lock = loop {
         file = match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
@@ -55,13 +55,13 @@ pub(crate) fn acquire(dir: &Path, mode: u32, flag: &str) -> anyhow::Result<Lock>
                     dir.display()
                 );
             }
-            Err((_, error)) => bail!("can't lock {}: {error}", path.display()),
+            Err((_, error)) => bail!("cannot lock {}: {error}", path.display()),
         };
         std::thread::sleep(Duration::from_millis(10));
     };
     let own = format!("{}\n", std::process::id());
     lock.set_len(0)
         .and_then(|()| lock.write_all(own.as_bytes()))
-        .with_context(|| format!("can't write {}", path.display()))?;
+        .with_context(|| format!("cannot write {}", path.display()))?;
     Ok(Lock { _lock: lock })
 }

@@ -40,7 +40,7 @@ impl Identity {
     pub(crate) fn load(data_dir: &Path) -> anyhow::Result<Self> {
         let path = file(data_dir);
         let text =
-            fs::read_to_string(&path).with_context(|| format!("can't read {}", path.display()))?;
+            fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
         Self::parse(&text).with_context(|| format!("{} is damaged; restore it", path.display()))
     }
 
@@ -56,7 +56,7 @@ impl Identity {
         let path = file(data_dir);
         let text = format!("{}\n{}\n", self.node, self.cluster);
         shoal_files::atomic::write(&path, text)
-            .with_context(|| format!("can't write {}", path.display()))
+            .with_context(|| format!("cannot write {}", path.display()))
     }
 }
 

@@ -66,7 +66,7 @@ impl ListenerConfig {
         }
         TcpListener::bind(self.listen).await.with_context(|| {
             format!(
-                "the registry can't listen on {}; choose another address with --registry",
+                "the registry cannot listen on {}; choose another address with --registry",
                 self.listen
             )
         })
@@ -90,10 +90,11 @@ impl ListenerConfig {
 }
 
 fn read(certificate: &Path, key: &Path) -> anyhow::Result<ServerConfig> {
-    let text =
-        |path: &Path| std::fs::read(path).with_context(|| format!("can't read {}", path.display()));
+    let text = |path: &Path| {
+        std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))
+    };
     let config = config(&text(certificate)?, &text(key)?);
-    config.with_context(|| format!("the registry can't use {}", certificate.display()))
+    config.with_context(|| format!("the registry cannot use {}", certificate.display()))
 }
 
 fn config(certificate: &[u8], key: &[u8]) -> anyhow::Result<ServerConfig> {

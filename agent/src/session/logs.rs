@@ -209,14 +209,14 @@ impl Source {
     /// Returns an error entry for an unreadable log, so that the client knows that the output is
     /// incomplete.
     fn error_entry(&self, node: &str, error: &io::Error) -> LogEntry {
-        tracing::warn!(task.id = self.task, %error, "can't read the log");
+        tracing::warn!(task.id = self.task, %error, "cannot read the log");
         LogEntry {
             task_id: self.task.clone(),
             service_name: self.service.clone(),
             slot: self.slot,
             node_id: node.to_owned(),
             time: Some(timestamp(SystemTime::now())),
-            error: format!("{}.{}: its log can't be read: {error}", self.service, self.slot),
+            error: format!("{}.{}: its log cannot be read: {error}", self.service, self.slot),
             ..LogEntry::default()
         }
     }

@@ -28,12 +28,12 @@ pub enum DeployError {
     #[error("COMPOSE_PARALLEL_LIMIT is {0:?}; expected a number")]
     InvalidParallelLimit(String),
     /// The project files to copy to the nodes do not fit in one request.
-    #[error("the mounted project files total {size} MiB; the maximum is {most} MiB")]
+    #[error("the mounted project files total {size} MiB; the maximum is {max} MiB")]
     MountsTooLarge {
         /// The total size in MiB.
         size: usize,
         /// The limit in MiB.
-        most: usize,
+        max: usize,
     },
     /// The deploy would move a service away from the node that holds its data.
     #[error(

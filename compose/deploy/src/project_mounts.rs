@@ -113,7 +113,7 @@ pub(crate) async fn resolve(
         return Err(DeployError::InvalidProject { errors });
     }
     if size > MAX_TOTAL_BYTES {
-        return Err(DeployError::MountsTooLarge { size: size >> 20, most: MAX_TOTAL_BYTES >> 20 });
+        return Err(DeployError::MountsTooLarge { size: size >> 20, max: MAX_TOTAL_BYTES >> 20 });
     }
     let Some(home) = home else { return Ok(()) };
     check_moves(client, stack, &pinned, &home, events).await?;

@@ -10,6 +10,7 @@ use crate::syntax_tree::SourceLocation;
 /// The unvalidated `ip_range` and `aux_addresses` values.
 pub(super) struct RangeOptions {
     range: Option<(SourceLocation, String)>,
+    /// Entries of `aux_addresses` as (location, name, address).
     auxiliary: Vec<(SourceLocation, String, String)>,
     path: String,
 }

@@ -140,7 +140,7 @@ fn prune_filters(path: &str, typed: &[OsString], filters: &[String]) -> Vec<OsSt
     };
     // `system prune` rejects an explicit `until` with `--volumes`, so pass configured filters
     // through a separate option.
-    let option = if path == "system prune" { "--usual-filter" } else { "--filter" };
+    let option = if path == "system prune" { "--configured-filter" } else { "--filter" };
     let wanted = filters.iter().filter(applies);
     wanted.map(|filter| format!("{option}={filter}").into()).collect()
 }
@@ -203,7 +203,10 @@ mod tests {
             more.map(|word| word.into_string().unwrap()).collect::<Vec<_>>().join(" ")
         };
         for (line, filters) in [
-            ("ctl system prune -f", "--usual-filter=until=24h --usual-filter=label!=keep"),
+            (
+                "ctl system prune -f",
+                "--configured-filter=until=24h --configured-filter=label!=keep",
+            ),
             ("ctl container prune", "--filter=until=24h --filter=label!=keep"),
             ("ctl volume prune", "--filter=label!=keep"),
             ("ctl builder prune", "--filter=until=24h"),

@@ -31,7 +31,8 @@ pub(crate) enum Command {
 /// Options for `ctl system prune`.
 #[derive(Debug, Args)]
 pub(crate) struct Prune {
-    /// Remove all unused images, not just untagged ones
+    /// Remove all unused images (not just untagged ones) and all build cache, including cache
+    /// mounts
     #[arg(short, long)]
     all: bool,
     /// Also remove unused anonymous volumes
@@ -44,7 +45,7 @@ pub(crate) struct Prune {
     filters: PruneFilter,
     /// Filters from `pruneFilters` in Docker's config.json
     #[arg(long, hide = true, value_name = "FILTER", value_parser = rule)]
-    usual_filter: Vec<Rule>,
+    configured_filter: Vec<Rule>,
     /// Prune every node in the cluster
     #[arg(long)]
     all_nodes: bool,
@@ -54,7 +55,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
     match command {
         Command::Df(args) => df::run(client, &args).await,
         Command::Prune(args) => prune(client, &args.checked()?).await,
-        Command::Info(look) => info::info(client, &look).await,
+        Command::Info(args) => info::info(client, &args).await,
         Command::Events(args) => events::run(client, args).await,
     }
 }
@@ -73,7 +74,7 @@ impl Prune {
                  volume's data is unknown; use \"ctl volume prune\" separately"
             );
         }
-        self.filters.add(&self.usual_filter);
+        self.filters.add(&self.configured_filter);
         Ok(self)
     }
 }
@@ -81,10 +82,11 @@ impl Prune {
 async fn prune(client: &mut Client, args: &Prune) -> anyhow::Result<ExitCode> {
     let images = if args.all { "all unused images" } else { "untagged images" };
     let volumes = if args.volumes { ", unused anonymous volumes" } else { "" };
+    let cache =
+        if args.all { "all build cache, including cache mounts" } else { "unused build cache" };
     let scope = if args.all_nodes { ", on each node" } else { "" };
-    let what = format!(
-        "all stopped containers, unused networks{volumes}, {images}, and unused build cache{scope}"
-    );
+    let what =
+        format!("all stopped containers, unused networks{volumes}, {images}, and {cache}{scope}");
     if !args.force && !confirm(&what)? {
         return Ok(ExitCode::SUCCESS);
     }
@@ -144,7 +146,7 @@ mod tests {
     fn volumes_allow_configured_until_but_reject_explicit_until() {
         let checked = |line: &str| Line::try_parse_from(line.split(' ')).unwrap().prune.checked();
         let configured =
-            checked("ctl --volumes --usual-filter until=24h --usual-filter label!=keep");
+            checked("ctl --volumes --configured-filter until=24h --configured-filter label!=keep");
         let filters = configured.unwrap().filters;
         assert!(filters.until().is_some() && filters.without_labels() == ["keep"]);
         assert!(checked("ctl --filter until=24h").is_ok());

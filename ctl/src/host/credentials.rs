@@ -60,6 +60,8 @@ pub(crate) fn at(is_wanted: impl Fn(&str) -> bool) -> BTreeMap<String, RegistryA
 }
 
 /// Returns the proxy variables that `config.json` defines for containers and builds.
+///
+/// Each variable is a (name, value) pair.
 pub(crate) fn proxies() -> Vec<(String, String)> {
     // Errors in the file are reported when credentials are read.
     DockerConfig::open().ok().flatten().map(|file| file.proxies()).unwrap_or_default()

@@ -53,7 +53,7 @@ fn count() -> io::Result<String> {
 fn page(client: SocketAddr) -> String {
     let count = match count() {
         Ok(count) => format!("request number <b>{count}</b>"),
-        Err(error) => format!("the counter can't be reached: {error}"),
+        Err(error) => format!("the counter cannot be reached: {error}"),
     };
     format!(
         "<!doctype html><meta charset=utf-8><title>hello from Shoal</title>\

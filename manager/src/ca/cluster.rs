@@ -111,7 +111,7 @@ impl ClusterCa {
     /// Returns an error if it is not a CA certificate, has expired or does not match its key.
     pub fn check_root(root: &RootCa, now: SystemTime) -> Result<(), CaError> {
         let key = KeyPair::from_pem(&root.key_pem)
-            .map_err(|error| CaError::Root(format!("has a key that can't be read: {error}")))?;
+            .map_err(|error| CaError::Root(format!("has a key that cannot be read: {error}")))?;
         inspect::check_authority(&root.cert_pem, &key, now)
     }
 

@@ -55,9 +55,9 @@ pub(super) fn check_root(
 /// Checks that an operator-supplied root matches its key, is a CA and has not expired.
 pub(super) fn check_authority(pem: &str, key: &KeyPair, now: SystemTime) -> Result<(), CaError> {
     let (_, block) = parse_x509_pem(pem.as_bytes())
-        .map_err(|error| CaError::Root(format!("can't be read: {error}")))?;
+        .map_err(|error| CaError::Root(format!("cannot be read: {error}")))?;
     let certificate =
-        block.parse_x509().map_err(|error| CaError::Root(format!("can't be read: {error}")))?;
+        block.parse_x509().map_err(|error| CaError::Root(format!("cannot be read: {error}")))?;
     let refuse = |what: &str| Err(CaError::Root(what.to_owned()));
     if *certificate.public_key().subject_public_key.data != *key.public_key_raw() {
         return refuse("does not match its private key");

@@ -29,7 +29,7 @@ pub enum TokenError {
     )]
     Format,
     /// The root PEM contains no certificate.
-    #[error("the cluster's root certificate can't be read: {0}")]
+    #[error("the cluster's root certificate cannot be read: {0}")]
     Root(String),
     /// The root does not match the token: the server is another cluster or a man in the middle.
     #[error(

@@ -87,7 +87,7 @@ impl Driver {
                         break;
                     }
                     Err(MemberError::Disk(error)) => {
-                        tracing::error!(%error, "the raft log can't be written; trying again");
+                        tracing::error!(%error, "the raft log cannot be written; trying again");
                         if !self.wait_for_retry(&self.member.storage_error(&error)) {
                             return;
                         }

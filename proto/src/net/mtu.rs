@@ -33,13 +33,13 @@ pub enum MtuError {
         text: String,
     },
     /// The MTU is out of range.
-    #[error("{mtu} must be between {least} and {most}", least = MIN_MTU, most = MAX_MTU)]
+    #[error("{mtu} must be between {min} and {max}", min = MIN_MTU, max = MAX_MTU)]
     Bounds {
         /// The requested MTU.
         mtu: u32,
     },
     /// The MTU is too small for IPv6.
-    #[error("{mtu} is too small for IPv6, which needs {least}", least = MIN_IPV6_MTU)]
+    #[error("{mtu} is too small for IPv6, which needs {min}", min = MIN_IPV6_MTU)]
     Ipv6 {
         /// The requested MTU.
         mtu: u32,

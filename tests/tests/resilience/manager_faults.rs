@@ -151,7 +151,7 @@ fn no_writes_lost_on_full_slow_or_torn_disk() {
     until(
         "the leader logs the write failure",
         || cluster.managers[full].log(),
-        |log| log.contains("the raft log can't be written"),
+        |log| log.contains("the raft log cannot be written"),
     );
     wait_for_writes(&writers, 50, "the leader's disk is full");
     let other = (full + 1) % 3;

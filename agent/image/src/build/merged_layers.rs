@@ -43,6 +43,7 @@ pub(crate) struct Tree {
 /// A merged directory: the open directory in each contributing layer, with that layer's index.
 #[derive(Clone)]
 pub(super) struct Dir {
+    /// (layer index, directory) for each layer that contributes to this directory.
     parts: Vec<(usize, Arc<SafeDir>)>,
     is_context: bool,
     /// The number of descriptors held by this directory and its ancestors.

@@ -42,6 +42,7 @@ pub(super) struct FeedReader<'scope> {
     writer: ScopedJoinHandle<'scope, Result<Digest, LayerError>>,
     /// The number of bytes received, shared with the decompression ratio check.
     count: Arc<AtomicU64>,
+    /// Expected digest and length of the stream.
     want: Option<(Digest, u64)>,
     /// The failure to return from [`FeedReader::finish`], because reads can return only an
     /// `io::Error`.

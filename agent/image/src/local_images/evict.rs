@@ -134,7 +134,7 @@ impl Inner {
             all.removed.deleted.extend(removed.deleted);
         }
         if all.freed > 0 {
-            self.content.janitor().finish();
+            self.content.deleter().finish();
         }
         Ok(all)
     }

@@ -102,7 +102,7 @@ impl RegistryBlobs {
     /// Fails if the file cannot be moved to the trash.
     pub async fn remove(&self, digest: &Digest) -> Result<(), ImageError> {
         let path = self.store.content.layout().registry_blob(digest);
-        let remove = move |store: &Arc<Inner>| store.content.janitor().discard(&path);
+        let remove = move |store: &Arc<Inner>| store.content.deleter().discard(&path);
         self.store.blocking(digest.as_str(), remove).await
     }
 
@@ -158,7 +158,7 @@ impl RegistryBlobs {
                     let used = fs::metadata(&path).and_then(|found| found.modified()).ok();
                     let age = used.and_then(|used| used.elapsed().ok()).unwrap_or_default();
                     if age >= idle && !digest.is_ok_and(|digest| needed.contains(&digest)) {
-                        store.content.janitor().discard(&path)?;
+                        store.content.deleter().discard(&path)?;
                         removed += 1;
                     }
                 }

@@ -78,7 +78,7 @@ pub(super) struct Client {
     registry: reqwest::Client,
     others: reqwest::Client,
     /// The SSRF policy for servers other than the registry.
-    reach: SsrfGuard,
+    ssrf_guard: SsrfGuard,
     trust_level: RegistryTrust,
 }
 
@@ -94,18 +94,18 @@ impl Client {
         trust_level: RegistryTrust,
     ) -> Result<Self, RegistryError> {
         let own = SsrfGuard::new(host, Arc::clone(&is_isolated));
-        let reach = match trust_level {
+        let ssrf_guard = match trust_level {
             RegistryTrust::Trusted => own.clone(),
             RegistryTrust::Untrusted => SsrfGuard::for_remote(is_isolated),
         };
         // Present the client certificate only to the registry.
         let others = TlsFiles { client_cert: None, ..trust.clone() };
-        let build = |builder: reqwest::ClientBuilder, reach: &SsrfGuard| {
+        let build = |builder: reqwest::ClientBuilder, ssrf_guard: &SsrfGuard| {
             // Bypass proxies for loopback registries, because a proxy would connect to its own
             // loopback.
             let builder = if is_loopback(name) { builder.no_proxy() } else { builder };
             builder
-                .dns_resolver(Arc::new(reach.clone()))
+                .dns_resolver(Arc::new(ssrf_guard.clone()))
                 .build()
                 .expect("the HTTP client configuration is valid")
         };
@@ -116,8 +116,8 @@ impl Client {
             port: Url::parse(&format!("registry://{name}")).ok().and_then(|url| url.port()),
             ca_path,
             registry: build(builder(trust)?, &own),
-            others: build(builder(&others)?, &reach),
-            reach,
+            others: build(builder(&others)?, &ssrf_guard),
+            ssrf_guard,
             trust_level,
         })
     }
@@ -133,7 +133,7 @@ impl Client {
             ca_path: None,
             registry: client.clone(),
             others: client,
-            reach: SsrfGuard::new(name, Arc::new(|_| false)),
+            ssrf_guard: SsrfGuard::new(name, Arc::new(|_| false)),
             trust_level: RegistryTrust::Trusted,
         })
     }
@@ -193,7 +193,7 @@ impl Client {
         let is_own = authorization.is_some() && self.is_registry(url);
         let is_same_host = host == &*self.host && self.trust_level == RegistryTrust::Trusted;
         if !is_own && (!is_same_host || authorization.is_none()) {
-            self.reach.check(host).map_err(|blocked| self.blocked_error(blocked.0))?;
+            self.ssrf_guard.check(host).map_err(|blocked| self.blocked_error(blocked.0))?;
         }
         let client = if is_own { &self.registry } else { &self.others };
         let mut request = client.request(spec.method.clone(), url.clone());
@@ -216,7 +216,9 @@ impl Client {
             match tokio::time::timeout(CONNECT_TIMEOUT + READ_TIMEOUT, &mut sending).await {
                 Ok(Ok(response)) => {
                     let peer = response.remote_addr().filter(|_| !is_own);
-                    self.reach.check_peer(peer).map_err(|blocked| self.blocked_error(blocked.0))?;
+                    self.ssrf_guard
+                        .check_peer(peer)
+                        .map_err(|blocked| self.blocked_error(blocked.0))?;
                     return Ok(response);
                 }
                 Ok(Err(error)) => return Err(self.transport_error(error)),

@@ -29,9 +29,10 @@ pub enum RegistryError {
     #[error("registry {host} refused the user name and password; log in again: {}", login_hint(.host))]
     BadCredentials { host: String },
     #[error(
-        "{away}; its mirror {mirror} denies access; log in with \"ctl login --cluster {mirror}\""
+        "mirror {mirror} denies access (log in with \"ctl login --cluster {mirror}\") and its \
+         registry is unavailable: {registry_error}"
     )]
-    MirrorDenied { away: Box<RegistryError>, mirror: String },
+    MirrorDenied { registry_error: Box<RegistryError>, mirror: String },
     #[error(
         "registry {host} refuses connections; check that it is running and that the port is \
          correct"
@@ -40,7 +41,7 @@ pub enum RegistryError {
     #[error("cannot resolve registry {host}: {reason}; check the name and this host's DNS")]
     Dns { host: String, reason: String },
     #[error(
-        "registry {host} can't be reached: {reason}; check the address and this host's network"
+        "registry {host} cannot be reached: {reason}; check the address and this host's network"
     )]
     Unreachable { host: String, reason: String },
     #[error("registry {host} did not respond within {seconds} s; check the network and firewalls")]

@@ -27,7 +27,7 @@ pub(crate) struct Sources {
 struct Source {
     host: String,
     repository: String,
-    /// See [`super::Mirror::without_tags`].
+    /// Whether this source may resolve tags to digests.
     resolves_tags: bool,
     /// Whether the source has failed and is skipped.
     has_failed: AtomicBool,
@@ -113,9 +113,10 @@ impl Sources {
     /// mirror may be the only route.
     fn with_denials(&self, error: RegistryError) -> RegistryError {
         match self.mirrors.iter().find(|mirror| mirror.has_denied.load(Ordering::Relaxed)) {
-            Some(mirror) if error.is_unavailable() => {
-                RegistryError::MirrorDenied { away: error.into(), mirror: mirror.host.clone() }
-            }
+            Some(mirror) if error.is_unavailable() => RegistryError::MirrorDenied {
+                registry_error: error.into(),
+                mirror: mirror.host.clone(),
+            },
             _ => error,
         }
     }
@@ -130,7 +131,7 @@ impl Sources {
         *corrupt_attempts <= self.mirrors.len()
     }
 
-    /// See [`Session::document`].
+    /// Fetches and verifies a manifest or an index by tag or digest.
     pub(crate) async fn document(
         &self,
         version: Result<&str, &Digest>,
@@ -141,18 +142,18 @@ impl Sources {
         self.try_each(version.is_ok(), request).await
     }
 
-    /// See [`Session::digest`].
+    /// Resolves a tag to a digest.
     pub(crate) async fn digest(&self, tag: &str) -> Result<Digest, RegistryError> {
         let reference = &self.reference;
         self.try_each(true, |session| async move { session.digest(reference, tag).await }).await
     }
 
-    /// See [`Session::referrers`].
+    /// Fetches the index of a manifest's referrers, such as signatures, if there is one.
     pub(crate) async fn referrers(&self, digest: &Digest) -> Result<Option<Bytes>, RegistryError> {
         self.try_each(false, |session| async move { session.referrers(digest).await }).await
     }
 
-    /// See [`Session::small_blob`].
+    /// Downloads a small blob into memory and verifies its digest.
     pub(crate) async fn small_blob(
         &self,
         digest: &Digest,
@@ -161,7 +162,7 @@ impl Sources {
         self.try_each(false, |session| async move { session.small_blob(digest, size).await }).await
     }
 
-    /// See [`Session::blob`].
+    /// Streams a blob from a mirror or the registry.
     pub(crate) async fn blob(
         &self,
         digest: &Digest,

@@ -36,17 +36,18 @@ pub(crate) enum FetchError {
     TooManyRedirects,
 }
 
-/// Sends a GET request if `reach` allows it, and returns the response with its body unread.
+/// Sends a GET request if `ssrf_guard` allows it, and returns the response with its body unread.
 ///
 /// # Errors
 ///
 /// Returns an error if the address is blocked, the request fails or the status is not a success.
-pub(crate) async fn get(address: &str, reach: &SsrfGuard) -> Result<Response, FetchError> {
+pub(crate) async fn get(address: &str, ssrf_guard: &SsrfGuard) -> Result<Response, FetchError> {
     let url = Url::parse(address).map_err(FetchError::InvalidUrl)?;
     let client = builder(&TlsFiles::default())?;
-    let client = client.read_timeout(READ_TIMEOUT).dns_resolver(Arc::new(reach.clone())).build();
+    let client =
+        client.read_timeout(READ_TIMEOUT).dns_resolver(Arc::new(ssrf_guard.clone())).build();
     let response =
-        follow(&client.expect("the HTTP client configuration is valid"), &url, reach).await?;
+        follow(&client.expect("the HTTP client configuration is valid"), &url, ssrf_guard).await?;
     match response.status() {
         status if status.is_success() => Ok(response),
         status => Err(FetchError::Status(status)),
@@ -55,13 +56,17 @@ pub(crate) async fn get(address: &str, reach: &SsrfGuard) -> Result<Response, Fe
 
 /// Follows redirects manually. reqwest's own handling would leak the credentials, the proxy
 /// credentials and the original URL as `Referer`.
-async fn follow(client: &Client, url: &Url, reach: &SsrfGuard) -> Result<Response, FetchError> {
+async fn follow(
+    client: &Client,
+    url: &Url,
+    ssrf_guard: &SsrfGuard,
+) -> Result<Response, FetchError> {
     let (mut at, mut left_origin) = (url.clone(), false);
     for _ in 0..=MAX_REDIRECTS {
-        reach.check(at.host_str().unwrap_or_default())?;
+        ssrf_guard.check(at.host_str().unwrap_or_default())?;
         let response = client.get(at.clone()).send().await;
         let response = response.map_err(|error| FetchError::Request(error.without_url()))?;
-        reach.check_peer(response.remote_addr())?;
+        ssrf_guard.check_peer(response.remote_addr())?;
         let location = response.headers().get(LOCATION).filter(|_| is_redirect(&response));
         let Some(location) = location else { return Ok(response) };
         let next = at.join(&String::from_utf8_lossy(location.as_bytes()));
@@ -119,8 +124,8 @@ mod tests {
         let other = serve(other, ["/3".into(), format!("http://{here}/4")]);
         let url = format!("http://ann:p%40ss@{here}/?token=secret").parse().unwrap();
         let client = builder(&TlsFiles::default()).unwrap().no_proxy().build().unwrap();
-        let reach = SsrfGuard::new("127.0.0.1", Arc::new(|_| false));
-        assert_eq!(follow(&client, &url, &reach).await.unwrap().status(), 200);
+        let ssrf_guard = SsrfGuard::new("127.0.0.1", Arc::new(|_| false));
+        assert_eq!(follow(&client, &url, &ssrf_guard).await.unwrap().status(), 200);
         let has_credentials = named.join().unwrap().map(|head| head.contains("Basic YW5uOnBAc3M="));
         assert_eq!(has_credentials, [true, true, false]);
         for head in other.join().unwrap() {

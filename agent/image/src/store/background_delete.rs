@@ -19,7 +19,7 @@ static NEXT: AtomicU64 = AtomicU64::new(0);
 
 /// A handle to the background deletion thread, which exits when the last handle is dropped.
 #[derive(Debug, Clone)]
-pub(crate) struct Janitor {
+pub(crate) struct BackgroundDeleter {
     trash: PathBuf,
     jobs: Sender<Job>,
     /// Whether a garbage collection is queued and has not started.
@@ -33,21 +33,21 @@ enum Job {
     Notify(Sender<()>),
 }
 
-impl Janitor {
+impl BackgroundDeleter {
     /// Starts the thread and queues the trash left by a previous run.
     pub(crate) fn start(layout: &Layout) -> Result<Self, ImageError> {
         let trash = layout.trash();
         let ((jobs, queue), gc_queued) = (channel(), Arc::<AtomicBool>::default());
         let gc_requested = Arc::clone(&gc_queued);
         std::thread::Builder::new()
-            .name("image-janitor".to_owned())
+            .name("image-deleter".to_owned())
             .spawn(move || work(&queue, &gc_requested))
             .map_err(|error| ImageError::io("start a thread for", &trash, error))?;
-        let janitor = Self { trash, jobs, gc_queued };
-        for name in names(&janitor.trash)? {
-            janitor.send(Job::Delete(janitor.trash.join(name)));
+        let deleter = Self { trash, jobs, gc_queued };
+        for name in names(&deleter.trash)? {
+            deleter.send(Job::Delete(deleter.trash.join(name)));
         }
-        Ok(janitor)
+        Ok(deleter)
     }
 
     /// Moves a file or directory to the trash for background deletion. Succeeds if it does not
@@ -145,16 +145,17 @@ mod tests {
     fn retries_failed_deletions() {
         let dir = tempfile::tempdir().unwrap();
         let (jobs, queue) = channel();
-        let janitor = Janitor { trash: dir.path().into(), jobs, gc_queued: Arc::default() };
+        let deleter =
+            BackgroundDeleter { trash: dir.path().into(), jobs, gc_queued: Arc::default() };
         std::thread::spawn(move || work(&queue, &AtomicBool::default()));
         let (directory, layer) = (dir.path().join("directory"), dir.path().join("directory/layer"));
         // Deletion fails while the parent is a regular file.
         fs::write(&directory, "").unwrap();
-        janitor.send(Job::Delete(layer.clone()));
-        janitor.finish();
+        deleter.send(Job::Delete(layer.clone()));
+        deleter.finish();
         fs::remove_file(&directory).unwrap();
         fs::create_dir_all(&layer).unwrap();
-        janitor.finish();
+        deleter.finish();
         assert!(!layer.exists());
     }
 }

@@ -286,7 +286,7 @@ impl Inner {
     fn delete_step(&self, id: &Digest, entry: &Entry) {
         let path = self.steps.path(id);
         if let Err(error) = fs::remove_file(&path) {
-            tracing::warn!(path = %path.display(), %error, "can't remove a cached step");
+            tracing::warn!(path = %path.display(), %error, "cannot remove a cached step");
         }
         self.content.unpin(entry.result.layer.as_slice());
     }

@@ -197,7 +197,7 @@ impl Content {
             }
             let path = self.layout().blob(diff_id);
             let size = fs::metadata(&path).map_or(0, |found| found.len());
-            match self.janitor().discard(&path) {
+            match self.deleter().discard(&path) {
                 Ok(()) => {
                     blobs.remove(diff_id);
                     freed += size;

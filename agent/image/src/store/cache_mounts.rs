@@ -263,9 +263,9 @@ impl Inner {
             let Ok(_exclusive) = lock.try_write() else { continue };
             let _changing = self.caches.changing.lock().unwrap_or_else(PoisonError::into_inner);
             let parent = root(self.content.layout()).join(id);
-            self.content.janitor().discard(&parent.join(number))?;
+            self.content.deleter().discard(&parent.join(number))?;
             if names(&parent)?.iter().all(|name| name.parse::<usize>().is_err()) {
-                self.content.janitor().discard(&parent)?;
+                self.content.deleter().discard(&parent)?;
             }
             total -= dir.size;
             freed += dir.size;

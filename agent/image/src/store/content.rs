@@ -12,7 +12,7 @@ use std::time::{Duration, Instant, SystemTime};
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, utimensat};
 use serde::{Deserialize, Serialize};
 
-use super::background_delete::Janitor;
+use super::background_delete::BackgroundDeleter;
 use super::index::{Index, Record};
 use super::layout::{Layout, names};
 use super::retained_layers;
@@ -32,7 +32,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 /// modifies.
 pub(crate) struct Content {
     layout: Layout,
-    janitor: Janitor,
+    deleter: BackgroundDeleter,
     inflight: InflightBlobs,
     /// The next number for a layer or staging directory. Never reused within one run.
     next: AtomicU64,
@@ -92,14 +92,14 @@ impl Content {
     /// Fails if a file cannot be read or a needed layer is damaged.
     pub(crate) fn load(
         layout: Layout,
-        janitor: Janitor,
+        deleter: BackgroundDeleter,
         index: &Index,
     ) -> Result<Self, ImageError> {
         for name in names(&layout.tmp())? {
-            janitor.discard(&layout.tmp().join(name))?;
+            deleter.discard(&layout.tmp().join(name))?;
         }
         let mut state = State::default();
-        let links = snapshot::read_all(&layout, &janitor)?;
+        let links = snapshot::read_all(&layout, &deleter)?;
         let referenced: BTreeSet<u64> =
             links.values().flat_map(|one| &one.numbers).copied().collect();
         // Never reuse a layer number that a snapshot still refers to.
@@ -109,7 +109,7 @@ impl Content {
             let path = layout.layers().join(&name);
             let number = u64::from_str_radix(&name, 16).ok();
             let Some(number) = number.filter(|number| layout.layer(*number) == path) else {
-                janitor.discard(&path)?;
+                deleter.discard(&path)?;
                 continue;
             };
             next = next.max(number.saturating_add(1));
@@ -119,7 +119,7 @@ impl Content {
                     if (state.layers.contains_key(&diff_id) || layer.is_unhashed())
                         && !referenced.contains(&number) =>
                 {
-                    janitor.discard(&path)?;
+                    deleter.discard(&path)?;
                 }
                 Some((diff_id, layer)) => {
                     diff_ids.insert(number, diff_id.clone());
@@ -141,7 +141,7 @@ impl Content {
                 return Err(ImageError::Damaged { path });
             }
             // A power failure interrupted this layer before anything referred to it.
-            janitor.discard(&path)?;
+            deleter.discard(&path)?;
         }
         for algorithm in ["sha256", "sha512"] {
             let dir = layout.blobs().join(algorithm);
@@ -150,7 +150,7 @@ impl Content {
                     Ok(digest) => {
                         state.blobs.insert(digest);
                     }
-                    Err(_) => janitor.discard(&dir.join(name))?,
+                    Err(_) => deleter.discard(&dir.join(name))?,
                 }
             }
         }
@@ -158,7 +158,7 @@ impl Content {
         // truncated.
         for (diff_id, _) in state.layers.iter().filter(|(_, layer)| layer.is_built) {
             if state.blobs.remove(diff_id) {
-                janitor.discard(&layout.blob(diff_id))?;
+                deleter.discard(&layout.blob(diff_id))?;
             }
         }
         let entry = |(id, links): (String, snapshot::Links)| {
@@ -173,15 +173,15 @@ impl Content {
         };
         state.snapshots = links.into_iter().map(entry).collect();
         let (inflight, next) = (InflightBlobs::default(), AtomicU64::new(next));
-        Ok(Self { layout, janitor, inflight, next, state: Mutex::new(state) })
+        Ok(Self { layout, deleter, inflight, next, state: Mutex::new(state) })
     }
 
     pub(crate) fn layout(&self) -> &Layout {
         &self.layout
     }
 
-    pub(crate) fn janitor(&self) -> &Janitor {
-        &self.janitor
+    pub(crate) fn deleter(&self) -> &BackgroundDeleter {
+        &self.deleter
     }
 
     pub(crate) fn inflight(&self) -> &InflightBlobs {
@@ -199,7 +199,7 @@ impl Content {
         self.next.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// See [`Layout::git_workdirs`].
+    /// Returns the parent of Git's working directories.
     pub(crate) fn git_workdirs(&self) -> PathBuf {
         self.layout.git_workdirs()
     }
@@ -211,7 +211,7 @@ impl Content {
             .mode(0o700)
             .create(&path)
             .map_err(|error| ImageError::io("create", &path, error))?;
-        Ok(Staging::new(path, self.janitor.clone()))
+        Ok(Staging::new(path, self.deleter.clone()))
     }
 
     pub(crate) fn pin(&self, digests: &[Digest]) {
@@ -421,7 +421,7 @@ impl Content {
         needed.extend(state.snapshots.values().flat_map(|one| &one.parents.layers));
         let spared = retained_layers::select_retained(&mut state.layers, &state.blobs, &needed);
         needed.extend(&spared);
-        let discard = |path: &Path| match self.janitor.discard(path) {
+        let discard = |path: &Path| match self.deleter.discard(path) {
             Ok(()) => false,
             Err(error) => {
                 tracing::warn!(%error, "cannot remove unreferenced content");

@@ -22,6 +22,6 @@ impl Lease {
 impl Drop for Lease {
     fn drop(&mut self) {
         self.store.content.unpin(&self.digests);
-        self.store.content.janitor().collect(Arc::downgrade(&self.store));
+        self.store.content.deleter().collect(Arc::downgrade(&self.store));
     }
 }

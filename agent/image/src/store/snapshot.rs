@@ -10,7 +10,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown, symlink};
 use std::path::{Path, PathBuf};
 
-use super::background_delete::Janitor;
+use super::background_delete::BackgroundDeleter;
 use super::content::Content;
 use super::layout::{Layout, names};
 use crate::error::ImageError;
@@ -193,7 +193,7 @@ impl Content {
     pub(crate) fn remove_snapshot(&self, id: &str) -> Result<(), ImageError> {
         let mut state = self.state();
         if state.snapshots.contains_key(id) {
-            self.janitor().discard(&self.layout().snapshot(id))?;
+            self.deleter().discard(&self.layout().snapshot(id))?;
             state.snapshots.remove(id);
         }
         Ok(())
@@ -224,19 +224,19 @@ impl Content {
 /// no container data.
 pub(super) fn read_all(
     layout: &Layout,
-    janitor: &Janitor,
+    deleter: &BackgroundDeleter,
 ) -> Result<BTreeMap<String, Links>, ImageError> {
     let mut snapshots = BTreeMap::new();
     for id in names(&layout.snapshots())? {
         let dir = layout.snapshot(&id);
         if fs::read_link(dir.join("image")).is_ok_and(|image| image.as_os_str() == BUILD) {
-            janitor.discard(&dir)?;
+            deleter.discard(&dir)?;
             continue;
         }
         match read(&dir)? {
             Some(links) if is_id(&id) => drop(snapshots.insert(id, links)),
             _ => match fs::symlink_metadata(dir.join("upper")) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => janitor.discard(&dir)?,
+                Err(error) if error.kind() == io::ErrorKind::NotFound => deleter.discard(&dir)?,
                 _ => {
                     tracing::error!(path = %dir.display(), "cannot determine the snapshot's parent layers")
                 }

@@ -2,18 +2,18 @@
 
 use std::path::{Path, PathBuf};
 
-use super::background_delete::Janitor;
+use super::background_delete::BackgroundDeleter;
 
 /// A directory in `tmp` that is moved to the trash when dropped.
 #[derive(Debug)]
 pub(crate) struct Staging {
     path: PathBuf,
-    janitor: Janitor,
+    deleter: BackgroundDeleter,
 }
 
 impl Staging {
-    pub(super) fn new(path: PathBuf, janitor: Janitor) -> Self {
-        Self { path, janitor }
+    pub(super) fn new(path: PathBuf, deleter: BackgroundDeleter) -> Self {
+        Self { path, deleter }
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -23,7 +23,7 @@ impl Staging {
 
 impl Drop for Staging {
     fn drop(&mut self) {
-        if let Err(error) = self.janitor.discard(&self.path) {
+        if let Err(error) = self.deleter.discard(&self.path) {
             tracing::warn!(%error, "cannot remove staging directory; it will be removed at the next start");
         }
     }

@@ -31,9 +31,9 @@ pub(crate) struct Destinations {
     pub(super) remote: BTreeSet<IpAddr>,
     /// Addresses of containers on nodes that have missed their heartbeats.
     pub(super) unresponsive: BTreeSet<IpAddr>,
-    /// See [`SourcePorts::published`].
+    /// Published ports in the ephemeral range, which older flows may use as their source port.
     pub(super) published: BTreeSet<(Protocol, u16)>,
-    /// See [`SourcePorts::preserved`](SourcePorts::own).
+    /// (container address, published UDP port) pairs whose source port masquerading preserves.
     pub(super) preserved_ports: BTreeSet<(IpAddr, u16)>,
     /// Mappings from published UDP ports to endpoints on any node.
     pub(super) udp_mappings: BTreeSet<PortMapping>,

@@ -139,6 +139,8 @@ impl Engine {
 
 /// Returns the routes whose address is not routed to any of its interfaces. An address can be
 /// reassigned while the old interface is still being deleted, and its route must not be moved back.
+///
+/// Each route is a (destination, interface index) pair.
 fn missing(routes: &[(IpAddr, u32)], existing: &BTreeSet<(IpNet, u32)>) -> Vec<(IpAddr, u32)> {
     let exists =
         |(address, device): &&(IpAddr, u32)| existing.contains(&(IpNet::from(*address), *device));

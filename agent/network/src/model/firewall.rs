@@ -72,7 +72,7 @@ pub(crate) struct HostState {
     pub(crate) first_local_port: Option<u16>,
     /// Peers that do not respond to probes.
     pub(crate) unreachable: BTreeSet<Ipv4Addr>,
-    /// See [`OverlayPeers::stale_endpoints`].
+    /// (unresponsive peer, local address to which it may still forward another service's clients).
     pub(crate) stale_endpoints: BTreeSet<(Ipv4Addr, IpAddr)>,
     /// Reduced path MTUs, by node.
     pub(crate) path_mtus: BTreeMap<Ipv4Addr, u32>,

@@ -68,10 +68,10 @@ fn long_lines_are_split_without_loss() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("log");
     let mut writer = Sink::open(&path, 64 << 20, 2, "").unwrap();
-    let most = "x".repeat(MAX_LINE);
+    let at_limit = "x".repeat(MAX_LINE);
     // The limit falls inside a multi-byte character.
     let longer = format!("{}ü{}", "y".repeat(MAX_LINE - 1), "z".repeat(10));
-    for line in [&most, &longer] {
+    for line in [&at_limit, &longer] {
         for piece in line.as_bytes().chunks(16 << 10) {
             writer.write(Stream::Stdout, piece);
         }
@@ -79,7 +79,7 @@ fn long_lines_are_split_without_loss() {
     }
     let mut reader = LogReader::open(&path, LogQuery::default()).unwrap();
     let read = lines(&mut reader);
-    assert!(read[0] == most, "{} bytes of {}", read[0].len(), most.len());
+    assert!(read[0] == at_limit, "{} bytes of {}", read[0].len(), at_limit.len());
     assert_eq!(read.len(), 3);
     assert!(read[1..].concat() == longer, "lines must be split at a character boundary");
 }

@@ -24,6 +24,7 @@ const DEFAULT: &str = include_str!("seccomp/default.json");
 /// A compiled filter: BPF instructions as `(code, jt, jf, k)` tuples, and the seccomp(2) flags.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Program {
+    /// BPF instructions as (opcode, jump if true, jump if false, operand).
     code: Vec<(u16, u8, u8, u32)>,
     flags: u32,
 }

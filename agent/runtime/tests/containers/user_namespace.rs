@@ -80,8 +80,10 @@ pub(super) fn tty_works_despite_inflight_fd_limit(fixture: &Fixture) {
         let mut held = Vec::new();
         for _ in 0..20 {
             let (here, there) = UnixStream::pair().unwrap();
-            let (text, rights) = ([IoSlice::new(b"x")], [ControlMessage::ScmRights(&sent)]);
-            let done = sendmsg::<()>(here.as_raw_fd(), &text, &rights, MsgFlags::empty(), None);
+            let (text, control_messages) =
+                ([IoSlice::new(b"x")], [ControlMessage::ScmRights(&sent)]);
+            let done =
+                sendmsg::<()>(here.as_raw_fd(), &text, &control_messages, MsgFlags::empty(), None);
             held.push((here, there));
             if done.is_err() {
                 break;

@@ -268,7 +268,7 @@ impl ContainerRouter {
         let ResolvedTask { node, task, .. } = found;
         let unreachable = |error: tonic::transport::Error| {
             Status::unavailable(format!(
-                "{}.{} is on node {node}, which can't be reached at {address}: {}",
+                "{}.{} is on node {node}, which cannot be reached at {address}: {}",
                 task.service_name,
                 task.slot,
                 root_cause(&error)
@@ -306,7 +306,7 @@ impl ContainerRouter {
         let (name, address) = (&node.spec.name, &node.status.address);
         let unreachable = |error: tonic::transport::Error| {
             let cause = root_cause(&error);
-            Status::unavailable(format!("node {name} can't be reached at {address}: {cause}"))
+            Status::unavailable(format!("node {name} cannot be reached at {address}: {cause}"))
         };
         self.forward(address, node.id, request, unreachable).await
     }

@@ -37,7 +37,7 @@ pub(super) fn create_cluster(
         Some((cert, key)) => {
             let read = |path: &Path| {
                 std::fs::read_to_string(path)
-                    .with_context(|| format!("can't read {}", path.display()))
+                    .with_context(|| format!("cannot read {}", path.display()))
             };
             let root = RootCa { cert_pem: read(cert)?, key_pem: read(key)? };
             ClusterCa::adopt(&dir.ca_dir(), root, &identity.cluster, now)?
@@ -78,9 +78,9 @@ pub(super) fn restore(
     file: &Path,
     address: &str,
 ) -> anyhow::Result<Identity> {
-    let bytes = std::fs::read(file).with_context(|| format!("can't read {}", file.display()))?;
+    let bytes = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
     let backup = Backup::open(&bytes, config.unlock_key.as_ref())
-        .with_context(|| format!("can't restore {}", file.display()))?;
+        .with_context(|| format!("cannot restore {}", file.display()))?;
     let identity = Identity {
         node: NodeId::from_random(random_bits()?),
         cluster: backup.ca.cluster().to_owned(),
@@ -106,9 +106,9 @@ pub(super) fn pending(
     let file = dir.restore_file();
     if file.exists() {
         let bytes = std::fs::read(&file);
-        let bytes = bytes.with_context(|| format!("can't read {}", file.display()))?;
+        let bytes = bytes.with_context(|| format!("cannot read {}", file.display()))?;
         let backup = Backup::open(&bytes, config.unlock_key.as_ref())
-            .with_context(|| format!("can't restore {}", file.display()))?;
+            .with_context(|| format!("cannot restore {}", file.display()))?;
         let bootstrap = Bootstrap { node, ca: None, force_new_cluster: true };
         return Ok(Some((BootstrapMode::Restore(Box::new(backup.store)), bootstrap)));
     }

@@ -59,7 +59,7 @@ pub(super) async fn join(
             Err(error) => errors.push(format!("{address}: {error:#}")),
         }
     }
-    bail!("can't join the cluster: {}", errors.join("; "))
+    bail!("cannot join the cluster: {}", errors.join("; "))
 }
 
 /// A certificate issued by a manager.

@@ -64,7 +64,7 @@ impl NodeDir {
                 Ok(lines.map(str::to_owned).collect())
             }
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-            Err(error) => Err(error).with_context(|| format!("can't read {}", file.display())),
+            Err(error) => Err(error).with_context(|| format!("cannot read {}", file.display())),
         }
     }
 
@@ -81,7 +81,7 @@ impl NodeDir {
                 .map(Some)
                 .with_context(|| format!("{} is damaged; restore it", file.display())),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error).with_context(|| format!("can't read {}", file.display())),
+            Err(error) => Err(error).with_context(|| format!("cannot read {}", file.display())),
         }
     }
 
@@ -99,7 +99,7 @@ impl NodeDir {
 
     /// Deletes the manager state. The key goes first, which makes the rest undecryptable.
     pub(crate) fn remove_manager_state(&self) -> anyhow::Result<()> {
-        keys::remove(&self.path).context("can't remove the manager's key")?;
+        keys::remove(&self.path).context("cannot remove the manager's key")?;
         ignore_missing(fs::remove_dir_all(self.raft_dir()))?;
         ignore_missing(fs::remove_file(self.path.join("raft-id")))
     }
@@ -154,7 +154,7 @@ impl NodeDir {
     pub(crate) fn write_bytes(&self, name: &str, bytes: &[u8]) -> anyhow::Result<()> {
         let path = self.path.join(name);
         shoal_files::atomic::write(&path, bytes)
-            .with_context(|| format!("can't write {}", path.display()))
+            .with_context(|| format!("cannot write {}", path.display()))
     }
 }
 

@@ -24,7 +24,7 @@ impl RequestContext<'_> {
         if let Some(size) = self.local_size(digest).await? {
             return Ok(Some(size));
         }
-        let response = self.from_other_managers(Method::HEAD, digest, None).await;
+        let response = self.fetch_from_managers(Method::HEAD, digest, None).await;
         let length = response.as_ref().and_then(|response| response.headers().get(CONTENT_LENGTH));
         Ok(length.and_then(|length| length.to_str().ok()?.parse().ok()))
     }
@@ -39,7 +39,7 @@ impl RequestContext<'_> {
         }
     }
 
-    async fn from_other_managers(
+    async fn fetch_from_managers(
         &self,
         method: Method,
         digest: &Digest,
@@ -64,7 +64,7 @@ impl RequestContext<'_> {
         }
         let range = request.headers().get(RANGE);
         let Some((mut file, size)) = self.registry.shared.blobs.open(digest).await? else {
-            let found = self.from_other_managers(Method::GET, digest, range).await;
+            let found = self.fetch_from_managers(Method::GET, digest, range).await;
             return found.ok_or_else(|| RegistryError::NoBlob(digest.clone()));
         };
         // Ignore ranges for an empty blob.

@@ -187,8 +187,9 @@ pub(crate) async fn create_volumes(
 /// resolve to host files.
 fn is_file(snapshot: &Snapshot, target: &str) -> bool {
     let (dir, name) = split(Path::new(target.trim_start_matches('/')));
-    let look = |layer: &PathBuf| SafeDir::from_path(layer)?.open_dir_nofollow(dir)?.lstat(name);
-    let found = snapshot.lower.iter().find_map(|layer| look(layer).ok());
+    let stat_in_layer =
+        |layer: &PathBuf| SafeDir::from_path(layer)?.open_dir_nofollow(dir)?.lstat(name);
+    let found = snapshot.lower.iter().find_map(|layer| stat_in_layer(layer).ok());
     found.is_some_and(|found| kind(&found) == FileType::RegularFile)
 }
 

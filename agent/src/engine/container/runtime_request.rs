@@ -137,7 +137,7 @@ fn check_sysctls<'a>(
     let Some(name) = names.find(|name| *of(name).0 != Namespace::Private) else { return Ok(()) };
     let what = of(name).1;
     Err(format!(
-        "sysctl {name} can't be set: the container shares its {what} with the host or another \
+        "sysctl {name} cannot be set: the container shares its {what} with the host or another \
          container"
     ))
 }
@@ -385,14 +385,14 @@ fn network_files(node: &Node, wanted: &CreateParams<'_>) -> Result<Vec<OciMount>
         // Containers that share a network also share these files.
         let (own, other_dir) = (node.files_dir(id), node.files_dir(other));
         let files = etc_files::share(&other_dir, &own).map_err(|error| {
-            format!("can't share the files of {}: {error}", other_dir.display())
+            format!("cannot share the files of {}: {error}", other_dir.display())
         })?;
         return files.into_iter().map(|(path, target)| bind(&path, target)).collect();
     }
     let dir = node.files_dir(id);
     let names = etc_config(spec, sandbox);
     let files = etc_files::write(&dir, &names)
-        .map_err(|error| format!("can't write {}: {error}", dir.display()))?;
+        .map_err(|error| format!("cannot write {}: {error}", dir.display()))?;
     files.into_iter().map(|(path, target)| bind(&path, target)).collect()
 }
 

@@ -29,7 +29,9 @@ const DYNAMIC_RANGE: RangeInclusive<u32> = 32_768..=60_999;
 pub(crate) enum PortError {
     #[error("port {port}/{protocol} is already published by {publisher}; choose another")]
     Published { port: u32, protocol: PortProtocol, publisher: Publisher },
-    #[error("every port from {from} to {to} is taken: port {target}/{protocol} can't be published")]
+    #[error(
+        "every port from {from} to {to} is taken: port {target}/{protocol} cannot be published"
+    )]
     NoneFree { from: u32, to: u32, target: u32, protocol: PortProtocol },
     #[error(transparent)]
     Network(#[from] NetworkError),

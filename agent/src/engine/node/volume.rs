@@ -142,7 +142,7 @@ impl Volumes {
     pub(crate) fn names(&self) -> watch::Receiver<BTreeSet<String>> {
         // Rescan, because a volume may have been deleted manually.
         if let Err(error) = self.rescan() {
-            tracing::warn!(%error, "can't list the volumes");
+            tracing::warn!(%error, "cannot list the volumes");
         }
         self.names.subscribe()
     }

@@ -40,7 +40,7 @@ pub(super) fn check_ports(config: &ContainerConfig) -> Result<(), StandaloneErro
     let mode = config.spec.as_ref().map_or("", |spec| &spec.network_mode);
     if wanted && mode.starts_with("container:") {
         return Err(StandaloneError::Invalid(format!(
-            "ports can't be published with --network {mode}; publish them on the other container"
+            "ports cannot be published with --network {mode}; publish them on the other container"
         )));
     }
     for spec in &config.ports {

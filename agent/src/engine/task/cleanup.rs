@@ -107,11 +107,11 @@ pub(crate) async fn collect_garbage(
     let mut found: BTreeSet<String> = names_in(&node.data_dir.join("files")).collect();
     match node.runtime.list() {
         Ok(containers) => found.extend(containers),
-        Err(error) => tracing::warn!(%error, "can't list the containers"),
+        Err(error) => tracing::warn!(%error, "cannot list the containers"),
     }
     match node.network.containers() {
         Ok(containers) => found.extend(containers),
-        Err(error) => tracing::warn!(%error, "can't list the interfaces"),
+        Err(error) => tracing::warn!(%error, "cannot list the interfaces"),
     }
     for id in found.iter().filter(|id| known.contains(*id) && !running.contains(*id)) {
         tracing::info!(container.id = id, "cleaning up after an exited container");
@@ -128,7 +128,7 @@ pub(crate) async fn collect_garbage(
                 }
             }
         }
-        Err(error) => tracing::warn!(%error, "can't list the writable layers"),
+        Err(error) => tracing::warn!(%error, "cannot list the writable layers"),
     }
     for id in found.iter().filter(|id| !known.contains(*id)) {
         tracing::info!(container.id = id, "removing a container left behind by a crash");

@@ -266,7 +266,7 @@ fn missing_companion(service: &str) -> String {
 #[derive(Debug, thiserror::Error)]
 enum NamespaceError {
     #[error(
-        "a task can't share another container's namespaces, because that container may be on \
+        "a task cannot share another container's namespaces, because that container may be on \
          another node"
     )]
     NotColocated,

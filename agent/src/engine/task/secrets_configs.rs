@@ -97,7 +97,7 @@ pub(crate) fn inject(
             };
             let path = dir.join(number.to_string());
             project_files::write(&tree, &path, range)
-                .map_err(|error| format!("can't write {}: {error}", path.display()))?;
+                .map_err(|error| format!("cannot write {}: {error}", path.display()))?;
             let mount = spec::mount("bind", &path, &target, &options);
             mounts.push(mount.map_err(|error| error.to_string())?);
             continue;
@@ -106,7 +106,7 @@ pub(crate) fn inject(
         let owner = owner(used, user, range)?;
         let mode = if used.mode == 0 { DEFAULT_MODE } else { used.mode };
         write(&path, &data, owner, mode)
-            .map_err(|error| format!("{what}: can't write {}: {error}", path.display()))?;
+            .map_err(|error| format!("{what}: cannot write {}: {error}", path.display()))?;
         let mount = spec::mount("bind", &path, &target, &READ_ONLY);
         mounts.push(mount.map_err(|error| error.to_string())?);
     }

@@ -17,10 +17,10 @@ const NO_LINEAGE: u64 = 0;
 
 /// The storage that a task starts with.
 pub(super) struct Inheritance {
-    /// See [`TaskStatus::lineage`].
+    /// Identifies the chain of tasks that reused this storage, by the first's `created_version`.
     pub(super) lineage: u64,
 
-    /// See [`TaskStatus::has_anonymous_volumes`].
+    /// Whether the task mounts anonymous volumes, which can only be reused on this node.
     pub(super) has_anonymous_volumes: bool,
     /// Whether a predecessor ran with anonymous volumes on this node.
     pub(super) were_volumes_used: bool,

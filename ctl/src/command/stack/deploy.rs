@@ -253,12 +253,12 @@ mod tests {
         fs::write(directory.join("most"), vec![0_u8; 1_024_000]).unwrap();
         fs::write(directory.join("more"), vec![0_u8; 1_024_001]).unwrap();
         let some = config(directory, "./some").unwrap();
-        let most = config(directory, "most").unwrap();
+        let at_limit = config(directory, "most").unwrap();
         fs::write(directory.join("empty"), "").unwrap();
         let errors =
             ["./none", ".", "more", "empty"].map(|path| config(directory, path).unwrap_err());
         assert_eq!(some.payloads[0].data, b"a\n");
-        assert_eq!(most.payloads[0].data.len(), 1_024_000);
+        assert_eq!(at_limit.payloads[0].data.len(), 1_024_000);
         for (error, rule) in
             errors.iter().zip(["cannot read", "is a directory", "is too large", "is empty"])
         {

@@ -84,6 +84,8 @@ impl DockerConfig {
 
     /// Returns the proxy variables for containers and builds (Docker docs, "Use a proxy server with
     /// the Docker CLI").
+    ///
+    /// Each variable is a (name, value) pair.
     pub(super) fn proxies(&self) -> Vec<(String, String)> {
         const NAMES: [(&str, &str); 5] = [
             ("httpProxy", "HTTP_PROXY"),

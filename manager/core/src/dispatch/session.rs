@@ -27,7 +27,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct Session {
     node: NodeId,
     known: Assignments,
-    /// See [`Catalog::node_version`].
+    /// The last seen version of the node's tasks, payloads and subscriptions in the catalog.
     node_version: u64,
     sequence: u64,
     /// Tasks whose shutdown has not been sent yet.

@@ -92,7 +92,7 @@ pub struct ImageLocations {
     nodes: BTreeMap<NodeId, Member>,
     images: BTreeMap<ContentKey, BTreeSet<NodeId>>,
     queues: BTreeMap<ContentKey, BTreeMap<u64, QueueEntry>>,
-    /// Queue entries of completed downloads, oldest first.
+    /// Completed downloads as (time, blob, queue position), oldest first.
     done: VecDeque<(Instant, ContentKey, u64)>,
     /// Last number assigned to a session or queue entry. Numbers are never reused.
     last: u64,

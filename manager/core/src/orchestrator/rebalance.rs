@@ -87,6 +87,7 @@ fn can_rebalance(store: &Store, service: &Service) -> bool {
 
 /// The number of a service's tasks on each eligible node.
 struct Distribution<'a> {
+    /// Each node with its task count.
     nodes: BTreeMap<NodeId, (&'a Arc<Node>, usize)>,
     service: &'a Service,
     levels: Vec<Subject>,

@@ -120,7 +120,7 @@ pub struct Service {
     pub registry_auth: Option<PayloadId>,
 }
 
-/// See [`Service::container_name`].
+/// Returns the custom container name, which applies in addition to `NAME.SLOT`.
 pub(crate) fn container_name(spec: &ServiceSpec) -> Option<&String> {
     let container = spec.task.as_ref()?.container.as_ref()?;
     Some(&container.name).filter(|name| !name.is_empty())

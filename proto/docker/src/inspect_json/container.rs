@@ -195,8 +195,8 @@ fn host_config(config: &ContainerConfig, spec: &ContainerSpec) -> Value {
     let limits = spec.limits.clone().unwrap_or_default();
     let log = spec.log.clone().unwrap_or_default();
     let binds = spec.mounts.iter().filter(|mount| !mount.source.is_empty()).map(|mount| {
-        let rights = if mount.read_only { ":ro" } else { "" };
-        format!("{}:{}{rights}", mount.source, mount.target)
+        let mode_suffix = if mount.read_only { ":ro" } else { "" };
+        format!("{}:{}{mode_suffix}", mount.source, mount.target)
     });
     let network = match (spec.network_mode.as_str(), config.networks.first()) {
         ("", None) => "default".to_owned(),

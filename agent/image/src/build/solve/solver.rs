@@ -50,7 +50,7 @@ pub(in crate::build) struct Solver {
     pub(in crate::build) images: Arc<BTreeMap<String, String>>,
     pub(in crate::build) credentials: RegistryCredentials,
     /// The SSRF policy for URLs in the Dockerfile.
-    pub(in crate::build) reach: SsrfGuard,
+    pub(in crate::build) ssrf_guard: SsrfGuard,
     /// SSH agent sockets by ID.
     pub(in crate::build) ssh: Arc<BTreeMap<String, crate::build::HostSocket>>,
     pub(in crate::build) report: Reporter,

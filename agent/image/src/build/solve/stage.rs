@@ -291,7 +291,7 @@ impl<'a> StageBuilder<'a> {
     ) -> Result<StepOutcome, BuildError> {
         let (location, scope, store) =
             (&instruction.location, self.state.scope(), &self.solver.store);
-        let reach = &self.solver.reach;
+        let ssrf_guard = &self.solver.ssrf_guard;
         let checksum = add.checksum.as_ref().map(|text| text.expand(scope)).transpose()?;
         let (mut sources, mut fetched) = (Vec::new(), 0);
         for text in &add.files.sources {
@@ -310,7 +310,7 @@ impl<'a> StageBuilder<'a> {
                 }
                 let keep_git = add.keep_git_dir.unwrap_or(false);
                 let _permit = self.solver.fetches.acquire().await;
-                let cloned = git::clone(store, &repository, keep_git, reach).await;
+                let cloned = git::clone(store, &repository, keep_git, ssrf_guard).await;
                 sources.push(whole_source(cloned.map_err(failed)?));
                 fetched += 1;
                 continue;
@@ -322,7 +322,7 @@ impl<'a> StageBuilder<'a> {
                     None => None,
                 };
                 let _permit = self.solver.fetches.acquire().await;
-                let got = fetch::download(store, &path, None, checksum.as_ref(), reach).await;
+                let got = fetch::download(store, &path, None, checksum.as_ref(), ssrf_guard).await;
                 let (opened, name) = got.map_err(failed)?;
                 // Neutralize glob characters in the file name.
                 let path = name.replace(['*', '?', '[', '\\'], "?");

@@ -129,7 +129,7 @@ pub(in crate::build) async fn open(
     name: &str,
     context: Context,
     spec: &BuildSpec,
-    reach: &SsrfGuard,
+    ssrf_guard: &SsrfGuard,
     report: &Reporter,
 ) -> Result<OpenContext, BuildError> {
     match context {
@@ -149,7 +149,8 @@ pub(in crate::build) async fn open(
             })
         }
         Context::Url(url) => {
-            let fetched = fetch::context(store, &url, builtin_args::keeps_git(spec), reach).await;
+            let fetched =
+                fetch::context(store, &url, builtin_args::keeps_git(spec), ssrf_guard).await;
             fetched.map_err(|error| {
                 BuildError::Context(format!("cannot fetch build context {url}: {error}"))
             })

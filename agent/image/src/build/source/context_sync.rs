@@ -61,7 +61,7 @@ impl Drop for Mirror {
             && self.secrets.iter().all(|path| fs::remove_file(root.join(path)).is_ok());
         // A partial mirror is useless and may be the reason the disk is full.
         if !secrets_removed || !self.cache.path.join(VERSIONS).exists() {
-            let _ = self.store.content.janitor().discard(&root);
+            let _ = self.store.content.deleter().discard(&root);
         }
     }
 }

@@ -41,12 +41,12 @@ pub(in crate::build) async fn context(
     store: &Arc<Inner>,
     url: &str,
     keeps_git: bool,
-    reach: &SsrfGuard,
+    ssrf_guard: &SsrfGuard,
 ) -> io::Result<OpenContext> {
     if let Some(repository) = Repository::parse_context(url) {
-        return clone(store, &repository, keeps_git, reach).await;
+        return clone(store, &repository, keeps_git, ssrf_guard).await;
     }
-    let (found, name) = download(store, url, Some(DOCKERFILE), None, reach).await?;
+    let (found, name) = download(store, url, Some(DOCKERFILE), None, ssrf_guard).await?;
     let stop = CancelToken::default();
     let _waiting = stop.drop_guard();
     let own = stop.clone();
@@ -91,9 +91,9 @@ pub(in crate::build) async fn download(
     url: &str,
     name: Option<&str>,
     checksum: Option<&Digest>,
-    reach: &SsrfGuard,
+    ssrf_guard: &SsrfGuard,
 ) -> io::Result<(OpenContext, String)> {
-    let response = url_fetch::get(url, reach).await.map_err(io::Error::other)?;
+    let response = url_fetch::get(url, ssrf_guard).await.map_err(io::Error::other)?;
     let name = name.map_or_else(|| name_of(url), str::to_owned);
     let modified = response.headers().get("last-modified").and_then(|time| time.to_str().ok());
     let modified = modified.and_then(|time| {
@@ -184,10 +184,11 @@ mod tests {
     async fn download_verifies_checksum_and_cleans_up() {
         let dir = tempfile::tempdir().unwrap();
         let store = ImageStore::open(dir.path(), RegistryConfig::default()).await.unwrap();
-        let (url, reach) = (serve("text").await, SsrfGuard::new("127.0.0.1", Arc::new(|_| false)));
+        let (url, ssrf_guard) =
+            (serve("text").await, SsrfGuard::new("127.0.0.1", Arc::new(|_| false)));
         let get = async |content: &str| {
             let checksum = Digest::of(content.as_bytes());
-            download(&store.inner, &url, None, Some(&checksum), &reach).await
+            download(&store.inner, &url, None, Some(&checksum), &ssrf_guard).await
         };
         let (opened, name) = get("text").await.unwrap();
         let text = opened.origin.tree.read_to_string(Path::new("file")).unwrap();

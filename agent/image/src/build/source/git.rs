@@ -147,7 +147,7 @@ impl Repository {
     /// HTTP goes through a [`GitProxy`]. Other protocols connect directly, so their host is checked
     /// here. For `git://`, the host is replaced with its IP address to prevent DNS rebinding. SSH
     /// keeps the name for host key verification.
-    async fn remote(&self, reach: &SsrfGuard) -> io::Result<(String, Option<GitCredentials>)> {
+    async fn remote(&self, ssrf_guard: &SsrfGuard) -> io::Result<(String, Option<GitCredentials>)> {
         if self.remote.starts_with("http") {
             let mut url = Url::parse(&self.remote).map_err(io::Error::other)?;
             // The host becomes part of a config key, where a `=` would allow config injection.
@@ -164,10 +164,10 @@ impl Repository {
                 credentials,
             ));
         }
-        Ok((self.checked_direct_remote(reach).await?, None))
+        Ok((self.checked_direct_remote(ssrf_guard).await?, None))
     }
 
-    async fn checked_direct_remote(&self, reach: &SsrfGuard) -> io::Result<String> {
+    async fn checked_direct_remote(&self, ssrf_guard: &SsrfGuard) -> io::Result<String> {
         // Git percent-decodes the URL before extracting the host.
         if self.remote.contains('%') {
             return Err(io::Error::other("a git:// or SSH URL must not contain %"));
@@ -182,7 +182,7 @@ impl Repository {
         if self.remote.matches('[').count() > own {
             return Err(io::Error::other("a Git URL may contain [ only at the start of the host"));
         }
-        let found = reach.lookup(url.host_str().unwrap_or_default()).await?;
+        let found = ssrf_guard.lookup(url.host_str().unwrap_or_default()).await?;
         match found.first() {
             Some(address) if self.remote.starts_with("git://") => {
                 let set = url.set_ip_host(address.ip());
@@ -327,14 +327,14 @@ pub(in crate::build) async fn clone(
     store: &Inner,
     repository: &Repository,
     keep_git: bool,
-    reach: &SsrfGuard,
+    ssrf_guard: &SsrfGuard,
 ) -> io::Result<OpenContext> {
     if let Some(query_error) = &repository.query_error {
         return Err(io::Error::other(query_error.clone()));
     }
-    let (remote, credentials) = repository.remote(reach).await?;
+    let (remote, credentials) = repository.remote(ssrf_guard).await?;
     let workdir = GitWorkdir::new(&store.content.git_workdirs())?;
-    let git = Git { workdir, proxy: GitProxy::open(reach.clone()).await?, credentials };
+    let git = Git { workdir, proxy: GitProxy::open(ssrf_guard.clone()).await?, credentials };
     let Repository { reference, dir, commit, .. } = repository;
     let revision = if reference.is_empty() { "HEAD" } else { reference };
     git.run(&["init", "-q", "."]).await?;
@@ -440,7 +440,7 @@ mod tests {
 
     #[tokio::test]
     async fn rejects_remotes_on_local_host() {
-        let reach = SsrfGuard::for_untrusted(Arc::new(|_| false));
+        let ssrf_guard = SsrfGuard::for_untrusted(Arc::new(|_| false));
         for local in [
             "git://127.0.0.1/app",
             "git://localhost:9418/app",
@@ -453,12 +453,12 @@ mod tests {
             "git@192.0.2.1@127.0.0.1:app",
         ] {
             let repository = Repository::parse(local).unwrap();
-            assert!(repository.remote(&reach).await.is_err(), "{local}");
+            assert!(repository.remote(&ssrf_guard).await.is_err(), "{local}");
         }
         for external in ["git://192.0.2.1/app", "ssh://git@192.0.2.1:2222/app", "git@192.0.2.1:app"]
         {
             assert_eq!(
-                Repository::parse(external).unwrap().remote(&reach).await.unwrap().0,
+                Repository::parse(external).unwrap().remote(&ssrf_guard).await.unwrap().0,
                 external
             );
         }
@@ -466,9 +466,9 @@ mod tests {
 
     #[tokio::test]
     async fn credentials_stay_off_command_line() {
-        let reach = SsrfGuard::for_untrusted(Arc::new(|_| false));
+        let ssrf_guard = SsrfGuard::for_untrusted(Arc::new(|_| false));
         let repository = Repository::parse("https://ann:p%40ss@git.lan:8443/app.git#v1").unwrap();
-        let (remote, credentials) = repository.remote(&reach).await.unwrap();
+        let (remote, credentials) = repository.remote(&ssrf_guard).await.unwrap();
         assert_eq!(remote, "https://git.lan:8443/app.git");
         let GitCredentials { server, user, password } = credentials.unwrap();
         assert_eq!((&*server, &*user, &*password), ("https://git.lan:8443", "ann", "p@ss"));

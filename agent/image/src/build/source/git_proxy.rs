@@ -70,23 +70,23 @@ pub(in crate::build) struct GitProxy {
 struct ProxyState {
     /// The randomly generated username and password.
     credentials: [String; 2],
-    reach: SsrfGuard,
+    ssrf_guard: SsrfGuard,
     /// The upstream proxies configured by the operator.
     proxies: Matcher,
     last_error: Mutex<Option<ConnectError>>,
 }
 
 impl GitProxy {
-    pub(in crate::build) async fn open(reach: SsrfGuard) -> io::Result<Self> {
-        Self::with(reach, Matcher::from_env()).await
+    pub(in crate::build) async fn open(ssrf_guard: SsrfGuard) -> io::Result<Self> {
+        Self::with(ssrf_guard, Matcher::from_env()).await
     }
 
-    async fn with(reach: SsrfGuard, proxies: Matcher) -> io::Result<Self> {
+    async fn with(ssrf_guard: SsrfGuard, proxies: Matcher) -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let port = listener.local_addr()?.port();
         let credentials = [random_token()?, random_token()?];
         let state =
-            Arc::new(ProxyState { credentials, reach, proxies, last_error: Mutex::default() });
+            Arc::new(ProxyState { credentials, ssrf_guard, proxies, last_error: Mutex::default() });
         let mut work = JoinSet::new();
         work.spawn(serve(listener, Arc::clone(&state)));
         Ok(Self { port, state, _work: work })
@@ -186,7 +186,7 @@ impl ProxyState {
     }
 
     async fn connect(&self, host: &str, port: u16) -> Result<TcpStream, ConnectError> {
-        self.reach.check(host)?;
+        self.ssrf_guard.check(host)?;
         let target = match host.contains(':') {
             true => format!("[{host}]:{port}"),
             false => format!("{host}:{port}"),
@@ -198,12 +198,12 @@ impl ProxyState {
             return tunnel(&proxy, &target).await;
         }
         let describe = |source| ConnectError::Server { host: host.to_owned(), source };
-        let found = self.reach.lookup(host).await.map_err(describe)?;
+        let found = self.ssrf_guard.lookup(host).await.map_err(describe)?;
         let addresses: Vec<SocketAddr> =
             found.iter().map(|address| SocketAddr::new(address.ip(), port)).collect();
         let server = TcpStream::connect(&addresses[..]).await.map_err(describe)?;
         let peer = server.peer_addr().map_err(describe)?;
-        self.reach.check_peer(Some(peer))?;
+        self.ssrf_guard.check_peer(Some(peer))?;
         Ok(server)
     }
 }

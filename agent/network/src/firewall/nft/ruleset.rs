@@ -353,8 +353,8 @@ fn table(names: &InstanceNames, view: &FirewallModel) -> Table {
         .replace("OWN_ADDRESS", &own_address)
         .replace("OVERLAY_HEADER", &format!("{:#x}{:08x}", overlay::HEADER[0], overlay::HEADER[1]))
         .replace("OVERLAY_PORT", &overlay::PORT.to_string())
-        .replace("SENT_BY_A_PROGRAM", FROM_LOCAL_PROCESS)
-        .replace("WRAPPED", &format!("{:#x}", conntrack_marks::ENCAPSULATED_MARK))
+        .replace("FROM_LOCAL_PROCESS", FROM_LOCAL_PROCESS)
+        .replace("ENCAPSULATED_MARK", &format!("{:#x}", conntrack_marks::ENCAPSULATED_MARK))
         .replace("MARKED", &format!("{:#x}", conntrack_marks::MARK))
         .replace("MASK", &format!("{:#x}", conntrack_marks::MARK_MASK));
     text.push_str(&chains);
@@ -465,8 +465,8 @@ fn minimal_table(names: &InstanceNames, view: &FirewallModel, table: &str) -> St
     text.replace("VETHS", &names.veths())
         .replace("OVERLAY_DEVICE", &names.overlay())
         .replace("OVERLAY_PORT", &overlay::PORT.to_string())
-        .replace("SENT_BY_A_PROGRAM", FROM_LOCAL_PROCESS)
-        .replace("WRAPPED", &format!("{:#x}", conntrack_marks::ENCAPSULATED_MARK))
+        .replace("FROM_LOCAL_PROCESS", FROM_LOCAL_PROCESS)
+        .replace("ENCAPSULATED_MARK", &format!("{:#x}", conntrack_marks::ENCAPSULATED_MARK))
 }
 
 /// Appends the sets of interfaces that had forwarding disabled before the engine enabled it.
@@ -494,7 +494,7 @@ fn nodes(text: &mut String, others: &OverlayPeers, placeholder: &str) -> Vec<Str
     };
     set(text, "set peers", "ipv4_addr", &peers);
     text.push_str(placeholder);
-    set(text, "map senders", "ether_addr : mark", &by_sender(|mark| format!("{mark:#x}")));
+    set(text, "map peer_marks", "ether_addr : mark", &by_sender(|mark| format!("{mark:#x}")));
     let zones = by_sender(|mark| conntrack_marks::zone(mark).to_string());
     // The zone type has no name in nft, so use `typeof`.
     set_of(text, "map peer_zones", "typeof ether saddr : ct zone", &zones);

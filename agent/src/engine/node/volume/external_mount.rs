@@ -69,7 +69,7 @@ impl Mounts {
             let _guard = lock(&mutex);
             let is_free = self.holders.get(&volume).is_empty();
             if is_free && let Err(error) = detach(&path(&volume)) {
-                tracing::warn!(volume, %error, "can't unmount the volume");
+                tracing::warn!(volume, %error, "cannot unmount the volume");
             }
         }
     }

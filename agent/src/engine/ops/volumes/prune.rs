@@ -82,7 +82,7 @@ mod tests {
                 labels: list(with),
                 without_labels: list(without),
             };
-            let selected = volumes.iter().cloned().filter(selector(request.clone()).unwrap());
+            let selected = volumes.clone().into_iter().filter(selector(request.clone()).unwrap());
             let selected: Vec<_> = selected.map(|volume| volume.name).collect();
             assert_eq!(selected, list(expected), "{request:?}");
         }

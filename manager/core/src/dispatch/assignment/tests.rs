@@ -79,13 +79,13 @@ fn includes_reachable_services_and_published_ports() {
         cluster.put(network(number, name, ""));
     }
     let near = networked_service(1, 1, false);
-    let beside = networked_service(2, 1, false);
+    let same_network = networked_service(2, 1, false);
     let far = networked_service(3, 2, false);
     let open = networked_service(4, 3, true);
     cluster.put(attached_task(1, &near, 1, 1, TaskState::Preparing));
-    cluster.put(attached_task(2, &beside, 1, 2, TaskState::Running));
+    cluster.put(attached_task(2, &same_network, 1, 2, TaskState::Running));
     cluster.put(attached_task(3, &far, 2, 2, TaskState::Running));
-    for service in [near, beside, far, open] {
+    for service in [near, same_network, far, open] {
         cluster.put(service);
     }
     let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();

@@ -33,9 +33,9 @@ impl RuleBuilder<'_> {
             let mac = node_mac(*peer);
             let sender = format!("-m mac --mac-source {mac}");
             let rule = format!("{sender} -j CONNMARK --set-mark {mark:#x}");
-            self.add(Table::Mangle, "ARRIVING", rule);
+            self.add(Table::Mangle, "MARK-PEER", rule);
             let zone = format!("{sender} -j CT --zone-orig {}", conntrack_marks::zone(*mark));
-            self.add(Table::Raw, "APART", zone);
+            self.add(Table::Raw, "PEER-ZONES", zone);
         }
         let (mark, mask) = (conntrack_marks::MARK, conntrack_marks::MARK_MASK);
         if !others.marks.is_empty() {
