@@ -46,10 +46,9 @@ def anchor(command):
 
 
 def section(command, level):
-    """Renders a command and its subcommands, without the global options that the index lists."""
-    text = re.sub(r"\nGlobal Options:\n(?:\n* .*\n)+", "", help_text(command) + "\n")
+    """Renders a command and its subcommands."""
     children = subcommands(command)
-    parts = [f"{'#' * level} {command}\n\n```text\n{text}```\n"]
+    parts = [f"{'#' * level} {command}\n\n```text\n{help_text(command)}\n```\n"]
     return "\n".join(parts + [section(child, level + 1) for child in children])
 
 
