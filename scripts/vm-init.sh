@@ -98,7 +98,7 @@ if [ $# = 0 ]; then
         a_new_agent killing_shim a_failed_create pause_freezes cgroups:: hung_shim exec_does_not_hold \
         mknod_is_limited cannot_open_devices protective_mounts_outlive host_information_is_masked
     # Verify that the eBPF program also loads and works on this older kernel.
-    /tests/network drops_forged_checksum_offload || stop "the network's test failed"
+    /tests/network --exact spoofed_frames::drops_forged_checksum_offload || stop "the network's test failed"
     say "runtime: $(cut -d' ' -f1 /proc/uptime) s"
     example
     say "example: $(cut -d' ' -f1 /proc/uptime) s"

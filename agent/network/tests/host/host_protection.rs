@@ -143,7 +143,7 @@ pub(crate) fn overlay_port_squatter_receives_nothing() {
             drop(squatter);
             let rules = || run("sh", &["-c", "nft list ruleset; iptables-save -t filter"]);
             let accepts_peers = |rules: &String| {
-                rules.contains("@peers accept") || rules.contains("NODES -s 192.0.2.2")
+                rules.contains("@peers accept") || rules.contains("VXLAN-IN -s 192.0.2.2")
             };
             until(&format!("{kind}: peer traffic is accepted"), rules, accepts_peers).await;
             engine.remove_all().await.unwrap();

@@ -109,8 +109,10 @@ fn main() {
         return;
     }
     let filters: Vec<&String> = args.iter().filter(|arg| !arg.starts_with('-')).collect();
-    let matches_filter =
-        |name: &str| filters.is_empty() || filters.iter().any(|word| name.contains(*word));
+    let matches_filter = |name: &str| {
+        let matches = |word: &&String| name == *word || !has("--exact") && name.contains(*word);
+        filters.is_empty() || filters.iter().any(matches)
+    };
     let wanted: Vec<_> = TESTS.iter().filter(|(name, _)| matches_filter(name)).collect();
     if let [(_, test)] = wanted[..] {
         // Unshare before spawning threads so that all threads inherit the namespace.
@@ -120,7 +122,10 @@ fn main() {
     }
     // Run each test in its own process and network namespace.
     for (name, _) in wanted {
-        let done = Command::new(std::env::current_exe().unwrap()).arg(name).status().unwrap();
+        let done = Command::new(std::env::current_exe().unwrap())
+            .args([*name, "--exact"])
+            .status()
+            .unwrap();
         assert!(done.success(), "{name} failed");
     }
 }
