@@ -26,8 +26,8 @@ pub(crate) fn is_valid_key(text: &str) -> bool {
         && text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-'))
 }
 
-/// Validates a container name by Docker's rule: a letter or digit followed by letters, digits or
-/// `_.-`.
+/// Validates a container name: up to 128 ASCII letters, digits or `_.-`, starting with a letter or
+/// digit.
 pub(crate) fn check_container_name(text: &str) -> Result<(), ValueError> {
     let is_plain = |c: char| c.is_ascii_alphanumeric();
     let is_inner = |c: char| is_plain(c) || matches!(c, '_' | '.' | '-');

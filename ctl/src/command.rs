@@ -38,7 +38,7 @@ pub(crate) use crate::ui::listing::{ListArgs, Listing};
 use crate::ui::output;
 
 /// The most common commands, shown above the full command list.
-const COMMON_COMMANDS: &str = "Common commands:
+const COMMON_COMMANDS: &str = "Examples:
   ctl stack deploy -f FILE   Deploy a compose file and wait until it is running
   ctl stack ps STACK         List the tasks in a stack
   ctl service logs SERVICE   Fetch the logs of a service (-f to follow)

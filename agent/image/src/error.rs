@@ -74,7 +74,7 @@ pub enum ImageError {
     Import { image: String, source: LayerError },
     #[error("cannot read the archive to import as {image}: {source}")]
     ImportRead { image: String, source: Arc<io::Error> },
-    #[error("a new image needs a tag and not a digest: {0}")]
+    #[error("invalid name {0} for a new image: it needs a tag, not a digest")]
     TagRequired(Reference),
     #[error(transparent)]
     Instruction(#[from] shoal_dockerfile::ChangeError),

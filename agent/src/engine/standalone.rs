@@ -204,8 +204,8 @@ impl StandaloneContainers {
             (record.id.clone(), StandaloneContainer::new(record))
         });
         let list: BTreeMap<String, Arc<StandaloneContainer>> = list.collect();
-        for single in list.values().filter(|single| single.may_run()) {
-            node.ports.insert(&single.id, single.record().ports);
+        for container in list.values().filter(|container| container.may_run()) {
+            node.ports.insert(&container.id, container.record().ports);
         }
         let shared = Shared {
             node,
@@ -233,19 +233,19 @@ impl StandaloneContainers {
 
     /// Returns the IDs of all containers, including those with unreadable records.
     pub(crate) fn ids(&self) -> Vec<String> {
-        let all = self.all().into_iter().map(|single| single.id.clone());
+        let all = self.all().into_iter().map(|container| container.id.clone());
         all.chain(self.shared.lost.iter().cloned()).collect()
     }
 
     /// Returns the IDs of the containers that may be running.
     pub(crate) fn running_ids(&self) -> Vec<String> {
-        let all = self.all().into_iter().filter(|single| single.may_run());
-        all.map(|single| single.id.clone()).chain(self.shared.lost.iter().cloned()).collect()
+        let all = self.all().into_iter().filter(|container| container.may_run());
+        all.map(|container| container.id.clone()).chain(self.shared.lost.iter().cloned()).collect()
     }
 
     /// Returns whether no container is up.
     pub(crate) fn is_idle(&self) -> bool {
-        self.all().iter().all(|single| !single.is_up())
+        self.all().iter().all(|container| !container.is_up())
     }
 
     /// Looks up a container by exact name or ID.
@@ -272,42 +272,43 @@ impl StandaloneContainers {
     }
 
     /// Modifies a container's record, saves it and notifies waiters.
-    fn change(&self, single: &StandaloneContainer, change: impl FnOnce(&mut ContainerRecord)) {
-        change(&mut lock(&single.record));
+    fn change(&self, standalone: &StandaloneContainer, change: impl FnOnce(&mut ContainerRecord)) {
+        change(&mut lock(&standalone.record));
         {
-            let is_deleted = lock(&single.is_deleted);
+            let is_deleted = lock(&standalone.is_deleted);
             // Read the record again, in case it was changed concurrently.
-            let saved = if *is_deleted { Ok(()) } else { self.shared.store.save(&single.record()) };
+            let saved =
+                if *is_deleted { Ok(()) } else { self.shared.store.save(&standalone.record()) };
             if let Err(error) = saved {
-                tracing::warn!(container.id = single.id, %error, "cannot save the container's state");
+                tracing::warn!(container.id = standalone.id, %error, "cannot save the container's state");
             }
         }
-        single.changed.send_modify(|count| *count += 1);
+        standalone.changed.send_modify(|count| *count += 1);
     }
 
     fn change_state(
         &self,
-        single: &StandaloneContainer,
+        container: &StandaloneContainer,
         change: impl FnOnce(&mut ContainerStateInfo),
     ) {
-        self.change_with_state(single, |record| change(record.state.get_or_insert_default()));
+        self.change_with_state(container, |record| change(record.state.get_or_insert_default()));
     }
 
     /// Modifies a container's record, and emits events and a log line for any state change.
     fn change_with_state(
         &self,
-        single: &StandaloneContainer,
+        standalone: &StandaloneContainer,
         change: impl FnOnce(&mut ContainerRecord),
     ) {
-        let state = single.state();
+        let state = standalone.state();
         let before = state.status();
-        self.change(single, change);
-        self.emit_state_events(single, &state);
-        let after = single.state();
+        self.change(standalone, change);
+        self.emit_state_events(standalone, &state);
+        let after = standalone.state();
         if after.status() != before {
             tracing::info!(
-                container.id = single.id,
-                container.name = single.name(),
+                container.id = standalone.id,
+                container.name = standalone.name(),
                 state.from = before.as_str_name(),
                 state.to = after.status().as_str_name(),
                 error = after.error,

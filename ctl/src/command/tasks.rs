@@ -272,7 +272,8 @@ mod tests {
         assert_eq!(shown(false), "health check failed: … refused");
         assert_eq!(shown(true), error);
         assert_eq!(output::summarize("one line", 60), "one line");
-        let waits = task(TaskState::Starting, &format!("health check: {}", "x\n".repeat(4000)));
+        let mut waits = task(TaskState::Starting, &format!("health check: {}", "x\n".repeat(4000)));
+        waits.status.get_or_insert_default().set_activity(TaskActivity::AwaitingHealthCheck);
         let row = row(&waits, String::new(), &ListedNode::default(), false);
         assert_eq!(row.cell("CurrentState"), "Starting (health check: … x)");
     }

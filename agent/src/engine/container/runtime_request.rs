@@ -385,7 +385,7 @@ fn network_files(node: &Node, wanted: &CreateParams<'_>) -> Result<Vec<OciMount>
         // Containers that share a network also share these files.
         let (own, other_dir) = (node.files_dir(id), node.files_dir(other));
         let files = etc_files::share(&other_dir, &own).map_err(|error| {
-            format!("cannot share the files of {}: {error}", other_dir.display())
+            format!("cannot share the /etc files of container {other}: {error}")
         })?;
         return files.into_iter().map(|(path, target)| bind(&path, target)).collect();
     }

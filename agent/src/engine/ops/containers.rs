@@ -53,7 +53,7 @@ impl ContainerOps {
     /// Looks up a standalone container. Fails for task containers, which the cluster manages.
     fn find_standalone(&self, name: &str) -> Result<Arc<StandaloneContainer>, OpError> {
         match self.target(name)? {
-            Target::Standalone(single) => Ok(single),
+            Target::Standalone(container) => Ok(container),
             Target::Task(task) => Err(OpError::Conflict(format!(
                 "{0}.{1} is a container of service {0}, which is managed by the cluster; use \
                  \"ctl restart {0}.{1}\", \"ctl service scale {0}=N\" or \"ctl service rm {0}\"",
@@ -65,10 +65,10 @@ impl ContainerOps {
     /// Persists the container's state durably and returns the response.
     async fn persist_and_reply(
         &self,
-        single: &Arc<StandaloneContainer>,
+        container: &Arc<StandaloneContainer>,
     ) -> Result<ContainerResponse, OpError> {
-        let warnings = self.standalone.persist(single).await.into_iter().collect();
-        Ok(ContainerResponse { id: single.id.clone(), warnings })
+        let warnings = self.standalone.persist(container).await.into_iter().collect();
+        Ok(ContainerResponse { id: container.id.clone(), warnings })
     }
 
     /// Stops or restarts a task's container. Warns if the service will replace a stopped task.
@@ -105,10 +105,10 @@ impl ContainerOps {
         request: v1::CreateContainerRequest,
         caller: Caller,
     ) -> Result<v1::CreateContainerResponse, OpError> {
-        let single = self.standalone.create(request, &caller).await?;
-        let config = single.record().config.unwrap_or_default();
+        let container = self.standalone.create(request, &caller).await?;
+        let config = container.record().config.unwrap_or_default();
         Ok(v1::CreateContainerResponse {
-            id: single.id.clone(),
+            id: container.id.clone(),
             warnings: port_warning(&config).into_iter().collect(),
             name: config.name,
         })
@@ -118,9 +118,9 @@ impl ContainerOps {
         &self,
         request: ContainerRequest,
     ) -> Result<ContainerResponse, OpError> {
-        let single = self.find_standalone(&request.container)?;
-        match self.standalone.start(&single, None).await {
-            Ok(_) => self.persist_and_reply(&single).await,
+        let container = self.find_standalone(&request.container)?;
+        match self.standalone.start(&container, None).await {
+            Ok(_) => self.persist_and_reply(&container).await,
             Err(failure) => Err(OpError::Failed(failure.message)),
         }
     }
@@ -132,9 +132,9 @@ impl ContainerOps {
         let grace = request.grace.as_ref().map(std_duration);
         let signal = parse_signal(&request.signal)?;
         match self.target(&request.container)? {
-            Target::Standalone(single) => {
-                self.standalone.stop(&single, grace, signal).await?;
-                self.persist_and_reply(&single).await
+            Target::Standalone(container) => {
+                self.standalone.stop(&container, grace, signal).await?;
+                self.persist_and_reply(&container).await
             }
             Target::Task(task) => self.stop_task(&task, (signal, grace), false).await,
         }
@@ -147,9 +147,9 @@ impl ContainerOps {
         let grace = request.grace.as_ref().map(std_duration);
         let signal = parse_signal(&request.signal)?;
         match self.target(&request.container)? {
-            Target::Standalone(single) => {
-                match self.standalone.restart(&single, grace, signal).await {
-                    Ok(_) => self.persist_and_reply(&single).await,
+            Target::Standalone(container) => {
+                match self.standalone.restart(&container, grace, signal).await {
+                    Ok(_) => self.persist_and_reply(&container).await,
                     Err(failure) => Err(OpError::Failed(failure.message)),
                 }
             }
@@ -165,9 +165,9 @@ impl ContainerOps {
         let target = self.target(&request.container)?;
         match &target {
             _ if request.exec > 0 => self.execs.signal(target.id(), request.exec, number)?,
-            Target::Standalone(single) => {
-                self.standalone.kill(single, number).await?;
-                return self.persist_and_reply(single).await;
+            Target::Standalone(container) => {
+                self.standalone.kill(container, number).await?;
+                return self.persist_and_reply(container).await;
             }
             Target::Task(task) => {
                 let killed =
@@ -182,63 +182,63 @@ impl ContainerOps {
         &self,
         request: ContainerRequest,
     ) -> Result<ContainerResponse, OpError> {
-        let single = self.find_standalone(&request.container)?;
-        self.standalone.pause(&single, true).await?;
-        self.persist_and_reply(&single).await
+        let container = self.find_standalone(&request.container)?;
+        self.standalone.pause(&container, true).await?;
+        self.persist_and_reply(&container).await
     }
 
     pub(crate) async fn unpause_container(
         &self,
         request: ContainerRequest,
     ) -> Result<ContainerResponse, OpError> {
-        let single = self.find_standalone(&request.container)?;
-        self.standalone.pause(&single, false).await?;
-        self.persist_and_reply(&single).await
+        let container = self.find_standalone(&request.container)?;
+        self.standalone.pause(&container, false).await?;
+        self.persist_and_reply(&container).await
     }
 
     pub(crate) async fn rename_container(
         &self,
         request: v1::RenameContainerRequest,
     ) -> Result<ContainerResponse, OpError> {
-        let single = self.find_standalone(&request.container)?;
-        self.standalone.rename(&single, &request.name).await?;
-        self.persist_and_reply(&single).await
+        let container = self.find_standalone(&request.container)?;
+        self.standalone.rename(&container, &request.name).await?;
+        self.persist_and_reply(&container).await
     }
 
     pub(crate) async fn remove_container(
         &self,
         request: v1::RemoveContainerRequest,
     ) -> Result<ContainerResponse, OpError> {
-        let single = self.find_standalone(&request.container)?;
-        self.standalone.remove(&single, request.force, request.volumes).await?;
-        self.persist_and_reply(&single).await
+        let container = self.find_standalone(&request.container)?;
+        self.standalone.remove(&container, request.force, request.volumes).await?;
+        self.persist_and_reply(&container).await
     }
 
     pub(crate) async fn update_container(
         &self,
         request: v1::UpdateContainerRequest,
     ) -> Result<ContainerResponse, OpError> {
-        let single = self.find_standalone(&request.container)?;
-        self.standalone.update(&single, request).await?;
-        self.persist_and_reply(&single).await
+        let container = self.find_standalone(&request.container)?;
+        self.standalone.update(&container, request).await?;
+        self.persist_and_reply(&container).await
     }
 
     pub(crate) async fn connect_network(
         &self,
         request: v1::ConnectNetworkRequest,
     ) -> Result<ContainerResponse, OpError> {
-        let single = self.find_standalone(&request.container)?;
-        self.standalone.connect(&single, request.network.unwrap_or_default()).await?;
-        self.persist_and_reply(&single).await
+        let container = self.find_standalone(&request.container)?;
+        self.standalone.connect(&container, request.network.unwrap_or_default()).await?;
+        self.persist_and_reply(&container).await
     }
 
     pub(crate) async fn disconnect_network(
         &self,
         request: v1::DisconnectNetworkRequest,
     ) -> Result<ContainerResponse, OpError> {
-        let single = self.find_standalone(&request.container)?;
-        self.standalone.disconnect(&single, &request.network).await?;
-        self.persist_and_reply(&single).await
+        let container = self.find_standalone(&request.container)?;
+        self.standalone.disconnect(&container, &request.network).await?;
+        self.persist_and_reply(&container).await
     }
 
     pub(crate) async fn wait_container(
@@ -253,22 +253,24 @@ impl ContainerOps {
             }
             target => target?,
         };
-        let single = match target {
-            Target::Standalone(single) => single,
+        let container = match target {
+            Target::Standalone(container) => container,
             Target::Task(task) => {
                 let exit = self.node().runtime.wait(&task.id).await?;
                 let exit_code = exit.map_or(UNKNOWN_EXIT_CODE, |exit| exit.code);
                 return Ok(WaitContainerResponse { exit_code });
             }
         };
-        let before = single.state().finished_at;
-        let ended = single.wait_until(|state| {
+        let before = container.state().finished_at;
+        let ended = container.wait_until(|state| {
             // As in Docker, return when this run exits, even if the restart policy restarts it.
             let has_ended = state.finished_at.is_some() && state.finished_at != before;
-            has_ended || self.standalone.is_removed(&single) || !(request.next || single.is_up())
+            has_ended
+                || self.standalone.is_removed(&container)
+                || !(request.next || container.is_up())
         });
         let exit_code = ended.await.exit_code;
-        self.standalone.persist(&single).await;
+        self.standalone.persist(&container).await;
         Ok(WaitContainerResponse { exit_code })
     }
 
@@ -305,7 +307,9 @@ impl ContainerOps {
         caller: Caller,
     ) -> Result<v1::InspectContainerResponse, OpError> {
         let mut found = match self.target(&request.container)? {
-            Target::Standalone(single) => inspect::inspect_standalone(&self.standalone, &single),
+            Target::Standalone(container) => {
+                inspect::inspect_standalone(&self.standalone, &container)
+            }
             Target::Task(task) => inspect::inspect_task(self.node(), &task).await,
         };
         if let Some(summary) = found.summary.as_mut().filter(|_| request.sizes) {
@@ -384,8 +388,8 @@ impl ContainerOps {
         let target = self.target(&request.container)?;
         let id = match &target {
             // Prevent a concurrent start, stop or removal.
-            Target::Standalone(single) => {
-                let _busy = single.lock_lifecycle().await;
+            Target::Standalone(container) => {
+                let _busy = container.lock_lifecycle().await;
                 commit::commit(self.node(), &target, request, &caller).await?
             }
             Target::Task(task) => {

@@ -154,9 +154,9 @@ fn users(standalone: &StandaloneContainers) -> Result<Vec<VolumeUser>, VolumeErr
     let mut owned = node.volumes.by_user()?;
     let mut anonymous = |container: &str| owned.remove(container).unwrap_or_default();
     let mut users = Vec::new();
-    for single in standalone.all() {
-        let spec = single.record().config.unwrap_or_default().spec.unwrap_or_default();
-        users.push(VolumeUser::new(single.name(), anonymous(&single.id), &spec));
+    for entry in standalone.all() {
+        let spec = entry.record().config.unwrap_or_default().spec.unwrap_or_default();
+        users.push(VolumeUser::new(entry.name(), anonymous(&entry.id), &spec));
     }
     let leaving: Vec<Task> = node.leaving().values().cloned().collect();
     for mut task in task::all(node).into_iter().chain(leaving) {

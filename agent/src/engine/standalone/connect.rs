@@ -12,23 +12,23 @@ impl StandaloneContainers {
     /// Connects a container to another network. Takes effect immediately if it is running.
     pub(crate) async fn connect(
         &self,
-        single: &Arc<StandaloneContainer>,
+        container: &Arc<StandaloneContainer>,
         wanted: ContainerNetwork,
     ) -> Result<(), StandaloneError> {
-        let _busy = single.lock_lifecycle().await;
-        let mut config = single.record().config.unwrap_or_default();
+        let _busy = container.lock_lifecycle().await;
+        let mut config = container.record().config.unwrap_or_default();
         let mode = config.spec.get_or_insert_default().network_mode.clone();
         if mode == "host" || mode.starts_with("container:") {
             return Err(StandaloneError::Conflict(format!(
                 "container {} uses --network {mode} and cannot be connected to other networks",
-                single.name()
+                container.name()
             )));
         }
         let mut all = networks(&config);
         if all.iter().any(|one| is_same(one, &wanted)) {
             return Err(StandaloneError::Conflict(format!(
                 "container {} is already connected to network {}",
-                single.name(),
+                container.name(),
                 wanted.network
             )));
         }
@@ -36,16 +36,16 @@ impl StandaloneContainers {
         config.spec.get_or_insert_default().network_mode.clear();
         config.networks = all;
         check(&config)?;
-        let before = single.record();
+        let before = container.record();
         let mut after = ContainerRecord { config: Some(config), ..before.clone() };
         after.networks = self.allocate_attachments(&after).await?;
-        self.change(single, |record| copy_networks(record, &after));
-        let rewired = self.rewire(single, &before).await;
+        self.change(container, |record| copy_networks(record, &after));
+        let rewired = self.rewire(container, &before).await;
         if rewired.is_err() {
             // Report the original error. If this rollback fails, the managers are updated at the
             // next start.
-            let _ = self.release_attachments(single, &before).await;
-            self.change(single, |record| copy_networks(record, &before));
+            let _ = self.release_attachments(container, &before).await;
+            self.change(container, |record| copy_networks(record, &before));
             self.apply_network().await;
         }
         rewired
@@ -56,11 +56,11 @@ impl StandaloneContainers {
     /// repeated.
     pub(crate) async fn disconnect(
         &self,
-        single: &Arc<StandaloneContainer>,
+        standalone: &Arc<StandaloneContainer>,
         name: &str,
     ) -> Result<(), StandaloneError> {
-        let _busy = single.lock_lifecycle().await;
-        let record = single.record();
+        let _busy = standalone.lock_lifecycle().await;
+        let record = standalone.record();
         let mut config = record.config.clone().unwrap_or_default();
         let mut all = networks(&config);
         let requested =
@@ -77,7 +77,7 @@ impl StandaloneContainers {
         if all.len() == before {
             return Err(StandaloneError::Conflict(format!(
                 "container {} is not on network {name}",
-                single.name()
+                standalone.name()
             )));
         }
         let mode = if all.is_empty() { "none" } else { "" };
@@ -95,11 +95,11 @@ impl StandaloneContainers {
         if let Err(error @ StandaloneError::Failed(_)) = self.allocate_attachments(&record).await {
             return Err(error);
         }
-        after.networks = self.release_attachments(single, &after).await?;
-        self.change(single, |record| copy_networks(record, &after));
+        after.networks = self.release_attachments(standalone, &after).await?;
+        self.change(standalone, |record| copy_networks(record, &after));
         // The container is disconnected even if this fails.
-        if let Err(error) = self.rewire(single, &record).await {
-            tracing::warn!(container.id = single.id, %error, "cannot update the container's routes; it may have no default route");
+        if let Err(error) = self.rewire(standalone, &record).await {
+            tracing::warn!(container.id = standalone.id, %error, "cannot update the container's routes; it may have no default route");
         }
         Ok(())
     }
@@ -108,7 +108,7 @@ impl StandaloneContainers {
     /// their addresses can be reassigned immediately.
     async fn release_attachments(
         &self,
-        single: &StandaloneContainer,
+        container: &StandaloneContainer,
         record: &ContainerRecord,
     ) -> Result<Vec<NetworkAttachment>, StandaloneError> {
         let has_own = record.config.iter().flat_map(networks).any(|one| is_local(&one));
@@ -119,7 +119,7 @@ impl StandaloneContainers {
         let cut = self.node().network.retain_interfaces(&record.id, stays).await;
         cut.map_err(|error| StandaloneError::Failed(error.to_string()))?;
         self.allocate_attachments(&ContainerRecord {
-            networks: single.record().networks,
+            networks: container.record().networks,
             ..record.clone()
         })
         .await
@@ -132,14 +132,14 @@ impl StandaloneContainers {
     /// Updates a running container's interfaces to match its record.
     async fn rewire(
         &self,
-        single: &Arc<StandaloneContainer>,
+        container: &Arc<StandaloneContainer>,
         before: &ContainerRecord,
     ) -> Result<(), StandaloneError> {
         if !before.attached {
             return Ok(());
         }
-        let attachments = self.resolve_attachments(single).await?;
-        self.reattach(single, &active(self.current_attachments(before)), &attachments).await
+        let attachments = self.resolve_attachments(container).await?;
+        self.reattach(container, &active(self.current_attachments(before)), &attachments).await
     }
 
     /// Moves the default route, ports and DNS of running containers to their remaining networks
@@ -160,19 +160,19 @@ impl StandaloneContainers {
                 record.attached
                     && record.networks.iter().any(|allocated| gone.contains(&allocated.network_id))
             };
-            for single in self.all().into_iter().filter(|single| has_lost(&single.record())) {
+            for entry in self.all().into_iter().filter(|entry| has_lost(&entry.record())) {
                 let (standalone, before, has_lost) =
                     (self.clone(), before.clone(), has_lost.clone());
                 // Use one task per container, because a start may hang.
                 tokio::spawn(async move {
-                    let _busy = single.lock_lifecycle().await;
-                    let record = single.record();
+                    let _busy = entry.lock_lifecycle().await;
+                    let record = entry.record();
                     let had = active(standalone.attachments_among(&record, &before));
                     let has = active(standalone.current_attachments(&record));
                     if has_lost(&record)
-                        && let Err(error) = standalone.reattach(&single, &had, &has).await
+                        && let Err(error) = standalone.reattach(&entry, &had, &has).await
                     {
-                        tracing::warn!(container.id = single.id, %error, "cannot update the container's routes after a network was removed");
+                        tracing::warn!(container.id = entry.id, %error, "cannot update the container's routes after a network was removed");
                     }
                 });
             }
@@ -182,27 +182,27 @@ impl StandaloneContainers {
     /// Reconciles a running container's interfaces, hosts file and resolv.conf.
     async fn reattach(
         &self,
-        single: &Arc<StandaloneContainer>,
+        container: &Arc<StandaloneContainer>,
         before: &[Attachment],
         attachments: &[Attachment],
     ) -> Result<(), StandaloneError> {
         let failed = |error: &dyn std::fmt::Display| StandaloneError::Failed(error.to_string());
         self.require_network().await?;
         let requests = self.interfaces(attachments).await?;
-        let (runtime, id) = (self.node().runtime.clone(), single.id.clone());
+        let (runtime, id) = (self.node().runtime.clone(), container.id.clone());
         let netns = container::blocking(move || runtime.network_namespace(&id)).await;
         let netns = netns.map_err(|error| failed(&error))?;
-        let spec = single.record().config.unwrap_or_default().spec.unwrap_or_default();
+        let spec = container.record().config.unwrap_or_default().spec.unwrap_or_default();
         let attached =
-            container::attach(self.node(), &single.id, &spec, &netns.path(), &requests).await;
+            container::attach(self.node(), &container.id, &spec, &netns.path(), &requests).await;
         attached.map_err(|error| failed(&error))?;
         let of = |attachments: &[Attachment]| {
             let networks =
                 attachments.iter().map(|attachment| (&attachment.network, attachment.address));
-            container::Sandbox::new(container::hostname(&single.id, &spec), networks)
+            container::Sandbox::new(container::hostname(&container.id, &spec), networks)
         };
         let (before, now) = (of(before), of(attachments));
-        let (node, id) = (self.node().clone(), single.id.clone());
+        let (node, id) = (self.node().clone(), container.id.clone());
         let renew = move || container::update_etc_files(&node, &id, &spec, &before, &now);
         let renewed = tokio::task::spawn_blocking(renew).await;
         renewed.map_err(|error| failed(&error))?.map_err(|error| failed(&error))

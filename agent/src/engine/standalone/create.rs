@@ -87,10 +87,10 @@ impl StandaloneContainers {
                 "cannot save the container's record: {error}"
             )));
         }
-        let single = StandaloneContainer::new(record);
+        let container = StandaloneContainer::new(record);
         // Only operations on this container wait while its volumes are populated.
-        let busy = single.busy.lock().await;
-        lock(&self.shared.list).insert(id.clone(), single.clone());
+        let busy = container.busy.lock().await;
+        lock(&self.shared.list).insert(id.clone(), container.clone());
         drop(naming);
         let created =
             container::create_volumes(self.node(), &id, &spec, &image.config, &snapshot).await;
@@ -98,18 +98,18 @@ impl StandaloneContainers {
         let (node, holder) = (self.node().clone(), id.clone());
         let _ = tokio::task::spawn_blocking(move || node.volumes.release(&holder)).await;
         if created.is_ok() {
-            self.change(&single, |record| record.set_removal(Removal::None));
+            self.change(&container, |record| record.set_removal(Removal::None));
         }
         drop(busy);
         if let Err(error) = created {
-            self.remove(&single, false, true).await?;
+            self.remove(&container, false, true).await?;
             return Err(StandaloneError::Failed(error));
         }
-        self.emit_event(&single, "create", &[]);
+        self.emit_event(&container, "create", &[]);
         // Sync in the background, so that it overlaps with start preparation.
-        let (this, created) = (self.clone(), single.clone());
+        let (this, created) = (self.clone(), container.clone());
         tokio::spawn(async move { this.persist(&created).await });
-        Ok(single)
+        Ok(container)
     }
 
     pub(super) fn is_taken(&self, name: &str) -> bool {
@@ -165,7 +165,7 @@ impl StandaloneContainers {
 
     pub(crate) async fn rename(
         &self,
-        single: &StandaloneContainer,
+        container: &StandaloneContainer,
         name: &str,
     ) -> Result<(), StandaloneError> {
         let _naming = self.shared.naming.lock().await;
@@ -175,11 +175,11 @@ impl StandaloneContainers {
             let message = format!("the name {name:?} is taken");
             return Err(StandaloneError::NameInUse { name: name.to_owned(), message });
         }
-        let old = single.name();
-        self.change(single, |record| {
+        let old = container.name();
+        self.change(container, |record| {
             record.config.get_or_insert_default().name = name.to_owned();
         });
-        self.emit_event(single, "rename", &[("oldName", format!("/{old}"))]);
+        self.emit_event(container, "rename", &[("oldName", format!("/{old}"))]);
         self.apply_network().await;
         self.shared.sync_needed.notify_one();
         Ok(())

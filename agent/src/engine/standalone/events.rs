@@ -110,25 +110,30 @@ impl StandaloneContainers {
     /// Records a container event. As in Docker, its labels are included as attributes.
     pub(crate) fn emit_event(
         &self,
-        single: &StandaloneContainer,
+        container: &StandaloneContainer,
         action: &str,
         more: &[(&str, String)],
     ) {
-        let spec = single.record().config.unwrap_or_default().spec.unwrap_or_default();
+        let spec = container.record().config.unwrap_or_default().spec.unwrap_or_default();
         let own = more.iter().map(|(name, value)| ((*name).to_owned(), value.clone()));
         let image = ("image".to_owned(), spec.image);
         let attributes = spec.labels.into_iter().chain([image]).chain(own);
-        self.shared.history.add("container", action, (&single.id, &single.name()), attributes);
+        self.shared.history.add(
+            "container",
+            action,
+            (&container.id, &container.name()),
+            attributes,
+        );
     }
 
     /// Records the events for a container's state change.
     pub(super) fn emit_state_events(
         &self,
-        single: &StandaloneContainer,
+        container: &StandaloneContainer,
         before: &ContainerStateInfo,
     ) {
-        for (action, more) in changes(before, &single.state()) {
-            self.emit_event(single, &action, &more);
+        for (action, more) in changes(before, &container.state()) {
+            self.emit_event(container, &action, &more);
         }
     }
 }

@@ -17,7 +17,7 @@ pub(crate) enum Target {
 impl Target {
     pub(crate) fn id(&self) -> &str {
         match self {
-            Self::Standalone(single) => &single.id,
+            Self::Standalone(container) => &container.id,
             Self::Task(task) => &task.id,
         }
     }
@@ -27,8 +27,8 @@ impl StandaloneContainers {
     /// Resolves a name or ID. Full names take precedence over ID prefixes, and standalone
     /// containers over tasks.
     pub(crate) fn target(&self, text: &str) -> Result<Target, StandaloneError> {
-        if let Some(single) = self.find_exact(text) {
-            return Ok(Target::Standalone(single));
+        if let Some(container) = self.find_exact(text) {
+            return Ok(Target::Standalone(container));
         }
         let text = text.trim_start_matches('/');
         match task::find(self.node(), text) {
@@ -37,7 +37,7 @@ impl StandaloneContainers {
             Err(error) => return Err(StandaloneError::Invalid(error.to_string())),
         }
         match self.find(text) {
-            Ok(single) => Ok(Target::Standalone(single)),
+            Ok(container) => Ok(Target::Standalone(container)),
             Err(error) => match task::find_by_id(self.node(), text) {
                 Some(task) if matches!(error, StandaloneError::Missing(_)) => {
                     Ok(Target::Task(Box::new(task)))

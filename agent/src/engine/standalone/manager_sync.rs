@@ -30,10 +30,10 @@ impl StandaloneContainers {
     async fn sync_managers(&self) -> bool {
         let known = self.node().cluster.borrow().containers.clone();
         let mut all_synced = true;
-        for single in self.all() {
-            let record = single.record();
+        for container in self.all() {
+            let record = container.record();
             // Containers unknown to the managers are reported when they start.
-            let Some(reported) = known.get(&single.id) else { continue };
+            let Some(reported) = known.get(&container.id) else { continue };
             let mut wanted = request(&record, record.attached);
             if reported.running == wanted.running && reported.names == wanted.names {
                 continue;
@@ -42,7 +42,7 @@ impl StandaloneContainers {
             // its stack.
             wanted.networks = reported.networks.iter().map(attachment_spec).collect();
             // Skip containers with an operation in progress.
-            let Ok(_busy) = single.busy.try_lock() else {
+            let Ok(_busy) = container.busy.try_lock() else {
                 all_synced = false;
                 continue;
             };

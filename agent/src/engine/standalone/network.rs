@@ -110,8 +110,8 @@ impl StandaloneContainers {
     /// Resolves a pinned reference to a container ID. Short service names are rejected because they
     /// could match any stack.
     fn pinned(&self, name: &str) -> Result<String, StandaloneError> {
-        if let Some(single) = self.find_exact(name) {
-            return Ok(single.id.clone());
+        if let Some(container) = self.find_exact(name) {
+            return Ok(container.id.clone());
         }
         if let super::Target::Task(task) = self.target(name)?
             && [&*task.id, &task.service_name, &format!("{}.{}", task.service_name, task.slot)]
@@ -125,9 +125,9 @@ impl StandaloneContainers {
     /// Allocates and binds the container's published ports.
     pub(super) async fn claim_ports(
         &self,
-        single: &StandaloneContainer,
+        container: &StandaloneContainer,
     ) -> Result<(), StandaloneError> {
-        let record = single.record();
+        let record = container.record();
         let has_run = record.state.as_ref().is_some_and(|state| state.started_at.is_some());
         let config = record.config.unwrap_or_default();
         let is_attached = is_attached(&config);
@@ -146,20 +146,20 @@ impl StandaloneContainers {
             wanted.extend(exposed);
         }
         let node = self.node();
-        let ports = node.ports.allocate(node, &single.id, &wanted, &before).await;
+        let ports = node.ports.allocate(node, &container.id, &wanted, &before).await;
         let ports = ports.map_err(|error| {
             StandaloneError::Failed(self.with_container_name(error).to_string())
         })?;
-        self.change(single, |record| record.ports = ports);
+        self.change(container, |record| record.ports = ports);
         Ok(())
     }
 
     /// Replaces the container ID in a port conflict with the container's name.
     fn with_container_name(&self, mut error: PortError) -> PortError {
         if let PortError::Published { publisher: Publisher::Container(id), .. } = &mut error
-            && let Ok(single) = self.find(id)
+            && let Ok(container) = self.find(id)
         {
-            *id = single.name();
+            *id = container.name();
         }
         error
     }
@@ -186,8 +186,8 @@ impl StandaloneContainers {
     /// Returns the desired network state of all running standalone and build containers.
     fn local(&self) -> LocalNetwork {
         let mut local = LocalNetwork::default();
-        for single in self.all() {
-            let record = single.record();
+        for container in self.all() {
+            let record = container.record();
             if !record.attached {
                 continue;
             }
@@ -196,15 +196,15 @@ impl StandaloneContainers {
             let attached: Vec<network_attachment::Attachment> = attached.collect();
             let config = record.config.unwrap_or_default();
             let spec = config.spec.unwrap_or_default();
-            let hostname = container::hostname(&single.id, &spec);
+            let hostname = container::hostname(&container.id, &spec);
             let attachment = |entry: &network_attachment::Attachment| net::Attachment {
                 network: entry.network.id.clone(),
                 address: entry.address,
                 aliases: entry.aliases.clone(),
             };
             local.containers.push(net::Container {
-                id: single.id.clone(),
-                names: network_attachment::names(&single.id, &config.name, hostname),
+                id: container.id.clone(),
+                names: network_attachment::names(&container.id, &config.name, hostname),
                 service: String::new(),
                 dns: etc_files::servers(&spec.dns),
                 links: container::links(&spec),
@@ -214,12 +214,12 @@ impl StandaloneContainers {
                 |entry: &network_attachment::Attachment| (entry.network.id.clone(), entry.address);
             let default_network = attached.iter().find(|entry| !entry.network.internal);
             local.services.push(net::Service {
-                id: single.id.clone(),
+                id: container.id.clone(),
                 name: config.name.clone(),
                 short_name: config.name.clone(),
                 ports: record.ports.iter().filter_map(port).collect(),
                 endpoints: vec![net::Endpoint {
-                    task: single.id.clone(),
+                    task: container.id.clone(),
                     slot: 1,
                     local: true,
                     addresses: attached.iter().map(address).collect(),

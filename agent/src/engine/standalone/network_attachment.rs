@@ -181,20 +181,20 @@ impl StandaloneContainers {
     /// needed.
     pub(super) async fn resolve_attachments(
         &self,
-        single: &StandaloneContainer,
+        container: &StandaloneContainer,
     ) -> Result<Vec<Attachment>, StandaloneError> {
-        let config = single.record().config.unwrap_or_default();
+        let config = container.record().config.unwrap_or_default();
         let wanted = networks(&config);
         if wanted.iter().any(|one| !is_local(one)) {
-            self.ensure_allocated(single).await?;
+            self.ensure_allocated(container).await?;
         }
-        let allocated = single.record().networks;
+        let allocated = container.record().networks;
         let mut allocated = allocated.into_iter();
         let mut attachments = Vec::with_capacity(wanted.len());
         for one in wanted {
             let (network, address) = match is_local(&one) {
                 true => {
-                    let address = self.allocate_address(single, &one.address)?;
+                    let address = self.allocate_address(container, &one.address)?;
                     (self.node().fabric.network().clone(), address)
                 }
                 false => {
@@ -222,18 +222,21 @@ impl StandaloneContainers {
 
     /// Allocates the attachments again if the managers have lost them, as after a restore or after
     /// a network was recreated.
-    async fn ensure_allocated(&self, single: &StandaloneContainer) -> Result<(), StandaloneError> {
-        let record = single.record();
+    async fn ensure_allocated(
+        &self,
+        standalone: &StandaloneContainer,
+    ) -> Result<(), StandaloneError> {
+        let record = standalone.record();
         let known = {
             let cluster = self.node().cluster.borrow();
-            let container = cluster.containers.get(&single.id);
+            let container = cluster.containers.get(&standalone.id);
             container.is_some_and(|known| known.networks == record.networks)
         };
         if known && !record.networks.is_empty() {
             return Ok(());
         }
         let networks = self.allocate_attachments(&record).await?;
-        self.change(single, |record| record.networks = networks);
+        self.change(standalone, |record| record.networks = networks);
         Ok(())
     }
 
@@ -258,16 +261,16 @@ impl StandaloneContainers {
     /// Allocates the requested address on the node-local network, or any free one.
     fn allocate_address(
         &self,
-        single: &StandaloneContainer,
+        container: &StandaloneContainer,
         wanted: &str,
     ) -> Result<Ipv4Addr, StandaloneError> {
         // Held until the address is in the record, so that no other start takes it.
         let list = lock(&self.shared.list);
-        let others = list.values().filter(|one| one.id != single.id);
+        let others = list.values().filter(|one| one.id != container.id);
         let used = others.filter_map(|one| lock(&one.record).address.parse().ok());
         let used: BTreeSet<Ipv4Addr> =
             used.chain(lock(&self.shared.leased).values().copied()).collect();
-        let own = lock(&single.record).address.parse::<Ipv4Addr>().ok();
+        let own = lock(&container.record).address.parse::<Ipv4Addr>().ok();
         let fabric = &self.node().fabric;
         let subnet = fabric.network().subnet;
         let address = match wanted.parse::<Ipv4Addr>() {
@@ -281,7 +284,7 @@ impl StandaloneContainers {
                 }
                 if used.contains(&wanted) {
                     let holds = |one: &&Arc<StandaloneContainer>| {
-                        lock(&one.record).address.parse() == Ok(wanted) && one.id != single.id
+                        lock(&one.record).address.parse() == Ok(wanted) && one.id != container.id
                     };
                     let holder = list.values().find(holds).map(|one| one.name());
                     return Err(StandaloneError::Conflict(format!(
@@ -300,7 +303,7 @@ impl StandaloneContainers {
                 })?,
             },
         };
-        lock(&single.record).address = address.to_string();
+        lock(&container.record).address = address.to_string();
         Ok(address)
     }
 

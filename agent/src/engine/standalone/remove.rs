@@ -18,7 +18,7 @@ impl StandaloneContainers {
     /// anonymous volumes.
     pub(crate) async fn remove(
         &self,
-        single: &Arc<StandaloneContainer>,
+        container: &Arc<StandaloneContainer>,
         force: bool,
         volumes: bool,
     ) -> Result<(), StandaloneError> {
@@ -27,70 +27,74 @@ impl StandaloneContainers {
             let stay = !volumes || record.removal() == Removal::WithoutVolumes;
             record.set_removal(if stay { Removal::WithoutVolumes } else { Removal::WithVolumes });
         };
-        if force && single.is_transitioning() {
+        if force && container.is_transitioning() {
             // Prevent any further start.
-            self.change(single, mark);
+            self.change(container, mark);
             // Do not wait for a long grace period or a hook. If the kill fails, the lock below
             // waits instead.
-            let _ = self.kill(single, nix::libc::SIGKILL).await;
+            let _ = self.kill(container, nix::libc::SIGKILL).await;
         }
-        let _busy = single.busy.lock().await;
-        if !lock(&self.shared.list).contains_key(&single.id) {
+        let _busy = container.busy.lock().await;
+        if !lock(&self.shared.list).contains_key(&container.id) {
             return Ok(());
         }
-        if single.is_up() && !force {
+        if container.is_up() && !force {
             return Err(StandaloneError::Conflict(format!(
                 "container {} is running; stop it first, or remove it with --force",
-                single.name()
+                container.name()
             )));
         }
         // Mark the record first and delete it last, so that a restarted agent can finish the
         // removal.
-        self.change(single, mark);
-        if single.is_up() {
-            self.stop_now(single, Some(Duration::ZERO), None, ExitAction::Stop).await;
+        self.change(container, mark);
+        if container.is_up() {
+            self.stop_now(container, Some(Duration::ZERO), None, ExitAction::Stop).await;
         }
         let node = self.node();
         let failed =
             |what: &str, error: String| StandaloneError::Failed(format!("{what}: {error}"));
-        crate::engine::container::remove_layer(node, &single.id)
+        crate::engine::container::remove_layer(node, &container.id)
             .await
             .map_err(|error| failed("cannot remove the container's files", error.to_string()))?;
-        let volumes = single.record().removal() == Removal::WithVolumes;
-        crate::engine::task::purge_files(node, &single.id, volumes).await;
+        let volumes = container.record().removal() == Removal::WithVolumes;
+        crate::engine::task::purge_files(node, &container.id, volumes).await;
         let record = {
-            let mut is_deleted = lock(&single.is_deleted);
+            let mut is_deleted = lock(&container.is_deleted);
             *is_deleted = true;
-            self.shared.store.remove(&single.id)
+            self.shared.store.remove(&container.id)
         };
         {
             let mut removed = lock(&self.shared.removed);
-            removed.push_back((single.id.clone(), single.name(), single.state().exit_code));
+            removed.push_back((
+                container.id.clone(),
+                container.name(),
+                container.state().exit_code,
+            ));
             let too_many = removed.len().saturating_sub(MAX_REMOVED);
             removed.drain(..too_many);
         }
-        lock(&self.shared.list).remove(&single.id);
-        self.emit_event(single, "destroy", &[]);
-        self.release_cluster_addresses(single).await;
+        lock(&self.shared.list).remove(&container.id);
+        self.emit_event(container, "destroy", &[]);
+        self.release_cluster_addresses(container).await;
         // Wake clients that are waiting for the removal.
-        single.changed.send_modify(|count| *count += 1);
+        container.changed.send_modify(|count| *count += 1);
         record.map_err(|error| failed("cannot remove the container's record", error.to_string()))
     }
 
     /// Removes an exited `--rm` container, unless it has been started again.
-    pub(super) async fn auto_remove(&self, single: &Arc<StandaloneContainer>) {
-        let should_remove = single.record().config.is_some_and(|config| config.auto_remove);
-        if should_remove && let Err(error) = self.remove(single, false, true).await {
-            tracing::warn!(container.id = single.id, %error, "cannot remove the container");
+    pub(super) async fn auto_remove(&self, standalone: &Arc<StandaloneContainer>) {
+        let should_remove = standalone.record().config.is_some_and(|config| config.auto_remove);
+        if should_remove && let Err(error) = self.remove(standalone, false, true).await {
+            tracing::warn!(container.id = standalone.id, %error, "cannot remove the container");
         }
     }
 
     /// Releases a removed container's cluster addresses. If no manager is reachable, this happens
     /// later.
-    async fn release_cluster_addresses(&self, single: &StandaloneContainer) {
-        let has_attachments = self.node().cluster.borrow().containers.contains_key(&single.id);
+    async fn release_cluster_addresses(&self, container: &StandaloneContainer) {
+        let has_attachments = self.node().cluster.borrow().containers.contains_key(&container.id);
         let request = SetContainerNetworksRequest {
-            container_id: single.id.clone(),
+            container_id: container.id.clone(),
             ..SetContainerNetworksRequest::default()
         };
         if has_attachments {
@@ -103,14 +107,14 @@ impl StandaloneContainers {
 
     /// Waits until the exit is recorded and, with `--rm`, the container is removed, so that clients
     /// then see the final state.
-    pub(crate) async fn wait_finalized(&self, single: &Arc<StandaloneContainer>) {
-        let removed = single.record().config.is_some_and(|config| config.auto_remove);
-        single
+    pub(crate) async fn wait_finalized(&self, container: &Arc<StandaloneContainer>) {
+        let removed = container.record().config.is_some_and(|config| config.auto_remove);
+        container
             .wait_until(|state| {
-                self.is_removed(single) || (!removed && state.finished_at.is_some())
+                self.is_removed(container) || (!removed && state.finished_at.is_some())
             })
             .await;
-        self.persist(single).await;
+        self.persist(container).await;
     }
 
     /// Returns the exit code of the most recently removed container with this ID or name.
@@ -121,7 +125,7 @@ impl StandaloneContainers {
     }
 
     /// Returns whether the container has been removed.
-    pub(crate) fn is_removed(&self, single: &StandaloneContainer) -> bool {
-        !lock(&self.shared.list).contains_key(&single.id)
+    pub(crate) fn is_removed(&self, container: &StandaloneContainer) -> bool {
+        !lock(&self.shared.list).contains_key(&container.id)
     }
 }

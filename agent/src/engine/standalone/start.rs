@@ -50,78 +50,78 @@ impl StandaloneContainers {
     /// is `true`. Does nothing if the container is already running.
     pub(crate) async fn start(
         &self,
-        single: &Arc<StandaloneContainer>,
+        container: &Arc<StandaloneContainer>,
         attach: Option<bool>,
     ) -> Result<Option<Console>, StartFailed> {
-        let request = single.requests.next();
-        let _busy = single.busy.lock().await;
-        self.start_new(single, request, attach).await
+        let request = container.requests.next();
+        let _busy = container.busy.lock().await;
+        self.start_new(container, request, attach).await
     }
 
     /// Stops the container if it is running and starts it again.
     pub(crate) async fn restart(
         &self,
-        single: &Arc<StandaloneContainer>,
+        container: &Arc<StandaloneContainer>,
         grace: Option<Duration>,
         signal: Option<i32>,
     ) -> Result<(), StartFailed> {
-        let request = single.requests.next();
-        let busy = single.busy.lock().await;
-        if single.requests.is_cancelled(request) {
+        let request = container.requests.next();
+        let busy = container.busy.lock().await;
+        if container.requests.is_cancelled(request) {
             return Err(killed());
         }
         // Record the intent, so that a restarted agent completes the restart.
-        self.change(single, |record| {
+        self.change(container, |record| {
             record.restarting = true;
             record.stopping = Some(super::stop::pending(grace, signal));
         });
-        self.stop_now(single, grace, signal, ExitAction::Replace).await;
-        let started = self.start_new(single, request, None).await;
-        self.change(single, |record| record.restarting = false);
+        self.stop_now(container, grace, signal, ExitAction::Replace).await;
+        let started = self.start_new(container, request, None).await;
+        self.change(container, |record| record.restarting = false);
         drop(busy);
         match started {
-            Ok(_) => self.emit_event(single, "restart", &[]),
+            Ok(_) => self.emit_event(container, "restart", &[]),
             // The previous run's supervisor left auto-removal to the new run.
-            Err(_) => self.auto_remove(single).await,
+            Err(_) => self.auto_remove(container).await,
         }
         started.map(drop)
     }
 
-    /// Starts a new run. The caller must hold [`StandaloneContainer::busy`].
+    /// Starts the container and its supervisor. The caller must hold [`StandaloneContainer::busy`].
     async fn start_new(
         &self,
-        single: &Arc<StandaloneContainer>,
+        container: &Arc<StandaloneContainer>,
         request: RequestTicket,
         attach: Option<bool>,
     ) -> Result<Option<Console>, StartFailed> {
-        if single.record().removal() != Removal::None {
+        if container.record().removal() != Removal::None {
             return Err("the container is marked for removal".to_owned().into());
         }
-        if single.state().status() == ContainerStatus::Paused {
+        if container.state().status() == ContainerStatus::Paused {
             return Err("the container is paused; unpause it".to_owned().into());
         }
-        if single.is_up() {
+        if container.is_up() {
             return Ok(None);
         }
         // Update atomically, so that a kill either cancels this request or sees the new run.
         let mut was_stopped = None;
-        self.change(single, |record| {
-            if !single.requests.is_cancelled(request) {
-                *lock(&single.run) = Arc::default();
+        self.change(container, |record| {
+            if !container.requests.is_cancelled(request) {
+                *lock(&container.run) = Arc::default();
                 was_stopped = Some(std::mem::take(&mut record.stopped_by_user));
                 (record.restarting, record.stopping) = (true, None);
             }
         });
         let was_stopped = was_stopped.ok_or_else(killed)?;
-        let started = self.start_once(single, attach, None).await;
+        let started = self.start_once(container, attach, None).await;
         if started.is_err() {
-            self.change(single, |record| record.stopped_by_user |= was_stopped);
+            self.change(container, |record| record.stopped_by_user |= was_stopped);
             // The durable record may already say that the container is starting.
-            self.persist(single).await;
+            self.persist(container).await;
         }
         let console = started?;
-        self.change_state(single, |state| state.restart_count = 0);
-        supervisor::spawn(self, single);
+        self.change_state(container, |state| state.restart_count = 0);
+        supervisor::spawn(self, container);
         Ok(console)
     }
 
@@ -129,16 +129,17 @@ impl StandaloneContainers {
     /// `run` if the restart policy may retry.
     pub(super) async fn start_once(
         &self,
-        single: &Arc<StandaloneContainer>,
+        container: &Arc<StandaloneContainer>,
         attach: Option<bool>,
         run: Option<&Run>,
     ) -> Result<Option<Console>, StartFailed> {
-        let started = self.try_start(single, attach).await;
+        let started = self.try_start(container, attach).await;
         // Report the kill rather than the step that it interrupted.
-        let started = started.map_err(|failure| if is_killed(single) { killed() } else { failure });
+        let started =
+            started.map_err(|failure| if is_killed(container) { killed() } else { failure });
         if let Err(failure) = &started {
-            self.release(single).await;
-            self.change_with_state(single, |record| {
+            self.release(container).await;
+            self.change_with_state(container, |record| {
                 let mut state = record.state.clone().unwrap_or_default();
                 state.pid = 0;
                 state.exit_code = failure.code;
@@ -160,30 +161,31 @@ impl StandaloneContainers {
 
     async fn try_start(
         &self,
-        single: &Arc<StandaloneContainer>,
+        container: &Arc<StandaloneContainer>,
         attach: Option<bool>,
     ) -> Result<Option<Console>, StartFailed> {
         let node = self.node();
-        let record = single.record();
+        let record = container.record();
         let config = record.config.clone().unwrap_or_default();
         let image: ImageConfiguration = serde_json::from_str(&record.image_config)
             .map_err(|error| format!("invalid image configuration for the container: {error}"))?;
         // Clean up after a run that a crash interrupted.
-        self.release(single).await;
-        let snapshot = node.images.snapshot(&single.id).await.map_err(|error| error.to_string())?;
+        self.release(container).await;
+        let snapshot =
+            node.images.snapshot(&container.id).await.map_err(|error| error.to_string())?;
         let (snapshot, _) =
             snapshot.ok_or_else(|| "the container's filesystem no longer exists".to_owned())?;
-        let attachments = self.resolve_attachments(single).await?;
-        self.claim_ports(single).await?;
+        let attachments = self.resolve_attachments(container).await?;
+        self.claim_ports(container).await?;
         let mut spec = config.spec.clone().unwrap_or_default();
         let networks = attachments.iter().map(|sandbox| (&sandbox.network, sandbox.address));
-        let mut sandbox = Sandbox::new(container::uts_name(&single.id, &spec), networks);
+        let mut sandbox = Sandbox::new(container::uts_name(&container.id, &spec), networks);
         sandbox.namespaces = self.namespaces(&spec)?;
         sandbox.files = self
             .inject_payloads(&record, &mut spec, &image, &snapshot, &sandbox.namespaces)
             .await?;
         let params = CreateParams {
-            id: &single.id,
+            id: &container.id,
             name: &config.name,
             spec: &spec,
             image: &image,
@@ -192,7 +194,7 @@ impl StandaloneContainers {
         };
         let mut interfaces = Vec::new();
         let is_attached = sandbox.namespaces.network == Namespace::Private;
-        self.change(single, |record| {
+        self.change(container, |record| {
             record.attached = is_attached;
             // From here on, the container may be running before its state says so.
             record.restarting = true;
@@ -209,18 +211,18 @@ impl StandaloneContainers {
         }
         let attached = async {
             // Ignore errors, so that a container can still start on a full disk to free space.
-            self.persist(single).await;
-            if is_killed(single) {
+            self.persist(container).await;
+            if is_killed(container) {
                 return Err(StartError::Setup(killed().message));
             }
             match attach {
-                Some(input) => Ok(Some(node.runtime.attach_lossless(&single.id, input).await?)),
+                Some(input) => Ok(Some(node.runtime.attach_lossless(&container.id, input).await?)),
                 None => Ok(None),
             }
         };
         let started = container::start(node, &params, snapshot, &interfaces, attached).await?;
-        container::hook::run(node, &single.id, "post_start", &spec.post_start, None).await?;
-        self.change_with_state(single, |record| {
+        container::hook::run(node, &container.id, "post_start", &spec.post_start, None).await?;
+        self.change_with_state(container, |record| {
             record.args = started.args;
             begin_run(record, started.pid, SystemTime::now());
         });
@@ -228,14 +230,14 @@ impl StandaloneContainers {
     }
 
     /// Records a run that a previous agent started but did not record.
-    pub(super) async fn recover_run(&self, single: &StandaloneContainer) {
+    pub(super) async fn recover_run(&self, container: &StandaloneContainer) {
         use ContainerStatus::{Paused, Restarting, Running};
-        let record = single.record();
-        let state = single.state();
+        let record = container.record();
+        let state = container.state();
         if !record.restarting || matches!(state.status(), Running | Paused) {
             return;
         }
-        let (pid, started_at) = match container::state(self.node(), &single.id).await {
+        let (pid, started_at) = match container::state(self.node(), &container.id).await {
             Ok(ContainerState::Running { pid, started_at }) => (pid, started_at),
             // Make sure that this is not the previous run's exit.
             Ok(ContainerState::Exited(exit))
@@ -245,25 +247,25 @@ impl StandaloneContainers {
             }
             // The restart policy will start it again.
             _ if state.status() == Restarting => {
-                return self.change(single, |record| record.restarting = false);
+                return self.change(container, |record| record.restarting = false);
             }
             // The container was killed while starting.
             _ if record.stopped_by_user => {
-                self.release(single).await;
-                return self.change(single, |record| record.restarting = false);
+                self.release(container).await;
+                return self.change(container, |record| record.restarting = false);
             }
             _ => return,
         };
-        self.change_with_state(single, |record| begin_run(record, pid, started_at));
+        self.change_with_state(container, |record| begin_run(record, pid, started_at));
     }
 
     /// Releases a run's host resources. The writable layer and the log are kept.
-    pub(super) async fn release(&self, single: &StandaloneContainer) {
+    pub(super) async fn release(&self, container: &StandaloneContainer) {
         let node = self.node();
-        crate::engine::task::release_run(node, &single.id).await;
-        let record = single.record();
+        crate::engine::task::release_run(node, &container.id).await;
+        let record = container.record();
         if record.attached || !record.address.is_empty() || !record.ports.is_empty() {
-            self.change(single, |record| {
+            self.change(container, |record| {
                 record.attached = false;
                 record.address.clear();
                 record.ports.clear();
@@ -275,8 +277,8 @@ impl StandaloneContainers {
 }
 
 /// Returns whether a starting container was killed. Only kills bypass the start lock.
-fn is_killed(single: &StandaloneContainer) -> bool {
-    single.run().exit_action() == ExitAction::Stop
+fn is_killed(container: &StandaloneContainer) -> bool {
+    container.run().exit_action() == ExitAction::Stop
 }
 
 fn killed() -> StartFailed {

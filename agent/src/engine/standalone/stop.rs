@@ -29,8 +29,8 @@ pub(super) fn pending(grace: Option<Duration>, signal: Option<i32>) -> PendingSt
     PendingStop { grace: grace.map(proto_duration), signal }
 }
 
-fn not_running(single: &StandaloneContainer) -> StandaloneError {
-    StandaloneError::NotRunning(single.name())
+fn not_running(container: &StandaloneContainer) -> StandaloneError {
+    StandaloneError::NotRunning(container.name())
 }
 
 impl StandaloneContainers {
@@ -38,24 +38,24 @@ impl StandaloneContainers {
     /// the container has exited, or immediately if it is not running.
     pub(crate) async fn stop(
         &self,
-        single: &Arc<StandaloneContainer>,
+        container: &Arc<StandaloneContainer>,
         grace: Option<Duration>,
         signal: Option<i32>,
     ) -> Result<(), StandaloneError> {
-        let request = single.requests.next();
+        let request = container.requests.next();
         let _busy = tokio::select! {
             biased;
-            busy = single.busy.lock() => busy,
-            never = self.enforce_timeout(single, request, grace) => match never {},
+            busy = container.busy.lock() => busy,
+            never = self.enforce_timeout(container, request, grace) => match never {},
         };
-        let was_up = single.is_up();
-        self.change(single, |record| {
+        let was_up = container.is_up();
+        self.change(container, |record| {
             record.stopped_by_user = true;
             record.stopping = Some(pending(grace, signal));
         });
-        self.stop_now(single, grace, signal, ExitAction::Stop).await;
+        self.stop_now(container, grace, signal, ExitAction::Stop).await;
         if was_up {
-            self.emit_event(single, "stop", &[]);
+            self.emit_event(container, "stop", &[]);
         }
         Ok(())
     }
@@ -64,16 +64,16 @@ impl StandaloneContainers {
     /// it. Never returns.
     async fn enforce_timeout(
         &self,
-        single: &StandaloneContainer,
+        container: &StandaloneContainer,
         request: RequestTicket,
         grace: Option<Duration>,
     ) -> Infallible {
-        let spec = single.record().config.and_then(|config| config.spec).unwrap_or_default();
+        let spec = container.record().config.and_then(|config| config.spec).unwrap_or_default();
         tokio::time::sleep(grace.unwrap_or_else(|| container::max_stop_duration(&spec))).await;
         loop {
-            if single.is_transitioning() {
+            if container.is_transitioning() {
                 // If the kill fails, keep waiting for the earlier operation.
-                let _ = self.kill_for(single, request, Signal::SIGKILL as i32).await;
+                let _ = self.kill_for(container, request, Signal::SIGKILL as i32).await;
             }
             // Several operations may be queued.
             tokio::time::sleep(KILL_RETRY_INTERVAL).await;
@@ -82,63 +82,63 @@ impl StandaloneContainers {
 
     /// Stops all containers for a host shutdown. Their restart policies apply at the next boot.
     pub(crate) async fn stop_all(&self) {
-        let up = self.all().into_iter().filter(|single| single.is_up());
+        let up = self.all().into_iter().filter(|container| container.is_up());
         let mut stops: JoinSet<()> =
-            up.map(|single| self.clone().stop_for_shutdown(single)).collect();
+            up.map(|container| self.clone().stop_for_shutdown(container)).collect();
         while stops.join_next().await.is_some() {}
     }
 
-    async fn stop_for_shutdown(self, single: Arc<StandaloneContainer>) {
-        let _busy = single.busy.lock().await;
-        self.stop_now(&single, None, None, ExitAction::Stop).await;
+    async fn stop_for_shutdown(self, container: Arc<StandaloneContainer>) {
+        let _busy = container.busy.lock().await;
+        self.stop_now(&container, None, None, ExitAction::Stop).await;
     }
 
     /// Returns the longest time that stopping any running container can take.
     pub(crate) fn max_stop_duration(&self) -> Duration {
-        let up = self.all().into_iter().filter(|single| single.is_up());
-        let specs = up.filter_map(|single| single.record().config?.spec);
+        let up = self.all().into_iter().filter(|container| container.is_up());
+        let specs = up.filter_map(|container| container.record().config?.spec);
         specs.map(|spec| container::max_stop_duration(&spec)).max().unwrap_or_default()
     }
 
     /// Stops a container. The caller must hold [`StandaloneContainer::busy`].
     pub(super) async fn stop_now(
         &self,
-        single: &Arc<StandaloneContainer>,
+        container: &Arc<StandaloneContainer>,
         grace: Option<Duration>,
         signal: Option<i32>,
         exit_action: ExitAction,
     ) {
-        if !single.is_up() {
+        if !container.is_up() {
             return;
         }
-        single.run().set_exit_action(exit_action);
-        let record = single.record();
+        container.run().set_exit_action(exit_action);
+        let record = container.record();
         let spec = record.config.as_ref().and_then(|config| config.spec.clone());
         let spec = spec.unwrap_or_default();
         let grace = grace.unwrap_or_else(|| container::grace(&spec));
         let stop_signal = || container::stop_signal(&spec, image_signal(&record).as_deref());
         let signal = signal.unwrap_or_else(stop_signal);
-        let exited = || async { drop(single.wait_until(|_| !single.is_up()).await) };
-        self.emit_event(single, "kill", &[("signal", signal.to_string())]);
-        container::stop(self.node(), &single.id, &spec.pre_stop, signal, grace, exited).await;
+        let exited = || async { drop(container.wait_until(|_| !container.is_up()).await) };
+        self.emit_event(container, "kill", &[("signal", signal.to_string())]);
+        container::stop(self.node(), &container.id, &spec.pre_stop, signal, grace, exited).await;
     }
 
     /// Sends a signal. SIGKILL and the container's stop signal also cancel earlier start requests.
     pub(crate) async fn kill(
         &self,
-        single: &StandaloneContainer,
+        container: &StandaloneContainer,
         number: i32,
     ) -> Result<(), StandaloneError> {
-        self.kill_for(single, single.requests.next(), number).await
+        self.kill_for(container, container.requests.next(), number).await
     }
 
     async fn kill_for(
         &self,
-        single: &StandaloneContainer,
+        container: &StandaloneContainer,
         request: RequestTicket,
         number: i32,
     ) -> Result<(), StandaloneError> {
-        let record = single.record();
+        let record = container.record();
         let spec = record.config.as_ref().and_then(|config| config.spec.clone());
         let stop_signal =
             container::stop_signal(&spec.unwrap_or_default(), image_signal(&record).as_deref());
@@ -147,17 +147,17 @@ impl StandaloneContainers {
         // Update atomically and before signaling, because the container may exit and restart before
         // the call returns.
         let mut found = None;
-        self.change(single, |record| {
+        self.change(container, |record| {
             let is_between_runs = match record.state.as_ref().map(ContainerStateInfo::status) {
                 Some(ContainerStatus::Running | ContainerStatus::Paused) => false,
                 Some(ContainerStatus::Restarting) => true,
                 _ if is_stop && record.restarting => true,
                 _ => return,
             };
-            let run = single.run();
+            let run = container.run();
             // As with docker kill, this counts as a manual stop.
             if is_stop || is_between_runs {
-                single.requests.cancel_before(request);
+                container.requests.cancel_before(request);
                 run.set_exit_action(ExitAction::Stop);
                 record.stopped_by_user = true;
                 // Also keep a restarted agent from completing a pending restart.
@@ -168,19 +168,19 @@ impl StandaloneContainers {
             }
             found = Some((run, is_between_runs));
         });
-        let (run, is_between_runs) = found.ok_or_else(|| not_running(single))?;
-        let is_replaced = || !Arc::ptr_eq(&run, &single.run());
+        let (run, is_between_runs) = found.ok_or_else(|| not_running(container))?;
+        let is_replaced = || !Arc::ptr_eq(&run, &container.run());
         if is_between_runs {
             // The container may be starting.
-            let is_over = |_: &_| !single.may_run() || is_replaced();
-            container::kill(self.node(), &single.id, || async {
-                drop(single.wait_until(is_over).await)
+            let is_over = |_: &_| !container.may_run() || is_replaced();
+            container::kill(self.node(), &container.id, || async {
+                drop(container.wait_until(is_over).await)
             })
             .await;
             return Ok(());
         }
-        self.emit_event(single, "kill", &[("signal", number.to_string())]);
-        match container::send_signal(self.node(), &single.id, number).await {
+        self.emit_event(container, "kill", &[("signal", number.to_string())]);
+        match container::send_signal(self.node(), &container.id, number).await {
             // The container has just exited by itself.
             Ok(()) | Err(RuntimeError::Missing(_)) => {}
             Err(error) => return Err(StandaloneError::Failed(error.to_string())),
@@ -188,14 +188,14 @@ impl StandaloneContainers {
         if is_kill {
             // Wait for the exit, as Docker does. A following start would otherwise find the
             // container still running.
-            let is_over = |_: &_| !single.is_up() || is_replaced();
+            let is_over = |_: &_| !container.is_up() || is_replaced();
             let killed = container::wait_killed(self.node(), || async {
-                drop(single.wait_until(is_over).await)
+                drop(container.wait_until(is_over).await)
             });
             if tokio::time::timeout(KILL_TIMEOUT, killed).await.is_err() {
                 return Err(StandaloneError::Failed(format!(
                     "container {} was killed but has not exited yet; use `ctl wait` to wait for it",
-                    single.name()
+                    container.name()
                 )));
             }
         }
@@ -204,43 +204,43 @@ impl StandaloneContainers {
 
     pub(crate) fn require_running(
         &self,
-        single: &StandaloneContainer,
+        container: &StandaloneContainer,
     ) -> Result<(), StandaloneError> {
-        match single.state().status() {
+        match container.state().status() {
             ContainerStatus::Running | ContainerStatus::Paused => Ok(()),
-            _ => Err(not_running(single)),
+            _ => Err(not_running(container)),
         }
     }
 
     pub(crate) async fn pause(
         &self,
-        single: &StandaloneContainer,
+        container: &StandaloneContainer,
         paused: bool,
     ) -> Result<(), StandaloneError> {
-        let _busy = single.busy.lock().await;
+        let _busy = container.busy.lock().await;
         let (from, to) = match paused {
             true => (ContainerStatus::Running, ContainerStatus::Paused),
             false => (ContainerStatus::Paused, ContainerStatus::Running),
         };
         let refused = || match paused {
-            true => StandaloneError::NotRunning(single.name()),
+            true => StandaloneError::NotRunning(container.name()),
             false => {
-                StandaloneError::Conflict(format!("container {} is not paused", single.name()))
+                StandaloneError::Conflict(format!("container {} is not paused", container.name()))
             }
         };
-        if single.state().status() != from {
+        if container.state().status() != from {
             return Err(refused());
         }
         // Do not spawn a task: it would continue after cancellation without its result being
         // recorded.
-        tokio::task::block_in_place(|| self.node().runtime.pause(&single.id, paused))
+        tokio::task::block_in_place(|| self.node().runtime.pause(&container.id, paused))
             .map_err(|error| StandaloneError::Failed(error.to_string()))?;
-        self.change_state(single, |state| {
+        self.change_state(container, |state| {
             // The container may have exited in the meantime.
             if state.status() == from {
                 state.set_status(to);
             }
         });
-        if single.state().status() == to { Ok(()) } else { Err(refused()) }
+        if container.state().status() == to { Ok(()) } else { Err(refused()) }
     }
 }

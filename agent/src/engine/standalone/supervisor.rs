@@ -32,8 +32,8 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 const REATTACH_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// Spawns a task that supervises a container until it exits without being restarted.
-pub(super) fn spawn(standalone: &StandaloneContainers, single: &Arc<StandaloneContainer>) {
-    tokio::spawn(supervise(standalone.clone(), single.clone(), single.run(), None));
+pub(super) fn spawn(standalone: &StandaloneContainers, container: &Arc<StandaloneContainer>) {
+    tokio::spawn(supervise(standalone.clone(), container.clone(), container.run(), None));
 }
 
 /// An operation that a previous agent did not complete.
@@ -79,11 +79,11 @@ impl StandaloneContainers {
         self.unpause_interrupted();
         let all = self.all().into_iter();
         let mut adopted: JoinSet<Arc<StandaloneContainer>> =
-            all.map(|single| self.clone().adopt(single, reattach_deadline)).collect();
+            all.map(|container| self.clone().adopt(container, reattach_deadline)).collect();
         let mut known = Vec::new();
         let in_time = async {
-            while let Some(single) = adopted.join_next().await {
-                known.extend(single);
+            while let Some(container) = adopted.join_next().await {
+                known.extend(container);
             }
         };
         // The remaining containers are resumed in the background.
@@ -92,8 +92,8 @@ impl StandaloneContainers {
         if !adopted.is_empty() {
             let this = self.clone();
             tokio::spawn(async move {
-                while let Some(single) = adopted.join_next().await {
-                    this.finish_pending(single).await;
+                while let Some(container) = adopted.join_next().await {
+                    this.finish_pending(container).await;
                 }
             });
         }
@@ -102,45 +102,49 @@ impl StandaloneContainers {
     /// Recovers a container's state and supervises it if it is up.
     async fn adopt(
         self,
-        single: Arc<StandaloneContainer>,
+        standalone: Arc<StandaloneContainer>,
         reattach_deadline: Instant,
     ) -> Arc<StandaloneContainer> {
         {
             // Block other operations until the state is known.
-            let _busy = single.busy.lock().await;
-            self.recover_run(&single).await;
-            if !single.is_up() {
-                return single.clone();
+            let _busy = standalone.busy.lock().await;
+            self.recover_run(&standalone).await;
+            if !standalone.is_up() {
+                return standalone.clone();
             }
             // No need to query the shim: if the container has exited, its ports are released right
             // away.
-            if self.node().runtime.exists(&single.id) {
-                let ports: Vec<_> =
-                    single.record().ports.iter().filter_map(crate::engine::node::port).collect();
-                let claimed = self.node().network.claim_ports(&single.id, &ports).await;
+            if self.node().runtime.exists(&standalone.id) {
+                let ports: Vec<_> = standalone
+                    .record()
+                    .ports
+                    .iter()
+                    .filter_map(crate::engine::node::port)
+                    .collect();
+                let claimed = self.node().network.claim_ports(&standalone.id, &ports).await;
                 if let Err(error) = claimed {
-                    tracing::warn!(container.id = single.id, %error, "cannot reopen the container's published ports");
+                    tracing::warn!(container.id = standalone.id, %error, "cannot reopen the container's published ports");
                 }
             }
-            if single.record().stopped_by_user {
-                single.run().set_exit_action(ExitAction::Stop);
+            if standalone.record().stopped_by_user {
+                standalone.run().set_exit_action(ExitAction::Stop);
             }
             tokio::spawn(supervise(
                 self.clone(),
-                single.clone(),
-                single.run(),
+                standalone.clone(),
+                standalone.run(),
                 Some(reattach_deadline),
             ));
         }
-        single
+        standalone
     }
 
     /// Applies the network state, then finishes the containers' interrupted operations.
     async fn finish_pending(&self, known: impl IntoIterator<Item = Arc<StandaloneContainer>>) {
         self.apply_network().await;
-        for single in known {
-            if let Some(unfinished) = unfinished(&single.record(), single.is_up()) {
-                tokio::spawn(finish(self.clone(), single, unfinished));
+        for container in known {
+            if let Some(unfinished) = unfinished(&container.record(), container.is_up()) {
+                tokio::spawn(finish(self.clone(), container, unfinished));
             }
         }
     }
@@ -150,8 +154,9 @@ impl StandaloneContainers {
     fn unpause_interrupted(&self) {
         let runtime = &self.node().runtime;
         let is_paused_by_user = |id: &String| {
-            let single = self.all().into_iter().find(|single| single.id == *id);
-            single.is_some_and(|single| single.state().status() == ContainerStatus::Paused)
+            let standalone = self.all().into_iter().find(|standalone| standalone.id == *id);
+            standalone
+                .is_some_and(|standalone| standalone.state().status() == ContainerStatus::Paused)
         };
         for id in runtime.list().unwrap_or_default() {
             if runtime.is_paused(&id)
@@ -166,65 +171,65 @@ impl StandaloneContainers {
 
 async fn finish(
     standalone: StandaloneContainers,
-    single: Arc<StandaloneContainer>,
+    entry: Arc<StandaloneContainer>,
     unfinished: PendingOperation,
 ) {
-    let request = single.record().stopping.unwrap_or_default();
+    let request = entry.record().stopping.unwrap_or_default();
     let (grace, signal) = (request.grace.as_ref().map(std_duration), request.signal);
     let done = match unfinished {
         PendingOperation::Removal { volumes } => {
-            standalone.remove(&single, true, volumes).await.map_err(|error| error.to_string())
+            standalone.remove(&entry, true, volumes).await.map_err(|error| error.to_string())
         }
         PendingOperation::AutoRemove => {
             tokio::time::sleep(REATTACH_GRACE_PERIOD).await;
-            standalone.remove(&single, false, true).await.map_err(|error| error.to_string())
+            standalone.remove(&entry, false, true).await.map_err(|error| error.to_string())
         }
         PendingOperation::Restart => {
-            standalone.restart(&single, grace, signal).await.map_err(|failure| failure.message)
+            standalone.restart(&entry, grace, signal).await.map_err(|failure| failure.message)
         }
         PendingOperation::Stop => {
-            standalone.stop(&single, grace, signal).await.map_err(|error| error.to_string())
+            standalone.stop(&entry, grace, signal).await.map_err(|error| error.to_string())
         }
         PendingOperation::Start => {
-            standalone.start(&single, None).await.map(drop).map_err(|failure| failure.message)
+            standalone.start(&entry, None).await.map(drop).map_err(|failure| failure.message)
         }
     };
     if let Err(error) = done {
         tracing::warn!(
-            container.id = single.id,
+            container.id = entry.id,
             error,
             "cannot finish an interrupted container operation"
         );
     }
-    standalone.persist(&single).await;
+    standalone.persist(&entry).await;
 }
 
 /// Supervises a container. `reattach_deadline` is the time by which clients have reattached after
 /// an agent restart.
 async fn supervise(
     standalone: StandaloneContainers,
-    single: Arc<StandaloneContainer>,
+    container: Arc<StandaloneContainer>,
     run: Arc<Run>,
     reattach_deadline: Option<Instant>,
 ) {
     let mut wait = MIN_RESTART_DELAY;
     loop {
         // A previous agent may already have recorded the exit.
-        if !is_between_runs(&single) {
-            let checks = watch_health(&standalone, &single).map(AbortOnDropHandle::new);
-            let exit = standalone.node().runtime.wait(&single.id).await.ok().flatten();
+        if !is_between_runs(&container) {
+            let checks = watch_health(&standalone, &container).map(AbortOnDropHandle::new);
+            let exit = standalone.node().runtime.wait(&container.id).await.ok().flatten();
             drop(checks);
-            record_exit(&standalone, &single, &run, exit).await;
-            if run_time(&single.state()) >= BACKOFF_RESET_TIME {
+            record_exit(&standalone, &container, &run, exit).await;
+            if run_time(&container.state()) >= BACKOFF_RESET_TIME {
                 wait = MIN_RESTART_DELAY;
             }
         }
         let mut runs = false;
-        while is_between_runs(&single) && !runs {
+        while is_between_runs(&container) && !runs {
             // As for any start, prevent concurrent changes to networks and limits.
             let ready = async {
                 tokio::time::sleep(wait).await;
-                single.settings.lock().await
+                container.settings.lock().await
             };
             let settings = tokio::select! {
                 biased;
@@ -232,45 +237,47 @@ async fn supervise(
                 settings = ready => Some(settings),
             };
             // The restart policy may have changed.
-            if settings.is_none() || !should_restart(&single.record(), &single.state(), &run) {
+            if settings.is_none() || !should_restart(&container.record(), &container.state(), &run)
+            {
                 // A previous agent may have left a partial start.
-                standalone.release(&single).await;
-                standalone.change_state(&single, |state| state.set_status(ContainerStatus::Exited));
+                standalone.release(&container).await;
+                standalone
+                    .change_state(&container, |state| state.set_status(ContainerStatus::Exited));
                 break;
             }
             wait = (wait * 2).min(MAX_RESTART_DELAY);
-            standalone.change_state(&single, |state| state.restart_count += 1);
-            runs = standalone.start_once(&single, None, Some(&run)).await.is_ok();
+            standalone.change_state(&container, |state| state.restart_count += 1);
+            runs = standalone.start_once(&container, None, Some(&run)).await.is_ok();
         }
         if !runs {
             break;
         }
     }
     let is_over = run.exit_action() != ExitAction::Replace;
-    if is_over && single.record().removal() == Removal::None {
-        standalone.persist(&single).await;
+    if is_over && container.record().removal() == Removal::None {
+        standalone.persist(&container).await;
     }
-    if is_over && single.record().config.is_some_and(|config| config.auto_remove) {
+    if is_over && container.record().config.is_some_and(|config| config.auto_remove) {
         if let Some(reattach_deadline) = reattach_deadline {
             tokio::time::sleep_until(reattach_deadline).await;
         }
-        standalone.auto_remove(&single).await;
+        standalone.auto_remove(&container).await;
     }
 }
 
-fn is_between_runs(single: &StandaloneContainer) -> bool {
-    single.state().status() == ContainerStatus::Restarting
+fn is_between_runs(container: &StandaloneContainer) -> bool {
+    container.state().status() == ContainerStatus::Restarting
 }
 
 /// Records an exit and releases the run's resources. The record is saved first, because it is then
 /// the only source of the exit status.
 async fn record_exit(
     standalone: &StandaloneContainers,
-    single: &StandaloneContainer,
+    container: &StandaloneContainer,
     run: &Run,
     exit: Option<ExitStatus>,
 ) {
-    standalone.change(single, |record| {
+    standalone.change(container, |record| {
         let mut state = record.state.clone().unwrap_or_default();
         state.pid = 0;
         state.exit_code = exit.map_or(UNKNOWN_EXIT_CODE, |exit| exit.code);
@@ -293,8 +300,8 @@ async fn record_exit(
         });
         record.exit_state = Some(state);
     });
-    standalone.release(single).await;
-    standalone.change_with_state(single, |record| record.state = record.exit_state.take());
+    standalone.release(container).await;
+    standalone.change_with_state(container, |record| record.state = record.exit_state.take());
 }
 
 fn run_time(state: &ContainerStateInfo) -> Duration {
@@ -333,20 +340,20 @@ fn check(record: &ContainerRecord) -> Option<Check> {
 
 fn watch_health(
     standalone: &StandaloneContainers,
-    single: &Arc<StandaloneContainer>,
+    container: &Arc<StandaloneContainer>,
 ) -> Option<tokio::task::JoinHandle<()>> {
-    let check = check(&single.record())?;
-    let state = single.state();
+    let check = check(&container.record())?;
+    let state = container.state();
     if state.health() == Health::None {
-        standalone.change_state(single, |state| state.set_health(Health::Starting));
+        standalone.change_state(container, |state| state.set_health(Health::Starting));
     }
-    let (standalone, single) = (standalone.clone(), single.clone());
+    let (standalone, container) = (standalone.clone(), container.clone());
     Some(tokio::spawn(async move {
         let (verdicts, mut inbox) = mpsc::channel(1);
-        let runs = health::run(standalone.node().clone(), single.id.clone(), check, verdicts);
+        let runs = health::run(standalone.node().clone(), container.id.clone(), check, verdicts);
         let listens = async {
             while let Some(verdict) = inbox.recv().await {
-                standalone.change_state(&single, |state| match verdict {
+                standalone.change_state(&container, |state| match verdict {
                     health::HealthUpdate::Healthy => {
                         state.set_health(Health::Healthy);
                         state.health_output.clear();

@@ -10,11 +10,11 @@ use crate::engine::container::{self, blocking};
 impl StandaloneContainers {
     pub(crate) async fn update(
         &self,
-        single: &StandaloneContainer,
+        container: &StandaloneContainer,
         request: UpdateContainerRequest,
     ) -> Result<(), StandaloneError> {
-        let _busy = single.lock_lifecycle().await;
-        let mut config = single.record().config.unwrap_or_default();
+        let _busy = container.lock_lifecycle().await;
+        let mut config = container.record().config.unwrap_or_default();
         let restart = request.restart.or(config.restart);
         config.restart = restart;
         let is_limited = request.limits.is_some();
@@ -25,29 +25,29 @@ impl StandaloneContainers {
         let limits = spec.limits.clone();
         create::check(&config)?;
         if is_limited && let Some(limits) = &limits {
-            self.apply_limits(single, limits).await?;
+            self.apply_limits(container, limits).await?;
         }
-        self.change(single, |record| {
+        self.change(container, |record| {
             let config = record.config.get_or_insert_default();
             config.restart = restart;
             config.spec.get_or_insert_default().limits = limits;
         });
         // Cancel a pending restart now rather than after its delay.
-        let (state, run) = (single.state(), single.run());
+        let (state, run) = (container.state(), container.run());
         if state.status() == ContainerStatus::Restarting
-            && !supervisor::should_restart(&single.record(), &state, &run)
+            && !supervisor::should_restart(&container.record(), &state, &run)
         {
             run.set_exit_action(ExitAction::Stop);
-            single.wait_until(|_| !single.is_up()).await;
+            container.wait_until(|_| !container.is_up()).await;
         }
-        self.emit_event(single, "update", &[]);
+        self.emit_event(container, "update", &[]);
         Ok(())
     }
 
     /// Validates the limits and applies them if the container is running.
     async fn apply_limits(
         &self,
-        single: &StandaloneContainer,
+        container: &StandaloneContainer,
         limits: &ContainerLimits,
     ) -> Result<(), StandaloneError> {
         let mut options = ContainerOptions::default();
@@ -57,10 +57,11 @@ impl StandaloneContainers {
         // Leave the device rules unchanged.
         resources.set_devices(None);
         // A container that is not running gets the limits at its next start.
-        if !matches!(single.state().status(), ContainerStatus::Running | ContainerStatus::Paused) {
+        if !matches!(container.state().status(), ContainerStatus::Running | ContainerStatus::Paused)
+        {
             return Ok(());
         }
-        let (runtime, id) = (self.node().runtime.clone(), single.id.clone());
+        let (runtime, id) = (self.node().runtime.clone(), container.id.clone());
         blocking(move || runtime.update(&id, &resources))
             .await
             .map_err(|error| StandaloneError::Failed(error.to_string()))

@@ -405,7 +405,7 @@ fn subnet_errors_are_reported_on_tasks() {
 
 #[test]
 fn task_in_backoff_keeps_status_message() {
-    for (seconds, message) in [(5, "starts again at noon"), (0, "waits for a node")] {
+    for (seconds, message) in [(5, "starts again at noon"), (0, "waiting for a node")] {
         let mut cluster = Cluster::default();
         let mut held = task(1, &service(1, "web", 1), 1);
         held.not_before = Some(timestamp(cluster.now + Duration::from_secs(seconds)));

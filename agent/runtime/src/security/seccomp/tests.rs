@@ -327,7 +327,7 @@ fn invalid_profiles_give_specific_errors() {
         (
             rule(json!({ "names": ["read"], "action": "SCMP_ACT_LOG",
                          "args": [{ "index": 6, "op": "SCMP_CMP_EQ", "value": 0 }] })),
-            "argument 6",
+            "argument index 6",
         ),
         (
             rule(json!({ "names": ["read"], "action": "SCMP_ACT_LOG",

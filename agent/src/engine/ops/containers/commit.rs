@@ -41,8 +41,8 @@ pub(super) async fn commit(
         name => Some(Reference::from_str(name)?),
     };
     let (image, spec, ports) = match target {
-        Target::Standalone(single) => {
-            let record = single.record();
+        Target::Standalone(container) => {
+            let record = container.record();
             let config = record.config.unwrap_or_default();
             (record.image_config, config.spec.unwrap_or_default(), config.ports)
         }

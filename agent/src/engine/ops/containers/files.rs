@@ -63,8 +63,8 @@ async fn start(
     let described = || match target {
         // An export does not include mounts.
         _ if *archive == Archive::Export => Ok(Default::default()),
-        Target::Standalone(single) => {
-            let record = single.record();
+        Target::Standalone(container) => {
+            let record = container.record();
             let image = serde_json::from_str(&record.image_config);
             let spec = record.config.unwrap_or_default().spec.unwrap_or_default();
             Ok((spec, image.map_err(|error| format!("invalid image configuration: {error}"))?))

@@ -20,8 +20,10 @@ use crate::engine::{Caller, container, task};
 /// Lists containers, newest first. Task commands come only from the service spec until
 /// [`add_commands`] completes them.
 pub(super) fn list(standalone: &StandaloneContainers, all: bool) -> Vec<ContainerSummary> {
-    let own =
-        standalone.all().into_iter().map(|single| summary(standalone.node(), &single.record()));
+    let own = standalone
+        .all()
+        .into_iter()
+        .map(|container| summary(standalone.node(), &container.record()));
     let tasks = task::all(standalone.node()).into_iter();
     let tasks = tasks.filter_map(|task| task_summary(standalone.node(), &task));
     let mut shown: Vec<ContainerSummary> = own.chain(tasks).collect();
@@ -228,10 +230,10 @@ pub(super) async fn add_size(node: &Node, summary: &mut ContainerSummary, caller
 
 pub(super) fn inspect_standalone(
     standalone: &StandaloneContainers,
-    single: &StandaloneContainer,
+    container: &StandaloneContainer,
 ) -> InspectContainerResponse {
     let node = standalone.node();
-    let record = single.record();
+    let record = container.record();
     let config = record.config.clone().unwrap_or_default();
     let attachments = standalone.current_attachments(&record).into_iter();
     let networks: Vec<ContainerNetworkInfo> = attachments
@@ -248,17 +250,17 @@ pub(super) fn inspect_standalone(
     let first = networks.first().cloned().unwrap_or_default();
     let spec = config.spec.clone().unwrap_or_default();
     let image = serde_json::from_str(&record.image_config).unwrap_or_default();
-    let checks = node.health_results.get(&single.id);
+    let checks = node.health_results.get(&container.id);
     InspectContainerResponse {
         summary: Some(summary(node, &record)),
         image_id: record.image_id.clone(),
         args: command(&record),
-        log_path: node.log_path(&single.id).display().to_string(),
+        log_path: node.log_path(&container.id).display().to_string(),
         address: strip_prefix_len(&first.address),
         gateway: first.gateway,
         address6: strip_prefix_len(&first.address6),
         gateway6: first.gateway6,
-        mounts: mounts(node, &single.id, &spec, &image),
+        mounts: mounts(node, &container.id, &spec, &image),
         config: Some(config),
         networks,
         image_config: record.image_config.clone(),
@@ -285,9 +287,9 @@ pub(super) fn node_network(
         "host" | "none" => {}
         _ => return None,
     }
-    let allocated =
-        standalone.all().into_iter().filter(|single| single.is_up()).filter_map(|single| {
-            let record = single.record();
+    let allocated = standalone.all().into_iter().filter(|container| container.is_up()).filter_map(
+        |container| {
+            let record = container.record();
             let shown = summary(standalone.node(), &record);
             if !shown.networks.iter().any(|network| network == name) {
                 return None;
@@ -306,7 +308,8 @@ pub(super) fn node_network(
                 id: shown.id,
                 name: shown.name,
             })
-        });
+        },
+    );
     Some(GetNetworkResponse { allocated: allocated.collect(), network: Some(network) })
 }
 

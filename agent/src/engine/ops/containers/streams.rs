@@ -33,8 +33,8 @@ pub(super) async fn logs(
     target: Target,
     request: ContainerLogsRequest,
 ) -> Result<OpStream<LogEntry>, OpError> {
-    if let Target::Standalone(single) = &target {
-        let spec = single.record().config.and_then(|config| config.spec).unwrap_or_default();
+    if let Target::Standalone(container) = &target {
+        let spec = container.record().config.and_then(|config| config.spec).unwrap_or_default();
         let driver = spec.log.unwrap_or_default();
         if driver.name == "none" {
             return Err(OpError::Conflict(
@@ -58,7 +58,7 @@ pub(super) async fn logs(
         let node = node.clone();
         let id = id.clone();
         move || match &target {
-            Target::Standalone(single) => single.may_run(),
+            Target::Standalone(container) => container.may_run(),
             Target::Task(_) => node.runtime.exists(&id),
         }
     };
@@ -167,12 +167,12 @@ pub(super) async fn attach(
         return Err(OpError::Invalid("the first attach message must be a header".to_owned()));
     };
     let target = api.target(&header.container)?;
-    if let Target::Standalone(single) = &target {
-        api.standalone.emit_event(single, "attach", &[]);
+    if let Target::Standalone(container) = &target {
+        api.standalone.emit_event(container, "attach", &[]);
     }
     let console = match (&target, header.start) {
-        (Target::Standalone(single), true) => {
-            match api.standalone.start(single, Some(header.stdin)).await {
+        (Target::Standalone(container), true) => {
+            match api.standalone.start(container, Some(header.stdin)).await {
                 Ok(console) => console,
                 Err(failure) => {
                     let (exit_code, message) = (failure.code, failure.message);
@@ -181,8 +181,8 @@ pub(super) async fn attach(
                 }
             }
         }
-        (Target::Standalone(single), false) => {
-            api.standalone.require_running(single)?;
+        (Target::Standalone(container), false) => {
+            api.standalone.require_running(container)?;
             None
         }
         (Target::Task(_), _) => None,
@@ -202,8 +202,8 @@ pub(super) async fn attach(
     });
     let standalone = api.standalone.clone();
     let on_exit = move |_: i32| async move {
-        if let Target::Standalone(single) = target {
-            standalone.wait_finalized(&single).await;
+        if let Target::Standalone(container) = target {
+            standalone.wait_finalized(&container).await;
         }
     };
     Ok(relay(None, reader, writer, input, on_exit))
@@ -248,9 +248,9 @@ pub(super) async fn exec(
         }
         Err(error) => return Err(error.into()),
     };
-    if let Target::Standalone(single) = &target {
+    if let Target::Standalone(container) = &target {
         for step in ["exec_create", "exec_start"] {
-            api.standalone.emit_event(single, &format!("{step}: {words}"), &[]);
+            api.standalone.emit_event(container, &format!("{step}: {words}"), &[]);
         }
     }
     if header.detach {
@@ -268,8 +268,8 @@ pub(super) async fn exec(
     let standalone = api.standalone.clone();
     let on_exit = move |code: i32| async move {
         drop(entry);
-        if let Target::Standalone(single) = target {
-            standalone.emit_event(&single, "exec_die", &[("exitCode", code.to_string())]);
+        if let Target::Standalone(container) = target {
+            standalone.emit_event(&container, "exec_die", &[("exitCode", code.to_string())]);
         }
     };
     Ok(relay(Some(first), reader, writer, input, on_exit))

@@ -41,8 +41,8 @@ pub(super) async fn remove(
 }
 
 fn describe_container(standalone: &StandaloneContainers, id: &str) -> String {
-    if let Ok(single) = standalone.find(id) {
-        return format!("container {}", single.name());
+    if let Ok(container) = standalone.find(id) {
+        return format!("container {}", container.name());
     }
     match task::find_by_id(standalone.node(), id) {
         Some(task) => format!("container {}.{}", task.service_name, task.slot),

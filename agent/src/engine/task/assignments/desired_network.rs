@@ -271,7 +271,7 @@ fn attachment(allocated: &NetworkAttachment) -> Option<net::Attachment> {
     Some(net::Attachment { network, address: address(&allocated.address)?, aliases })
 }
 
-/// Converts a network for the engine. Returns `None` if it has no subnet yet.
+/// Converts an API network to the network crate's model. Returns `None` if it has no subnet yet.
 pub(crate) fn network(network: &Network) -> Option<net::Network> {
     let spec = network.spec.clone().unwrap_or_default();
     Some(net::Network {

@@ -85,7 +85,7 @@ impl AckedVersions {
         }
     }
 
-    /// Records that a message with all pending changes is being built.
+    /// Marks the node's pending changes as included in its next message.
     pub fn start_message(&mut self, node: NodeId, session: u64) {
         if self.is_current(node, session) {
             self.change(node, |state| {
