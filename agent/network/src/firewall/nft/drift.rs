@@ -64,6 +64,7 @@ impl DriftDetector {
             self.listing = listing;
             return false;
         }
-        is_current
+        // A table that cannot be listed is never intact, whatever else changed meanwhile.
+        is_current || listing.is_none()
     }
 }

@@ -103,7 +103,8 @@ impl Nft {
         if self.drift.has_drifted(&table, &families).await {
             let before = DriftDetector::current_generation();
             restored = apply(&rules.script()).await.map(|()| true);
-            self.drift.reset_since(before);
+            // After a failure, a new generation can only be another process's transaction.
+            self.drift.reset_since(before.filter(|_| restored.is_ok()));
             // Capture the baseline now, before frequent changes to other tables prevent it.
             if restored.is_ok() && self.drift.has_drifted(&table, &families).await {
                 tracing::debug!(
