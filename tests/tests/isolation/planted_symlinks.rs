@@ -13,7 +13,8 @@ use crate::fixture::{Lab, replace_with_symlink};
 
 /// Returns the command's output unless the command rejected an escaping symlink.
 fn unless_symlink_rejected(done: Output) -> Option<String> {
-    let by_ctl = done.stderr.contains("a symlink escapes ");
+    let by_ctl = done.stderr.contains("a symlink escapes ")
+        || done.stderr.contains("a symlink points outside the build context");
     let by_agent =
         done.stderr.contains("and a symlink in it points outside it or to a part hidden");
     let is_refused = done.code != 0 && (by_ctl || by_agent);
