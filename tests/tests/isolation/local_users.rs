@@ -130,7 +130,7 @@ fn cp_does_not_escalate_setuid_or_file_capabilities() {
         |path: &Path, mode| fs::set_permissions(path, PermissionsExt::from_mode(mode)).unwrap();
     mode(lab.agent.dir(), 0o755);
     mode(&lab.host(), 0o700);
-    let (user_dir, served) = (lab.agent.dir().join("his"), lab.agent.dir().join("served"));
+    let (user_dir, served) = (lab.agent.dir().join("user"), lab.agent.dir().join("served"));
     [&user_dir, &served].iter().for_each(|dir| fs::create_dir(dir).unwrap());
     // A user-supplied archive can claim that root owns a file.
     for (name, owner, bits) in
