@@ -294,11 +294,14 @@ fn limits_symlink_resolution_time() {
     }
     let mut archive = Raw::default().dir("d").dir("l39");
     for link in 0..39 {
-        let target = format!("{}l{}", "d/../".repeat(800), link + 1);
+        // No `..` here: a rename anywhere on the host would then move the lookup to userspace,
+        // which fails earlier at its component limit.
+        let target = format!("{}l{}", "./".repeat(2000), link + 1);
         archive = archive.pax("linkpath", target.as_bytes()).symlink(&format!("l{link}"), "d");
     }
     let error = (0..30_000).fold(archive, |archive, _| archive.symlink("l0/x", "d")).unpack().1;
-    assert!(error.unwrap_err().to_string().contains("take too long"));
+    let error = error.unwrap_err().to_string();
+    assert!(error.contains("take too long"), "{error}");
 }
 
 #[test]
