@@ -8,25 +8,14 @@ use std::path::Path;
 
 use prost::Message as _;
 
-const FILES: [&str; 12] = [
-    "shoal/v1/ca.proto",
-    "shoal/v1/error.proto",
-    "shoal/v1/types.proto",
-    "shoal/v1/store.proto",
-    "shoal/v1/raft.proto",
-    "shoal/v1/session.proto",
-    "shoal/v1/control.proto",
-    "shoal/v1/node.proto",
-    "shoal/v1/blob.proto",
-    "shoal/v1/build.proto",
-    "shoal/v1/container.proto",
-    "shoal/v1/volume.proto",
-];
-
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let proto = Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name("");
     let out = proto.join("src/generated");
-    let mut descriptors = protox::compile(FILES, [proto.join("proto")])?;
+    let mut files = std::fs::read_dir(proto.join("proto/shoal/v1"))?
+        .map(|entry| entry.map(|entry| entry.path()))
+        .collect::<Result<Vec<_>, _>>()?;
+    files.sort();
+    let mut descriptors = protox::compile(files, [proto.join("proto")])?;
     std::fs::create_dir_all(&out)?;
     // JSON encoding looks up a message's descriptor by type name.
     let mut config = prost_build::Config::new();
@@ -42,6 +31,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".shoal.v1.ContextArchive")
         .bytes(".shoal.v1.BuildProgress.archive")
         .bytes(".shoal.v1.Assignments.shared")
+        .bytes(".shoal.v1.VolumeChunk")
         .out_dir(&out)
         .compile_fds_with_config(descriptors.clone(), config)?;
     // The descriptors embedded in the binary do not need source comments.
