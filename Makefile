@@ -1,11 +1,12 @@
 # `make demo` and `make test` install everything they need. `make help` lists the other targets.
 
-.PHONY: help demo demo-down test field dockerfiles kills escapes test-vm test-package sim fuzz lint docs docs-generate bench proto picture package install uninstall
+.PHONY: help demo demo-down test acceptance field dockerfiles kills escapes test-vm test-package sim fuzz lint docs docs-generate bench proto picture package install uninstall
 
 help:
 	@echo "make demo          build, start a single-node cluster, deploy the example, show it working"
 	@echo "make demo-down     stop and remove the demo"
 	@echo "make test          run all tests"
+	@echo "make acceptance    run the long scenarios with real databases and clients (ONLY=NAME selects some)"
 	@echo "make field         deploy the third-party compose files and verify the resulting containers"
 	@echo "make dockerfiles   build projects in C, Rust, Python and JavaScript, also with Docker and podman, and compare the images"
 	@echo "make kills         kill pulls, pushes, commits and builds at many moments, and check the store each time"
@@ -32,6 +33,9 @@ demo-down:
 
 test:
 	@scripts/test.sh
+
+acceptance:
+	@scripts/acceptance.sh $(ONLY)
 
 field:
 	@SHOAL_FIELD=1 scripts/test.sh real_world_compose::

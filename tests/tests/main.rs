@@ -3,11 +3,14 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod acceptance;
 mod access;
 mod api_fuzz;
 mod cluster;
+mod compatibility;
 mod container_names;
 mod containers;
+mod data_safety;
 mod docker;
 mod docker_scripts;
 mod image;

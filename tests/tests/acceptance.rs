@@ -1,0 +1,2 @@
+//! Long scenarios with real third-party software. `make acceptance` runs them, so each is marked
+//! `#[ignore = "make acceptance"]`.

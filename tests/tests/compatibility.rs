@@ -1,0 +1,1 @@
+//! Files and commands that work with Docker Compose give the same results here.

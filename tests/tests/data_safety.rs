@@ -1,0 +1,1 @@
+//! A task never starts on empty, stale or another slot's data unless the operator asked for it.
