@@ -11,6 +11,7 @@ use std::time::SystemTime;
 use serde_json::Value;
 
 use crate::disk::Disk;
+use crate::private_files::PrivateFiles;
 use crate::{Host, Relay, binary, busybox_root, hello_tar, test_artifact, until};
 
 /// Maps each image name to the socket of an agent that has imported the image.
@@ -33,6 +34,8 @@ pub struct Agent {
     tmpfs_mount: Option<String>,
     /// Loop device that backs the data directory, if any.
     disk: Option<Disk>,
+    /// Mount namespace of the agent and `ctl`, if the node has its own `/srv`.
+    private_files: Option<PrivateFiles>,
     /// Extra flags passed on every start.
     flags: Vec<String>,
     /// Extra environment variables set on every start.
@@ -68,6 +71,7 @@ impl Agent {
             process: None,
             tmpfs_mount: None,
             disk: None,
+            private_files: None,
             flags,
             environment,
             program,
@@ -101,10 +105,32 @@ impl Agent {
         fs::read_to_string(self.log_path()).unwrap_or_default()
     }
 
+    /// Gives the node its own `/srv`, for both the agent and `ctl`. Call it before the first start,
+    /// and after [`Self::limit_data`] or [`Self::format_data`], because the node does not see later
+    /// mounts.
+    pub fn separate_files(&mut self) {
+        self.private_files = Some(PrivateFiles::new(&self.host_path("/srv")));
+    }
+
+    /// Returns the location at which the test can access `path`, which is in the node's own `/srv`.
+    #[must_use]
+    pub fn host_path(&self, path: &str) -> PathBuf {
+        self.dir().join("srv").join(Path::new(path).strip_prefix("/srv").unwrap())
+    }
+
+    /// Creates a command that runs with the node's network and mounts.
+    #[must_use]
+    pub fn on_node(&self, program: &str) -> Command {
+        let Some(files) = &self.private_files else { return self.host.command(program) };
+        let mut command = self.host.command("nsenter");
+        command.arg(files.nsenter_option()).arg(program);
+        command
+    }
+
     /// Builds the agent's command line, including its data and run directories.
     #[must_use]
     pub fn command(&self) -> Command {
-        let mut command = self.host.command(self.program.to_str().unwrap());
+        let mut command = self.on_node(self.program.to_str().unwrap());
         command.arg("--data-dir").arg(self.dir().join("data"));
         command.arg("--run-dir").arg(self.dir().join("run"));
         if let Some(firewall) = firewall() {
@@ -228,7 +254,11 @@ impl Agent {
 
     fn ctl_at(&self, socket: &Path, args: &[&str]) -> Output {
         let socket = format!("unix://{}", socket.display());
-        let output = Command::new(binary("ctl"))
+        let mut command = match self.private_files {
+            Some(_) => self.on_node(binary("ctl").to_str().unwrap()),
+            None => Command::new(binary("ctl")),
+        };
+        let output = command
             .args(["--host", &socket])
             .args(args)
             // Use per-agent registry credentials, never those of the user running the tests.
@@ -430,6 +460,7 @@ impl Drop for Agent {
             }
             let _ = fs::remove_dir(group);
         }
+        self.private_files = None;
         self.disk = None;
         if let Some(data) = &self.tmpfs_mount {
             let _ = Command::new("umount").args(["-l", data]).status();

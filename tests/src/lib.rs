@@ -16,6 +16,7 @@ mod host_mount;
 pub mod linearizability;
 pub mod linearizability_client;
 mod managers;
+mod private_files;
 mod registry;
 pub mod sim;
 mod socket_relay;

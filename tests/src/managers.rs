@@ -32,13 +32,32 @@ impl TestCluster {
     /// Starts a cluster like [`Self::start`], passing extra flags to every agent.
     #[must_use]
     pub fn start_with(managers: u8, workers: u8, flags: &[&str]) -> Self {
+        Self::start_prepared(managers, workers, flags, |_| {})
+    }
+
+    /// Starts a cluster like [`Self::start`], in which each node has its own `/srv`.
+    #[must_use]
+    pub fn with_separate_files(managers: u8, workers: u8) -> Self {
+        Self::start_prepared(managers, workers, &[], Agent::separate_files)
+    }
+
+    /// Starts a cluster like [`Self::start_with`], calling `prepare` before each agent starts.
+    #[must_use]
+    pub fn start_prepared(
+        managers: u8,
+        workers: u8,
+        flags: &[&str],
+        prepare: impl Fn(&mut Agent),
+    ) -> Self {
         let switch = Switch::new();
         let mut first = Agent::on(switch.host(1), &[&["--name", "m1"], flags].concat());
+        prepare(&mut first);
         first.restart();
         first.import_busybox();
         let mut cluster = Self { switch, managers: vec![first], workers: Vec::new() };
         for number in 2..=managers {
             let mut agent = cluster.joining(number, &format!("m{number}"), "manager", flags);
+            prepare(&mut agent);
             agent.restart_worker();
             agent.import_busybox();
             cluster.managers.push(agent);
@@ -46,6 +65,7 @@ impl TestCluster {
         for number in 1..=workers {
             let name = format!("w{number}");
             let mut agent = cluster.joining(managers + number, &name, "worker", flags);
+            prepare(&mut agent);
             agent.restart_worker();
             agent.import_busybox();
             cluster.workers.push(agent);
