@@ -113,6 +113,7 @@ fn cluster(nodes: u64) -> Store {
                 ports: Vec::new(),
                 not_before: None,
                 failures: 0,
+                first_start: false,
                 waiting_for: String::new(),
                 generic_resources: Vec::new(),
                 stop_reason: String::new(),

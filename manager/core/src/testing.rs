@@ -321,6 +321,7 @@ pub(crate) fn task(number: u128, service: &Service, slot: u64) -> Task {
         ports: service.spec.ports.clone(),
         not_before: None,
         failures: 0,
+        first_start: false,
         waiting_for: String::new(),
         generic_resources: Vec::new(),
         stop_reason: String::new(),

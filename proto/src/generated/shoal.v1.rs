@@ -1306,6 +1306,9 @@ pub struct RestartPolicy {
     pub max_attempts: u32,
     #[prost(message, optional, tag = "4")]
     pub window: ::core::option::Option<::prost_types::Duration>,
+    /// Do not restart a newly deployed command that fails during startup.
+    #[prost(bool, tag = "150")]
+    pub require_successful_start: bool,
 }
 impl ::prost::Name for RestartPolicy {
     const NAME: &'static str = "RestartPolicy";
@@ -1456,6 +1459,10 @@ pub struct TaskSpec {
     /// Scheduling priority. A task that fits on no node may preempt tasks of lower priority.
     #[prost(int32, tag = "9")]
     pub priority: i32,
+    #[prost(enumeration = "Semantics", tag = "150")]
+    pub semantics: i32,
+    #[prost(enumeration = "UnhealthyAction", tag = "151")]
+    pub on_unhealthy: i32,
     #[prost(enumeration = "PullPolicy", tag = "20")]
     pub pull: i32,
     /// Minimum time between pulls with PULL_POLICY_ALWAYS.
@@ -1960,6 +1967,9 @@ pub struct TaskStatus {
     /// The step in progress within `state`, which `message` describes.
     #[prost(enumeration = "TaskActivity", tag = "11")]
     pub activity: i32,
+    /// Whether the command failed on its own, soon after it started or before it was ever healthy.
+    #[prost(bool, tag = "150")]
+    pub failed_during_startup: bool,
     /// Identifies a chain of tasks that reused the same storage, by the created_version of the first.
     /// Set together with container_id.
     #[prost(uint64, tag = "12")]
@@ -2040,6 +2050,9 @@ pub struct Task {
     /// Number of consecutive failures in this slot before this task.
     #[prost(uint32, tag = "14")]
     pub failures: u32,
+    /// Whether no earlier task in the slot has got past startup with this spec.
+    #[prost(bool, tag = "150")]
+    pub first_start: bool,
     /// Reason why the manager has not started a ready task, such as a dependency that is not healthy
     /// yet.
     #[prost(string, tag = "15")]
@@ -2866,6 +2879,62 @@ impl PullPolicy {
             "PULL_POLICY_MISSING" => Some(Self::Missing),
             "PULL_POLICY_ALWAYS" => Some(Self::Always),
             "PULL_POLICY_NEVER" => Some(Self::Never),
+            _ => None,
+        }
+    }
+}
+/// The product whose behavior a service follows where Swarm and Compose differ.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Semantics {
+    Swarm = 0,
+    Compose = 1,
+}
+impl Semantics {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Swarm => "SEMANTICS_SWARM",
+            Self::Compose => "SEMANTICS_COMPOSE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SEMANTICS_SWARM" => Some(Self::Swarm),
+            "SEMANTICS_COMPOSE" => Some(Self::Compose),
+            _ => None,
+        }
+    }
+}
+/// The reaction to a container that its health check declares unhealthy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum UnhealthyAction {
+    /// Stop the container and fail the task, so that the restart policy applies.
+    Restart = 0,
+    /// Keep the container running and report it as unhealthy.
+    Report = 1,
+}
+impl UnhealthyAction {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Restart => "UNHEALTHY_ACTION_RESTART",
+            Self::Report => "UNHEALTHY_ACTION_REPORT",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "UNHEALTHY_ACTION_RESTART" => Some(Self::Restart),
+            "UNHEALTHY_ACTION_REPORT" => Some(Self::Report),
             _ => None,
         }
     }

@@ -36,6 +36,7 @@ pub(super) fn task(
         ports: Vec::new(),
         not_before: None,
         failures: 0,
+        first_start: false,
         waiting_for: String::new(),
         generic_resources: Vec::new(),
         stop_reason: String::new(),

@@ -13,9 +13,9 @@ use shoal_proto::api::time::system_time;
 use shoal_proto::net::dual_stack::AddressPairs;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
-    ClusterState, GenericResource, JobStatus, NodeCondition, NodeDescription, NodeRole, NodeSpec,
-    NodeStatus, PayloadKind, PayloadSpec, PortSpec, ServiceSpec, StackSpec, TaskActivity, TaskSpec,
-    TaskState, TaskStatus, UpdateState, UpdateStatus,
+    ClusterState, GenericResource, Health, JobStatus, NodeCondition, NodeDescription, NodeRole,
+    NodeSpec, NodeStatus, PayloadKind, PayloadSpec, PortSpec, ServiceSpec, StackSpec, TaskActivity,
+    TaskSpec, TaskState, TaskStatus, UpdateState, UpdateStatus,
 };
 use shoal_proto::{
     ContainerId, IdError, NetworkId, NodeId, PayloadId, ServiceId, StackId, TaskId, Timestamp,
@@ -326,6 +326,8 @@ pub struct Task {
     pub not_before: Option<Timestamp>,
     /// Number of consecutive failures in the slot before this task.
     pub failures: u32,
+    /// Whether no earlier task in the slot has got past startup with this spec.
+    pub first_start: bool,
     /// Reason why a ready task has not been started.
     pub waiting_for: String,
     /// Generic resources assigned by the scheduler.
@@ -395,6 +397,12 @@ impl Task {
     #[must_use]
     pub fn state(&self) -> TaskState {
         self.status.state()
+    }
+
+    /// Returns whether the task is running and passes its health check, if it has one.
+    #[must_use]
+    pub fn is_healthy(&self) -> bool {
+        self.state() == TaskState::Running && self.status.health() != Health::Unhealthy
     }
 
     /// Returns whether a container, and therefore storage, was ever created for the task.

@@ -67,6 +67,7 @@ fn backoff_grows_and_respects_max_attempts() {
             delay: delay.and_then(seconds),
             max_attempts,
             window: window.and_then(seconds),
+            ..RestartPolicy::default()
         };
         let (attempts, has_next) = attempts(policy, &lives);
         let window = Duration::from_secs(window.unwrap_or(10));
