@@ -2,6 +2,8 @@
 //! [`FirewallModel`].
 
 pub(crate) mod coexist;
+#[cfg(test)]
+mod golden;
 pub(crate) mod iptables;
 pub(crate) mod nft;
 

@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use super::super::restore_script;
 use super::super::save_parser::Listing;
 use super::*;
+use crate::firewall::golden;
 use crate::model::conntrack_marks;
 use crate::model::desired::Protocol;
 use crate::model::firewall::{Device, Frontend, LoadBalancer, OverlayPeers};
@@ -21,12 +22,9 @@ fn rules(view: &FirewallModel) -> Rules {
 }
 
 #[track_caller]
-fn assert_text(view: &FirewallModel, expected: &str) {
+fn assert_text(view: &FirewallModel, file: &str) {
     let actual = restore_script::full_rewrite(&chains(), &Listing::default(), &rules(view));
-    if actual != expected {
-        let same = actual.lines().zip(expected.lines()).take_while(|(a, b)| a == b).count();
-        panic!("rules differ at line {}; actual rules:\n{actual}", same + 1);
-    }
+    golden::assert_matches(&actual, &format!("iptables/rules/golden/{file}"));
 }
 
 /// Returns an address in a network created by [`range`].
@@ -85,7 +83,7 @@ fn three() -> [IpAddr; 3] {
 
 #[test]
 fn network_has_dns_and_masquerading() {
-    assert_text(&view(vec![range(1)]), include_str!("golden/one_network.rules"));
+    assert_text(&view(vec![range(1)]), "one_network.rules");
 }
 
 #[test]
@@ -94,7 +92,7 @@ fn vip_balances_round_robin_for_network_and_host() {
     let elsewhere = vip("far", address(9, 2), &[address(9, 11)]);
     let balancers = vec![vip("web", address(1, 2), &three()), elsewhere];
     let view = FirewallModel { balancers, ..view(networks) };
-    assert_text(&view, include_str!("golden/service_vip.rules"));
+    assert_text(&view, "service_vip.rules");
 }
 
 #[test]
@@ -109,7 +107,7 @@ fn forwards_published_ports_with_specific_addresses_first() {
         LoadBalancer { name: "port_web_at".to_owned(), ..at_one },
     ];
     let view = FirewallModel { balancers, ..view(vec![range(1)]) };
-    assert_text(&view, include_str!("golden/published_ports.rules"));
+    assert_text(&view, "published_ports.rules");
 }
 
 #[test]
@@ -149,7 +147,7 @@ fn routes_replies_through_forwarding_node() {
     let balancers = vec![port(Protocol::Tcp, 8080, 80, &[address(1, 12)])];
     let peers = Some(others(address(1, 12)));
     let view = FirewallModel { balancers, peers, ..view(vec![range(1)]) };
-    assert_text(&view, include_str!("golden/other_nodes.rules"));
+    assert_text(&view, "other_nodes.rules");
 }
 
 #[test]
@@ -167,7 +165,7 @@ fn ipv6_rules_allow_neighbor_discovery() {
         peers: Some(others(targets[1])),
         ..view(vec![network])
     };
-    assert_text(&view, include_str!("golden/ipv6.rules"));
+    assert_text(&view, "ipv6.rules");
 }
 
 #[test]
@@ -194,13 +192,7 @@ fn protects_host_and_peers_without_networks() {
     let peers = Some(others(address(1, 12)));
     assert_text(
         &FirewallModel { peers, restricted_devices, ..idle },
-        "*filter\n:SHOAL-BLOCK-FWD - [0:0]\n:SHOAL-FORWARD - [0:0]\n-I FORWARD -j SHOAL-FORWARD\n\
-         -A SHOAL-BLOCK-FWD -o br0 -j DROP\n-A SHOAL-BLOCK-FWD -o eth0 -j DROP\n\
-         -A SHOAL-FORWARD -i br0 -o br0 -j RETURN\n-A SHOAL-FORWARD -i br0 -j SHOAL-BLOCK-FWD\n\
-         -A SHOAL-FORWARD -i eth0 -j SHOAL-BLOCK-FWD\nCOMMIT\n\
-         *raw\n:SHOAL-OUTPUT - [0:0]\n-I OUTPUT -j SHOAL-OUTPUT\n\
-         -A SHOAL-OUTPUT ! -o lo -p udp -m udp --dport 2377 -m owner --uid-owner 0-4294967294 \
-         -m mark ! --mark 0x5a200000 -j DROP\nCOMMIT\n",
+        "no_networks.rules",
     );
 }
 

@@ -2,6 +2,7 @@
 //! `nft -c -f` accepts.
 
 use super::*;
+use crate::firewall::golden;
 use crate::model::conntrack_marks::Marks;
 use crate::model::desired::{
     Attachment, Container, Desired, Endpoint, HostPort, Network, Overlay, Peer, PortMode, Protocol,
@@ -22,16 +23,13 @@ fn rules(desired: &Desired) -> String {
 }
 
 #[track_caller]
-fn assert_rules(desired: &Desired, expected: &str) {
-    assert_script(&rules(desired), expected);
+fn assert_rules(desired: &Desired, file: &str) {
+    assert_script(&rules(desired), file);
 }
 
 #[track_caller]
-fn assert_script(actual: &str, expected: &str) {
-    if actual != expected {
-        let same = actual.lines().zip(expected.lines()).take_while(|(a, b)| a == b).count();
-        panic!("script differs at line {}; actual script:\n{actual}", same + 1);
-    }
+fn assert_script(actual: &str, file: &str) {
+    golden::assert_matches(actual, &format!("nft/ruleset/golden/{file}"));
 }
 
 /// Returns an address in a network created by [`network`].
@@ -148,7 +146,7 @@ fn restricted_script(networks: Vec<Network>) -> String {
 
 #[test]
 fn protects_host_and_peers_without_networks() {
-    assert_script(&restricted_script(Vec::new()), include_str!("golden/no_networks.nft"));
+    assert_script(&restricted_script(Vec::new()), "no_networks.nft");
 }
 
 #[test]
@@ -170,7 +168,7 @@ fn generates_rules_for_one_network() {
         remote_containers: Vec::new(),
         allocated: BTreeSet::new(),
     };
-    assert_rules(&desired, include_str!("golden/one_network.nft"));
+    assert_rules(&desired, "one_network.nft");
 }
 
 #[test]
@@ -196,7 +194,7 @@ fn dual_stack_network_adds_ipv6_table() {
         remote_containers: Vec::new(),
         allocated: BTreeSet::new(),
     };
-    assert_script(&rules_of("", &desired, &marks).script(), include_str!("golden/dual_stack.nft"));
+    assert_script(&rules_of("", &desired, &marks).script(), "dual_stack.nft");
     let alone = rules_of("", &desired.without_ipv6(), &marks).script();
     assert!(!alone.contains("ip6") && !alone.contains("fd00:1:2:3"), "{alone}");
 }
@@ -211,7 +209,7 @@ fn isolates_networks() {
         remote_containers: Vec::new(),
         allocated: BTreeSet::new(),
     };
-    assert_rules(&desired, include_str!("golden/two_networks.nft"));
+    assert_rules(&desired, "two_networks.nft");
 }
 
 #[test]
@@ -321,7 +319,7 @@ fn published_ports_prefer_local_endpoints() {
         remote_containers: Vec::new(),
         allocated: BTreeSet::new(),
     };
-    assert_rules(&desired, include_str!("golden/published_ports.nft"));
+    assert_rules(&desired, "published_ports.nft");
 }
 
 #[test]
@@ -337,14 +335,14 @@ fn routes_replies_through_forwarding_node() {
         remote_containers: Vec::new(),
         allocated: BTreeSet::new(),
     };
-    assert_script(&rules_of("", &desired, &marks).script(), include_str!("golden/other_nodes.nft"));
+    assert_script(&rules_of("", &desired, &marks).script(), "other_nodes.nft");
 }
 
 #[test]
 fn publishes_port_only_on_host_ip() {
     let host_ip = Some(IpAddr::from([192, 0, 2, 10]));
     let desired = publishing(vec![PublishedPort { host_ip, ..port(Protocol::Tcp, 8443, 443) }]);
-    assert_rules(&desired, include_str!("golden/published_at_one_address.nft"));
+    assert_rules(&desired, "published_at_one_address.nft");
 }
 
 #[test]
@@ -359,7 +357,7 @@ fn vip_targets_endpoints_on_same_network() {
         remote_containers: Vec::new(),
         allocated: BTreeSet::new(),
     };
-    assert_rules(&desired, include_str!("golden/service_vip.nft"));
+    assert_rules(&desired, "service_vip.nft");
 }
 
 #[test]
@@ -572,7 +570,7 @@ fn drops_ipv6_from_ipv4_only_networks() {
     let [_, v6] = &Rules::new(&InstanceNames::new(""), &views).tables[..] else {
         panic!("expected an IPv6 table")
     };
-    assert_script(&v6.script(), include_str!("golden/no_ipv6.nft"));
+    assert_script(&v6.script(), "no_ipv6.nft");
     let without = FirewallModel::all(&Desired::default(), &Marks::default(), &host);
     assert!(without.len() == 1 && without[0].is_idle());
 }
