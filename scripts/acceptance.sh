@@ -4,5 +4,15 @@
 cd "$(dirname "$0")/.."
 . scripts/common.sh
 
+# Some scenarios also run on Docker Compose. Debian 12 packages only version 1.
+PATH=$PWD/target/compose/bin:$PATH:/usr/libexec/docker/cli-plugins
+if ! [[ $(docker-compose version --short 2>/dev/null) =~ ^v?([2-9]|[1-9][0-9])\. ]]; then
+    command -v micromamba >/dev/null ||
+        fail "Docker Compose 2 or later is required: put docker-compose on PATH, or install micromamba"
+    say "installing Docker Compose"
+    micromamba create -q -y -p "$PWD/target/compose" --override-channels -c conda-forge 'docker-compose>=2'
+fi
+examples/images/pack.sh target/test-images router
+
 [ $# -gt 0 ] || set -- ""
 scripts/test.sh --ignored "${@/#/acceptance::}"

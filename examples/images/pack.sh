@@ -47,6 +47,9 @@ recipe() {
         redis)
             packages=(redis-server) owner=999 directories=(data)
             files=(usr/bin/redis-{server,cli,check-rdb}) ;;
+        router)
+            packages=(keepalived nftables)
+            files=(usr/sbin/{keepalived,nft}) ;;
         *) fail "unknown image $1; valid values: ${all_names[*]}" ;;
     esac
 }

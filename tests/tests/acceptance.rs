@@ -1,2 +1,5 @@
 //! Long scenarios with real third-party software. `make acceptance` runs them, so each is marked
 //! `#[ignore = "make acceptance"]`.
+
+mod gateways;
+mod platforms;

@@ -10,7 +10,7 @@
 //! - `SHOAL_DOCKER_ANSWERS`: a file that caches Docker's results. Cases that depend on cgroups are
 //!   always rerun.
 
-mod engine;
+pub(crate) mod engine;
 mod recorded_output;
 
 use std::collections::{BTreeMap, BTreeSet};

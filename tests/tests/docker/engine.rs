@@ -110,8 +110,8 @@ impl Engine {
 }
 
 /// A Docker daemon on an isolated host.
-pub(super) struct Docker {
-    pub(super) host: Host,
+pub(crate) struct Docker {
+    pub(crate) host: Host,
     dir: tempfile::TempDir,
     daemon: Child,
     /// Parent cgroup of the daemon's containers.
@@ -121,7 +121,7 @@ pub(super) struct Docker {
 impl Docker {
     /// Starts the daemon, or prints a reason and returns `None` if Docker is unavailable. See
     /// [`super`] for when this is a failure.
-    pub(super) fn start() -> Option<Self> {
+    pub(crate) fn start() -> Option<Self> {
         let programs = ["/usr/bin/docker", "/usr/sbin/dockerd"];
         if let Some(missing) = programs.iter().find(|path| !Path::new(path).exists()) {
             return unavailable(&format!("{missing} not found; install the docker.io package"));
@@ -156,6 +156,11 @@ impl Docker {
             std::thread::sleep(Duration::from_millis(200));
         }
         Some(docker)
+    }
+
+    /// Returns the directory that holds the daemon's data and its socket, `docker.sock`.
+    pub(crate) fn dir(&self) -> &Path {
+        self.dir.path()
     }
 
     pub(super) fn engine(&self) -> Engine {
