@@ -183,6 +183,7 @@ impl Create {
             ip_range: self.ip_range,
             aux_addresses: self.aux_address.into_iter().collect(),
             pairs: Vec::new(),
+            lan: None,
         };
         let without = [("--subnet", &spec.subnet6), ("--gateway", &gateway6)];
         let without = without.into_iter().find(|(_, text)| !self.ipv6 && !text.is_empty());

@@ -2192,6 +2192,9 @@ pub struct NetworkSpec {
     /// pair gets the IPv6 address that the pair freed.
     #[prost(message, repeated, tag = "12")]
     pub pairs: ::prost::alloc::vec::Vec<AddressPair>,
+    /// Attach containers directly to a LAN instead of the overlay.
+    #[prost(message, optional, tag = "170")]
+    pub lan: ::core::option::Option<LanSpec>,
 }
 impl ::prost::Name for NetworkSpec {
     const NAME: &'static str = "NetworkSpec";
@@ -2201,6 +2204,29 @@ impl ::prost::Name for NetworkSpec {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.NetworkSpec".into()
+    }
+}
+/// Settings of a macvlan or ipvlan network.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LanSpec {
+    /// "macvlan" or "ipvlan".
+    #[prost(string, tag = "1")]
+    pub driver: ::prost::alloc::string::String,
+    /// Docker's driver options: parent, macvlan_mode, ipvlan_mode and ipvlan_flag.
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub options: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
+impl ::prost::Name for LanSpec {
+    const NAME: &'static str = "LanSpec";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.LanSpec".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.LanSpec".into()
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

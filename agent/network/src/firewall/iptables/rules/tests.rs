@@ -190,10 +190,7 @@ fn protects_host_and_peers_without_networks() {
     let device = |name: &str, is_bridge| Device { name: name.to_owned(), is_bridge };
     let restricted_devices = vec![device("br0", true), device("eth0", false)];
     let peers = Some(others(address(1, 12)));
-    assert_text(
-        &FirewallModel { peers, restricted_devices, ..idle },
-        "no_networks.rules",
-    );
+    assert_text(&FirewallModel { peers, restricted_devices, ..idle }, "no_networks.rules");
 }
 
 #[test]
