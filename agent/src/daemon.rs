@@ -370,7 +370,7 @@ async fn open_node(config: &Config, identity: &Identity, address: &str) -> anyho
         config.data_dir.join("agent/written.list"),
         config.run_dir.join(shoal_files::writable_dirs::FILE),
         server::socket_group(config.group.as_deref())?,
-        ["images", "files", "logs", "containers"]
+        ["images", "files", "copies", "logs", "containers"]
             .map(|name| config.data_dir.join(name))
             .into_iter()
             // With `--ipc host`, containers can write to /dev/shm without an explicit mount.

@@ -119,6 +119,12 @@ impl Node {
     pub(crate) fn files_dir(&self, task: &str) -> PathBuf {
         self.data_dir.join("files").join(task)
     }
+
+    /// Returns the directory of a task's writable copies of project files. It is kept as long as
+    /// the task's log, so that an operator can recover what the task wrote.
+    pub(crate) fn copies_dir(&self, task: &str) -> PathBuf {
+        self.data_dir.join("copies").join(task)
+    }
 }
 
 impl std::ops::Deref for Node {

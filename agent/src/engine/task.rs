@@ -4,6 +4,7 @@ mod assignments;
 mod cleanup;
 mod container;
 mod fencing;
+pub(crate) mod mount_changes;
 mod orphaned;
 mod project_files;
 pub(crate) mod secrets_configs;

@@ -10,7 +10,7 @@ use anyhow::Context;
 
 use crate::config::Config;
 
-const DATA: [&str; 6] = ["agent", "containers", "files", "images", "logs", "volumes"];
+const DATA: [&str; 7] = ["agent", "containers", "copies", "files", "images", "logs", "volumes"];
 const RUN: [&str; 3] = ["containers", "network", "payloads"];
 const PRIVATE_MODE: u32 = 0o700;
 

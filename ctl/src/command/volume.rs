@@ -240,6 +240,7 @@ fn prune_request(args: &Prune) -> PruneVolumesRequest {
         labels: values("label"),
         without_labels: values("label!"),
         name_patterns: values("name"),
+        ..PruneVolumesRequest::default()
     }
 }
 

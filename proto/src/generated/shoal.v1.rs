@@ -11910,6 +11910,63 @@ impl ::prost::Name for ListVolumesResponse {
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListMountChangesRequest {
+    /// Full names of the services to check.
+    #[prost(string, repeated, tag = "1")]
+    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for ListMountChangesRequest {
+    const NAME: &'static str = "ListMountChangesRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListMountChangesRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListMountChangesRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListMountChangesResponse {
+    /// Bind mounts of running tasks whose source path now refers to another inode.
+    #[prost(message, repeated, tag = "1")]
+    pub replaced_sources: ::prost::alloc::vec::Vec<MountChange>,
+    /// Copies of project files that a running or finished task has written to.
+    #[prost(message, repeated, tag = "2")]
+    pub modified_copies: ::prost::alloc::vec::Vec<MountChange>,
+}
+impl ::prost::Name for ListMountChangesResponse {
+    const NAME: &'static str = "ListMountChangesResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListMountChangesResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListMountChangesResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MountChange {
+    /// Full service name.
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    /// Mount target in the container.
+    #[prost(string, tag = "2")]
+    pub target: ::prost::alloc::string::String,
+    /// Path of the source or copy on the node.
+    #[prost(string, tag = "3")]
+    pub path: ::prost::alloc::string::String,
+}
+impl ::prost::Name for MountChange {
+    const NAME: &'static str = "MountChange";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.MountChange".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.MountChange".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VolumeRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
@@ -11950,6 +12007,15 @@ pub struct PruneVolumesRequest {
     /// Regular expressions, of which one must match part of the name. Empty matches every name.
     #[prost(string, repeated, tag = "4")]
     pub name_patterns: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// If set, select only the volumes that are, or are not, stale copies.
+    #[prost(bool, optional, tag = "5")]
+    pub stale: ::core::option::Option<bool>,
+    /// Report the selected volumes without removing them.
+    #[prost(bool, tag = "6")]
+    pub dry_run: bool,
+    /// If not empty, select only among these volumes, such as those that a user has confirmed.
+    #[prost(string, repeated, tag = "7")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for PruneVolumesRequest {
     const NAME: &'static str = "PruneVolumesRequest";
@@ -11961,8 +12027,11 @@ impl ::prost::Name for PruneVolumesRequest {
         "/shoal.v1.PruneVolumesRequest".into()
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PruneVolumesResponse {
+    /// The volumes that a dry run would remove.
+    #[prost(message, repeated, tag = "110")]
+    pub selected: ::prost::alloc::vec::Vec<Volume>,
     /// Names of the removed volumes.
     #[prost(string, repeated, tag = "1")]
     pub removed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -12119,6 +12188,31 @@ pub mod volumes_client {
                 .insert(GrpcMethod::new("shoal.v1.Volumes", "ListVolumes"));
             self.inner.unary(req, path, codec).await
         }
+        /// Reports how the mounted files of this node's tasks have changed since the tasks started.
+        pub async fn list_mount_changes(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListMountChangesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListMountChangesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Volumes/ListMountChanges",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Volumes", "ListMountChanges"));
+            self.inner.unary(req, path, codec).await
+        }
         pub async fn inspect_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::VolumeRequest>,
@@ -12215,6 +12309,14 @@ pub mod volumes_server {
             request: tonic::Request<super::ListVolumesRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ListVolumesResponse>,
+            tonic::Status,
+        >;
+        /// Reports how the mounted files of this node's tasks have changed since the tasks started.
+        async fn list_mount_changes(
+            &self,
+            request: tonic::Request<super::ListMountChangesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListMountChangesResponse>,
             tonic::Status,
         >;
         async fn inspect_volume(
@@ -12389,6 +12491,51 @@ pub mod volumes_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListVolumesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Volumes/ListMountChanges" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListMountChangesSvc<T: Volumes>(pub Arc<T>);
+                    impl<
+                        T: Volumes,
+                    > tonic::server::UnaryService<super::ListMountChangesRequest>
+                    for ListMountChangesSvc<T> {
+                        type Response = super::ListMountChangesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListMountChangesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Volumes>::list_mount_changes(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListMountChangesSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

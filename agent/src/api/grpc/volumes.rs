@@ -34,6 +34,13 @@ impl Volumes for VolumesApi {
         reply(self.ops.list_volumes(request.into_inner(), caller).await)
     }
 
+    async fn list_mount_changes(
+        &self,
+        request: Request<v1::ListMountChangesRequest>,
+    ) -> Reply<v1::ListMountChangesResponse> {
+        reply(self.ops.list_mount_changes(request.into_inner()).await)
+    }
+
     async fn inspect_volume(&self, request: Request<v1::VolumeRequest>) -> Reply<v1::Volume> {
         reply(self.ops.inspect_volume(request.into_inner()).await)
     }

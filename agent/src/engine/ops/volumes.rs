@@ -77,6 +77,15 @@ impl VolumeOps {
         .await
     }
 
+    pub(crate) async fn list_mount_changes(
+        &self,
+        request: v1::ListMountChangesRequest,
+    ) -> Result<v1::ListMountChangesResponse, OpError> {
+        let services = request.services.into_iter().collect();
+        self.blocking(move |standalone| Ok(task::mount_changes::list(standalone.node(), &services)))
+            .await
+    }
+
     pub(crate) async fn inspect_volume(
         &self,
         request: v1::VolumeRequest,

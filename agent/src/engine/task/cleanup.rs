@@ -76,6 +76,8 @@ pub(super) async fn purge(node: &Node, task: &str) {
 /// container uses.
 pub(crate) async fn purge_files(node: &Node, task: &str, volumes: bool) {
     node.health_results.remove(task);
+    let copies = node.copies_dir(task);
+    run_blocking(task, "project files", move || remove_dir(&copies)).await;
     remove_log(task.to_owned(), node.log_dir(task), node.log_path(task));
     let (node, id) = (node.clone(), task.to_owned());
     run_blocking(task, "anonymous volumes", move || node.volumes.remove_user(&id, volumes)).await;

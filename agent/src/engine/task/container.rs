@@ -240,6 +240,9 @@ pub(super) async fn start(
         }
     };
     let started = container::start(node, &wanted, snapshot, &interfaces, lease).await;
+    if started.is_ok() {
+        super::mount_changes::record_sources(node, &task.id, &spec).await;
+    }
     started.map(|started| started.pid).map_err(|error| match error {
         StartError::Setup(_) if is_unwanted(&desired.borrow()) => TaskError::Shutdown,
         StartError::Exec { code, message } => TaskError::Failed(message, code),

@@ -14,8 +14,8 @@ use shoal_proto::spec::template::expand;
 use shoal_proto::v1::{ContainerSpec, FileTree, Payload, PayloadKind, PayloadReference, Task};
 use shoal_runtime::{IdRange, spec};
 
-use super::project_files;
 use super::template::TaskContext;
+use super::{mount_changes, project_files};
 use crate::engine::container::secret_config_paths::{resolve_target, target};
 use crate::engine::container::{blocking, rootfs};
 use crate::engine::node::Node;
@@ -92,11 +92,15 @@ pub(crate) fn inject(
             // Read-only files stay in the tmpfs. Writable copies go to disk, so that a container
             // cannot fill the host's memory.
             let (dir, options) = match used.writable {
-                true => (node.files_dir(&task.id).join("given"), READ_WRITE),
+                true => (node.copies_dir(&task.id), READ_WRITE),
                 false => (dir.clone(), READ_ONLY),
             };
             let path = dir.join(number.to_string());
             project_files::write(&tree, &path, range)
+                .and_then(|()| match used.writable {
+                    true => project_files::write(&tree, &mount_changes::original(&path), None),
+                    false => Ok(()),
+                })
                 .map_err(|error| format!("cannot write {}: {error}", path.display()))?;
             let mount = spec::mount("bind", &path, &target, &options);
             mounts.push(mount.map_err(|error| error.to_string())?);

@@ -350,11 +350,11 @@ fn resolve(mut spec: ServiceSpec, networks: &BTreeMap<String, NetworkId>) -> Ser
 }
 
 /// Carries over the `force_update` counter. It is not part of the compose file, and resetting it
-/// would replace the tasks again.
+/// would replace the tasks again. A client raises it to replace the tasks of an unchanged service.
 fn keep_forced(spec: &mut ServiceSpec, old: &Service) {
     let forced = old.spec.task.as_ref().map_or(0, |task| task.force_update);
     if let Some(task) = &mut spec.task {
-        task.force_update = forced;
+        task.force_update = task.force_update.max(forced);
     }
 }
 

@@ -141,6 +141,7 @@ const RAFT: &[Method] = &[rpc("Step", Permission::Manager, Manager)];
 const VOLUMES: &[Method] = &[
     rpc("CreateVolume", Operator, Node),
     rpc("ListVolumes", Operator, Node),
+    rpc("ListMountChanges", Operator, Node),
     rpc("InspectVolume", Operator, Node),
     rpc("RemoveVolume", Operator, Node),
     rpc("PruneVolumes", Operator, Node),

@@ -20,12 +20,17 @@ impl VolumeOps {
         request: PruneVolumesRequest,
         caller: Caller,
     ) -> Result<PruneVolumesResponse, OpError> {
+        let dry_run = request.dry_run;
         let is_selected = selector(request)?;
         let listed = self.list_volumes(ListVolumesRequest { sizes: true }, caller.clone()).await?;
         let mut response = PruneVolumesResponse::default();
         for volume in listed.volumes.into_iter().filter(is_selected) {
             if caller.is_disconnected() {
                 break;
+            }
+            if dry_run {
+                response.selected.push(volume);
+                continue;
             }
             // Removal checks again that the volume is unused.
             match self.remove_volume(VolumeRequest { name: volume.name.clone() }).await {
@@ -48,6 +53,8 @@ fn selector(request: PruneVolumesRequest) -> Result<impl Fn(&Volume) -> bool, Op
     Ok(move |volume: &Volume| {
         volume.used_by.is_empty()
             && (request.all || volume.anonymous)
+            && request.stale.is_none_or(|stale| stale == volume.stale)
+            && (request.names.is_empty() || request.names.contains(&volume.name))
             && (names.is_empty() || names.is_match(volume.name.as_bytes()))
             && label_filters::matches(&volume.labels, &request.labels, &request.without_labels)
     })
@@ -81,6 +88,7 @@ mod tests {
                 name_patterns: list(names),
                 labels: list(with),
                 without_labels: list(without),
+                ..PruneVolumesRequest::default()
             };
             let selected = volumes.clone().into_iter().filter(selector(request.clone()).unwrap());
             let selected: Vec<_> = selected.map(|volume| volume.name).collect();
