@@ -2,6 +2,7 @@
 //!
 //! May depend on `host` and `config`.
 
+pub(crate) mod address;
 pub(crate) mod managers;
 pub(crate) mod membership;
 pub(crate) mod role;

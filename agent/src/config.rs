@@ -50,8 +50,8 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
 
-    /// Listen address for other nodes [default: 0.0.0.0:2377, or a free port if another agent on
-    /// this host uses it]
+    /// Listen address for other nodes [default: 0.0.0.0:2377, or a free port from 12377 if 2377 is
+    /// in use at the first start]
     #[arg(long, value_name = "ADDR:PORT")]
     listen: Option<SocketAddr>,
 
@@ -59,7 +59,8 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "ADDR[:PORT]")]
     advertise: Option<String>,
 
-    /// Join an existing cluster through these managers (first start only)
+    /// Join an existing cluster through these managers. A node that has already joined looks for
+    /// its managers there too, and needs no token
     #[arg(long, value_name = "ADDR:PORT,…", value_delimiter = ',')]
     join: Vec<String>,
 
@@ -209,8 +210,9 @@ pub(crate) struct Config {
     /// Whether `listen` was not set explicitly, so that another port may be used.
     pub(crate) listen_is_default: bool,
     pub(crate) advertise: Option<String>,
-    /// Manager addresses and the join token.
-    pub(crate) join: Option<(Vec<String>, String)>,
+    /// Manager addresses from `--join`, as `HOST:PORT`.
+    pub(crate) join: Vec<String>,
+    pub(crate) token: Option<String>,
     /// Backup file to create the cluster from.
     pub(crate) restore: Option<PathBuf>,
     pub(crate) unlock_key: Option<UnlockKey>,
@@ -258,7 +260,8 @@ impl Arguments {
             listen: listen.unwrap_or(DEFAULT_LISTEN),
             listen_is_default: listen.is_none(),
             advertise: self.advertise.or(file.advertise),
-            join: join(addresses, token)?,
+            join: addresses.iter().map(|to| with_default_port(to, DEFAULT_LISTEN.port())).collect(),
+            token,
             restore: self.restore,
             unlock_key: self.unlock_key.map(|key| key.parse()).transpose()?,
             force_new_cluster: self.force_new_cluster,
@@ -325,7 +328,7 @@ fn election_timeout(
 }
 
 /// Reads the join token from the first line of stdin, prompting on a terminal.
-fn prompt_for_token() -> anyhow::Result<String> {
+pub(crate) fn prompt_for_token() -> anyhow::Result<String> {
     if std::io::stdin().is_terminal() {
         write!(std::io::stderr(), "token (from \"ctl cluster join-token\"): ")?;
     }
@@ -337,25 +340,13 @@ fn prompt_for_token() -> anyhow::Result<String> {
     }
 }
 
-/// Returns the join addresses, with the default port added where missing, and the token.
-fn join(
-    addresses: Vec<String>,
-    token: Option<String>,
-) -> anyhow::Result<Option<(Vec<String>, String)>> {
-    if addresses.is_empty() {
-        return Ok(None);
-    }
-    let token = match token {
-        Some(token) => token,
-        None => prompt_for_token()?,
-    };
-    let port = DEFAULT_LISTEN.port();
-    let with_port = |address: String| match address.parse::<std::net::IpAddr>() {
+/// Completes `HOST[:PORT]` to `HOST:PORT`.
+pub(crate) fn with_default_port(address: &str, port: u16) -> String {
+    match address.parse::<std::net::IpAddr>() {
         Ok(ip) => SocketAddr::new(ip, port).to_string(),
-        Err(_) if address.contains(':') => address,
+        Err(_) if address.contains(':') => address.to_owned(),
         Err(_) => format!("{address}:{port}"),
-    };
-    Ok(Some((addresses.into_iter().map(with_port).collect(), token)))
+    }
 }
 
 fn read(path: &Path) -> anyhow::Result<ConfigFile> {

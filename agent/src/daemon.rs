@@ -3,7 +3,7 @@
 pub(crate) mod shutdown;
 
 use std::convert::Infallible;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -21,6 +21,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::api::{BuildsApi, ContainersApi, ImagesApi, LockApi, Router, UnlockAttempt, VolumesApi};
+use crate::cluster::address;
 use crate::cluster::managers::Managers;
 use crate::cluster::membership::{self, LoadOutcome, Membership, MembershipReconciler, NodeDir};
 use crate::cluster::role::{ManagerSetup, RoleHandle};
@@ -53,21 +54,23 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     let _run = dir_lock::acquire(&config.run_dir, 0o755, "--run-dir")?;
     data_version::check(&config.data_dir)?;
     data_version::write_version(&config.data_dir)?;
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
 
     membership::check(&config)?;
-    let listener = server::listen(&config).await?;
+    let listener = address::listen(&config).await?;
     let listen = listener.local_addr()?;
-    let address = advertise(&config, listen);
+    let advertised = address::advertise(&config, listen);
+    let address = advertised.borrow().clone();
     let identity = membership::establish(&config, &address).await?;
-    let node = open_node(&config, &identity, &address).await?;
-    let managers = Managers::new(address.clone());
+    // Until here a signal ends the process, so that Ctrl-C works at the token prompt.
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let node = open_node(&config, &identity, advertised.clone()).await?;
+    let managers = Managers::new(advertised.clone());
     let setup = ManagerSetup {
         data_dir: config.data_dir.clone(),
         node: identity.node,
-        info: node_info(&config, &node, listen, &address),
-        address: address.clone(),
+        info: node_info(&config, &node, listen),
+        address: advertised,
         election_timeout: config.election_timeout,
     };
     let role = RoleHandle::new(setup, managers.clone());
@@ -346,7 +349,7 @@ async fn open_host(config: &Config) -> anyhow::Result<(Runtime, Engine)> {
     Ok((runtime, network))
 }
 
-async fn open_node(config: &Config, identity: &Identity, address: &str) -> anyhow::Result<Node> {
+async fn open_node(config: &Config, identity: &Identity, advertised: watch::Receiver<String>) -> anyhow::Result<Node> {
     private_dirs::restrict_all(config)?;
     let (runtime, network) = open_host(config).await?;
     let registries = config.registry_config(config.run_dir.join(REGISTRY_SOCKET))?;
@@ -366,6 +369,7 @@ async fn open_node(config: &Config, identity: &Identity, address: &str) -> anyho
         (fabric.cluster_address_filter(), ipnet::IpNet::from(fabric.network().subnet));
     images.set_isolated_addresses(move |address| is_isolated(address) || own.contains(&address));
     let peer_addresses = PeerAddresses::open(config.data_dir.join("agent/hosts"));
+    peer_addresses.resolve_own(&advertised.borrow());
     let written = WritableDirStore::open(
         config.data_dir.join("agent/written.list"),
         config.run_dir.join(shoal_files::writable_dirs::FILE),
@@ -379,7 +383,7 @@ async fn open_node(config: &Config, identity: &Identity, address: &str) -> anyho
     Ok(Node::new(Shared {
         id: identity.node,
         name: config.name.clone().unwrap_or_else(host::name),
-        address: peer_addresses.resolve_own(address),
+        advertised,
         peer_addresses,
         data_dir: config.data_dir.clone(),
         run_dir: config.run_dir.clone(),
@@ -409,33 +413,15 @@ async fn open_node(config: &Config, identity: &Identity, address: &str) -> anyho
     }))
 }
 
-fn node_info(config: &Config, node: &Node, listen: SocketAddr, advertise: &str) -> NodeInfo {
+fn node_info(config: &Config, node: &Node, listen: SocketAddr) -> NodeInfo {
     NodeInfo {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         name: node.name.clone(),
         description: host::describe(&config.generic_resources, &config.labels),
         data_dir: config.data_dir.display().to_string(),
         listen_address: listen.to_string(),
-        advertise_address: advertise.to_owned(),
         cgroups: node.runtime.cgroup_mode().to_string(),
         firewall: node.network.driver().to_string(),
         boot_id: host::boot_id(),
-    }
-}
-
-/// Returns the advertised address. Its port defaults to the listening port.
-fn advertise(config: &Config, listen: SocketAddr) -> String {
-    let port = listen.port();
-    match &config.advertise {
-        Some(address) if address.parse::<SocketAddr>().is_ok() => address.clone(),
-        Some(address) => match address.parse::<IpAddr>() {
-            Ok(ip) => SocketAddr::new(ip, port).to_string(),
-            Err(_) if address.contains(':') => address.clone(),
-            Err(_) => format!("{address}:{port}"),
-        },
-        None if listen.ip().is_unspecified() => {
-            SocketAddr::new(host::outbound_address(), port).to_string()
-        }
-        None => listen.to_string(),
     }
 }

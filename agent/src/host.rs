@@ -12,7 +12,6 @@ pub(crate) mod user;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::path::Path;
 
 use shoal_image::Platform;
@@ -143,16 +142,6 @@ fn operating_system() -> String {
     let text = fs::read_to_string("/etc/os-release").unwrap_or_default();
     let name = text.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="));
     name.map_or_else(|| "Linux".to_owned(), |name| name.trim_matches('"').to_owned())
-}
-
-/// Returns the source address of outbound traffic. Connecting a UDP socket only looks up the route
-/// and sends nothing (192.0.2.1 is reserved for documentation, RFC 5737).
-pub(crate) fn outbound_address() -> IpAddr {
-    let route = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).and_then(|socket| {
-        socket.connect((Ipv4Addr::new(192, 0, 2, 1), 9))?;
-        socket.local_addr()
-    });
-    route.map_or(IpAddr::V4(Ipv4Addr::LOCALHOST), |address| address.ip())
 }
 
 #[cfg(test)]

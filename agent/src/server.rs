@@ -45,7 +45,6 @@ use self::connection_limits::UnauthenticatedConns;
 use crate::api::{BuildsApi, ContainersApi, ImagesApi, LockApi, Router, VolumesApi, local_user};
 use crate::cluster::managers::Managers;
 use crate::cluster::role::{Role, RoleHandle};
-use crate::config::Config;
 use crate::distribution::image_p2p::BlobServer;
 use crate::distribution::registry::Registry;
 
@@ -61,22 +60,6 @@ const MAX_HEADER_COUNT: usize = 110;
 const DEFAULT_GROUP: &str = "shoal";
 /// Maximum HTTP/2 frame size in bytes, large enough for a whole archive chunk.
 const MAX_FRAME_SIZE: u32 = 256 << 10;
-
-/// Binds the node port. Falls back to a free port if the default is in use and none was configured.
-pub(crate) async fn listen(config: &Config) -> anyhow::Result<TcpListener> {
-    match TcpListener::bind(config.listen).await {
-        Err(error) if error.kind() == ErrorKind::AddrInUse && config.listen_is_default => {
-            let any = SocketAddr::new(config.listen.ip(), 0);
-            let listener = TcpListener::bind(any).await.context("no free port to listen on")?;
-            let port = listener.local_addr()?.port();
-            tracing::warn!(port, "port {} is in use, listening on another", config.listen.port());
-            Ok(listener)
-        }
-        bound => bound.with_context(|| {
-            format!("cannot listen on {}; choose another address with --listen", config.listen)
-        }),
-    }
-}
 
 /// Creates a Unix socket for local clients. The caller holds the run directory lock, so any
 /// existing socket is stale.

@@ -63,8 +63,8 @@ enum SessionEnd {
     Closed,
     /// The manager redirected this node to another manager.
     Redirected,
-    /// The node's certificate was renewed.
-    Renewed,
+    /// The node's certificate or address has changed.
+    Outdated,
 }
 
 /// Maintains a session with the managers, reconnecting for as long as the agent runs.
@@ -89,7 +89,7 @@ pub(crate) async fn run(
             // Fall back to the known managers, because the leader's advertised address may be
             // wrong.
             Ok(SessionEnd::Redirected) => managers.redirect(None),
-            Ok(SessionEnd::Renewed) => continue,
+            Ok(SessionEnd::Outdated) => continue,
             Ok(SessionEnd::Closed) => tracing::info!("manager closed the session"),
             Err(error) => {
                 let error = format!("{error:#}");
@@ -175,9 +175,10 @@ async fn run_session(
     // Also keep the managers from allocating the node-local subnet.
     description.host_routes.push(node.fabric.network().subnet.to_string());
     description.trusted_roots = credentials.current().trusted_roots();
+    let mut advertised = node.advertised.clone();
     let hello = Hello {
         node_name: node.name.clone(),
-        advertise_address: managers.own_address().to_owned(),
+        advertise_address: advertised.borrow_and_update().clone(),
         description: Some(description),
         protocol: PROTOCOL_VERSION,
         unschedulable_reason: unschedulable_reason.borrow_and_update().clone(),
@@ -271,7 +272,8 @@ async fn run_session(
                 outbound.send(wrap(agent_message::Message::Ack(AssignmentsAck { sequence }))).await?;
             }
             Ok(()) = hosts.changed() => queue.reapply(),
-            _ = renewed.changed() => return Ok(SessionEnd::Renewed),
+            Ok(()) = advertised.changed() => return Ok(SessionEnd::Outdated),
+            _ = renewed.changed() => return Ok(SessionEnd::Outdated),
         }
         // Renew an expired lease only after applying new assignments, because a fenced task may now
         // run elsewhere.

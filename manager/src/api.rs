@@ -22,6 +22,7 @@ use shoal_core::clock_random::Context;
 use shoal_core::store::{Changes, Store};
 use shoal_proto::NodeId;
 use shoal_proto::v1::Author;
+use tokio::sync::watch::Receiver;
 use tonic::{Request, Status};
 
 pub use info::NodeInfo;
@@ -49,6 +50,8 @@ struct Shared {
     broker: Arc<LogBroker>,
     node: NodeId,
     info: NodeInfo,
+    /// The advertised address of the local node.
+    address: Receiver<String>,
     join: NodeCa,
 }
 
@@ -58,9 +61,10 @@ impl Api {
         broker: Arc<LogBroker>,
         node: NodeId,
         info: NodeInfo,
+        address: Receiver<String>,
         join: NodeCa,
     ) -> Self {
-        Self { shared: Arc::new(Shared { raft, broker, node, info, join }), author: None }
+        Self { shared: Arc::new(Shared { raft, broker, node, info, address, join }), author: None }
     }
 
     /// Returns a handle that attributes changes to `author`.

@@ -80,7 +80,8 @@ fn no_leader_message(voters: &[(String, bool)]) -> String {
     let remedy = if voters.iter().filter(|(_, is_reachable)| *is_reachable).count() >= quorum {
         "Enough managers are reachable: try again, and check them for slow or full disks"
     } else {
-        "Restore the unreachable managers; if they are permanently lost, restart this agent with \
+        "Restore the unreachable managers. If their addresses changed, restart the agents with \
+         --join and the new addresses; if they are permanently lost, restart this agent with \
          --force-new-cluster"
     };
     format!(

@@ -40,8 +40,10 @@ pub struct ManagerConfig {
     pub node: NodeId,
     /// Information about the local node for `GetInfo`.
     pub info: NodeInfo,
-    /// Address advertised to other managers.
-    pub address: String,
+    /// Address advertised to other nodes, as `HOST:PORT`. It may change while the manager runs.
+    pub address: watch::Receiver<String>,
+    /// Addresses at which other managers may be listening, in case those in the store are outdated.
+    pub seeds: Vec<String>,
     /// The Raft member ID.
     pub raft_id: NonZeroU64,
     /// How to initialize the Raft state.
@@ -77,7 +79,7 @@ impl Manager {
     pub async fn start(config: ManagerConfig) -> Result<Self, RaftError> {
         let peers = Peers::new(config.credentials);
         let raft_id = config.raft_id.get();
-        let sender = Sender { raft_id, address: config.address };
+        let sender = Sender { raft_id, address: config.address.clone() };
         let mut raft_config = RaftConfig {
             raft_id,
             bootstrap_mode: config.bootstrap_mode,
@@ -88,12 +90,15 @@ impl Manager {
         {
             raft_config.tick = timeout / ticks;
         }
-        let raft = raft::start(raft_config, transport::outbox(sender, peers.clone())).await?;
+        let raft = raft::start(raft_config, transport::outbox(sender.clone(), peers.clone())).await?;
         peers.set_raft(raft.clone());
+        for seed in config.seeds {
+            tokio::spawn(transport::announce(seed, sender.clone(), peers.clone(), raft.clone()));
+        }
         let broker = Arc::new(LogBroker::default());
         let dispatcher = Dispatcher::new(raft.clone(), peers.clone(), Arc::clone(&broker));
         let node_ca = NodeCa::new(raft.clone(), peers.clone());
-        let api = Api::new(raft.clone(), broker, config.node, config.info, node_ca.clone());
+        let api = Api::new(raft.clone(), broker, config.node, config.info, config.address, node_ca.clone());
         let (sender, bootstrapped) = watch::channel(config.bootstrap.is_none());
         let bootstrap = config.bootstrap.map(|bootstrap| (bootstrap, sender));
         let leader = tokio::spawn(leader::run(raft.clone(), dispatcher.clone(), bootstrap));

@@ -135,13 +135,15 @@ impl Peers {
         }
     }
 
-    /// Opens a new connection to a manager. No request has been sent if this fails.
-    pub(crate) async fn connect(&self, raft_id: u64) -> Result<Channel, PeerError> {
+    /// Opens a new connection to a manager, and returns it with the address used.
+    pub(crate) async fn connect(&self, raft_id: u64) -> Result<(String, Channel), PeerError> {
         let address = self.address(raft_id).ok_or(PeerError::NoAddress(raft_id))?;
-        self.connect_to(&address).await.inspect_err(|_| {
+        let channel = self.connect_to(&address).await.inspect_err(|_| {
             // The manager may have moved, so fall back to the address in the store.
-            lock(&self.shared.callers).remove(&raft_id);
-        })
+            // Keep a newer address that the manager reported during this attempt.
+            lock(&self.shared.callers).retain(|id, known| *id != raft_id || *known != address);
+        })?;
+        Ok((address, channel))
     }
 
     pub(crate) async fn connect_to(&self, address: &str) -> Result<Channel, PeerError> {

@@ -7,21 +7,23 @@ mod peer;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use shoal_proto::NodeId;
+use shoal_proto::v1::raft_client::RaftClient;
 use shoal_proto::v1::raft_server;
 use shoal_proto::v1::{NodeRole, RaftFrame, StepResponse};
 use shoal_rpc::auth::{Members, calling_node};
 use shoal_rpc::identity::NodeIdentity;
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio_stream::StreamExt;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use crate::join::{is_removed, missing, removed};
 use crate::peers::Peers;
-use crate::raft::{Outbox, Outgoing, Raft};
+use crate::raft::{Leadership, Outbox, Outgoing, Raft};
 
 /// Maximum size of a stream part, in bytes. Larger messages are split into chunks.
 const MAX_PART_SIZE: usize = 1 << 20;
@@ -29,12 +31,35 @@ const MAX_PART_SIZE: usize = 1 << 20;
 const MAX_MESSAGE_SIZE: usize = 1 << 30;
 /// Maximum number of messages queued per peer. Further messages are dropped.
 const BACKLOG: usize = 4096;
+/// Interval between address announcements while no leader is known.
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The Raft ID and address of the sending manager.
 #[derive(Debug, Clone)]
 pub(crate) struct Sender {
     pub(crate) raft_id: u64,
-    pub(crate) address: String,
+    pub(crate) address: watch::Receiver<String>,
+}
+
+impl Sender {
+    /// Returns the first frame of a stream.
+    fn hello(&self) -> RaftFrame {
+        let address = self.address.borrow().clone();
+        RaftFrame { from: self.raft_id, address, ..RaftFrame::default() }
+    }
+}
+
+/// Tells the manager at `seed` this manager's address, until a leader is known. The store cannot
+/// record new addresses without a leader, so this is how managers meet after most of them moved.
+pub(crate) async fn announce(seed: String, sender: Sender, peers: Peers, raft: Raft) {
+    while tokio::time::timeout(ANNOUNCE_INTERVAL, raft.stopped()).await.is_err()
+        && matches!(raft.leadership(), Leadership::Follower { leader: None })
+    {
+        if let Ok(channel) = peers.connect_to(&seed).await {
+            // The next round retries a failure.
+            let _ = RaftClient::new(channel).step(tokio_stream::once(sender.hello())).await;
+        }
+    }
 }
 
 /// Creates the callback through which Raft sends messages. It puts each message in its peer's

@@ -1,1 +1,3 @@
 //! Files and commands that work with Docker Compose give the same results here.
+
+mod addresses;

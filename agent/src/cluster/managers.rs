@@ -17,14 +17,14 @@ struct Shared {
     membership: watch::Sender<Option<NodeMembership>>,
     removed: AtomicBool,
     /// This node's advertised address.
-    advertise: String,
+    advertise: watch::Receiver<String>,
 }
 
 #[derive(Default)]
 struct Addresses {
     known: Vec<String>,
-    /// This node's current address, if it is a manager itself.
-    own: Option<String>,
+    /// Whether this node is a manager itself.
+    is_manager: bool,
     /// Round-robin index of the next manager to try.
     next_index: usize,
     /// Address that a manager redirected this node to.
@@ -32,23 +32,24 @@ struct Addresses {
 }
 
 impl Addresses {
-    fn all(&self) -> Vec<String> {
-        let own = self.own.iter().filter(|own| !self.known.contains(own));
-        own.chain(&self.known).cloned().collect()
+    /// Returns the known managers, and `own` if this node is a manager.
+    fn all(&self, own: String) -> Vec<String> {
+        let own = Some(own).filter(|own| self.is_manager && !self.known.contains(own));
+        own.into_iter().chain(self.known.iter().cloned()).collect()
     }
 }
 
 impl Managers {
     /// Creates an empty list for the node with the advertised address `advertise`.
-    pub(crate) fn new(advertise: String) -> Self {
+    pub(crate) fn new(advertise: watch::Receiver<String>) -> Self {
         let (addresses, membership) = (Mutex::default(), watch::channel(None).0);
         let removed = AtomicBool::new(false);
         Self { shared: Arc::new(Shared { addresses, membership, removed, advertise }) }
     }
 
     /// Returns this node's advertised address.
-    pub(crate) fn own_address(&self) -> &str {
-        &self.shared.advertise
+    fn own_address(&self) -> String {
+        self.shared.advertise.borrow().clone()
     }
 
     fn lock(&self) -> MutexGuard<'_, Addresses> {
@@ -56,20 +57,20 @@ impl Managers {
     }
 
     pub(crate) fn addresses(&self) -> Vec<String> {
-        self.lock().all()
+        self.lock().all(self.own_address())
     }
 
     /// Returns the managers to try for certificate renewal. This node comes last, because a removed
     /// manager has no leader and would block.
     pub(crate) fn renewal_addresses(&self) -> Vec<String> {
         let mut all = self.addresses();
-        all.sort_by_key(|address| *address == self.shared.advertise);
+        all.sort_by_key(|address| *address == self.own_address());
         all
     }
 
     /// Records whether this node is a manager.
     pub(crate) fn set_is_manager(&self, is_manager: bool) {
-        self.lock().own = is_manager.then(|| self.shared.advertise.clone());
+        self.lock().is_manager = is_manager;
     }
 
     pub(crate) fn set_addresses(&self, addresses: Vec<String>) {
@@ -116,7 +117,7 @@ impl Managers {
         }
         let index = addresses.next_index;
         addresses.next_index = index.wrapping_add(1);
-        let all = addresses.all();
+        let all = addresses.all(self.own_address());
         (!all.is_empty()).then(|| all[index % all.len()].clone())
     }
 

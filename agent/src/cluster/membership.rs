@@ -15,7 +15,7 @@ use shoal_manager::keys::{self, KeyError, UnlockKey};
 use shoal_manager::raft::{BootstrapMode, DataKey};
 use shoal_proto::v1::NodeRole;
 
-use crate::config::Config;
+use crate::config::{Config, prompt_for_token};
 use crate::host::identity::Identity;
 
 pub(crate) use bootstrap::check;
@@ -56,15 +56,16 @@ pub(crate) async fn establish(config: &Config, address: &str) -> anyhow::Result<
         if let Some(file) = &config.restore {
             return bootstrap::restore(config, &dir, file, address);
         }
-        if let Some((addresses, token)) = &config.join {
-            return join::join(config, &dir, addresses, token, address).await;
+        if !config.join.is_empty() {
+            let token = config.token.clone().map_or_else(prompt_for_token, Ok)?;
+            return join::join(config, &dir, &config.join, &token, address).await;
         }
     } else if config.restore.is_some() && !dir.restore_file().exists() {
         bail!(
             "{} belongs to a cluster already; to restore a backup, use a new --data-dir",
             config.data_dir.display()
         );
-    } else if config.join.is_some() && dir.is_first_node()? {
+    } else if !config.join.is_empty() && dir.is_first_node()? && dir.managers()?.len() <= 1 {
         bail!(
             "{} belongs to a cluster of its own already; to join another, use a new --data-dir",
             config.data_dir.display()
@@ -85,7 +86,12 @@ pub(crate) fn load(
     unlock: Option<&UnlockKey>,
 ) -> anyhow::Result<LoadOutcome> {
     let dir = NodeDir::new(&config.data_dir);
-    let managers = dir.managers()?;
+    let mut managers = dir.managers()?;
+    for address in &config.join {
+        if !managers.contains(address) {
+            managers.push(address.clone());
+        }
+    }
     if !keys::exist(dir.path()) {
         if config.force_new_cluster {
             bail!("--force-new-cluster is for managers, and this node is a worker");

@@ -30,7 +30,7 @@ pub(crate) struct ManagerSetup {
     pub(crate) node: NodeId,
     pub(crate) info: NodeInfo,
     /// This node's advertised address.
-    pub(crate) address: String,
+    pub(crate) address: watch::Receiver<String>,
     /// Time without a leader before an election starts.
     pub(crate) election_timeout: Option<Duration>,
 }
@@ -238,6 +238,7 @@ impl RoleHandle {
             node: self.setup.node,
             info: self.setup.info.clone(),
             address: self.setup.address.clone(),
+            seeds: self.managers.addresses(),
             raft_id: part.raft_id,
             bootstrap_mode: part.mode,
             bootstrap: part.bootstrap,

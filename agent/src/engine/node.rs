@@ -58,8 +58,8 @@ pub(crate) struct Node {
 pub(crate) struct Shared {
     pub(crate) id: NodeId,
     pub(crate) name: String,
-    /// Address at which peers reach this node. `None` unless it is a non-loopback IPv4 address.
-    pub(crate) address: Option<Ipv4Addr>,
+    /// The advertised address, as `HOST:PORT`.
+    pub(crate) advertised: watch::Receiver<String>,
     pub(crate) peer_addresses: PeerAddresses,
     pub(crate) data_dir: PathBuf,
     pub(crate) run_dir: PathBuf,
@@ -94,6 +94,11 @@ pub(crate) struct Shared {
 }
 
 impl Node {
+    /// Returns the address at which peers reach this node, if it is a non-loopback IPv4 address.
+    pub(crate) fn address(&self) -> Option<Ipv4Addr> {
+        self.peer_addresses.address(&self.advertised.borrow())
+    }
+
     pub(crate) fn new(shared: Shared) -> Self {
         Self { shared: Handle::new(shared) }
     }

@@ -129,7 +129,7 @@ impl Tasks {
         let own = self.node.id.to_string();
         self.node.peer_addresses.retain(self.assigned.peer_addresses());
         let find = |host: &str| self.node.peer_addresses.address(host);
-        let desired = self.assigned.network(&own, self.node.address, hostname, allocated, find);
+        let desired = self.assigned.network(&own, self.node.address(), hostname, allocated, find);
         let network_error = match self.node.fabric.set_cluster(desired).await {
             Ok(report) => {
                 for error in report.ports {

@@ -91,7 +91,7 @@ impl Control for Api {
         let token = self.shared.join.token(role, request.rotate, author).await?;
         let mut addresses = nodes::manager_addresses(&self.shared.raft.store());
         if addresses.is_empty() {
-            addresses.push(self.shared.info.advertise_address.clone());
+            addresses.push(self.shared.address.borrow().clone());
         }
         Ok(Response::new(GetJoinTokenResponse { token: token.to_string(), addresses }))
     }

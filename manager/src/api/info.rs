@@ -18,8 +18,6 @@ pub struct NodeInfo {
     pub data_dir: String,
     /// Listen address for cluster traffic.
     pub listen_address: String,
-    /// Address advertised to other nodes.
-    pub advertise_address: String,
     /// Cgroup mode: "v2", "v1" or "hybrid".
     pub cgroups: String,
     /// Name of the firewall backend.
@@ -48,7 +46,7 @@ impl Shared {
             description: Some(info.description.clone()),
             data_dir: info.data_dir.clone(),
             listen_address: info.listen_address.clone(),
-            advertise_address: info.advertise_address.clone(),
+            advertise_address: self.address.borrow().clone(),
             cgroups: info.cgroups.clone(),
             firewall: info.firewall.clone(),
             boot_id: info.boot_id.clone(),

@@ -55,13 +55,16 @@ pub(super) async fn run(
     };
     while let Some(first) = next_message(&mut inbox, || is_non_member(to, &peers)).await {
         match peers.connect(to).await {
-            Ok(channel) => {
+            Ok((address, channel)) => {
                 if last_problem == Some(ConnectionProblem::Unreachable) {
                     tracing::info!(raft.peer = to, "manager is reachable again");
                     last_problem = None;
                 }
                 set_connected(true);
-                let rpc_error = stream(to, &sender, &peers, channel, first, &mut inbox).await;
+                let rpc_error = tokio::select! {
+                    error = stream(to, &sender, &peers, channel, first, &mut inbox) => error,
+                    () = moved_from(&address, to, &peers) => None,
+                };
                 set_connected(false);
                 if rpc_error.as_ref().is_some_and(is_dismissal) {
                     peers.record_dismissal(to);
@@ -96,6 +99,14 @@ pub(super) async fn run(
     inbox.close();
     while let Ok(message) = inbox.try_recv() {
         report_undelivered(&peers, &message);
+    }
+}
+
+/// Waits until peer `to` has another address. Its old one may now belong to a different manager,
+/// which would accept the stream and discard the messages.
+async fn moved_from(address: &str, to: u64, peers: &Peers) {
+    while peers.address(to).is_none_or(|current| current == address) {
+        tokio::time::sleep(IDLE_CHECK_INTERVAL).await;
     }
 }
 
@@ -134,12 +145,7 @@ async fn stream(
     tokio::pin!(call);
     let mut next = Some(first);
     let feed = async {
-        let hello = RaftFrame {
-            from: sender.raft_id,
-            address: sender.address.clone(),
-            ..RaftFrame::default()
-        };
-        if parts.send(hello).await.is_err() {
+        if parts.send(sender.hello()).await.is_err() {
             return;
         }
         while let Some(message) = match next.take() {

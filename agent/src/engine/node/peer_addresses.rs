@@ -65,13 +65,12 @@ impl PeerAddresses {
     }
 
     /// Resolves this node's advertised address synchronously.
-    pub(crate) fn resolve_own(&self, text: &str) -> Option<Ipv4Addr> {
+    pub(crate) fn resolve_own(&self, text: &str) {
         if text.parse::<SocketAddr>().is_err() {
             self.own.get_or_init(|| text.to_owned());
             let found = text.to_socket_addrs().map(usable);
             self.update(BTreeMap::from([(text.to_owned(), found)]));
         }
-        self.address(text)
     }
 
     /// Drops all names except `used` and this node's, so that the cache does not grow as nodes

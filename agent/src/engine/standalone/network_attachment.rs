@@ -347,7 +347,7 @@ impl StandaloneContainers {
     ) -> Result<Vec<net::AttachRequest>, StandaloneError> {
         let node = self.node();
         // Use the overlay MTU, so that containers do not depend on path MTU discovery.
-        let mtu = match node.address {
+        let mtu = match node.address() {
             Some(own) => Some(
                 node.network
                     .overlay_mtu(own)

@@ -168,7 +168,7 @@ pub(super) async fn start(
         return Err(TaskError::Failed(missing_companion(service), 137));
     }
     // Use the overlay MTU, so that containers do not depend on path MTU discovery.
-    let mtu = match node.address {
+    let mtu = match node.address() {
         Some(own) => Some(node.network.overlay_mtu(own).await.map_err(rejected)?),
         None => None,
     };
