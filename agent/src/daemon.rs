@@ -349,7 +349,11 @@ async fn open_host(config: &Config) -> anyhow::Result<(Runtime, Engine)> {
     Ok((runtime, network))
 }
 
-async fn open_node(config: &Config, identity: &Identity, advertised: watch::Receiver<String>) -> anyhow::Result<Node> {
+async fn open_node(
+    config: &Config,
+    identity: &Identity,
+    advertised: watch::Receiver<String>,
+) -> anyhow::Result<Node> {
     private_dirs::restrict_all(config)?;
     let (runtime, network) = open_host(config).await?;
     let registries = config.registry_config(config.run_dir.join(REGISTRY_SOCKET))?;

@@ -90,7 +90,8 @@ impl Manager {
         {
             raft_config.tick = timeout / ticks;
         }
-        let raft = raft::start(raft_config, transport::outbox(sender.clone(), peers.clone())).await?;
+        let raft =
+            raft::start(raft_config, transport::outbox(sender.clone(), peers.clone())).await?;
         peers.set_raft(raft.clone());
         for seed in config.seeds {
             tokio::spawn(transport::announce(seed, sender.clone(), peers.clone(), raft.clone()));
@@ -98,7 +99,14 @@ impl Manager {
         let broker = Arc::new(LogBroker::default());
         let dispatcher = Dispatcher::new(raft.clone(), peers.clone(), Arc::clone(&broker));
         let node_ca = NodeCa::new(raft.clone(), peers.clone());
-        let api = Api::new(raft.clone(), broker, config.node, config.info, config.address, node_ca.clone());
+        let api = Api::new(
+            raft.clone(),
+            broker,
+            config.node,
+            config.info,
+            config.address,
+            node_ca.clone(),
+        );
         let (sender, bootstrapped) = watch::channel(config.bootstrap.is_none());
         let bootstrap = config.bootstrap.map(|bootstrap| (bootstrap, sender));
         let leader = tokio::spawn(leader::run(raft.clone(), dispatcher.clone(), bootstrap));
