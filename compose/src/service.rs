@@ -18,6 +18,7 @@ mod placement;
 mod port;
 mod schedule;
 mod secrets_configs;
+mod semantics;
 mod update;
 mod volume;
 mod volumes_from;
@@ -97,9 +98,6 @@ pub(crate) fn read(
     let swap = section.location_of("memswap_limit");
     container.limits = Some(limits::read(&mut section, log));
     task.container = Some(container);
-    // By default Docker Compose never restarts a container and Swarm always does. A service that
-    // uses the settings of neither restarts only on failure.
-    let may_complete = names.is_awaited(name) || !(section.has("restart") || is_swarm_style(node));
     restart(&mut section, &mut task, log);
     let mut deploy = section.subsection("deploy");
     spec.mode = Some(mode::read(&mut section, deploy.as_mut(), log));
@@ -110,10 +108,8 @@ pub(crate) fn read(
     if let Some(deploy) = deploy {
         deploy::read(names, deploy, &mut spec, &mut task, log);
     }
-    let policy = task.restart.get_or_insert_default();
-    if may_complete && policy.condition() == RestartCondition::Any {
-        policy.set_condition(RestartCondition::OnFailure);
-    }
+    let is_awaited = names.is_awaited(name);
+    semantics::apply(node, &mut section, is_awaited, &mut task);
     if let Some(platform) = section.parsed("platform", log, placement::platform) {
         task.placement.get_or_insert_default().platforms.push(platform);
     }
@@ -127,16 +123,6 @@ pub(crate) fn read(
     spec.task = Some(task);
     section.finish(log);
     spec
-}
-
-/// Returns whether `deploy:` sets a mode, replica count or restart policy. Other keys, such as
-/// labels and limits, also apply to one-off containers.
-fn is_swarm_style(service: &Node) -> bool {
-    let deploy = service.get("deploy").map(|deploy| Section::new("", deploy));
-    let has = |deploy: Section<'_>| {
-        ["mode", "replicas", "restart_policy"].iter().any(|key| deploy.has(key))
-    };
-    deploy.is_some_and(has)
 }
 
 /// Converts `restart:`. `deploy.restart_policy` takes precedence over it.

@@ -159,6 +159,7 @@ pub(crate) const EXTENSIONS: &[(&str, &str)] = &[
     ("x-shoal-fencing", "the service itself"),
     ("x-shoal-max-concurrent", "deploy"),
     ("x-shoal-movable", "a volume at the top level"),
+    ("x-shoal-on-unhealthy", "the service itself"),
     ("x-shoal-priority", "deploy"),
     ("x-shoal-progress-deadline", "deploy.update_config"),
     ("x-shoal-proxy-protocol", "an entry of a service's ports"),

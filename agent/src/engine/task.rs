@@ -8,6 +8,7 @@ pub(crate) mod mount_changes;
 mod orphaned;
 mod project_files;
 pub(crate) mod secrets_configs;
+mod startup;
 mod stop;
 mod storage_reuse;
 mod template;

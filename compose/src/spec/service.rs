@@ -131,6 +131,7 @@ pub(super) const SERVICE: &[Attribute] = &[
     attr("volumes_from", STRINGS),
     attr("working_dir", Kind::Text),
     attr("x-shoal-fencing", Kind::Bool),
+    attr("x-shoal-on-unhealthy", Kind::Choice(&["report", "restart"])),
     print_if_set("x-shoal-schedule", Kind::Named("cron", &Kind::Record(SCHEDULE))),
     attr("x-shoal-sticky", Kind::Bool),
 ];

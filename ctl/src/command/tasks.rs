@@ -10,7 +10,7 @@ use shoal_docker::filter::{Filter, task as filter};
 use shoal_docker::object;
 use shoal_docker::status::{desired, health, name_of, state};
 use shoal_proto::spec::image_name;
-use shoal_proto::v1::{
+use shoal_proto::v1::{Health, 
     ListNodesRequest, ListTasksRequest, Node, NodeState, Task, TaskActivity, TaskState,
 };
 
@@ -171,7 +171,9 @@ fn row(task: &Task, name: String, node: &ListedNode, no_trunc: bool) -> Row {
     // The status predates the node going down, and no stop reason has been set.
     let is_lost = node.is_down && !state(task).is_terminal();
     let lost_reason = if is_lost { "node is unreachable" } else { "" };
-    let reason = [status.error.as_str(), &task.stop_reason, lost_reason];
+    let is_unhealthy = state(task) == TaskState::Running && status.health() == Health::Unhealthy;
+    let check_output = if is_unhealthy { status.message.as_str() } else { "" };
+    let reason = [status.error.as_str(), &task.stop_reason, lost_reason, check_output];
     let reason = reason.into_iter().find(|reason| !reason.is_empty()).unwrap_or_default();
     let ports: Vec<String> = status.host_ports(&task.ports).map(published).collect();
     let fields = object! {
@@ -223,7 +225,7 @@ fn current(task: &Task, no_trunc: bool) -> String {
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::v1::{Health, PortSpec, PublishMode, TaskStatus};
+    use shoal_proto::v1::{PortSpec, PublishMode, TaskStatus};
 
     use super::*;
 

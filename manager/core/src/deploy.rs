@@ -8,6 +8,7 @@ mod network_attachments;
 mod network_mode;
 mod rename;
 mod restart_dependents;
+mod semantics;
 mod service;
 mod source_location;
 mod stack;

@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 
 use shoal_proto::api::time::system_time;
 use shoal_proto::v1::service_mode::Mode;
-use shoal_proto::v1::{JobStatus, PortSpec, ServiceSpec, TaskState, UpdateState, UpdateStatus};
+use shoal_proto::v1::{Health, JobStatus, PortSpec, ServiceSpec, TaskState, UpdateState, UpdateStatus};
 use shoal_proto::{ServiceId, StackId};
 
 use crate::clock_random::Context;
@@ -114,13 +114,13 @@ fn has_failed(store: &Store, revision: &Revision, now: SystemTime) -> bool {
         let since = task.status.since.as_ref().map_or(now, system_time);
         let is_steady = now.duration_since(since).is_ok_and(|passed| passed >= STABLE_PERIOD);
         match task.state() {
-            TaskState::Running => task.failures == 0 || is_steady,
+            TaskState::Running => task.is_healthy() && (task.failures == 0 || is_steady),
             state => state == TaskState::Complete,
         }
     };
     let tasks = store.service_tasks(revision.id.service);
     let own: Vec<_> = tasks.filter(|one| one.spec_version == revision.spec_version).collect();
-    let failed = |task: &Task| matches!(task.state(), TaskState::Failed | TaskState::Rejected);
+    let failed = |task: &Task| matches!(task.state(), TaskState::Failed | TaskState::Rejected) || task.status.health() == Health::Unhealthy;
     own.iter().any(|task| failed(task)) && !own.iter().any(|task| works(task))
 }
 

@@ -50,7 +50,7 @@ impl Api {
             created: deployed.created,
             updated: deployed.updated,
             removed: deployed.removed,
-            warnings: Vec::new(),
+            warnings: deployed.warnings,
             orphaned_services: deployed.orphaned,
             renamed: deployed
                 .renamed

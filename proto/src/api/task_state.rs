@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::v1::{
     Health, NodeAvailability, NodeCondition, NodeRole, NodeState, PayloadKind, PortProtocol,
-    TaskState, UnschedulableReason, UpdateState,
+    Semantics, TaskState, UnhealthyAction, UnschedulableReason, UpdateState,
 };
 
 impl TaskState {
@@ -130,6 +130,24 @@ impl fmt::Display for NodeRole {
         f.pad(match self {
             Self::Worker => "worker",
             Self::Manager => "manager",
+        })
+    }
+}
+
+impl fmt::Display for Semantics {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Swarm => "Swarm",
+            Self::Compose => "Compose",
+        })
+    }
+}
+
+impl fmt::Display for UnhealthyAction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Restart => "restart",
+            Self::Report => "report",
         })
     }
 }

@@ -7,13 +7,13 @@ use std::time::{Duration, SystemTime};
 use nix::sys::signal::Signal;
 use shoal_proto::api::time::timestamp;
 use shoal_proto::spec::image_name;
-use shoal_proto::v1::{ContainerSpec, Health, Network, Task, TaskActivity, TaskState, TaskStatus};
+use shoal_proto::v1::{ContainerSpec, Health, Network, Task, TaskActivity, TaskState, TaskStatus, UnhealthyAction};
 use shoal_runtime::{ContainerState, ExitStatus, RuntimeError};
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::stop::stop;
-use super::{cleanup, container, fencing, orphaned, storage_reuse};
+use super::{cleanup, container, fencing, orphaned, startup, storage_reuse};
 use crate::engine::container::{UNKNOWN_EXIT_CODE, health, hook};
 use crate::engine::node::{Node, port, shorten};
 
@@ -50,7 +50,7 @@ pub(super) async fn run(
     port_conflict: watch::Receiver<Option<String>>,
 ) {
     let status = node.statuses.status(&task.id).unwrap_or_default();
-    let mut worker = Worker { node, task, networks, desired, port_conflict, status };
+    let mut worker = Worker { node, task, networks, desired, port_conflict, status, was_never_healthy: false };
     if worker.status.state().is_terminal() {
         // The task finished before this agent started, but the manager may not know yet.
         worker.node.reports.put(&worker.task.id, worker.status.clone());
@@ -74,6 +74,8 @@ struct Worker {
     desired: watch::Receiver<TaskState>,
     port_conflict: watch::Receiver<Option<String>>,
     status: TaskStatus,
+    /// Whether the task was reported as unhealthy and has not passed a single check.
+    was_never_healthy: bool,
 }
 
 impl Worker {
@@ -370,30 +372,11 @@ impl Worker {
                 exit = &mut exit => break StopReason::Exited(exit.ok().flatten()),
                 () = Self::until_shutdown(&mut desired) => break StopReason::Shutdown,
                 conflict = &mut port_conflict => break StopReason::PortConflict(conflict),
-                Some(verdict) = inbox.recv() => match verdict {
-                    // Keep the timestamp of a task that was healthy before the agent restarted.
-                    health::HealthUpdate::Healthy if self.status.state() == TaskState::Running => {
-                        self.status.set_health(Health::Healthy);
-                        self.publish();
+                Some(verdict) = inbox.recv() => {
+                    if let Some(end) = self.update_health(verdict) {
+                        break end;
                     }
-                    health::HealthUpdate::Healthy => {
-                        self.status.set_health(Health::Healthy);
-                        self.report(TaskState::Running, "running");
-                    }
-                    health::HealthUpdate::Starting(_) if self.status.state() == TaskState::Running => {}
-                    health::HealthUpdate::Starting(output) => {
-                        self.status.message = format!("health check: {output}");
-                        self.publish();
-                    }
-                    health::HealthUpdate::Unhealthy(output) => {
-                        // Leave the health of a task that never became healthy unchanged, so that
-                        // the managers can tell that it never came up.
-                        if self.status.state() == TaskState::Running {
-                            self.status.set_health(Health::Unhealthy);
-                        }
-                        break StopReason::Unhealthy(output);
-                    }
-                },
+                }
             }
         };
         drop(checks);
@@ -404,6 +387,46 @@ impl Worker {
             }
         }
         Ok(end)
+    }
+
+    /// Reports a health check's verdict. Returns a stop reason if the container must be stopped.
+    fn update_health(&mut self, verdict: health::HealthUpdate) -> Option<StopReason> {
+        let is_running = self.status.state() == TaskState::Running;
+        let action = self.task.spec.as_ref().map(|spec| spec.on_unhealthy()).unwrap_or_default();
+        let (health, message) = match (verdict, action) {
+            (health::HealthUpdate::Starting(output), _) => {
+                if !is_running {
+                    self.status.message = format!("health check: {output}");
+                    self.publish();
+                }
+                return None;
+            }
+            (health::HealthUpdate::Unhealthy(output), UnhealthyAction::Restart) => {
+                // Leave the health of a task that never became healthy unchanged, so that the
+                // managers can tell that it never came up.
+                if is_running {
+                    self.status.set_health(Health::Unhealthy);
+                }
+                return Some(StopReason::Unhealthy(output));
+            }
+            (health::HealthUpdate::Unhealthy(output), UnhealthyAction::Report) => {
+                (Health::Unhealthy, format!("unhealthy: {output}"))
+            }
+            (health::HealthUpdate::Healthy, _) => (Health::Healthy, "running".to_owned()),
+        };
+        // Report only transitions, because every report is written to the Raft log.
+        if health == self.status.health() {
+            return None;
+        }
+        self.status.set_health(health);
+        self.was_never_healthy = !is_running && health == Health::Unhealthy;
+        if is_running {
+            self.status.message = message;
+            self.publish();
+        } else {
+            self.report(TaskState::Running, message);
+        }
+        None
     }
 
     fn is_fenced(&self) -> bool {
@@ -429,6 +452,13 @@ impl Worker {
         };
         let from = self.status.state();
         let ran = outcome.is_ok();
+        let command_failed = match &outcome {
+            Ok(StopReason::Exited(Some(exit))) => {
+                exit.oom_killed || startup::is_own_failure(exit.code)
+            }
+            Err(TaskError::Failed(_, code)) => startup::is_own_failure(*code),
+            _ => false,
+        };
         self.status.exit_code = exit.map(|exit| exit.code).or(ran.then_some(UNKNOWN_EXIT_CODE));
         self.status.oom_killed = exit.is_some_and(|exit| exit.oom_killed);
         self.status.pid = 0;
@@ -465,6 +495,10 @@ impl Worker {
             }
             Err(TaskError::Rejected(error)) => (TaskState::Rejected, "rejected", error),
         };
+        let ended_at = exit.map_or_else(SystemTime::now, |exit| exit.finished_at);
+        self.status.failed_during_startup = state == TaskState::Failed
+            && command_failed
+            && (self.was_never_healthy || startup::is_in_progress(&self.status, ended_at));
         self.status.error = error;
         shorten(&mut self.status);
         self.set(SystemTime::now(), state, TaskActivity::None, message);

@@ -168,7 +168,7 @@ impl Options {
         }
         self.placement.apply(task);
         self.resources.apply(task);
-        self.restart.apply(&mut task.restart);
+        self.restart.apply(task);
         let container = task.container.get_or_insert_default();
         self.resolving.apply(container);
         self.container.apply(container)

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use shoal_proto::api::time::system_time;
 use shoal_proto::v1::{
-    AwaitedService, ListTasksRequest, LogOptions, LogsRequest, ServiceProgress, Task, TaskState,
+    AwaitedService, Health, ListTasksRequest, LogOptions, LogsRequest, ServiceProgress, Task, TaskState,
 };
 use tokio_stream::StreamExt;
 
@@ -60,10 +60,11 @@ fn is_up_to_date(task: &Task, service: &AwaitedService) -> bool {
         && matches!(state, TaskState::Running | TaskState::Complete)
 }
 
-/// Returns whether `task` has the awaited spec version and failed after the change.
+/// Returns whether `task` has the awaited spec version and failed or started unhealthy after the
+/// change.
 fn has_failed(task: &Task, service: &AwaitedService) -> bool {
     let status = task.status.clone().unwrap_or_default();
-    status.state() == TaskState::Failed
+    (status.state() == TaskState::Failed || status.health() == Health::Unhealthy)
         && task.spec_version == service.spec_version
         && status.since.as_ref().map(system_time) >= service.since.as_ref().map(system_time)
 }

@@ -9,7 +9,7 @@ use shoal_proto::{NetworkId, PayloadId, ServiceId, StackId};
 use super::conflicts::check_container_name;
 use super::network_mode::{self, mode_of};
 use super::{
-    DeployError, label, network_attachments, rename, restart_dependents, validate, volume,
+    DeployError, label, network_attachments, rename, restart_dependents, semantics, validate, volume,
 };
 use crate::allocator::{self, PortInUse};
 use crate::clock_random::Context;
@@ -29,6 +29,8 @@ pub struct DeploySummary {
     pub removed: Vec<String>,
     /// Services missing from the spec that were kept because they may come from another source.
     pub orphaned: Vec<String>,
+    /// Side effects of the deployment that the operator may not expect.
+    pub warnings: Vec<String>,
     /// Renamed services, as (old name, new name).
     pub renamed: Vec<(String, String)>,
 }
@@ -68,6 +70,7 @@ pub fn deploy_stack(
     let payloads = pass.payloads()?;
     let mut deployed = pass.services(&networks, &payloads)?;
     deployed.stack = Some(stack);
+    deployed.warnings.extend(semantics::change_warnings(store, &spec));
     let mut spec = spec;
     // Payload data is stored in separate objects.
     spec.payloads.iter_mut().for_each(|declared| declared.data.clear());
@@ -279,7 +282,11 @@ impl StackPass<'_, '_, '_> {
                                 && task.had_container()
                                 && task.state().is_terminal()
                         };
-                        if !self.store.service_tasks(old.id).any(has_ended) {
+                        let is_outdated = |task: &Arc<Task>| {
+                            task.spec_version != old.spec_version && task.is_live()
+                        };
+                        let tasks = || self.store.service_tasks(old.id);
+                        if !(tasks().any(has_ended) && tasks().any(is_outdated)) {
                             new.service = revision::resumed(old, self.context);
                         }
                     }

@@ -861,7 +861,9 @@ fn redeploy_keeps_update_paused_if_tasks_crashed() {
     let mut crashed = task(1, &web, 1);
     crashed.status.set_state(shoal_proto::v1::TaskState::Failed);
     crashed.status.container_id = "container".to_owned();
+    let outdated = store::Task { spec_version: 0, ..task(2, &web, 2) };
     cluster.put(web);
     cluster.put(crashed);
+    cluster.put(outdated);
     assert_eq!(deploy(&mut cluster, &spec).unwrap().updated, [""; 0]);
 }

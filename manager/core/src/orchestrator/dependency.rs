@@ -68,7 +68,11 @@ fn is_met(store: &Store, dependency: &Dependency) -> bool {
     }
     // An optional dependency is only awaited until its first failure.
     let has_failed =
-        |task: &Arc<Task>| matches!(task.state(), TaskState::Failed | TaskState::Rejected);
+        |task: &Arc<Task>| {
+        matches!(task.state(), TaskState::Failed | TaskState::Rejected)
+            || dependency.condition() == DependencyCondition::Healthy
+                && task.status.health() == Health::Unhealthy
+    };
     if !dependency.required && current_tasks(store, other).any(has_failed) {
         return true;
     }
@@ -88,6 +92,7 @@ fn is_met(store: &Store, dependency: &Dependency) -> bool {
         (DependencyCondition::Healthy, TaskState::Complete) => {
             task.status.health() == Health::Healthy || !dependency.required
         }
+        (DependencyCondition::Healthy, TaskState::Running) => task.is_healthy(),
         (_, TaskState::Running | TaskState::Complete) => true,
         (condition, state) => {
             condition == DependencyCondition::Started && state == TaskState::Starting

@@ -13,7 +13,7 @@ use shoal_proto::v1::{TaskSpec, TaskState};
 
 use super::fencing::{self, Lost};
 use super::leader_state::LeaderState;
-use super::restart::{Decision, decide, delay_start, is_done, preemption_backoff};
+use super::restart::{Decision, decide, delay_start, is_done, is_first_start, preemption_backoff};
 use super::slots::{self, Eviction, EvictionRules, by_slot};
 use super::update_budget::Budget;
 use super::updater::{self, Plan};
@@ -87,10 +87,10 @@ pub(super) fn reconcile(
         is_updated,
         now: context.now,
     };
-    // Update slots without a running task first, since that causes no downtime.
+    // Update slots without a healthy task first, since that causes no downtime.
     let runs = |slot: &Slot| {
         let tasks = slots.get(slot).map(Vec::as_slice).unwrap_or_default();
-        tasks.iter().any(|task| task.is_live() && task.state() == TaskState::Running)
+        tasks.iter().any(|task| task.is_live() && task.is_healthy())
     };
     let mut order: Vec<_> = wanted.slots.into_iter().collect();
     order.sort_by_key(|(slot, _)| (Reverse(!runs(slot)), *slot));
@@ -205,9 +205,9 @@ impl SlotPass<'_> {
         task.desired == TaskState::Ready && task.state() < TaskState::Ready
     }
 
-    /// Returns whether this is a start-first task that is not running yet.
+    /// Returns whether this is a start-first task that is not healthy yet.
     fn is_starting_first(&self, task: &Task) -> bool {
-        self.pass.start_first && task.state() < TaskState::Running
+        self.pass.start_first && !task.is_healthy()
     }
 
     /// Returns an old-spec task that exited, was lost or must leave its node before the new spec
@@ -329,7 +329,12 @@ impl SlotPass<'_> {
         changes: &mut Changes,
     ) -> Option<SystemTime> {
         let is_ready = match self.pass.start_first {
-            true => current.state() >= TaskState::Running,
+            // Waiting for health only protects a task that is healthy itself.
+            true => {
+                current.is_healthy()
+                    || current.state() == TaskState::Running
+                        && !self.live().any(|task| task.is_healthy())
+            }
             false => current.state() >= TaskState::Ready,
         };
         let is_ready = is_ready || self.waits_for_address(current);
@@ -510,6 +515,7 @@ impl SlotPass<'_> {
         let mut task = new_task::task(self.pass.service, (spec, spec_version), position, context);
         task.pinned_node = self.node;
         task.failures = failures;
+        task.first_start = is_first_start(self.tasks, spec_version);
         if let Some(until) = not_before {
             delay_start(&mut task, self.tasks.last().map(|last| &***last), until);
         }

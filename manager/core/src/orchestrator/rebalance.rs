@@ -72,7 +72,7 @@ fn can_rebalance(store: &Store, service: &Service) -> bool {
     let has_companions = service.spec.task.iter().any(|task| !task.colocated_services().is_empty());
     let mut running = 0;
     for task in store.service_tasks(service.id).filter(|task| !task.state().is_terminal()) {
-        let is_settled = task.state() == TaskState::Running
+        let is_settled = task.is_healthy()
             && task.desired == TaskState::Running
             && task.spec_version == service.spec_version
             && !task.moving

@@ -8,14 +8,14 @@ use shoal_proto::v1::TaskState;
 use super::slots::{DesiredSlots, Slots};
 use crate::store::{Slot, Store, Task};
 
-/// Returns the slots to fill. Prefers slots with a running task, then with any live task, then with
+/// Returns the slots to fill. Prefers slots with a healthy task, then with any live task, then with
 /// only history, then new slots. Lower numbers win ties.
 pub(super) fn desired_slots(store: &Store, replicas: u64, slots: &Slots<'_>) -> DesiredSlots {
     let rank = |tasks: &[&Arc<Task>]| {
         let live = tasks.iter().filter(|task| task.is_live() && !store.is_lost(task));
-        match live.map(|task| task.state()).max() {
-            Some(TaskState::Running) => Some(0),
-            Some(_) => Some(1),
+        match live.map(|task| task.is_healthy()).max() {
+            Some(true) => Some(0),
+            Some(false) => Some(1),
             None if tasks.iter().any(|task| task.desired < TaskState::Remove) => Some(2),
             None => None,
         }

@@ -39,6 +39,14 @@ pub(super) fn is_done(task: &Task) -> bool {
     task.state() == TaskState::Complete && policy.condition() != RestartCondition::Any
 }
 
+/// Returns whether none of a slot's `tasks` has got past startup with the given spec version.
+pub(super) fn is_first_start(tasks: &[&Arc<Task>], spec_version: u64) -> bool {
+    tasks.iter().filter(|task| task.spec_version == spec_version).all(|task| {
+        let never_ran = !task.had_container() || task.state() == TaskState::Rejected;
+        task.first_start && (never_ran || task.status.failed_during_startup)
+    })
+}
+
 /// Immediately retries the slots that have exhausted their restarts or are in backoff. Redeploying
 /// an unchanged spec suggests that the user has fixed the cause or wants to test it again.
 pub(crate) fn retry_now(
@@ -83,7 +91,8 @@ pub(super) fn decide(policy: &RestartPolicy, last: &Task, now: SystemTime) -> De
         RestartCondition::OnFailure => failed,
         RestartCondition::None => false,
     };
-    if !wanted {
+    let never_came_up = last.first_start && last.status.failed_during_startup;
+    if !wanted || (never_came_up && policy.require_successful_start) {
         return Decision::NoRestart;
     }
     let window = policy.window.as_ref().map(std_duration).filter(|window| !window.is_zero());

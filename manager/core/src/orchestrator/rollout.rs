@@ -153,11 +153,11 @@ impl<'a> View<'a> {
         self.slots.get(&slot).map(Vec::as_slice).unwrap_or_default().iter().copied()
     }
 
-    /// Returns whether the slot has a current task that is running or has completed as intended.
+    /// Returns whether the slot has a current task that is healthy or has completed as intended.
     fn is_filled(&self, slot: Slot) -> bool {
         let is_job = self.service.is_job();
         self.in_slot(slot).filter(|task| self.is_newest(task)).any(|task| match task.state() {
-            TaskState::Running => !is_job && task.is_live() && !self.store.is_lost(task),
+            TaskState::Running => !is_job && task.is_healthy() && task.is_live() && !self.store.is_lost(task),
             TaskState::Complete => is_job || is_done(task),
             _ => false,
         })
@@ -366,7 +366,7 @@ impl<'a> View<'a> {
     fn activity(&self) -> String {
         let tasks = self.slots.values().flatten();
         let busy = tasks
-            .filter(|task| task.is_live() && task.state() < TaskState::Running)
+            .filter(|task| task.is_live() && !task.is_healthy())
             .filter(|task| !self.store.is_lost(task))
             .min_by_key(|task| task.state());
         match busy {

@@ -14,7 +14,7 @@ use std::time::{Duration, SystemTime};
 
 use shoal_proto::api::time::{std_duration, system_time};
 use shoal_proto::v1::{
-    TaskState, UpdateConfig, UpdateFailureAction, UpdateOrder, UpdateState, UpdateStatus,
+    Health, TaskState, UpdateConfig, UpdateFailureAction, UpdateOrder, UpdateState, UpdateStatus,
 };
 
 use super::leader_state::LeaderState;
@@ -302,7 +302,10 @@ impl Updater<'_> {
                 Some(_) => Stage::Old,
             };
         };
-        if current.state() == TaskState::Running {
+        if self.awaits_health(current) {
+            // The monitor period restarts when the task recovers.
+            leader_state.stop_tracking(std::iter::once(current.id));
+        } else if current.state() == TaskState::Running {
             let ran = match self.in_progress && self.is_from_update(current) {
                 true => leader_state.running_for(current),
                 false => self.rules.monitor,
@@ -340,6 +343,17 @@ impl Updater<'_> {
         }
         let deadline = self.rules.deadline.as_secs_f64();
         Stage::Overdue(format!("{} within {deadline} s", stuck(current)))
+    }
+
+    /// Returns whether an update must wait for this unhealthy task to recover. A rollback does not
+    /// wait for tasks that the failed update never replaced.
+    fn awaits_health(&self, task: &Task) -> bool {
+        task.status.health() == Health::Unhealthy
+            && match self.service.update.state() {
+                UpdateState::Updating | UpdateState::Paused => true,
+                UpdateState::RollingBack | UpdateState::RollbackPaused => self.is_from_update(task),
+                UpdateState::None | UpdateState::Completed | UpdateState::RolledBack => false,
+            }
     }
 
     /// Returns whether the slot has no current task and will not be restarted.
@@ -530,8 +544,12 @@ fn explain(task: &Task) -> String {
     format!("{}.{}: {text}", task.service_name, task.slot)
 }
 
-/// Describes a task that has not reached the running state.
+/// Describes a task that is not running or not healthy.
 fn stuck(task: &Task) -> String {
     let text = task.status_text();
-    format!("{}.{}: {text}: did not reach the running state", task.service_name, task.slot)
+    let goal = match task.state() {
+        TaskState::Running => "become healthy",
+        _ => "reach the running state",
+    };
+    format!("{}.{}: {text}: did not {goal}", task.service_name, task.slot)
 }

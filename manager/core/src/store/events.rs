@@ -255,7 +255,8 @@ fn task_changed(store: &Store, old: &Task, new: &Task) -> Option<EntryBuilder> {
         return Some(builder.with("exitCode", code).with("error", reason));
     }
     if now == TaskState::Running && before < now {
-        return Some(task(store, "start", new));
+        let health = if new.is_healthy() { "" } else { "unhealthy" };
+        return Some(task(store, "start", new).with("health", health));
     }
     let health = new.status.health();
     let is_reported = now == TaskState::Running && health != old.status.health();

@@ -257,6 +257,8 @@ fn task_spec(spec: &TaskSpec) -> Value {
             object! { "Name": log.name, "Options": log.options }
         }),
         "ForceUpdate": spec.force_update,
+        "Semantics": spec.semantics().to_string(),
+        "OnUnhealthy": spec.on_unhealthy().to_string(),
     }
 }
 

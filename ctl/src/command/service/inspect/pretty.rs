@@ -29,6 +29,8 @@ pub(super) fn page(
     page.field("Name", &spec.name);
     page.list("Labels", pairs(&spec.labels));
     page.field("Service Mode", mode::name(&spec));
+    page.field("Semantics", task.semantics());
+    page.field("On Unhealthy", task.on_unhealthy());
     page.section("Tasks", |page| task_counts(page, service, &spec, counts));
     page.section("Schedule", |page| schedule(page, service, &spec));
     page.section("Update Status", |page| update_status(page, service));
@@ -227,6 +229,9 @@ fn restart(page: &mut DetailView, task: &TaskSpec) {
         "Condition",
         match policy.condition() {
             RestartCondition::Any => "any",
+            RestartCondition::OnFailure if policy.require_successful_start => {
+                "on-failure, after a successful start"
+            }
             RestartCondition::OnFailure => "on-failure",
             RestartCondition::None => "none",
         },

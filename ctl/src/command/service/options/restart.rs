@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use shoal_proto::api::time::proto_duration;
 use shoal_proto::units::duration;
-use shoal_proto::v1::{RestartCondition, RestartPolicy};
+use shoal_proto::v1::{RestartCondition, RestartPolicy, TaskSpec, UnhealthyAction};
 
 use super::edit;
 
@@ -24,6 +24,15 @@ pub(super) struct Restart {
     /// Window over which restart attempts are counted [default: unbounded]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     restart_window: Option<Duration>,
+    /// Reaction to a container that fails its health check [default: restart]
+    #[arg(long, value_enum, value_name = "ACTION")]
+    on_unhealthy: Option<OnUnhealthy>,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum OnUnhealthy {
+    Report,
+    Restart,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -39,8 +48,14 @@ impl Restart {
         matches!(self.restart_condition, Some(Condition::Any))
     }
 
-    pub(super) fn apply(&self, policy: &mut Option<RestartPolicy>) {
-        edit(policy, |policy: &mut RestartPolicy| {
+    pub(super) fn apply(&self, task: &mut TaskSpec) {
+        match self.on_unhealthy {
+            Some(OnUnhealthy::Report) => task.set_on_unhealthy(UnhealthyAction::Report),
+            Some(OnUnhealthy::Restart) => task.set_on_unhealthy(UnhealthyAction::Restart),
+            None => {}
+        }
+        edit(&mut task.restart, |policy: &mut RestartPolicy| {
+            policy.require_successful_start &= self.restart_condition.is_none();
             match self.restart_condition {
                 Some(Condition::None) => policy.set_condition(RestartCondition::None),
                 Some(Condition::OnFailure) => policy.set_condition(RestartCondition::OnFailure),

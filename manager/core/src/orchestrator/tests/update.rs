@@ -1,6 +1,7 @@
 //! Rolling update tests. Expectations list the non-terminal tasks of service web as `SLOT:VERSION`,
 //! with the state unless it is running, followed by the update status.
 
+mod health;
 mod properties;
 
 use std::sync::Arc;
