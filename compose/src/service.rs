@@ -10,6 +10,7 @@ mod health;
 mod hook;
 mod host_config;
 mod image;
+mod ineffective;
 mod limits;
 mod mode;
 mod namespace;

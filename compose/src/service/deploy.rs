@@ -3,7 +3,7 @@
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{EndpointMode, Resources, RestartCondition, ServiceSpec, TaskSpec};
 
-use super::{device, generic_resources, placement, update};
+use super::{device, generic_resources, ineffective, placement, update};
 use crate::diagnostic::Log;
 use crate::mapping_reader::{Section, parse_int};
 use crate::stack::ProjectIndex;
@@ -55,6 +55,7 @@ pub(super) fn read(
     task.priority = deploy.parsed("x-shoal-priority", log, priority).unwrap_or(0);
     spec.update = update::read(&mut deploy, update::UPDATE, log);
     spec.rollback = update::read(&mut deploy, update::ROLLBACK, log);
+    ineffective::check(&deploy, spec, task, log);
     deploy.finish(log);
 }
 

@@ -314,9 +314,10 @@ impl SlotPass<'_> {
         task.state().is_terminal() || self.lost(task) == Lost::Gone
     }
 
-    /// Returns whether a new task may run at the same time as `other`.
-    fn may_overlap(&self, other: &Task) -> bool {
+    /// Returns whether `own`, or else a new task, may run at the same time as `other`.
+    fn may_overlap(&self, own: Option<&Task>, other: &Task) -> bool {
         self.pass.start_first && other.is_live() && !self.pass.store.is_lost(other)
+            && !own.is_some_and(|own| slots::obstructs(other, own))
     }
 
     /// Hands the slot over to `current`: stops the other tasks once it is ready, and starts it once
@@ -328,7 +329,8 @@ impl SlotPass<'_> {
         context: &Context<'_>,
         changes: &mut Changes,
     ) -> Option<SystemTime> {
-        let is_ready = match self.pass.start_first {
+        let is_obstructed = self.live().any(|other| slots::obstructs(other, current));
+        let is_ready = match self.pass.start_first && !is_obstructed {
             // Waiting for health only protects a task that is healthy itself.
             true => {
                 current.is_healthy()
@@ -367,6 +369,9 @@ impl SlotPass<'_> {
             if takes_over || evicted || (other.state() != TaskState::Running && !is_kept) {
                 let reason = || match eviction {
                     Some(eviction) => eviction.stop_reason(),
+                    None if self.pass.start_first && is_obstructed => {
+                        "stopped first to free its host port".to_owned()
+                    }
                     None if self.is_current(other) => "replaced".to_owned(),
                     None => "replaced by an updated task".to_owned(),
                 };
@@ -465,7 +470,7 @@ impl SlotPass<'_> {
         let waits = |other: &Task| is_older && self.is_current(other) && self.is_held(other);
         let blocker = others
             .into_iter()
-            .find(|other| !self.is_over(other) && !self.may_overlap(other) && !waits(other));
+            .find(|other| !self.is_over(other) && !self.may_overlap(own, other) && !waits(other));
         blocker.map(|other| match self.lost(other) {
             Lost::Until(_) => fencing::waiting_reason(self.pass.store, other),
             Lost::No | Lost::Gone => {

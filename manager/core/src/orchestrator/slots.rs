@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use shoal_proto::NodeId;
-use shoal_proto::v1::TaskState;
+use shoal_proto::v1::{PortSpec, PublishMode, TaskState};
 
 use crate::colocation;
 use crate::placement::{PlacementRules, Violation};
@@ -44,6 +44,18 @@ pub(super) fn last<'t>(service: &Service, tasks: &[&'t Arc<Task>]) -> Option<&'t
     };
     let any = || tasks.iter().rfind(|task| task.desired < TaskState::Remove);
     tasks.iter().rfind(stays).or_else(any).copied().filter(|task| !task.dormant)
+}
+
+/// Returns whether `old` must stop before its replacement `new` starts, even with start-first: both
+/// need the same host port, and `new` is on the same node or has found no other node.
+pub(super) fn obstructs(old: &Task, new: &Task) -> bool {
+    let needs_same_node = match new.node {
+        Some(_) => new.node == old.node,
+        None => !new.status.error.is_empty(),
+    };
+    let is_fixed = |port: &&PortSpec| port.mode() == PublishMode::Host && !port.is_node_assigned();
+    let is_held = |port: &PortSpec| old.ports.iter().filter(is_fixed).any(|own| own.overlaps(port));
+    old.id != new.id && needs_same_node && new.ports.iter().filter(is_fixed).any(is_held)
 }
 
 /// The reason why a task must leave its node.

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use shoal_proto::api::time::std_duration;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
-    PublishMode, RestartCondition, ServiceSpec, TaskSpec, UpdateConfig, UpdateFailureAction,
+    RestartCondition, ServiceSpec, TaskSpec, UpdateConfig, UpdateFailureAction,
     UpdateOrder,
 };
 
@@ -33,7 +33,7 @@ pub(super) fn check(
                 format!("{field}: not supported for jobs, which are rerun instead of updated");
             return Err(invalid(object, rule));
         }
-        check_config(object, field, config, spec, task)?;
+        check_config(object, field, config, task)?;
     }
     let back = spec.rollback.as_ref().map(UpdateConfig::failure_action);
     if back == Some(UpdateFailureAction::Rollback) {
@@ -68,7 +68,6 @@ fn check_config(
     object: &str,
     field: &str,
     config: &UpdateConfig,
-    spec: &ServiceSpec,
     task: &TaskSpec,
 ) -> Result<(), SpecError> {
     let duration = |set: &Option<shoal_proto::ProtoDuration>| set.as_ref().map(std_duration);
@@ -96,25 +95,10 @@ fn check_config(
         let rule = format!("{field}: a monitor period of more than a day is not allowed");
         return Err(invalid(object, rule));
     }
-    if config.order() == UpdateOrder::StartFirst {
-        if task.fenced {
-            let rule = format!(
-                "{field}: start-first runs two tasks of a slot at once, which fencing forbids"
-            );
-            return Err(invalid(object, rule));
-        }
-        let mode = spec.mode.as_ref().and_then(|mode| mode.mode.as_ref());
-        let host = spec
-            .ports
-            .iter()
-            .find(|port| port.mode() == PublishMode::Host && port.published_port != 0);
-        if let (Some(Mode::Global(_)), Some(port)) = (mode, host) {
-            let rule = format!(
-                "{field}: start-first needs host port {} twice on each node; use stop-first",
-                port.published_port
-            );
-            return Err(invalid(object, rule));
-        }
+    if config.order() == UpdateOrder::StartFirst && task.fenced {
+        let rule =
+            format!("{field}: start-first runs two tasks of a slot at once, which fencing forbids");
+        return Err(invalid(object, rule));
     }
     Ok(())
 }
