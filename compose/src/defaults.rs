@@ -115,6 +115,9 @@ fn apply_service_defaults(service: &mut Node) {
         apply_build_defaults(build);
     }
     for secret in entries.get_mut("secrets").into_iter().flat_map(Node::children_mut) {
+        if secret.get("x-shoal-env").is_some() {
+            continue;
+        }
         let target = format!("/run/secrets/{}", secret.text_of("source").unwrap_or_default());
         secret.set_default("target", || Value::Text(target));
     }

@@ -155,7 +155,7 @@ const INCLUDE: &[Attribute] = &[
 pub(crate) const EXTENSIONS: &[(&str, &str)] = &[
     ("x-shoal-affinity", "deploy.placement"),
     ("x-shoal-anti-affinity", "deploy.placement"),
-    ("x-shoal-env", "an entry of a service's configs"),
+    ("x-shoal-env", "an entry of a service's secrets or configs"),
     ("x-shoal-fencing", "the service itself"),
     ("x-shoal-max-concurrent", "deploy"),
     ("x-shoal-movable", "a volume at the top level"),

@@ -30,6 +30,9 @@ pub struct LogConfig {
 pub struct CreateRequest {
     /// OCI runtime spec. See [`crate::spec`].
     pub spec: Spec,
+    /// File of NUL-terminated `NAME=value` entries that override the spec's environment. It is read
+    /// for the command and for every exec, and never copied to the container's state directory.
+    pub secret_env: Option<PathBuf>,
     /// Root file system.
     pub rootfs: Rootfs,
     /// Logging configuration.

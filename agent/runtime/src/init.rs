@@ -117,7 +117,7 @@ fn prepare(
     let dir = &settings.dir;
     settings.enter_v1_groups()?;
     nix::unistd::setsid().context("new session")?;
-    let plan = Plan::read(dir)?;
+    let plan = Plan::read(dir)?.with_secret_env()?;
     if plan.cgroup_namespace {
         unshare(CloneFlags::CLONE_NEWCGROUP).context("new cgroup namespace")?;
     }

@@ -63,6 +63,8 @@ impl IdRange {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Plan {
     pub(crate) spec: Spec,
+    /// See [`crate::CreateRequest::secret_env`].
+    pub(crate) secret_env: Option<PathBuf>,
     pub(crate) rootfs: Rootfs,
     /// `user[:group]`, by name or ID, resolved against the container's passwd and group files.
     pub(crate) user: String,
@@ -94,6 +96,21 @@ impl Plan {
         let text =
             std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
         serde_json::from_slice(&text).with_context(|| format!("cannot parse {}", path.display()))
+    }
+
+    /// Adds the secret variables to the process's environment. The result must not be saved.
+    pub(crate) fn with_secret_env(mut self) -> Result<Self, SetupError> {
+        if let (Some(path), Some(process)) = (&self.secret_env, self.spec.process_mut()) {
+            let entries = std::fs::read_to_string(path)
+                .with_context(|| format!("cannot read {}", path.display()))?;
+            let mut env = process.env().clone().unwrap_or_default();
+            for entry in entries.split_terminator('\0') {
+                env.retain(|own| own.split('=').next() != entry.split('=').next());
+                env.push(entry.to_owned());
+            }
+            process.set_env(Some(env));
+        }
+        Ok(self)
     }
 
     pub(crate) fn path(dir: &Path) -> PathBuf {

@@ -54,9 +54,6 @@ fn read_reference(
         section.ignore(&["target"]);
     }
     let variable = section.parsed("x-shoal-env", log, |text| match text {
-        _ if kind == PayloadKind::Secret => {
-            Err("only configs can be exposed as environment variables".to_owned())
-        }
         "" => Err("expected a variable name".to_owned()),
         text if text.contains('=') => Err(format!("invalid variable name {text:?}")),
         text => Ok(text.to_owned()),

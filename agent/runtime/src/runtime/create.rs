@@ -244,6 +244,7 @@ impl Runtime {
         };
         Ok(Plan {
             spec: request.spec,
+            secret_env: request.secret_env,
             rootfs: request.rootfs,
             user: request.user,
             additional_groups: request.additional_groups,

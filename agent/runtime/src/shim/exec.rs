@@ -133,7 +133,7 @@ fn exec(
     let request: ExecRequest = serde_json::from_slice(payload).context("invalid exec request")?;
     let limit = (request.timeout_ms > 0).then(|| Duration::from_millis(request.timeout_ms));
     let until = limit.and_then(|limit| begun.checked_add(limit));
-    let plan = Plan::read(&settings.dir)?;
+    let plan = Plan::read(&settings.dir)?.with_secret_env()?;
     let own = Root::current().and_then(|host| host.procfs()).map_err(SetupError::Io)?;
     let container = enter(settings, init, &plan)?;
     let starting = start(&container, &plan, &request, own)?;

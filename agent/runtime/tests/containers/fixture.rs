@@ -82,6 +82,7 @@ impl Fixture {
                 ..LogConfig::default()
             },
             user: String::new(),
+            secret_env: None,
             additional_groups: Vec::new(),
             capabilities: shoal_runtime::security::capability::set(&[], &[]).unwrap(),
             seccomp: shoal_runtime::Seccomp::Default,

@@ -55,7 +55,7 @@ pub(crate) async fn run(
         let reason = match result {
             Err(_) | Ok(Ok(ExecResult { timed_out: true, .. })) => "timed out".to_owned(),
             Ok(Ok(result)) if result.exit_code == 0 => continue,
-            Ok(Ok(result)) => failure(result.exit_code, &String::from_utf8_lossy(&result.output)),
+            Ok(Ok(result)) => failure(result.exit_code, &node.payloads.redact(id, &result.output)),
             Ok(Err(error)) => error.to_string(),
         };
         return Err(format!("{kind} hook {:?}: {reason}", hook.command.join(" ")));

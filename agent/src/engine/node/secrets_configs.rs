@@ -87,6 +87,24 @@ impl Payloads {
         self.dir.join("tasks").join(task)
     }
 
+    /// Returns the file with a container's secret variables, as NUL-terminated `NAME=value`
+    /// entries. It exists only if the container has such variables.
+    pub(crate) fn env_file(&self, container: &str) -> PathBuf {
+        self.task_dir(container).join("env")
+    }
+
+    /// Decodes the output of a health check or hook, which is stored and listed, and masks the
+    /// values of the container's secret variables in it.
+    pub(crate) fn redact(&self, container: &str, output: &[u8]) -> String {
+        let entries = fs::read_to_string(self.env_file(container)).unwrap_or_default();
+        let values = entries.split('\0').filter_map(|entry| Some(entry.split_once('=')?.1.trim()));
+        let mut values: Vec<&str> = values.filter(|value| !value.is_empty()).collect();
+        // One value may contain another.
+        values.sort_by_key(|value| std::cmp::Reverse(value.len()));
+        let output = String::from_utf8_lossy(output).into_owned();
+        values.into_iter().fold(output, |output, value| output.replace(value, "***"))
+    }
+
     /// Unmounts the tmpfs. The node must have no containers left.
     pub(crate) fn close(&self) -> io::Result<()> {
         umount2(&self.dir, MntFlags::MNT_DETACH)?;

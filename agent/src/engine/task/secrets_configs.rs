@@ -26,6 +26,8 @@ const READ_ONLY: [&str; 5] = ["bind", "rprivate", "ro", "nosuid", "nodev"];
 const READ_WRITE: [&str; 5] = ["bind", "rprivate", "rw", "nosuid", "nodev"];
 /// Default file mode, as in Docker.
 const DEFAULT_MODE: u32 = 0o444;
+/// Maximum length of `NAME=value` and its terminator (execve(2), `MAX_ARG_STRLEN`).
+const MAX_VARIABLE_LEN: usize = 128 << 10;
 
 /// Callback that returns a referenced secret or config.
 pub(crate) type PayloadSource<'a> = &'a dyn Fn(&PayloadReference) -> Result<Payload, String>;
@@ -75,10 +77,17 @@ pub(crate) fn inject(
 ) -> Result<Vec<Mount>, String> {
     let dir = node.payloads.task_dir(&task.id);
     let mut mounts = Vec::new();
+    let mut secret_env = String::new();
     for (number, used) in container.payloads.clone().iter().enumerate() {
         let data = data(node, task, used, source)?;
         if !used.env.is_empty() {
-            container.env.push(format!("{}={}", used.env, text_of(used, data)?));
+            let entry = format!("{}={}", used.env, text_of(used, data)?);
+            // The spec's environment is saved with the container. A template may include secrets.
+            let spec = source(used)?.spec.unwrap_or_default();
+            match spec.kind() == PayloadKind::Secret || spec.is_template {
+                true => secret_env.extend([entry.as_str(), "\0"]),
+                false => container.env.push(entry),
+            }
             continue;
         }
         let what = format!("{} {}", used.kind(), used.name);
@@ -114,18 +123,23 @@ pub(crate) fn inject(
         let mount = spec::mount("bind", &path, &target, &READ_ONLY);
         mounts.push(mount.map_err(|error| error.to_string())?);
     }
+    if !secret_env.is_empty() {
+        let path = node.payloads.env_file(&task.id);
+        write(&path, secret_env.as_bytes(), (0, 0), 0o600)
+            .map_err(|error| format!("cannot write {}: {error}", path.display()))?;
+    }
     Ok(mounts)
 }
 
 /// Converts payload data to an environment variable value.
 fn text_of(used: &PayloadReference, data: Vec<u8>) -> Result<String, String> {
-    let text = String::from_utf8(data).ok().filter(|text| !text.contains('\0'));
-    text.ok_or_else(|| {
-        format!(
-            "config {} cannot be used as variable {}: it is not valid text; mount it as a file",
-            used.name, used.env
-        )
-    })
+    let reason = match String::from_utf8(data) {
+        Ok(text) if used.env.len() + text.len() + 2 > MAX_VARIABLE_LEN => "it exceeds 128 KiB",
+        Ok(text) if !text.contains('\0') => return Ok(text),
+        _ => "it is not valid text",
+    };
+    let (kind, name, variable) = (used.kind(), &used.name, &used.env);
+    Err(format!("{kind} {name} cannot be used as variable {variable}: {reason}; mount it as a file"))
 }
 
 /// Returns the host UID and GID for an injected file.
@@ -245,7 +259,7 @@ mod tests {
         let used =
             PayloadReference { env: "LEVEL".to_owned(), ..reference(PayloadKind::Config, "") };
         assert_eq!(text_of(&used, b"debug\n".to_vec()).unwrap(), "debug\n");
-        for data in [b"a\0b".to_vec(), vec![0xff, 0xfe]] {
+        for data in [b"a\0b".to_vec(), vec![0xff, 0xfe], vec![b'a'; MAX_VARIABLE_LEN]] {
             let error = text_of(&used, data).unwrap_err();
             assert!(error.contains("config key") && error.contains("LEVEL"), "{error}");
         }

@@ -457,8 +457,8 @@ fn rejects_unsatisfiable_settings_and_names_field() {
             let used = PayloadReference { payload_id: "key".to_owned(), ..Default::default() };
             edit_task(spec, |task| task.container.get_or_insert_default().payloads = vec![used]);
         }),
-        ("secret key cannot be exposed in environment variable KEY", |spec| {
-            let (name, env) = ("key".to_owned(), "KEY".to_owned());
+        ("secret key: invalid variable name", |spec| {
+            let (name, env) = ("key".to_owned(), "KEY=".to_owned());
             let used = PayloadReference { name, env, ..Default::default() };
             edit_task(spec, |task| task.container.get_or_insert_default().payloads = vec![used]);
         }),

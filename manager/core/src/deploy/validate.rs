@@ -15,7 +15,7 @@ use shoal_proto::net::{dual_stack, resolver};
 use shoal_proto::spec::colocation::SERVICE_MODE_PREFIX;
 use shoal_proto::spec::volume;
 use shoal_proto::v1::{
-    ContainerSpec, GenericReservation, MountType, NetworkSpec, PayloadKind, PortProtocol, PortSpec,
+    ContainerSpec, GenericReservation, MountType, NetworkSpec, PortProtocol, PortSpec,
     ServiceSpec, StackSpec, TaskSpec, service_mode,
 };
 
@@ -302,12 +302,8 @@ fn payloads(object: &str, spec: &ServiceSpec) -> Result<(), SpecError> {
     let container = spec.task.as_ref().and_then(|task| task.container.as_ref());
     for used in container.into_iter().flat_map(|container| &container.payloads) {
         let (kind, name) = (used.kind(), &used.name);
-        if kind == PayloadKind::Secret && !used.env.is_empty() {
-            let rule = format!(
-                "secret {name} cannot be exposed in environment variable {}, where it could \
-                 leak; mount it as a file or use a config",
-                used.env
-            );
+        if used.env.contains(['=', '\0']) {
+            let rule = format!("{kind} {name}: invalid variable name {:?}", used.env);
             return Err(invalid(object, rule));
         }
         if used.mode > 0o7777 {

@@ -32,8 +32,8 @@ pub(super) struct Container {
     /// volume-movable, a task may move to another node without the volume's data
     #[arg(long, alias = "mount-add", value_parser = parse_mount)]
     mount: Vec<Mount>,
-    /// Expose a secret: NAME (mounted in /run/secrets) or
-    /// source=NAME,target=PATH,uid=…,gid=…,mode=0400
+    /// Expose a secret: NAME (mounted in /run/secrets),
+    /// source=NAME,target=PATH,uid=…,gid=…,mode=0400 or source=NAME,env=VARIABLE
     #[arg(long, alias = "secret-add", value_parser = secrets_configs::secret)]
     secret: Vec<PayloadReference>,
     /// Expose a config: NAME (mounted in /), source=NAME,target=PATH,uid=…,gid=…,mode=0444 or

@@ -2,17 +2,16 @@
 
 use shoal_proto::v1::{PayloadKind, PayloadReference};
 
-/// Parses `NAME` or `source=NAME,target=PATH,uid=…,gid=…,mode=0400`.
+/// Parses `NAME`, `source=NAME,env=VARIABLE` or `source=NAME,target=PATH,uid=…,gid=…,mode=0400`.
 ///
 /// # Errors
 ///
-/// Returns an error if the value matches neither form.
+/// Returns an error if the value matches none of these forms.
 pub(super) fn secret(text: &str) -> Result<PayloadReference, String> {
     parse(PayloadKind::Secret, text)
 }
 
-/// Parses a config reference. It accepts the forms of [`secret`], plus `env=VARIABLE` instead of a
-/// file.
+/// Parses a config reference. It accepts the forms of [`secret`].
 ///
 /// # Errors
 ///
@@ -28,7 +27,7 @@ fn parse(kind: PayloadKind, text: &str) -> Result<PayloadReference, String> {
     if !text.contains('=') {
         text.clone_into(&mut reference.name);
     } else {
-        text.split(',').try_for_each(|part| set(&mut reference, kind, part))?;
+        text.split(',').try_for_each(|part| set(&mut reference, part))?;
     }
     if reference.name.is_empty() {
         return Err(format!("a {kind} name is required: source=NAME"));
@@ -50,7 +49,7 @@ fn parse(kind: PayloadKind, text: &str) -> Result<PayloadReference, String> {
     }
 }
 
-fn set(reference: &mut PayloadReference, kind: PayloadKind, part: &str) -> Result<(), String> {
+fn set(reference: &mut PayloadReference, part: &str) -> Result<(), String> {
     let Some((key, value)) = part.split_once('=') else {
         return Err(format!("{part:?} is not KEY=VALUE"));
     };
@@ -64,17 +63,9 @@ fn set(reference: &mut PayloadReference, kind: PayloadKind, part: &str) -> Resul
             Ok(mode @ 1..=0o7777) => reference.mode = mode,
             _ => return Err(format!("invalid mode {value:?}: expected octal digits such as 0400")),
         },
-        "env" if kind == PayloadKind::Config && !value.is_empty() => {
-            value.clone_into(&mut reference.env);
-        }
-        "env" if kind == PayloadKind::Secret => {
-            let rule = "secrets can only be mounted as files, because environment variables leak too \
-                 easily";
-            return Err(format!("env: {rule}"));
-        }
+        "env" if !value.is_empty() => value.clone_into(&mut reference.env),
         other => {
-            let env = if kind == PayloadKind::Config { ", env" } else { "" };
-            let known = format!("source, target, uid, gid, mode{env}");
+            let known = "source, target, uid, gid, mode, env";
             return Err(format!("unknown or empty key {other:?}; valid keys: {known}"));
         }
     }
@@ -151,6 +142,6 @@ mod tests {
             assert!(config(wrong).is_err(), "{wrong}");
         }
         assert!(config("source=a,env=A,mode=0400").is_err());
-        assert!(secret("source=a,env=A").is_err());
+        assert_eq!(secret("source=a,env=A").unwrap().env, "A");
     }
 }
