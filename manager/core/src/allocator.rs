@@ -22,6 +22,7 @@ use shoal_proto::v1::{EndpointMode, NetworkAttachmentSpec, NetworkSpec, TaskStat
 use shoal_proto::{NetworkId, ServiceId};
 
 use crate::clock_random::Context;
+use crate::network::recreate;
 use crate::store::{
     Attachment, Changes, Event, Network, Object, Service, Stamped, Store, Task, Vip,
 };
@@ -194,6 +195,7 @@ impl Allocator {
         let Some(network) = network else {
             return Err(AllocationError::UnknownNetwork(requested.network_id.clone()));
         };
+        check_available(view, network)?;
         let Some(subnet) = network.subnet else {
             let cause = choose_subnets(view, &network.spec).err();
             return Err(
@@ -224,6 +226,7 @@ impl Allocator {
         if self.full.contains(&network) {
             return None;
         }
+        check_available(view, view.network(network)?).ok()?;
         let pool = pool::Pool::for_network(view.network(network)?)?;
         let Self { cursors, static_addresses, .. } = self;
         let cursor = cursors.entry(network).or_default();
@@ -238,6 +241,14 @@ impl Allocator {
             None => self.full.insert(network),
         };
         address
+    }
+}
+
+/// Checks that the network is not about to be recreated with other addresses.
+fn check_available(store: &Store, network: &Network) -> Result<(), AllocationError> {
+    match recreate::pending_spec(store, network) {
+        Some(spec) => Err(AllocationError::Recreating(spec.name.clone())),
+        None => Ok(()),
     }
 }
 
@@ -279,6 +290,7 @@ pub(crate) fn for_container(
     network: &Network,
     requested: &str,
 ) -> Result<IpNet, AllocationError> {
+    check_available(store, network)?;
     let Some(subnet) = network.subnet else {
         return Err(AllocationError::NoSubnet(network.spec.name.clone()));
     };

@@ -1,5 +1,7 @@
 //! Creates, removes and prunes networks, and finds their users.
 
+pub(crate) mod recreate;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -117,7 +119,8 @@ pub fn create(
 }
 
 /// Records the creation of `networks` with their subnets allocated, so that the commit claims the
-/// subnets.
+/// subnets. Existing networks among them are to be recreated later: their new subnets are only
+/// checked, and avoided by the other networks.
 ///
 /// # Errors
 ///
@@ -139,10 +142,20 @@ pub(crate) fn create_all(
             .apply_to(network);
         // Omit the stack, which may not exist in the view yet.
         let mut staged = Changes::default();
-        staged.create(context, Network { stack: None, ..network.clone() });
+        let mut claim = Network { stack: None, ..network.clone() };
+        let exists = store.network(network.id).is_some();
+        if exists {
+            // A task may still hold the address of the new gateway.
+            claim.gateway = None;
+            staged.update(context, claim);
+        } else {
+            staged.create(context, claim);
+        }
         // Any conflict here also fails the real commit.
         let _ = view.apply(view.version(), staged.into_vec());
-        changes.create(context, network);
+        if !exists {
+            changes.create(context, network);
+        }
     }
     Ok(())
 }

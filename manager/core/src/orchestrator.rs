@@ -11,6 +11,7 @@ mod global;
 mod job;
 mod leader_state;
 mod long_running;
+mod network_recreation;
 mod new_task;
 mod reaper;
 mod rebalance;
@@ -31,11 +32,10 @@ use shoal_proto::v1::{NodeState, ServiceCounts, TaskState};
 
 pub use leader_state::LeaderState;
 pub use rebalance::rebalance;
-pub use removal::reconcile_stack;
 pub(crate) use restart::retry_now;
 
 use crate::clock_random::Context;
-use crate::store::{Change, Changes, Object, Service, ServiceMode, Store, Task};
+use crate::store::{Change, Changes, Object, Service, ServiceMode, Stack, Store, Task};
 use fencing::Lost;
 
 /// Runs one reconciliation step for a service. Returns when to reconcile it again if no event
@@ -54,6 +54,13 @@ pub fn reconcile_service(
         true => job::reconcile(store, service, leader_state, context, changes),
         false => long_running::reconcile(store, service, leader_state, context, changes),
     }
+}
+
+/// Runs one reconciliation step for a stack: removes what it no longer needs, and recreates
+/// networks whose addresses changed.
+pub fn reconcile_stack(store: &Store, stack: &Stack, context: &Context<'_>, changes: &mut Changes) {
+    removal::reconcile_stack(store, stack, context, changes);
+    network_recreation::reconcile(store, stack, context, changes);
 }
 
 /// Returns the running, desired and completed task counts of a service.

@@ -52,7 +52,7 @@ pub(super) fn deploy_status(error: DeployError) -> Status {
         DeployError::Removing { .. }
         | DeployError::ServiceRemoving { .. }
         | DeployError::HiddenFiles { .. }
-        | DeployError::ImmutableAddresses { .. } => Status::failed_precondition(message),
+        | DeployError::NetworkInUse { .. } => Status::failed_precondition(message),
         DeployError::Stale { .. } => Status::aborted(message),
         DeployError::Network(error) => not_found(error),
         DeployError::Addresses(error) => networks::to_status(error),

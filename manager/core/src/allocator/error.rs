@@ -36,6 +36,8 @@ pub(crate) enum AllocationError {
     UnknownNetwork(String),
     #[error("network {0} has no subnet yet")]
     NoSubnet(String),
+    #[error("network {0} is being recreated")]
+    Recreating(String),
     #[error("network {network}: {source}")]
     Subnet { network: String, source: SubnetError },
     #[error("network {network} is full: {subnet} has no free address")]

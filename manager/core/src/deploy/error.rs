@@ -44,16 +44,17 @@ pub enum DeployError {
         /// The full network name.
         name: String,
     },
-    /// The addresses of an existing network cannot be changed.
+    /// A network must be recreated but has users outside its stack.
     #[error(
-        "network {name} already has {has}, which cannot be changed because tasks may be using \
-         it; deploy the network under another name, or remove the stack first"
+        "network {name} must be recreated for its new settings, but it is also used by {}; \
+         disconnect or remove them first",
+        users.join(", ")
     )]
-    ImmutableAddresses {
+    NetworkInUse {
         /// The network name.
         name: String,
-        /// The current setting that the spec would change.
-        has: String,
+        /// Descriptions of the services and containers outside the stack.
+        users: Vec<String>,
     },
     /// An external volume does not exist on any node.
     #[error(

@@ -45,7 +45,7 @@ impl DeployError {
                 network(name)
             }
             Self::SameName { kind, keys, .. } => Some(format!("{kind}s/{}", keys[1])),
-            Self::ImmutableAddresses { name, .. } => Some(format!("{}/ipam", network(name)?)),
+            Self::NetworkInUse { name, .. } => Some(format!("{}/ipam", network(name)?)),
             Self::NotInStack { kind, name, .. } => payload(kind, name),
             Self::ExternalPayload { kind, name } => payload(&kind.to_string(), name),
             _ => None,

@@ -13,6 +13,7 @@ use super::{
 };
 use crate::allocator::{self, PortInUse};
 use crate::clock_random::Context;
+use crate::network::recreate;
 use crate::store::{Changes, Meta, Network, Service, Stack, Store, Task, container_name};
 use crate::{network, orchestrator, revision, secrets_configs};
 
@@ -66,11 +67,12 @@ pub fn deploy_stack(
         store.stack_services(stack).filter(|service| !service.removing && to_remove(service));
     let to_remove: BTreeSet<ServiceId> = services.map(|service| service.id).collect();
     let mut pass = StackPass { store, spec: &spec, stack, to_remove, context, changes };
-    let networks = pass.networks()?;
+    let mut warnings = semantics::change_warnings(store, &spec);
+    let networks = pass.networks(&mut warnings)?;
     let payloads = pass.payloads()?;
     let mut deployed = pass.services(&networks, &payloads)?;
     deployed.stack = Some(stack);
-    deployed.warnings.extend(semantics::change_warnings(store, &spec));
+    deployed.warnings.extend(warnings);
     let mut spec = spec;
     // Payload data is stored in separate objects.
     spec.payloads.iter_mut().for_each(|declared| declared.data.clear());
@@ -118,7 +120,7 @@ struct StackPass<'a, 'c, 'r> {
 
 impl StackPass<'_, '_, '_> {
     /// Creates or updates the stack's networks. Returns their IDs by compose file key.
-    fn networks(&mut self) -> Result<BTreeMap<String, NetworkId>, DeployError> {
+    fn networks(&mut self, warnings: &mut Vec<String>) -> Result<BTreeMap<String, NetworkId>, DeployError> {
         let mut ids = BTreeMap::new();
         let mut own: BTreeMap<String, &str> = BTreeMap::new();
         let mut new = Vec::new();
@@ -145,8 +147,19 @@ impl StackPass<'_, '_, '_> {
                         stack,
                     });
                 }
+                Some(network) if recreate::is_required(self.store, network, &spec) => {
+                    let (name, users) =
+                        (spec.name.clone(), recreate::foreign_users(self.store, network));
+                    if !users.is_empty() {
+                        return Err(DeployError::NetworkInUse { name, users });
+                    }
+                    warnings.push(format!(
+                        "recreating network {name} with its new settings; all its containers restart"
+                    ));
+                    new.push(Network { spec: Arc::new(spec), ..(**network).clone() });
+                    network.id
+                }
                 Some(network) => {
-                    validate::ranges(self.store, network, &spec)?;
                     self.update_network(network, spec);
                     network.id
                 }

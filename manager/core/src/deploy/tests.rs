@@ -659,7 +659,7 @@ fn external_network_is_used_unchanged() {
 }
 
 #[test]
-fn network_subnets_are_immutable() {
+fn changed_subnet_recreates_the_network() {
     let mut cluster = Cluster::default();
     let mut spec = stack_spec("app", &["web"]);
     let net = |cluster: &Cluster| cluster.store.network_by_name("app_net").unwrap().clone();
@@ -668,24 +668,29 @@ fn network_subnets_are_immutable() {
         declared.enable_ipv6 = enable_ipv6;
         subnet6.clone_into(&mut declared.subnet6);
         deploy(cluster, &spec)?;
-        cluster.commit(|store, context, changes| {
-            allocate(store, context, changes);
-        });
+        // One pass releases the addresses, and the next pass replaces the subnets.
+        for _ in 0..2 {
+            cluster.commit(|store, context, changes| {
+                let stack = store.stack_by_name("app").unwrap();
+                crate::orchestrator::reconcile_stack(store, stack, context, changes);
+            });
+            cluster.commit(|store, context, changes| allocate(store, context, changes));
+        }
         Ok::<_, DeployError>(net(cluster))
     };
     let first = deployed(&mut cluster, true, "fd00:1::/64").unwrap();
     assert_eq!(first.subnet6, "fd00:1::/64".parse().ok());
-    let refused = deployed(&mut cluster, true, "fd00:2::/64").unwrap_err();
-    assert!(matches!(refused, DeployError::ImmutableAddresses { .. }), "{refused}");
-    for enable_ipv6 in [true, false] {
-        let after = deployed(&mut cluster, enable_ipv6, "").unwrap();
-        assert_eq!((after.subnet, after.subnet6), (first.subnet, first.subnet6));
-        assert_eq!(after.spec.enable_ipv6, enable_ipv6, "the requested setting is stored");
+    for (enable_ipv6, requested, expected) in
+        [(true, "fd00:2::/64", "fd00:2::/64"), (true, "", "fd00:2::/64"), (false, "", "")]
+    {
+        let after = deployed(&mut cluster, enable_ipv6, requested).unwrap();
+        assert_eq!((after.id, after.subnet6), (first.id, expected.parse().ok()));
+        assert_eq!(service_of(&cluster, "app_web").vips.len(), 1);
     }
 }
 
 #[test]
-fn address_pair_is_immutable_while_in_use() {
+fn address_pair_in_use_recreates_the_network() {
     let mut cluster = Cluster::default();
     let mut spec = stack_spec("app", &["web"]);
     let pair = |address6: &str| AddressPair {
@@ -721,8 +726,8 @@ fn address_pair_is_immutable_while_in_use() {
     holder.networks = vec![Attachment { network: net.id, address, aliases: Vec::new() }];
     cluster.put(holder);
     spec.networks[0].spec.get_or_insert_default().pairs = Vec::new();
-    let refused = deploy(&mut cluster, &spec).unwrap_err().to_string();
-    assert!(refused.contains("10.9.0.16 paired with fd00:9::17"), "{refused}");
+    let warnings = deploy(&mut cluster, &spec).unwrap().warnings;
+    assert!(warnings[0].starts_with("recreating network app_net"), "{warnings:?}");
 }
 
 #[test]

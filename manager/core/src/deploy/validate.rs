@@ -6,7 +6,6 @@ mod update;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::SystemTime;
 
 use ipnet::IpNet;
@@ -15,14 +14,14 @@ use shoal_proto::net::{dual_stack, resolver};
 use shoal_proto::spec::colocation::SERVICE_MODE_PREFIX;
 use shoal_proto::spec::volume;
 use shoal_proto::v1::{
-    ContainerSpec, GenericReservation, MountType, NetworkSpec, PortProtocol, PortSpec,
+    ContainerSpec, GenericReservation, MountType, PortProtocol, PortSpec,
     ServiceSpec, StackSpec, TaskSpec, service_mode,
 };
 
 use super::DeployError;
 use crate::name::{NAME_RULE, is_name};
 use crate::network;
-use crate::store::{Network, Service, Store};
+use crate::store::Service;
 
 /// Maximum number of replicas per service. A generous limit that guards against typos.
 const MAX_REPLICAS: u64 = 100_000;
@@ -323,43 +322,6 @@ fn payloads(object: &str, spec: &ServiceSpec) -> Result<(), SpecError> {
         }
     }
     Ok(())
-}
-
-/// Checks that `spec` does not change an existing network's subnets, gateway or address pairs that
-/// are in use.
-pub(super) fn ranges(
-    store: &Store,
-    network: &Network,
-    spec: &NetworkSpec,
-) -> Result<(), DeployError> {
-    let subnet = network.subnet.map(|own| own.trunc().to_string());
-    let gateway = network.gateway.map(|own| own.to_string());
-    let subnet6 = network.subnet6.map(|own| own.trunc().to_string());
-    let requested = |text: &str| match text.parse::<IpNet>() {
-        Ok(range) => range.trunc().to_string(),
-        Err(_) => text.to_owned(),
-    };
-    for (what, has, requested) in [
-        ("subnet", subnet, requested(&spec.subnet)),
-        ("gateway", gateway, spec.gateway.clone()),
-        ("subnet", subnet6, requested(&spec.subnet6)),
-    ] {
-        if let Some(has) = has.filter(|has| !requested.is_empty() && *has != requested) {
-            let (name, has) = (network.spec.name.clone(), format!("{what} {has}"));
-            return Err(DeployError::ImmutableAddresses { name, has });
-        }
-    }
-    let new = Network { spec: Arc::new(spec.clone()), ..network.clone() };
-    let moved = [network, &new].into_iter().flat_map(Network::paired);
-    let mut held = moved.filter(|one| store.address_holder(network.id, *one).is_some());
-    match held.find(|one| network.ipv6_for(*one) != new.ipv6_for(*one)) {
-        Some(address) => {
-            let second = network.ipv6_for(address).map(|second| second.to_string());
-            let has = format!("{address} paired with {}", second.unwrap_or_default());
-            Err(DeployError::ImmutableAddresses { name: network.spec.name.clone(), has })
-        }
-        None => Ok(()),
-    }
 }
 
 /// Checks that `spec` does not change the service's name or mode.

@@ -15,6 +15,7 @@ use shoal_proto::v1::{RestartCondition, TaskState, UpdateState};
 use super::restart::{Decision, MAX_CONSECUTIVE_EXITS, clean_exit_message, decide, is_done};
 use super::slots::{DesiredSlots, Slots, by_slot};
 use super::{dependency, global, job, replicated};
+use crate::network::recreate;
 use crate::store::{Service, ServiceMode, Slot, Store, Task};
 
 /// The service state to wait for, captured immediately after a change.
@@ -74,6 +75,10 @@ pub fn evaluate(
     };
     if service.spec.schedule.is_some() {
         return (RolloutOutcome::Converged, None);
+    }
+    if let Some(network) = recreate::pending_for(store, service) {
+        let reason = format!("{name}: network {} is being recreated", network.spec.name);
+        return (RolloutOutcome::InProgress(vec![reason]), None);
     }
     let view = View::new(store, service, awaited, now);
     match service.is_job() {

@@ -4,6 +4,8 @@
 
 use std::collections::BTreeSet;
 
+use shoal_proto::NetworkId;
+
 use super::change::{Conflict, Event};
 use super::kind::{Key, Object};
 use super::{Store, reference, unique_keys};
@@ -19,10 +21,14 @@ impl Store {
             _ => (None, None),
         };
         let tasks = tasks.into_iter().flatten().map(|id| Key::Task(*id));
-        let on_it = network.into_iter().flat_map(|id| self.claims.on_network(id));
-        // The network itself holds the gateway address.
-        let on_it = on_it.filter(move |holder| *holder != key);
+        let on_it = network.into_iter().flat_map(|id| self.address_holders(id));
         self.used_by.get(key).chain(tasks).chain(on_it)
+    }
+
+    /// Returns the services, tasks and containers that hold an address on the network.
+    pub fn address_holders(&self, network: NetworkId) -> impl Iterator<Item = Key> {
+        // The network itself holds the gateway address.
+        self.claims.on_network(network).filter(move |holder| *holder != Key::Network(network))
     }
 
     /// Indexes the claims and references of an object restored from a snapshot.

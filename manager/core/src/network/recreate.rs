@@ -1,0 +1,61 @@
+//! Decides when a stack's network must be recreated because its addresses change.
+//!
+//! A deployment leaves such a network unchanged, so it differs from the stack's declaration. While
+//! it does, the allocator assigns no addresses on it and the orchestrator releases those in use.
+//! The network keeps its ID, so service specs and their revisions stay valid.
+
+use std::sync::Arc;
+
+use ipnet::IpNet;
+use shoal_proto::v1::NetworkSpec;
+
+use crate::store::{Key, Network, Service, Store};
+
+/// Returns whether applying `spec` would invalidate addresses on the network.
+pub(crate) fn is_required(store: &Store, network: &Network, spec: &NetworkSpec) -> bool {
+    let differs = |current: Option<IpNet>, requested: &str| {
+        !requested.is_empty() && current != requested.parse().ok().map(|net: IpNet| net.trunc())
+    };
+    let new = Network { spec: Arc::new(spec.clone()), ..network.clone() };
+    let paired = [network, &new].into_iter().flat_map(Network::paired);
+    let mut held = paired.filter(|one| store.address_holder(network.id, *one).is_some());
+    differs(network.subnet, &spec.subnet)
+        || differs(network.subnet6.map(IpNet::V6), &spec.subnet6)
+        || (!spec.gateway.is_empty() && network.gateway != spec.gateway.parse().ok())
+        || network.spec.enable_ipv6 != spec.enable_ipv6
+        || held.any(|one| network.ipv6_for(one) != new.ipv6_for(one))
+}
+
+/// Returns the spec with which the network is about to be recreated, if any.
+pub(crate) fn pending_spec<'a>(store: &'a Store, network: &Network) -> Option<&'a NetworkSpec> {
+    let stack = store.stack(network.stack?).filter(|stack| !stack.removing)?;
+    let owned = stack.spec.networks.iter().filter(|declared| !declared.external);
+    let mut specs = owned.filter_map(|declared| declared.spec.as_ref());
+    specs.find(|spec| spec.name == network.spec.name).filter(|spec| **spec != *network.spec)
+}
+
+/// Returns a network of the service that is about to be recreated, if any.
+pub(crate) fn pending_for<'a>(store: &'a Store, service: &Service) -> Option<&'a Arc<Network>> {
+    let attached = service.spec.task.iter().flat_map(|task| &task.networks);
+    let mut networks = attached.filter_map(|one| store.network(one.network_id.parse().ok()?));
+    networks.find(|network| pending_spec(store, network).is_some())
+}
+
+/// Describes the network's users outside its stack, which a deployment must not disconnect.
+pub(crate) fn foreign_users(store: &Store, network: &Network) -> Vec<String> {
+    let users = store.users(Key::Network(network.id)).filter_map(|user| {
+        let service = match user {
+            Key::Container(id) => {
+                return Some(super::describe_container(store, store.container(id)?));
+            }
+            Key::Service(id) => store.service(id)?,
+            Key::Task(id) => store.service(store.task(id)?.service)?,
+            _ => return None,
+        };
+        (service.stack != network.stack).then(|| format!("service {}", service.spec.name))
+    });
+    let mut users: Vec<String> = users.collect();
+    users.sort();
+    users.dedup();
+    users
+}

@@ -1,0 +1,52 @@
+//! Recreates a stack's networks whose addresses changed: releases every address in use, then
+//! allocates the new subnets. See [`crate::network::recreate`].
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use shoal_proto::v1::TaskState;
+
+use super::stopped;
+use crate::clock_random::Context;
+use crate::network::recreate;
+use crate::store::{Changes, Key, Network, Object, Stack, Store};
+
+/// Records the next step for each of the stack's networks that must be recreated.
+pub(super) fn reconcile(store: &Store, stack: &Stack, context: &Context<'_>, changes: &mut Changes) {
+    let (mut networks, mut holders) = (BTreeSet::new(), BTreeSet::new());
+    for network in store.stack_networks(stack.id) {
+        let Some(spec) = recreate::pending_spec(store, network) else { continue };
+        let own: Vec<Key> = store.address_holders(network.id).collect();
+        if !own.is_empty() {
+            networks.insert(network.id);
+            holders.extend(own);
+            continue;
+        }
+        let network = Network {
+            meta: network.meta.clone(),
+            ..Network::new(network.id, spec.clone(), network.stack)
+        };
+        // The allocator assigns the subnets, or reports on the tasks why it cannot.
+        changes.update(context, network);
+    }
+    for holder in holders {
+        match store.object(holder) {
+            Some(Object::Service(service)) => {
+                let mut service = Arc::unwrap_or_clone(service);
+                service.vips.retain(|vip| !networks.contains(&vip.network));
+                changes.update(context, service);
+            }
+            Some(Object::Task(task)) if task.is_live() || store.is_lost(&task) => {
+                let desired = task.desired.max(TaskState::Shutdown);
+                let reason = || "its network was recreated".to_owned();
+                let mut task = stopped(&task, desired, reason, context);
+                // An unreachable node cannot confirm the shutdown.
+                if store.is_lost(&task) {
+                    task.networks.retain(|held| !networks.contains(&held.network));
+                }
+                changes.update(context, task);
+            }
+            _ => {}
+        }
+    }
+}
