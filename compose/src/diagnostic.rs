@@ -1,6 +1,8 @@
 //! Collects errors and warnings with their source locations. Each is shown as
 //! `app.yml:7:5: services.web: …`, followed by the source line.
 
+pub(crate) mod group;
+
 use std::collections::BTreeSet;
 
 use shoal_proto::text::diagnostic::MAX_DIAGNOSTICS;
@@ -26,6 +28,8 @@ pub(crate) struct Log {
     weight: usize,
     errors: Vec<(SourceLocation, String)>,
     warnings: Vec<(SourceLocation, String)>,
+    /// References to unset variables, which share one warning.
+    unset: Vec<(SourceLocation, String)>,
     /// Errors and warnings already reported, for deduplication.
     reported: BTreeSet<(SourceLocation, String)>,
 }
@@ -94,19 +98,20 @@ impl Log {
         }
     }
 
+    /// Records a reference to the unset variable `name` in a compose file.
+    pub(crate) fn record_unset(&mut self, location: SourceLocation, name: String) {
+        self.unset.push((location, name));
+    }
+
     /// Warns about unset variables referenced in an env file. Source lines are omitted because they
     /// may contain passwords.
-    pub(crate) fn warn_unset(&mut self, path: &str, unset: Vec<UnsetVariable>) {
-        if unset.is_empty() {
-            return;
-        }
+    pub(crate) fn warn_unset(&mut self, path: &str, unset: Option<UnsetVariable>) {
+        let Some(UnsetVariable { line, column, message }) = unset else { return };
         let is_match = |file: &SourceFile| file.path == path && file.text.is_empty();
         let known =
             self.files.iter().position(is_match).and_then(|index| u32::try_from(index).ok());
         let file = known.unwrap_or_else(|| self.add_file(SourceFile::new(path, "")));
-        for UnsetVariable { line, column, message } in unset {
-            self.warn(SourceLocation { file, line, column }, message);
-        }
+        self.warn(SourceLocation { file, line, column }, message);
     }
 
     /// Returns whether the size limit enforced by [`Self::charge`] has been exceeded.
@@ -132,7 +137,13 @@ impl Log {
             reported.map(|(location, message)| log.diagnostic(*location, message.clone())).collect()
         };
         self.errors.sort_by_key(|(location, _)| *location);
-        let (errors, warnings) = (show(self, &self.errors), show(self, &self.warnings));
+        let mut warnings = group::merge(&self.warnings);
+        if let Some((location, _)) = self.unset.first() {
+            let names: Vec<&str> = self.unset.iter().map(|(_, name)| name.as_str()).collect();
+            warnings.insert(0, (*location, truncate(group::unset_variables(&names))));
+        }
+        let (errors, warnings) = (show(self, &self.errors), show(self, &warnings));
+        self.unset.clear();
         self.errors.clear();
         self.warnings.clear();
         self.reported.clear();

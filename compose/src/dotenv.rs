@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::diagnostic::group;
 use crate::diagnostic::Diagnostic;
 pub use crate::interpolate::InterpolationError;
 use crate::interpolate::substitute;
@@ -10,8 +11,8 @@ use crate::interpolate::substitute;
 /// Maximum total size in bytes of a file's values. Values can reference each other and grow
 /// exponentially.
 const MAX_TOTAL_BYTES: usize = 4 << 20;
-/// Maximum number of unset-variable warnings per file.
-const MAX_WARNINGS: usize = 100;
+/// Maximum number of references to unset variables that are recorded per file.
+const MAX_UNSET_REFERENCES: usize = 10_000;
 
 /// An error in an env file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -45,15 +46,15 @@ pub enum EntryError {
     TooLarge,
 }
 
-/// A warning about an unset variable that expanded to an empty string. The cause may be an
+/// A warning about unset variables that expanded to empty strings. The cause may be an
 /// unescaped `$` in a password.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnsetVariable {
-    /// Line on which the assignment starts (1-based).
+    /// Line on which the first affected assignment starts (1-based).
     pub line: u32,
-    /// Column at which the assignment starts, in characters (1-based).
+    /// Column at which the first affected assignment starts, in characters (1-based).
     pub column: u32,
-    /// Warning text. It names the assigned and the unset variable, but never includes the value.
+    /// Warning text. It names the assigned and the unset variables, but never includes a value.
     pub message: String,
 }
 
@@ -72,7 +73,7 @@ impl UnsetVariable {
 }
 
 /// Parses an env file into `variables`, which may hold values from earlier files, and returns
-/// warnings about unset variables. During interpolation, `lookup` takes precedence over
+/// one warning for all unset variables. During interpolation, `lookup` takes precedence over
 /// `variables`.
 ///
 /// # Errors
@@ -83,11 +84,11 @@ pub fn parse(
     text: &str,
     variables: &mut BTreeMap<String, String>,
     lookup: &dyn Fn(&str) -> Option<String>,
-) -> Result<Vec<UnsetVariable>, DotenvError> {
+) -> Result<Option<UnsetVariable>, DotenvError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut rest = text;
     let mut total = 0;
-    let mut warnings = Vec::new();
+    let mut references = Vec::new();
     loop {
         rest = rest.trim_start();
         let before = &text[..text.len() - rest.len()];
@@ -96,7 +97,7 @@ pub fn parse(
             continue;
         }
         if rest.is_empty() {
-            return Ok(warnings);
+            return Ok(unset_warning(&references));
         }
         let at = |source| DotenvError { line: before.matches('\n').count() + 1, source };
         let (name, value) = parse_name(rest).map_err(at)?;
@@ -117,8 +118,8 @@ pub fn parse(
                 let value = substitute(&value, &known, &mut unset).map_err(named)?;
                 unset.sort();
                 unset.dedup();
-                unset.truncate(MAX_WARNINGS - warnings.len());
-                warnings.extend(unset.iter().map(|unset| unset_warning(before, name, unset)));
+                unset.truncate(MAX_UNSET_REFERENCES - references.len());
+                references.extend(unset.into_iter().map(|unset| (before, name, unset)));
                 value
             }
         };
@@ -133,16 +134,20 @@ pub fn parse(
     }
 }
 
-/// Builds the unset-variable warning for the assignment that follows the text `before`.
-fn unset_warning(before: &str, name: &str, unset: &str) -> UnsetVariable {
+/// Builds the warning for references to unset variables. Each is given as the text before the
+/// assignment, the assigned name and the unset name.
+fn unset_warning(references: &[(&str, &str, String)]) -> Option<UnsetVariable> {
+    let (before, ..) = references.first()?;
     let next = |count: usize| u32::try_from(count + 1).unwrap_or(u32::MAX);
     let same_line = before.rsplit('\n').next().unwrap_or_default();
-    let message = format!("{name}: the variable {unset} is not set; defaulting to an empty string");
-    UnsetVariable {
+    let assigned = group::list(references.iter().map(|(_, name, _)| *name));
+    let unset: Vec<&str> = references.iter().map(|(.., unset)| unset.as_str()).collect();
+    let message = format!("{assigned}: {}", group::unset_variables(&unset));
+    Some(UnsetVariable {
         line: next(before.matches('\n').count()),
         column: next(same_line.chars().count()),
         message: format!("{message} (use $$ for a literal dollar sign)"),
-    }
+    })
 }
 
 /// Parses an env file with `format: raw`, taking values verbatim. A bare name gets its value from
@@ -257,11 +262,9 @@ mod tests {
         assert_eq!(shown.len(), 1, "{shown:?}");
         let expected = ".env:5:3: PASSWORD: the variable word1 is not set";
         assert!(shown[0].starts_with(expected) && !shown[0].contains("secret"), "{shown:?}");
-        let many = "A=$B\n".repeat(100_000);
-        assert_eq!(
-            super::parse(&many, &mut BTreeMap::new(), &lookup).unwrap().len(),
-            super::MAX_WARNINGS
-        );
+        let many = "A=$B\nC=$D\n".repeat(50_000);
+        let message = super::parse(&many, &mut BTreeMap::new(), &lookup).unwrap().unwrap().message;
+        assert!(message.starts_with("A, C: the variables B, D are not set"), "{message}");
     }
 
     #[test]

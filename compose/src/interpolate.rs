@@ -69,8 +69,7 @@ pub(crate) fn interpolate(node: &mut Node, lookup: Lookup<'_>, log: &mut Log) {
                 Err(rule) => log.error(node.location, rule.to_string()),
             }
             for name in unset {
-                let rule = format!("the variable {name} is not set; defaulting to an empty string");
-                log.warn(node.location, rule);
+                log.record_unset(node.location, name);
             }
         }
         Value::List(items) => items.iter_mut().for_each(|item| interpolate(item, lookup, log)),

@@ -74,6 +74,19 @@ impl<'a> Section<'a> {
         }
     }
 
+    /// Consumes `key` and warns that it has no effect if its value satisfies `is_ignored`.
+    pub(crate) fn warn_no_effect_if(
+        &mut self,
+        key: &str,
+        is_ignored: impl Fn(&str) -> bool,
+        rule: &str,
+        log: &mut Log,
+    ) {
+        if self.entries().any(|(own, node)| own == key && node.as_text().is_some_and(&is_ignored)) {
+            self.warn_no_effect(key, rule, log);
+        }
+    }
+
     /// Discards keys that are irrelevant to the cluster or were handled earlier.
     pub(crate) fn ignore(&mut self, keys: &[&str]) {
         self.entries.retain(|(own, _)| !keys.contains(&own.name.as_str()));

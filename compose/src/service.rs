@@ -36,8 +36,7 @@ pub(crate) use image::check_policy;
 pub(crate) use placement::platform;
 
 /// Unsupported service attributes and their error messages.
-const UNSUPPORTED_KEYS: [(&str, &str); 5] = [
-    ("credential_spec", "applies only to Windows containers"),
+const UNSUPPORTED_KEYS: [(&str, &str); 4] = [
     ("models", "not supported; deploy the model runner as a service"),
     ("provider", "provider plugins are not supported; deploy the provided resource as a service"),
     (
@@ -76,6 +75,7 @@ pub(crate) fn read(
     for (key, rule) in UNSUPPORTED_KEYS {
         section.reject(key, rule, log);
     }
+    section.warn_no_effect("credential_spec", "it applies only to Windows containers", log);
     network::check_mode(&section, node.text_of("network_mode").unwrap_or_default(), log);
     image::read(&mut section, &mut task, log);
     let mut container = container::read(names, &mut section, log);
@@ -134,8 +134,8 @@ fn restart(section: &mut Section<'_>, task: &mut TaskSpec, log: &mut Log) {
             None => (text, None),
         };
         let condition = match name {
-            "no" => RestartCondition::None,
-            "always" | "unless-stopped" => RestartCondition::Any,
+            "no" | "none" => RestartCondition::None,
+            "always" | "any" | "unless-stopped" => RestartCondition::Any,
             "on-failure" => RestartCondition::OnFailure,
             _ => return Err("expected no, always, on-failure[:TIMES] or unless-stopped"),
         };

@@ -187,7 +187,7 @@ pub(crate) struct ConvertedStack {
 pub(crate) fn read(project: &Project, log: &mut Log) -> ConvertedStack {
     let section = |kind: &str| project.root.get(kind).and_then(Node::as_map).into_iter().flatten();
     for (key, _) in section("models") {
-        log.error(key.location, format!("models.{}: not supported yet", key.name));
+        log.warn(key.location, format!("models.{}: has no effect: models are not supported", key.name));
     }
     check_names(project, log);
     check_container_names(project, log);
@@ -232,7 +232,8 @@ pub(crate) fn read(project: &Project, log: &mut Log) -> ConvertedStack {
         .flat_map(|service| service.spec.iter().flat_map(|spec| &spec.task))
         .flat_map(|task| task.networks.iter().map(|attached| attached.network_id.clone()))
         .collect();
-    networks.retain(|network| network.external || used.contains(&network.key));
+    network::declare_default(&mut networks, &project.name);
+    networks.retain(|network| used.contains(&network.key));
     if let Some((network, error)) = network::record_address_pairs(&mut networks, &services) {
         let own = section("networks").find(|(key, _)| key.name == network);
         let own = own.map(|(key, _)| (key.location, format!("networks.{network}")));
@@ -241,7 +242,7 @@ pub(crate) fn read(project: &Project, log: &mut Log) -> ConvertedStack {
         }
     }
     let (payloads, files) =
-        secrets_configs::retain_used(secrets.into_iter().chain(configs), &services);
+        secrets_configs::retain_used(secrets.into_iter().chain(configs), &services, log);
     let volumes = volumes.into_iter().map(|(volume, _)| volume).collect();
     let paths = project_bind_mounts::read(project, &services, log);
     let builds = build::read(project, &services, log);

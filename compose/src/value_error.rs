@@ -38,8 +38,6 @@ pub(crate) enum ValueError {
     EmptyServiceName,
     #[error("refresh requires pull_refresh_after, such as 24h")]
     MissingRefreshInterval,
-    #[error("the build policy requires a build: section")]
-    MissingBuild,
     #[error(transparent)]
     Size(#[from] ByteSizeError),
     #[error(transparent)]

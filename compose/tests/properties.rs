@@ -317,7 +317,7 @@ fn unknown_yaml_tags_are_ignored_with_warning() {
         read_with(&service("    labels: !foo {a: !foo 010}\n    tty: !foo true"), &[]).unwrap();
     assert_eq!((container(&read).labels["a"].as_str(), container(&read).tty), ("010", true));
     let begin = "!foo has no effect";
-    assert_eq!(read.warnings.len(), 3);
+    assert_eq!(read.warnings.len(), 1);
     assert!(read.warnings.iter().all(|it| it.message.starts_with(begin)), "{:?}", read.warnings);
 }
 

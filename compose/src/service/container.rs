@@ -58,7 +58,7 @@ pub(super) fn read(
     for item in section.items("expose") {
         let text = item.as_text().unwrap_or_default();
         if let Err(rule) = port::check_expose(text) {
-            log.error(item.location, format!("{path}: {text:?}: {rule}"));
+            log.warn(item.location, format!("{path}: {text:?} is ignored: {rule}"));
         }
     }
     spec

@@ -25,7 +25,7 @@ pub(super) fn read(service: &mut Section<'_>, log: &mut Log) -> Option<HealthChe
     let path = section.key_path("test");
     match (test, &words[..]) {
         // An empty test inherits the image's health check command.
-        (None, _) | (_, [] | ["NONE"] | ["CMD", _, ..] | ["CMD-SHELL", _]) => {}
+        (None, _) | (_, [] | ["NONE", ..] | ["CMD", _, ..] | ["CMD-SHELL", _]) => {}
         (Some(test), ["CMD-SHELL", first, ..]) => {
             let rule = format!(
                 "as in Docker, the shell runs only {first:?} and receives the remaining items as \

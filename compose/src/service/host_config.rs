@@ -38,6 +38,8 @@ pub(super) fn read(
         mode.unwrap_or_default()
     };
     spec.uts_mode = host("uts", "or omit it for a private UTS namespace", service, log);
+    let rule = "keep-id applies only to rootless Podman";
+    service.warn_no_effect_if("userns_mode", |text| text.starts_with("keep-id"), rule, log);
     spec.userns_mode = host("userns_mode", "or omit it to use the node's default", service, log);
     // Swarm's name for `cgroup`. The schema has already validated the value.
     let cgroup = service.text("cgroupns_mode");
@@ -47,11 +49,9 @@ pub(super) fn read(
         Ok(number @ -1000..=1000) => Ok(number),
         _ => Err(format!("{text:?} is not a number from -1000 to 1000")),
     });
-    let isolation = |text: &str| match text {
-        "default" => Ok(()),
-        _ => Err(format!("{text:?} applies only to Windows containers; remove it")),
-    };
-    service.parsed("isolation", log, isolation);
+    let rule = "it applies only to Windows containers";
+    service.warn_no_effect_if("isolation", |text| text != "default", rule, log);
+    service.ignore(&["isolation"]);
     security(names, service, spec, log);
     spec.log = logging(service, log);
     links(names, service, spec);
@@ -88,11 +88,11 @@ fn security(
         // Docker's legacy syntax uses a colon.
         let (name, value) = text.split_once(['=', ':']).unwrap_or((text, ""));
         let option = match (name, value) {
-            ("no-new-privileges", "" | "true") => {
+            ("no-new-privileges", "" | "1" | "true" | "True" | "TRUE") => {
                 spec.no_new_privileges = true;
                 continue;
             }
-            ("no-new-privileges", "false") => continue,
+            ("no-new-privileges", "0" | "false" | "False" | "FALSE") | ("seccomp", "builtin") => continue,
             ("seccomp", "unconfined") => Ok(format!("seccomp={value}")),
             ("seccomp", file) if !file.is_empty() => names
                 .seccomp_profile(file)
@@ -135,6 +135,9 @@ fn logging(service: &mut Section<'_>, log: &mut Log) -> Option<LogDriver> {
         }
         match logs::validate_option(&driver.name, name, value) {
             Ok(()) => drop(driver.options.insert(name.clone(), value.to_owned())),
+            Err(logs::LogConfigError::UnknownOption) => {
+                log.warn(key.location, format!("{path}.{name}: has no effect: unknown log option"));
+            }
             Err(rule) => log.error(key.location, format!("{path}.{name}: {rule}")),
         }
     }

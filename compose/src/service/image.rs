@@ -17,13 +17,12 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 pub(super) fn read(service: &mut Section<'_>, task: &mut TaskSpec, log: &mut Log) {
     let is_built = service.has("build");
     service.ignore(&["build"]);
+    let rule = "the service has no build section";
+    service.warn_no_effect_if("pull_policy", |text| text == "build" && !is_built, rule, log);
     let after = |text: &str| duration::parse(text).map(proto_duration);
     let after = service.parsed("pull_refresh_after", log, after);
     let (policy, after) = service
-        .parsed("pull_policy", log, |text| match text {
-            "build" if is_built => Ok((PullPolicy::Missing, None)),
-            _ => policy(text, after),
-        })
+        .parsed("pull_policy", log, |text| policy(text, after))
         .unwrap_or((PullPolicy::Missing, after));
     task.set_pull(policy);
     task.pull_after = after.filter(|_| policy == PullPolicy::Always);
@@ -33,7 +32,7 @@ pub(super) fn read(service: &mut Section<'_>, task: &mut TaskSpec, log: &mut Log
 /// converted.
 pub(crate) fn check_policy(text: &str) -> Result<(), ValueError> {
     match text {
-        "build" | "if_not_present" | "refresh" => Ok(()),
+        "if_not_present" | "refresh" => Ok(()),
         _ => policy(text, None).map(drop),
     }
 }
@@ -47,12 +46,11 @@ fn policy(
     match text {
         "always" => Ok((PullPolicy::Always, None)),
         "never" => Ok((PullPolicy::Never, None)),
-        "missing" => Ok((PullPolicy::Missing, None)),
+        "missing" | "build" => Ok((PullPolicy::Missing, None)),
         "refresh" if after.is_none() => Err(ValueError::MissingRefreshInterval),
         "refresh" => Ok((PullPolicy::Always, after)),
         "daily" => every(DAY),
         "weekly" => every(7 * DAY),
-        "build" => Err(ValueError::MissingBuild),
         _ => match text.strip_prefix("every_").map(duration::parse) {
             Some(time) => every(time?),
             None => Err(ValueError::invalid(

@@ -15,8 +15,10 @@ pub(super) fn read(service: &mut Section<'_>, log: &mut Log) -> ContainerLimits 
     for key in ["cpu_rt_runtime", "cpu_rt_period"] {
         let rule = "real-time CPU budgets are not supported; use ulimits: {rtprio: 99} and cap_add: \
              [SYS_NICE]";
+        service.warn_no_effect_if(key, |text| text == "0", "0 is the default", log);
         service.reject(key, rule, log);
     }
+    service.warn_no_effect_if("mem_swappiness", |text| text == "-1", "-1 is the default", log);
     let (quota, quota_at) = (service.location_of("cpu_quota"), service.key_path("cpu_quota"));
     let limits = ContainerLimits {
         memory_bytes: service.parsed("mem_limit", log, bytes).unwrap_or(0),

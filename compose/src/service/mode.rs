@@ -98,16 +98,15 @@ fn check(
     concurrent: Option<&LocatedCount>,
     log: &mut Log,
 ) {
+    if let ModeKind::Global | ModeKind::GlobalJob = kind {
+        let rule = "has no effect: a global service runs one task per node";
+        for number in replicas {
+            log.warn(number.location, format!("{}: {rule}", number.path));
+        }
+    }
     let mut reject = |number: &LocatedCount, rule: &str| {
         log.error(number.location, format!("{}: {rule}", number.path));
     };
-    if let ModeKind::Global | ModeKind::GlobalJob = kind {
-        let rule = format!(
-            "cannot be set in mode {}, which runs one task per node; remove it",
-            kind.name()
-        );
-        replicas.iter().for_each(|number| reject(number, &rule));
-    }
     if let (Some(number), ModeKind::ReplicatedJob) = (replicas.last(), kind)
         && number.value == 0
     {

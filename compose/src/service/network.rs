@@ -54,8 +54,8 @@ pub(super) fn mode(
     };
     if !mode.is_empty() {
         service.ignore(&["networks"]);
-        let rule = "cannot be combined with network_mode; remove one of them";
-        service.reject("mac_address", rule, log);
+        let rule = "with this network_mode, the container has no interface of its own";
+        service.warn_no_effect("mac_address", rule, log);
     }
     mode
 }
@@ -142,9 +142,13 @@ fn read_interface(section: &mut Section<'_>, log: &mut Log) -> Option<InterfaceS
     }
     let path = section.key_path("driver_opts");
     for (key, value) in section.pairs("driver_opts") {
-        let read = interface::set(&mut interface, &key.name, value.unwrap_or_default());
-        if let Err(rule) = read {
-            log.error(key.location, format!("{path}.{}: {rule}", key.name));
+        let path = format!("{path}.{}", key.name);
+        match interface::set(&mut interface, &key.name, value.unwrap_or_default()) {
+            Ok(()) => {}
+            Err(interface::InterfaceError::UnknownOption) => {
+                log.warn(key.location, format!("{path}: has no effect: unknown driver option"));
+            }
+            Err(rule) => log.error(key.location, format!("{path}: {rule}")),
         }
     }
     (interface != InterfaceSpec::default()).then_some(interface)

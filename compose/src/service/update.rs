@@ -20,11 +20,12 @@ pub(super) fn read(deploy: &mut Section<'_>, key: &str, log: &mut Log) -> Option
         max_failure_ratio: section.parsed("max_failure_ratio", log, ratio).unwrap_or(0.0),
         ..UpdateConfig::default()
     };
+    let is_circular = |text: &str| key == ROLLBACK && text == "rollback";
+    section.warn_no_effect_if("failure_action", is_circular, "a failed rollback pauses", log);
     let action = section.parsed("failure_action", log, |text| match text {
         "pause" => Ok(UpdateFailureAction::Pause),
         "continue" => Ok(UpdateFailureAction::Continue),
-        "rollback" if key == UPDATE => Ok(UpdateFailureAction::Rollback),
-        "rollback" => Err("a rollback cannot be rolled back; use pause or continue".to_owned()),
+        "rollback" => Ok(UpdateFailureAction::Rollback),
         other if key == UPDATE => {
             Err(format!("invalid failure action {other:?}: expected pause, continue or rollback"))
         }

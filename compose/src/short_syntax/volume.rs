@@ -9,14 +9,16 @@ use crate::syntax_tree::{Map, Node, Origin, SourceLocation, Value};
 enum VolumeSyntaxError {
     #[error("{0:?} is invalid: expected [SOURCE:]TARGET[:OPTIONS]")]
     Malformed(String),
-    #[error("{text:?}: unknown option {option:?}")]
-    UnknownOption { text: String, option: String },
 }
 
 /// Expands a service's mount to long syntax and makes a bind source absolute.
 pub(crate) fn volume(reader: &mut Reader<'_>, node: &mut Node) {
     if let Value::Text(text) = &node.value {
-        match parse_short(text) {
+        let mut ignore = |option: &str| {
+            let rule = "is ignored, as in Docker Compose; only \"ro\" makes a mount read-only";
+            reader.log.warn(node.location, format!("{}: unknown option {option:?} {rule}", reader.path));
+        };
+        match parse_short(text, &mut ignore) {
             Ok(entries) => node.value = Node::map(node.location, entries).value,
             Err(rule) => {
                 reader.error(node.location, rule);
@@ -91,7 +93,8 @@ fn split(text: &str) -> Vec<&str> {
     }
 }
 
-fn parse_short(text: &str) -> Result<Vec<(String, Value)>, VolumeSyntaxError> {
+/// Parses the short syntax and passes each unknown option to `ignore`.
+fn parse_short(text: &str, ignore: &mut dyn FnMut(&str)) -> Result<Vec<(String, Value)>, VolumeSyntaxError> {
     let parts = split(text);
     let (source, target, options) = match parts[..] {
         [target] if !target.is_empty() => ("", target, ""),
@@ -118,12 +121,7 @@ fn parse_short(text: &str) -> Result<Vec<(String, Value)>, VolumeSyntaxError> {
             "private" | "rprivate" | "shared" | "rshared" | "slave" | "rslave" => {
                 bind.push(("propagation".to_owned(), text_of(option)));
             }
-            _ => {
-                return Err(VolumeSyntaxError::UnknownOption {
-                    text: text.to_owned(),
-                    option: option.to_owned(),
-                });
-            }
+            _ => ignore(option),
         }
     }
     for (name, options) in [("bind", bind), ("volume", volume)] {

@@ -100,10 +100,9 @@ fn read_build(
             _ => section.warn_no_effect(key, rule, log),
         }
     }
-    section.parsed("isolation", log, |text| match text {
-        "" | "default" => Ok(()),
-        _ => Err(format!("{text:?} applies only to Windows containers; remove it")),
-    });
+    let rule = "it applies only to Windows containers";
+    section.warn_no_effect_if("isolation", |text| text != "default", rule, log);
+    section.ignore(&["isolation"]);
     let mut tags = vec![image(node, service, log)];
     tags.extend(section.texts("tags"));
     let (secrets, secret_files) = secrets(project, &mut section, log);
@@ -229,7 +228,12 @@ fn secrets(
                      secret";
                 log.error(item.location, format!("{path}: {source:?}: {rule}"));
             }
-            _ => {}
+            _ => {
+                if let Some(name) = secret.text_of("environment") {
+                    let rule = format!("the variable {name} is not set");
+                    log.error(item.location, format!("{path}: {source:?}: {rule}"));
+                }
+            }
         }
     }
     (secrets, files)

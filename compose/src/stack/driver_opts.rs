@@ -33,8 +33,9 @@ pub(super) fn mtu(network: &mut Section<'_>, has_ipv6: bool, log: &mut Log) -> u
                 );
             }
             Ok(mtu) => requested = mtu,
-            Err(error @ MtuError::Unknown { .. }) => {
-                log.error(key.location, format!("{at}: {error}"));
+            // Docker's drivers also ignore options that they do not know.
+            Err(MtuError::Unknown { .. }) => {
+                log.warn(key.location, format!("{path}: has no effect: unknown driver option"));
             }
             Err(error) => log.error(key.location, format!("{path}: {error}")),
         }
@@ -73,6 +74,11 @@ fn bridge_option_support(option: &str, value: &str) -> OptionSupport {
         "host_binding_ipv4" if ["", "0.0.0.0"].contains(&value) => OptionSupport::Default,
         "host_binding_ipv4" => OptionSupport::Unsupported(
             "not supported; set the host IP on each published port instead",
+        ),
+        "gateway_mode_ipv4" | "gateway_mode_ipv6" if value == "nat" => OptionSupport::Default,
+        "inhibit_ipv4" if !is_on => OptionSupport::Default,
+        "gateway_mode_ipv4" | "gateway_mode_ipv6" | "inhibit_ipv4" => OptionSupport::Unsupported(
+            "not supported; use internal: true to disable external connectivity",
         ),
         _ => OptionSupport::Unknown,
     }

@@ -20,6 +20,15 @@ pub(super) fn owned_networks(networks: &[StackNetwork]) -> BTreeMap<String, Netw
     own.filter_map(|network| Some((network.key.clone(), network.spec.clone()?))).collect()
 }
 
+/// Adds the default network if the project lacks it. Services with `network_mode: bridge` attach to
+/// it, although they do not cause Compose to declare it.
+pub(super) fn declare_default(networks: &mut Vec<StackNetwork>, project: &str) {
+    if networks.iter().all(|network| network.key != "default") {
+        let spec = NetworkSpec { name: format!("{project}_default"), ..NetworkSpec::default() };
+        networks.push(StackNetwork { key: "default".to_owned(), spec: Some(spec), external: false });
+    }
+}
+
 /// Returns a network's IPv4 and IPv6 subnets if both are set.
 pub(crate) fn ranges(spec: &NetworkSpec) -> Option<(Ipv4Net, Ipv6Net)> {
     Some((spec.subnet.parse().ok()?, dual_stack::requested_subnet(spec).ok()??))
@@ -152,7 +161,7 @@ fn ipam(section: &mut Section<'_>, spec: &mut NetworkSpec, log: &mut Log) {
         "default" | "" => Ok(()),
         other => Err(format!("unsupported IPAM driver {other:?}; remove it to use the default")),
     });
-    ipam.reject("options", "the default IPAM driver has no options; remove them", log);
+    ipam.warn_no_effect("options", "the default IPAM driver has no options", log);
     let path = format!("{path}.config");
     let entries = ipam.items("config");
     ipam.finish(log);

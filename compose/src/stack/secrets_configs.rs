@@ -9,7 +9,7 @@ use crate::Project;
 use crate::diagnostic::{Diagnostic, Log};
 use crate::load::Environment;
 use crate::mapping_reader::Section;
-use crate::syntax_tree::{Key, Node, weight_of};
+use crate::syntax_tree::{Key, Node, SourceLocation, weight_of};
 
 /// A file that holds the data of a secret or config. The caller must read it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,6 +37,8 @@ impl PayloadFile {
 pub(super) struct DeclaredPayload {
     payload: StackPayload,
     file: Option<PayloadFile>,
+    /// The error for an unset source variable, which matters only if the payload is used.
+    unset: Option<(SourceLocation, String)>,
 }
 
 pub(super) fn read<'a>(
@@ -70,10 +72,11 @@ pub(super) fn names(declared: &[DeclaredPayload]) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// Returns the secrets and configs that are used or external, with the files that hold their data.
+/// Returns the secrets and configs that are used, with the files that hold their data.
 pub(super) fn retain_used(
     declared: impl Iterator<Item = DeclaredPayload>,
     services: &[StackService],
+    log: &mut Log,
 ) -> (Vec<StackPayload>, Vec<PayloadFile>) {
     let used: BTreeSet<(PayloadKind, &str)> = services
         .iter()
@@ -82,9 +85,15 @@ pub(super) fn retain_used(
         .map(|reference| (reference.kind(), reference.payload_id.as_str()))
         .collect();
     let (mut payloads, mut files) = (Vec::new(), Vec::new());
-    for DeclaredPayload { payload, file } in declared {
+    for DeclaredPayload { payload, file, unset } in declared {
         let kind = payload.spec.as_ref().map(PayloadSpec::kind).unwrap_or_default();
-        if payload.external || used.contains(&(kind, payload.key.as_str())) {
+        let is_used = used.contains(&(kind, payload.key.as_str()));
+        match unset {
+            Some((location, message)) if is_used => log.error(location, message),
+            Some((location, message)) => log.warn(location, message),
+            None => {}
+        }
+        if is_used {
             files.extend(file.map(|file| PayloadFile { payload: payloads.len(), ..file }));
             payloads.push(payload);
         }
@@ -140,6 +149,11 @@ fn declared(
     let reason = "drivers are not supported; use file or environment, or create the secret with ctl and \
          declare it external";
     ["driver", "driver_opts"].into_iter().for_each(|key| section.reject(key, reason, log));
+    let variable = section.entries().find(|(key, _)| *key == "environment");
+    let unset = variable.and_then(|(key, node)| {
+        let name = node.as_text().filter(|name| environment.get(*name).is_none())?;
+        Some((node.location, format!("{}: the variable {name} is not set", section.key_path(key))))
+    });
     let data = data(environment, kind, &mut section, log);
     // Many entries can copy the same variable.
     let data = data.filter(|data| log.charge(section.location(), weight_of(data.len())).is_some());
@@ -157,7 +171,7 @@ fn declared(
         external: external.unwrap_or(false),
         data,
     };
-    DeclaredPayload { payload, file }
+    DeclaredPayload { payload, file, unset }
 }
 
 /// Returns the data from `environment:` or `content:`, if either is set.
@@ -173,9 +187,8 @@ fn data(
         }
         _ => Ok(text.as_bytes().to_vec()),
     };
-    let value = section.parsed("environment", log, |name| match environment.get(name) {
-        Some(value) => limited(value),
-        None => Err(format!("the variable {name} is not set")),
+    let value = section.parsed("environment", log, |name| {
+        limited(environment.get(name).map_or("", String::as_str))
     });
     let content = section.parsed("content", log, limited);
     value.or(content)
