@@ -189,7 +189,7 @@ impl ServiceFileReader<'_> {
             let path = file.text_of("path");
             let Some(text) = self.read_file("env_file", file, path) else { continue };
             let result = match format {
-                "raw" => dotenv::parse_raw(&text, &mut read, &outside).map(|()| Vec::new()),
+                "raw" => dotenv::parse_raw(&text, &mut read, &outside).map(|()| None),
                 _ => dotenv::parse(&text, &mut read, &outside),
             };
             self.report("env_file", file, path, result);
@@ -232,7 +232,7 @@ impl ServiceFileReader<'_> {
         kind: &str,
         file: &Node,
         path: Option<&str>,
-        result: Result<Vec<UnsetVariable>, DotenvError>,
+        result: Result<Option<UnsetVariable>, DotenvError>,
     ) {
         let path = path.unwrap_or_default();
         match result {

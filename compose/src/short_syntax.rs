@@ -171,18 +171,21 @@ pub(crate) fn device(reader: &mut Reader<'_>, node: &mut Node) {
     node.value = Node::map(node.location, entries).value;
 }
 
-/// Returns a secret's path in the container, used as its merge key.
+/// Returns a secret's path or variable name in the container, used as its merge key.
 pub(crate) fn secret_target(node: &Node) -> String {
     target(node, "/run/secrets")
 }
 
 /// Returns a config's path or variable name in the container, used as its merge key.
 pub(crate) fn config_target(node: &Node) -> String {
-    // The `=` distinguishes a variable from a file with the same name.
-    node.text_of("x-shoal-env").map_or_else(|| target(node, ""), |name| format!("{name}="))
+    target(node, "")
 }
 
 fn target(node: &Node, dir: &str) -> String {
+    if let Some(name) = node.text_of("x-shoal-env") {
+        // The `=` distinguishes a variable from a file with the same name.
+        return format!("{name}=");
+    }
     match (node.text_of("target"), node.text_of("source")) {
         (Some(target), _) => target.to_owned(),
         (None, source) => format!("{dir}/{}", source.unwrap_or_default()),

@@ -1,3 +1,4 @@
 //! Files and commands that work with Docker Compose give the same results here.
 
 mod addresses;
+mod semantics;

@@ -43,11 +43,7 @@ fn read_payload(
 ) -> Result<Vec<u8>, Diagnostic> {
     let (path, limit) = (&file.path, file.limit);
     let problem = match source.read_file(stack, path, limit) {
-        Ok(data) if !data.is_empty() => return Ok(data),
-        Ok(_) => format!(
-            "{path} is empty, which is not allowed for secrets and configs; use a bind mount \
-             instead"
-        ),
+        Ok(data) => return Ok(data),
         Err(error) => match error.kind() {
             ErrorKind::IsADirectory => format!("{path} is a directory; expected a file"),
             ErrorKind::FileTooLarge => format!("{path} is too large; the maximum is {limit} bytes"),

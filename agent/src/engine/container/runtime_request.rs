@@ -227,7 +227,7 @@ pub(crate) fn build(
     let mut built = spec::build(options).map_err(|error| error.to_string())?;
     built.set_hooks(hooks(&edits)?);
     Ok(CreateRequest {
-        secret_env: Some(node.payloads.env_file(params.id)).filter(|path| path.exists()),
+        secret_env: Some(node.payloads.env_file(id)).filter(|path| path.exists()),
         spec: built,
         rootfs,
         log: log::config(spec, id, name, &node.log_path(id))?,

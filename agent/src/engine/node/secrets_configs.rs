@@ -44,12 +44,8 @@ impl Payloads {
         self.dir.join(id)
     }
 
-    /// Stores a payload from the managers. Payloads without data are stubs loaded from disk and are
-    /// ignored.
+    /// Stores a payload from the managers.
     pub(crate) fn store(&self, payload: &Payload) -> io::Result<()> {
-        if payload.data.is_empty() {
-            return Ok(());
-        }
         let partial = self.dir.join(PARTIAL);
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(true).mode(0o600);
@@ -132,10 +128,7 @@ mod tests {
         let task_dir = payloads.task_dir("t");
         fs::create_dir_all(&task_dir).unwrap();
         payloads.store(&payload("a", b"hush")).unwrap();
-        payloads.store(&payload("b", b"\0")).unwrap();
-        // Stubs loaded from disk have no data.
-        payloads.store(&payload("a", b"")).unwrap();
-        payloads.store(&payload("c", b"")).unwrap();
+        payloads.store(&payload("b", b"")).unwrap();
         assert_eq!(payloads.get("a"), Some(payload("a", b"hush")));
         assert_eq!(payloads.get("c"), None);
         assert_eq!(payloads.all().len(), 2);
@@ -145,7 +138,7 @@ mod tests {
         fs::write(dir.path().join("partial"), "left by a crash").unwrap();
         payloads.retain(&BTreeSet::from(["b", "elsewhere"])).unwrap();
         assert_eq!(payloads.get("a"), None);
-        assert_eq!(payloads.get("b"), Some(payload("b", b"\0")));
+        assert_eq!(payloads.get("b"), Some(payload("b", b"")));
         assert!(task_dir.exists() && !dir.path().join("partial").exists());
     }
 }

@@ -118,9 +118,9 @@ impl Assigned {
 
     /// Passes each payload that still has data to `keep`, and drops the data if it returns `true`.
     pub(crate) fn drain_payloads(&mut self, mut keep: impl FnMut(&Payload) -> bool) {
-        for payload in self.payloads.values_mut().filter(|payload| !payload.data.is_empty()) {
+        for payload in self.payloads.values_mut().filter(|payload| **payload != stub(payload)) {
             if keep(payload) {
-                payload.data = Vec::new();
+                *payload = stub(payload);
             }
         }
     }
@@ -137,8 +137,7 @@ impl Assigned {
         let frontends = self.frontends.values().cloned().map(Change::Frontend);
         let endpoints = self.endpoints.values().cloned().map(Change::Endpoint);
         let tasks = self.tasks.values().cloned().map(Change::Task);
-        let without = |payload: &Payload| Payload { data: Vec::new(), ..payload.clone() };
-        let payloads = self.payloads.values().map(without).map(Change::Payload);
+        let payloads = self.payloads.values().map(stub).map(Change::Payload);
         let peers = self.peers.values().cloned().map(Change::Peer);
         let containers = self.containers.values().cloned().map(Change::Container);
         let changes = peers.chain(networks).chain(frontends).chain(endpoints).chain(containers);
@@ -146,6 +145,11 @@ impl Assigned {
         let changes = changes.map(|change| AssignmentChange { change: Some(change) }).collect();
         Assignments { full: true, changes, epoch: self.epoch, ..Assignments::default() }
     }
+}
+
+/// Returns a placeholder with only the payload's ID, which differs even from an empty payload.
+fn stub(payload: &Payload) -> Payload {
+    Payload { id: payload.id.clone(), ..Payload::default() }
 }
 
 #[cfg(test)]

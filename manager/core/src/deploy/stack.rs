@@ -216,7 +216,14 @@ impl StackPass<'_, '_, '_> {
                 }
                 Some(newest) if *newest.data == *declared.data && *newest.spec == spec => newest.id,
                 _ => {
-                    secrets_configs::check(&spec, &declared.data)?;
+                    match secrets_configs::check(&spec, &declared.data) {
+                        // Compose projects use empty files for optional secrets.
+                        Err(secrets_configs::PayloadError::Empty {
+                            kind: PayloadKind::Secret | PayloadKind::Config,
+                            ..
+                        }) => {}
+                        checked => checked?,
+                    }
                     let stack = Some(self.stack).filter(|_| kind != PayloadKind::Files);
                     let data = &declared.data;
                     secrets_configs::add_version(
