@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::diagnostic::group;
 use crate::diagnostic::Diagnostic;
+use crate::diagnostic::group;
 pub use crate::interpolate::InterpolationError;
 use crate::interpolate::substitute;
 

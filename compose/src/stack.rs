@@ -187,7 +187,10 @@ pub(crate) struct ConvertedStack {
 pub(crate) fn read(project: &Project, log: &mut Log) -> ConvertedStack {
     let section = |kind: &str| project.root.get(kind).and_then(Node::as_map).into_iter().flatten();
     for (key, _) in section("models") {
-        log.warn(key.location, format!("models.{}: has no effect: models are not supported", key.name));
+        log.warn(
+            key.location,
+            format!("models.{}: has no effect: models are not supported", key.name),
+        );
     }
     check_names(project, log);
     check_container_names(project, log);

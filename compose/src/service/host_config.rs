@@ -92,7 +92,9 @@ fn security(
                 spec.no_new_privileges = true;
                 continue;
             }
-            ("no-new-privileges", "0" | "false" | "False" | "FALSE") | ("seccomp", "builtin") => continue,
+            ("no-new-privileges", "0" | "false" | "False" | "FALSE") | ("seccomp", "builtin") => {
+                continue;
+            }
             ("seccomp", "unconfined") => Ok(format!("seccomp={value}")),
             ("seccomp", file) if !file.is_empty() => names
                 .seccomp_profile(file)

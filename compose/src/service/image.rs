@@ -78,9 +78,7 @@ mod tests {
         ] {
             assert_eq!(policy(text, hours(5)), Ok(expected), "{text}");
         }
-        for (text, after) in
-            [("refresh", None), ("every_", None), ("sometimes", None)]
-        {
+        for (text, after) in [("refresh", None), ("every_", None), ("sometimes", None)] {
             assert!(policy(text, after).is_err(), "{text}");
         }
     }

@@ -16,7 +16,9 @@ pub(crate) fn volume(reader: &mut Reader<'_>, node: &mut Node) {
     if let Value::Text(text) = &node.value {
         let mut ignore = |option: &str| {
             let rule = "is ignored, as in Docker Compose; only \"ro\" makes a mount read-only";
-            reader.log.warn(node.location, format!("{}: unknown option {option:?} {rule}", reader.path));
+            reader
+                .log
+                .warn(node.location, format!("{}: unknown option {option:?} {rule}", reader.path));
         };
         match parse_short(text, &mut ignore) {
             Ok(entries) => node.value = Node::map(node.location, entries).value,
@@ -94,7 +96,10 @@ fn split(text: &str) -> Vec<&str> {
 }
 
 /// Parses the short syntax and passes each unknown option to `ignore`.
-fn parse_short(text: &str, ignore: &mut dyn FnMut(&str)) -> Result<Vec<(String, Value)>, VolumeSyntaxError> {
+fn parse_short(
+    text: &str,
+    ignore: &mut dyn FnMut(&str),
+) -> Result<Vec<(String, Value)>, VolumeSyntaxError> {
     let parts = split(text);
     let (source, target, options) = match parts[..] {
         [target] if !target.is_empty() => ("", target, ""),

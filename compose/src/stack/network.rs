@@ -25,7 +25,11 @@ pub(super) fn owned_networks(networks: &[StackNetwork]) -> BTreeMap<String, Netw
 pub(super) fn declare_default(networks: &mut Vec<StackNetwork>, project: &str) {
     if networks.iter().all(|network| network.key != "default") {
         let spec = NetworkSpec { name: format!("{project}_default"), ..NetworkSpec::default() };
-        networks.push(StackNetwork { key: "default".to_owned(), spec: Some(spec), external: false });
+        networks.push(StackNetwork {
+            key: "default".to_owned(),
+            spec: Some(spec),
+            external: false,
+        });
     }
 }
 

@@ -10,8 +10,8 @@ use shoal_docker::filter::{Filter, task as filter};
 use shoal_docker::object;
 use shoal_docker::status::{desired, health, name_of, state};
 use shoal_proto::spec::image_name;
-use shoal_proto::v1::{Health, 
-    ListNodesRequest, ListTasksRequest, Node, NodeState, Task, TaskActivity, TaskState,
+use shoal_proto::v1::{
+    Health, ListNodesRequest, ListTasksRequest, Node, NodeState, Task, TaskActivity, TaskState,
 };
 
 use super::ListArgs;

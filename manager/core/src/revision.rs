@@ -10,7 +10,9 @@ use std::time::{Duration, SystemTime};
 
 use shoal_proto::api::time::system_time;
 use shoal_proto::v1::service_mode::Mode;
-use shoal_proto::v1::{Health, JobStatus, PortSpec, ServiceSpec, TaskState, UpdateState, UpdateStatus};
+use shoal_proto::v1::{
+    Health, JobStatus, PortSpec, ServiceSpec, TaskState, UpdateState, UpdateStatus,
+};
 use shoal_proto::{ServiceId, StackId};
 
 use crate::clock_random::Context;
@@ -120,7 +122,10 @@ fn has_failed(store: &Store, revision: &Revision, now: SystemTime) -> bool {
     };
     let tasks = store.service_tasks(revision.id.service);
     let own: Vec<_> = tasks.filter(|one| one.spec_version == revision.spec_version).collect();
-    let failed = |task: &Task| matches!(task.state(), TaskState::Failed | TaskState::Rejected) || task.status.health() == Health::Unhealthy;
+    let failed = |task: &Task| {
+        matches!(task.state(), TaskState::Failed | TaskState::Rejected)
+            || task.status.health() == Health::Unhealthy
+    };
     own.iter().any(|task| failed(task)) && !own.iter().any(|task| works(task))
 }
 

@@ -131,7 +131,8 @@ secrets: {key: {external: true}}";
     agent.must(&["commit", "t_app.1", "copy"]);
     let container = agent.must(&["container", "inspect", "t_app.1"]);
     assert!(container.contains("key=***") && !container.contains(VALUE), "{container}");
-    for command in ["service inspect --format api t_app", "stack ps --format api t", "inspect copy"] {
+    for command in ["service inspect --format api t_app", "stack ps --format api t", "inspect copy"]
+    {
         let shown = agent.must(&command.split(' ').collect::<Vec<_>>());
         assert!(!shown.contains(VALUE), "{command}: {shown}");
     }

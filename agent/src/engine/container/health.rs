@@ -230,9 +230,7 @@ async fn exec_check(node: &Node, id: &str, check: &Check) -> Result<(i32, String
     };
     match result {
         Ok(Ok(result)) if result.timed_out => Err(format!("timed out after {:?}", check.timeout)),
-        Ok(Ok(result)) => {
-            Ok((result.exit_code, node.payloads.redact(id, &result.output)))
-        }
+        Ok(Ok(result)) => Ok((result.exit_code, node.payloads.redact(id, &result.output))),
         Ok(Err(error)) => Err(error.to_string()),
         Err(error) => Err(error.to_string()),
     }

@@ -139,7 +139,9 @@ fn text_of(used: &PayloadReference, data: Vec<u8>) -> Result<String, String> {
         _ => "it is not valid text",
     };
     let (kind, name, variable) = (used.kind(), &used.name, &used.env);
-    Err(format!("{kind} {name} cannot be used as variable {variable}: {reason}; mount it as a file"))
+    Err(format!(
+        "{kind} {name} cannot be used as variable {variable}: {reason}; mount it as a file"
+    ))
 }
 
 /// Returns the host UID and GID for an injected file.

@@ -7,7 +7,9 @@ use std::time::{Duration, SystemTime};
 use nix::sys::signal::Signal;
 use shoal_proto::api::time::timestamp;
 use shoal_proto::spec::image_name;
-use shoal_proto::v1::{ContainerSpec, Health, Network, Task, TaskActivity, TaskState, TaskStatus, UnhealthyAction};
+use shoal_proto::v1::{
+    ContainerSpec, Health, Network, Task, TaskActivity, TaskState, TaskStatus, UnhealthyAction,
+};
 use shoal_runtime::{ContainerState, ExitStatus, RuntimeError};
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
@@ -50,7 +52,8 @@ pub(super) async fn run(
     port_conflict: watch::Receiver<Option<String>>,
 ) {
     let status = node.statuses.status(&task.id).unwrap_or_default();
-    let mut worker = Worker { node, task, networks, desired, port_conflict, status, was_never_healthy: false };
+    let mut worker =
+        Worker { node, task, networks, desired, port_conflict, status, was_never_healthy: false };
     if worker.status.state().is_terminal() {
         // The task finished before this agent started, but the manager may not know yet.
         worker.node.reports.put(&worker.task.id, worker.status.clone());

@@ -256,13 +256,10 @@ mod tests {
         let at_limit = config(directory, "most").unwrap();
         fs::write(directory.join("empty"), "").unwrap();
         assert!(config(directory, "empty").is_ok());
-        let errors =
-            ["./none", ".", "more"].map(|path| config(directory, path).unwrap_err());
+        let errors = ["./none", ".", "more"].map(|path| config(directory, path).unwrap_err());
         assert_eq!(some.payloads[0].data, b"a\n");
         assert_eq!(at_limit.payloads[0].data.len(), 1_024_000);
-        for (error, rule) in
-            errors.iter().zip(["cannot read", "is a directory", "is too large"])
-        {
+        for (error, rule) in errors.iter().zip(["cannot read", "is a directory", "is too large"]) {
             assert!(error.contains("app.yml:3:16: configs.data.file: "), "{error}");
             assert!(error.contains(rule), "{error}");
         }

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use shoal_proto::api::time::system_time;
 use shoal_proto::v1::{
-    AwaitedService, Health, ListTasksRequest, LogOptions, LogsRequest, ServiceProgress, Task, TaskState,
+    AwaitedService, Health, ListTasksRequest, LogOptions, LogsRequest, ServiceProgress, Task,
+    TaskState,
 };
 use tokio_stream::StreamExt;
 

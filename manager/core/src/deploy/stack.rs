@@ -9,7 +9,8 @@ use shoal_proto::{NetworkId, PayloadId, ServiceId, StackId};
 use super::conflicts::check_container_name;
 use super::network_mode::{self, mode_of};
 use super::{
-    DeployError, label, network_attachments, rename, restart_dependents, semantics, validate, volume,
+    DeployError, label, network_attachments, rename, restart_dependents, semantics, validate,
+    volume,
 };
 use crate::allocator::{self, PortInUse};
 use crate::clock_random::Context;
@@ -120,7 +121,10 @@ struct StackPass<'a, 'c, 'r> {
 
 impl StackPass<'_, '_, '_> {
     /// Creates or updates the stack's networks. Returns their IDs by compose file key.
-    fn networks(&mut self, warnings: &mut Vec<String>) -> Result<BTreeMap<String, NetworkId>, DeployError> {
+    fn networks(
+        &mut self,
+        warnings: &mut Vec<String>,
+    ) -> Result<BTreeMap<String, NetworkId>, DeployError> {
         let mut ids = BTreeMap::new();
         let mut own: BTreeMap<String, &str> = BTreeMap::new();
         let mut new = Vec::new();

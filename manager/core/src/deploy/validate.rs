@@ -14,8 +14,8 @@ use shoal_proto::net::{dual_stack, resolver};
 use shoal_proto::spec::colocation::SERVICE_MODE_PREFIX;
 use shoal_proto::spec::volume;
 use shoal_proto::v1::{
-    ContainerSpec, GenericReservation, MountType, PortProtocol, PortSpec,
-    ServiceSpec, StackSpec, TaskSpec, service_mode,
+    ContainerSpec, GenericReservation, MountType, PortProtocol, PortSpec, ServiceSpec, StackSpec,
+    TaskSpec, service_mode,
 };
 
 use super::DeployError;

@@ -67,8 +67,7 @@ fn is_met(store: &Store, dependency: &Dependency) -> bool {
         return true;
     }
     // An optional dependency is only awaited until its first failure.
-    let has_failed =
-        |task: &Arc<Task>| {
+    let has_failed = |task: &Arc<Task>| {
         matches!(task.state(), TaskState::Failed | TaskState::Rejected)
             || dependency.condition() == DependencyCondition::Healthy
                 && task.status.health() == Health::Unhealthy

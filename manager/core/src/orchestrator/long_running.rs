@@ -316,7 +316,9 @@ impl SlotPass<'_> {
 
     /// Returns whether `own`, or else a new task, may run at the same time as `other`.
     fn may_overlap(&self, own: Option<&Task>, other: &Task) -> bool {
-        self.pass.start_first && other.is_live() && !self.pass.store.is_lost(other)
+        self.pass.start_first
+            && other.is_live()
+            && !self.pass.store.is_lost(other)
             && !own.is_some_and(|own| slots::obstructs(other, own))
     }
 

@@ -12,7 +12,12 @@ use crate::network::recreate;
 use crate::store::{Changes, Key, Network, Object, Stack, Store};
 
 /// Records the next step for each of the stack's networks that must be recreated.
-pub(super) fn reconcile(store: &Store, stack: &Stack, context: &Context<'_>, changes: &mut Changes) {
+pub(super) fn reconcile(
+    store: &Store,
+    stack: &Stack,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
     let (mut networks, mut holders) = (BTreeSet::new(), BTreeSet::new());
     for network in store.stack_networks(stack.id) {
         let Some(spec) = recreate::pending_spec(store, network) else { continue };

@@ -52,7 +52,12 @@ pub(super) fn reconcile_service(
 
 /// Tears down a stack marked for removal: its services, then its networks, then the stack itself.
 /// For other stacks, deletes unused networks that are no longer declared.
-pub(super) fn reconcile_stack(store: &Store, stack: &Stack, context: &Context<'_>, changes: &mut Changes) {
+pub(super) fn reconcile_stack(
+    store: &Store,
+    stack: &Stack,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
     let services: Vec<&Arc<Service>> = store.stack_services(stack.id).collect();
     if stack.removing {
         for service in next_to_remove(&services).filter(|service| !service.removing) {

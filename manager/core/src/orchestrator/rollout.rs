@@ -162,7 +162,9 @@ impl<'a> View<'a> {
     fn is_filled(&self, slot: Slot) -> bool {
         let is_job = self.service.is_job();
         self.in_slot(slot).filter(|task| self.is_newest(task)).any(|task| match task.state() {
-            TaskState::Running => !is_job && task.is_healthy() && task.is_live() && !self.store.is_lost(task),
+            TaskState::Running => {
+                !is_job && task.is_healthy() && task.is_live() && !self.store.is_lost(task)
+            }
             TaskState::Complete => is_job || is_done(task),
             _ => false,
         })

@@ -6,8 +6,7 @@ use std::time::{Duration, SystemTime};
 use shoal_proto::api::time::std_duration;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
-    RestartCondition, ServiceSpec, TaskSpec, UpdateConfig, UpdateFailureAction,
-    UpdateOrder,
+    RestartCondition, ServiceSpec, TaskSpec, UpdateConfig, UpdateFailureAction, UpdateOrder,
 };
 
 use super::{SpecError, invalid};
