@@ -260,8 +260,6 @@ fn declares_all_jump_targets_without_peers() {
 #[test]
 fn drops_ipv6_without_ipv6_networks() {
     let six = FirewallModel { family: Family::V6, ..view(Vec::new()) };
-    let wanted = "*raw\n:SHOAL-PREROUTING - [0:0]\n-I PREROUTING -j SHOAL-PREROUTING\n\
-        -A SHOAL-PREROUTING -i sh00+ -j DROP\n-A SHOAL-PREROUTING -i shoalvx-00 -j DROP\nCOMMIT\n";
-    assert_text(&six, wanted);
+    assert_text(&six, "no_ipv6.rules");
     assert!(rules(&view(Vec::new())).is_empty());
 }
