@@ -17,7 +17,7 @@ use serde::Deserialize;
 use shoal_manager::keys::UnlockKey;
 use shoal_network::FirewallKind;
 use shoal_proto::units::duration;
-use shoal_proto::v1::GenericResource;
+use shoal_proto::v1::{GenericResource, Ulimit};
 
 /// Default configuration file, read if it exists.
 const DEFAULT_FILE: &str = "/etc/shoal/agent.toml";
@@ -104,6 +104,16 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "IDS")]
     userns_remap: Option<String>,
 
+    /// Refuse to mount host paths through symlinks that a container could have created [default:
+    /// follow them with a warning]
+    #[arg(long)]
+    strict_mounts: bool,
+
+    /// Set a ulimit for containers and build steps that do not set it, such as nofile=65536.
+    /// Repeatable
+    #[arg(long = "default-ulimit", value_name = "NAME=SOFT[:HARD]")]
+    default_ulimits: Vec<String>,
+
     /// Firewall backend for networks and published ports: nftables or iptables [default: nftables,
     /// if available]
     #[arg(long, value_name = "PROGRAM")]
@@ -165,6 +175,10 @@ struct ConfigFile {
     election_timeout: Option<String>,
     group: Option<String>,
     userns_remap: Option<String>,
+    #[serde(default)]
+    strict_mounts: bool,
+    #[serde(default)]
+    default_ulimits: Vec<String>,
     firewall: Option<String>,
     #[serde(default)]
     generic_resources: Vec<String>,
@@ -222,6 +236,8 @@ pub(crate) struct Config {
     pub(crate) election_timeout: Option<Duration>,
     pub(crate) group: Option<String>,
     pub(crate) userns_remap: Option<String>,
+    pub(crate) strict_mounts: bool,
+    pub(crate) default_ulimits: Vec<Ulimit>,
     pub(crate) firewall: Option<FirewallKind>,
     pub(crate) generic_resources: Vec<GenericResource>,
     pub(crate) labels: BTreeMap<String, String>,
@@ -269,6 +285,8 @@ impl Arguments {
             election_timeout: election_timeout(self.election_timeout, file.election_timeout)?,
             group: self.group.or(file.group),
             userns_remap: self.userns_remap.or(file.userns_remap),
+            strict_mounts: self.strict_mounts || file.strict_mounts,
+            default_ulimits: default_ulimits(&self.default_ulimits, &file.default_ulimits)?,
             firewall: firewall(self.firewall, file.firewall)?,
             generic_resources: generic_resources::parse(&generic_resources)?,
             labels: labels.iter().map(|label| parse_label(label)).collect::<anyhow::Result<_>>()?,
@@ -294,6 +312,16 @@ fn registry_cert(
         (None, None) => Ok(None),
         _ => bail!("registry-cert and registry-key must be set together"),
     }
+}
+
+fn default_ulimits(flags: &[String], file: &[String]) -> anyhow::Result<Vec<Ulimit>> {
+    let parse = |text: &String| {
+        let limit = shoal_proto::spec::ulimit::parse(text)?;
+        shoal_runtime::spec::ulimit_type(&limit.name)?;
+        Ok(limit)
+    };
+    let texts = if flags.is_empty() { file } else { flags };
+    texts.iter().map(parse).collect::<anyhow::Result<_>>().context("invalid default-ulimits")
 }
 
 fn parse_label(text: &str) -> anyhow::Result<(String, String)> {
@@ -393,6 +421,14 @@ mod tests {
         assert_eq!(kinds(&[]), ["gpu", "ssd"]);
         let flags = ["--generic-resource", "fpga=1", "--generic-resource", "gpu=4"];
         assert_eq!(kinds(&flags), ["fpga", "gpu"]);
+    }
+
+    #[test]
+    fn rejects_invalid_default_ulimits() {
+        assert_eq!(default_ulimits(&[], &["nofile=1:2".to_owned()]).unwrap()[0].hard, 2);
+        for wrong in ["nofile", "nofile=2:1", "files=1"] {
+            assert!(default_ulimits(&[], &[wrong.to_owned()]).is_err(), "{wrong}");
+        }
     }
 
     #[test]

@@ -377,7 +377,6 @@ async fn open_node(
     let written = WritableDirStore::open(
         config.data_dir.join("agent/written.list"),
         config.run_dir.join(shoal_files::writable_dirs::FILE),
-        server::socket_group(config.group.as_deref())?,
         ["images", "files", "copies", "logs", "containers"]
             .map(|name| config.data_dir.join(name))
             .into_iter()
@@ -403,6 +402,8 @@ async fn open_node(
         ports: Ports::open(&statuses),
         volumes: Volumes::open(config.data_dir.join("volumes"))?,
         writable_dirs: written.context("cannot open the list of container-writable directories")?,
+        strict_mounts: config.strict_mounts,
+        default_ulimits: config.default_ulimits.clone(),
         payloads: open_payloads(config)?,
         reports: Reports::default(),
         health_results: HealthResults::default(),

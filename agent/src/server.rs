@@ -79,7 +79,7 @@ pub(crate) fn bind_socket(path: &Path, group: Option<&str>) -> anyhow::Result<Un
 }
 
 /// Returns the GID of the group that may use the socket.
-pub(crate) fn socket_group(name: Option<&str>) -> anyhow::Result<u32> {
+fn socket_group(name: Option<&str>) -> anyhow::Result<u32> {
     let Some(name) = name else { return Ok(group_id(DEFAULT_GROUP).unwrap_or(0)) };
     match group_id(name) {
         Some(gid) => Ok(gid),

@@ -10,4 +10,5 @@ pub mod platform;
 pub mod signal;
 pub mod template;
 pub mod tmpfs;
+pub mod ulimit;
 pub mod volume;

@@ -73,8 +73,7 @@ pub fn build(
         inode: metadata.ino(),
         path: context.display().to_string(),
     };
-    spec.context =
-        Some(BuildContext { source: Some(Source::Directory(open_dir)), writable_dirs: Vec::new() });
+    spec.context = Some(BuildContext { source: Some(Source::Directory(open_dir)) });
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let mut built = BuildReport::default();

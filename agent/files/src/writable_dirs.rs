@@ -57,8 +57,7 @@ impl WritableDirs {
         match crate::regular_at(file) {
             Err(error)
                 if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {}
-            // Next to a forwarded socket, an unrelated file may have this name.
-            Ok(None) => {}
+            Ok(None) => return Err(ErrorKind::InvalidData.into()),
             Ok(Some(file)) => drop(file.take(MAX_BYTES + 1).read_to_end(&mut bytes)?),
             Err(error) => return Err(error),
         }

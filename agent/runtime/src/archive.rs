@@ -264,7 +264,7 @@ fn run(
         sources.writable_dirs().map_err(|error| ArchiveError::Unreachable(error.to_string()))?;
     let root = enter(files, layer, *archive == Archive::Export)
         .map_err(|error| ArchiveError::Unreachable(error.to_string()))?;
-    let root = PathResolver::new(root).with_writable(writable);
+    let root = PathResolver::new(root).with_mounts(writable, &sources.unconfined);
     match archive {
         Archive::Pack { path, follow } => pack::pack(&root, path, *follow, io::stdout().lock()),
         Archive::Export => pack::pack(&root, Path::new("/."), false, io::stdout().lock()),
@@ -364,8 +364,7 @@ fn mount_stopped(
         mount(Some("tmpfs"), at, Some("tmpfs"), MsFlags::empty(), none)?;
     }
     let root = mount_root(at, &files.rootfs, at, files.users.zip(handle))?;
-    let targets = files.mounts.iter().map(Mount::destination);
-    let mut nesting = MountTracker::new(targets.cloned());
+    let mut nesting = MountTracker::new(&files.mounts);
     let mut in_memory = Vec::new();
     for mount in &files.mounts {
         match bind(&root, &mut nesting, mount, handle) {

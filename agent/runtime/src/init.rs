@@ -10,6 +10,7 @@ pub(crate) mod masked_paths;
 mod mount_options;
 pub(crate) mod mounts;
 pub(crate) mod nested_mounts;
+mod private_device;
 pub(crate) mod process;
 mod propagation;
 pub(crate) mod reaper;

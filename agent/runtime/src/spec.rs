@@ -330,8 +330,17 @@ fn is_namespaced(name: &str) -> bool {
 }
 
 fn ulimit((name, soft, hard): &(String, u64, u64)) -> Result<PosixRlimit, SpecError> {
+    Ok(PosixRlimitBuilder::default().typ(ulimit_type(name)?).soft(*soft).hard(*hard).build()?)
+}
+
+/// Returns the resource that a ulimit name such as `nofile` stands for.
+///
+/// # Errors
+///
+/// Returns an error if the name is unknown.
+pub fn ulimit_type(name: &str) -> Result<PosixRlimitType, SpecError> {
     use PosixRlimitType as Kind;
-    let kind = match name.as_str() {
+    Ok(match name {
         "core" => Kind::RlimitCore,
         "cpu" => Kind::RlimitCpu,
         "data" => Kind::RlimitData,
@@ -347,15 +356,33 @@ fn ulimit((name, soft, hard): &(String, u64, u64)) -> Result<PosixRlimit, SpecEr
         "rttime" => Kind::RlimitRttime,
         "sigpending" => Kind::RlimitSigpending,
         "stack" => Kind::RlimitStack,
-        _ => return Err(SpecError::Ulimit(name.clone())),
-    };
-    Ok(PosixRlimitBuilder::default().typ(kind).soft(*soft).hard(*hard).build()?)
+        _ => return Err(SpecError::Ulimit(name.to_owned())),
+    })
 }
 
 /// Option for a read-only bind mount that leaves its submounts writable.
 pub const NON_RECURSIVE_READ_ONLY: &str = "shoal.top-alone";
 /// Prefix of the mount option that selects a subpath of the source.
 pub(crate) const SUBPATH_PREFIX: &str = "shoal.part=";
+
+/// Bind mount option that lets the mount's symlinks redirect nested mounts anywhere in the
+/// container, as in Docker. A missing symlink target is created.
+pub const TRUSTED_SYMLINKS: &str = "shoal.trusted-symlinks";
+/// Bind mount option that skips the mount if its mount point cannot be opened or created.
+pub const OPTIONAL: &str = "shoal.optional";
+/// Option for a read-only bind mount of a device such as /dev/null. A running container gets a
+/// writable copy of the device node instead.
+pub const PRIVATE_DEVICE: &str = "shoal.private-device";
+
+/// Adds an option to a mount.
+pub fn add_option(mount: &mut Mount, option: &str) {
+    let options = mount.options().iter().flatten().cloned().chain([option.to_owned()]).collect();
+    mount.set_options(Some(options));
+}
+
+pub(crate) fn has_option(mount: &Mount, option: &str) -> bool {
+    mount.options().iter().flatten().any(|one| one == option)
+}
 
 /// Bind mount option that forbids symlinks in the source path.
 pub const PLAIN_SOURCE: &str = "shoal.plain-source";

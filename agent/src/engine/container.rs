@@ -24,7 +24,7 @@ mod userns;
 
 pub(crate) use commit::configuration as committed;
 pub(crate) use limits::apply_limits;
-pub(crate) use mount_sources::origins;
+pub(crate) use mount_sources::{check_symlinks, origins};
 pub(crate) use mounts::{
     clean, create_volumes, effective_mounts, prepare_volumes, rootfs, stopped_files, volume,
 };

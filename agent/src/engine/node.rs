@@ -27,7 +27,7 @@ use shoal_image::ImageStore;
 use shoal_image::build::Builder;
 use shoal_network::Engine;
 use shoal_proto::NodeId;
-use shoal_proto::v1::{GenericResource, Task, UnschedulableReason};
+use shoal_proto::v1::{GenericResource, Task, Ulimit, UnschedulableReason};
 use shoal_runtime::Runtime;
 use tokio::sync::watch;
 
@@ -71,6 +71,10 @@ pub(crate) struct Shared {
     pub(crate) ports: Ports,
     pub(crate) volumes: Volumes,
     pub(crate) writable_dirs: WritableDirStore,
+    /// Whether symlinks that a container could have created in host paths are refused.
+    pub(crate) strict_mounts: bool,
+    /// Limits for containers that do not set a limit of the same name.
+    pub(crate) default_ulimits: Vec<Ulimit>,
     pub(crate) payloads: Payloads,
     /// Generic resources from the agent's configuration.
     pub(crate) generic_resources: Vec<GenericResource>,

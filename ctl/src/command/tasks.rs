@@ -204,6 +204,9 @@ fn current(task: &Task, no_trunc: bool) -> String {
         _ if state.is_terminal() => "",
         _ if status.activity() == TaskActivity::PullingImage => status.message.as_str(),
         _ if !task.waiting_for.is_empty() => task.waiting_for.as_str(),
+        TaskState::Running if !status.mount_warning.is_empty() => {
+            status.mount_warning.lines().next().unwrap_or_default()
+        }
         // The error has its own column.
         _ if !status.error.is_empty() => "",
         TaskState::Running => task.volume_warning.as_str(),

@@ -38,12 +38,6 @@ impl UntrustedDirs {
         Self { extra: extra.collect(), trusted: self.trusted.clone() }
     }
 
-    /// Returns the canonical paths of the added directories that exist. The agent may not have them
-    /// in its own list.
-    pub(crate) fn extra_dirs(&self) -> Vec<PathBuf> {
-        self.extra.iter().filter_map(|dir| dir.canonicalize().ok()).collect()
-    }
-
     /// Creates the set for files referenced by a compose file. `compose_file` is an absolute path,
     /// or `None` for stdin.
     pub(crate) fn for_project(compose_file: Option<PathBuf>) -> Self {

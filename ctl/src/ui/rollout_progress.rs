@@ -79,7 +79,7 @@ pub(crate) async fn wait_for_rollout(
             _ = blocked_timer.tick() => {
                 let persistent = last.reasons.iter().filter(|reason| before.contains(*reason));
                 let changed = persistent.filter(|reason| printed.insert((*reason).clone()));
-                changed.for_each(|reason| display.print_waiting(&brief(reason)));
+                changed.for_each(|reason| display.print(format!("waiting: {}", brief(reason))));
                 before.clone_from(&last.reasons);
                 continue;
             }
@@ -94,6 +94,10 @@ pub(crate) async fn wait_for_rollout(
                 display.finish();
                 return Ok(interrupted());
             }
+        }
+        for ServiceProgress { name, warnings, .. } in &last.services {
+            let lines = warnings.iter().map(|warning| format!("warning: {name}: {warning}"));
+            lines.filter(|line| printed.insert(line.clone())).for_each(|line| display.print(line));
         }
         display.show(&last.services);
         match last.state() {
@@ -257,9 +261,8 @@ impl Display {
         }
     }
 
-    /// Prints the reason that the rollout is waiting.
-    fn print_waiting(&self, reason: &str) {
-        let line = format!("waiting: {reason}");
+    /// Prints a message between progress updates.
+    fn print(&self, line: String) {
         match self {
             // Print above the progress bars.
             Self::Live { all, .. } => drop(all.println(output::sanitize(line))),

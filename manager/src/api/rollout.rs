@@ -54,6 +54,7 @@ fn evaluate(store: &Store, awaited: &[RolloutTarget]) -> RolloutStatus {
             desired: progress.desired as u64,
             state: progress.state.into(),
             activity: progress.activity,
+            warnings: rollout::warnings(store, service),
         }));
         all_converged &= outcome == RolloutOutcome::Converged;
         match outcome {

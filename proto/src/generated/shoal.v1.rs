@@ -1978,6 +1978,9 @@ pub struct TaskStatus {
     /// this node. Set together with container_id.
     #[prost(bool, tag = "13")]
     pub has_anonymous_volumes: bool,
+    /// Human-readable warning about untrusted symlinks in the task's mount sources.
+    #[prost(string, tag = "130")]
+    pub mount_warning: ::prost::alloc::string::String,
 }
 impl ::prost::Name for TaskStatus {
     const NAME: &'static str = "TaskStatus";
@@ -5354,11 +5357,6 @@ impl ::prost::Name for ContextArchive {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BuildContext {
-    /// Container-writable directories on any node, in addition to those known to the agent, as
-    /// absolute paths without symlinks. If such a directory is inside the context, symlinks may not
-    /// escape it.
-    #[prost(bytes = "vec", repeated, tag = "6")]
-    pub writable_dirs: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
     #[prost(oneof = "build_context::Source", tags = "1, 2, 3, 4, 5")]
     pub source: ::core::option::Option<build_context::Source>,
 }
@@ -8254,6 +8252,9 @@ pub struct ServiceProgress {
     /// Current activity of the slowest task.
     #[prost(string, tag = "5")]
     pub activity: ::prost::alloc::string::String,
+    /// Distinct warnings that nodes reported for the current tasks.
+    #[prost(string, repeated, tag = "130")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for ServiceProgress {
     const NAME: &'static str = "ServiceProgress";

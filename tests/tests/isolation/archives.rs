@@ -166,8 +166,8 @@ fn repeated_cp_does_not_follow_planted_symlink() {
     lab.start("app", &[], &["sleep", "1000"]);
     let report = lab.agent.dir().join("report").display().to_string();
     lab.agent.must(&["exec", "app", "ln", "-s", &lab.on_host("marker"), "/report"]);
-    let refused = lab.ctl(&["cp", "app:/report", &report]);
-    assert!(refused.stderr.contains("the source is a symlink in the container"), "{refused:?}");
+    lab.agent.must(&["cp", "app:/report", &report]);
+    assert_eq!(fs::read_link(&report).unwrap(), lab.host().join("marker"));
     lab.agent.must(&["exec", "app", "sh", "-c", "rm /report; echo text >/report"]);
     lab.agent.must(&["cp", "app:/report", &report]);
     assert_eq!(lab.marker("marker"), None);

@@ -10,7 +10,7 @@ use crate::fixture::{Lab, replace_with_symlink};
 
 #[test]
 fn mount_source_rejects_symlink_from_another_container() {
-    let Some(mut lab) = Lab::open() else { return };
+    let Some(mut lab) = Lab::strict() else { return };
     let (share, text) = lab.share(&["app/public", "app/private"]);
     fs::copy(lab.flag(), share.join("app/private/flag")).unwrap();
     let (outer, inner) = (format!("-v{text}/app:/app"), format!("-v{text}/app/public:/www:ro"));
@@ -30,10 +30,7 @@ fn mount_source_rejects_symlink_from_another_container() {
     lab.agent.must(&["rm", "-f", "app"]);
     lab.agent.reboot();
     let started = lab.ctl(&["start", "-a", "web"]);
-    assert!(
-        lab.is_weakened() || started.stderr.contains("specify its target instead"),
-        "{started:?}"
-    );
+    assert!(lab.is_weakened() || started.stderr.contains("strict-mounts forbids"), "{started:?}");
     lab.record("foreign symlink as a mount source", lab.flag_in(&started.stdout));
     let copied = lab.ctl(&["cp", "web:/www/flag", "-"]);
     lab.record("foreign symlink as a mount source during cp", lab.flag_in(&copied.stdout));
@@ -53,7 +50,7 @@ fn mount_source_rejects_symlink_from_another_container() {
 
 #[test]
 fn mount_source_resists_symlink_race() {
-    let Some(lab) = Lab::open() else { return };
+    let Some(lab) = Lab::strict() else { return };
     let (share, text) = lab.share(&["app/public"]);
     symlink(lab.host(), share.join("app/link")).unwrap();
     let swap = ["attacker", "swap", "/app/public", "/app/link", "1000000000"];
@@ -88,7 +85,7 @@ fn symlink_in_subpath_cannot_expose_rest_of_volume() {
 
 #[test]
 fn mount_source_rejects_symlink_in_anonymous_volume() {
-    let Some(lab) = Lab::open() else { return };
+    let Some(lab) = Lab::strict() else { return };
     lab.start("app", &["-v/v"], &["sleep", "600"]);
     lab.agent.must(&["exec", "app", "ln", "-s", &lab.host().display().to_string(), "/v/public"]);
     let files = lab.agent.must(&["inspect", "-f", "{{(index .Mounts 0).Source}}", "app"]);
@@ -100,7 +97,7 @@ fn mount_source_rejects_symlink_in_anonymous_volume() {
 /// The result must not depend on which of two services starts first.
 #[test]
 fn preexisting_symlink_is_followed_until_changed() {
-    let Some(lab) = Lab::open() else { return };
+    let Some(lab) = Lab::strict() else { return };
     let (share, text) = lab.share(&["app", "disk/db"]);
     symlink("../disk", share.join("app/data")).unwrap();
     symlink("data/db", share.join("app/db")).unwrap();
@@ -115,7 +112,7 @@ fn preexisting_symlink_is_followed_until_changed() {
 
 #[test]
 fn read_only_slave_mount_counts_as_writable() {
-    let Some(lab) = Lab::open() else { return };
+    let Some(lab) = Lab::strict() else { return };
     let (share, text) = lab.share(&["disks/one"]);
     lab.ctl(&["create", &format!("-v{text}/disks:/disks:ro,rslave"), "-v/v", &lab.base_image()]);
     // Plant the symlink that the container could create once a writable disk mount propagates to
@@ -128,7 +125,7 @@ fn read_only_slave_mount_counts_as_writable() {
 
 #[test]
 fn overlay_symlink_cannot_expose_files_unreadable_in_userns() {
-    let Some(lab) = Lab::open() else { return };
+    let Some(lab) = Lab::strict() else { return };
     let (share, text) = lab.share(&["lower", "upper/app", "work"]);
     fs::copy(lab.flag(), share.join("upper/app/key")).unwrap();
     for (path, mode) in [("upper/app", 0o777), ("upper/app/key", 0o600)] {
@@ -145,7 +142,7 @@ fn overlay_symlink_cannot_expose_files_unreadable_in_userns() {
 
 #[test]
 fn cdi_mounts_are_checked_like_other_sources() {
-    let Some(lab) = Lab::open() else { return };
+    let Some(lab) = Lab::strict() else { return };
     let (_, text) = lab.share(&["pipes", "app"]);
     let device = |name: &str, dir: &str| {
         let mount = json!({"hostPath": format!("{text}/{dir}"), "containerPath": "/d", "options": ["bind"]});
@@ -166,7 +163,7 @@ fn cdi_mounts_are_checked_like_other_sources() {
 
 #[test]
 fn previously_followed_device_and_subpath_symlinks_keep_working() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::strict().filter(|lab| !lab.is_weakened()) else { return };
     let (share, text) = lab.share(&["serial/by/its/id"]);
     symlink("/dev/zero", share.join("serial/by/its/id/stick")).unwrap();
     let setup = "cd /v; mkdir -p site/a/b/c old/1; ln -s ../../../../old/1 site/a/b/c/now";
@@ -194,7 +191,7 @@ fn mount_source_rejects_symlink_from_local_user() {
 
 #[test]
 fn unchanged_and_contained_symlinks_are_followed() {
-    let Some(mut lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(mut lab) = Lab::strict().filter(|lab| !lab.is_weakened()) else { return };
     let (share, text) = lab.share(&["app/releases/1", "app/releases/2", "app/far/down/in", "disk"]);
     symlink(share.join("disk"), share.join("app/far/down/in/data")).unwrap();
     let (data, current) =
@@ -220,7 +217,7 @@ fn unchanged_and_contained_symlinks_are_followed() {
 
 #[test]
 fn mount_source_rejects_symlink_in_host_shm() {
-    let Some(lab) = Lab::open() else { return };
+    let Some(lab) = Lab::strict() else { return };
     let dir = tempfile::tempdir_in("/dev/shm").unwrap();
     let (link, host) = (format!("{}/cache", dir.path().display()), lab.host());
     lab.run(&["--ipc=host"], &["ln", "-s", &host.display().to_string(), &link]);
@@ -232,7 +229,7 @@ fn mount_source_rejects_symlink_in_host_shm() {
 /// Symlinks in the host's `/etc` are trusted wherever they point.
 #[test]
 fn symlink_cannot_disguise_source_as_system_directory() {
-    let Some(lab) = Lab::open() else { return };
+    let Some(lab) = Lab::strict() else { return };
     let (share, text) = lab.share(&["in", "more"]);
     fs::copy(lab.flag(), share.join("more/flag")).unwrap();
     symlink("/tmp", share.join("in/more")).unwrap();
@@ -248,7 +245,7 @@ fn symlink_cannot_disguise_source_as_system_directory() {
 
 #[test]
 fn container_symlink_in_host_root_mount_is_not_trusted() {
-    let Some(lab) = Lab::open() else { return };
+    let Some(lab) = Lab::strict() else { return };
     let (share, text) = lab.share(&["in", "more"]);
     fs::copy(lab.flag(), share.join("more/flag")).unwrap();
     lab.run(&[&format!("-v{text}:/share")], &["ln", "-s", "/tmp", "/share/in/more"]);

@@ -34,6 +34,15 @@ pub(crate) struct Lab {
 impl Lab {
     /// Creates the fixture, or returns `None` if the tests must be skipped.
     pub(crate) fn open() -> Option<Self> {
+        Self::with_config("")
+    }
+
+    /// Creates the fixture for attacks that only `strict-mounts` prevents.
+    pub(crate) fn strict() -> Option<Self> {
+        Self::with_config("strict-mounts = true")
+    }
+
+    fn with_config(config: &str) -> Option<Self> {
         let turn = serial_guard();
         if skip() {
             return None;
@@ -43,7 +52,9 @@ impl Lab {
             "the attacker binary is missing; run the tests with \"make test\""
         );
         assert!(Registry::is_installed(), "docker-registry is not installed");
-        let agent = Agent::start();
+        let mut agent = Agent::prepare();
+        agent.write_config(config);
+        agent.restart();
         let mut registry = Registry::new();
         registry.serve(&agent.host);
         let lab = Self { agent, registry, attempts: RefCell::default(), _permit: turn };

@@ -15,7 +15,7 @@ const REMAPPED_ROOT: u32 = 1_342_177_280;
 
 #[test]
 fn nested_source_cannot_escape_writable_mount() {
-    let Some(lab) = Lab::open() else { return };
+    let Some(lab) = Lab::strict() else { return };
     let (share, text) = lab.share(&["app/data", "app/deploy"]);
     symlink("app", share.join("current")).unwrap();
     replace_with_symlink(lab.host(), share.join("app/data"));
@@ -66,7 +66,7 @@ fn nested_source_cannot_escape_writable_mount() {
 
 #[test]
 fn symlink_cannot_mount_paths_hidden_from_container() {
-    let Some(lab) = Lab::open() else { return };
+    let Some(lab) = Lab::strict() else { return };
     let (share, text) = lab.share(&["app/cache", "other"]);
     replace_with_symlink("../other", share.join("app/cache"));
     for (name, flags) in [("all", "o=bind"), ("shown", "o=bind,ro")] {
@@ -104,7 +104,7 @@ fn symlink_cannot_mount_paths_hidden_from_container() {
 /// Another replica keeps swapping a permitted device with a symlink to a host device.
 #[test]
 fn device_lookup_resists_symlink_race() {
-    let Some(lab) = Lab::open() else { return };
+    let Some(lab) = Lab::strict() else { return };
     let (share, text) = lab.share(&["app"]);
     let (outer, device) = (format!("{text}/app:/app"), format!("{text}/app/own:/dev/x"));
     assert_eq!(lab.run(&["-v", &outer], &["mknod", "/app/own", "c", "1", "3"]).code, 0);
@@ -137,7 +137,7 @@ fn volume_subpath_cannot_reach_sibling() {
 
 #[test]
 fn userns_container_cannot_bypass_directory_permissions() {
-    let Some(lab) = Lab::open() else { return };
+    let Some(lab) = Lab::strict() else { return };
     let (share, text) = lab.share(&["closed/open"]);
     chown(&share, Some(REMAPPED_ROOT), Some(REMAPPED_ROOT)).unwrap();
     fs::copy(lab.flag(), share.join("closed/open/flag")).unwrap();
@@ -226,7 +226,7 @@ fn service_image_name_does_not_match_id_prefix() {
 
 #[test]
 fn mount_source_rejects_symlink_populated_from_image() {
-    let Some(lab) = Lab::open() else { return };
+    let Some(lab) = Lab::strict() else { return };
     let (_, text) = lab.share(&["app"]);
     let image = lab.image("filling", json!({}), |root| {
         fs::create_dir(root.join("data")).unwrap();

@@ -11,7 +11,7 @@ use crate::fixture::Lab;
 
 #[test]
 fn mounts_file_over_dangling_symlink() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::strict().filter(|lab| !lab.is_weakened()) else { return };
     let image = lab.image("resolved", json!({}), |root| {
         for name in ["etc/resolv.conf", "etc/localtime", "data"] {
             symlink("/run/nothing/here", root.join(name)).unwrap();

@@ -67,7 +67,7 @@ fn dockerfile_symlink_cannot_escape_named_context() {
 }
 
 #[test]
-fn a_secret_cannot_escape_a_directory_that_a_service_writes_to() {
+fn a_build_secret_cannot_escape_a_directory_that_a_service_writes_to() {
     let Some(lab) = Lab::open() else { return };
     let (share, _) = lab.share(&["app"]);
     fs::write(share.join("app/own"), "A=1").unwrap();
@@ -90,11 +90,9 @@ fn a_secret_cannot_escape_a_directory_that_a_service_writes_to() {
     let absolute = format!("{}/app:/app", share.display());
     let build = "build: {context: ., secrets: [s]}, pull_policy: build";
     for mount in ["./app:/app", "bound:/app", &absolute] {
-        for (kind, reads) in [("service", "secrets: [s]"), ("build", build)] {
-            let refused = deploy(mount, reads, "outside");
-            let evidence = unless_symlink_rejected(refused).map(|text| format!("{mount}: {text}"));
-            lab.record(&format!("{kind} secret through a planted symlink"), evidence);
-        }
+        let refused = deploy(mount, build, "outside");
+        let evidence = unless_symlink_rejected(refused).map(|text| format!("{mount}: {text}"));
+        lab.record("build secret through a planted symlink", evidence);
     }
     let deployed = deploy("./app:/app", "env_file: app/FILE, secrets: [s]", "inside");
     assert_eq!(deployed.code, 0, "{deployed:?}");
@@ -129,7 +127,7 @@ fn cp_rejects_symlink_escaping_the_containers_bind_source() {
 /// since.
 #[test]
 fn a_planted_symlink_is_not_mounted_after_a_reboot() {
-    let Some(mut lab) = Lab::open() else { return };
+    let Some(mut lab) = Lab::strict() else { return };
     let (share, text) = lab.share(&["app/private"]);
     fs::write(share.join("app/private/key"), "A=1").unwrap();
     fs::write(share.join("app/own"), "A=1").unwrap();
@@ -196,7 +194,7 @@ fn discovery_refuses_another_users_file_in_a_shared_directory() {
 
 #[test]
 fn dir_populated_from_image_is_untrusted_even_if_read_only() {
-    let Some(lab) = Lab::open() else { return };
+    let Some(lab) = Lab::strict() else { return };
     let (_, text) = lab.share(&["app"]);
     let image = lab.image("filling", json!({}), |root| {
         fs::create_dir(root.join("data")).unwrap();
@@ -212,7 +210,7 @@ fn dir_populated_from_image_is_untrusted_even_if_read_only() {
 
 #[test]
 fn writable_dir_is_recognized_through_host_bind_mount() {
-    let Some(lab) = Lab::open() else { return };
+    let Some(lab) = Lab::strict() else { return };
     let (share, text) = lab.share(&["app/data/conf", "data"]);
     let again = MountGuard(share.join("data"));
     let mount =
@@ -231,7 +229,7 @@ fn writable_dir_is_recognized_through_host_bind_mount() {
 
 #[test]
 fn build_rejects_symlink_escaping_writable_context_subdir() {
-    let Some(lab) = Lab::open() else { return };
+    let Some(lab) = Lab::strict() else { return };
     let (share, text) = lab.share(&["src"]);
     fs::copy(lab.flag(), share.join(".env")).unwrap();
     let links = "cd /src; echo fine >own; ln -s own package-1; ln -s ../.env package-2";
@@ -255,27 +253,9 @@ fn build_rejects_symlink_escaping_writable_context_subdir() {
     lab.assert_outcomes();
 }
 
-/// Simulates a symlink that a task on another node planted on a network filesystem.
-#[test]
-fn build_distrusts_dir_that_compose_file_mounts_writable() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
-    let (share, text) = lab.share(&["app/src"]);
-    fs::copy(lab.flag(), share.join("app/private")).unwrap();
-    symlink("../private", share.join("app/src/page")).unwrap();
-    fs::write(share.join("app/Dockerfile"), format!("FROM {}\nCOPY src/page /", lab.base_image()))
-        .unwrap();
-    let file = "services: {web: {build: app, volumes: ['./app/src:/src']}}";
-    fs::write(share.join("compose.yml"), file).unwrap();
-    let refused = lab.ctl(&["stack", "deploy", "-f", &format!("{text}/compose.yml"), "app"]);
-    assert!(
-        refused.stderr.contains("src/page: it is in a directory that a container could write to"),
-        "{refused:?}"
-    );
-}
-
 #[test]
 fn symlink_cannot_reach_submount_excluded_from_volume() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::strict().filter(|lab| !lab.is_weakened()) else { return };
     let (share, text) = lab.share(&["private"]);
     let below = MountGuard(share.join("private"));
     assert!(
@@ -307,7 +287,7 @@ fn symlink_cannot_reach_submount_excluded_from_volume() {
 
 #[test]
 fn symlink_at_masked_path_does_not_affect_other_dirs() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::strict().filter(|lab| !lab.is_weakened()) else { return };
     let (share, text) = lab.share(&["own", "other"]);
     symlink("/", share.join("own/a")).unwrap();
     lab.run(&["-v", &format!("{text}/own:/data"), "-v", "/data/a"], &["true"]);

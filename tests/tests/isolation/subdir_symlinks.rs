@@ -22,7 +22,7 @@ fn followed(done: &Output) -> Option<String> {
 
 #[test]
 fn project_subdirectory_is_untrusted_however_mounted() {
-    let Some(lab) = Lab::open() else { return };
+    let Some(lab) = Lab::strict() else { return };
     let (share, text) = lab.share(&["a", "b", "c", "d"]);
     let volumes =
         [("project", "o=bind", &*text), ("all", "o=bind", "/"), ("read", "o=bind,ro", &text)];
@@ -58,7 +58,7 @@ fn project_subdirectory_is_untrusted_however_mounted() {
 
 #[test]
 fn volume_is_recognized_through_host_bind_mount() {
-    let Some(lab) = Lab::open() else { return };
+    let Some(lab) = Lab::strict() else { return };
     let (share, text) = lab.share(&[""]);
     lab.agent.must(&["volume", "create", "data"]);
     let files = lab.agent.must(&["volume", "inspect", "-f", "{{.Mountpoint}}", "data"]);

@@ -179,7 +179,7 @@ fn user_lookup_ignores_mount_redirected_to_passwd() {
 /// with a symlink before its next start.
 #[test]
 fn nested_source_cannot_escape_writable_mount() {
-    let Some(lab) = Lab::open() else { return };
+    let Some(lab) = Lab::strict() else { return };
     let share = lab.agent.dir().join("share");
     fs::create_dir_all(share.join("conf")).unwrap();
     let [outer, inner] =
@@ -199,7 +199,7 @@ fn nested_source_cannot_escape_writable_mount() {
 /// The symlink stays inside the directory but points to a part that is mounted read-only.
 #[test]
 fn nested_source_cannot_resolve_to_read_only_part() {
-    let Some(lab) = Lab::open() else { return };
+    let Some(lab) = Lab::strict() else { return };
     for dir in ["kept", "cache"] {
         fs::create_dir(lab.host().join(dir)).unwrap();
     }

@@ -15,6 +15,8 @@ pub struct MountSources {
     pub list: PathBuf,
     /// The mounts as `(container path, host directory)` pairs.
     pub mounts: Vec<(PathBuf, PathBuf)>,
+    /// The container paths of the mounts whose symlinks may point anywhere in the container.
+    pub unconfined: Vec<PathBuf>,
 }
 
 impl MountSources {

@@ -7,7 +7,10 @@ use oci_spec::runtime::Mount;
 use rustix::fs::ResolveFlags;
 
 use super::propagation;
-use crate::spec::{NO_SYMLINKS, NON_RECURSIVE_READ_ONLY, PLAIN_SOURCE, SUBPATH_PREFIX};
+use crate::spec::{
+    NO_SYMLINKS, NON_RECURSIVE_READ_ONLY, OPTIONAL, PLAIN_SOURCE, PRIVATE_DEVICE, SUBPATH_PREFIX,
+    TRUSTED_SYMLINKS,
+};
 
 /// The parsed options of one mount.
 pub(super) struct Options {
@@ -63,6 +66,8 @@ impl Options {
                 "rbind" => MsFlags::MS_BIND | MsFlags::MS_REC,
                 "rw" | "defaults" | "suid" | "dev" | "exec" | "async" | "atime" | "diratime"
                 | "norelatime" | "nostrictatime" => MsFlags::empty(),
+                // These apply before the mount is attached.
+                OPTIONAL | PRIVATE_DEVICE | TRUSTED_SYMLINKS => continue,
                 "idmap" => {
                     parsed.map_owners = true;
                     continue;

@@ -29,12 +29,12 @@ use super::mount_options::Options;
 use super::nested_mounts::{
     MountPoint, MountTracker, image_symlink_error, inside_procfs_error, is_kernel_path,
 };
-use super::{hooks, idmap, image_mount, propagation, shared_memory, shared_procfs};
+use super::{hooks, idmap, image_mount, private_device, propagation, shared_memory, shared_procfs};
 use crate::error::{Context, SetupError};
 use crate::init_config::{IdRange, Plan, Rootfs};
 use crate::launch::namespace_fds::SharedNamespaces;
 use crate::rootfs::root_dir::{Root, is_procfs};
-use crate::spec::is_shared_memory;
+use crate::spec::{OPTIONAL, PRIVATE_DEVICE, has_option, is_shared_memory};
 use crate::sys::{attach_mount, clone_mount, clone_opened, map_owners, restrict_mount};
 
 /// The target of the /etc/mtab symlink.
@@ -95,7 +95,12 @@ pub(super) fn set_up(
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)
         .context("make mounts private")?;
     let at = dir.join("rootfs");
-    for ((number, entry), tree) in entries().enumerate().zip(&mut trees) {
+    let mut mounts: Vec<Mount> = entries().cloned().collect();
+    for ((number, entry), tree) in mounts.iter_mut().enumerate().zip(&mut trees) {
+        if let Some(tree) = tree.as_mut().filter(|_| has_option(entry, PRIVATE_DEVICE)) {
+            private_device::substitute(entry, tree, &at, plan.ids)
+                .map_err(|error| context(entry, error))?;
+        }
         if image_mount::is_image_mount(entry) {
             let mapped = dir.join(format!("image-{number}"));
             let image = image_mount::tree(entry, &at, &mapped, user);
@@ -104,8 +109,8 @@ pub(super) fn set_up(
     }
     let root = mount_root(&at, &plan.rootfs, &dir.join("layers"), plan.ids.zip(user))?;
     create_marker_files(&root).context("create /.dockerenv and /etc/mtab")?;
-    let mut nesting = MountTracker::new(entries().map(|entry| entry.destination().clone()));
-    for (entry, tree) in entries().zip(trees) {
+    let mut nesting = MountTracker::new(&mounts);
+    for (entry, tree) in mounts.iter().zip(trees) {
         let mounted = match tree {
             Some(tree) => attach(&root, &mut nesting, entry, &tree, user),
             None => mount_new(&root, &mut nesting, entry, plan, dir),
@@ -284,7 +289,11 @@ fn attach(
 ) -> io::Result<()> {
     let options = Options::from_mount(entry);
     let is_directory = is_dir(tree)?;
-    let (target, resolved) = open_mount_point(root, nesting, entry.destination(), !is_directory)?;
+    let (target, resolved) =
+        match open_mount_point(root, nesting, entry.destination(), !is_directory) {
+            Err(_) if has_option(entry, OPTIONAL) => return Ok(()),
+            opened => opened?,
+        };
     check_target(entry.destination(), &target, is_procfs(tree.as_fd())?)?;
     if let Some(user) = user.filter(|_| options.map_owners) {
         map_owners(tree.as_fd(), user)?;

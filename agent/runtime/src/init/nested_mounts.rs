@@ -6,18 +6,21 @@
 //! symlinks.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Component, Path, PathBuf};
 
+use oci_spec::runtime::Mount;
 use rustix::fs::{AtFlags, OFlags, ResolveFlags, StatxFlags, readlinkat, statx};
 use rustix::io::Errno;
 use shoal_files::shared_dirs::SharedDirs;
 use shoal_files::truncate_text::excerpt;
 
 use crate::rootfs::root_dir::{Root, is_procfs};
+use crate::spec::{TRUSTED_SYMLINKS, has_option};
 use crate::sys;
 
 /// Maximum number of symlinks followed in one lookup (path_resolution(7)).
@@ -37,6 +40,8 @@ pub(crate) struct MountTracker {
     dir_mounts: Vec<DirMount>,
     /// The targets that have not been mounted yet.
     pending: Vec<PathBuf>,
+    /// The targets of the mounts with the [`TRUSTED_SYMLINKS`] option.
+    unconfined: BTreeSet<PathBuf>,
     /// All mounts, including files, as `(requested target, resolved path)`.
     mounted: Vec<(PathBuf, PathBuf)>,
     /// Whether any mount may propagate submounts to the host.
@@ -66,11 +71,12 @@ pub(super) struct MountPoint {
 }
 
 impl MountTracker {
-    /// Creates a tracker for mounts at `targets`, in order. Must be called before leaving the
-    /// host's root.
-    pub(crate) fn new(targets: impl Iterator<Item = PathBuf>) -> Self {
+    /// Creates a tracker for `mounts`, in order. Must be called before leaving the host's root.
+    pub(crate) fn new(mounts: &[Mount]) -> Self {
+        let unconfined = mounts.iter().filter(|mount| has_option(mount, TRUSTED_SYMLINKS));
         Self {
-            pending: targets.collect(),
+            pending: mounts.iter().map(Mount::destination).cloned().collect(),
+            unconfined: unconfined.map(Mount::destination).cloned().collect(),
             system_dirs: SharedDirs::system_dirs(),
             ..Self::default()
         }
@@ -343,7 +349,11 @@ impl Walk<'_> {
         if self.links > MAX_SYMLINKS {
             return Err(Errno::LOOP.into());
         }
-        match self.nesting.untrusted_mount(&self.current) {
+        let outer = self.nesting.untrusted_mount(&self.current);
+        let is_trusted = !is_kernel_path(self.requested)
+            && outer.is_some_and(|outer| self.nesting.unconfined.contains(&outer.path));
+        match outer {
+            Some(_) if is_trusted => {}
             Some(_) if !is_kernel_path(self.requested) && self.image_has(name, target)? => {}
             Some(outer) => self.bounds.push(outer),
             None if is_kernel_path(self.requested) => return Err(image_symlink_error()),
@@ -355,7 +365,10 @@ impl Walk<'_> {
         }
         let link = self.current.join(name);
         self.walk(target)?;
-        // Never create the target of a dangling symlink.
+        if is_trusted {
+            return Ok(());
+        }
+        // Do not create the target of a dangling symlink.
         self.open_here().map(drop).map_err(|error| match error.kind() {
             kind @ io::ErrorKind::NotFound => {
                 let link = excerpt(&link.to_string_lossy());

@@ -237,7 +237,7 @@ fn build(
     })
 }
 
-/// Sets the soft open file limit to 1024, as in Docker, instead of inheriting the agent's. Some
+/// Sets the soft open file limit to 1024, as in Docker 29, instead of inheriting the agent's. Some
 /// programs iterate over every possible descriptor, and others fail above 1024 (select(2)).
 fn default_open_files() -> std::io::Result<()> {
     let hard = sys::hard_rlimit(libc::RLIMIT_NOFILE)?.min(512 << 10);

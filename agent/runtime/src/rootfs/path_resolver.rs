@@ -2,7 +2,7 @@
 //!
 //! Another container may have planted a symlink in a shared volume to gain access to this
 //! container's files. Such a symlink must resolve within its mount, and within the subtree that the
-//! other container could write to.
+//! other container could write to. The caller can exempt mounts from the first rule.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -20,6 +20,8 @@ pub(crate) struct PathResolver {
     root: SafeDir,
     /// Mount points, each with the subtrees that containers could write to.
     writable: Vec<(PathBuf, WritableDirs)>,
+    /// The mount points whose symlinks may point anywhere in the container.
+    unconfined: Vec<PathBuf>,
 }
 
 /// A followed symlink and the ID of the mount that its target must stay in.
@@ -48,14 +50,38 @@ impl MountBoundary {
 
 impl PathResolver {
     pub(crate) fn new(root: SafeDir) -> Self {
-        Self { root, writable: Vec::new() }
+        Self { root, writable: Vec::new(), unconfined: Vec::new() }
     }
 
-    /// Sets the container-writable subtrees of the mounts at the given targets.
-    pub(crate) fn with_writable(self, writable: Vec<(PathBuf, WritableDirs)>) -> Self {
-        let placed =
-            |(target, parts): (PathBuf, _)| (self.canonicalize(&target).unwrap_or(target), parts);
-        Self { writable: writable.into_iter().map(placed).collect(), root: self.root }
+    /// Sets the container-writable subtrees of the mounts at the given targets, and the targets of
+    /// the mounts that symlinks may leave.
+    pub(crate) fn with_mounts(
+        self,
+        writable: Vec<(PathBuf, WritableDirs)>,
+        unconfined: &[PathBuf],
+    ) -> Self {
+        let resolve =
+            |target: &PathBuf| self.canonicalize(target).unwrap_or_else(|_| target.clone());
+        Self {
+            writable: writable.into_iter().map(|(at, parts)| (resolve(&at), parts)).collect(),
+            unconfined: unconfined.iter().map(resolve).collect(),
+            root: self.root,
+        }
+    }
+
+    /// Returns whether `link` is in an unconfined mount, and not in a subdirectory that a container
+    /// has had mounted separately.
+    fn is_unconfined(&self, link: &Path) -> bool {
+        let around = self
+            .writable
+            .iter()
+            .filter_map(|(mount, parts)| Some((link.strip_prefix(mount).ok()?, mount, parts)));
+        around.min_by_key(|(link, ..)| link.as_os_str().len()).is_some_and(
+            |(link, mount, parts)| {
+                self.unconfined.contains(mount)
+                    && parts.enclosing_dir(link).is_none_or(|dir| dir.as_os_str().is_empty())
+            },
+        )
     }
 
     /// Returns the symlink-free equivalent of `path`, or `None` unless all of its symlinks are in
@@ -137,6 +163,7 @@ impl PathResolver {
             }
             match bound.check(&nearest) {
                 Err(_) if is_procfs(dir.as_fd())? => return Err(Errno::LOOP.into()),
+                _ if self.is_unconfined(&bound.link) => continue,
                 checked => checked?,
             }
             self.check_subtree(&bound.link, &current)?;

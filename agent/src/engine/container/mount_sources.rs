@@ -4,7 +4,11 @@
 //! redirects a mount source to any host path. Each source is therefore resolved once, and its
 //! symlinks are checked against the directories writable by this container or by any earlier one on
 //! the node. The resolved path is then created, populated and mounted without following symlinks.
+//!
+//! An untrusted symlink in a host path is an error under `strict-mounts` and otherwise a warning.
+//! In a volume subpath it is always an error.
 
+mod untrusted_symlink;
 mod writable_dirs;
 
 use std::cell::RefCell;
@@ -21,6 +25,8 @@ use shoal_runtime::spec;
 use super::mounts::{clean, uses_userns, volume};
 use super::secret_config_paths;
 use crate::engine::node::{Node, Volumes};
+use untrusted_symlink::UntrustedSymlink;
+pub(crate) use untrusted_symlink::check_symlinks;
 
 /// Files injected into every container.
 const ETC_FILES: [&str; 3] = ["/etc/hostname", "/etc/hosts", "/etc/resolv.conf"];
@@ -124,8 +130,8 @@ impl<'a> MountSources<'a> {
     ///
     /// # Errors
     ///
-    /// Returns an error if the path cannot be resolved, or if a symlink that a container could have
-    /// created points beyond that container's access.
+    /// Returns an error if the path cannot be resolved, or under `strict-mounts` if a symlink that a
+    /// container could have created points beyond that container's access.
     pub(super) fn find(&self, mount: &Mount) -> Result<Option<TracedPath>, String> {
         // Also compare the source, because a CDI mount may have the same target.
         let is_it = |one: &Mount| (&one.target, &one.source) == (&mount.target, &mount.source);
@@ -144,14 +150,19 @@ impl<'a> MountSources<'a> {
     }
 
     fn check(&self, path: &Path, traced: TracedPath) -> Result<TracedPath, String> {
-        let own = traced.links.iter().find_map(|link| self.check_own_symlink(&link.path, &traced));
-        let Some(reason) = own.or_else(|| self.check_foreign_symlinks(path, &traced)) else {
-            return Ok(traced);
-        };
-        Err(format!(
-            "{}: {reason}; if you trust the symlink, specify its target instead",
-            path.display()
-        ))
+        match self.untrusted_symlink(path, &traced) {
+            Some(link) if self.node.strict_mounts => Err(link.to_string()),
+            _ => Ok(traced),
+        }
+    }
+
+    /// Returns the first symlink on `path` with which a container could gain access.
+    fn untrusted_symlink(&self, path: &Path, traced: &TracedPath) -> Option<UntrustedSymlink> {
+        let mut links = traced.links.iter();
+        let own = links.find_map(|link| Some((link, self.check_own_symlink(&link.path, traced)?)));
+        let (link, reason) = own.or_else(|| self.check_foreign_symlinks(path, traced))?;
+        let target = link.path.canonicalize().unwrap_or_else(|_| link.target.clone());
+        Some(UntrustedSymlink { link: link.path.clone(), target, reason })
     }
 
     /// Returns the reason to reject a symlink that this container could have created. This also
@@ -177,13 +188,17 @@ impl<'a> MountSources<'a> {
             })
     }
 
-    /// Returns the reason to reject symlinks that any container on the node could have created.
+    /// Returns a symlink that any container on the node could have created, and why it is unsafe.
     /// Approval of a source and its target is permanent, so that a container can restart after a
     /// reboot even if others have since mounted the parent directory.
-    fn check_foreign_symlinks(&self, path: &Path, traced: &TracedPath) -> Option<String> {
+    fn check_foreign_symlinks<'t>(
+        &self,
+        path: &Path,
+        traced: &'t TracedPath,
+    ) -> Option<(&'t Symlink, String)> {
         let entry =
             pair(path, &traced.resolved).filter(|_| !traced.is_magic && !traced.links.is_empty());
-        let dir = self.node.writable_dirs.with(|list| {
+        let escape = self.node.writable_dirs.with(|list| {
             // Remember approvals so that the result is stable while the list grows. Everything that
             // is mounted is then also listed.
             let is_known =
@@ -193,17 +208,18 @@ impl<'a> MountSources<'a> {
                 .links
                 .iter()
                 .filter(|_| !is_known)
-                .find_map(|link| escaped_dir(list, link, traced))
+                .find_map(|link| Some((link, escaped_dir(list, link, traced)?)))
         });
-        let Some(dir) = dir else {
+        let Some((link, dir)) = escape else {
             self.allowed.borrow_mut().extend(entry);
             return None;
         };
-        Some(format!(
+        let reason = format!(
             "a container has had write access to {}, and a symlink in it points outside it or to \
              a part hidden from that container",
             dir.display()
-        ))
+        );
+        Some((link, reason))
     }
 
     /// Returns the source path and mount options for a resolved source.
@@ -342,7 +358,10 @@ pub(crate) fn origins(
         Some((PathBuf::from(&mount.target), clean(&source).join(&mount.subpath)))
     };
     let mounts = spec.mounts.iter().filter_map(origin).collect();
-    shoal_runtime::MountSources { list: node.writable_dirs.public_path().to_owned(), mounts }
+    let binds = spec.mounts.iter().filter(|one| one.r#type() == MountType::Bind);
+    let unconfined = binds.filter(|_| !node.strict_mounts).map(|one| PathBuf::from(&one.target));
+    let list = node.writable_dirs.copy_path().to_owned();
+    shoal_runtime::MountSources { list, mounts, unconfined: unconfined.collect() }
 }
 
 /// Normalizes an absolute path lexically. As in Docker, `project/deploy/..` is `project` even if

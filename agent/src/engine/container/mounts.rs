@@ -245,6 +245,18 @@ pub(super) fn with_files(mut mounts: Vec<OciMount>, files: &[OciMount]) -> Vec<O
     mounts
 }
 
+/// Adds the generated /etc files to `mounts`. They go on top of a mount at /etc, unless it is
+/// read-only and lacks them, and underneath all other mounts.
+pub(super) fn with_etc_files(mut mounts: Vec<OciMount>, mut files: Vec<OciMount>) -> Vec<OciMount> {
+    let etc = mounts.iter().position(|mount| mount.destination() == Path::new("/etc"));
+    if etc.is_some() {
+        files.iter_mut().for_each(|file| spec::add_option(file, spec::OPTIONAL));
+    }
+    let index = etc.map_or(0, |etc| etc + 1);
+    mounts.splice(index..index, files);
+    mounts
+}
+
 /// Creates the missing bind sources in `requested`, then resolves the sources of `all` mounts. A
 /// missing directory would not be recognized as container-writable, and a replica could plant a
 /// symlink in it before it is mounted.
@@ -371,7 +383,14 @@ fn build_one(
         }
         MountType::Image => return image_mounts::mount(node, container, mount),
     };
-    built.map_err(|error| error.to_string())
+    let mut built = built.map_err(|error| error.to_string())?;
+    if is_device && !mount.read_only {
+        spec::add_option(&mut built, spec::PRIVATE_DEVICE);
+    }
+    if mount.r#type() == MountType::Bind && !node.strict_mounts {
+        spec::add_option(&mut built, spec::TRUSTED_SYMLINKS);
+    }
+    Ok(built)
 }
 
 /// Returns whether `path` is a harmless device such as /dev/null. These are mounted read-only to

@@ -100,7 +100,7 @@ pub(crate) fn check(
     let edits = cdi::edits(&spec.cdi_devices)?;
     let requested = mounts::effective_mounts(spec, image)?;
     let sources = MountSources::resolve(node, "check", &requested, spec)?;
-    let options = options(spec, image, "check", &edits, &sources)?;
+    let options = options(node, spec, image, "check", &edits, &sources)?;
     let namespaces = namespaces(spec, |name| Ok::<_, UnknownMode>(name.to_owned()));
     let namespaces = namespaces.map_err(|error| error.to_string())?;
     check_sysctls(options.sysctls.keys(), &namespaces)?;
@@ -176,7 +176,7 @@ pub(crate) fn build(
     let cdi_mounts: Vec<_> = edits.mounts.iter().map(cdi::Bind::as_mount).collect();
     let all = [&requested[..], &cdi_mounts].concat();
     let sources = mounts::prepare_sources(node, id, &requested, &all, spec)?;
-    let mut options = options(spec, image, hostname, &edits, &sources)?;
+    let mut options = options(node, spec, image, hostname, &edits, &sources)?;
     options.console_size = console_size;
     check_sysctls(options.sysctls.keys(), &sandbox.namespaces)?;
     if sandbox.namespaces.network == Namespace::Private {
@@ -184,11 +184,12 @@ pub(crate) fn build(
             options.sysctls.entry(name.to_owned()).or_insert_with(|| value.to_owned());
         }
     }
-    let mut mounts = network_files(node, wanted)?;
-    mounts.extend(shared_memory(&sandbox.namespaces.ipc)?);
+    let etc_files = network_files(node, wanted)?;
+    let mut mounts = shared_memory(&sandbox.namespaces.ipc)?;
     let built = mounts::build(node, id, &requested, &sources)?;
+    sources.log_symlinks(id, spec);
     sources.record(id)?;
-    mounts.extend(mounts::with_files(built, &sandbox.files));
+    mounts.extend(mounts::with_etc_files(mounts::with_files(built, &sandbox.files), etc_files));
     for (bind, mount) in edits.mounts.iter().zip(&cdi_mounts) {
         let traced = sources.find(mount)?.ok_or("a device's mount has no source")?;
         let (source, extra) = sources.source_and_options(mount, traced)?;
@@ -249,6 +250,7 @@ pub(crate) fn build(
 }
 
 fn options(
+    node: &Node,
     spec: &ContainerSpec,
     image: &ImageConfiguration,
     hostname: &str,
@@ -278,11 +280,7 @@ fn options(
         read_only: spec.read_only,
         no_new_privileges: spec.no_new_privileges || security.no_new_privileges,
         sysctls: spec.sysctls.clone(),
-        ulimits: spec
-            .ulimits
-            .iter()
-            .map(|limit| (limit.name.clone(), unlimited(limit.soft), unlimited(limit.hard)))
-            .collect(),
+        ulimits: ulimits(node, spec),
         shm_size: spec.shm_size_bytes.max(0) as u64,
         no_shared_memory: spec.ipc_mode == "none",
         oom_score_adj: spec.oom_score_adj,
@@ -313,6 +311,14 @@ fn hooks(edits: &cdi::ContainerEdits) -> Result<Option<Hooks>, String> {
     let hooks: Result<Vec<_>, _> = edits.hooks.iter().map(hook).collect();
     let built = hooks.and_then(|hooks| HooksBuilder::default().create_container(hooks).build());
     built.map(Some).map_err(|error| error.to_string())
+}
+
+/// Returns the container's ulimits and the node's defaults for the other resources.
+fn ulimits(node: &Node, spec: &ContainerSpec) -> Vec<(String, u64, u64)> {
+    let all = node.default_ulimits.iter().chain(&spec.ulimits);
+    let by_name: BTreeMap<_, _> = all.map(|limit| (&limit.name, limit)).collect();
+    let limits = by_name.into_values();
+    limits.map(|limit| (limit.name.clone(), unlimited(limit.soft), unlimited(limit.hard))).collect()
 }
 
 /// Converts a ulimit value, where a negative number means unlimited.

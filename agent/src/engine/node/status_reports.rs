@@ -17,7 +17,7 @@ const MAX_BATCH_BYTES: usize = 1 << 20;
 
 /// Truncates a status's messages to the maximum length.
 pub(crate) fn shorten(status: &mut TaskStatus) {
-    for text in [&mut status.message, &mut status.error] {
+    for text in [&mut status.message, &mut status.error, &mut status.mount_warning] {
         if let Some((end, _)) = text.char_indices().nth(MAX_MESSAGE_CHARS) {
             *text = text[..end].to_owned();
         }

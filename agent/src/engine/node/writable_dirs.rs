@@ -1,9 +1,9 @@
 //! Persists the node's list of container-writable directories, and keeps a copy in the run
 //! directory for the runtime's `cp` helper.
 
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, fchown};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
@@ -18,8 +18,6 @@ const PRUNE_THRESHOLD: usize = 10_000;
 pub(crate) struct WritableDirStore {
     file: PathBuf,
     copy: PathBuf,
-    /// GID of the agent's socket, which may read the copy.
-    group: u32,
     state: Mutex<State>,
 }
 
@@ -40,7 +38,6 @@ impl WritableDirStore {
     pub(crate) fn open(
         file: PathBuf,
         copy: PathBuf,
-        group: u32,
         own: impl IntoIterator<Item = PathBuf>,
     ) -> io::Result<Self> {
         let mut written = WritableDirs::read(&file)?;
@@ -49,9 +46,9 @@ impl WritableDirStore {
             |dir: &Path| Some(dir.parent()?.canonicalize().ok()?.join(dir.file_name()?));
         let real = |dir: PathBuf| dir.canonicalize().ok().or_else(|| by_parent(&dir));
         written.dirs.extend(own.into_iter().filter_map(real));
-        publish(&copy, group, &written)?;
+        publish(&copy, &written)?;
         let state = State { prune_at: PRUNE_THRESHOLD.max(2 * written.count()), written };
-        Ok(Self { file, copy, group, state: Mutex::new(state) })
+        Ok(Self { file, copy, state: Mutex::new(state) })
     }
 
     /// Adds entries durably. Must be called before a container gets access to them.
@@ -77,8 +74,8 @@ impl WritableDirStore {
         Ok(())
     }
 
-    /// Returns the path of the client-readable copy.
-    pub(crate) fn public_path(&self) -> &Path {
+    /// Returns the path of the copy for the `cp` helper.
+    pub(crate) fn copy_path(&self) -> &Path {
         &self.copy
     }
 
@@ -105,7 +102,7 @@ impl WritableDirStore {
 
     fn replace(&self, written: &WritableDirs) -> io::Result<()> {
         atomic::replace(&self.file, |file| file.write_all(&written.encode()))?;
-        publish(&self.copy, self.group, written)
+        publish(&self.copy, written)
     }
 }
 
@@ -119,28 +116,23 @@ fn append(path: &Path, new: &WritableDirs) -> io::Result<File> {
     Ok(file)
 }
 
-fn publish(copy: &Path, group: u32, written: &WritableDirs) -> io::Result<()> {
+fn publish(copy: &Path, written: &WritableDirs) -> io::Result<()> {
     let partial = copy.with_extension("partial");
     let mut file =
         File::options().write(true).create(true).truncate(true).mode(0o600).open(&partial)?;
     file.write_all(&written.encode())?;
-    fchown(&file, None, Some(group))?;
-    file.set_permissions(Permissions::from_mode(0o640))?;
     fs::rename(partial, copy)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::MetadataExt;
-
     use super::*;
 
     #[test]
     fn persists_entries_and_prunes_missing_paths() {
         let dir = tempfile::tempdir().unwrap();
-        let (copy, group) = (dir.path().join("copy"), dir.path().metadata().unwrap().gid());
-        let open =
-            || WritableDirStore::open(dir.path().join("file"), copy.clone(), group, []).unwrap();
+        let copy = dir.path().join("copy");
+        let open = || WritableDirStore::open(dir.path().join("file"), copy.clone(), []).unwrap();
         let of = |dirs| WritableDirs { dirs, ..WritableDirs::default() };
         let existing = of([dir.path().to_owned()].into());
         open().add(&existing).unwrap();

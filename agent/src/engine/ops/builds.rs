@@ -3,14 +3,13 @@
 mod dockerfile_errors;
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::io;
-use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use shoal_files::writable_dirs::WritableDirs;
 use shoal_image::PruneSteps;
 use shoal_image::build::{self, BuildError, Context, HostSocket, RemoteContext};
 use shoal_proto::api::time::{system_time, timestamp};
@@ -82,9 +81,10 @@ fn context(
         Some(Source::Directory(ClientFile { descriptor, device, inode, path })) => {
             let Some(peer) = peer else { return Err(BuildError::ContextNotLocal(path).into()) };
             let fd_path = PathBuf::from(format!("/proc/{peer}/fd/{descriptor}"));
-            let mut written = node.writable_dirs.snapshot();
-            let named = context.writable_dirs.into_iter().map(OsString::from_vec);
-            written.dirs.extend(named.map(PathBuf::from));
+            let written = match node.strict_mounts {
+                true => node.writable_dirs.snapshot(),
+                false => WritableDirs::default(),
+            };
             Context::Local { path: fd_path, device, inode, name: path, written }
         }
         Some(Source::Sent(_)) => Context::Archive(uploads.archive(name)),

@@ -71,6 +71,15 @@ impl ContainerOps {
         Ok(ContainerResponse { id: container.id.clone(), warnings })
     }
 
+    /// Checks the symlinks in the container's mount sources and returns the warnings.
+    fn check_mounts(&self, container: &StandaloneContainer) -> Result<Vec<String>, OpError> {
+        let record = container.record();
+        let image = serde_json::from_str(&record.image_config).unwrap_or_default();
+        let spec = record.config.unwrap_or_default().spec.unwrap_or_default();
+        crate::engine::container::check_symlinks(self.node(), &spec, &image)
+            .map_err(|error| OpError::Failed(error.to_string()))
+    }
+
     /// Stops or restarts a task's container. Warns if the service will replace a stopped task.
     async fn stop_task(
         &self,
@@ -94,6 +103,11 @@ impl ContainerOps {
     }
 }
 
+fn with_warnings(mut response: ContainerResponse, warnings: Vec<String>) -> ContainerResponse {
+    response.warnings.extend(warnings);
+    response
+}
+
 fn done(id: &str) -> Result<ContainerResponse, OpError> {
     Ok(ContainerResponse { id: id.to_owned(), warnings: Vec::new() })
 }
@@ -107,11 +121,10 @@ impl ContainerOps {
     ) -> Result<v1::CreateContainerResponse, OpError> {
         let container = self.standalone.create(request, &caller).await?;
         let config = container.record().config.unwrap_or_default();
-        Ok(v1::CreateContainerResponse {
-            id: container.id.clone(),
-            warnings: port_warning(&config).into_iter().collect(),
-            name: config.name,
-        })
+        // A refused mount is reported when the container starts.
+        let mut warnings = self.check_mounts(&container).unwrap_or_default();
+        warnings.extend(port_warning(&config));
+        Ok(v1::CreateContainerResponse { id: container.id.clone(), warnings, name: config.name })
     }
 
     pub(crate) async fn start_container(
@@ -119,8 +132,10 @@ impl ContainerOps {
         request: ContainerRequest,
     ) -> Result<ContainerResponse, OpError> {
         let container = self.find_standalone(&request.container)?;
+        // The start repeats a refusal and records it in the container's state.
+        let warnings = self.check_mounts(&container).unwrap_or_default();
         match self.standalone.start(&container, None).await {
-            Ok(_) => self.persist_and_reply(&container).await,
+            Ok(_) => Ok(with_warnings(self.persist_and_reply(&container).await?, warnings)),
             Err(failure) => Err(OpError::Failed(failure.message)),
         }
     }
@@ -148,8 +163,9 @@ impl ContainerOps {
         let signal = parse_signal(&request.signal)?;
         match self.target(&request.container)? {
             Target::Standalone(container) => {
+                let warnings = self.check_mounts(&container)?;
                 match self.standalone.restart(&container, grace, signal).await {
-                    Ok(_) => self.persist_and_reply(&container).await,
+                    Ok(_) => Ok(with_warnings(self.persist_and_reply(&container).await?, warnings)),
                     Err(failure) => Err(OpError::Failed(failure.message)),
                 }
             }

@@ -77,6 +77,13 @@ pub(super) async fn prepare(node: &Node, task: &Task) -> Result<Image, TaskError
     Ok(image)
 }
 
+/// Checks the symlinks in the task's mount sources. Returns the warnings, one per line.
+pub(super) fn check_mounts(node: &Node, task: &Task, image: &Image) -> Result<String, TaskError> {
+    // A spec that cannot be expanded yet is checked when the task starts.
+    let Ok(spec) = effective_spec(node, task) else { return Ok(String::new()) };
+    Ok(container::check_symlinks(node, &spec, &image.config).map_err(rejected)?.join("\n"))
+}
+
 /// Returns the service's platform that best matches this node, or `None` to use the node's default.
 fn platform(spec: &TaskSpec, own: &Platform) -> Option<Platform> {
     let requested = spec.placement.iter().flat_map(|placement| &placement.platforms);

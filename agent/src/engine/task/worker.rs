@@ -189,6 +189,8 @@ impl Worker {
             prepared = container::prepare(&self.node, &self.task) => prepared?,
             () = Self::until_shutdown(&mut desired) => return Err(TaskError::Shutdown),
         };
+        // An update stops the old task as soon as this task is ready.
+        self.status.mount_warning = container::check_mounts(&self.node, &self.task, &prepared)?;
         self.report(TaskState::Ready, "ready");
         let go = self.desired.wait_for(|state| *state >= TaskState::Running).await;
         match go.map(|state| *state) {

@@ -64,8 +64,6 @@ pub(crate) struct ContextDir {
     pub(super) path: PathBuf,
     /// Ignore rules that override the directory's `.dockerignore`.
     pub(super) ignore: Option<String>,
-    /// Untrusted directories, from [`UntrustedDirs::extra_dirs`].
-    pub(super) untrusted_dirs: Vec<PathBuf>,
 }
 
 impl ContextDir {
@@ -76,12 +74,7 @@ impl ContextDir {
             }
             _ => anyhow!("cannot read directory {}: {error}", path.display()),
         })?;
-        Ok(Self {
-            dir,
-            path: path.to_owned(),
-            ignore: None,
-            untrusted_dirs: untrusted.extra_dirs(),
-        })
+        Ok(Self { dir, path: path.to_owned(), ignore: None })
     }
 
     /// Converts the directory to a context source that uses the Dockerfile's ignore rules.
@@ -152,12 +145,7 @@ impl Source {
             Self::Url(address) => Wire::Url(address.clone()),
             Self::Image(image) => Wire::Image(image.clone()),
         };
-        let written = match self {
-            Self::Dir(context_dir) if !upload => context_dir.untrusted_dirs.as_slice(),
-            _ => &[],
-        };
-        let written = written.iter().map(|path| path.as_os_str().as_encoded_bytes().to_vec());
-        Ok(BuildContext { source: Some(source), writable_dirs: written.collect() })
+        Ok(BuildContext { source: Some(source) })
     }
 }
 

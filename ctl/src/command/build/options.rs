@@ -12,6 +12,7 @@ use clap::Args;
 use serde_json::json;
 use shoal_proto::ByteSize;
 use shoal_proto::spec::image_name;
+use shoal_proto::spec::ulimit;
 use shoal_proto::v1::build_output::Kind;
 use shoal_proto::v1::{BuildDone, BuildSpec, Platform, Ulimit};
 
@@ -26,7 +27,7 @@ use super::run::{Destination, Job, Outcome, build};
 use super::secret::{self, SecretOption};
 use crate::cli::platform::platform;
 use crate::client::Client;
-use crate::command::container::options::{self, build_args, pairs, ulimit};
+use crate::command::container::options::{self, build_args, pairs};
 use crate::command::image::push::push;
 use crate::host::atomic_file::AtomicFile;
 use crate::host::untrusted_path::UntrustedDirs;
@@ -112,7 +113,7 @@ pub(super) struct Options {
     #[arg(long, value_name = "SIZE", default_value = "0", hide_default_value = true)]
     shm_size: ByteSize,
     /// Set a ulimit for RUN instructions (NAME=SOFT[:HARD])
-    #[arg(long, value_name = "LIMIT", value_parser = ulimit)]
+    #[arg(long, value_name = "LIMIT", value_parser = ulimit::parse)]
     ulimit: Vec<Ulimit>,
     /// Allow a privileged entitlement (network.host, security.insecure)
     #[arg(long, value_name = "RIGHT", value_delimiter = ',')]

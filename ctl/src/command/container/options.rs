@@ -7,6 +7,7 @@ use anyhow::{Context, bail};
 use clap::Args;
 use shoal_proto::ProtoDuration;
 use shoal_proto::net::resolver;
+use shoal_proto::spec::ulimit;
 use shoal_proto::v1::{
     ContainerConfig, ContainerRestart, ContainerRestartPolicy, ContainerSpec, Mount, Platform,
     Ulimit,
@@ -77,7 +78,7 @@ pub(super) struct Options {
     #[command(flatten)]
     rates: Rates,
     /// Set a ulimit (NAME=SOFT[:HARD])
-    #[arg(long, value_name = "LIMIT", value_parser = ulimit)]
+    #[arg(long, value_name = "LIMIT", value_parser = ulimit::parse)]
     ulimit: Vec<Ulimit>,
     /// Set a namespaced kernel parameter (NAME=VALUE)
     #[arg(long, value_name = "PARAMETER")]
@@ -216,22 +217,6 @@ fn restart(text: &str) -> Result<ContainerRestartPolicy, String> {
 /// Parses a restart policy for `ctl update`.
 pub(super) fn restart_policy(text: &str) -> Result<ContainerRestartPolicy, String> {
     restart(text)
-}
-
-pub(in crate::command) fn ulimit(text: &str) -> Result<Ulimit, String> {
-    let invalid = || format!("{text:?} is not of the form NAME=SOFT[:HARD]");
-    let (name, values) = text.split_once('=').ok_or_else(invalid)?;
-    let (soft, hard) = values.split_once(':').unwrap_or((values, values));
-    let number = |text: &str| match text {
-        "unlimited" => Ok(-1),
-        text => text.parse::<i64>().map_err(|_| invalid()),
-    };
-    let (soft, hard) = (number(soft)?, number(hard)?);
-    // -1 means unlimited.
-    if hard >= 0 && !(0..=hard).contains(&soft) {
-        return Err(format!("{text:?}: the soft limit exceeds the hard limit"));
-    }
-    Ok(Ulimit { name: name.to_owned(), soft, hard })
 }
 
 /// Normalizes `NAME:ADDRESS` or `NAME=ADDRESS` to the API's `NAME=ADDRESS`.

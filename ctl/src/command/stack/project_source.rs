@@ -34,7 +34,7 @@ impl ProjectSource for ProjectInput {
     }
 
     fn read_file(&self, stack: &Stack, path: &str, limit: usize) -> io::Result<Vec<u8>> {
-        let file = WritableMounts::from_stack(stack).untrusted_dirs().open_file(path)?;
+        let file = WritableMounts::from_stack(stack).open_or_warn(path)?;
         if file.metadata()?.is_dir() {
             return Err(ErrorKind::IsADirectory.into());
         }

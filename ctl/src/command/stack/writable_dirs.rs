@@ -2,13 +2,16 @@
 //! complements the local agent's list, which misses directories that containers on other nodes
 //! reach over a network filesystem.
 
+use std::fs::File;
+use std::io;
 use std::path::Path;
 
 use shoal_compose::Stack;
 use shoal_files::shared_dirs::{is_system_dir, is_within};
 
 use super::working_dir::WorkingDir;
-use crate::host::untrusted_path::{ResolveMode, UntrustedDirs};
+use crate::host::untrusted_path::{ResolveMode, UntrustedDirs, is_symlink_escape};
+use crate::ui::output;
 
 /// The directories that a project's services can write to.
 #[derive(Debug, Default)]
@@ -39,6 +42,21 @@ impl WritableMounts {
     /// Returns these directories together with the project's other untrusted directories.
     pub(super) fn untrusted_dirs(&self) -> UntrustedDirs {
         self.project.with(self.dirs.iter().map(|(path, _)| path))
+    }
+
+    /// Opens a file that the compose file names. Warns if a symlink on its path points out of a
+    /// writable mount.
+    pub(super) fn open_or_warn(&self, path: &str) -> io::Result<File> {
+        match self.untrusted_dirs().open_file(path) {
+            Err(error) if is_symlink_escape(&error) => {}
+            opened => return opened,
+        }
+        let found = self.project.resolve(Path::new(path), ResolveMode::Follow)?;
+        output::note(format_args!(
+            "warning: {path} resolves to {} through a symlink that a container could have created",
+            found.real.display()
+        ));
+        found.read()
     }
 
     /// Returns a service that can write to `path`, an ancestor or a descendant.

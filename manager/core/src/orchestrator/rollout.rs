@@ -4,7 +4,7 @@
 //! The result depends only on the store, so every manager gives the same answer. Predictions reuse
 //! the orchestrators' own rules. Tasks on unreachable nodes are not waited for.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -88,6 +88,20 @@ pub fn evaluate(
         true => view.job(),
         false => view.service(),
     }
+}
+
+/// Returns the distinct warnings that nodes reported for the tasks of the service's current spec.
+#[must_use]
+pub fn warnings(store: &Store, awaited: &RolloutTarget) -> Vec<String> {
+    /// Limits the size of a report, because each node can send a different warning.
+    const MAX_WARNINGS: usize = 10;
+    let Some(service) = store.service(awaited.service) else { return Vec::new() };
+    let slots = by_slot(store, service);
+    let newest = slots.values().filter_map(|tasks| tasks.last());
+    let current = newest.filter(|task| task.spec_version == service.spec_version);
+    let lines: BTreeSet<&str> =
+        current.flat_map(|task| task.status.mount_warning.lines()).collect();
+    lines.into_iter().take(MAX_WARNINGS).map(str::to_owned).collect()
 }
 
 /// Returns when the most recent of the service's current tasks started running, or `None` if none

@@ -9,7 +9,7 @@ use std::fs;
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, BufRead, BufReader, Read};
 use std::os::fd::{AsFd, AsRawFd};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, chown};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, chown};
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context, bail};
@@ -27,6 +27,9 @@ use crate::ui::output;
 
 /// The setuid and setgid mode bits.
 const SETID_BITS: u32 = 0o6000;
+/// Nanoseconds in the modification time that mark a destination as a symlink copied from a
+/// container. Symlinks cannot have `user` extended attributes (xattr(7)).
+const COPIED_SYMLINK_NANOS: i32 = 1_002_100;
 /// Size of the read buffer in bytes.
 const READ_BUFFER_SIZE: usize = 256 << 10;
 
@@ -42,8 +45,8 @@ pub(in crate::command) struct Extractor {
     requested: Option<OsString>,
     /// Local name that replaces that first component.
     name: OsString,
-    /// Whether the user specified `name`. If so, it must not become a symlink or device, which the
-    /// next copy would write through.
+    /// Whether the user specified `name`. If so, it must not become a device or an unmarked
+    /// symlink, which the next copy would write through.
     is_named: bool,
     /// An existing FIFO or device target, which receives the file's contents instead of being
     /// replaced.
@@ -124,13 +127,17 @@ impl Destination {
     }
 
     /// Creates a symlink, replacing anything except a directory.
-    fn create_symlink(&self, entry: &Entry, keep_all: bool) -> io::Result<()> {
+    fn create_symlink(&self, entry: &Entry, keep_all: bool, is_named: bool) -> io::Result<()> {
         let _ = fs::remove_file(self.fd_path());
         symlinkat(entry.target(), &self.dir, &self.name)?;
         if keep_all {
             self.dir.chown_special(&self.name, (FileType::Symlink, 0), owner(entry))?;
         }
-        Ok(utimensat(&self.dir, &self.name, &entry.times(), AtFlags::SYMLINK_NOFOLLOW)?)
+        let mut times = entry.times();
+        if is_named {
+            times.last_modification.tv_nsec = COPIED_SYMLINK_NANOS.into();
+        }
+        Ok(utimensat(&self.dir, &self.name, &times, AtFlags::SYMLINK_NOFOLLOW)?)
     }
 
     /// Writes a regular file, atomically replacing any existing file.
@@ -155,6 +162,18 @@ impl Destination {
     }
 }
 
+/// Removes `target` if an earlier copy created it as a symlink. Following it would let the
+/// container choose where this copy writes (CVE-2019-1002101).
+fn remove_copied_symlink(target: &Path, untrusted: &UntrustedDirs) -> io::Result<()> {
+    let is_copied = target.symlink_metadata().is_ok_and(|found| {
+        found.is_symlink() && found.mtime_nsec() == i64::from(COPIED_SYMLINK_NANOS)
+    });
+    if is_copied {
+        fs::remove_file(untrusted.resolve(target, ResolveMode::NoFollow)?.entry_path())?;
+    }
+    Ok(())
+}
+
 fn owner(entry: &Entry) -> (Uid, Gid) {
     (Uid::from_raw(entry.uid), Gid::from_raw(entry.gid))
 }
@@ -177,7 +196,9 @@ impl Extractor {
         let of_contents = path.ends_with("/.");
         let requested = Path::new(path).file_name().filter(|_| !of_contents).map(OsStr::to_owned);
         let wants_dir = target.as_os_str().to_string_lossy().ends_with('/');
-        // Follow a symlink that the user named explicitly.
+        remove_copied_symlink(target, untrusted)
+            .with_context(|| format!("cannot replace {}", target.display()))?;
+        // Follow any other symlink that the user named explicitly.
         let dest = match untrusted.resolve(target, ResolveMode::Follow) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 bail!("no such directory: {}", split(target).0.display())
@@ -267,13 +288,7 @@ impl Extractor {
                     is_ours
                         .map(|is_ours| open_dirs.extend(is_ours.then(|| (within, entry.times()))))
                 }
-                Kind::Symlink if is_named => {
-                    bail!(
-                        "the source is a symlink in the container; use -L to copy its target, or \
-                         copy it into a directory"
-                    )
-                }
-                Kind::Symlink => dest.create_symlink(&entry, self.keep_all),
+                Kind::Symlink => dest.create_symlink(&entry, self.keep_all, is_named),
                 Kind::File => {
                     dropped.setid_files +=
                         usize::from(!self.keep_all && entry.mode & SETID_BITS != 0);

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::bail;
 use clap::Args;
 use shoal_proto::api::time::proto_duration;
+use shoal_proto::spec::ulimit;
 use shoal_proto::units::duration;
 use shoal_proto::v1::{ContainerSpec, Mount, PayloadReference, Ulimit};
 
@@ -14,7 +15,7 @@ use super::{secrets_configs, upsert};
 use crate::command::container::health::Health;
 use crate::command::container::host_config::HostConfigArgs;
 use crate::command::container::mount;
-use crate::command::container::options::{self, environment, pairs, ulimit};
+use crate::command::container::options::{self, environment, pairs};
 
 /// Container flags of a service.
 #[derive(Debug, Args)]
@@ -85,7 +86,7 @@ pub(super) struct Container {
     #[arg(long, alias = "sysctl-add", value_name = "PARAMETER")]
     sysctl: Vec<String>,
     /// Set a ulimit (NAME=SOFT[:HARD])
-    #[arg(long, alias = "ulimit-add", value_name = "LIMIT", value_parser = ulimit)]
+    #[arg(long, alias = "ulimit-add", value_name = "LIMIT", value_parser = ulimit::parse)]
     ulimit: Vec<Ulimit>,
     #[command(flatten)]
     access: HostConfigArgs,

@@ -173,10 +173,10 @@ fn existing_directory_keeps_its_mode() {
 }
 
 #[test]
-fn named_target_never_becomes_symlink_or_device() {
+fn named_target_never_becomes_a_device() {
     let home = tempfile::tempdir().unwrap();
     let target = home.path().join("backup");
-    for kind in [EntryType::Symlink, EntryType::Block, EntryType::Char] {
+    for kind in [EntryType::Block, EntryType::Char] {
         let archive = archive(&[("app", kind, 0o644, "x")]);
         let refused = Extractor::new("/app", &target, false, true, &UntrustedDirs::default())
             .unwrap()
