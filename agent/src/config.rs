@@ -119,6 +119,11 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "PROGRAM")]
     firewall: Option<FirewallKind>,
 
+    /// Let this host route for other machines. By default, if the agent has to enable IP
+    /// forwarding, it blocks routing from the interfaces that exist at that time
+    #[arg(long)]
+    allow_forwarding: bool,
+
     /// Advertise a resource that services can reserve, as a count (gpu=2) or by name (gpu=UUID-1).
     /// Repeatable
     #[arg(long = "generic-resource", value_name = "NAME=VALUE")]
@@ -181,6 +186,8 @@ struct ConfigFile {
     default_ulimits: Vec<String>,
     firewall: Option<String>,
     #[serde(default)]
+    allow_forwarding: bool,
+    #[serde(default)]
     generic_resources: Vec<String>,
     #[serde(default)]
     labels: Vec<String>,
@@ -239,6 +246,7 @@ pub(crate) struct Config {
     pub(crate) strict_mounts: bool,
     pub(crate) default_ulimits: Vec<Ulimit>,
     pub(crate) firewall: Option<FirewallKind>,
+    pub(crate) allow_forwarding: bool,
     pub(crate) generic_resources: Vec<GenericResource>,
     pub(crate) labels: BTreeMap<String, String>,
     /// Address at which the cluster registry is exposed to external clients.
@@ -288,6 +296,7 @@ impl Arguments {
             strict_mounts: self.strict_mounts || file.strict_mounts,
             default_ulimits: default_ulimits(&self.default_ulimits, &file.default_ulimits)?,
             firewall: firewall(self.firewall, file.firewall)?,
+            allow_forwarding: self.allow_forwarding || file.allow_forwarding,
             generic_resources: generic_resources::parse(&generic_resources)?,
             labels: labels.iter().map(|label| parse_label(label)).collect::<anyhow::Result<_>>()?,
             registry: self.registry.or(file.registry),

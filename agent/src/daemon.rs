@@ -343,6 +343,7 @@ async fn open_host(config: &Config) -> anyhow::Result<(Runtime, Engine)> {
         resolv_conf: PathBuf::from("/etc/resolv.conf"),
         program: runtime.binary_path(),
         firewall: config.firewall,
+        allow_forwarding: config.allow_forwarding,
         load_classifier: shoal_runtime::load_classifier,
     })
     .await?;

@@ -89,6 +89,7 @@ async fn measure() {
             resolv_conf: "/etc/resolv.conf".into(),
             program: "/proc/self/exe".into(),
             firewall: None,
+            allow_forwarding: false,
             load_classifier: shoal_runtime::load_classifier,
         };
         let engine = Engine::open(config).await.unwrap();

@@ -61,7 +61,9 @@ pub struct EngineConfig {
     pub program: PathBuf,
     /// Firewall backend, or `None` to use the first one available.
     pub firewall: Option<FirewallKind>,
-    /// Loader for the eBPF filter on container interfaces.
+    /// Whether the host may route for other machines even if the engine enabled IP forwarding.
+    pub allow_forwarding: bool,
+    /// Loader for the eBPF filters on container interfaces.
     pub load_classifier: LoadClassifier,
 }
 
@@ -357,6 +359,9 @@ impl Engine {
     /// Returns the host interfaces on which forwarding is restricted to container traffic.
     async fn restricted_devices(&self) -> Result<BTreeMap<Family, Vec<Device>>, NetworkError> {
         let Shared { netlink, names, config, .. } = &*self.shared;
+        if config.allow_forwarding {
+            return Ok(BTreeMap::new());
+        }
         let bridges = link::bridges(netlink).await?;
         let closed = [Family::V4, Family::V6].map(|family| {
             let devices = sysctl::non_forwarding_devices(&config.state_dir, family).into_iter();

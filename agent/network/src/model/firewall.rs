@@ -33,7 +33,7 @@ pub(crate) struct FirewallModel {
     /// Endpoint addresses of all services, on any node.
     pub(crate) endpoints: BTreeSet<IpAddr>,
     pub(crate) peers: Option<OverlayPeers>,
-    /// Host interfaces between which forwarding is blocked.
+    /// Host interfaces from which new connections are not forwarded.
     pub(crate) restricted_devices: Vec<Device>,
     /// Containers whose new connections are blocked because of conntrack pressure.
     pub(crate) throttled: BTreeSet<IpAddr>,

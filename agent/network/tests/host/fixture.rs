@@ -31,15 +31,19 @@ pub(crate) fn network() -> Network {
 }
 
 pub(crate) async fn engine(kind: FirewallKind, state: &Path) -> Engine {
-    let config = EngineConfig {
+    Engine::open(config(kind, state)).await.unwrap()
+}
+
+pub(crate) fn config(kind: FirewallKind, state: &Path) -> EngineConfig {
+    EngineConfig {
         instance: format!("test_{kind}"),
         state_dir: state.to_owned(),
         resolv_conf: state.join("resolv.conf"),
         program: "/proc/self/exe".into(),
         firewall: Some(kind),
+        allow_forwarding: false,
         load_classifier: shoal_runtime::load_classifier,
-    };
-    Engine::open(config).await.unwrap()
+    }
 }
 
 /// Attaches `namespace` to [`network`] as container `id`.

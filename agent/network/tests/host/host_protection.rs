@@ -50,6 +50,8 @@ async fn with_container(
 pub(crate) fn does_not_forward_external_traffic() {
     let outside = neighbour("up0", "192.0.2");
     let behind = neighbour("up1", "198.51.100");
+    let publish = "type nat hook prerouting priority -100; ip daddr 198.18.0.1 dnat to 203.0.113.2";
+    run("nft", &[&format!("table ip other {{ chain publish {{ {publish}; }}; }}")]);
     for kind in FIREWALLS {
         let dir = tempfile::tempdir().unwrap();
         let later = format!("later{}", u8::from(kind == FirewallKind::Iptables));
@@ -63,16 +65,30 @@ pub(crate) fn does_not_forward_external_traffic() {
             assert_eq!(pass(), [false; 2], "{kind}");
             // Another container engine may add interfaces after this engine has enabled forwarding.
             let theirs = neighbour(&later, "203.0.113");
-            assert!(reaches(&theirs, "192.0.2.2") && reaches(&outside, "203.0.113.2"), "{kind}");
-            run("ip", &["link", "delete", &later]);
+            // Outbound, published through DNAT, and routed from outside.
+            let paths =
+                [(&theirs, "192.0.2.2"), (&outside, "198.18.0.1"), (&outside, "203.0.113.2")];
+            let their_paths = || paths.map(|(from, to)| reaches(from, to));
+            assert_eq!(their_paths(), [true, true, false], "{kind}");
             engine.detach("one").await.unwrap();
             engine.apply(&Desired::default()).await.unwrap();
             assert_eq!(pass(), [false; 2], "{kind}, without a network");
+            assert_eq!(their_paths(), [true, true, false], "{kind}, without a network");
+            run("ip", &["link", "delete", &later]);
             engine.remove_all().await.unwrap();
             // A host that already had forwarding enabled must keep routing.
             fs::write(FORWARDING, "1").unwrap();
             engine.apply(&desired()).await.unwrap();
             assert_eq!(pass(), [true; 2], "{kind}, on a router");
+            engine.remove_all().await.unwrap();
+        });
+        fs::write(FORWARDING, "0").unwrap();
+        fixture::block_on(async {
+            let mut config = fixture::config(kind, dir.path());
+            config.allow_forwarding = true;
+            let engine = Engine::open(config).await.unwrap();
+            engine.apply(&desired()).await.unwrap();
+            assert!(reaches(&outside, "198.51.100.2"), "{kind}, with forwarding allowed");
             engine.remove_all().await.unwrap();
         });
     }

@@ -400,18 +400,18 @@ impl RuleBuilder<'_> {
         self.add(Table::Filter, "OVERLAY-IN", "-j DROP".to_owned());
     }
 
-    /// Drops traffic between host interfaces that had forwarding disabled before the engine enabled
-    /// it. Traffic within a bridge is exempt, because br_netfilter also sends it through FORWARD.
+    /// Drops new connections from host interfaces that had forwarding disabled before the engine
+    /// enabled it, unless they are DNATed, like the published ports of other engines. Traffic within
+    /// a bridge is exempt, because br_netfilter also sends it through FORWARD.
     pub(super) fn restrict_host_forwarding(&mut self) {
-        let block_forward = self.chains.named("BLOCK-FWD");
+        let is_new = "-m conntrack ! --ctstate RELATED,ESTABLISHED,DNAT";
         let view = self.view;
         for Device { name, .. } in view.restricted_devices.iter().filter(|device| device.is_bridge)
         {
             self.add(Table::Filter, "FORWARD", format!("-i {name} -o {name} -j RETURN"));
         }
         for Device { name, .. } in &view.restricted_devices {
-            self.add(Table::Filter, "FORWARD", format!("-i {name} -j {block_forward}"));
-            self.add(Table::Filter, "BLOCK-FWD", format!("-o {name} -j DROP"));
+            self.add(Table::Filter, "FORWARD", format!("-i {name} {is_new} -j DROP"));
         }
     }
 

@@ -27,10 +27,13 @@ pub(super) const IDLE_PORTS: &str = r#"  chain idle_ports {
   }
 "#;
 
-/// Drops traffic between host interfaces that had forwarding disabled before the engine enabled it.
-/// Traffic within a bridge is exempt, because br_netfilter also sends it through this hook.
+/// Drops new connections from host interfaces that had forwarding disabled before the engine enabled
+/// it, unless they are DNATed, like the published ports of other engines. Traffic within a bridge is
+/// exempt, because br_netfilter also sends it through this hook.
 pub(super) const RESTRICT_HOST_FORWARDING: &str = "    iifname . oifname @bridges accept
-    iifname @no_forward oifname @no_forward drop\n";
+    ct state established,related accept
+    ct status dnat accept
+    iifname @no_forward drop\n";
 
 /// The base chains of every table with networks. Established flows keep their original translation.
 ///

@@ -153,7 +153,8 @@ fn protects_host_and_peers_without_networks() {
 fn does_not_forward_non_container_traffic() {
     let script = restricted_script(vec![network(1)]);
     let rules = "    ip saddr @subnets drop\n    iifname . oifname @bridges accept\n    \
-                 iifname @no_forward oifname @no_forward drop\n  }\n";
+                 ct state established,related accept\n    ct status dnat accept\n    \
+                 iifname @no_forward drop\n  }\n";
     assert!(script.contains(rules), "{script}");
 }
 
