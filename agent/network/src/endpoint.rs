@@ -1,7 +1,9 @@
-//! Container interfaces: veth pairs, their anti-spoofing filters and their persisted state.
+//! Container interfaces: veth pairs, their filters and their persisted state.
 //!
 //! May depend on `model`, `error` and `kernel`.
 
 pub(crate) mod antispoof;
+mod frame;
 pub(crate) mod interface_state;
+pub(crate) mod switch;
 pub(crate) mod veth;

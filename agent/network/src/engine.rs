@@ -10,6 +10,7 @@ mod port_conflicts;
 pub(crate) mod reachability;
 mod repair;
 mod stale_endpoints;
+mod switch_ports;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -27,9 +28,11 @@ use tokio::time::Instant;
 
 use crate::conntrack_cleanup::{Destinations, FlowCleaner};
 use crate::endpoint::antispoof::{Antispoof, LoadClassifier};
+use crate::endpoint::switch::Switch;
 use crate::error::NetworkError;
 use crate::firewall::coexist::Coexist;
 use crate::firewall::{Firewall, FirewallKind, PreviousBackend};
+use crate::kernel::namespace::AddressEvents;
 use crate::kernel::{link, sysctl};
 use crate::model::desired::{Desired, Network, Peer, PublishedPort};
 use crate::model::firewall::{Device, Family, FirewallModel, HostState};
@@ -43,6 +46,7 @@ use persisted_state::Persisted;
 use port_conflicts::ForwardedPorts;
 pub use port_conflicts::PortConflict;
 use stale_endpoints::EndpointHistory;
+use switch_ports::SwitchState;
 
 /// Delay before retrying a port that another process has bound.
 const PORT_RETRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -91,6 +95,8 @@ struct Shared {
     coexist: Option<Mutex<Coexist>>,
     netlink: Handle,
     antispoof: Antispoof,
+    switch: Switch,
+    switch_state: Mutex<Persisted<SwitchState>>,
     /// The applied state. The lock serializes changes to rules, addresses and DNS zones.
     applied: Mutex<Applied>,
     proxy: Mutex<Proxy>,
@@ -138,14 +144,17 @@ impl Engine {
     ///
     /// # Errors
     ///
-    /// Returns an error if no firewall backend is available or the state directory is unusable.
+    /// Returns an error if eBPF, the firewall backends or the state directory are unusable.
     pub async fn open(config: EngineConfig) -> Result<Self, NetworkError> {
         let names = InstanceNames::new(&config.instance);
         let dir = config.state_dir.join("containers");
         fs::create_dir_all(&dir).map_err(NetworkError::io(&dir))?;
         let (firewall, previous_backend) =
             Firewall::find(&names, config.firewall, &config.state_dir).await?;
-        let netlink = link::connect()?;
+        let (netlink, strict) = (link::connect()?, link::connect_strict()?);
+        let antispoof = Antispoof::new(config.load_classifier)?;
+        let switch = Switch::new(netlink.clone(), config.load_classifier)?;
+        let events = AddressEvents::subscribe().map_err(NetworkError::io("netlink".as_ref()))?;
         if let Err(error) = sysctl::raise_neighbor_limits() {
             tracing::warn!(%error, "cannot raise the neighbor table limits; the table may overflow with many \
                  containers");
@@ -165,7 +174,9 @@ impl Engine {
             coexist: (firewall.kind() == FirewallKind::Nftables).then(coexist),
             names,
             netlink,
-            antispoof: Antispoof::new(config.load_classifier),
+            antispoof,
+            switch,
+            switch_state: Mutex::new(Persisted::open(config.state_dir.join("switch"))),
             applied: Mutex::new(Applied {
                 firewall,
                 previous_backend,
@@ -198,6 +209,7 @@ impl Engine {
         tokio::spawn(reachability::run(engine.clone(), known.clone()));
         tokio::spawn(reachability::path_mtu::run(engine.clone(), known));
         tokio::spawn(conntrack_limit::run(engine.clone()));
+        tokio::spawn(switch_ports::run(engine.clone(), events, strict));
         Ok(engine)
     }
 
@@ -502,6 +514,7 @@ impl Engine {
         let mut applied = self.shared.applied.lock().await;
         self.shared.proxy.lock().await.shutdown().await;
         applied.desired = None;
+        self.shared.switch_state.lock().await.set(SwitchState::default());
         self.shared.applied_networks.send_replace(BTreeSet::new());
         applied.has_rules = true;
         applied.is_forwarding = false;

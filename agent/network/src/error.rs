@@ -44,6 +44,14 @@ pub enum NetworkError {
         #[source]
         source: rtnetlink::Error,
     },
+    /// The kernel rejected an eBPF program.
+    #[error("cannot load an eBPF network filter: {0}; the kernel needs CONFIG_BPF_SYSCALL")]
+    Ebpf(#[source] io::Error),
+    /// A traffic control filter cannot be attached to an interface.
+    #[error(
+        "cannot install a network filter: {0}; the kernel needs the modules sch_ingress and cls_bpf"
+    )]
+    Filter(#[source] rtnetlink::Error),
     /// Access to a kernel file or a state file failed.
     #[error("{}: {source}", path.display())]
     Io {

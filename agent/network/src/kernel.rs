@@ -4,9 +4,12 @@
 
 pub(crate) mod bpf;
 pub(crate) mod conntrack;
+pub(crate) mod ebpf;
 pub(crate) mod link;
+pub(crate) mod namespace;
 pub(crate) mod netlink;
 pub(crate) mod port_owner;
 pub(crate) mod rtnl;
 pub(crate) mod subprocess;
 pub(crate) mod sysctl;
+pub(crate) mod tc;

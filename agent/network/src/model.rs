@@ -8,6 +8,7 @@ pub(crate) mod firewall;
 pub(crate) mod masquerade;
 pub(crate) mod name;
 pub(crate) mod session_affinity;
+pub(crate) mod switch_port;
 
 /// DNS listening port on the gateway addresses. Port 53 is left to the host. The port must be
 /// privileged: a local user who binds it on any other address could spoof responses from the

@@ -8,18 +8,18 @@ use std::path::Path;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use nix::sched::{CloneFlags, setns};
 use rtnetlink::packet_route::link::{InfoData, InfoKind, InfoVeth};
-use rtnetlink::packet_route::route::RouteScope;
+use rtnetlink::packet_route::route::{RouteMessage, RouteScope};
 use rtnetlink::packet_route::rule::RuleAction;
 use rtnetlink::{Handle, LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder};
 
 use crate::endpoint::antispoof::Antispoof;
 use crate::error::NetworkError;
 use crate::kernel::link::{add_address, add_route, connect_in_thread, exists_already, index};
-use crate::kernel::sysctl;
+use crate::kernel::{link, sysctl, tc};
+use crate::model::name::link_local_address;
 
-/// The host's link-local address on every veth pair. IPv6 cannot proxy neighbor discovery for a
-/// whole subnet.
-const ROUTER: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
+/// The host's link-local address on every veth pair.
+pub(super) const ROUTER: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
 
 /// Base number of the per-interface routing tables in a container. Their rules precede the main
 /// table's.
@@ -53,7 +53,7 @@ pub(crate) struct Interface {
     pub(crate) is_router: bool,
 }
 
-/// Creates a veth pair with one end in the container, and adds the host routes.
+/// Creates a veth pair with one end in the container, and its anti-spoofing filters.
 pub(crate) async fn add_veth(
     handle: &Handle,
     antispoof: &Antispoof,
@@ -73,13 +73,21 @@ pub(crate) async fn add_veth(
     let what = format!("create interface {}", interface.outer);
     handle.link().add(pair).execute().await.map_err(NetworkError::netlink(what))?;
     let device = index(&interface.outer)?;
-    let ipv6 = interface.ipv6.map(|ipv6| ipv6.addr());
+    tc::add_hooks(handle, device).await.map_err(NetworkError::Filter)?;
     if !interface.is_router {
-        antispoof.allow_only(handle, device, interface.address, ipv6).await?;
+        let ipv6 = interface.ipv6.map(|ipv6| vec![ipv6.addr(), link_local_address(interface.mac)]);
+        let ipv6 = ipv6.unwrap_or_default();
+        let filtered = antispoof.allow_only(handle, device, interface.address, &ipv6).await;
+        filtered.map_err(NetworkError::Filter)?;
     }
-    sysctl::set_up_veth(&interface.outer)?;
-    // Bring the link up only after filtering is in place. A running container may already have
-    // brought up its end.
+    sysctl::set_up_veth(&interface.outer)
+}
+
+/// Brings the host end up and adds the host routes. All filters must be in place, because a running
+/// container may already have brought up its end.
+pub(crate) async fn activate(handle: &Handle, interface: &Interface) -> Result<(), NetworkError> {
+    let device = index(&interface.outer)?;
+    let ipv6 = interface.ipv6.map(|ipv6| ipv6.addr());
     let up = handle.link().set(LinkUnspec::new_with_index(device).up().build()).execute();
     up.await.map_err(NetworkError::netlink(format!("bring {} up", interface.outer)))?;
     add_host_route(handle, device, interface.address.into()).await?;
@@ -95,7 +103,24 @@ pub(crate) async fn add_host_route(
     device: u32,
     address: IpAddr,
 ) -> Result<(), NetworkError> {
-    let route = match address {
+    let what = format!("add a route to {address}");
+    add_route(handle, host_route(device, address)).await.map_err(NetworkError::netlink(what))
+}
+
+/// Removes the host route to an address if it uses `device`.
+pub(crate) async fn remove_host_route(
+    handle: &Handle,
+    device: u32,
+    address: IpAddr,
+) -> Result<(), NetworkError> {
+    match handle.route().del(host_route(device, address)).execute().await {
+        Err(error) if link::is_missing(&error) => Ok(()),
+        removed => removed.map_err(NetworkError::netlink(format!("remove the route to {address}"))),
+    }
+}
+
+fn host_route(device: u32, address: IpAddr) -> RouteMessage {
+    match address {
         IpAddr::V4(address) => RouteMessageBuilder::<Ipv4Addr>::new()
             .destination_prefix(address, 32)
             .output_interface(device)
@@ -105,9 +130,7 @@ pub(crate) async fn add_host_route(
             .destination_prefix(address, 128)
             .output_interface(device)
             .build(),
-    };
-    let what = format!("add a route to {address}");
-    add_route(handle, route).await.map_err(NetworkError::netlink(what))
+    }
 }
 
 /// Configures addresses and routes inside the container, on a temporary thread that enters its
@@ -175,12 +198,10 @@ async fn configure(interfaces: &[Interface]) -> Result<(), NetworkError> {
             add_route(&handle, route).await.map_err(NetworkError::netlink(what))?;
         }
         let Some(ipv6) = interface.ipv6 else { continue };
-        // Use a /128 address, because other containers are reached through the router.
-        add_address(&handle, device, IpNet::from(IpAddr::V6(ipv6.addr()))).await?;
-        let subnet = via_router(device, Some(ipv6.trunc()));
-        let default = interface.is_ipv6_default.then(|| via_router(device, None));
-        for route in [Some(subnet), default].into_iter().flatten() {
-            let what = format!("add IPv6 routes on {}", interface.inner);
+        add_address(&handle, device, ipv6.into()).await?;
+        if interface.is_ipv6_default {
+            let route = via_router(device, None);
+            let what = format!("add an IPv6 default route on {}", interface.inner);
             add_route(&handle, route.build()).await.map_err(NetworkError::netlink(what))?;
         }
     }

@@ -8,7 +8,7 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::Engine;
+use super::{Engine, Shared};
 use crate::endpoint::interface_state::{self, InterfaceRecord};
 use crate::endpoint::veth::{self, Interface};
 use crate::error::NetworkError;
@@ -47,8 +47,8 @@ pub struct InterfaceSettings {
     pub link_local: Vec<IpAddr>,
     /// Sysctl names and values. `IFNAME` is replaced with the interface name.
     pub sysctls: Vec<(String, String)>,
-    /// Whether the container may send from any address that the host routes to it, and send ICMP
-    /// "fragmentation needed" errors.
+    /// Whether the container may forward packets for other containers and hold floating addresses.
+    /// It gets no anti-spoofing filters.
     pub is_router: bool,
 }
 
@@ -68,7 +68,7 @@ struct InterfacePlan {
     removed: Vec<InterfaceRecord>,
     kept: Vec<InterfaceRecord>,
     new: Vec<InterfaceRecord>,
-    /// All interfaces that the container will have.
+    /// All interfaces that the container will have, in request order.
     interfaces: Vec<Interface>,
 }
 
@@ -108,7 +108,7 @@ impl Engine {
         let all = [plan.removed.as_slice(), plan.kept.as_slice(), plan.new.as_slice()].concat();
         // Record the interfaces before creating them, so that a restarted agent can find them.
         fs::write(&path, interface_state::serialize(&all)).map_err(NetworkError::io(&path))?;
-        let attached = self.attach_all(namespace, &plan).await;
+        let attached = self.attach_all(namespace, &plan, requests).await;
         // A concurrent network removal would have missed the new interfaces.
         let attached = attached.and(self.require_networks(requests, Duration::ZERO).await);
         match &attached {
@@ -125,7 +125,7 @@ impl Engine {
             }
             Err(_) => {
                 for created in &plan.new {
-                    link::delete(&self.shared.netlink, &created.outer).await?;
+                    self.delete_interface(created).await?;
                 }
                 let remaining = [plan.removed.as_slice(), plan.kept.as_slice()].concat();
                 fs::write(&path, interface_state::serialize(&remaining))
@@ -207,22 +207,29 @@ impl Engine {
         &self,
         namespace: OwnedFd,
         plan: &InterfacePlan,
+        requests: &[AttachRequest],
     ) -> Result<(), NetworkError> {
-        let is_new = |interface: &&Interface| {
-            plan.new.iter().any(|created| created.outer == interface.outer)
-        };
-        for interface in plan.interfaces.iter().filter(is_new) {
-            veth::add_veth(&self.shared.netlink, &self.shared.antispoof, &namespace, interface)
-                .await?;
+        let Shared { netlink, antispoof, .. } = &*self.shared;
+        for (interface, request) in plan.interfaces.iter().zip(requests) {
+            if plan.new.iter().any(|created| created.outer == interface.outer) {
+                veth::add_veth(netlink, antispoof, &namespace, interface).await?;
+                self.connect_port(interface, &request.network).await?;
+                veth::activate(netlink, interface).await?;
+            }
         }
         for removed in &plan.removed {
-            link::delete(&self.shared.netlink, &removed.outer).await?;
+            self.delete_interface(removed).await?;
         }
         veth::set_up_inside(namespace, plan.interfaces.clone()).await?;
         for created in &plan.new {
             link::await_operational(&self.shared.netlink, &created.outer).await?;
         }
         Ok(())
+    }
+
+    async fn delete_interface(&self, interface: &InterfaceRecord) -> Result<(), NetworkError> {
+        self.disconnect_port(&interface.outer).await;
+        link::delete(&self.shared.netlink, &interface.outer).await
     }
 
     pub(super) fn state_file(&self, container: &str) -> PathBuf {
@@ -247,6 +254,7 @@ impl Engine {
         };
         let interfaces = interface_state::parse(&record);
         for device in &interfaces {
+            self.disconnect_port(&device.outer).await;
             if let Err(error) = link::take_down(&self.shared.netlink, &device.outer).await {
                 tracing::warn!(container.id = container, %error, "cannot set the interface down before deleting it");
             }
@@ -307,7 +315,7 @@ impl Engine {
             return Ok(());
         }
         for device in removed {
-            link::delete(&self.shared.netlink, &device.outer).await?;
+            self.delete_interface(&device).await?;
         }
         if let Ok(mut file) = fs::File::options().write(true).truncate(true).open(&path) {
             file.write_all(interface_state::serialize(&kept).as_bytes())

@@ -4,6 +4,9 @@
 /// First byte of an IPv4 header without options: version 4, header length five words (RFC 791).
 pub(crate) const PLAIN_IPV4: u32 = 0x45;
 
+/// Offset from which [`LOAD_WORD`] reads the packet mark: `SKF_AD_OFF + SKF_AD_MARK`.
+pub(crate) const PACKET_MARK: u32 = 0xffff_f000 + 20;
+
 pub(crate) const LOAD_WORD: u16 = 0x20;
 pub(crate) const LOAD_HALF: u16 = 0x28;
 pub(crate) const LOAD_BYTE: u16 = 0x30;

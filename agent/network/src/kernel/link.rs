@@ -23,7 +23,16 @@ use crate::kernel::rtnl;
 
 /// Opens an rtnetlink connection in the process's network namespace.
 pub(crate) fn connect() -> Result<Handle, NetworkError> {
-    let (connection, handle) = open()?;
+    connect_on_own_thread(false)
+}
+
+/// Opens a connection on which the kernel honors the attributes of dump requests.
+pub(crate) fn connect_strict() -> Result<Handle, NetworkError> {
+    connect_on_own_thread(true)
+}
+
+fn connect_on_own_thread(is_strict: bool) -> Result<Handle, NetworkError> {
+    let (connection, handle) = open(is_strict)?;
     rtnl::drive(connection).map_err(NetworkError::io(Path::new("netlink")))?;
     Ok(handle)
 }
@@ -31,17 +40,18 @@ pub(crate) fn connect() -> Result<Handle, NetworkError> {
 /// Opens an rtnetlink connection in the calling thread's network namespace, driven by that thread's
 /// runtime.
 pub(crate) fn connect_in_thread() -> Result<Handle, NetworkError> {
-    let (connection, handle) = open()?;
+    let (connection, handle) = open(false)?;
     tokio::spawn(connection);
     Ok(handle)
 }
 
-fn open() -> Result<(impl Future<Output = ()> + Send, Handle), NetworkError> {
+fn open(is_strict: bool) -> Result<(impl Future<Output = ()> + Send, Handle), NetworkError> {
     let failed = || NetworkError::io(Path::new("netlink"));
     let (mut connection, handle, _) = rtnetlink::new_connection().map_err(failed())?;
     // Accept messages only from the kernel. A process with `NET_ADMIN` in the namespace could
     // otherwise spoof responses.
     connection.socket_mut().socket_mut().connect(&SocketAddr::new(0, 0)).map_err(failed())?;
+    connection.socket_mut().socket_mut().set_netlink_get_strict_chk(is_strict).map_err(failed())?;
     Ok((connection, handle))
 }
 
@@ -76,7 +86,11 @@ pub(crate) async fn await_operational(handle: &Handle, device: &str) -> Result<(
     Ok(())
 }
 
-async fn attributes(handle: &Handle, device: &str) -> Result<Vec<LinkAttribute>, NetworkError> {
+/// Returns the netlink attributes of an interface.
+pub(super) async fn attributes(
+    handle: &Handle,
+    device: &str,
+) -> Result<Vec<LinkAttribute>, NetworkError> {
     let what = NetworkError::netlink(format!("inspect device {device}"));
     let mut found = handle.link().get().match_name(device.to_owned()).execute();
     Ok(found.try_next().await.map_err(what)?.map(|message| message.attributes).unwrap_or_default())

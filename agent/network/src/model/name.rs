@@ -3,7 +3,7 @@
 
 use std::collections::hash_map::DefaultHasher;
 use std::hash::{Hash, Hasher};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 
 /// Interface and table names for one agent instance.
 #[derive(Debug, Clone)]
@@ -68,6 +68,11 @@ fn hex(value: &(impl Hash + ?Sized), digits: usize) -> String {
 pub fn hardware_address(address: Ipv4Addr) -> [u8; 6] {
     let [a, b, c, d] = address.octets();
     [0x02, 0x42, a, b, c, d]
+}
+
+/// Returns the IPv6 link-local address that Linux derives from a MAC address (RFC 4291, appendix A).
+pub(crate) fn link_local_address([a, b, c, d, e, f]: [u8; 6]) -> Ipv6Addr {
+    [0xfe, 0x80, 0, 0, 0, 0, 0, 0, a ^ 2, b, c, 0xff, 0xfe, d, e, f].into()
 }
 
 /// Formats the source MAC address of a node's encapsulated frames for use in firewall rules.

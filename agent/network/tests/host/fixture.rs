@@ -152,6 +152,18 @@ pub(crate) fn reaches(from: &Path, to: &str) -> bool {
     ping.output().unwrap().status.success()
 }
 
+/// Waits until each address responds to a ping from namespace `from`.
+pub(crate) async fn expect_reachable(from: &Path, addresses: &[&str]) {
+    for to in addresses {
+        until(&format!("{to} is reachable"), || reaches(from, to), |reaches| *reaches).await;
+    }
+}
+
+/// Runs a shell script in a namespace and asserts that every command succeeds.
+pub(crate) fn shell(namespace: &Path, script: &str) {
+    run_in(namespace, "sh", &["-ec", script]);
+}
+
 pub(crate) fn block_on<T>(work: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(work)

@@ -16,7 +16,7 @@ const ECHO: u8 = 128;
 const LINK_LOCAL_TYPES: [u8; 8] = [130, 131, 132, 133, 134, 135, 136, 143];
 const MARK: &[u8] = b"the container's.";
 
-fn raw(host: &Path, protocol: Protocol) -> UdpSocket {
+pub(crate) fn raw(host: &Path, protocol: Protocol) -> UdpSocket {
     let open = move || rustix::net::socket(AddressFamily::INET6, SocketType::RAW, Some(protocol));
     fixture::in_namespace(host, open).unwrap().into()
 }

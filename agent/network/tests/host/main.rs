@@ -15,6 +15,7 @@ mod load_balancing;
 mod port_shadowing;
 mod published_ports;
 mod spoofed_frames;
+mod switching;
 mod untracked_packets;
 
 use std::fs;
@@ -52,6 +53,11 @@ const TESTS: &[(&str, fn())] = named![
     host_protection::restores_deleted_routes_and_rules,
     host_protection::overlay_port_squatter_receives_nothing,
     host_protection::removing_network_disconnects_containers,
+    switching::next_hop_is_honored_or_packet_is_dropped,
+    switching::router_connects_two_networks,
+    switching::broadcast_and_multicast_stay_in_their_network,
+    switching::floating_address_follows_latest_claim,
+    switching::default_container_cannot_abuse_the_switch,
     icmp6::drops_link_local_and_forged_icmpv6,
     host_protection::proxy_only_port_rejects_other_networks,
     host_protection::unresponsive_node_cannot_reach_reassigned_address,

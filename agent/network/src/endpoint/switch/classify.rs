@@ -1,0 +1,118 @@
+//! Decides whether the host routes a container's frame or the switch delivers it.
+//!
+//! The host routes a frame whose next hop is the gateway, and a frame sent directly between two
+//! addresses of the subnet. Switched frames bypass the firewall. Unless the sender or the receiver is
+//! a router, they are therefore limited to broadcast, multicast and link-local destinations.
+
+use ipnet::IpNet;
+
+use super::{ROUTERS_ONLY, has_next_hop, is_within, mark, neighbor};
+use crate::endpoint::frame::{
+    ARP, DESTINATION_MAC, ETHER_TYPE, ICMP, ICMPV6, IPV4, IPV4_DESTINATION, IPV4_FRAGMENT,
+    IPV4_PAYLOAD, IPV4_PROTOCOL, IPV4_SOURCE, IPV6, IPV6_DESTINATION, IPV6_HOP_LIMIT,
+    IPV6_NEXT_HEADER, IPV6_PAYLOAD, IPV6_SOURCE, NEIGHBOR_SOLICITATION, TCP, UDP,
+};
+use crate::kernel::ebpf::Test::{Is, IsSaved, Masked};
+use crate::kernel::ebpf::Value::{self, Byte, Digest, Half, Meta, Word};
+use crate::kernel::ebpf::{Arg, Field, Helper, Program};
+use crate::kernel::tc::{DROP, PASS};
+use crate::model::switch_port::Port;
+
+/// Packet type of a frame that is addressed to the receiving interface (packet(7)).
+const PACKET_HOST: u32 = 0;
+/// Redirects are dropped, because they would tell a client to bypass its gateway container.
+const ICMP_REDIRECT: u32 = 5;
+const ICMPV6_REDIRECT: u32 = 137;
+/// Type of an echo request. The reply differs in the lowest bit.
+const ICMPV6_ECHO: u32 = 128;
+const FRAGMENT_HEADER: u32 = 44;
+
+/// Builds the ingress filter for the host end of a port's veth pair.
+pub(super) fn program(anchor: u32, port: &Port) -> Vec<u64> {
+    let mark = mark(&port.network);
+    let switch = |p: &mut Program, restriction: u32| {
+        p.set_mark(mark | restriction);
+        p.redirect(Arg::Number(anchor));
+    };
+    Program::build(|p| {
+        p.when(&[Is(Meta(Field::PacketType), PACKET_HOST)], |p| p.exit(PASS));
+        for gateway in port.network.gateways() {
+            match gateway {
+                IpNet::V4(_) => {
+                    p.when(&[Is(Half(ETHER_TYPE), IPV4)], |p| ipv4(p, port, gateway, switch))
+                }
+                IpNet::V6(_) => {
+                    p.when(&[Is(Half(ETHER_TYPE), IPV6)], |p| ipv6(p, port, gateway, switch))
+                }
+            }
+        }
+        p.when(&[Is(Half(ETHER_TYPE), ARP)], pass_to_host);
+        p.exit(DROP);
+    })
+}
+
+fn ipv4(p: &mut Program, port: &Port, gateway: IpNet, switch: impl Fn(&mut Program, u32)) {
+    let is_first = Masked(Half(IPV4_FRAGMENT), 0x1fff, 0);
+    let is_redirect =
+        [Is(Byte(IPV4_PROTOCOL), ICMP), is_first, Is(Byte(IPV4_PAYLOAD), ICMP_REDIRECT)];
+    p.when(&is_redirect, |p| p.exit(DROP));
+    let destination = Word(IPV4_DESTINATION);
+    pass_routed(p, gateway, [IPV4_SOURCE, IPV4_DESTINATION], destination);
+    // Containers accept loopback addresses from the host, for the DNS server at 127.0.0.11.
+    for address in [IPV4_SOURCE, IPV4_DESTINATION] {
+        p.when(&[Is(Byte(address), 127)], |p| p.exit(DROP));
+    }
+    if port.is_router {
+        return switch(p, 0);
+    }
+    let is_multicast = Masked(Byte(IPV4_DESTINATION), 0xf0, 0xe0);
+    let broadcast = port.network.subnet.broadcast().into();
+    for is_group in [is_multicast, Is(destination, broadcast), Is(destination, !0)] {
+        p.when(&[is_group], |p| switch(p, 0));
+    }
+    switch(p, ROUTERS_ONLY);
+}
+
+fn ipv6(p: &mut Program, port: &Port, gateway: IpNet, switch: impl Fn(&mut Program, u32)) {
+    let (protocol, first_byte) = (Byte(IPV6_NEXT_HEADER), Byte(IPV6_PAYLOAD));
+    p.when(&[Is(protocol, ICMPV6)], |p| {
+        p.when(&[Is(first_byte, NEIGHBOR_SOLICITATION)], neighbor::advertise);
+        p.when(&[Is(first_byte, ICMPV6_REDIRECT)], |p| p.exit(DROP));
+    });
+    pass_routed(p, gateway, [IPV6_SOURCE, IPV6_DESTINATION], Digest(IPV6_DESTINATION));
+    if port.is_router {
+        return switch(p, 0);
+    }
+    let data: [&[_]; 4] = [
+        &[Is(protocol, UDP)],
+        &[Is(protocol, TCP)],
+        &[Is(protocol, FRAGMENT_HEADER), Is(first_byte, UDP)],
+        &[Is(protocol, ICMPV6), Masked(first_byte, !1, ICMPV6_ECHO)],
+    ];
+    for is_data in data {
+        p.when(is_data, |p| {
+            // fe00::/7 holds the link-local and multicast addresses.
+            p.when(&[Masked(Byte(IPV6_DESTINATION), 0xfe, 0xfe)], |p| switch(p, 0));
+            switch(p, ROUTERS_ONLY);
+        });
+    }
+    // Router and neighbor advertisements are valid only with this hop limit, whichever extension
+    // headers precede them (RFC 4861, section 3.1).
+    p.when(&[Is(Byte(IPV6_HOP_LIMIT), 255)], |p| p.exit(DROP));
+    switch(p, ROUTERS_ONLY);
+}
+
+/// Passes the frames that the host routes. `addresses` are the offsets of the source and destination
+/// addresses, and `direct_mac` is the end of the MAC address that the destination resolves to.
+fn pass_routed(p: &mut Program, gateway: IpNet, addresses: [u32; 2], direct_mac: Value) {
+    p.when(&has_next_hop(gateway.addr()), pass_to_host);
+    p.save(direct_mac);
+    let mut is_direct = vec![IsSaved(Word(DESTINATION_MAC + 2))];
+    is_direct.extend(addresses.into_iter().flat_map(|at| is_within(at, gateway)));
+    p.when(&is_direct, pass_to_host);
+}
+
+fn pass_to_host(p: &mut Program) {
+    p.call(Helper::ChangeType, &[Arg::Frame, Arg::Number(PACKET_HOST)]);
+    p.exit(PASS);
+}

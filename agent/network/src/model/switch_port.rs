@@ -1,0 +1,86 @@
+//! Container interfaces as ports of the node's switch, and the addresses that each port receives.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+
+use serde::{Deserialize, Serialize};
+
+use crate::model::desired::{Desired, Network};
+
+/// Maximum number of floating addresses per port. Each adds instructions to the port's filter.
+const MAX_FLOATING_ADDRESSES: usize = 256;
+
+/// Ports by the name of their host interface.
+pub(crate) type Ports = BTreeMap<String, Port>;
+
+/// A container's interface on a routed network.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Port {
+    /// Index of the host end of the veth pair.
+    pub(crate) device: u32,
+    pub(crate) network: Network,
+    pub(crate) address: Ipv4Addr,
+    pub(crate) mac: [u8; 6],
+    /// See [`InterfaceSettings::is_router`](crate::InterfaceSettings::is_router). The sets below are
+    /// empty for other ports.
+    pub(crate) is_router: bool,
+    /// Unallocated addresses of the network that the container has added to itself.
+    pub(crate) claimed: BTreeSet<IpAddr>,
+    /// The claimed addresses that are delivered to this port.
+    pub(crate) floating: BTreeSet<IpAddr>,
+    /// Service VIPs that select this port when they are used as a next hop.
+    pub(crate) vips: BTreeSet<IpAddr>,
+}
+
+/// Returns the updated ports of routers, given the addresses that are `configured` in each.
+///
+/// If several containers claim an address, the latest claim wins, as with gratuitous ARP. A failed
+/// VRRP master may never remove its address.
+pub(crate) fn assign_addresses(
+    ports: &Ports,
+    configured: &BTreeMap<String, BTreeSet<IpAddr>>,
+    desired: &Desired,
+) -> Ports {
+    let vips = desired.services.iter().flat_map(|service| service.vips.values().copied());
+    let local = ports.values().flat_map(|port| [port.address, port.network.gateway]);
+    let taken: BTreeSet<Ipv4Addr> = vips.chain(local).collect();
+    let is_free = |address| !taken.contains(&address) && !desired.allocated.contains(&address);
+    let (mut updated, mut claims) = (Ports::new(), Vec::new());
+    for (name, addresses) in configured {
+        let Some(port @ Port { network, .. }) = ports.get(name) else { continue };
+        let may_float = |address: &IpAddr| match *address {
+            IpAddr::V4(address) => network.subnet.contains(&address) && is_free(address),
+            IpAddr::V6(address) => network.subnet6.is_some_and(|subnet| {
+                address.is_unicast_link_local()
+                    || subnet.contains(&address) && network.ipv4_for(address).is_none_or(is_free)
+            }),
+        };
+        let claimed: BTreeSet<IpAddr> =
+            addresses.iter().copied().filter(may_float).take(MAX_FLOATING_ADDRESSES).collect();
+        for address in &claimed {
+            let rank = (!port.claimed.contains(address), port.floating.contains(address));
+            claims.push((rank, (&network.id, *address), name));
+        }
+        let (floating, vips) = (BTreeSet::new(), vips_of(port, desired));
+        updated.insert(name.clone(), Port { claimed, floating, vips, ..port.clone() });
+    }
+    claims.sort();
+    let owners: BTreeMap<_, _> = claims.into_iter().map(|(_, key, name)| (key, name)).collect();
+    for ((_, address), name) in owners {
+        if let Some(port) = updated.get_mut(name) {
+            port.floating.insert(address);
+        }
+    }
+    updated
+}
+
+/// Returns the VIPs of the services whose first local endpoint is `port`.
+fn vips_of(port: &Port, desired: &Desired) -> BTreeSet<IpAddr> {
+    let network = &port.network;
+    let services = desired.services.iter().filter(|service| {
+        let first = service.endpoints.iter().find(|endpoint| endpoint.local);
+        first.is_some_and(|first| first.addresses.get(&network.id) == Some(&port.address))
+    });
+    let vips = services.filter_map(|service| service.vips.get(&network.id));
+    vips.flat_map(|vip| network.dual_stack(*vip)).collect()
+}
