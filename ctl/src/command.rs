@@ -10,6 +10,7 @@ mod info;
 mod inspect;
 mod login;
 mod logs;
+mod manifest;
 mod network;
 mod node;
 mod prune;
@@ -159,6 +160,9 @@ enum Command {
     Pull(image::pull::Pull),
     /// Upload an image to a registry (alias for "ctl image push")
     Push(image::push::Push),
+    /// Join images for different platforms into one image
+    #[command(subcommand)]
+    Manifest(manifest::Command),
     /// Manage the built-in registry and its users
     #[command(subcommand)]
     Registry(registry::Command),
@@ -306,6 +310,7 @@ async fn dispatch(
         Command::Load(args) => image::archive::load(client, args).await,
         Command::Pull(args) => image::pull::run(client, args).await,
         Command::Push(args) => image::push::run(client, args).await,
+        Command::Manifest(command) => manifest::run(client, command).await,
         Command::Registry(command) => registry::run(client, command).await,
         Command::Login(args) => login::login(client, args).await,
         Command::Logout(args) => login::logout(client, args).await,

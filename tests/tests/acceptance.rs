@@ -3,3 +3,5 @@
 
 mod gateways;
 mod platforms;
+mod peer_crash;
+mod registry_throttling;

@@ -5,4 +5,5 @@ pub(crate) mod cluster_registry;
 pub(crate) mod peer_transfer;
 pub(crate) mod pull;
 pub(crate) mod registry_auth;
-pub(crate) mod save_load;
+pub(crate) mod replication;
+mod save_load;

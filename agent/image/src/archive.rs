@@ -5,4 +5,5 @@
 pub(crate) mod commit;
 pub(crate) mod import;
 pub(crate) mod load;
+pub(crate) mod multi_platform;
 pub(crate) mod save;

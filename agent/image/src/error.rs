@@ -49,6 +49,13 @@ pub enum ImageError {
     Registry(#[from] RegistryError),
     #[error("not available from any reachable node or from the registry: {0}")]
     Unavailable(RegistryError),
+    #[error(
+        "image {0} was built or loaded in this cluster, and no reachable node has it; start a node \
+         that has it, or build and deploy it again"
+    )]
+    NoReplica(String),
+    #[error("a multi-platform image needs two or more distinct platforms; got: {}", list(.0))]
+    IndexPlatforms(Vec<Platform>),
     #[error("invalid {what} of image {image}: {source}")]
     Manifest { image: String, what: &'static str, source: ManifestError },
     #[error(

@@ -79,4 +79,5 @@ pub use store::peer_client::{
 };
 pub use store::verify::Damage;
 pub use store::{CachedDir, CachedStep, ImageStore, Parents, PruneSteps, Removed, Snapshot};
+pub use transfer::push::PushMode;
 pub use transfer::resolve::Pinned;

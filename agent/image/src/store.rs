@@ -26,10 +26,11 @@ mod snapshot;
 mod staging;
 pub(crate) mod verify;
 
+use std::collections::BTreeMap;
 use std::iter;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::SystemTime;
 
 use shoal_proto::spec::platform::Platform;
@@ -93,6 +94,9 @@ pub(crate) struct Inner {
     pub(crate) layers: Layers,
     /// Layers that are being packed for peers.
     pub(crate) packs: SingleFlight<Digest, Result<bool, ImageError>, ()>,
+    /// The compressed blobs that were pushed for uncompressed layers, by diff ID. Only the digests
+    /// are kept, which saves compressing a layer that the registry already has.
+    pub(crate) pushed_blobs: Mutex<BTreeMap<Digest, LayerBlob>>,
     steps: BuildCache,
     caches: Caches,
     /// The interface to other nodes, once it has been set.
@@ -134,6 +138,7 @@ impl ImageStore {
                 pulls: Pulls::new(),
                 layers: Layers::new(),
                 packs: SingleFlight::new(),
+                pushed_blobs: Mutex::default(),
                 steps,
                 caches: Caches::default(),
                 peers: OnceLock::new(),
@@ -195,6 +200,22 @@ impl ImageStore {
     #[must_use]
     pub fn id_of(&self, name: &str) -> Option<Digest> {
         self.inner.catalog.current().find(name).ok().flatten()
+    }
+
+    /// Returns the ID of the local image of `name` for `platform`.
+    #[must_use]
+    pub fn variant_of(&self, name: &str, platform: &Platform) -> Option<Digest> {
+        let (index, reference) = (self.inner.catalog.current(), name.parse().ok()?);
+        // A short image ID takes precedence over a tag of the same name.
+        index
+            .variant(&reference, platform)
+            .filter(|_| index.by_reference(&reference) == self.id_of(name))
+    }
+
+    /// Returns the platform of the local image with the given name, digest or ID.
+    #[must_use]
+    pub fn platform_of(&self, name: &str) -> Option<Platform> {
+        Some(self.inner.catalog.current().images.get(&self.id_of(name)?)?.platform.clone())
     }
 
     /// Returns when `name` was last resolved at a registry, or `None` if the image was not pulled.

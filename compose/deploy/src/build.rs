@@ -10,7 +10,8 @@ use std::num::NonZeroUsize;
 use shoal_compose::{ServiceBuild, Stack};
 use shoal_proto::spec::image_name;
 use shoal_proto::v1::{
-    BuildDone, ListNodesRequest, Platform, PullPolicy, ResolveImageRequest, ServiceSpec, TaskSpec,
+    BuildDone, ImageOrigin, ListNodesRequest, Platform, PullPolicy, ResolveImageRequest,
+    ServiceSpec, TaskSpec,
 };
 use shoal_rpc::client::Client;
 
@@ -133,14 +134,19 @@ async fn image_exists(
     build: &ServiceBuild,
 ) -> bool {
     let Some(name) = build.spec.tags.first() else { return false };
-    let request =
-        ResolveImageRequest { reference: name.clone(), registry_auth: source.credentials(name) };
+    let request = ResolveImageRequest {
+        reference: name.clone(),
+        registry_auth: source.credentials(name),
+        ..Default::default()
+    };
     client.images.resolve_image(request).await.is_ok()
 }
 
 /// Drops the platforms that no node runs from a multi-platform build, unless none would remain.
 fn retain_used_platforms(platforms: &mut Vec<Platform>, used: &[Platform]) {
-    let is_used = |selected: &Platform| used.iter().any(|own| own.can_run(selected));
+    let is_used = |selected: &Platform| {
+        used.iter().any(|own| own.architecture == selected.architecture && own.can_run(selected))
+    };
     if platforms.len() > 1 && platforms.iter().any(is_used) {
         platforms.retain(is_used);
     }
@@ -159,6 +165,7 @@ pub fn pin(stack: &mut Stack, tags: &[String], results: &[BuildDone]) {
             // Nodes fetch the image from their peers, so it need not be in a registry.
             task.set_pull(PullPolicy::Missing);
             task.pull_after = None;
+            task.set_image_origin(ImageOrigin::Local);
         }
     }
 }

@@ -47,6 +47,32 @@ pub enum Event {
         /// The agent's error message.
         reason: String,
     },
+    /// A tag resolved to an image that was created on another node, without a registry.
+    LocalImageKept {
+        /// The image's name and tag.
+        image: String,
+    },
+    /// Another node has built an image that could not be resolved.
+    ImageOnOtherNode {
+        /// The image's name and tag.
+        image: String,
+        /// The node's name.
+        node: String,
+        /// The digest that the node reports.
+        digest: String,
+    },
+    /// The connected node is pulling an image that only the user's credentials give access to.
+    PullingPrivateImage {
+        /// The image's name and tag.
+        image: String,
+    },
+    /// The connected node could not pull such an image.
+    PrivatePullFailed {
+        /// The image's name and tag.
+        image: String,
+        /// The agent's error message.
+        reason: String,
+    },
     /// Credentials were to be sent with the stack, but the user has none for a registry.
     MissingCredentials {
         /// The registry's host name.
@@ -83,6 +109,23 @@ impl fmt::Display for Event {
                 "warning: {}; each node will resolve {name} itself, so nodes may run different \
                  versions",
                 reason.as_str()
+            ),
+            Self::LocalImageKept { image } => write!(
+                f,
+                "using the {image} that was deployed from another node; build or pull it here to \
+                 replace it"
+            ),
+            Self::ImageOnOtherNode { image, node, digest } => write!(
+                f,
+                "warning: {image} was built on node {node:?}, and other nodes cannot pull it by \
+                 its tag; to use that image everywhere, run \"ctl pull {image}@{digest} && ctl tag \
+                 {image}@{digest} {image}\" here and deploy again"
+            ),
+            Self::PullingPrivateImage { image } => write!(f, "pulling {image} with your login"),
+            Self::PrivatePullFailed { image, reason } => write!(
+                f,
+                "warning: cannot pull {image} for the other nodes: {reason}; deploy again, or \
+                 pass --with-registry-auth"
             ),
             Self::MissingCredentials { registry } => write!(
                 f,

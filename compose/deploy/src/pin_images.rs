@@ -1,10 +1,14 @@
 //! Pins service images to a registry or local digest, so that all tasks run the same image even if
 //! the tag moves.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod other_nodes;
+
+use std::collections::BTreeMap;
 
 use shoal_proto::spec::image_name;
-use shoal_proto::v1::{PullPolicy, ResolveImageRequest, ResolveImageResponse, ServiceSpec};
+use shoal_proto::v1::{
+    ImageOrigin, PullPolicy, ResolveImageRequest, ResolveImageResponse, ServiceSpec,
+};
 use shoal_rpc::client::Client;
 use tokio::task::JoinSet;
 
@@ -21,29 +25,54 @@ pub enum ResolvePolicy {
     Never,
 }
 
+/// The image that a service currently uses.
+pub struct DeployedImage {
+    name: String,
+    origin: ImageOrigin,
+}
+
+impl DeployedImage {
+    /// Returns the image of a deployed service.
+    #[must_use]
+    pub fn of(spec: &ServiceSpec) -> Option<Self> {
+        let task = spec.task.as_ref()?;
+        Some(Self { name: task.container.as_ref()?.image.clone(), origin: task.image_origin() })
+    }
+}
+
 /// A service whose image is to be pinned.
 pub struct PinTarget<'a> {
     /// The spec whose image is pinned.
     pub spec: &'a mut ServiceSpec,
     /// The currently deployed image. Its digest is kept if the tag cannot be resolved.
-    pub current: Option<String>,
+    pub current: Option<DeployedImage>,
 }
 
 impl PinTarget<'_> {
     fn image(&self) -> Option<String> {
         let container = self.spec.task.as_ref()?.container.as_ref()?;
-        // An explicit digest needs no resolution.
-        Some(image_name::with_default_tag(&container.image)).filter(|name| !name.contains('@'))
+        Some(image_name::with_default_tag(&container.image))
     }
 
     /// Returns the deployed image if it has the same name and tag as the requested one.
     fn current_pin(&self) -> Option<&String> {
         let name = self.image()?;
-        self.current.as_ref().filter(|current| image_name::without_digest(current) == name)
+        let current = &self.current.as_ref()?.name;
+        (*current == name || image_name::without_digest(current) == name).then_some(current)
+    }
+
+    /// Returns the deployed digest of the requested tag, if that image was created in the cluster.
+    fn deployed_local_digest(&self) -> Option<&str> {
+        let is_local = self.current.as_ref()?.origin == ImageOrigin::Local;
+        let must_pull = self.spec.task.as_ref()?.pull() == PullPolicy::Always;
+        let (tag, digest) = self.current_pin()?.split_once('@')?;
+        (is_local && !must_pull && self.image()? == tag).then_some(digest)
     }
 
     fn name_to_resolve(&self, resolve: ResolvePolicy) -> Option<String> {
-        let is_local = self.spec.task.as_ref()?.pull() == PullPolicy::Never;
+        let task = self.spec.task.as_ref()?;
+        let is_local =
+            task.pull() == PullPolicy::Never || task.image_origin() == ImageOrigin::Local;
         let queries = match resolve {
             ResolvePolicy::Always => true,
             ResolvePolicy::Changed => self.current_pin().is_none(),
@@ -52,9 +81,12 @@ impl PinTarget<'_> {
         self.image().filter(|_| queries && !is_local)
     }
 
-    fn apply(self, found: &BTreeMap<String, ResolveImageResponse>, events: EventSink<'_>) {
+    fn apply(&mut self, found: &BTreeMap<String, ResolveImageResponse>, events: EventSink<'_>) {
         let Some(name) = self.image() else { return };
-        let image = match found.get(&name) {
+        let found = found.get(&name);
+        let image = match found {
+            // A name with an explicit digest is resolved only to learn its origin.
+            _ if name.contains('@') => Some(name),
             // The cached digest may be older than the one that another node deployed.
             Some(found) if found.cached && self.current_pin().is_some() => {
                 if self.current_pin().is_some_and(|kept| !kept.ends_with(&found.digest)) {
@@ -65,49 +97,91 @@ impl PinTarget<'_> {
             Some(found) => Some(format!("{name}@{}", found.digest)),
             None => self.current_pin().cloned(),
         };
-        let container = self.spec.task.as_mut().and_then(|task| task.container.as_mut());
-        if let (Some(container), Some(image)) = (container, image) {
-            container.image = image;
+        let (Some(task), Some(image)) = (&mut self.spec.task, image) else { return };
+        // An unchanged image keeps its origin, because any change to the spec replaces the tasks.
+        let kept = self.current.as_ref().filter(|current| current.name == image);
+        if let Some(origin) = kept.map(|kept| kept.origin).or(found.map(|found| found.origin())) {
+            task.set_image_origin(origin);
         }
+        task.container.get_or_insert_default().image = image;
     }
 }
 
 /// Appends a digest to each service's image name where one can be resolved.
+///
+/// If only the user's credentials give access to an image and the caller does not store them with
+/// the service (`sends_credentials`), the connected node pulls the image for the other nodes.
 pub async fn pin(
     client: &Client,
     services: Vec<PinTarget<'_>>,
     resolve: ResolvePolicy,
+    sends_credentials: bool,
     credentials: CredentialLookup<'_>,
     events: EventSink<'_>,
 ) {
-    let names = services.iter().filter_map(|service| service.name_to_resolve(resolve)).collect();
-    let found = resolve_all(client, names, credentials, events).await;
-    services.into_iter().for_each(|service| service.apply(&found, events));
+    let mut names: BTreeMap<String, String> = BTreeMap::new();
+    for service in &services {
+        let Some(name) = service.name_to_resolve(resolve) else { continue };
+        let deployed = names.entry(name).or_default();
+        if let Some(digest) = service.deployed_local_digest() {
+            digest.clone_into(deployed);
+        }
+    }
+    let mut found = resolve_all(client, names, credentials, events).await;
+    for response in found.values_mut() {
+        if sends_credentials && response.origin() == ImageOrigin::Private {
+            response.set_origin(ImageOrigin::Registry);
+        }
+    }
+    let mut private = Vec::new();
+    for mut service in services {
+        let origin = service.image().and_then(|name| Some(found.get(&name)?.origin()));
+        service.apply(&found, events);
+        if origin == Some(ImageOrigin::Private) {
+            private.extend(service.spec.task.clone());
+        }
+    }
+    other_nodes::pull_private(client, &private, credentials, events).await;
 }
 
-/// Resolves image names concurrently. Names that fail are omitted with a warning.
+/// Resolves image names concurrently. Names that fail are omitted with a warning. Each name maps to
+/// the digest of its deployed local image, or to an empty string.
 async fn resolve_all(
     client: &Client,
-    names: BTreeSet<String>,
+    names: BTreeMap<String, String>,
     credentials: CredentialLookup<'_>,
     events: EventSink<'_>,
 ) -> BTreeMap<String, ResolveImageResponse> {
     let mut lookups = JoinSet::new();
-    for name in names {
-        let mut images = client.images.clone();
+    for (name, deployed_local_digest) in names {
+        let mut client = client.clone();
         let registry_auth = credentials(&name);
         lookups.spawn(async move {
-            let request = ResolveImageRequest { reference: name.clone(), registry_auth };
-            (name, images.resolve_image(request).await)
+            let request = ResolveImageRequest {
+                reference: name.clone(),
+                registry_auth,
+                deployed_local_digest,
+            };
+            let reason = match client.images.resolve_image(request).await {
+                Ok(response) => return Ok((name, response.into_inner())),
+                Err(status) => status.message().to_owned(),
+            };
+            Err(match other_nodes::find_builder(&client, &name).await {
+                Some((node, digest)) => Event::ImageOnOtherNode { image: name, node, digest },
+                None => Event::ImageUnresolved { image: name, reason },
+            })
         });
     }
     let mut found = BTreeMap::new();
-    for (image, response) in lookups.join_all().await {
-        match response {
-            Ok(response) => drop(found.insert(image, response.into_inner())),
-            Err(status) => {
-                events(Event::ImageUnresolved { image, reason: status.message().to_owned() })
+    for result in lookups.join_all().await {
+        match result {
+            Ok((image, response)) => {
+                if response.cached && response.origin() == ImageOrigin::Local {
+                    events(Event::LocalImageKept { image: image.clone() });
+                }
+                found.insert(image, response);
             }
+            Err(warning) => events(warning),
         }
     }
     found
@@ -129,15 +203,23 @@ mod tests {
         let container = ContainerSpec { image: "web:1".to_owned(), ..ContainerSpec::default() };
         let task = TaskSpec { container: Some(container), ..TaskSpec::default() };
         let mut spec = ServiceSpec { task: Some(task), ..ServiceSpec::default() };
-        let service = PinTarget { spec: &mut spec, current: current.map(str::to_owned) };
+        let current =
+            current.map(|name| DeployedImage { name: name.to_owned(), origin: ImageOrigin::Local });
+        let mut service = PinTarget { spec: &mut spec, current };
         let queries = service.name_to_resolve(resolve).is_some();
         let responses = found.filter(|_| queries).map(|digest| {
-            let response =
-                ResolveImageResponse { digest: digest.to_owned(), cached: digest == "remembered" };
+            let response = ResolveImageResponse {
+                digest: digest.to_owned(),
+                cached: digest == "remembered",
+                ..Default::default()
+            };
             ("web:1".to_owned(), response)
         });
         service.apply(&responses.into_iter().collect(), &drop);
-        (queries, spec.task.unwrap().container.unwrap().image)
+        let task = spec.task.unwrap();
+        let (origin, image) = (task.image_origin(), task.container.unwrap().image);
+        assert_eq!(origin == ImageOrigin::Local, image.ends_with("@old"), "origin of {image}");
+        (queries, image)
     }
 
     #[test]

@@ -11,7 +11,7 @@ use shoal_proto::v1::{
 use shoal_rpc::client::Client;
 use tonic::{Code, Status};
 
-use crate::pin_images::{PinTarget, ResolvePolicy, pin};
+use crate::pin_images::{DeployedImage, PinTarget, ResolvePolicy, pin};
 use crate::{CredentialLookup, DeployError, Event, EventSink, ProjectSource, project_mounts};
 
 /// Options for [`deploy`].
@@ -40,7 +40,7 @@ pub async fn deploy(
 ) -> Result<DeployStackResponse, DeployError> {
     let credentials = |image: &str| source.credentials(image);
     project_mounts::resolve(client, source, stack, events).await?;
-    pin_images(client, &mut stack.spec, options.resolve, &credentials, events).await?;
+    pin_images(client, &mut stack.spec, &options, &credentials, events).await?;
     let registry_auths = match options.send_credentials {
         true => credentials_by_service(&stack.spec, &credentials, events),
         false => BTreeMap::new(),
@@ -68,7 +68,7 @@ pub fn awaited_services<'a>(
 async fn pin_images(
     client: &mut Client,
     stack: &mut StackSpec,
-    resolve: ResolvePolicy,
+    options: &DeployOptions,
     credentials: CredentialLookup<'_>,
     events: EventSink<'_>,
 ) -> Result<(), Status> {
@@ -78,13 +78,13 @@ async fn pin_images(
         Err(status) if status.code() == Code::NotFound => Vec::new(),
         listed => listed?.into_inner().services,
     };
-    let image = |spec: &ServiceSpec| Some(spec.task.as_ref()?.container.as_ref()?.image.clone());
-    let current = |spec: ServiceSpec| Some((spec.name.clone(), image(&spec)?));
+    let current = |spec: ServiceSpec| Some((spec.name.clone(), DeployedImage::of(&spec)?));
     let specs = services.into_iter().filter_map(|one| one.service?.spec);
-    let mut current: BTreeMap<String, String> = specs.filter_map(current).collect();
+    let mut current: BTreeMap<String, DeployedImage> = specs.filter_map(current).collect();
     let specs = stack.services.iter_mut().filter_map(|service| service.spec.as_mut());
     let pinned = specs.map(|spec| PinTarget { current: current.remove(&spec.name), spec });
-    pin(client, pinned.collect(), resolve, credentials, events).await;
+    pin(client, pinned.collect(), options.resolve, options.send_credentials, credentials, events)
+        .await;
     Ok(())
 }
 

@@ -7,7 +7,10 @@ use clap::Command;
 const GROUPS: [(&str, &[&str]); 6] = [
     ("Common Commands", &["stack", "run", "exec", "ps", "logs", "inspect", "build", "images"]),
     ("Cluster Commands", &["cluster", "config", "node", "registry", "secret", "service"]),
-    ("Management Commands", &["builder", "container", "image", "network", "system", "volume"]),
+    (
+        "Management Commands",
+        &["builder", "container", "image", "manifest", "network", "system", "volume"],
+    ),
     (
         "Container Commands",
         &[

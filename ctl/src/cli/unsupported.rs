@@ -100,7 +100,6 @@ const COMMANDS: &[Unsupported] = &[
     Unsupported("", &["checkpoint"], CHECKPOINT),
     Unsupported("", &["compose", "up"], "use \"ctl stack deploy\" to run compose files"),
     Unsupported("", &["context"], "use --host or SHOAL_HOST to select an agent"),
-    Unsupported("", &["manifest"], "use \"ctl build --platform\" to build a multi-platform image"),
     Unsupported("", &["plugin"], "there is no plugin system"),
     Unsupported("", &["search"], "search Docker Hub at https://hub.docker.com/search"),
     Unsupported(

@@ -5,3 +5,4 @@
 pub mod locations;
 pub mod registry;
 pub mod registry_auth;
+pub mod replicas;

@@ -4,6 +4,7 @@ use std::time::SystemTime;
 
 use shoal_core::dispatch::rate_limit::log_write_cost;
 use shoal_core::image::locations::{self, BlobQuery, ContentKey, RequiredImages, SessionToken};
+use shoal_core::image::replicas;
 use shoal_core::store::removed_image;
 use shoal_proto::NodeId;
 use shoal_proto::api::time::timestamp;
@@ -80,11 +81,14 @@ impl Dispatcher {
         request: &CheckImagesRequest,
     ) -> Result<CheckImagesResponse, Status> {
         self.require_leader()?;
-        let needed = RequiredImages::from_store(&self.shared.raft.store());
+        let store = self.shared.raft.store();
+        let (needed, replicas) =
+            (RequiredImages::from_store(&store), replicas::kept_by(&store, node));
         let holders = self.image_locations();
         let is_needed = |image: &KnownImage| {
             let documents: Vec<_> = ContentKey::unpack(&image.manifests).collect();
-            holders.is_needed(node, &documents, &image.names, &needed)
+            documents.iter().any(|document| replicas.contains(document))
+                || holders.is_needed(node, &documents, &image.names, &needed)
         };
         Ok(CheckImagesResponse { needed: request.images.iter().map(is_needed).collect() })
     }

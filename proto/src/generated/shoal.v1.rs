@@ -1468,6 +1468,8 @@ pub struct TaskSpec {
     /// Minimum time between pulls with PULL_POLICY_ALWAYS.
     #[prost(message, optional, tag = "21")]
     pub pull_after: ::core::option::Option<::prost_types::Duration>,
+    #[prost(enumeration = "ImageOrigin", tag = "140")]
+    pub image_origin: i32,
     /// Services whose tasks this task is co-located with and whose anonymous volumes it inherits,
     /// except at paths that it mounts itself. Named volumes are listed in the task's own mounts.
     #[prost(message, repeated, tag = "22")]
@@ -2968,6 +2970,40 @@ impl UnhealthyAction {
         }
     }
 }
+/// Where nodes can obtain an image that is pinned to a digest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ImageOrigin {
+    /// Every node can pull the image from its registry.
+    Registry = 0,
+    /// The image was built, loaded or committed on a node. The cluster replicates it.
+    Local = 1,
+    /// The registry requires credentials that only the deploying user has. The cluster replicates the
+    /// image.
+    Private = 2,
+}
+impl ImageOrigin {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Registry => "IMAGE_ORIGIN_REGISTRY",
+            Self::Local => "IMAGE_ORIGIN_LOCAL",
+            Self::Private => "IMAGE_ORIGIN_PRIVATE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "IMAGE_ORIGIN_REGISTRY" => Some(Self::Registry),
+            "IMAGE_ORIGIN_LOCAL" => Some(Self::Local),
+            "IMAGE_ORIGIN_PRIVATE" => Some(Self::Private),
+            _ => None,
+        }
+    }
+}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum UpdateOrder {
@@ -3378,6 +3414,10 @@ pub struct ResolveImageRequest {
     /// Registry credentials; see PullImageRequest.
     #[prost(message, optional, tag = "2")]
     pub registry_auth: ::core::option::Option<RegistryAuth>,
+    /// Digest of the locally created image that a service already runs under this name, if any. It is
+    /// returned instead of querying Docker Hub, unless this node has built or pulled the tag itself.
+    #[prost(string, tag = "3")]
+    pub deployed_local_digest: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ResolveImageRequest {
     const NAME: &'static str = "ResolveImageRequest";
@@ -3395,10 +3435,11 @@ pub struct ResolveImageResponse {
     /// the image from this node.
     #[prost(string, tag = "1")]
     pub digest: ::prost::alloc::string::String,
-    /// Whether the registry was unreachable and the digest is this node's last known value, which may
-    /// be stale.
+    /// Whether no registry confirmed the digest, so that it is the last known value and may be stale.
     #[prost(bool, tag = "2")]
     pub cached: bool,
+    #[prost(enumeration = "ImageOrigin", tag = "3")]
+    pub origin: i32,
 }
 impl ::prost::Name for ResolveImageResponse {
     const NAME: &'static str = "ResolveImageResponse";
@@ -3408,6 +3449,79 @@ impl ::prost::Name for ResolveImageResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.ResolveImageResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReplicateImageRequest {
+    /// Image reference, including a digest.
+    #[prost(string, tag = "1")]
+    pub reference: ::prost::alloc::string::String,
+    #[prost(enumeration = "ImageOrigin", tag = "2")]
+    pub origin: i32,
+    /// Platforms to store, if the image has them.
+    #[prost(message, repeated, tag = "3")]
+    pub platforms: ::prost::alloc::vec::Vec<Platform>,
+    /// Registry credentials; see PullImageRequest.
+    #[prost(message, optional, tag = "4")]
+    pub registry_auth: ::core::option::Option<RegistryAuth>,
+}
+impl ::prost::Name for ReplicateImageRequest {
+    const NAME: &'static str = "ReplicateImageRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ReplicateImageRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ReplicateImageRequest".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplicateImageResponse {}
+impl ::prost::Name for ReplicateImageResponse {
+    const NAME: &'static str = "ReplicateImageResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ReplicateImageResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ReplicateImageResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CreateImageIndexRequest {
+    /// Name and tag of the new image.
+    #[prost(string, tag = "1")]
+    pub reference: ::prost::alloc::string::String,
+    /// Images to combine. They are pulled unless they were created on this node.
+    #[prost(string, repeated, tag = "2")]
+    pub images: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Credentials for the registries of the images.
+    #[prost(message, repeated, tag = "3")]
+    pub registry_auths: ::prost::alloc::vec::Vec<RegistryAuth>,
+}
+impl ::prost::Name for CreateImageIndexRequest {
+    const NAME: &'static str = "CreateImageIndexRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CreateImageIndexRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CreateImageIndexRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateImageIndexResponse {
+    #[prost(string, tag = "1")]
+    pub digest: ::prost::alloc::string::String,
+}
+impl ::prost::Name for CreateImageIndexResponse {
+    const NAME: &'static str = "CreateImageIndexResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CreateImageIndexResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CreateImageIndexResponse".into()
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3490,6 +3604,9 @@ pub struct PushImageRequest {
     /// Registry credentials; see PullImageRequest.
     #[prost(message, optional, tag = "2")]
     pub registry_auth: ::core::option::Option<RegistryAuth>,
+    /// Push without creating the tag in the registry.
+    #[prost(bool, tag = "3")]
+    pub by_digest: bool,
 }
 impl ::prost::Name for PushImageRequest {
     const NAME: &'static str = "PushImageRequest";
@@ -4179,6 +4296,56 @@ pub mod images_client {
             req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Images", "PullImage"));
             self.inner.server_streaming(req, path, codec).await
         }
+        /// Stores a copy of a service's image on this node, so that other nodes can fetch it from here.
+        pub async fn replicate_image(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReplicateImageRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReplicateImageResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Images/ReplicateImage",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Images", "ReplicateImage"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Combines images for different platforms into a local multi-platform image.
+        pub async fn create_image_index(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateImageIndexRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateImageIndexResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Images/CreateImageIndex",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Images", "CreateImageIndex"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Pushes an image to the registry in its reference.
         pub async fn push_image(
             &mut self,
@@ -4463,6 +4630,22 @@ pub mod images_server {
             &self,
             request: tonic::Request<super::PullImageRequest>,
         ) -> std::result::Result<tonic::Response<Self::PullImageStream>, tonic::Status>;
+        /// Stores a copy of a service's image on this node, so that other nodes can fetch it from here.
+        async fn replicate_image(
+            &self,
+            request: tonic::Request<super::ReplicateImageRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReplicateImageResponse>,
+            tonic::Status,
+        >;
+        /// Combines images for different platforms into a local multi-platform image.
+        async fn create_image_index(
+            &self,
+            request: tonic::Request<super::CreateImageIndexRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateImageIndexResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the PushImage method.
         type PushImageStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::PushImageProgress, tonic::Status>,
@@ -4751,6 +4934,96 @@ pub mod images_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Images/ReplicateImage" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReplicateImageSvc<T: Images>(pub Arc<T>);
+                    impl<
+                        T: Images,
+                    > tonic::server::UnaryService<super::ReplicateImageRequest>
+                    for ReplicateImageSvc<T> {
+                        type Response = super::ReplicateImageResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReplicateImageRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Images>::replicate_image(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReplicateImageSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Images/CreateImageIndex" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateImageIndexSvc<T: Images>(pub Arc<T>);
+                    impl<
+                        T: Images,
+                    > tonic::server::UnaryService<super::CreateImageIndexRequest>
+                    for CreateImageIndexSvc<T> {
+                        type Response = super::CreateImageIndexResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateImageIndexRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Images>::create_image_index(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateImageIndexSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

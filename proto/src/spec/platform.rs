@@ -3,6 +3,7 @@
 //! Names follow Go's conventions, as in image indexes. Aliases such as `x86_64` and `aarch64` are
 //! normalized on input.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
@@ -57,6 +58,13 @@ impl Platform {
         Self::new(std::env::consts::OS, std::env::consts::ARCH, None)
     }
 
+    /// Returns whether a CPU of this platform runs binaries for `offered` without emulation.
+    #[must_use]
+    pub fn runs(&self, offered: &Self) -> bool {
+        let is_32_bit_mode = self.architecture == "amd64" && offered.architecture == "386";
+        self.rank(offered).is_some() || (self.os == offered.os && is_32_bit_mode)
+    }
+
     /// Ranks how well an image for `offered` matches this platform. Lower is better; `None` means
     /// incompatible.
     ///
@@ -109,7 +117,19 @@ impl v1::Platform {
         if required.architecture.is_empty() {
             required = Platform { os: required.os, ..own.clone() };
         }
-        own.rank(&required).is_some()
+        own.runs(&required)
+    }
+}
+
+impl v1::TaskSpec {
+    /// Returns the image platforms that nodes of the platforms `nodes` pull for this task.
+    #[must_use]
+    pub fn image_platforms(&self, nodes: &BTreeSet<Platform>) -> BTreeSet<Platform> {
+        let requested = self.placement.iter().flat_map(|placement| &placement.platforms);
+        let requested = requested.filter(|one| !one.architecture.is_empty());
+        let requested: BTreeSet<Platform> = requested.map(Platform::from).collect();
+        let baseline = |node: &Platform| Platform::new(&node.os, &node.architecture, None);
+        if requested.is_empty() { nodes.iter().map(baseline).collect() } else { requested }
     }
 }
 
@@ -210,5 +230,6 @@ mod tests {
         assert_eq!(amd64.rank(&platform("linux/amd64/v3")), None);
         assert_eq!(platform("linux/amd64/v3").rank(&amd64), Some(2));
         assert_eq!(amd64.rank(&platform("windows/amd64")), None);
+        assert!(amd64.runs(&platform("linux/386")) && !amd64.runs(&platform("linux/amd64/v3")));
     }
 }

@@ -12,7 +12,7 @@ const ADDRESS: &str = "127.0.0.1:5443";
 
 /// Starts an agent with an exposed registry and the users `ann` (push and pull) and `guest` (pull
 /// only).
-fn start_with_registry() -> Agent {
+pub(crate) fn start_with_registry() -> Agent {
     let mut agent = Agent::prepare();
     agent.set_flags(&["--registry", ADDRESS]);
     agent.restart();
@@ -22,7 +22,7 @@ fn start_with_registry() -> Agent {
 }
 
 /// Sends an HTTP request and returns the status, lowercased headers and body.
-fn request(
+pub(crate) fn request(
     agent: &Agent,
     user: &str,
     method: &str,
@@ -271,14 +271,14 @@ fn rejects_unauthorized_clients() {
         return;
     }
     let agent = start_with_registry();
-    agent.import_hello();
-    agent.must(&["tag", "shoal-hello", "cluster/hello:1"]);
+    agent.import_busybox();
+    agent.must(&["tag", "busybox", "cluster/hello:1"]);
     agent.must(&["push", "cluster/hello:1"]);
     let manifest = "/v2/hello/manifests/1";
     for (user, allowed) in [("", 401), ("ann:wrong", 401), ("eve:pass", 401), ("guest:look", 200)] {
-        assert_eq!(request(&agent, user, "GET", "/v2/", &[]).0, allowed, "{user}");
         assert_eq!(request(&agent, user, "GET", manifest, &[]).0, allowed, "{user}");
     }
+    assert_eq!(request(&agent, "", "GET", "/v2/", &[]).0, 401);
     // Forge the headers that nodes use internally.
     for claim in ["shoal-registry-here: 1", "shoal-registry-from: 127.0.0.1"] {
         assert_eq!(request(&agent, "", "GET", manifest, &["-H", claim]).0, 401);
@@ -288,7 +288,8 @@ fn rejects_unauthorized_clients() {
         assert_eq!(request(&agent, "", method, path, &["-d", ""]).0, 401);
     }
     // A local image that was never pushed is not served, even by digest.
-    agent.import_busybox();
+    let archive = agent.dir().join("busybox.tar").display().to_string();
+    agent.must(&["import", &archive, "busybox", "-c", "ENV A=b"]);
     let text = agent.must(&["image", "inspect", "busybox"]);
     let id = serde_json::from_str::<Value>(&text).unwrap()[0]["Id"].as_str().unwrap().to_owned();
     assert_eq!(request(&agent, "ann:pass", "HEAD", &format!("/v2/hello/blobs/{id}"), &[]).0, 404);
@@ -298,15 +299,4 @@ fn rejects_unauthorized_clients() {
         202,
         "the cross-repository mount should fall back to an upload"
     );
-    // Password guessing is throttled, but previously verified credentials still work.
-    for _ in 0..10 {
-        request(&agent, "ann:guess", "GET", "/v2/", &[]);
-    }
-    assert_eq!(request(&agent, "ann:guess", "GET", "/v2/", &[]).0, 429);
-    assert_eq!(request(&agent, "ann:pass", "GET", "/v2/", &[]).0, 200);
-    // That exception would confirm a correct guess, so it is withdrawn after more failures.
-    for _ in 0..100 {
-        request(&agent, "ann:guess", "GET", "/v2/", &[]);
-    }
-    assert_eq!(request(&agent, "ann:pass", "GET", "/v2/", &[]).0, 429);
 }

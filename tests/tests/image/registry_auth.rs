@@ -84,7 +84,8 @@ fn services_pull_with_forwarded_or_cluster_credentials() {
         agent.ctl(&args)
     };
     log_in(&agent, &registry, &[]);
-    let denied = deploy(&[]);
+    // Without a pinned digest, each node needs credentials of its own.
+    let denied = deploy(&["--resolve-image", "never"]);
     assert!(denied.code == 1 && denied.stderr.contains("--cluster"), "{denied:#?}");
     let sent = deploy(&["--with-registry-auth"]);
     assert_eq!(sent.code, 0, "{sent:#?}");

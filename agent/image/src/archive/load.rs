@@ -4,7 +4,7 @@
 //! stored are then verified and unpacked as in a pull.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
@@ -55,7 +55,8 @@ impl From<TarError> for ImageError {
 
 impl ImageStore {
     /// Loads all images from a plain or compressed archive. Existing tags are moved to the loaded
-    /// images. For a multi-platform image, only the host's platform is loaded.
+    /// images. The tags of a multi-platform image refer to the host's platform, and its other
+    /// platforms are loaded too.
     ///
     /// # Errors
     ///
@@ -84,7 +85,7 @@ fn load(
 ) -> Result<Vec<Loaded>, ImageError> {
     let files = StagedArchive::stage(store, ChannelReader::new(source), stop)?;
     let images = files.images()?;
-    if images.len() > MAX_IMAGES {
+    if images.iter().map(|image| 1 + image.variants.len()).sum::<usize>() > MAX_IMAGES {
         return Err(LoadError::TooManyImages.into());
     }
     let keep = |image: ArchivedImage| {
@@ -250,25 +251,35 @@ impl StagedArchive {
             Some(bytes) => read_json::<Vec<Docker>>("manifest.json", &bytes)?,
             None => Vec::new(),
         };
-        let Some(index) = self.read("index.json")? else {
+        let index = self.read("index.json")?;
+        let index = index.map(|bytes| read_json::<Layout>("index.json", &bytes)).transpose()?;
+        let Some(entries) = index.and_then(|index| index.manifests).filter(|all| !all.is_empty())
+        else {
             if docker.is_empty() {
                 return Err(LoadError::NoImages.into());
             }
             return docker.iter().map(|image| self.docker(image)).collect();
         };
         let mut images: Vec<ArchivedImage> = Vec::new();
-        for entry in read_json::<Layout>("index.json", &index)?.manifests {
+        for entry in entries {
             let image = self.oci(&entry)?;
             // The index lists an image once per tag.
-            match images.iter_mut().find(|other| other.config == image.config) {
+            match images
+                .iter_mut()
+                .find(|other| other.config == image.config && other.variants == image.variants)
+            {
                 Some(other) => other.names.extend(image.names),
                 None => images.push(image),
             }
         }
+        let listed: BTreeSet<String> =
+            images.iter().flat_map(|image| &image.names).map(ToString::to_string).collect();
         for image in &docker {
             let config = self.document(&image.config)?;
+            let mut names = image.names();
+            names.retain(|name| !listed.contains(&name.to_string()));
             if let Some(known) = images.iter_mut().find(|known| known.config.1 == config) {
-                known.names.extend(image.names());
+                known.names.extend(names);
             }
         }
         Ok(images)
@@ -278,49 +289,84 @@ impl StagedArchive {
         let config = self.document(&image.config)?;
         let config = (Digest::of(&config), config);
         let layers = image.layers.iter().map(|path| (path.clone(), None)).collect();
-        Ok(ArchivedImage { names: image.names(), config, manifests: Vec::new(), layers })
+        Ok(ArchivedImage {
+            names: image.names(),
+            config,
+            manifests: Vec::new(),
+            layers,
+            variants: Vec::new(),
+        })
     }
 
     fn oci(&self, entry: &Descriptor) -> Result<ArchivedImage, ImageError> {
-        let top = self.blob(&entry.digest)?;
-        let mut manifests = vec![(entry.digest.clone(), top.clone())];
-        let read = |digest: &Digest, kind: Option<&str>, bytes: &Bytes| {
-            manifest::read(kind, bytes)
-                .map_err(|source| LoadError::Document { what: blob_path(digest), source })
-        };
-        let manifest = match read(&entry.digest, entry.media_type.as_deref(), &top)? {
-            Document::Manifest(manifest) => manifest,
-            Document::Index(index) => {
-                let wanted = Platform::host();
-                let chosen = index.choose(&wanted).ok_or(LoadError::Platform { wanted })?;
-                let own = self.blob(&chosen.digest)?;
-                manifests.insert(0, (chosen.digest.clone(), own.clone()));
-                match read(&chosen.digest, None, &own)? {
-                    Document::Manifest(manifest) => manifest,
-                    Document::Index(_) => {
-                        let source = ManifestError::Type("nested index".to_owned());
-                        return Err(LoadError::Document {
-                            what: blob_path(&chosen.digest),
-                            source,
-                        }
-                        .into());
-                    }
-                }
+        let top = (entry.digest.clone(), self.blob(&entry.digest)?);
+        let index = match read_manifest(&top, entry.media_type.as_deref())? {
+            Document::Manifest(manifest) => {
+                return Ok(ArchivedImage {
+                    names: entry.names(),
+                    ..self.image(manifest, vec![top])?
+                });
             }
+            Document::Index(index) => index,
         };
+        let wanted = Platform::host();
+        let chosen = index.choose_for_host();
+        let mut variants = Vec::new();
+        for platform in index.platforms().iter().take(MAX_IMAGES) {
+            let Some(other) = index.choose(platform).filter(|other| Some(*other) != chosen) else {
+                continue;
+            };
+            // An index may list platforms that the archive does not contain.
+            match self.listed_image(&other.digest, &top) {
+                Ok(image) if image.layers.iter().all(|(path, _)| self.find(path).is_some()) => {
+                    variants.push(image)
+                }
+                Ok(_) | Err(ImageError::Load(LoadError::Missing(_))) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let image = match chosen {
+            Some(chosen) => self.listed_image(&chosen.digest, &top)?,
+            None => variants.pop().ok_or(LoadError::Platform { wanted })?,
+        };
+        Ok(ArchivedImage { names: entry.names(), variants, ..image })
+    }
+
+    /// Reads the image whose manifest `digest` is listed in `index`.
+    fn listed_image(
+        &self,
+        digest: &Digest,
+        index: &(Digest, Bytes),
+    ) -> Result<ArchivedImage, ImageError> {
+        let own = (digest.clone(), self.blob(digest)?);
+        let Document::Manifest(manifest) = read_manifest(&own, None)? else {
+            let source = ManifestError::Type("nested index".to_owned());
+            return Err(LoadError::Document { what: blob_path(digest), source }.into());
+        };
+        self.image(manifest, vec![own, index.clone()])
+    }
+
+    fn image(
+        &self,
+        manifest: Manifest,
+        manifests: Vec<(Digest, Bytes)>,
+    ) -> Result<ArchivedImage, ImageError> {
         let Manifest { config, layers } = manifest;
         let layers = layers
             .into_iter()
             .map(|layer| (blob_path(&layer.digest), Some((layer.digest, layer.size))));
         let layers = layers.collect();
         let config = (config.digest.clone(), self.blob(&config.digest)?);
-        Ok(ArchivedImage { names: entry.names(), config, manifests, layers })
+        Ok(ArchivedImage { names: Vec::new(), config, manifests, layers, variants: Vec::new() })
     }
 }
 
 /// An image in an archive.
+#[derive(PartialEq)]
 struct ArchivedImage {
     names: Vec<Reference>,
+    /// The other platforms of a multi-platform image.
+    variants: Vec<Self>,
     config: (Digest, Bytes),
     /// The manifest followed by its index, with their digests. Empty for Docker's format.
     manifests: Vec<(Digest, Bytes)>,
@@ -330,6 +376,9 @@ struct ArchivedImage {
 
 impl ArchivedImage {
     fn store(mut self, store: &Arc<Inner>, files: &StagedArchive) -> Result<Loaded, ImageError> {
+        for variant in self.variants.drain(..) {
+            variant.store(store, files)?;
+        }
         let document = |source| LoadError::Document { what: "configuration".to_owned(), source };
         let (_, diff_ids) = manifest::read_config(&self.config.1).map_err(document)?;
         if self.layers.len() != diff_ids.len() {
@@ -387,6 +436,14 @@ fn blob_path(digest: &Digest) -> String {
     format!("blobs/{}", digest.as_str().replace(':', "/"))
 }
 
+fn read_manifest(
+    (digest, bytes): &(Digest, Bytes),
+    kind: Option<&str>,
+) -> Result<Document, LoadError> {
+    manifest::read(kind, bytes)
+        .map_err(|source| LoadError::Document { what: blob_path(digest), source })
+}
+
 fn read_json<T: serde::de::DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, LoadError> {
     json::read(bytes).map_err(|error: JsonError| LoadError::Document {
         what: what.to_owned(),
@@ -413,7 +470,7 @@ impl Docker {
 /// The required fields of an OCI layout's `index.json`.
 #[derive(Deserialize)]
 struct Layout {
-    manifests: Vec<Descriptor>,
+    manifests: Option<Vec<Descriptor>>,
 }
 
 #[derive(Deserialize)]

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use oci_spec::image::MediaType;
 use serde_json::{Value, json};
 
+use crate::archive::multi_platform::updated_index;
 use crate::error::ImageError;
 use crate::oci::digest::Digest;
 use crate::oci::manifest::{self, Document};
@@ -132,50 +133,56 @@ impl ImageStore {
     ) -> Result<(), ImageError> {
         let names = names.to_vec();
         self.blocking("the images to save", move |store| {
-            let mut selected: BTreeMap<Digest, Vec<Reference>> = BTreeMap::new();
+            let index = store.catalog.current();
+            let mut selected: BTreeMap<_, Vec<Reference>> = BTreeMap::new();
             for name in &names {
-                for (id, tag) in store.catalog.current().named(name)? {
-                    let tags = selected.entry(id).or_default();
+                for (id, tag) in index.named(name)? {
+                    let top = tag.as_ref().and_then(|tag| index.top_digest(tag));
+                    let set = store.platform_set(&index, &id, top)?;
+                    let tags = selected.entry((id, set)).or_default();
                     tags.extend(tag.filter(|tag| !tags.contains(tag)));
                 }
             }
-            let bundles = selected.into_iter().map(|(id, tags)| {
-                let top = tags.first().and_then(|tag| store.catalog.current().top_digest(tag));
-                Ok((store.bundle(&id, top.as_ref())?, tags))
-            });
-            let bundles = bundles.collect::<Result<Vec<_>, ImageError>>()?;
+            let (mut bundles, mut roots) = (Vec::new(), Vec::new());
+            for ((tagged, (list, ids)), tags) in selected {
+                let top = tags.first().and_then(|tag| index.top_digest(tag));
+                let own = ids.iter().map(|id| store.bundle(id, top.as_ref()));
+                let own = own.collect::<Result<Vec<_>, _>>()?;
+                let list = list.map(|list| updated_index(list, &own, &index));
+                roots.push((list.unwrap_or_else(|| own[0].manifest.clone()), tags.clone()));
+                for bundle in own {
+                    let tags = if bundle.config.0 == tagged { tags.clone() } else { Vec::new() };
+                    bundles.push((bundle, tags));
+                }
+            }
             let output = BufWriter::with_capacity(256 << 10, output);
-            let written = write_archive(store, &bundles, None, output);
+            let written = write_archive(store, &bundles, &roots, output);
             written.map_err(|source| ImageError::Save(source.into()))
         })
         .await
     }
 }
 
-/// Writes an archive of images and their tags. If the multi-platform index `image_index` is given,
-/// `index.json` assigns the tags to it.
+/// A manifest or multi-platform index that `index.json` lists, and its tags.
+pub(crate) type Root = ((Digest, Bytes), Vec<Reference>);
+
+/// Writes an archive whose `manifest.json` lists `images` and whose `index.json` lists `roots`.
 pub(crate) fn write_archive(
     store: &Inner,
     images: &[(Bundle, Vec<Reference>)],
-    image_index: Option<&(Digest, Bytes)>,
+    roots: &[Root],
     output: impl Write,
 ) -> io::Result<()> {
     let mut archive = tar::Builder::new(output);
     let layout = br#"{"imageLayoutVersion":"1.0.0"}"#;
     add(&mut archive, "oci-layout", layout.len() as u64, &layout[..])?;
-    let top: Vec<(&(Digest, Bytes), Vec<&Reference>)> = match image_index {
-        Some(image_index) => {
-            vec![(image_index, images.iter().flat_map(|(_, tags)| tags).collect())]
-        }
-        None => images.iter().map(|(one, tags)| (&one.manifest, tags.iter().collect())).collect(),
-    };
-    for (name, document) in [("index.json", index(&top)), ("manifest.json", docker(images))] {
+    for (name, document) in [("index.json", index(roots)), ("manifest.json", docker(images))] {
         let bytes = document.to_string().into_bytes();
         add(&mut archive, name, bytes.len() as u64, &bytes[..])?;
     }
     let documents = images.iter().flat_map(|(image, _)| [&image.manifest, &image.config]);
     let documents: BTreeMap<&Digest, &Bytes> =
-        documents.chain(image_index).map(|(name, it)| (name, it)).collect();
+        documents.chain(roots.iter().map(|(root, _)| root)).map(|(name, it)| (name, it)).collect();
     for (digest, bytes) in documents {
         add(&mut archive, &blob_path(digest), bytes.len() as u64, &bytes[..])?;
     }
@@ -209,7 +216,7 @@ fn blob_path(digest: &Digest) -> String {
 }
 
 /// Builds `index.json` with one entry per tag, as Docker and Podman expect.
-fn index(documents: &[(&(Digest, Bytes), Vec<&Reference>)]) -> Value {
+fn index(documents: &[Root]) -> Value {
     let mut entries = Vec::new();
     for ((digest, bytes), tags) in documents {
         let kind =

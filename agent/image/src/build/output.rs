@@ -183,12 +183,12 @@ pub(super) fn archive(
         let bundle = Bundle::new(store, image.config, manifest, &image.layers)?;
         bundles.push((bundle, if number == tagged { names.to_vec() } else { Vec::new() }));
     }
-    let own = bundles.get(tagged).map(|(bundle, _)| (&bundle.config.0, &bundle.manifest.0));
-    let (id, digest) = own.ok_or_else(|| ImageError::NotFound("the build result".to_owned()))?;
-    let digest = index.as_ref().map_or(digest, |(digest, _)| digest).clone();
-    let id = id.clone();
+    let own = bundles.get(tagged).map(|(bundle, _)| (&bundle.config.0, &bundle.manifest));
+    let (id, manifest) = own.ok_or_else(|| ImageError::NotFound("the build result".to_owned()))?;
+    let root = index.unwrap_or_else(|| manifest.clone());
+    let (id, digest) = (id.clone(), root.0.clone());
     let output = BufWriter::with_capacity(256 << 10, output);
-    let written = write_archive(store, &bundles, index.as_ref(), output);
+    let written = write_archive(store, &bundles, &[(root, names.to_vec())], output);
     written.map_err(|source| ImageError::Save(source.into()))?;
     Ok((id, digest))
 }

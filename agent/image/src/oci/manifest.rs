@@ -172,6 +172,17 @@ impl Index {
         ranked.min_by_key(|(rank, _)| *rank).map(|(_, blob)| blob)
     }
 
+    /// Returns the manifest for this host. Without a match for the baseline platform, falls back to
+    /// the lowest CPU level of the same architecture, and then to its 32-bit mode.
+    pub(crate) fn choose_for_host(&self) -> Option<&Blob> {
+        let host = Platform::host();
+        self.choose(&host).or_else(|| {
+            let offered = self.platforms();
+            let level = offered.iter().find(|one| one.rank(&host).is_some());
+            self.choose(level.or_else(|| offered.iter().find(|one| host.runs(one)))?)
+        })
+    }
+
     /// Returns the available platforms, excluding attestation manifests.
     pub(crate) fn platforms(&self) -> Vec<Platform> {
         let mut platforms: Vec<_> = self

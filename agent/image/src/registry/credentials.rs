@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use shoal_proto::v1::ImageOrigin;
+
 /// Credentials for one registry.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[allow(missing_docs)]
@@ -30,11 +32,19 @@ pub struct RegistryCredentials {
     by_registry: BTreeMap<String, Credentials>,
     /// Whether the image names may come from untrusted input.
     pub(super) untrusted_names: bool,
+    /// Whether the image was created in the cluster, so that Docker Hub must not be queried for it.
+    pub(crate) is_local_image: bool,
 }
 
 impl RegistryCredentials {
     pub(super) fn get(&self, registry: &str) -> Option<&Credentials> {
         self.by_registry.get(registry)
+    }
+
+    /// Adapts the credentials to pulling a service's image of the given origin.
+    #[must_use]
+    pub fn for_origin(self, origin: ImageOrigin) -> Self {
+        Self { is_local_image: origin == ImageOrigin::Local, ..self }
     }
 
     /// Returns a copy for use with untrusted image names, such as names in a Dockerfile or its base
@@ -51,7 +61,7 @@ impl FromIterator<(String, Credentials)> for RegistryCredentials {
         for (registry, credentials) in entries {
             all.entry(registry).or_insert(credentials);
         }
-        Self { by_registry: all, untrusted_names: false }
+        Self { by_registry: all, ..Self::default() }
     }
 }
 

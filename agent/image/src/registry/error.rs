@@ -105,7 +105,7 @@ fn retry_hint(after: &Option<Duration>) -> String {
 }
 
 fn login_hint(host: &str) -> String {
-    format!("\"ctl login {host}\", with --cluster for services")
+    format!("\"ctl login {host}\", with --cluster to share the login with all nodes")
 }
 
 fn ca_hint(put_at: &Option<PathBuf>) -> String {

@@ -157,7 +157,8 @@ impl Inner {
     }
 }
 
-fn manifest(config: &Digest, config_size: u64, layers: &[LayerBlob]) -> ImageManifest {
+/// Describes an image whose layers are the given blobs.
+pub(crate) fn manifest(config: &Digest, config_size: u64, layers: &[LayerBlob]) -> ImageManifest {
     let layers = layers
         .iter()
         .map(|layer| descriptor(layer.compression.media_type(), layer.size, &layer.digest));

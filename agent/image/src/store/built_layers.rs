@@ -145,20 +145,39 @@ impl Inner {
         }
         let staging = self.content.staging()?;
         let path = staging.path().join("archive");
-        let io = |error| ImageError::io("write", &path, error);
-        let file = summed(GuardedFile::new(&path).map_err(io)?);
+        let (blob, file) = self.write_compressed(diff_id, &path, packed)?;
+        // The blob must be durable before `layer.json` refers to it.
+        file.sync_data().map_err(|error| ImageError::io("write", &path, error))?;
+        self.content.commit_archive(diff_id, blob, &path)
+    }
+
+    /// Writes a layer that was built locally or is stored uncompressed to a new gzip file.
+    pub(crate) fn write_compressed(
+        &self,
+        diff_id: &Digest,
+        path: &Path,
+        packed: &Counter,
+    ) -> Result<(LayerBlob, File), ImageError> {
+        let io = |error| ImageError::io("write", path, error);
+        let missing = || ImageError::ContentMissing { content: diff_id.clone() };
+        let file = summed(GuardedFile::new(path).map_err(io)?);
         let encoder = GzEncoder::new(file, flate2::Compression::default());
-        let (packed, _) = self.pack_built(diff_id, Counted { output: encoder, counter: packed })?;
-        let (actual, _, Counted { output: encoder, .. }) = finish(packed).map_err(io)?;
+        let output = Counted { output: encoder, counter: packed };
+        let written = if self.content.is_built_locally(diff_id) {
+            self.pack_built(diff_id, output)?.0
+        } else {
+            let blob = self.content.layer_blob(diff_id).ok_or_else(missing)?;
+            let mut output = summed(output);
+            io::copy(&mut self.open_layer(diff_id, &blob)?, &mut output).map_err(io)?;
+            output
+        };
+        let (actual, _, Counted { output: encoder, .. }) = finish(written).map_err(io)?;
         let (digest, size, GuardedFile { file, .. }) =
             encoder.finish().and_then(finish).map_err(io)?;
-        if actual != *diff_id {
-            return Err(ImageError::ContentMissing { content: diff_id.clone() });
+        if actual.algorithm() == diff_id.algorithm() && actual != *diff_id {
+            return Err(missing());
         }
-        // The blob must be durable before `layer.json` refers to it.
-        file.sync_data().map_err(io)?;
-        let blob = LayerBlob { digest, size, compression: Compression::Gzip };
-        self.content.commit_archive(diff_id, blob, &path)
+        Ok((LayerBlob { digest, size, compression: Compression::Gzip }, file))
     }
 
     /// Packs a locally built layer into `output`. Also returns the layer's directory.

@@ -160,6 +160,35 @@ impl Index {
         top.filter(|top| image.documents.contains(top)).cloned()
     }
 
+    /// Returns the local image of `name` for `platform`: the named image, or another image of the
+    /// same multi-platform index.
+    pub(crate) fn variant(&self, name: &Reference, platform: &Platform) -> Option<Digest> {
+        let (named, top) = (self.by_reference(name)?, self.top_digest(name));
+        let is_listed =
+            |image: &Record| top.as_ref().is_some_and(|top| image.documents.contains(top));
+        let all = self.images.iter().filter(|(id, image)| **id == named || is_listed(image));
+        let ranked =
+            all.filter_map(|(id, image)| Some((platform.rank(&image.platform)?, *id != named, id)));
+        ranked.min().map(|(_, _, id)| id.clone())
+    }
+
+    /// Returns whether the manifest or index `top` was pulled or pushed under any name.
+    pub(crate) fn is_published(&self, top: &Digest) -> bool {
+        self.pulled.keys().any(|name| name.ends_with(top.as_str()))
+    }
+
+    /// Returns whether `name` refers to an image that was built, loaded or tagged on this node.
+    pub(crate) fn is_created_locally(&self, name: &Reference) -> bool {
+        let Some(id) = self.by_reference(name) else { return false };
+        if name.digest().is_none() {
+            return self.pulled(name).is_none();
+        }
+        let wanted = name.name();
+        let mut own =
+            self.names.iter().filter(|(name, image)| **image == id && repository(name) == wanted);
+        own.all(|(name, _)| !self.pulled.contains_key(name))
+    }
+
     /// Returns the images and tags to export for `name`. As with `docker save`, a bare repository
     /// name selects all of its tags.
     pub(crate) fn named(&self, name: &str) -> Result<Vec<(Digest, Option<Reference>)>, ImageError> {

@@ -4,6 +4,7 @@
 
 mod layer;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -68,9 +69,33 @@ impl ImageStore {
         let image = self.blocking(&name, move |inner| inner.image(&id)).await?;
         image.ok_or(ImageError::NotFound(name))
     }
-}
 
-impl ImageStore {
+    /// Stores the image `pinned` for those of `platforms` that it supports, so that peers can fetch
+    /// it from this node.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Self::pull`], after it has tried every platform.
+    pub async fn replicate(
+        &self,
+        pinned: &Reference,
+        platforms: &BTreeSet<Platform>,
+        credentials: &RegistryCredentials,
+    ) -> Result<(), ImageError> {
+        let is_new = self.inner.catalog.current().by_reference(pinned).is_none();
+        let mut result = Ok(());
+        for platform in platforms {
+            match self.pull(pinned, platform, credentials, |_| ()).await {
+                Ok(_) | Err(ImageError::NoPlatform { .. }) => {}
+                Err(error) => result = Err(error),
+            }
+        }
+        if is_new && self.inner.catalog.current().by_reference(pinned).is_some() {
+            self.adopt_tag(pinned).await?;
+        }
+        result
+    }
+
     /// Verifies `credentials` against a registry without storing them. `registry` is written as in
     /// an image name.
     ///
@@ -110,7 +135,7 @@ async fn pull_with_retries(
     };
     let mut pulled = once().await;
     for _ in 0..MAX_RETRIES {
-        if !matches!(pulled, Err(ImageError::Unavailable(_))) {
+        if !matches!(pulled, Err(ImageError::Unavailable(_) | ImageError::NoReplica(_))) {
             break;
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
@@ -163,7 +188,10 @@ async fn pull(
         return Err(broken("manifest", ManifestError::Layers { layers, diff_ids: count }));
     }
     let own_platform = manifest::platform_of(&config_read).unwrap_or_else(|| platform.clone());
-    if platform.rank(&own_platform).is_none() {
+    // As in Docker, the default platform accepts any architecture, because the image may be
+    // mislabeled or run under emulation.
+    let is_default = platform == Platform::host() && platform.os == own_platform.os;
+    if !is_default && platform.rank(&own_platform).is_none() {
         let (wanted, available) = (platform, vec![own_platform]);
         return Err(ImageError::NoPlatform { image: name, wanted, available });
     }
@@ -211,10 +239,7 @@ fn find_local_by_digest(
     platform: &Platform,
 ) -> Option<(Digest, Digest)> {
     let digest = reference.digest()?;
-    let index = store.catalog.current();
-    let id = index.by_reference(reference)?;
-    let record = index.images.get(&id)?;
-    platform.rank(&record.platform).map(|_| (id, digest.clone()))
+    Some((store.catalog.current().variant(reference, platform)?, digest.clone()))
 }
 
 /// Resolves the reference to the manifest for `platform`.
@@ -241,7 +266,12 @@ async fn plan(
         }
         Document::Index(index) => index,
     };
-    let chosen = index.choose(platform).ok_or_else(|| ImageError::NoPlatform {
+    let chosen = if *platform == Platform::host() {
+        index.choose_for_host()
+    } else {
+        index.choose(platform)
+    };
+    let chosen = chosen.ok_or_else(|| ImageError::NoPlatform {
         image: image.clone(),
         wanted: platform.clone(),
         available: index.platforms(),

@@ -1,16 +1,18 @@
-//! Pushes local images to a registry, uploading only missing blobs. Locally built layers are
+//! Pushes local images to a registry, uploading only missing blobs. Uncompressed layers are
 //! compressed first, and each is uploaded as soon as it is ready.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::{Arc, PoisonError};
 use std::time::SystemTime;
 
-use bytes::Bytes;
 use futures_util::future::try_join_all;
 use tokio::sync::Semaphore;
 
+use crate::archive::multi_platform::{distinct, updated_index};
 use crate::archive::save::Bundle;
 use crate::error::ImageError;
+use crate::layer::Compression;
 use crate::oci::digest::Digest;
 use crate::oci::manifest::{self, Blob, Document};
 use crate::oci::reference::Reference;
@@ -20,6 +22,15 @@ use crate::store::{ImageStore, Index, Inner, LayerBlob, Lease, assemble};
 
 /// Maximum number of concurrent uploads, as in Docker.
 const MAX_CONCURRENT_UPLOADS: usize = 5;
+
+/// How a pushed image is named in the registry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PushMode {
+    /// By its tag and its digest.
+    Tagged,
+    /// Only by its digest. The tag in the registry is left unchanged.
+    DigestOnly,
+}
 
 impl ImageStore {
     /// Pushes an image to the registry in its name, reports to `progress` and returns the pushed
@@ -34,8 +45,23 @@ impl ImageStore {
         credentials: &RegistryCredentials,
         progress: impl FnMut(PullEvent) + Send,
     ) -> Result<Digest, ImageError> {
+        self.push_as(reference, PushMode::Tagged, credentials, progress).await
+    }
+
+    /// Pushes an image like [`Self::push`], with or without its tag.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Self::push`].
+    pub async fn push_as(
+        &self,
+        reference: &Reference,
+        mode: PushMode,
+        credentials: &RegistryCredentials,
+        progress: impl FnMut(PullEvent) + Send,
+    ) -> Result<Digest, ImageError> {
         let tracker = Arc::new(PullTracker::default());
-        let work = push(&self.inner, reference, credentials, &tracker);
+        let work = push(&self.inner, reference, mode, credentials, &tracker);
         follow(&tracker, work, progress).await
     }
 }
@@ -43,6 +69,7 @@ impl ImageStore {
 async fn push(
     store: &Arc<Inner>,
     reference: &Reference,
+    mode: PushMode,
     credentials: &RegistryCredentials,
     tracker: &PullTracker,
 ) -> Result<Digest, ImageError> {
@@ -53,8 +80,13 @@ async fn push(
     let index = store.catalog.current();
     let id = index.by_reference(reference).ok_or_else(|| ImageError::NotFound(name.clone()))?;
     let (known, wanted, top) = (Arc::clone(&index), id.clone(), index.top_digest(reference));
-    let listed = store.blocking(&name, move |store| store.push_set(&known, &wanted, top));
-    let (list, ids) = listed.await?;
+    let listed = store.blocking(&name, move |store| {
+        let (list, ids) = store.platform_set(&known, &wanted, top.clone())?;
+        let published = top.filter(|top| known.is_published(top));
+        let preserved = published.map(|top| store.listed_blobs(&ids, &top)).transpose()?;
+        Ok((list, ids, preserved.unwrap_or_default()))
+    });
+    let (list, ids, preserved) = listed.await?;
     let layers = layers(&index, &ids);
     let _lease = Lease::new(store, ids.iter().chain(&layers).cloned().collect());
     let size = |layer: &Digest| store.content.layer_blob(layer).map_or(0, |blob| blob.size);
@@ -65,21 +97,29 @@ async fn push(
     let others: Vec<Vec<String>> = others.collect();
     let readable: BTreeSet<&String> = others.iter().flatten().collect();
     let session = store.registries.session_to_push(reference, &readable, credentials).await?;
-    let transfer = Transfer::new(store, &session);
+    let transfer = Transfer::new(store, &session, preserved);
     // Upload the small configs first, so that a permission error is reported before any layer is
     // compressed.
     for id in &ids {
         transfer.send_config(id).await?;
     }
     let sent = layers.iter().zip(&others).zip(rows);
-    try_join_all(sent.map(|((layer, others), row)| transfer.send_layer(layer, others, row)))
-        .await?;
+    let sent = sent.map(|((layer, others), row)| transfer.send_layer(layer, others, row));
+    let sent = try_join_all(sent).await?;
+    let sent: BTreeMap<&Digest, LayerBlob> = layers.iter().zip(sent).collect();
 
     let mut bundles = Vec::new();
     for id in ids {
         let top = index.top_digest(reference);
         let mut bundle =
             store.blocking(&name, move |store| store.bundle(&id, top.as_ref())).await?;
+        if bundle.layers.iter().any(|(layer, blob)| sent[layer] != *blob) {
+            let blobs: Vec<_> =
+                bundle.layers.iter().map(|(layer, _)| sent[layer].clone()).collect();
+            let (id, config) = &bundle.config;
+            let bytes = assemble::to_json(&assemble::manifest(id, config.len() as u64, &blobs));
+            bundle.manifest = (Digest::of(&bytes), bytes.into());
+        }
         // Reuse the original manifest if possible, which preserves its digest and signatures.
         if let Some(original) = bundle.original.take()
             && transfer.has_all_layers(&original, &readable).await?
@@ -96,7 +136,8 @@ async fn push(
         }
     }
     let (digest, manifest) = list.as_ref().unwrap_or(&bundles[0].manifest).clone();
-    session.put_manifest(tag, manifest::media_type(&manifest), manifest.clone()).await?;
+    let version = if mode == PushMode::Tagged { tag } else { digest.as_str() };
+    session.put_manifest(version, manifest::media_type(&manifest), manifest.clone()).await?;
     let _ = tracker.resolved.set(digest.clone());
 
     let names = [reference.with_digest(digest.clone()), reference.clone()];
@@ -106,7 +147,8 @@ async fn push(
         store.add(|index| {
             // The image may have been removed or retagged during the push.
             if index.by_reference(&names[1]).as_ref() == Some(&id) {
-                index.add_names(&id, &names, &top, SystemTime::now());
+                let names = if mode == PushMode::Tagged { &names[..] } else { &names[..1] };
+                index.add_names(&id, names, &top, SystemTime::now());
             }
             Ok(())
         })
@@ -122,11 +164,6 @@ fn layers(index: &Index, ids: &[Digest]) -> Vec<Digest> {
     distinct(all).cloned().collect()
 }
 
-fn distinct<'a>(all: impl Iterator<Item = &'a Digest>) -> impl Iterator<Item = &'a Digest> {
-    let mut seen = BTreeSet::new();
-    all.filter(move |digest| seen.insert(*digest))
-}
-
 /// Uploads the blobs of an image to one repository.
 struct Transfer<'a> {
     store: &'a Arc<Inner>,
@@ -134,13 +171,15 @@ struct Transfer<'a> {
     /// Limits concurrent compression to one layer per core.
     packing: Semaphore,
     sending: Semaphore,
+    /// The blobs to upload unchanged, because a registry already knows the image's digest.
+    preserved: BTreeSet<Digest>,
 }
 
 impl<'a> Transfer<'a> {
-    fn new(store: &'a Arc<Inner>, session: &'a Session) -> Self {
+    fn new(store: &'a Arc<Inner>, session: &'a Session, preserved: BTreeSet<Digest>) -> Self {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let (packing, sending) = (Semaphore::new(cores), Semaphore::new(MAX_CONCURRENT_UPLOADS));
-        Self { store, session, packing, sending }
+        Self { store, session, packing, sending, preserved }
     }
 
     async fn send_config(&self, id: &Digest) -> Result<(), ImageError> {
@@ -177,7 +216,7 @@ impl<'a> Transfer<'a> {
         layer: &Digest,
         others: &[String],
         row: &LayerTracker,
-    ) -> Result<(), ImageError> {
+    ) -> Result<LayerBlob, ImageError> {
         let counter = row.counter();
         if let Some(length) = self.store.uncompressed(layer) {
             let _permit = self.packing.acquire().await;
@@ -191,58 +230,78 @@ impl<'a> Transfer<'a> {
         }
         let blob = self.store.content.layer_blob(layer);
         let gone = || ImageError::ContentMissing { content: layer.clone() };
-        let LayerBlob { digest, size, .. } = blob.ok_or_else(gone)?;
-        row.set_total(size);
-        let _permit = self.sending.acquire().await;
-        let path = self.store.content.layout().blob(&digest);
-        let state = self.session.upload(&Blob { digest, size }, path, others, &counter).await?;
-        counter.set(state);
-        Ok(())
-    }
-}
-
-/// An optional index and the distinct IDs of the images to push.
-type PushSet = (Option<(Digest, Bytes)>, Vec<Digest>);
-
-/// Regenerates the index if any of its manifest digests has changed.
-fn updated_index(list: (Digest, Bytes), bundles: &[Bundle], index: &Index) -> (Digest, Bytes) {
-    let is_same = match manifest::read(None, &list.1) {
-        Ok(Document::Index(old)) => {
-            distinct(old.digests()).eq(bundles.iter().map(|one| &one.manifest.0))
+        let blob = blob.ok_or_else(gone)?;
+        if blob.compression == Compression::None && !self.preserved.contains(&blob.digest) {
+            return self.send_compressed_copy(layer, others, row).await;
         }
-        _ => false,
-    };
-    if is_same {
-        return list;
+        let path = self.store.content.layout().blob(&blob.digest);
+        self.upload(blob, path, others, row).await
     }
-    let listed = bundles.iter().map(|Bundle { manifest: (digest, bytes), config, .. }| {
-        (digest.clone(), bytes.clone(), index.images[&config.0].platform.clone())
-    });
-    assemble::index(&listed.collect::<Vec<_>>())
+
+    /// Uploads a temporary, compressed copy of an imported or loaded layer. The stored blob is not
+    /// replaced, because services may be pinned to a manifest that lists it.
+    async fn send_compressed_copy(
+        &self,
+        layer: &Digest,
+        others: &[String],
+        row: &LayerTracker,
+    ) -> Result<LayerBlob, ImageError> {
+        let pushed = || self.store.pushed_blobs.lock().unwrap_or_else(PoisonError::into_inner);
+        let counter = row.counter();
+        let known = pushed().get(layer).cloned();
+        if let Some(blob) = known
+            && let Some(state) = self.session.find_or_mount(&blob.digest, others).await?
+        {
+            counter.set(state);
+            return Ok(blob);
+        }
+        let permit = self.packing.acquire().await;
+        counter.set(LayerState::Packing);
+        let (wanted, packed) = (layer.clone(), Arc::clone(&counter));
+        let pack = move |store: &Arc<Inner>| {
+            let staging = store.content.staging()?;
+            let path = staging.path().join("archive");
+            Ok((store.write_compressed(&wanted, &path, &packed)?.0, path, staging))
+        };
+        let (blob, path, _staging) = self.store.blocking(layer.as_str(), pack).await?;
+        drop(permit);
+        counter.set(LayerState::Waiting);
+        counter.rewind(0);
+        pushed().insert(layer.clone(), blob.clone());
+        self.upload(blob, path, others, row).await
+    }
+
+    async fn upload(
+        &self,
+        blob: LayerBlob,
+        path: PathBuf,
+        others: &[String],
+        row: &LayerTracker,
+    ) -> Result<LayerBlob, ImageError> {
+        row.set_total(blob.size);
+        let _permit = self.sending.acquire().await;
+        let (counter, sent) =
+            (row.counter(), Blob { digest: blob.digest.clone(), size: blob.size });
+        counter.set(self.session.upload(&sent, path, others, &counter).await?);
+        Ok(blob)
+    }
 }
 
 impl Inner {
-    /// Returns the index `top` with all of its images if they are all local. Otherwise returns just
-    /// the image `id`.
-    fn push_set(
-        &self,
-        index: &Index,
-        id: &Digest,
-        top: Option<Digest>,
-    ) -> Result<PushSet, ImageError> {
-        let alone = Ok((None, vec![id.clone()]));
-        let Some(top) = top else { return alone };
-        let bytes = self.content.read_blob(&top)?;
-        let Ok(Document::Index(list)) = manifest::read(None, &bytes) else { return alone };
-        let image = |manifest: &Digest| {
-            let mut all = index.images.iter();
-            all.find(|(_, one)| one.documents.contains(manifest)).map(|(id, _)| id.clone())
-        };
-        match list.digests().map(image).collect::<Option<Vec<Digest>>>() {
-            Some(all) if all.len() > 1 => {
-                Ok((Some((top, bytes.into())), distinct(all.iter()).cloned().collect()))
+    /// Returns the layer blobs that the manifest or index `top` lists for the images `ids`.
+    fn listed_blobs(
+        self: &Arc<Self>,
+        ids: &[Digest],
+        top: &Digest,
+    ) -> Result<BTreeSet<Digest>, ImageError> {
+        let mut blobs = BTreeSet::new();
+        for id in ids {
+            let bundle = self.bundle(id, Some(top))?;
+            let bytes = bundle.original.as_ref().unwrap_or(&bundle.manifest.1);
+            if let Ok(Document::Manifest(own)) = manifest::read(None, bytes) {
+                blobs.extend(own.layers.into_iter().map(|layer| layer.digest));
             }
-            _ => alone,
         }
+        Ok(blobs)
     }
 }

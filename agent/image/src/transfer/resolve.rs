@@ -20,6 +20,8 @@ pub struct Pinned {
     pub digest: Digest,
     /// Whether this is the last known digest, used because the registry could not resolve the tag.
     pub is_cached: bool,
+    /// Whether the image was created in the cluster and no registry is known to have it.
+    pub is_local: bool,
 }
 
 impl ImageStore {
@@ -36,17 +38,21 @@ impl ImageStore {
         reference: &Reference,
         credentials: &RegistryCredentials,
     ) -> Result<Pinned, ImageError> {
-        let known = |digest| Pinned { digest, is_cached: false };
+        let index = self.inner.catalog.current();
+        let is_local = index.is_created_locally(reference);
+        let known = |digest| Pinned { digest, is_cached: false, is_local };
         if let Some(digest) = reference.digest() {
             return Ok(known(digest.clone()));
         }
-        let index = self.inner.catalog.current();
         let pulled = index.pulled(reference);
-        if let Some(id) = index.by_reference(reference).filter(|_| pulled.is_none()) {
+        if let Some(id) = index.by_reference(reference).filter(|_| is_local) {
             let (name, reference) = (reference.familiar(), reference.clone());
             let find = move |store: &Arc<Inner>| match store.pinned_before(&reference, &id) {
                 Some(digest) => Ok(digest),
-                None => store.servable_manifest(&id),
+                None => match store.platform_set(&index, &id, index.top_digest(&reference))? {
+                    (Some((list, _)), _) => Ok(list),
+                    (None, _) => store.servable_manifest(&id),
+                },
             };
             return self.blocking(&name, find).await.map(known);
         }
@@ -57,9 +63,29 @@ impl ImageStore {
             let last = index
                 .digest_at_registry(reference)
                 .filter(|_| error.is_unavailable() || is_only_here);
+            let is_local = is_only_here && !error.is_unavailable();
             let digest = last.ok_or(error)?;
-            Ok(Pinned { digest, is_cached: true })
+            Ok(Pinned { digest, is_cached: true, is_local })
         })
+    }
+
+    /// Returns whether `tag` was created or pulled on this node, rather than received with a
+    /// service's image.
+    #[must_use]
+    pub fn has_own_tag(&self, tag: &Reference) -> bool {
+        let index = self.inner.catalog.current();
+        index.by_reference(tag).is_some() && index.pulled(tag) != Some(SystemTime::UNIX_EPOCH)
+    }
+
+    /// Returns whether the registry responds, but does not serve `reference` for `credentials`.
+    pub async fn is_refused(
+        &self,
+        reference: &Reference,
+        credentials: &RegistryCredentials,
+    ) -> bool {
+        self.resolve_remote(reference, credentials)
+            .await
+            .is_err_and(|error| !error.is_unavailable())
     }
 
     /// Applies the tag of `NAME:TAG@DIGEST` to the local image, unless a locally built image has
@@ -92,7 +118,8 @@ impl ImageStore {
         credentials: &RegistryCredentials,
     ) -> Result<Digest, RegistryError> {
         let sources = Sources::new(&self.inner.registries, reference, credentials);
-        let lookup = sources.digest(reference.tag().unwrap_or("latest"));
+        let version = reference.digest().map(Digest::as_str).or(reference.tag());
+        let lookup = sources.digest(version.unwrap_or("latest"));
         tokio::time::timeout(RESOLVE_TIMEOUT, lookup).await.unwrap_or_else(|_| {
             let (host, seconds) = (reference.registry().to_owned(), RESOLVE_TIMEOUT.as_secs());
             Err(RegistryError::Timeout { host, seconds })

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use shoal_proto::spec::image_name::DOCKER_HUB;
 use tokio::sync::mpsc;
 
 use crate::error::ImageError;
@@ -34,6 +35,9 @@ pub(crate) const MAX_CORRUPT_TRANSFERS: usize = 5;
 pub(crate) struct SourceChain {
     store: Arc<Inner>,
     registry: Sources,
+    /// The image's name, if only peers may supply it. Docker Hub is implied by any short name, so
+    /// it is not a source for images that were created in the cluster.
+    peers_only: Option<String>,
     /// The image's manifest digest. A peer that has the image has all of its blobs.
     manifest: OnceLock<Digest>,
     /// Leases on documents that peers can fetch before the pull completes.
@@ -58,6 +62,8 @@ impl SourceChain {
         Self {
             store: Arc::clone(store),
             registry: Sources::new(&store.registries, reference, credentials),
+            peers_only: (credentials.is_local_image && reference.registry() == DOCKER_HUB)
+                .then(|| reference.familiar()),
             manifest: OnceLock::new(),
             shared: Mutex::default(),
             corrupt: Mutex::default(),
@@ -127,6 +133,17 @@ impl SourceChain {
         Ok(self.fetch_small(digest, max_len, at_registry).await?.bytes)
     }
 
+    /// Runs a registry request for content that peers did not supply, if the registry may be used.
+    async fn fall_back<T>(
+        &self,
+        request: impl Future<Output = Result<T, RegistryError>>,
+    ) -> Result<T, ImageError> {
+        match &self.peers_only {
+            Some(name) => Err(ImageError::NoReplica(name.clone())),
+            None => request.await.map_err(ImageError::Unavailable),
+        }
+    }
+
     async fn fetch_small(
         &self,
         digest: &Digest,
@@ -140,12 +157,12 @@ impl SourceChain {
         let Some(search) = self.search(digest) else { return Ok(at_registry.await?) };
         let fetched = match search.document(max_len, PEER_TIMEOUT).await {
             Some(bytes) => to_fetched(bytes),
-            None => match at_registry.await {
+            None => match self.fall_back(at_registry).await {
                 Ok(fetched) => fetched,
                 Err(error) => {
                     search.restart().await;
                     let found = search.document(max_len, LAST_RESORT_TIMEOUT).await;
-                    to_fetched(found.ok_or(ImageError::Unavailable(error))?)
+                    to_fetched(found.ok_or(error)?)
                 }
             },
         };
@@ -190,12 +207,12 @@ impl SourceChain {
         if search.blob(blob.size, feed, progress).await {
             return Ok(());
         }
-        let at_registry = self.registry.blob(&blob.digest, blob.size, feed, progress).await;
-        let Err(error) = at_registry else { return Ok(()) };
+        let at_registry = self.registry.blob(&blob.digest, blob.size, feed, progress);
+        let Err(error) = self.fall_back(at_registry).await else { return Ok(()) };
         search.restart().await;
         match search.blob(blob.size, feed, progress).await {
             true => Ok(()),
-            false => Err(ImageError::Unavailable(error)),
+            false => Err(error),
         }
     }
 

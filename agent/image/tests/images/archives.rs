@@ -252,3 +252,46 @@ async fn prune_removes_unused_images() {
     assert_eq!(store.store.prune(all).await.unwrap().removed.deleted, [built[2].id()]);
     store.wait_for_cleanup(1, 3).await;
 }
+
+#[tokio::test]
+async fn multi_platform_image_survives_save_and_load() {
+    if skip_without_root() {
+        return;
+    }
+    let (server, store) = (Server::start().await, Store::new().await);
+    let images = ["amd64", "arm64"]
+        .map(|name| (name, image_for(name, &[layer(&[("a", name)], LayerCompression::Gzip)])));
+    let mut sources = Vec::new();
+    for (name, image) in &images {
+        server.push("app", name, image);
+        sources.push(reference(&server.name(&format!("app:{name}"))));
+    }
+    let (name, anonymous) = (reference("both:1"), Default::default());
+    let single = store.store.create_index(&name, &sources[..1], &anonymous).await;
+    assert!(matches!(single, Err(ImageError::IndexPlatforms(_))), "{single:?}");
+    let digest = store.store.create_index(&name, &sources, &anonymous).await.unwrap();
+
+    let other = Store::new().await;
+    load(&other, &save(&store, &["both:1"]).await).await.unwrap();
+    assert_eq!(other.store.pin(&name, &anonymous).await.unwrap().digest, digest);
+    for (name, image) in &images {
+        let platform = format!("linux/{name}").parse().unwrap();
+        assert_eq!(other.store.variant_of("both:1", &platform), Some(image.id()));
+    }
+}
+
+#[tokio::test]
+async fn empty_index_falls_back_to_docker_manifest() {
+    if skip_without_root() {
+        return;
+    }
+    let (store, built) = (Store::new().await, image(&[]));
+    for list in ["null", "[]"] {
+        let archive = tar(&[
+            ("index.json", &format!(r#"{{"schemaVersion":2,"manifests":{list}}}"#)),
+            ("manifest.json", r#"[{"Config":"c","RepoTags":["a:1"],"Layers":[]}]"#),
+            ("c", std::str::from_utf8(&built.config).unwrap()),
+        ]);
+        assert_eq!(load(&store, &archive).await.unwrap()[0].id, built.id());
+    }
+}

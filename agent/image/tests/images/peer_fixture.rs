@@ -28,6 +28,8 @@ pub(crate) enum PeerBehavior {
     Corrupt,
     /// Sends more bytes than requested.
     Oversized,
+    /// Fails every request beyond the first chunk of a blob.
+    Crashing,
     /// Never responds.
     Stalled,
 }
@@ -199,7 +201,13 @@ impl Peers for FakePeers {
                         size: None,
                     });
                 }
-                PeerBehavior::Honest | PeerBehavior::Truncated | PeerBehavior::Corrupt => {}
+                PeerBehavior::Crashing if at > 0 => {
+                    return Err(PeerError::Failed("connection reset".to_owned()));
+                }
+                PeerBehavior::Crashing
+                | PeerBehavior::Honest
+                | PeerBehavior::Truncated
+                | PeerBehavior::Corrupt => {}
             }
             let blob = store.resolve_peer_blob(wanted.blob.clone(), wanted.any_form);
             let served = store.serve_part(&blob, at, length, async {}).await;

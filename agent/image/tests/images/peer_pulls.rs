@@ -177,3 +177,29 @@ async fn falls_back_to_registry_when_all_peers_are_malicious() {
         assert_eq!(node.pull(&names[1]).await.unwrap(), small.id());
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn docker_hub_is_not_queried_for_a_locally_built_image() {
+    let network = Network::new();
+    let node = network.node(1).await;
+    let name = crate::reference(&format!("app:1@{}", shoal_image::Digest::of(b"lost")));
+    let credentials =
+        RegistryCredentials::default().for_origin(shoal_proto::v1::ImageOrigin::Local);
+    let error = node.store.pull(&name, &crate::amd64(), &credentials, |_| ()).await.unwrap_err();
+    assert!(matches!(error, ImageError::NoReplica(_)), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pull_continues_from_another_peer_after_a_crash() {
+    if skip_without_root() {
+        return;
+    }
+    let (server, network) = (Server::start().await, Network::new());
+    let (_origin, name) = node_with_local_image(&network, &server).await;
+    let crashing = network.node(2).await;
+    let id = crashing.pull(&name).await.unwrap();
+    network.set_behavior(&crashing, PeerBehavior::Crashing);
+    let node = network.node(3).await;
+    assert_eq!(node.pull(&name).await.unwrap(), id);
+    assert!(node.store.verify(None).await.unwrap().is_empty());
+}

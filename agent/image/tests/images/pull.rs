@@ -94,7 +94,9 @@ async fn index_selects_platform_and_records_index_digest() {
         .unwrap_err()
         .to_string();
     assert!(error.contains("linux/s390x") && error.contains("linux/amd64, linux/arm64"), "{error}");
-    let error = store.pull(&server.name("app:arm")).await.unwrap_err();
+    let (single, credentials) =
+        (reference(&server.name("app:arm")), RegistryCredentials::default());
+    let error = store.store.pull(&single, &s390x, &credentials, |_| ()).await.unwrap_err();
     assert!(matches!(error, ImageError::NoPlatform { .. }), "{error}");
 }
 
@@ -311,4 +313,29 @@ async fn accepts_image_without_platform() {
     server.push("app", "1", &with_config(config.to_vec(), &[]));
     let image = store.pull(&server.name("app:1")).await.unwrap();
     assert_eq!(image.platform, amd64());
+}
+
+#[tokio::test]
+async fn default_platform_accepts_other_cpu_levels_and_single_manifests() {
+    if skip_without_root() || !cfg!(target_arch = "x86_64") {
+        return;
+    }
+    let (server, store) = (Server::start().await, Store::new().await);
+    let layers = [layer(&[("a", "x")], LayerCompression::Gzip)];
+    let with_level = |json: Vec<u8>| {
+        String::from_utf8(json)
+            .unwrap()
+            .replace(r#""amd64""#, r#""amd64","variant":"v2""#)
+            .into_bytes()
+    };
+    let v2 = with_config(with_level(image_for("amd64", &layers).config), &layers);
+    let [i386, arm] = ["386", "arm64"].map(|architecture| image_for(architecture, &layers));
+    for (tag, image) in [("v2", &v2), ("386", &i386), ("arm", &arm)] {
+        server.push("app", tag, image);
+        assert_eq!(store.pull(&server.name(&format!("app:{tag}"))).await.unwrap().id, image.id());
+    }
+    for listed in [[("arm64", &arm), ("386", &i386)], [("386", &i386), ("amd64", &v2)]] {
+        server.manifest("app", "all", INDEX, &with_level(index(&listed)));
+        assert_eq!(store.pull(&server.name("app:all")).await.unwrap().id, listed[1].1.id());
+    }
 }

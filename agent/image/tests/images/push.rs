@@ -253,3 +253,26 @@ async fn push_errors_identify_the_cause() {
     let error = push(&store, &name).await.unwrap_err();
     assert!(matches!(error, ImageError::Registry(RegistryError::Denied { .. })), "{error}");
 }
+
+#[tokio::test]
+async fn plain_layer_is_compressed_unless_a_registry_digest_depends_on_it() {
+    if skip_without_registry() {
+        return;
+    }
+    let (server, registry) = (Server::start().await, Registry::start(false).await);
+    let (store, name) = (Store::new().await, registry.name("app:1"));
+    let plain = layer(&[("file", "text")], LayerCompression::Plain);
+    store.store.import(&plain.blob[..], ImportOptions::new(reference(&name))).await.unwrap();
+    let digest = push(&store, &name).await.unwrap().0;
+    assert_eq!(push(&store, &name).await.unwrap(), (digest.clone(), ["Exists".to_owned()].into()));
+    let other = Store::new().await;
+    other.pull(&name).await.unwrap();
+    let manifest = read(other.path(&format!("blobs/sha256/{}", digest.hex())));
+    assert!(manifest.contains("tar+gzip"), "{manifest}");
+
+    let (published, source) = (image_for("amd64", &[plain]), server.name("app:plain"));
+    server.push("app", "plain", &published);
+    store.pull(&source).await.unwrap();
+    store.store.tag(&source, &reference(&name)).await.unwrap();
+    assert_eq!(push(&store, &name).await.unwrap().0, published.digest());
+}

@@ -45,6 +45,20 @@ impl Images for ImagesApi {
         reply_stream(self.ops.pull_image(request.into_inner()))
     }
 
+    async fn replicate_image(
+        &self,
+        request: Request<v1::ReplicateImageRequest>,
+    ) -> Reply<v1::ReplicateImageResponse> {
+        reply(self.ops.replicate_image(request.into_inner()).await)
+    }
+
+    async fn create_image_index(
+        &self,
+        request: Request<v1::CreateImageIndexRequest>,
+    ) -> Reply<v1::CreateImageIndexResponse> {
+        reply(self.ops.create_image_index(request.into_inner()).await)
+    }
+
     type PushImageStream = ResponseStream<v1::PushImageProgress>;
 
     async fn push_image(

@@ -1,5 +1,8 @@
 //! Replicates all registry blobs to every manager, so that losing a node loses none, and garbage
-//! collects unreferenced blobs.
+//! collects unreferenced blobs. The same loop replicates the service images that no registry
+//! provides.
+
+mod service_images;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -14,6 +17,7 @@ use tokio_stream::StreamExt as _;
 
 use super::Registry;
 use crate::cluster::role::Role;
+use service_images::ImageReplicator;
 
 /// Interval between checks for new manifests.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -38,12 +42,19 @@ impl Registry {
     /// Runs blob replication and garbage collection. Never returns.
     pub(crate) async fn run_replication(&self) {
         let began = Instant::now();
-        let (mut seen, mut pause) = (None, CHECK_INTERVAL);
+        let (mut seen, mut resume_at) = (None, began);
+        let mut images = ImageReplicator::default();
         loop {
-            tokio::time::sleep(pause).await;
-            pause = CHECK_INTERVAL;
-            let Role::Manager(manager) = self.shared.role.current().await else { continue };
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            let Role::Manager(manager) = self.shared.role.current().await else {
+                images = ImageReplicator::default();
+                continue;
+            };
             let store = manager.store();
+            images.reconcile(self, &store);
+            if Instant::now() < resume_at {
+                continue;
+            }
             let is_uploading = self.shared.uploads.sweep();
             let manifests = store.payloads().filter(|one| one.kind() == PayloadKind::Manifest);
             let now: BTreeSet<PayloadId> = manifests.map(|one| one.id).collect();
@@ -58,7 +69,7 @@ impl Registry {
             if !is_same {
                 match self.replicate(&store, needed.keys()).await {
                     true => seen = Some(now),
-                    false => pause = BACKOFF_INTERVAL,
+                    false => resume_at = Instant::now() + BACKOFF_INTERVAL,
                 }
             }
             if may_sweep {
@@ -71,7 +82,7 @@ impl Registry {
                         tracing::warn!(%error, "cannot garbage collect registry blobs")
                     }
                 }
-                pause = BACKOFF_INTERVAL;
+                resume_at = Instant::now() + BACKOFF_INTERVAL;
             }
         }
     }

@@ -108,6 +108,17 @@ fn with_warnings(mut response: ContainerResponse, warnings: Vec<String>) -> Cont
     response
 }
 
+/// Returns a warning if this node's CPU cannot run images for `image`.
+fn platform_warning(image: &shoal_image::Platform) -> Option<String> {
+    let host = shoal_image::Platform::host();
+    (*image != host && !crate::host::platform().runs(image)).then(|| {
+        format!(
+            "the image's platform ({image}) does not match the node's platform ({host}); select \
+             one with --platform"
+        )
+    })
+}
+
 fn done(id: &str) -> Result<ContainerResponse, OpError> {
     Ok(ContainerResponse { id: id.to_owned(), warnings: Vec::new() })
 }
@@ -119,11 +130,15 @@ impl ContainerOps {
         request: v1::CreateContainerRequest,
         caller: Caller,
     ) -> Result<v1::CreateContainerResponse, OpError> {
+        let has_platform = request.platform.is_some();
         let container = self.standalone.create(request, &caller).await?;
+        let image = self.node().images.platform_of(&container.record().image_id);
+        let mismatch = image.filter(|_| !has_platform).and_then(|image| platform_warning(&image));
         let config = container.record().config.unwrap_or_default();
         // A refused mount is reported when the container starts.
         let mut warnings = self.check_mounts(&container).unwrap_or_default();
         warnings.extend(port_warning(&config));
+        warnings.extend(mismatch);
         Ok(v1::CreateContainerResponse { id: container.id.clone(), warnings, name: config.name })
     }
 

@@ -8,13 +8,14 @@ use std::sync::Arc;
 
 use shoal_image::{
     ImageStore, ImageSummary, ImportOptions, LayerProgress, LayerState, Platform, PullEvent,
-    Reference,
+    PushMode, Reference,
 };
 use shoal_proto::api::time::timestamp;
+use shoal_proto::spec::image_name::DOCKER_HUB;
 use shoal_proto::v1;
 use shoal_proto::v1::pull_image_progress::Progress;
 use shoal_proto::v1::{
-    PullImageProgress, PushImageProgress, import_image_request, push_image_progress,
+    ImageOrigin, PullImageProgress, PushImageProgress, import_image_request, push_image_progress,
 };
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
@@ -124,11 +125,58 @@ impl ImageOps {
         &self,
         request: v1::ResolveImageRequest,
     ) -> Result<v1::ResolveImageResponse, OpError> {
-        let v1::ResolveImageRequest { reference, registry_auth } = request;
+        let v1::ResolveImageRequest { reference, registry_auth, deployed_local_digest } = request;
         let reference = Reference::from_str(&reference)?;
+        if !deployed_local_digest.is_empty()
+            && reference.registry() == DOCKER_HUB
+            && !self.images.has_own_tag(&reference)
+        {
+            let (digest, origin) = (deployed_local_digest, ImageOrigin::Local.into());
+            return Ok(v1::ResolveImageResponse { digest, cached: true, origin });
+        }
+        let has_login = registry_auth.is_some();
         let found = self.images.pin(&reference, &self.node.registry_auth(registry_auth)).await?;
         let (digest, cached) = (found.digest.to_string(), found.is_cached);
-        Ok(v1::ResolveImageResponse { digest, cached })
+        let (pinned, shared) = (reference.with_digest(found.digest), self.node.registry_auth(None));
+        let origin = if found.is_local {
+            ImageOrigin::Local
+        } else if has_login && !cached && self.images.is_refused(&pinned, &shared).await {
+            ImageOrigin::Private
+        } else {
+            ImageOrigin::Registry
+        };
+        Ok(v1::ResolveImageResponse { digest, cached, origin: origin.into() })
+    }
+
+    pub(crate) async fn replicate_image(
+        &self,
+        request: v1::ReplicateImageRequest,
+    ) -> Result<v1::ReplicateImageResponse, OpError> {
+        let (reference, origin) = (Reference::from_str(&request.reference)?, request.origin());
+        if reference.digest().is_none() {
+            return Err(OpError::Invalid(format!(
+                "cannot replicate {reference}: it has no digest"
+            )));
+        }
+        let platforms = request.platforms.iter().map(Platform::from).collect();
+        let credentials = self.node.registry_auth(request.registry_auth).for_origin(origin);
+        self.images.replicate(&reference, &platforms, &credentials).await?;
+        Ok(v1::ReplicateImageResponse {})
+    }
+
+    pub(crate) async fn create_image_index(
+        &self,
+        request: v1::CreateImageIndexRequest,
+    ) -> Result<v1::CreateImageIndexResponse, OpError> {
+        let name = Reference::from_str(&request.reference)?;
+        let images = request
+            .images
+            .iter()
+            .map(|image| Reference::from_str(image))
+            .collect::<Result<Vec<_>, _>>()?;
+        let credentials = self.node.registry_auth(request.registry_auths);
+        let digest = self.images.create_index(&name, &images, &credentials).await?;
+        Ok(v1::CreateImageIndexResponse { digest: digest.to_string() })
     }
 
     pub(crate) fn pull_image(
@@ -170,14 +218,15 @@ impl ImageOps {
         request: v1::PushImageRequest,
     ) -> Result<OpStream<PushImageProgress>, OpError> {
         use push_image_progress::Progress;
-        let v1::PushImageRequest { reference, registry_auth } = request;
+        let v1::PushImageRequest { reference, registry_auth, by_digest } = request;
         let reference = Reference::from_str(&reference)?;
         let credentials = self.node.registry_auth(registry_auth);
         let images = self.images.clone();
         let (sender, stream) = mpsc::channel(BACKLOG);
         tokio::spawn(async move {
             let updates = sender.clone();
-            let push = images.push(&reference, &credentials, |event| {
+            let mode = if by_digest { PushMode::DigestOnly } else { PushMode::Tagged };
+            let push = images.push_as(&reference, mode, &credentials, |event| {
                 if let PullEvent::Layer(progress) = event {
                     let _ = updates.try_send(Ok(pushed(Progress::Layer(layer(progress)))));
                 }

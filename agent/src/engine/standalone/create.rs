@@ -126,12 +126,13 @@ impl StandaloneContainers {
         let invalid = |error: &dyn std::fmt::Display| StandaloneError::Invalid(error.to_string());
         let images = &self.node().images;
         let name = config.spec.as_ref().map_or("", |spec| &spec.image);
+        let wanted = platform.as_ref().map(Platform::from);
+        let variant = wanted.as_ref().and_then(|wanted| images.variant_of(name, wanted));
         let local = match config.service_id.is_empty() {
-            true => images.resolve(name).await,
+            true => images.resolve(variant.as_ref().map_or(name, |id| id.as_str())).await,
             false => container::image_mounts::resolve_local(self.node(), name).await,
         };
         let local = local.map_err(|error| invalid(&error))?;
-        let wanted = platform.as_ref().map(Platform::from);
         // Ignore a local image for another platform.
         let local = local.filter(|image| match &wanted {
             Some(wanted) => wanted.rank(&image.platform).is_some(),

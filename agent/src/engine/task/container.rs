@@ -88,8 +88,7 @@ pub(super) fn check_mounts(node: &Node, task: &Task, image: &Image) -> Result<St
 fn platform(spec: &TaskSpec, own: &Platform) -> Option<Platform> {
     let requested = spec.placement.iter().flat_map(|placement| &placement.platforms);
     let requested = requested.filter(|one| !one.architecture.is_empty()).map(Platform::from);
-    let fit = requested.filter_map(|one| Some((own.rank(&one)?, one)));
-    fit.min_by_key(|(rank, _)| *rank).map(|(_, one)| one)
+    requested.filter(|one| own.runs(one)).min_by_key(|one| own.rank(one).unwrap_or(u8::MAX))
 }
 
 /// Resolves or pulls the task's image according to its pull policy.
@@ -105,6 +104,7 @@ async fn image(node: &Node, task: &Task) -> Result<Image, TaskError> {
     let spec = task.spec.clone().unwrap_or_default();
     let (pull, after) = (spec.pull(), spec.pull_after.as_ref().map(std_duration));
     let platform = platform(&spec, &host::platform());
+    let origin = spec.image_origin();
     let name = spec.container.unwrap_or_default().image;
     let local = container::image_mounts::resolve_local(node, &name).await.map_err(rejected)?;
     let matches_platform =
@@ -129,7 +129,7 @@ async fn image(node: &Node, task: &Task) -> Result<Image, TaskError> {
         }
         (PullPolicy::Missing | PullPolicy::Always, None) => {}
     }
-    let credentials = node.task_registry_auth(task);
+    let credentials = node.task_registry_auth(task).for_origin(origin);
     let platform = platform.unwrap_or_else(Platform::host);
     let reference = reference()?;
     let image =

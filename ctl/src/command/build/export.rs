@@ -27,6 +27,10 @@ pub(in crate::command) struct Export {
     pub(super) names: Vec<String>,
     /// Whether to also push the image to its registry.
     pub(super) push: bool,
+    /// Whether the push leaves the tags in the registry unchanged.
+    pub(super) by_digest: bool,
+    /// The fields that request a format which Shoal does not write.
+    ignored: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,7 +46,25 @@ pub(super) enum Target {
 impl Export {
     /// Returns the default output, the node's image store.
     pub(in crate::command) fn image() -> Self {
-        Self { kind: Kind::Image, target: Target::Discard, names: Vec::new(), push: false }
+        Self {
+            kind: Kind::Image,
+            target: Target::Discard,
+            names: Vec::new(),
+            push: false,
+            by_digest: false,
+            ignored: Vec::new(),
+        }
+    }
+
+    /// Returns a warning that lists the fields without effect, if there are any.
+    pub(super) fn warning(&self) -> Option<String> {
+        (!self.ignored.is_empty()).then(|| {
+            format!(
+                "warning: --output {} has no effect: images use OCI media types, and a push \
+                 compresses new layers with gzip",
+                self.ignored.join(",")
+            )
+        })
     }
 
     /// Parses an output: fields such as `type=local,dest=DIR`, a bare directory, or `-` for a tar
@@ -67,13 +89,20 @@ impl Export {
                 "tar" => unpacked = Some(!flag()),
                 "name" => export.names.extend(value.split(',').map(str::to_owned)),
                 "push" => export.push = flag(),
-                // Ignored: layers use the registry format for every output type.
-                "oci-mediatypes" | "compression" | "compression-level" | "force-compression" => {}
+                "push-by-digest" => export.by_digest = flag(),
+                // A pushed image is always also known by its digest.
+                "name-canonical" => {}
+                "oci-mediatypes" if flag() => {}
+                "force-compression" if !flag() => {}
+                "oci-mediatypes" | "compression" | "compression-level" | "force-compression" => {
+                    export.ignored.push(field.clone());
+                }
                 // SOURCE_DATE_EPOCH always applies to file timestamps too.
                 "rewrite-timestamp" if flag() => {}
                 _ => {
                     return Err(format!(
-                        "unknown key {key:?}; valid keys: type, dest, tar, name and push"
+                        "unknown key {key:?}; valid keys: type, dest, tar, name, push and \
+                         push-by-digest"
                     ));
                 }
             }
@@ -204,6 +233,10 @@ mod tests {
         let pushed = of("type=image,name=a:1,push=true");
         assert_eq!((pushed.push, pushed.names), (true, vec!["a:1".to_owned()]));
         assert!(of("type=registry").push);
+        assert!(of("type=registry,push-by-digest=true,name-canonical=true").by_digest);
+        assert_eq!(of("type=image,oci-mediatypes=true").warning(), None);
+        let ignored = "compression=zstd,force-compression=true,oci-mediatypes=false";
+        assert!(of(&format!("type=image,{ignored}")).warning().unwrap().contains(ignored));
         for wrong in ["type=local", "type=oci,tar=false", "type=zip,dest=x", "kind=oci"] {
             assert!(Export::parse(wrong).is_err(), "{wrong}");
         }

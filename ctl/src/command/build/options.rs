@@ -28,7 +28,7 @@ use super::secret::{self, SecretOption};
 use crate::cli::platform::platform;
 use crate::client::Client;
 use crate::command::container::options::{self, build_args, pairs};
-use crate::command::image::push::push;
+use crate::command::image::push::push_as;
 use crate::host::atomic_file::AtomicFile;
 use crate::host::untrusted_path::UntrustedDirs;
 use crate::ui::output;
@@ -132,6 +132,7 @@ impl Options {
     pub(super) async fn run(self, client: &mut Client, context: &str) -> anyhow::Result<ExitCode> {
         self.ignored.warn();
         let exports = self.exports();
+        exports.iter().filter_map(Export::warning).for_each(output::note);
         let untrusted = &self.untrusted_dirs(context);
         let mut job = self.job(context, untrusted)?;
         self.check_output_paths(untrusted)?;
@@ -150,7 +151,7 @@ impl Options {
                 Outcome::Exit(code) => return Ok(code),
             }
             for name in job.spec.tags.iter().filter(|_| export.push) {
-                let digest = push(client, name, self.quiet).await?;
+                let digest = push_as(client, name, export.by_digest, self.quiet).await?;
                 if !self.quiet {
                     output::note(format!("Pushed {name}: {digest}"));
                 }

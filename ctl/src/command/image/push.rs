@@ -77,9 +77,20 @@ pub(in crate::command) async fn push(
     name: &str,
     is_quiet: bool,
 ) -> anyhow::Result<String> {
+    push_as(client, name, false, is_quiet).await
+}
+
+/// Pushes an image like [`push`]. With `by_digest`, its tag is not created in the registry.
+pub(in crate::command) async fn push_as(
+    client: &mut Client,
+    name: &str,
+    by_digest: bool,
+    is_quiet: bool,
+) -> anyhow::Result<String> {
     let request = PushImageRequest {
         reference: name.to_owned(),
         registry_auth: credentials::for_image(name),
+        by_digest,
     };
     let mut steps = client.images.push_image(request).await?.into_inner();
     let mut layers = LayerDisplay::new(is_quiet);

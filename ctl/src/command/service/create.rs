@@ -90,7 +90,7 @@ pub(super) async fn run(client: &mut Client, args: Create) -> anyhow::Result<Exi
     };
     args.options.apply(&mut spec, &Networks::new())?;
     let name = spec.name.clone();
-    args.options.pin(client, &mut spec).await;
+    args.options.pin(client, &mut spec, None).await;
     let registry_auth = args.options.login(&spec);
     let request = CreateServiceRequest { spec: Some(spec), registry_auth };
     let Some(service) = client.control.create_service(request).await?.into_inner().service else {

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use anyhow::bail;
 use clap::{Args, ValueEnum};
 use shoal_deploy::credentials_to_send;
-use shoal_deploy::pin_images::{PinTarget, ResolvePolicy, pin};
+use shoal_deploy::pin_images::{DeployedImage, PinTarget, ResolvePolicy, pin};
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{EndpointMode, NetworkAttachmentSpec, RegistryAuth, ServiceSpec};
 
@@ -116,11 +116,23 @@ impl Options {
     }
 
     /// Pins the image to its current digest, unless `--no-resolve-image` is set.
-    pub(super) async fn pin(&self, client: &Client, spec: &mut ServiceSpec) {
+    pub(super) async fn pin(
+        &self,
+        client: &Client,
+        spec: &mut ServiceSpec,
+        old: Option<&ServiceSpec>,
+    ) {
         if !self.no_resolve_image {
-            let services = vec![PinTarget { spec, current: None }];
-            pin(client, services, ResolvePolicy::Always, &credentials::for_image, &output::note)
-                .await;
+            let services = vec![PinTarget { spec, current: old.and_then(DeployedImage::of) }];
+            pin(
+                client,
+                services,
+                ResolvePolicy::Always,
+                self.with_registry_auth,
+                &credentials::for_image,
+                &output::note,
+            )
+            .await;
         }
     }
 

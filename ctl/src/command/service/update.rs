@@ -72,8 +72,9 @@ impl Update {
             task.force_update += 1;
         }
         let container = task.container.get_or_insert_default();
-        if let Some(image) = &self.image {
+        if let Some(image) = self.image.as_ref().filter(|image| **image != container.image) {
             container.image.clone_from(image);
+            task.image_origin = shoal_proto::v1::ImageOrigin::Registry.into();
         }
         if let Some(args) = &self.args {
             container.args.clone_from(&args.0);
@@ -103,7 +104,7 @@ pub(super) async fn run(client: &mut Client, args: Update) -> anyhow::Result<Exi
         return rollback::roll_back(client, args.service, None, &args.wait).await;
     }
     if args.image.is_some() {
-        args.options.pin(client, &mut spec).await;
+        args.options.pin(client, &mut spec, Some(&old)).await;
     }
     let version = service.meta.unwrap_or_default().version;
     let registry_auth = args.options.login(&spec);

@@ -31,7 +31,7 @@ const MAX_BLOBS: usize = 256;
 /// the image or abandoned the pull.
 const BLOB_SOURCE_TTL: Duration = Duration::from_secs(600);
 /// Number of nodes that must keep an image that a service needs, so that one node can fail.
-const MIN_COPIES: usize = 2;
+pub(super) const MIN_COPIES: usize = 2;
 
 /// A 128-bit digest prefix used for lookups. Content is still verified against the full digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

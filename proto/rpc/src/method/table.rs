@@ -120,6 +120,8 @@ const IMAGES: &[Method] = &[
     rpc("CheckLogin", Operator, Node),
     rpc("ResolveImage", Operator, Node),
     rpc("PullImage", Operator, Node),
+    rpc("ReplicateImage", Operator, Node).cancel_on_disconnect(),
+    rpc("CreateImageIndex", Operator, Node).cancel_on_disconnect(),
     rpc("PushImage", Operator, Node),
     rpc("ImportImage", Operator, Node),
     rpc("ListImages", Operator, Node),

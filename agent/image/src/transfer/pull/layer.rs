@@ -52,7 +52,9 @@ pub(super) async fn fetch(
             _ if !started => {}
             Some(Err(IngestError::Content(_)))
                 if chain.distrust(&blob.digest, &mut corrupt_attempts) => {}
-            Some(Err(IngestError::Other(error @ ImageError::Unavailable(_)))) => {
+            Some(Err(IngestError::Other(
+                error @ (ImageError::Unavailable(_) | ImageError::NoReplica(_)),
+            ))) => {
                 let fetched = fetch_by_diff_id(store, chain, diff_id, &row.counter()).await?;
                 return if fetched { Ok(()) } else { Err(error) };
             }
