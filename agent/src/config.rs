@@ -16,6 +16,7 @@ use clap::Parser;
 use serde::Deserialize;
 use shoal_manager::keys::UnlockKey;
 use shoal_network::FirewallKind;
+use shoal_proto::units::bytesize::ByteSize;
 use shoal_proto::units::duration;
 use shoal_proto::v1::{GenericResource, Ulimit};
 
@@ -133,6 +134,9 @@ pub(crate) struct Arguments {
     #[arg(long = "label", value_name = "NAME=VALUE")]
     labels: Vec<String>,
 
+    /// Memory limit for each RUN step of a build, such as 2g [default: unlimited]
+    #[arg(long, value_name = "SIZE")]
+    build_memory: Option<String>,
     /// Expose the cluster registry at this address to clients such as docker and podman. Grant
     /// access with "ctl registry user add" [default: cluster nodes only]
     #[arg(long, value_name = "ADDR:PORT")]
@@ -191,6 +195,7 @@ struct ConfigFile {
     generic_resources: Vec<String>,
     #[serde(default)]
     labels: Vec<String>,
+    build_memory: Option<String>,
     registry: Option<SocketAddr>,
     registry_cert: Option<PathBuf>,
     registry_key: Option<PathBuf>,
@@ -249,6 +254,8 @@ pub(crate) struct Config {
     pub(crate) allow_forwarding: bool,
     pub(crate) generic_resources: Vec<GenericResource>,
     pub(crate) labels: BTreeMap<String, String>,
+    /// Memory limit of each build step in bytes, or 0 for none.
+    pub(crate) build_memory: i64,
     /// Address at which the cluster registry is exposed to external clients.
     pub(crate) registry: Option<SocketAddr>,
     /// TLS certificate and key files of the cluster registry.
@@ -299,6 +306,7 @@ impl Arguments {
             allow_forwarding: self.allow_forwarding || file.allow_forwarding,
             generic_resources: generic_resources::parse(&generic_resources)?,
             labels: labels.iter().map(|label| parse_label(label)).collect::<anyhow::Result<_>>()?,
+            build_memory: build_memory(self.build_memory.or(file.build_memory))?,
             registry: self.registry.or(file.registry),
             registry_cert: registry_cert(
                 self.registry_cert.or(file.registry_cert),
@@ -331,6 +339,15 @@ fn default_ulimits(flags: &[String], file: &[String]) -> anyhow::Result<Vec<Ulim
     };
     let texts = if flags.is_empty() { file } else { flags };
     texts.iter().map(parse).collect::<anyhow::Result<_>>().context("invalid default-ulimits")
+}
+
+fn build_memory(text: Option<String>) -> anyhow::Result<i64> {
+    let Some(text) = text else { return Ok(0) };
+    let ByteSize(bytes) = text.parse::<ByteSize>().context("build-memory")?;
+    if bytes != 0 && bytes < 6 << 20 {
+        bail!("build-memory {text} is too low; the minimum is 6m");
+    }
+    Ok(i64::try_from(bytes).unwrap_or(i64::MAX))
 }
 
 fn parse_label(text: &str) -> anyhow::Result<(String, String)> {

@@ -84,7 +84,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     let (attempts, mut attempted) = mpsc::channel(1);
     let (credentials_tx, credentials) = watch::channel(None);
     let containers = ContainersApi::new(standalone.clone());
-    let commands = CommandRunner::new(standalone.clone());
+    let commands = CommandRunner::new(standalone.clone(), config.build_memory);
     let builds = BuildsApi::new(node.clone(), commands.clone(), stop.clone());
     let (images, volumes) =
         (ImagesApi::new(standalone.clone()), VolumesApi::new(standalone.clone()));

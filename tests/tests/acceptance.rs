@@ -2,6 +2,6 @@
 //! `#[ignore = "make acceptance"]`.
 
 mod gateways;
-mod platforms;
 mod peer_crash;
+mod platforms;
 mod registry_throttling;

@@ -164,6 +164,32 @@ fn image_archives_round_trip_through_other_engines() {
     assert_eq!(done.code, Some(0), "{done}");
 }
 
+/// Checks Shoal against the recorded results, and the recorded results against BuildKit.
+#[test]
+fn rebuilds_match_buildkit() {
+    let _permit = serial_guard();
+    if skip() {
+        return;
+    }
+    let (agent, docker) = (Agent::start(), Docker::start());
+    agent.import_busybox();
+    let root = agent.dir().join("busybox.tar");
+    let rebuild = |engine: Engine| {
+        engine.run(&format!("$X import {} busybox", root.display()));
+        let mut parts = include_str!("docker/rebuilds.sh").split("\n## ");
+        let helpers = parts.next().unwrap();
+        for sequence in parts {
+            let done = engine.run(&format!("{helpers}\n# {sequence}"));
+            assert_eq!(done.code, Some(0), "{}: {sequence}\n{done}", engine.program().display());
+        }
+    };
+    std::thread::scope(|scope| {
+        for engine in docker.iter().map(Docker::engine).chain([engine_of(&agent)]) {
+            scope.spawn(|| rebuild(engine));
+        }
+    });
+}
+
 /// Runs only under `make dockerfiles`, which prepares the base images and packages.
 #[test]
 fn projects_build_identically_across_engines() {

@@ -338,7 +338,11 @@ fn run(statement: &mut Statement<'_>) -> Result<Run, Diagnostic> {
     if let Some((location, _)) = statement.flags.all("device")?.first() {
         return Err(location.error("--device is not supported in builds, only by `ctl run`"));
     }
-    let command = statement.command()?;
+    // As in BuildKit, a bare RUN runs the shell with an empty command.
+    let command = match statement.rest.is_empty() {
+        true => Command::Shell(String::new()),
+        false => statement.command()?,
+    };
     if command == Command::Exec(Vec::new()) {
         return Err(statement.error("RUN needs a command"));
     }

@@ -72,6 +72,7 @@ pub use expose::exposed_ports;
 pub use heredoc::Heredoc;
 pub use lint::Warning;
 pub use mount::{Mount, MountOptions, Owner, Sharing};
+pub use path::join as join_path;
 pub use plan::{Origin, Plan, PlanOptions, PlannedStage};
 pub use stage_state::{Process, RunConfig, Script, StageState};
 pub use variable_scope::Scope;

@@ -19,6 +19,7 @@ pub(crate) fn clean(path: &str) -> String {
 }
 
 /// Resolves `path` against `dir` and returns a normalized absolute path.
-pub(crate) fn join(dir: &str, path: &str) -> String {
+#[must_use]
+pub fn join(dir: &str, path: &str) -> String {
     if path.starts_with('/') { clean(path) } else { clean(&format!("/{dir}/{path}")) }
 }

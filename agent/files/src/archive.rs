@@ -155,7 +155,12 @@ impl<R: BufRead> Archive<R> {
     /// Returns an error if reading fails or the archive is malformed.
     #[allow(clippy::should_implement_trait)] // not an Iterator: entry data is read from the archive between calls
     pub fn next(&mut self) -> Result<Option<Entry>, TarError> {
-        self.skip(self.remaining + self.padding)?;
+        self.skip(self.remaining)?;
+        match self.skip(self.padding) {
+            // Like Go's reader, accept an archive that ends after the data of its last file.
+            Ok(()) | Err(TarError::Truncated) => {}
+            Err(error) => return Err(error),
+        }
         (self.remaining, self.padding) = (0, 0);
         let mut extended = ExtendedHeaders::default();
         let mut in_entry = false;

@@ -10,8 +10,9 @@
 //! - `cache` deduplicates identical steps, and imports and exports the build cache.
 //! - `output` exports images and archives.
 //!
-//! Invariants: a cache key covers exactly the inputs of its step. Secrets never appear in keys,
-//! layers or messages. Dropping a build cancels it and leaves only the results of completed steps.
+//! Invariants: a cache key covers the inputs of its step and all earlier steps of the stage.
+//! Secrets never appear in keys, layers or messages. Dropping a build cancels it and leaves only
+//! the results of completed steps.
 
 mod cache;
 mod copy;
@@ -153,7 +154,7 @@ impl Builder {
         // Even on a single core, one step can run while another waits for the network.
         let parallelism = cores.max(2);
         let permits = Arc::new(Semaphore::new(parallelism));
-        let cache_records = Arc::default();
+        let (cache_records, cache_mounts) = (Arc::default(), Arc::default());
         let mut finished = Vec::new();
         let mut stages = Vec::new();
         for (number, platform) in platforms.into_iter().enumerate() {
@@ -195,6 +196,7 @@ impl Builder {
                 fetches: Semaphore::new(MAX_CONCURRENT_FETCHES),
                 inflight: Arc::default(),
                 cache_writes: Arc::default(),
+                cache_mounts: Arc::clone(&cache_mounts),
                 cache_records: Arc::clone(&cache_records),
                 imported: Arc::clone(&imported),
                 alive: alive.clone(),

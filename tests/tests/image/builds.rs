@@ -608,3 +608,71 @@ fn remote_cache_ignores_mtimes_of_mounted_context() {
     assert_eq!(create("one", 2, from()), first);
     assert_ne!(create("two", 1, from()), first);
 }
+
+#[test]
+fn steps_are_limited_and_have_buildkits_environment() {
+    let _permit = serial_guard();
+    if skip() {
+        return;
+    }
+    let mut agent = Agent::prepare();
+    agent.write_config("build-memory = \"256m\"\n");
+    agent.restart();
+    agent.import_busybox();
+    fs::create_dir(agent.dir().join("context")).unwrap();
+    let fixture = BuildFixture { agent };
+    let limits = fixture.build(
+        "FROM busybox\nRUN\nWORKDIR /sys/fs/cgroup\n\
+         RUN cat cpu.weight memory.max cpu/cpu.shares memory/memory.limit_in_bytes \
+         /proc/self/oom_score_adj 2>/dev/null | xargs\n",
+    );
+    let expected = ["5 268435456 1000\n", "128 268435456 1000\n"];
+    assert!(expected.contains(&limits.output.as_str()), "{limits:#?}");
+    for network in ["host", "none"] {
+        let dockerfile = "FROM busybox\nRUN grep -w build /etc/hosts\nRUN [\"env\"]\n";
+        let built =
+            fixture.build_spec(BuildSpec { network: network.to_owned(), ..spec(dockerfile) });
+        built.assert_success();
+        assert!(
+            built.output.contains("127.0.0.1\tbuild") && !built.output.contains("HOSTNAME"),
+            "{built:#?}"
+        );
+    }
+    let device = fixture.build("FROM busybox\nRUN mknod /c c 5 1\n");
+    assert!(device.error.contains("only basic device nodes"), "{device:#?}");
+}
+
+#[test]
+fn separately_built_platforms_are_joined_and_run() {
+    let _permit = serial_guard();
+    if skip() {
+        return;
+    }
+    let fixture = BuildFixture::new();
+    // The images contain the host's binaries, whichever platform they claim.
+    fixture.write(
+        "Dockerfile",
+        "FROM --platform=$BUILDPLATFORM busybox AS base\nFROM scratch\nARG TARGETARCH\n\
+         ENV ARCH=$TARGETARCH\nCOPY --from=base / /\n",
+    );
+    let (agent, context) = (&fixture.agent, fixture.context().display().to_string());
+    let [first, second] = ["linux/s390x", "linux/ppc64le"].map(|platform| {
+        let output = "type=registry,name=cluster/app,push-by-digest=true";
+        let built =
+            agent.expect_exit(0, &["build", "--platform", platform, "-o", output, &context]);
+        format!("cluster/app@{}", built.stderr.split_whitespace().last().unwrap())
+    });
+    assert_eq!(agent.must(&["registry", "ls", "-q"]), "");
+    agent.must(&["manifest", "create", "cluster/app:1", &first, &second]);
+    let run = |flags: &[&str]| {
+        agent.expect_exit(
+            0,
+            &[&["run", "--rm"], flags, &["cluster/app:1", "sh", "-c", "echo $ARCH"]].concat(),
+        )
+    };
+    assert!(run(&[]).stderr.contains("platform (linux/s390x) does not match"));
+    let chosen = run(&["--platform", "linux/ppc64le", "--pull", "never"]);
+    assert_eq!((&*chosen.stdout, &*chosen.stderr), ("ppc64le\n", ""));
+    agent.must(&["manifest", "push", "cluster/app:1"]);
+    assert_eq!(run(&["--platform", "linux/ppc64le", "--pull", "always"]).stdout, "ppc64le\n");
+}

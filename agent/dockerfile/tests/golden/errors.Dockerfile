@@ -5,7 +5,7 @@ FROM a AS 1st
 FROM --platfrom=linux/amd64 a
 FROM a AS ok
 RNU make
-RUN
+RUN []
 RUN --mount=type=cahce,target=/a make
 RUN --mount=type=bind,target=/a,sharing=locked make
 RUN --mount=type=secret make

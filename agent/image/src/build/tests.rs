@@ -1,6 +1,7 @@
 //! End-to-end build tests that use a fake runner instead of containers.
 
 mod buildkit_compat;
+mod cache_keys;
 
 use std::fs;
 use std::sync::Mutex;
@@ -59,7 +60,7 @@ fn interpret(command: &Command) -> (i32, String) {
                 });
                 return (0, format!("it is {}.", value.unwrap_or("nothing").trim()));
             }
-            ["nothing"] | ["wait", "once"] => {}
+            [""] | ["nothing", ..] | ["wait", "once"] => {}
             ["hole", path, size] => {
                 fs::File::create(target(path)).unwrap().set_len(size.parse().unwrap()).unwrap();
             }

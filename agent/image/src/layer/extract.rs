@@ -112,6 +112,8 @@ impl Extractor {
         if path.is_empty() {
             return match entry.kind {
                 Kind::Directory => self.root(entry).map_err(|source| failed(b"/", source)),
+                // Some tools write an empty entry without a name, which Docker skips.
+                Kind::File if entry.path.is_empty() && entry.size == 0 => Ok(()),
                 _ => Err(outside()),
             };
         }

@@ -29,6 +29,8 @@ const SYNCED: &str = "synced";
 /// The result of a build step.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StepResult {
+    /// The identity of the result, from which the keys of later steps derive.
+    pub(crate) id: Digest,
     /// A human-readable description, such as "RUN make".
     pub(crate) description: String,
     /// The layer's diff ID, or `None` if the step changed nothing.

@@ -138,6 +138,26 @@ impl Inner {
         self.acquire_dir(hash(name), name, sharing, attrs, fill).await
     }
 
+    /// Removes all instances of the cache mount `name`, waiting for the commands that use them.
+    pub(crate) async fn clear_cache(self: &Arc<Self>, name: &str) -> Result<(), ImageError> {
+        let id = hash(name);
+        let dir = root(self.content.layout()).join(&id);
+        let listed = dir.clone();
+        let list =
+            move |_: &Arc<Self>| if listed.is_dir() { names(&listed) } else { Ok(Vec::new()) };
+        for entry in self.blocking("a cache mount", list).await? {
+            let Ok(number) = entry.parse::<usize>() else { continue };
+            let exclusive = self.caches.lock((id.clone(), number)).write_owned().await;
+            let path = dir.join(entry);
+            let remove = move |inner: &Arc<Self>| {
+                let _exclusive = exclusive;
+                inner.content.deleter().discard(&path)
+            };
+            self.blocking("a cache mount", remove).await?;
+        }
+        Ok(())
+    }
+
     /// Acquires a context mirror directory for exclusive use.
     pub(crate) async fn acquire_context(
         self: &Arc<Self>,

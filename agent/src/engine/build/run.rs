@@ -15,7 +15,7 @@ use shoal_image::build::{
 };
 use shoal_network as net;
 use shoal_proto::TaskId;
-use shoal_proto::v1::{ContainerSpec, LogDriver};
+use shoal_proto::v1::{ContainerLimits, ContainerSpec, LogDriver};
 use shoal_runtime::{ConsoleEvent, ConsoleReader, ConsoleWriter, Namespace, spec};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -29,6 +29,10 @@ use crate::host::identity::random_bits;
 
 /// Default hostname of build containers. Fixed, so that build output is reproducible.
 const HOSTNAME: &str = "build";
+/// CPU weight of a build step. Other containers have 1024 by default.
+const CPU_SHARES: u64 = 128;
+/// Makes build steps the first choice of the OOM killer (proc_pid_oom_score_adj(5)).
+const OOM_SCORE_ADJ: i32 = 1000;
 
 fn hostname(command: &Command) -> &str {
     if command.hostname.is_empty() { HOSTNAME } else { &command.hostname }
@@ -40,11 +44,13 @@ pub(crate) struct CommandRunner {
     standalone: StandaloneContainers,
     /// Running commands and their cleanup, which continues after a build is canceled.
     in_flight: TaskTracker,
+    /// Memory limit of each command in bytes, or 0 for none.
+    memory_limit: i64,
 }
 
 impl CommandRunner {
-    pub(crate) fn new(standalone: StandaloneContainers) -> Self {
-        Self { standalone, in_flight: TaskTracker::new() }
+    pub(crate) fn new(standalone: StandaloneContainers, memory_limit: i64) -> Self {
+        Self { standalone, in_flight: TaskTracker::new(), memory_limit }
     }
 
     /// Waits until all commands have been cleaned up. No new commands may be started.
@@ -123,7 +129,7 @@ impl CommandRunner {
             NetworkMode::Default | NetworkMode::None => Namespace::Private,
         };
         sandbox.files = mounts(node, command, relays).map_err(|error| failed(&error))?;
-        let spec = container_spec(command);
+        let spec = container_spec(command, self.memory_limit);
         let image = ImageConfiguration::default();
         let wanted = CreateParams {
             id: &command.id,
@@ -185,7 +191,11 @@ impl CommandRunner {
         };
         match exit {
             Some(exit) if exit.oom_killed => {
-                Err(CommandError("the command ran out of memory and was killed".to_owned()))
+                let hint = match self.memory_limit {
+                    0 => "",
+                    _ => "; the agent's build-memory setting limits each step",
+                };
+                Err(CommandError(format!("the command ran out of memory and was killed{hint}")))
             }
             Some(exit) => Ok(exit.code),
             None => Err(CommandError("the command's exit status is unknown".to_owned())),
@@ -208,7 +218,9 @@ impl Runner for CommandRunner {
     }
 
     fn supports_platform(&self, platform: &Platform) -> bool {
-        Platform::host().rank(platform).is_some() || is_emulated(platform)
+        *platform == Platform::host()
+            || crate::host::platform().runs(platform)
+            || is_emulated(platform)
     }
 
     fn is_isolated(&self, address: IpAddr) -> bool {
@@ -266,11 +278,20 @@ fn is_emulated(platform: &Platform) -> bool {
         && flags.is_some_and(|flags| flags.contains('F'))
 }
 
-fn container_spec(command: &Command) -> ContainerSpec {
+fn container_spec(command: &Command, memory_bytes: i64) -> ContainerSpec {
+    let mut extra_hosts = command.extra_hosts.clone();
+    if command.network != NetworkMode::Default {
+        extra_hosts.push(format!("{}={}", hostname(command), Ipv4Addr::LOCALHOST));
+    }
+    let limits =
+        ContainerLimits { cpu_shares: CPU_SHARES, memory_bytes, ..ContainerLimits::default() };
     ContainerSpec {
         command: command.args.clone(),
         set_command: true,
-        env: command.env.clone(),
+        // A bare name unsets the variable, which BuildKit does not define. ENV can still set it.
+        env: ["HOSTNAME".to_owned()].into_iter().chain(command.env.iter().cloned()).collect(),
+        limits: Some(limits),
+        oom_score_adj: Some(OOM_SCORE_ADJ),
         working_dir: command.working_dir.clone(),
         user: command.user.clone(),
         hostname: hostname(command).to_owned(),
@@ -282,7 +303,7 @@ fn container_spec(command: &Command) -> ContainerSpec {
         // Some privileged operations fail in a user namespace even with all capabilities.
         userns_mode: if command.is_insecure { "host".to_owned() } else { String::new() },
         privileged: command.is_insecure,
-        extra_hosts: command.extra_hosts.clone(),
+        extra_hosts,
         shm_size_bytes: i64::try_from(command.shm_size).unwrap_or(i64::MAX),
         ulimits: command.ulimits.clone(),
         log: Some(LogDriver { name: "none".to_owned(), ..LogDriver::default() }),

@@ -90,8 +90,8 @@ impl IgnoredFlags {
             (!self.annotation.is_empty(), "--annotation has no effect: use --label instead"),
             (
                 limits.into_iter().any(Option::is_some),
-                "memory and CPU limits have no effect on builds: build steps share the node's \
-                 resources",
+                "memory and CPU limits have no effect on builds: steps have a low CPU weight, and \
+                 the agent's build-memory setting limits their memory",
             ),
             (
                 !self.security_opt.is_empty(),

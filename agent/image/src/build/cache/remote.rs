@@ -323,6 +323,7 @@ mod tests {
         let step = |key: &Digest, layer: &Digest| CacheRecord {
             keys: vec![key.clone()],
             result: StepResult {
+                id: key.clone(),
                 description: "RUN make".to_owned(),
                 layer: Some(layer.clone()),
                 created: SystemTime::UNIX_EPOCH,

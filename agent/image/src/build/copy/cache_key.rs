@@ -50,6 +50,16 @@ impl CopyPlan {
         Ok(hasher.finalize().into())
     }
 
+    /// Hashes the modification times, which [`Self::key`] ignores.
+    pub(in crate::build) fn times_key(&self) -> FileHash {
+        let mut hasher = Sha256::new();
+        for item in self.items.values() {
+            hasher.update(item.modified.0.to_le_bytes());
+            hasher.update(item.modified.1.to_le_bytes());
+        }
+        hasher.finalize().into()
+    }
+
     /// Returns the content hashes by item index. Uncached items are hashed in parallel.
     fn sums(&self, hashes: &HashCache) -> Result<HashMap<usize, FileHash>, CopyError> {
         let mut sums = HashMap::new();

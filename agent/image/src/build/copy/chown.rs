@@ -6,16 +6,25 @@ use std::path::Path;
 
 use crate::build::merged_layers::Tree;
 
+/// A resolved `USER[:GROUP]`.
+pub(in crate::build) struct Owner {
+    /// The UID and GID.
+    pub(in crate::build) ids: (u32, u32),
+    /// One warning for each name that the image lacks.
+    pub(in crate::build) warnings: Vec<String>,
+}
+
 /// Resolves `USER[:GROUP]` to a UID and GID. The group defaults to a named user's primary group, or
-/// to the same number as a numeric UID.
-pub(in crate::build) fn resolve(text: &str, image: &Tree) -> io::Result<(u32, u32)> {
+/// to the same number as a numeric UID. An unknown name resolves to 0.
+pub(in crate::build) fn resolve(text: &str, image: &Tree) -> io::Result<Owner> {
+    let mut warnings = Vec::new();
     let (user, group) = match text.split_once(':') {
         Some((user, group)) => (user, Some(group).filter(|group| !group.is_empty())),
         None => (text, None),
     };
     let (uid, default_gid) = match (user.parse(), user) {
         (Ok(number), _) => (number, number),
-        (_, "") => (0, 0),
+        (_, "" | "root") => (0, 0),
         _ => {
             let passwd = image.read(Path::new("etc/passwd"))?.unwrap_or_default();
             let passwd = String::from_utf8_lossy(&passwd);
@@ -25,12 +34,14 @@ pub(in crate::build) fn resolve(text: &str, image: &Tree) -> io::Result<(u32, u3
                 let mut number = || fields.next().and_then(|field| field.parse::<u32>().ok());
                 is_match.then(|| number().or_else(&mut number).zip(number())).flatten()
             });
-            found.ok_or_else(|| missing("user", user, "/etc/passwd"))?
+            warnings.extend(found.is_none().then(|| missing("user", user, "/etc/passwd")));
+            found.unwrap_or((0, 0))
         }
     };
     let gid = match group.map(|group| (group.parse(), group)) {
         None => default_gid,
         Some((Ok(number), _)) => number,
+        Some((_, "root")) => 0,
         Some((_, group)) => {
             let groups = image.read(Path::new("etc/group"))?.unwrap_or_default();
             let groups = String::from_utf8_lossy(&groups);
@@ -38,14 +49,15 @@ pub(in crate::build) fn resolve(text: &str, image: &Tree) -> io::Result<(u32, u3
                 let mut fields = line.split(':');
                 (fields.next() == Some(group)).then(|| fields.nth(1)?.parse().ok()).flatten()
             });
-            found.ok_or_else(|| missing("group", group, "/etc/group"))?
+            warnings.extend(found.is_none().then(|| missing("group", group, "/etc/group")));
+            found.unwrap_or(0)
         }
     };
-    Ok((uid, gid))
+    Ok(Owner { ids: (uid, gid), warnings })
 }
 
-fn missing(what: &str, name: &str, file: &str) -> io::Error {
-    io::Error::other(format!("the image has no {what} {name:?} in {file}"))
+fn missing(what: &str, name: &str, file: &str) -> String {
+    format!("--chown: the image has no {what} {name:?} in {file}; using ID 0")
 }
 
 #[cfg(test)]
@@ -72,10 +84,11 @@ mod tests {
             (":logs", (0, 4)),
             ("1234:", (1234, 1234)),
         ] {
-            assert_eq!(resolve(text, &tree).unwrap(), want, "{text}");
+            assert_eq!(resolve(text, &tree).unwrap().ids, want, "{text}");
         }
-        assert!(resolve("ann", &tree).unwrap_err().to_string().contains("no user \"ann\""));
-        assert!(resolve("web:x", &tree).unwrap_err().to_string().contains("no group \"x\""));
-        assert!(resolve("ann", &Tree::empty()).is_err());
+        for (text, ids, warning) in [("ann", (0, 0), "no user"), ("web:x", (33, 0), "no group")] {
+            let owner = resolve(text, &tree).unwrap();
+            assert!(owner.ids == ids && owner.warnings[0].contains(warning), "{text}");
+        }
     }
 }

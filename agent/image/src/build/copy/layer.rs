@@ -29,6 +29,8 @@ const MAX_SHARED_FILES: usize = 100_000;
 /// The outcome of a build step.
 #[derive(Clone)]
 pub(in crate::build) struct StepOutcome {
+    /// The identity of the result, from which the keys of later steps derive.
+    pub(in crate::build) id: Digest,
     /// The new layer, or `None` if the step changed nothing.
     pub(in crate::build) layer: Option<Arc<Layer>>,
     pub(in crate::build) created: SystemTime,
@@ -48,6 +50,10 @@ pub(in crate::build) struct CopyLayerBuilder {
     pub(in crate::build) created: SystemTime,
     /// Whether cached results are ignored.
     pub(in crate::build) no_cache: bool,
+    /// The lineage of the files that the step builds on.
+    pub(in crate::build) parent: Option<Digest>,
+    /// Whether a cached layer must also have the current modification times of its sources.
+    pub(in crate::build) needs_current_times: bool,
     /// The cache keys of the step.
     pub(in crate::build) keys: Vec<Digest>,
     pub(in crate::build) cache_records: CacheRecords,
@@ -68,7 +74,7 @@ impl CopyLayerBuilder {
         }
         let result = self.store.find_step(&self.keys);
         let result = result.or_else(|| self.imported.find(&self.keys))?;
-        let StepResult { layer, created, .. } = result.clone();
+        let StepResult { id, layer, created, .. } = result.clone();
         let layer = match layer {
             // The layer may just have been garbage collected.
             Some(layer) => Some(Layer::existing(&self.store, &layer)?),
@@ -76,15 +82,18 @@ impl CopyLayerBuilder {
         };
         let record = CacheRecord { keys: self.keys.clone(), result };
         self.cache_records.lock().unwrap_or_else(PoisonError::into_inner).push(record);
-        Some(StepOutcome { layer, created, is_cached: true, is_recorded: true })
+        Some(StepOutcome { id, layer, created, is_cached: true, is_recorded: true })
     }
 
     /// Builds the layer for COPY or ADD. Archives are keyed by their contents after extraction to a
     /// private directory.
     pub(in crate::build) fn copy(
-        self,
+        mut self,
         request: &CopyRequest,
     ) -> Result<(StepOutcome, Self), CopyError> {
+        if request.image.is_none() {
+            self.parent = None;
+        }
         let planned = request.plan(&self.store, &self.stop)?;
         self.build_layer(planned.plan, planned.extracted)
     }
@@ -102,18 +111,11 @@ impl CopyLayerBuilder {
         let owner = match resolved.is_ok_and(|resolved| resolved.dir.is_some()) {
             // The directory exists, so the user does not have to exist yet.
             true => (0, 0),
-            false => chown::resolve(user, &tree).map_err(CopyError::at(path))?,
+            false => chown::resolve(user, &tree).map_err(CopyError::at(path))?.ids,
         };
         let mut plan = CopyPlan::new(Some(tree), self.stop.clone(), now)?;
         plan.create_dir(path, owner)?;
         self.build_layer(plan, Vec::new())
-    }
-
-    fn add_key(&mut self, key: &serde_json::Value) -> Digest {
-        let key = json!({"key": key, "epoch": self.epoch}).to_string();
-        let key = Digest::of(key.as_bytes());
-        self.keys.push(key.clone());
-        key
     }
 
     fn build_layer(
@@ -122,9 +124,16 @@ impl CopyLayerBuilder {
         extracted: Vec<OpenContext>,
     ) -> Result<(StepOutcome, Self), CopyError> {
         if !plan.has_changes() {
-            return Ok((self.outcome(None), self));
+            return Ok((self.outcome(self.operation.clone(), None), self));
         }
-        let key = self.add_key(&json!({"files": plan.key(&self.shared.hashes)?}));
+        let files = plan.key(&self.shared.hashes)?;
+        let id = json!({"parent": self.parent, "files": files, "epoch": self.epoch});
+        let id = Digest::of(id.to_string().as_bytes());
+        let key = match self.needs_current_times {
+            true => Digest::of(json!([id, plan.times_key()]).to_string().as_bytes()),
+            false => id.clone(),
+        };
+        self.keys.push(key.clone());
         let entry = self.inflight.entry(key, self.no_cache, &self.shared.inflight_steps);
         let mut first = wait(&entry, &self.stop).map_err(|_| CopyError::Stopped)?;
         if let Some(done) = first.clone() {
@@ -142,13 +151,13 @@ impl CopyLayerBuilder {
         plan.write(&root, self.epoch, Some(&previous))?;
         drop(extracted);
         let (name, lease) = self.store.adopt_layer(&root)?;
-        let done =
-            self.outcome(Some(Layer::pending(&self.store, name, lease, Arc::clone(&self.hashing))));
+        let layer = Layer::pending(&self.store, name, lease, Arc::clone(&self.hashing));
+        let done = self.outcome(id, Some(layer));
         *first = Some(done.clone());
         Ok((done, self))
     }
 
-    fn outcome(&self, layer: Option<Arc<Layer>>) -> StepOutcome {
-        StepOutcome { layer, created: self.created, is_cached: false, is_recorded: false }
+    fn outcome(&self, id: Digest, layer: Option<Arc<Layer>>) -> StepOutcome {
+        StepOutcome { id, layer, created: self.created, is_cached: false, is_recorded: false }
     }
 }

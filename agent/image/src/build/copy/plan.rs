@@ -1,6 +1,5 @@
 //! The plan of a COPY or ADD layer. It is computed from the sources and the destination before
-//! anything is written. The plan fully determines the layer, so it serves as the cache key, and
-//! unrelated changes to the base do not invalidate it.
+//! anything is written. The plan fully determines the layer, so its hash is part of the cache key.
 //!
 //! This module defines the plan and its overwrite rules. `copy` fills it, `cache_key` hashes it and
 //! `write` creates the layer.

@@ -32,6 +32,9 @@ use crate::store::{CacheGuard, DirAttrs, Fill, Inner, Sharing};
 /// Capacity of the command output channel, in chunks.
 const OUTPUT_CHANNEL_CAPACITY: usize = 16;
 const SSH_AGENT: &str = "/run/buildkit/ssh_agent";
+/// Explanation for a failed command whose output mentions mknod.
+const MKNOD_HINT: &str = "; RUN can create only basic device nodes such as /dev/null: unpack \
+    other devices with ADD, or use RUN --security=insecure with --allow security.insecure";
 /// File mode of an executable heredoc.
 const SCRIPT_MODE: u32 = 0o755;
 
@@ -167,7 +170,7 @@ impl StageBuilder<'_> {
         };
         if let Some(done) = first.clone() {
             let keys = cache_key(operation.clone(), self.files.clone(), files);
-            self.cache_result(instruction, operation, done.layer.clone(), done.created, keys);
+            self.cache_result(instruction, operation, &done, keys);
             return Ok(StepOutcome { is_cached: true, ..done });
         }
         let _permit = self.solver.work_permits.acquire().await;
@@ -185,7 +188,10 @@ impl StageBuilder<'_> {
         match code {
             Ok(0) => {}
             Ok(code) => {
-                let message = format!("the command failed with exit code {code}");
+                let mut message = format!("the command failed with exit code {code}");
+                if tail.contains("mknod") {
+                    message += MKNOD_HINT;
+                }
                 let diagnostic = location.error(message);
                 return Err(BuildError::Command { diagnostic, output: tail });
             }
@@ -196,9 +202,12 @@ impl StageBuilder<'_> {
         }
         let layer = self.commit_layer(command).await.map_err(at(location))?;
         let created = self.created();
+        // The time distinguishes two executions of one step, which can have different effects.
+        let lineages: Vec<_> = files.iter().map(StageRootfs::lineage).collect();
+        let id = Digest::of(json!([operation, lineages, created]).to_string().as_bytes());
+        let done = StepOutcome { id, layer, created, is_cached: false, is_recorded: false };
         let keys = cache_key(operation.clone(), self.files.clone(), files);
-        self.cache_result(instruction, operation, layer.clone(), created, keys);
-        let done = StepOutcome { layer, created, is_cached: false, is_recorded: false };
+        self.cache_result(instruction, operation, &done, keys);
         *first = Some(done.clone());
         Ok(done)
     }
@@ -213,7 +222,7 @@ impl StageBuilder<'_> {
         let store = &self.solver.store;
         let mut key = operation.to_string();
         for files in std::iter::once(&self.files).chain(inputs) {
-            let _ = write!(key, " {:?}", files.dirs(store)?);
+            let _ = write!(key, " {:?} {:?}", files.lineage(), files.dirs(store)?);
         }
         let inflight = &self.solver.shared.inflight_steps;
         Ok(self.solver.inflight.entry(Digest::of(key.as_bytes()), self.no_cache, inflight))
@@ -376,23 +385,19 @@ impl StageBuilder<'_> {
         let builder = CopyLayerBuilder {
             cache_records,
             imported,
+            // Incremental compilers compare these times with their output in a cache mount.
+            needs_current_times: true,
+            epoch: None,
             ..self.layer_builder(Vec::new(), &description)
         };
         let _permit = self.solver.work_permits.acquire().await;
         let built = self.solver.store.spawn(move |_| builder.copy(&put)).await;
         let (done, builder) = built.map_err(|_| BuildError::Stopped)?.map_err(at(location))?;
         let CopyLayerBuilder { operation, keys, cache_records, .. } = builder;
-        let files = StageRootfs::from_context(done.layer.clone(), keys.last().cloned());
-        if let Some(layer) = done.layer.filter(|_| !done.is_recorded) {
+        let files = StageRootfs::from_context(done.layer.clone(), done.id.clone());
+        if done.layer.is_some() && !done.is_recorded {
             let keys = async move { Ok(keys) };
-            self.cache_result_as(
-                description,
-                cache_records,
-                operation,
-                Some(layer),
-                done.created,
-                keys,
-            );
+            self.cache_result_as(description, cache_records, operation, &done, keys);
         }
         Ok((files, source.trim_matches('/').to_owned()))
     }
@@ -471,6 +476,16 @@ impl StageBuilder<'_> {
             if let Input::Cache { name, sharing, attrs, from, .. } = input {
                 wanted.entry(name.clone()).or_insert((*sharing, *attrs, from.clone()));
             }
+        }
+        // With `SOURCE_DATE_EPOCH`, a changed source file looks older than the output of the
+        // previous build, so incremental compilers would skip it.
+        let starts_empty = self.no_cache || self.solver.spec.source_date_epoch.is_some();
+        // A cache is emptied only once, so that the steps of the build still share it.
+        for name in wanted.keys() {
+            let first_use = self.solver.cache_mount_first_use(name);
+            let prepare =
+                || async { if starts_empty { store.clear_cache(name).await } else { Ok(()) } };
+            first_use.get_or_try_init(prepare).await?;
         }
         let mut held = BTreeMap::new();
         for (name, (sharing, attrs, from)) in wanted {

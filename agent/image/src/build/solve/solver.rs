@@ -11,7 +11,7 @@ use shoal_dockerfile::{
 };
 use shoal_proto::spec::platform::Platform;
 use shoal_proto::v1::BuildSpec;
-use tokio::sync::{Semaphore, SemaphorePermit, mpsc, watch};
+use tokio::sync::{OnceCell, Semaphore, SemaphorePermit, mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
 use super::stage::StageBuilder;
@@ -76,6 +76,8 @@ pub(in crate::build) struct Solver {
     pub(in crate::build) shared: Arc<SharedState>,
     /// Background tasks that write step results to the cache.
     pub(in crate::build) cache_writes: Arc<Mutex<Vec<JoinHandle<()>>>>,
+    /// The cache mounts that the build has used, by name.
+    pub(in crate::build) cache_mounts: Arc<Mutex<BTreeMap<String, Arc<OnceCell<()>>>>>,
     /// All step results, for cache export.
     pub(in crate::build) cache_records: CacheRecords,
     /// Results imported with `--cache-from`.
@@ -169,6 +171,12 @@ impl Solver {
         target.ok_or(BuildError::Stopped)
     }
 
+    /// Returns the cell that the first step to use the cache mount `name` initializes.
+    pub(in crate::build) fn cache_mount_first_use(&self, name: &str) -> Arc<OnceCell<()>> {
+        let mut used = self.cache_mounts.lock().unwrap_or_else(PoisonError::into_inner);
+        Arc::clone(used.entry(name.to_owned()).or_default())
+    }
+
     /// Waits for pending cache writes so that the next build can use them.
     pub(in crate::build) async fn flush_cache_writes(&self) {
         let writes =
@@ -254,6 +262,8 @@ impl Solver {
         }
         let (store, _permit) = (&self.store, self.fetches.acquire().await);
         let known = if self.spec.pull { None } else { store.catalog.current().find_exact(name) };
+        let variant = || store.catalog.current().variant(&name.parse().ok()?, platform);
+        let known = known.map(|id| variant().unwrap_or(id));
         let platform_of = |id| Some(store.catalog.current().images.get(id)?.platform.clone());
         let own = known.as_ref().and_then(platform_of);
         let id = match (known, own) {

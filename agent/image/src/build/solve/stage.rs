@@ -11,9 +11,10 @@ use shoal_dockerfile::{
     StageState,
 };
 use shoal_proto::spec::platform::Platform;
+use shoal_proto::v1::BuildWarning;
 
 use super::solver::{FileSource, HistoryEntry, Solver, Stage};
-use super::stage_rootfs::{Layer, StageRootfs};
+use super::stage_rootfs::StageRootfs;
 use crate::build::cache::remote::{CacheRecord, CacheRecords};
 use crate::build::copy::chmod::Chmod;
 use crate::build::copy::chown;
@@ -222,16 +223,14 @@ impl<'a> StageBuilder<'a> {
             None => self.step(instruction, name).await?,
         };
         let has_layer = done.layer.is_some();
-        if let Some(layer) = done.layer {
-            if self.files.is_full() {
-                let message = format!(
-                    "an image can have at most {MAX_LAYERS} layers; combine steps, or copy the \
-                     result into a new stage"
-                );
-                return Err(instruction.location.error(message).into());
-            }
-            self.files = self.files.with(layer);
+        if has_layer && self.files.is_full() {
+            let message = format!(
+                "an image can have at most {MAX_LAYERS} layers; combine steps, or copy the result \
+                 into a new stage"
+            );
+            return Err(instruction.location.error(message).into());
         }
+        self.files = self.files.after(&done.id, done.layer);
         // A step without changes may not be cached, so a timestamp would give every build a
         // different image ID.
         let created = has_layer.then_some(done.created);
@@ -279,7 +278,7 @@ impl<'a> StageBuilder<'a> {
             let (from, ignore, storage) = (from.clone(), Arc::clone(&ignore), storage.clone());
             sources.push(CopySource { from, ignore, path, unpacks: false, _storage: storage });
         }
-        let request = self.copy_request(&copy.files, sources, copy.parents, location)?;
+        let request = self.copy_request(&copy.files, sources, copy.parents, location).await?;
         self.copy_files(instruction, request, content, step).await
     }
 
@@ -340,7 +339,7 @@ impl<'a> StageBuilder<'a> {
             let unpacks = add.unpack.unwrap_or(true);
             sources.push(CopySource { from, ignore, path, unpacks, _storage: storage });
         }
-        let request = self.copy_request(&add.files, sources, false, location)?;
+        let request = self.copy_request(&add.files, sources, false, location).await?;
         self.copy_files(instruction, request, None, step).await
     }
 
@@ -379,7 +378,7 @@ impl<'a> StageBuilder<'a> {
         }
     }
 
-    fn copy_request(
+    async fn copy_request(
         &self,
         files: &Copied,
         sources: Vec<CopySource>,
@@ -387,22 +386,23 @@ impl<'a> StageBuilder<'a> {
         location: &SourceLocation,
     ) -> Result<CopyRequest, BuildError> {
         let scope = self.state.scope();
-        let mut destination = files.destination.expand(scope)?;
-        if destination.is_empty() {
-            destination.push('.');
-        }
-        if matches!(destination.rsplit('/').next(), Some("." | "..")) {
+        let written = files.destination.expand(scope)?;
+        // As in BuildKit, `..` is removed before symlinks are followed.
+        let mut destination = shoal_dockerfile::join_path(self.state.working_dir(), &written);
+        if matches!(written.rsplit('/').next(), Some("" | "." | "..")) && destination != "/" {
             destination.push('/');
-        }
-        if !destination.starts_with('/') {
-            destination = format!("{}/{destination}", self.state.working_dir());
         }
         let tree = self.files.tree(&self.solver.store).map_err(at(location))?;
         let owner = match &files.chown {
             None => None,
             Some(text) => {
                 let found = chown::resolve(&text.expand(scope)?, &tree);
-                Some(found.map_err(at(text.location()))?)
+                let found = found.map_err(at(text.location()))?;
+                for message in found.warnings {
+                    let warning = BuildWarning { message, ..BuildWarning::default() };
+                    self.solver.report.warn(warning).await;
+                }
+                Some(found.ids)
             }
         };
         let chmod = match &files.chmod {
@@ -441,7 +441,7 @@ impl<'a> StageBuilder<'a> {
         if let Some(content) = content.filter(StageRootfs::is_hashed)
             && image.is_hashed()
         {
-            let (from, to) = (content.diff_ids().await?, image.diff_ids().await?);
+            let (from, to) = (content.diff_ids().await?, image.key().await?);
             let paths: Vec<&String> = request.sources.iter().map(|source| &source.path).collect();
             let key = json!({
                 "from": from, "to": to, "paths": paths, "at": request.destination, "texts": request.heredocs,
@@ -467,6 +467,8 @@ impl<'a> StageBuilder<'a> {
             epoch: self.solver.spec.source_date_epoch,
             created: self.created(),
             no_cache: self.no_cache,
+            parent: self.files.lineage().cloned(),
+            needs_current_times: false,
             keys,
             cache_records: Arc::clone(&self.solver.cache_records),
             imported: Arc::clone(&self.solver.imported),
@@ -506,10 +508,10 @@ impl<'a> StageBuilder<'a> {
         let built = self.solver.store.spawn(move |_| work(builder)).await;
         let built = built.map_err(|_| BuildError::Stopped)?;
         let (done, builder) = built.map_err(at(&instruction.location))?;
-        if let Some(layer) = done.layer.clone().filter(|_| !done.is_recorded) {
+        if done.layer.is_some() && !done.is_recorded {
             let (operation, keys) = (builder.operation, builder.keys);
             let keys = async move { Ok(keys) };
-            self.cache_result(instruction, operation, Some(layer), done.created, keys);
+            self.cache_result(instruction, operation, &done, keys);
         }
         Ok(done)
     }
@@ -520,19 +522,11 @@ impl<'a> StageBuilder<'a> {
         &self,
         instruction: &Instruction,
         operation: Digest,
-        layer: Option<Arc<Layer>>,
-        created: SystemTime,
+        done: &StepOutcome,
         keys: impl Future<Output = Result<Vec<Digest>, ImageError>> + Send + 'static,
     ) {
         let cache_records = Arc::clone(&self.solver.cache_records);
-        self.cache_result_as(
-            instruction.original.clone(),
-            cache_records,
-            operation,
-            layer,
-            created,
-            keys,
-        );
+        self.cache_result_as(instruction.original.clone(), cache_records, operation, done, keys);
     }
 
     /// Caches a result in the background under a custom description, and adds its record to
@@ -542,18 +536,18 @@ impl<'a> StageBuilder<'a> {
         description: String,
         cache_records: CacheRecords,
         operation: Digest,
-        layer: Option<Arc<Layer>>,
-        created: SystemTime,
+        done: &StepOutcome,
         keys: impl Future<Output = Result<Vec<Digest>, ImageError>> + Send + 'static,
     ) {
         let store = Arc::clone(&self.solver.store);
+        let StepOutcome { id, layer, created, .. } = done.clone();
         let work = async move {
             let layer = match layer {
                 Some(layer) => Some(layer.diff_id().await?),
                 None => None,
             };
             let (keys, result) =
-                (keys.await?, StepResult { description, layer, created, about: operation });
+                (keys.await?, StepResult { id, description, layer, created, about: operation });
             let one = CacheRecord { keys: keys.clone(), result: result.clone() };
             cache_records.lock().unwrap_or_else(PoisonError::into_inner).push(one);
             store.blocking("the build cache", move |store| store.cache_step(&keys, result)).await
@@ -618,6 +612,8 @@ async fn begin_with_context(
         epoch: solver.spec.source_date_epoch,
         created: solver.now,
         no_cache: false,
+        parent: None,
+        needs_current_times: true,
         keys: Vec::new(),
         cache_records: Arc::clone(&solver.cache_records),
         imported: Arc::clone(&solver.imported),
@@ -630,8 +626,7 @@ async fn begin_with_context(
     let built = solver.store.spawn(move |_| builder.copy(&request)).await;
     let (done, _) = built.map_err(|_| BuildError::Stopped)?.map_err(at(location))?;
     let has_layer = done.layer.is_some();
-    let files =
-        done.layer.map_or_else(StageRootfs::default, |layer| StageRootfs::default().with(layer));
+    let files = StageRootfs::default().after(&done.id, done.layer);
     let state = StageState::new(globals, RunConfig::new());
     let created_by = format!("FROM {name}");
     let entry =

@@ -19,8 +19,11 @@ use crate::store::{Inner, Lease};
 pub(in crate::build) struct StageRootfs {
     /// The layers, lowest first.
     layers: Vec<Arc<Layer>>,
-    /// For files mounted from a context, a content key that ignores timestamps.
-    contents: Option<Digest>,
+    /// A hash chain over the base image and every step since, including steps without a layer.
+    /// `None` for an empty base.
+    lineage: Option<Digest>,
+    /// Whether the files are mounted from a context, so that `lineage` is a hash of their contents.
+    is_context: bool,
 }
 
 /// A layer that is leased for the lifetime of this value.
@@ -95,18 +98,21 @@ impl LayerCache {
         };
         Some(StageRootfs {
             layers: diff_ids.iter().map(layer).collect::<Option<_>>()?,
-            contents: None,
+            lineage: Some(chain(diff_ids)),
+            is_context: false,
         })
     }
 }
 
+/// Hashes a sequence of digests.
+fn chain<'a>(parts: impl IntoIterator<Item = &'a Digest>) -> Digest {
+    Digest::of(parts.into_iter().map(Digest::as_str).collect::<String>().as_bytes())
+}
+
 impl StageRootfs {
     /// Wraps a layer of context files that this node created for the content key `contents`.
-    pub(in crate::build) fn from_context(
-        layer: Option<Arc<Layer>>,
-        contents: Option<Digest>,
-    ) -> Self {
-        Self { layers: layer.into_iter().collect(), contents }
+    pub(in crate::build) fn from_context(layer: Option<Arc<Layer>>, contents: Digest) -> Self {
+        Self { layers: layer.into_iter().collect(), lineage: Some(contents), is_context: true }
     }
 
     /// Returns whether the maximum number of layers has been reached.
@@ -114,10 +120,15 @@ impl StageRootfs {
         self.layers.len() >= MAX_LAYERS
     }
 
-    pub(in crate::build) fn with(&self, layer: Arc<Layer>) -> Self {
-        let mut layers = self.layers.clone();
-        layers.push(layer);
-        Self { layers, contents: None }
+    /// Returns the root filesystem after the step result `id`, which added `layer`.
+    pub(in crate::build) fn after(&self, id: &Digest, layer: Option<Arc<Layer>>) -> Self {
+        let layers = self.layers.iter().cloned().chain(layer).collect();
+        Self { layers, lineage: Some(chain(self.lineage.iter().chain([id]))), is_context: false }
+    }
+
+    /// Returns the digest from which the cache key of the next step derives.
+    pub(in crate::build) fn lineage(&self) -> Option<&Digest> {
+        self.lineage.as_ref()
     }
 
     /// Returns the store IDs of the layers.
@@ -127,15 +138,15 @@ impl StageRootfs {
 
     /// Returns whether [`Self::key`] would return without waiting.
     pub(in crate::build) fn is_hashed(&self) -> bool {
-        self.contents.is_some() || self.layers.iter().all(|layer| layer.hashed.borrow().is_some())
+        self.is_context || self.layers.iter().all(|layer| layer.hashed.borrow().is_some())
     }
 
     /// Returns the digests that identify these files in cache keys, waiting for pending hashes.
     pub(in crate::build) async fn key(&self) -> Result<Vec<Digest>, ImageError> {
-        match &self.contents {
-            Some(contents) => Ok(vec![contents.clone()]),
-            None => self.diff_ids().await,
-        }
+        // An imported cache can claim any lineage for its layers, so the key covers them too.
+        let mut parts = if self.is_context { Vec::new() } else { self.diff_ids().await? };
+        parts.extend(self.lineage.clone());
+        Ok(parts)
     }
 
     /// Returns the diff IDs of the layers, waiting for pending hashes.

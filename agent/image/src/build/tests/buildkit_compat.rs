@@ -9,14 +9,14 @@ use super::*;
 
 impl Fixture {
     /// Returns the metadata of `path` from the topmost layer that contains it.
-    async fn stat(&self, path: &str) -> Option<Metadata> {
+    pub(super) async fn stat(&self, path: &str) -> Option<Metadata> {
         let image = self.store.resolve("app:1").await.unwrap().unwrap();
         let snapshot = self.store.prepare_snapshot("look", &image).await.unwrap();
         self.store.remove_snapshot("look").await.unwrap();
         snapshot.lower.iter().find_map(|layer| fs::symlink_metadata(layer.join(path)).ok())
     }
 
-    async fn build_ok(&self, dockerfile: &str) {
+    pub(super) async fn build_ok(&self, dockerfile: &str) {
         let built = tokio::time::timeout(Duration::from_secs(60), self.build(dockerfile)).await;
         built.expect("the build should finish in time").0.unwrap();
     }
@@ -159,4 +159,30 @@ async fn no_op_step_keeps_image_reproducible() {
     let dockerfile = "FROM scratch\nWORKDIR /app\nWORKDIR /app\n";
     let first = fixture.build(dockerfile).await.0.unwrap();
     assert_eq!(fixture.build(dockerfile).await.0.unwrap().id, first.id);
+}
+
+#[tokio::test]
+async fn unknown_chown_name_falls_back_to_root_with_a_warning() {
+    let Some(fixture) = Fixture::new().await else { return };
+    fixture.write("a", "text");
+    let (done, captured) = fixture.build("FROM scratch\nCOPY --chown=5:staff a /a\n").await;
+    done.unwrap();
+    let found = fixture.stat("a").await.unwrap();
+    assert_eq!((found.uid(), found.gid(), captured.warnings.len()), (5, 0, 1));
+}
+
+#[tokio::test]
+async fn parents_creates_destination_without_a_match() {
+    let Some(fixture) = Fixture::new().await else { return };
+    fixture.build_ok("FROM scratch\nCOPY --parents d/*.none /o/\n").await;
+    assert!(fixture.stat("o").await.unwrap().is_dir());
+}
+
+#[tokio::test]
+async fn destination_is_cleaned_before_symlinks_are_followed() {
+    let Some(fixture) = Fixture::new().await else { return };
+    fixture.write("d/a", "text");
+    std::os::unix::fs::symlink("/p/q", fixture.context().join("l")).unwrap();
+    fixture.build_ok("FROM scratch\nCOPY . /\nCOPY d/a /l/../\n").await;
+    assert!(fixture.stat("a").await.is_some());
 }

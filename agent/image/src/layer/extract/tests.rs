@@ -487,3 +487,17 @@ proptest! {
         let _ = Raw(bytes).unpack();
     }
 }
+
+#[test]
+fn accepts_nameless_entry_and_missing_final_padding() {
+    if !root() {
+        return;
+    }
+    let cut = |length: usize| {
+        let mut archive = Raw::default().file("", "").file("a", "xy");
+        archive.0.truncate(2 * 512 + length);
+        archive
+    };
+    assert_eq!(read(&cut(2).unpacked(), "a"), "xy");
+    assert!(cut(1).unpack().1.is_err(), "missing file data must be an error");
+}
