@@ -12,7 +12,7 @@ if ! [[ $(docker-compose version --short 2>/dev/null) =~ ^v?([2-9]|[1-9][0-9])\.
     say "installing Docker Compose"
     micromamba create -q -y -p "$PWD/target/compose" --override-channels -c conda-forge 'docker-compose>=2'
 fi
-examples/images/pack.sh target/test-images router
+examples/images/pack.sh target/test-images etcd router
 
 [ $# -gt 0 ] || set -- ""
 scripts/test.sh --ignored "${@/#/acceptance::}"

@@ -62,7 +62,7 @@ if ! [ -e /sys/fs/cgroup/cgroup.controllers ] && [ "$(uname -m)" = x86_64 ]; the
     machine=$!
 fi
 say "running the network tests again with the iptables backend"
-SHOAL_TEST_FIREWALL=iptables run host_firewalls:: dual_stack:: routing_mesh:: local_network::
+SHOAL_TEST_FIREWALL=iptables run host_firewalls:: dual_stack:: routing_mesh:: local_network:: port_ranges::
 [ -z "${WITH_PACKAGE:-}" ] || scripts/package-test.sh
 if [ -n "$machine" ]; then
     say "waiting for the virtual machine"

@@ -308,16 +308,20 @@ fn check_ports(project: &Project, services: &[StackService], log: &mut Log) {
     for service in services {
         let ports = service.spec.iter().flat_map(|spec| &spec.ports);
         for port in ports.filter(|port| port.published_port != 0) {
-            let earlier = seen.entry((port.published_port, port.protocol)).or_default();
             let clashes = |(owner, other): &&(&str, &PortSpec)| match *owner == service.name {
                 true => other.host_ip == port.host_ip,
                 false => other.conflicts_with(port),
             };
             // Bound the work here. The managers perform the full check.
-            let other = earlier.iter().take(MAX_COMPARISONS).find(clashes).map(|(owner, _)| *owner);
-            earlier.push((&service.name, port));
-            if let Some(other) = other {
-                let (number, protocol) = (port.published_port, port.protocol());
+            let conflict = port.published_ports().find_map(|number| {
+                let earlier = seen.entry((number, port.protocol)).or_default();
+                let other =
+                    earlier.iter().take(MAX_COMPARISONS).find(clashes).map(|(owner, _)| *owner);
+                earlier.push((&service.name, port));
+                Some((number, other?))
+            });
+            if let Some((number, other)) = conflict {
+                let protocol = port.protocol();
                 let name = &service.name;
                 let rule =
                     format!("port {number}/{protocol} is published by {other} and by {name}");

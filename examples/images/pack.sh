@@ -17,6 +17,9 @@ all_names=(haproxy mariadb mosquitto nginx node-exporter postgres prometheus pyt
 recipe() {
     owner=0 directories=()
     case $1 in
+        etcd)
+            packages=(etcd-server etcd-client) directories=(var/lib/etcd)
+            files=(usr/bin/etcd usr/bin/etcdctl) ;;
         haproxy)
             packages=(haproxy) owner=99 directories=(run/haproxy)
             files=(usr/sbin/haproxy) ;;

@@ -7,6 +7,6 @@ pub mod interface;
 pub mod ip_range;
 pub mod mac;
 pub mod mtu;
-pub(crate) mod port;
+pub mod port;
 pub mod resolver;
 pub mod static_ip;

@@ -5,3 +5,4 @@ mod gateways;
 mod peer_crash;
 mod platforms;
 mod registry_throttling;
+mod service_discovery;

@@ -2,4 +2,6 @@
 
 mod addresses;
 mod mounts;
+pub(crate) mod names;
+mod port_ranges;
 mod semantics;

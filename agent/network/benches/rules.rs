@@ -31,6 +31,7 @@ fn service(number: u32) -> Service {
             address(number * (ENDPOINTS + 1) + slot + 1),
         )]),
         default_network: None,
+        ..Default::default()
     };
     let port = PublishedPort {
         protocol: Protocol::Sctp,
@@ -39,6 +40,7 @@ fn service(number: u32) -> Service {
         host_ip: None,
         mode: PortMode::Ingress,
         proxy_protocol: false,
+        span: Default::default(),
     };
     Service {
         id: format!("s{number}"),

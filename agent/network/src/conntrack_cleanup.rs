@@ -32,6 +32,7 @@ pub(crate) use self::destinations::Destinations;
 use crate::kernel::conntrack::{Conntrack, Flow, FlowFilter, FlowKey};
 use crate::model::conntrack_marks::{MARK, MARK_MASK};
 use crate::model::firewall::Family;
+use crate::model::port_range::PortRange;
 
 /// Maximum number of addresses to query with filtered dumps. Beyond this, one full dump is cheaper.
 const MAX_FILTERED_DUMPS: usize = 8;
@@ -94,7 +95,7 @@ struct State {
     exited: BTreeSet<IpAddr>,
     /// (port, endpoint) pairs awaiting cleanup, where the endpoint remains but the port is no
     /// longer published to it.
-    unpublished: BTreeSet<(u16, IpAddr)>,
+    unpublished: BTreeSet<(PortRange, IpAddr)>,
     /// Containers on unresponsive nodes whose hosts are also unreachable.
     unreachable: BTreeSet<IpAddr>,
     /// The node's addresses at the last full scan. Excludes loopback addresses, which no rule
@@ -113,6 +114,12 @@ impl State {
             .any(|subnet| subnet.contains(address))
     }
 
+    /// Returns whether `port` no longer forwards to `endpoint`. A resized range may still contain it.
+    fn is_unpublished(&self, port: u16, endpoint: IpAddr) -> bool {
+        let covers = |(ports, to): &(PortRange, IpAddr)| *to == endpoint && ports.contains(port);
+        self.unpublished.iter().any(covers) && !self.destinations.streams.iter().any(covers)
+    }
+
     fn should_keep(&self, flow: &Flow) -> bool {
         if flow.mark & MARK_MASK == MARK && !self.destinations.marks.contains(&flow.mark) {
             return false;
@@ -126,7 +133,7 @@ impl State {
             || self.removed_subnets.iter().any(|subnet| subnet.contains(&flow.to));
         let port = self.destinations.published_port(flow).filter(|_| !flow.is_udp);
         !is_gone
-            && !port.is_some_and(|port| self.unpublished.contains(&(port, flow.to)))
+            && !port.is_some_and(|port| self.is_unpublished(port, flow.to))
             && !self.destinations.has_stale_mapping(flow)
             && self.destinations.should_keep(flow.to, flow.is_udp, flow.seen_reply)
     }
@@ -531,7 +538,7 @@ mod tests {
         };
         for (protocol, stays) in [(Protocol::Tcp, true), (Protocol::Udp, false)] {
             let mut state = state();
-            state.destinations.published.insert((protocol, 40_000));
+            state.destinations.published.insert((protocol, 40_000.into()));
             assert_eq!(state.should_keep(&flow), stays, "{protocol}");
         }
     }

@@ -5,5 +5,6 @@
 pub(crate) mod antispoof;
 mod frame;
 pub(crate) mod interface_state;
+mod resolver;
 pub(crate) mod switch;
 pub(crate) mod veth;

@@ -269,7 +269,8 @@ impl Engine {
             applied.invalid_peers = invalid_peers;
         }
         let marks = applied.overlay.assign_marks(valid.overlay.as_ref())?.clone();
-        let reachable = valid.without_endpoints_on(&applied.host.unreachable);
+        let reachable =
+            valid.without_endpoints_on(&applied.host.unreachable).with_fallback_endpoints();
         // Bind ports before applying rules, so that the rules do not hijack a port that another
         // process uses.
         let mut proxy = self.shared.proxy.lock().await;

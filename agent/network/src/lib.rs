@@ -22,8 +22,9 @@ pub use engine::{
 pub use error::NetworkError;
 pub use firewall::{FirewallKind, UnknownFirewall};
 pub use model::desired::{
-    Attachment, Container, Desired, Endpoint, Network, NetworkId, Overlay, Peer, PortMode,
-    Protocol, PublishedPort, Service,
+    Attachment, Container, Desired, Endpoint, Exposure, Network, NetworkId, Overlay, Peer,
+    PortMode, Protocol, PublishedPort, Service,
 };
 pub use model::name::hardware_address;
+pub use model::port_range::PortSpan;
 pub use proxy::run_if_proxy;

@@ -7,6 +7,7 @@ pub(crate) mod desired;
 pub(crate) mod firewall;
 pub(crate) mod masquerade;
 pub(crate) mod name;
+pub(crate) mod port_range;
 pub(crate) mod session_affinity;
 pub(crate) mod switch_port;
 
@@ -14,3 +15,6 @@ pub(crate) mod switch_port;
 /// privileged: a local user who binds it on any other address could spoof responses from the
 /// gateway address (`IP_PKTINFO`).
 pub(crate) const DNS_PORT: u16 = 453;
+
+/// Address of Docker's embedded DNS server, which configuration files often hard-code.
+pub(crate) const DOCKER_RESOLVER: std::net::Ipv4Addr = std::net::Ipv4Addr::new(127, 0, 0, 11);

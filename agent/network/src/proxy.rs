@@ -23,6 +23,7 @@ mod supervisor;
 mod tcp;
 mod udp;
 mod udp_socket;
+mod unbound_ranges;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::DirBuilder;
@@ -45,6 +46,7 @@ use published_ports::Backends;
 use sockets::{ListenAddr, Sockets};
 use supervisor::Supervisor;
 pub(crate) use udp_socket::to_socket_addr;
+use unbound_ranges::UnboundRanges;
 
 const SELF_EXE: &str = "/proc/self/exe";
 /// `argv[0]` of the proxy process.
@@ -74,6 +76,7 @@ pub(crate) struct Proxy {
     claims: BTreeMap<String, BTreeSet<ListenAddr>>,
     /// Published ports in the desired state, with their backends.
     ports: BTreeMap<ListenAddr, Backends>,
+    unbound: UnboundRanges,
     /// DNS listening addresses.
     gateways: BTreeSet<ListenAddr>,
     /// Fallback DNS port of each gateway whose default port is in use. `None` if no port could be
@@ -131,6 +134,7 @@ impl Proxy {
             sockets: Sockets::adopt(inherited),
             claims: BTreeMap::new(),
             ports: BTreeMap::new(),
+            unbound: UnboundRanges::default(),
             gateways: BTreeSet::new(),
             dns_fallback_ports: BTreeMap::new(),
             has_remote_backends: false,
@@ -162,7 +166,8 @@ impl Proxy {
         owner: &str,
         ports: &[PublishedPort],
     ) -> Result<(), NetworkError> {
-        for port in ports.iter().filter(|port| port.published != 0) {
+        let bound = ports.iter().filter(|port| port.published != 0 && port.is_bound());
+        for port in &bound.flat_map(PublishedPort::individual_ports).collect::<Vec<_>>() {
             let opened = match self.listen(port) {
                 // The conflicting socket is ours and is closed when it leaves the desired state.
                 Err(error)
@@ -232,7 +237,7 @@ impl Proxy {
     fn prune_claims(&mut self, desired: &Desired) {
         let Self { claims, ports, .. } = self;
         let endpoints = desired.services.iter().flat_map(|service| &service.endpoints);
-        for endpoint in endpoints.filter(|endpoint| endpoint.local) {
+        for endpoint in endpoints.filter(|endpoint| endpoint.is_published_locally()) {
             if let Some(claimed) = claims.get_mut(&endpoint.task) {
                 claimed.retain(|listen_addr| ports.contains_key(listen_addr));
             }
@@ -281,26 +286,41 @@ impl Proxy {
         self.ports.clear();
         let mut errors = Vec::new();
         let own_ports = desired.host_ports();
+        self.unbound.retain(desired);
         for service in &desired.services {
             for port in service.ports.iter().filter(|port| port.published != 0) {
                 let addresses = service.targets(port);
                 if port.mode == PortMode::Host && addresses.is_empty() {
                     continue;
                 }
-                if !port.is_free(&own_ports) {
-                    errors.push(port_in_use(port, desired.local_publisher(port)));
+                let shadowed: Vec<_> = port.shadowed(&own_ports).collect();
+                for ports in &shadowed {
+                    let first = port.slice(ports.first.max(port.published).into());
+                    errors.push(port_in_use(&first, desired.local_publisher(&first)));
+                }
+                if !port.is_bound() {
+                    let used = self.unbound.ports_in_use(port).iter();
+                    let used = used.filter(|used| !shadowed.iter().any(|one| one.contains(**used)));
+                    errors.extend(used.map(|used| {
+                        port_in_use(&port.slice((*used).into()), owner(port.protocol, *used))
+                    }));
                     continue;
                 }
-                let sockets = addresses.iter().map(|(_, address)| (*address, port.target).into());
-                let backends = Backends {
-                    endpoints: sockets.collect(),
-                    sticky: service.sticky,
-                    proxy_protocol: port.proxy_protocol,
-                };
-                match self.listen(port) {
-                    Ok(Some(listen_addr)) => drop(self.ports.insert(listen_addr, backends)),
-                    Ok(None) => {}
-                    Err(error) => errors.push(bind_error(port, error)),
+                let parts = port.host_range().without(shadowed.into_iter());
+                for number in parts.into_iter().flat_map(|part| part.ports()) {
+                    let port = &port.slice(number.into());
+                    let sockets =
+                        addresses.iter().map(|(_, address)| (*address, port.target).into());
+                    let backends = Backends {
+                        endpoints: sockets.collect(),
+                        sticky: service.sticky,
+                        proxy_protocol: port.proxy_protocol,
+                    };
+                    match self.listen(port) {
+                        Ok(Some(listen_addr)) => drop(self.ports.insert(listen_addr, backends)),
+                        Ok(None) => {}
+                        Err(error) => errors.push(bind_error(port, error)),
+                    }
                 }
             }
         }

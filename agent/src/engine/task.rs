@@ -125,12 +125,12 @@ impl Tasks {
         assignments.into_iter().for_each(|one| self.assigned.update(one));
         self.assigned.merge_terminal_statuses(|task| self.node.statuses.status(task));
         self.store_payloads();
-        let hostname = |task: &Task| template::hostname(&self.node, task);
+
         let allocated = |task: &str| self.node.ports.get(task);
         let own = self.node.id.to_string();
         self.node.peer_addresses.retain(self.assigned.peer_addresses());
         let find = |host: &str| self.node.peer_addresses.address(host);
-        let desired = self.assigned.network(&own, self.node.address(), hostname, allocated, find);
+        let desired = self.assigned.network(&own, self.node.address(), allocated, find);
         let network_error = match self.node.fabric.set_cluster(desired).await {
             Ok(report) => {
                 for error in report.ports {

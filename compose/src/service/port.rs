@@ -1,5 +1,6 @@
 //! Converts a service's `ports:`.
 
+use shoal_proto::net::port::coalesce;
 use shoal_proto::v1::{PortProtocol, PortSpec, PublishMode};
 
 use crate::diagnostic::Log;
@@ -17,7 +18,7 @@ pub(super) fn read(service: &mut Section<'_>, log: &mut Log) -> Vec<PortSpec> {
             ports.extend(port.expand_range());
         }
     }
-    ports
+    coalesce(&ports)
 }
 
 /// Number of tree nodes in a long-syntax port.

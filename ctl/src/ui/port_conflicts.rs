@@ -42,7 +42,8 @@ pub(crate) fn messages(tasks: &[Task], nodes: &[Node]) -> Vec<String> {
         for node in nodes {
             let is_published = |conflict: &&PortConflict| {
                 ports.iter().any(|port| {
-                    (port.published_port, port.protocol) == (conflict.port, conflict.protocol)
+                    port.protocol == conflict.protocol
+                        && port.published_ports().contains(&conflict.port)
                 })
             };
             let name = node.spec.as_ref().map_or("", |spec| &spec.name);

@@ -10,6 +10,7 @@ mod error;
 mod host_routes;
 mod pool;
 mod port;
+mod stable_address;
 mod subnet;
 mod subnet6;
 
@@ -127,18 +128,25 @@ impl Allocator {
             }
             EndpointMode::Dnsrr => BTreeSet::new(),
         };
-        let mut vips: Vec<Vip> =
-            service.vips.iter().filter(|vip| requested.contains(&vip.network)).copied().collect();
-        let count = requested.len();
-        for network in requested {
-            if vips.iter().any(|vip| vip.network == network) {
+        let is_requested = |vip: &Vip| requested.contains(&vip.network);
+        let is_kept = |vip: &&Vip| {
+            is_requested(vip) || stable_address::users(view, service, vip).next().is_some()
+        };
+        let mut vips: Vec<Vip> = service.vips.iter().filter(is_kept).copied().collect();
+        // An address that only an old task uses is released in a later run.
+        let mut is_settled = vips.iter().all(is_requested);
+        let stable = requested.iter().filter(|id| stable_address::is_wanted(service, **id));
+        let wanted = requested.iter().map(|id| (*id, false)).chain(stable.map(|id| (*id, true)));
+        for (network, stable) in wanted {
+            if vips.iter().any(|vip| (vip.network, vip.stable) == (network, stable)) {
                 continue;
             }
-            if let Some(address) = self.next_address(view, network, allocated) {
-                vips.push(Vip { network, address });
+            match self.next_address(view, network, allocated) {
+                Some(address) => vips.push(Vip { network, address, stable }),
+                None => is_settled = false,
             }
         }
-        let has_all = vips.len() == count
+        let has_all = is_settled
             && ports.iter().all(|port| port.published_port != 0 || port.is_node_assigned());
         let unchanged = vips == service.vips && ports == service.ports;
         if !unchanged {
@@ -157,11 +165,12 @@ impl Allocator {
     ) {
         let mut networks: Vec<Attachment> = Vec::with_capacity(task.spec.networks.len());
         for requested in &task.spec.networks {
-            match self.attach(view, requested, allocated) {
+            let stable = stable_address::attach(view, task, requested);
+            match stable.map_or_else(|| self.attach(view, requested, allocated), Ok) {
                 Ok(attachment) => networks.push(attachment),
                 Err(error) => {
                     let reason = error.to_string();
-                    for held in &networks {
+                    for held in networks.iter().filter(|held| !held.stable) {
                         allocated.remove(&(held.network, held.address.addr()));
                         self.full.remove(&held.network);
                     }
@@ -214,6 +223,7 @@ impl Allocator {
             network: network.id,
             address: address::with_prefix(address, subnet),
             aliases: requested.aliases.clone(),
+            stable: false,
         })
     }
 

@@ -139,7 +139,12 @@ pub fn set_networks(
                     .map_err(|reason| AttachError::Address { reason: reason.to_string() })?
             }
         };
-        networks.push(Attachment { network: network.id, address, aliases: one.aliases.clone() });
+        networks.push(Attachment {
+            network: network.id,
+            address,
+            aliases: one.aliases.clone(),
+            stable: false,
+        });
     }
     let bytes = name_bytes(&request.names, &networks);
     if bytes > old.map_or(0, |old| name_bytes(&old.names, &old.networks))

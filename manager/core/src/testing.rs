@@ -360,7 +360,12 @@ pub(crate) fn networked_service(number: u128, net: u128, open: bool) -> Service 
 
 fn on_network(net: u128, host: u128) -> Vec<Attachment> {
     let address = format!("10.9.{net}.{host}/24").parse().unwrap();
-    vec![Attachment { network: NetworkId::from_bits(net), address, aliases: Vec::new() }]
+    vec![Attachment {
+        network: NetworkId::from_bits(net),
+        address,
+        aliases: Vec::new(),
+        stable: false,
+    }]
 }
 
 /// Builds a scheduled task with an address on network `net`.

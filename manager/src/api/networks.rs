@@ -43,7 +43,8 @@ struct Allocation {
 pub(super) fn get(store: &Store, name: &str) -> Result<GetNetworkResponse, Status> {
     let network = lookup::network(store, name).map_err(not_found)?;
     let vips = store.services().flat_map(|service| {
-        let own = service.vips.iter().filter(|vip| vip.network == network.id);
+        // A stable address is listed with the task that uses it.
+        let own = service.vips.iter().filter(|vip| vip.network == network.id && !vip.stable);
         own.map(|vip| Allocation {
             address: vip.address,
             holder: format!("service {}", service.spec.name),

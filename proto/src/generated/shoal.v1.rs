@@ -1673,6 +1673,13 @@ pub struct PortSpec {
     /// only.
     #[prost(bool, tag = "9")]
     pub proxy_protocol: bool,
+    /// Number of consecutive host ports after `published_port` that are published too. Each forwards
+    /// to the container port at the same offset from `target_port`.
+    #[prost(uint32, tag = "160")]
+    pub extra_ports: u32,
+    /// Forward all of the host ports to `target_port` instead.
+    #[prost(bool, tag = "161")]
+    pub single_target: bool,
 }
 impl ::prost::Name for PortSpec {
     const NAME: &'static str = "PortSpec";
@@ -1848,6 +1855,10 @@ pub struct Vip {
     /// Corresponding IPv6 address. Filled in by the control API.
     #[prost(string, tag = "3")]
     pub address6: ::prost::alloc::string::String,
+    /// Whether this is the stable address of a single-container service. The service's task uses it as
+    /// its own address. It is load balanced only while other tasks serve in place of that task.
+    #[prost(bool, tag = "160")]
+    pub stable: bool,
 }
 impl ::prost::Name for Vip {
     const NAME: &'static str = "Vip";
@@ -2007,6 +2018,9 @@ pub struct NetworkAttachment {
     /// Corresponding IPv6 address in CIDR notation. Filled in by the control API.
     #[prost(string, tag = "4")]
     pub address6: ::prost::alloc::string::String,
+    /// Whether this is the service's stable address, which consecutive tasks share; see Vip.
+    #[prost(bool, tag = "160")]
+    pub stable: bool,
 }
 impl ::prost::Name for NetworkAttachment {
     const NAME: &'static str = "NetworkAttachment";
@@ -2536,10 +2550,14 @@ pub struct Endpoint {
     pub networks: ::prost::alloc::vec::Vec<NetworkAttachment>,
     #[prost(string, tag = "5")]
     pub service_id: ::prost::alloc::string::String,
-    /// Whether the task is running and not being stopped. Otherwise it keeps its addresses but
-    /// receives no new connections.
-    #[prost(bool, tag = "6")]
-    pub accepts_connections: bool,
+    #[prost(enumeration = "EndpointState", tag = "6")]
+    pub state: i32,
+    /// The configured hostname with templates expanded, if any.
+    #[prost(string, tag = "7")]
+    pub hostname: ::prost::alloc::string::String,
+    /// The name that Docker Compose would give the container. Empty outside a stack.
+    #[prost(string, tag = "8")]
+    pub container_name: ::prost::alloc::string::String,
 }
 impl ::prost::Name for Endpoint {
     const NAME: &'static str = "Endpoint";
@@ -2574,6 +2592,12 @@ pub struct ServiceFrontend {
     /// Whether session affinity is enabled; see ServiceSpec.
     #[prost(bool, tag = "8")]
     pub sticky: bool,
+    /// Whether the service's names resolve to its container's address rather than to a virtual IP.
+    #[prost(bool, tag = "160")]
+    pub single_container: bool,
+    /// Whether published ports fall back to unready tasks while no task is ready.
+    #[prost(bool, tag = "161")]
+    pub publishes_unready: bool,
 }
 impl ::prost::Name for ServiceFrontend {
     const NAME: &'static str = "ServiceFrontend";
@@ -3376,6 +3400,52 @@ impl TaskActivity {
             "TASK_ACTIVITY_AWAITING_DISK_SPACE" => Some(Self::AwaitingDiskSpace),
             "TASK_ACTIVITY_POST_START_HOOKS" => Some(Self::PostStartHooks),
             "TASK_ACTIVITY_AWAITING_HEALTH_CHECK" => Some(Self::AwaitingHealthCheck),
+            _ => None,
+        }
+    }
+}
+/// Availability of a task. Of the tasks that share a stable address, the highest state has it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum EndpointState {
+    /// The task has addresses but is not meant to start yet.
+    Reserved = 0,
+    /// The task is stopping or has been replaced. It receives no new connections.
+    Stopping = 1,
+    /// The task was ready when its node went down, and the service has no ready task. It may still be
+    /// running, so it receives connections.
+    Lost = 2,
+    /// The container is about to start. Only the task's own names resolve to it.
+    Starting = 3,
+    /// The container runs but is not healthy. It receives connections if no other task does.
+    Unready = 4,
+    /// The container runs and passes its health check, if it has one.
+    Ready = 5,
+}
+impl EndpointState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Reserved => "ENDPOINT_STATE_RESERVED",
+            Self::Stopping => "ENDPOINT_STATE_STOPPING",
+            Self::Lost => "ENDPOINT_STATE_LOST",
+            Self::Starting => "ENDPOINT_STATE_STARTING",
+            Self::Unready => "ENDPOINT_STATE_UNREADY",
+            Self::Ready => "ENDPOINT_STATE_READY",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ENDPOINT_STATE_RESERVED" => Some(Self::Reserved),
+            "ENDPOINT_STATE_STOPPING" => Some(Self::Stopping),
+            "ENDPOINT_STATE_LOST" => Some(Self::Lost),
+            "ENDPOINT_STATE_STARTING" => Some(Self::Starting),
+            "ENDPOINT_STATE_UNREADY" => Some(Self::Unready),
+            "ENDPOINT_STATE_READY" => Some(Self::Ready),
             _ => None,
         }
     }

@@ -1,8 +1,12 @@
-//! Range expansion and conflict detection for published ports.
+//! Ranges and conflict detection for published ports.
+
+mod range;
 
 use std::ops::RangeInclusive;
 
 use crate::v1::{PortSpec, PublishMode, TaskStatus};
+
+pub use range::{coalesce, format_range};
 
 /// Default range from which the managers allocate published ports.
 const DYNAMIC_PORT_RANGE: RangeInclusive<u32> = 30_000..=32_767;
@@ -52,12 +56,12 @@ impl PortSpec {
         self.mode() == PublishMode::Host && self.published_port == 0
     }
 
-    /// Returns whether the two ports conflict on one host: they have the same number and protocol,
+    /// Returns whether the two specs conflict on one host: they share a number and the protocol,
     /// and their addresses are equal or one is a wildcard.
     #[must_use]
     pub fn overlaps(&self, other: &Self) -> bool {
         let is_open_on_all = |ip: &str| matches!(ip, "" | "0.0.0.0" | "::");
-        (self.published_port, self.protocol) == (other.published_port, other.protocol)
+        self.shares_number(other)
             && (self.host_ip == other.host_ip
                 || is_open_on_all(&self.host_ip)
                 || is_open_on_all(&other.host_ip))

@@ -3,7 +3,7 @@
 //!
 //! Runs alternate with bare namespaces, and with Docker and dnsmasq if installed. Medians are
 //! printed; slow results do not fail the run. Run everything with `make bench`, or one part with
-//! `cargo bench -p shoal-tests --bench network -- traffic|published|balance|names|restart`.
+//! `cargo bench -p shoal-tests --bench network -- traffic|published|range|balance|names|restart`.
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)] // benchmark
 
@@ -15,6 +15,7 @@ mod endpoint_propagation;
 mod http;
 mod kernel_baseline;
 mod namespace;
+mod port_range;
 mod published_ports;
 mod shoal;
 mod tcp_stream;
@@ -57,6 +58,9 @@ fn main() {
     }
     // Stop Docker so that it cannot disturb the remaining benchmarks.
     drop(docker);
+    if is_selected("range") {
+        port_range::measure(&mut report, &shoal);
+    }
     if is_selected("names") {
         dns_throughput::measure(&mut report, &shoal, &bare, scratch.path(), upstream);
     }

@@ -254,7 +254,7 @@ fn check_addresses(store: &Store) {
         assert!(other.is_none(), "{address} is allocated to both {other:?} and {holder}");
     };
     for task in store.tasks().filter(|task| task.holds_resources()) {
-        for attachment in &task.networks {
+        for attachment in task.networks.iter().filter(|held| !held.stable) {
             allocate(attachment.network, attachment.address.addr(), Key::Task(task.id));
         }
     }

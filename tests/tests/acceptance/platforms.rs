@@ -83,10 +83,11 @@ impl Deployment<'_> {
     /// Runs a shell script in the first container of a service.
     pub(super) fn exec(&self, service: &str, script: &str) -> Output {
         match self {
-            Self::Compose(docker) => {
-                let container = format!("{PROJECT}-{service}-1");
-                run(docker, "/usr/bin/docker", &["exec", &container, "sh", "-c", script])
-            }
+            Self::Compose(docker) => run(
+                docker,
+                "docker-compose",
+                &["-p", PROJECT, "exec", "-T", service, "sh", "-c", script],
+            ),
             Self::Shoal(cluster) => {
                 let container = format!("{PROJECT}_{service}.1");
                 cluster.managers[0].ctl(&["exec", &container, "sh", "-c", script])

@@ -11,6 +11,7 @@ use crate::model::conntrack_marks::{MARK, MARK_MASK};
 use crate::model::desired::{Desired, Network, Protocol};
 use crate::model::firewall::FirewallModel;
 use crate::model::masquerade::EPHEMERAL;
+use crate::model::port_range::PortRange;
 
 /// Snapshot of the addresses and ports that flows may use.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -32,13 +33,13 @@ pub(crate) struct Destinations {
     /// Addresses of containers on nodes that have missed their heartbeats.
     pub(super) unresponsive: BTreeSet<IpAddr>,
     /// Published ports in the ephemeral range, which older flows may use as their source port.
-    pub(super) published: BTreeSet<(Protocol, u16)>,
+    pub(super) published: BTreeSet<(Protocol, PortRange)>,
     /// (container address, published UDP port) pairs whose source port masquerading preserves.
-    pub(super) preserved_ports: BTreeSet<(IpAddr, u16)>,
+    pub(super) preserved_ports: BTreeSet<(IpAddr, PortRange)>,
     /// Mappings from published UDP ports to endpoints on any node.
     pub(super) udp_mappings: BTreeSet<PortMapping>,
     /// Published TCP and SCTP ports, paired with each of their endpoints.
-    pub(super) streams: BTreeSet<(u16, IpAddr)>,
+    pub(super) streams: BTreeSet<(PortRange, IpAddr)>,
     /// Conntrack marks of the overlay peers.
     pub(super) marks: BTreeSet<u32>,
 }
@@ -49,13 +50,20 @@ pub(super) struct PortMapping {
     /// Host address, or `None` for all addresses.
     at: Option<IpAddr>,
     /// Published port and target port.
-    ports: (u16, u16),
+    ports: (PortRange, PortRange),
     to: IpAddr,
 }
 
 impl PortMapping {
+    /// Returns whether the mapping applies to packets for this host address and port.
+    fn receives(&self, address: IpAddr, port: u16) -> bool {
+        self.ports.0.contains(port)
+            && self.to.is_ipv4() == address.is_ipv4()
+            && self.at.is_none_or(|at| at == address)
+    }
+
     /// Returns the host address, the published port and whether the mapping is IPv4.
-    fn frontend(&self) -> (Option<IpAddr>, u16, bool) {
+    fn frontend(&self) -> (Option<IpAddr>, PortRange, bool) {
         (self.at, self.ports.0, self.to.is_ipv4())
     }
 }
@@ -87,14 +95,14 @@ impl Destinations {
         let (mut udp_mappings, mut streams) = (BTreeSet::new(), BTreeSet::new());
         for service in &desired.services {
             for port in &service.ports {
-                let (at, ports) = (port.bind_ip(), (port.published, port.target));
+                let (at, ports) = (port.bind_ip(), (port.host_range(), port.target_range()));
                 let all = service.endpoints.iter().flat_map(|endpoint| endpoint.addresses.values());
                 let all = all.flat_map(both);
                 match port.protocol {
                     Protocol::Udp => {
                         udp_mappings.extend(all.map(|to| PortMapping { at, ports, to }))
                     }
-                    _ => streams.extend(all.map(|to| (port.published, to))),
+                    _ => streams.extend(all.map(|to| (port.host_range(), to))),
                 }
             }
         }
@@ -138,7 +146,7 @@ impl Destinations {
 
     /// Returns the removed [`Self::streams`] entries whose endpoint is still serving. A stopping
     /// endpoint closes its own connections.
-    pub(super) fn unpublished_since(&self, before: &Self) -> Vec<(u16, IpAddr)> {
+    pub(super) fn unpublished_since(&self, before: &Self) -> Vec<(PortRange, IpAddr)> {
         let gone = before.streams.difference(&self.streams);
         gone.filter(|(_, to)| self.serving.contains(to)).copied().collect()
     }
@@ -178,8 +186,12 @@ impl Destinations {
         }
         let protocols: &[Protocol] =
             if flow.is_udp { &[Protocol::Udp] } else { &[Protocol::Tcp, Protocol::Sctp] };
-        let is_published = |protocol: &Protocol| self.published.contains(&(*protocol, snat_port));
-        match flow.is_udp && self.preserved_ports.contains(&(flow.from, own)) {
+        let is_published = |protocol: &Protocol| {
+            self.published.iter().any(|(of, ports)| of == protocol && ports.contains(snat_port))
+        };
+        let is_preserved =
+            |(of, ports): &(IpAddr, PortRange)| *of == flow.from && ports.contains(own);
+        match flow.is_udp && self.preserved_ports.iter().any(is_preserved) {
             true => snat_port != own,
             false => protocols.iter().any(is_published) || !EPHEMERAL.contains(&snat_port),
         }
@@ -201,20 +213,20 @@ impl Destinations {
             return false;
         };
         let is_vip = self.published_port(flow).is_none();
-        let is_mapped = |at| self.udp_mappings.contains(&PortMapping { at, ports, to });
-        self.endpoints.contains(&to)
-            && !is_vip
-            && !is_mapped(None)
-            && !is_mapped(Some(original_dst))
+        let is_mapped = |mapping: &PortMapping| {
+            let (published, targets) = mapping.ports;
+            mapping.to == to
+                && mapping.receives(original_dst, ports.0)
+                && published.translate(ports.0, targets) == ports.1
+        };
+        self.endpoints.contains(&to) && !is_vip && !self.udp_mappings.iter().any(is_mapped)
     }
 
     /// Returns whether a UDP flow to one of the node's addresses bypasses DNAT because it started
     /// before the port was published.
     pub(super) fn bypasses_dnat(&self, flow: &Flow, own: &BTreeSet<IpAddr>) -> bool {
         let Flow { to, ports: Some((port, _)), is_udp: true, .. } = *flow else { return false };
-        let fronts = [None, Some(to)].map(|at| (at, port, to.is_ipv4()));
-        own.contains(&to)
-            && self.udp_mappings.iter().any(|mapping| fronts.contains(&mapping.frontend()))
+        own.contains(&to) && self.udp_mappings.iter().any(|mapping| mapping.receives(to, port))
     }
 
     /// Returns whether a flow forwarded to `address` is still valid.

@@ -35,6 +35,8 @@ pub(crate) struct Interface {
     pub(crate) outer: String,
     pub(crate) address: Ipv4Addr,
     pub(crate) prefix_length: u8,
+    /// Gateway through which the DNS server is reached.
+    pub(crate) dns_via: Ipv4Addr,
     /// IPv6 address and prefix length.
     pub(crate) ipv6: Option<Ipv6Net>,
     /// IPv4 default gateway. Set on at most one interface.
@@ -204,6 +206,9 @@ async fn configure(interfaces: &[Interface]) -> Result<(), NetworkError> {
             let what = format!("add an IPv6 default route on {}", interface.inner);
             add_route(&handle, route.build()).await.map_err(NetworkError::netlink(what))?;
         }
+    }
+    if let Some(first) = interfaces.first() {
+        super::resolver::add(&handle, &first.inner, first.dns_via).await?;
     }
     add_reply_routes(&handle, interfaces).await
 }

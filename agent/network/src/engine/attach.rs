@@ -190,6 +190,7 @@ impl Engine {
                 outer: own.outer,
                 address: request.address,
                 prefix_length: network.subnet.prefix_len(),
+                dns_via: network.gateway,
                 ipv6: network.ipv6_net_for(request.address),
                 default_via: (default_route == Some(number)).then_some(network.gateway),
                 is_ipv6_default: default_route6 == Some(number),

@@ -14,8 +14,9 @@ use tokio::sync::watch;
 use super::Engine;
 use crate::error::NetworkError;
 use crate::kernel::port_owner;
-use crate::model::desired::{Desired, HostPort, Protocol};
+use crate::model::desired::{Desired, HostPort, HostPorts, Protocol};
 use crate::model::firewall::{FirewallModel, Frontend};
+use crate::model::port_range::PortRange;
 
 /// A published port that is unavailable to some or all clients because it is already in use.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,7 +34,7 @@ pub struct PortConflict {
 /// Ports that the firewall rules forward. Persisted because the rules outlive the agent.
 pub(super) struct ForwardedPorts {
     file: PathBuf,
-    ports: BTreeSet<HostPort>,
+    ports: BTreeSet<HostPorts>,
 }
 
 impl ForwardedPorts {
@@ -44,7 +45,7 @@ impl ForwardedPorts {
 
     pub(super) fn update(&mut self, views: &[FirewallModel]) {
         let fronts = views.iter().flat_map(|view| &view.balancers).map(|one| one.frontend);
-        let ports: BTreeSet<HostPort> = fronts
+        let ports: BTreeSet<HostPorts> = fronts
             .filter_map(|front| match front {
                 Frontend::Port { address, protocol, published, .. } => {
                     Some((protocol, published, address))
@@ -63,21 +64,24 @@ impl ForwardedPorts {
     }
 }
 
-fn serialize(ports: &BTreeSet<HostPort>) -> String {
-    let line = |(protocol, port, at): &HostPort| {
+fn serialize(ports: &BTreeSet<HostPorts>) -> String {
+    let line = |(protocol, port, at): &HostPorts| {
         let at = at.map(|at| format!(" {at}")).unwrap_or_default();
         format!("{protocol} {port}{at}\n")
     };
     ports.iter().map(line).collect()
 }
 
-fn parse(text: &str) -> BTreeSet<HostPort> {
+fn parse(text: &str) -> BTreeSet<HostPorts> {
     let line = |line: &str| {
         let mut words = line.split(' ');
         let name = words.next()?;
         let all = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp];
         let protocol = all.into_iter().find(|one| one.to_string() == name)?;
-        Some((protocol, words.next()?.parse().ok()?, words.next().and_then(|at| at.parse().ok())))
+        let ports = words.next()?;
+        let (first, last) = ports.split_once('-').unwrap_or((ports, ports));
+        let ports = PortRange { first: first.parse().ok()?, last: last.parse().ok()? };
+        Some((protocol, ports, words.next().and_then(|at| at.parse().ok())))
     };
     text.lines().filter_map(line).collect()
 }
@@ -97,7 +101,12 @@ impl Engine {
         errors: &[NetworkError],
         forwarded: &ForwardedPorts,
     ) -> BTreeSet<HostPort> {
-        let own = desired.host_ports();
+        let mut own = desired.host_ports();
+        // Unbound ranges were never claimed, so a host process may own any of their ports.
+        let ports = desired.services.iter().flat_map(|service| &service.ports);
+        for port in ports.filter(|port| !port.is_bound()) {
+            own.remove(&port.host_ports());
+        }
         let (mut excluded, mut conflicts) = (BTreeSet::new(), Vec::new());
         for error in errors {
             let NetworkError::PortInUse { port, protocol, address, owner } = error else {
@@ -106,9 +115,10 @@ impl Engine {
             let (port, protocol) = (*port, *protocol);
             let at = address.filter(|address: &IpAddr| !address.is_unspecified());
             // If another container has the port, the rules must keep forwarding to that container.
-            let is_own = own.iter().any(|(proto, number, _)| (*proto, *number) == (protocol, port));
+            let covers = |(of, ports, _): &HostPorts| *of == protocol && ports.contains(port);
+            let is_own = own.iter().any(covers);
             let loopback = !is_own
-                && (forwarded.ports.contains(&(protocol, port, at))
+                && (forwarded.ports.iter().any(|one| covers(one) && one.2 == at)
                     || port_owner::is_loopback_only(protocol, port));
             if !is_own && !loopback {
                 excluded.insert((protocol, port, at));
@@ -129,7 +139,10 @@ mod tests {
     #[test]
     fn ports_round_trip_through_text() {
         let at = Some(IpAddr::from([192, 0, 2, 1]));
-        let ports = BTreeSet::from([(Protocol::Tcp, 80, None), (Protocol::Udp, 53, at)]);
+        let ports = BTreeSet::from([
+            (Protocol::Tcp, 80.into(), None),
+            (Protocol::Udp, PortRange { first: 53, last: 60 }, at),
+        ]);
         assert_eq!(parse(&serialize(&ports)), ports);
         assert!(parse("").is_empty() && parse("icmp 7\ntcp\n").is_empty());
     }

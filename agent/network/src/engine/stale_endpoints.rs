@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::desired::{Desired, PortMode};
+use crate::model::desired::{Desired, Exposure, PortMode};
 
 /// Maximum time between a node's last update and its being marked unresponsive.
 const MAX_DETECTION_DELAY: Duration = Duration::from_secs(60);
@@ -85,7 +85,10 @@ fn endpoints(desired: &Desired) -> BTreeSet<(Ipv4Addr, String)> {
     let mut all = BTreeSet::new();
     for service in &desired.services {
         if service.ports.iter().any(|port| port.mode == PortMode::Ingress) {
-            let addresses = service.endpoints.iter().flat_map(|one| one.addresses.values());
+            let tasks = service.endpoints.iter().chain(&service.unready);
+            let addresses = tasks
+                .filter(|one| one.exposure == Exposure::Published)
+                .flat_map(|one| one.addresses.values());
             all.extend(addresses.map(|address| (*address, service.name.clone())));
         }
     }
@@ -120,6 +123,7 @@ mod tests {
             host_ip: None,
             mode: PortMode::Ingress,
             proxy_protocol: false,
+            span: Default::default(),
         };
         let endpoint =
             Endpoint { addresses: [("net".into(), ADDRESS)].into(), ..Default::default() };

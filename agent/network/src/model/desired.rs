@@ -8,6 +8,8 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 use shoal_proto::net::dual_stack::AddressPairs;
 
+use crate::model::port_range::{PortRange, PortSpan};
+
 /// Cluster-wide ID of a network.
 pub type NetworkId = String;
 
@@ -112,17 +114,38 @@ pub struct Service {
     pub short_name: String,
     /// Virtual IP on each network. Empty in DNS round-robin mode.
     pub vips: BTreeMap<NetworkId, Ipv4Addr>,
+    /// Address of the service's only container on each network. The service's names resolve to it
+    /// instead of the virtual IP.
+    pub container_addresses: BTreeMap<NetworkId, Ipv4Addr>,
+    /// Addresses that clients may have cached while the service had a single container. They are
+    /// load balanced like virtual IPs.
+    pub former_addresses: BTreeMap<NetworkId, Ipv4Addr>,
     /// DNS aliases on each network.
     pub aliases: BTreeMap<NetworkId, Vec<String>>,
     /// Published ports.
     pub ports: Vec<PublishedPort>,
     /// Healthy, running tasks.
     pub endpoints: Vec<Endpoint>,
+    /// Tasks that are starting, unhealthy or stopping. Their own names resolve, and they stand in
+    /// while there are no `endpoints`, as far as their [`Exposure`] allows.
+    pub unready: Vec<Endpoint>,
     /// Whether all connections from a client go to the same endpoint for as long as it exists.
     pub sticky: bool,
 }
 
-/// A task that accepts connections.
+/// The connections to a service that a task may receive.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Exposure {
+    /// Connections to the service's names and published ports.
+    #[default]
+    Published,
+    /// Connections to the service's names.
+    Internal,
+    /// No connections.
+    None,
+}
+
+/// A task of a service.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Endpoint {
     /// Task ID.
@@ -135,9 +158,20 @@ pub struct Endpoint {
     pub addresses: BTreeMap<NetworkId, Ipv4Addr>,
     /// Network that carries the container's default route. `None` selects its only network.
     pub default_network: Option<NetworkId>,
+    /// Configured hostname. May be empty.
+    pub hostname: String,
+    /// Name that Compose would give the container. May be empty.
+    pub container_name: String,
+    /// The connections that the task may receive.
+    pub exposure: Exposure,
 }
 
 impl Endpoint {
+    /// Returns whether the task runs on this node and published ports forward to it.
+    pub(crate) fn is_published_locally(&self) -> bool {
+        self.local && self.exposure == Exposure::Published
+    }
+
     /// Returns the network and address that published ports forward to. Replies from any other
     /// address would leave through the wrong interface.
     fn publish_target(&self) -> Option<(&str, Ipv4Addr)> {
@@ -178,7 +212,7 @@ pub enum PortMode {
     Host,
 }
 
-/// A port published on the node.
+/// A port or a range of ports published on the node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PublishedPort {
     /// Transport protocol.
@@ -187,6 +221,8 @@ pub struct PublishedPort {
     pub target: u16,
     /// The node's port.
     pub published: u16,
+    /// The ports that follow `published` and `target` in a range.
+    pub span: PortSpan,
     /// Host address to publish on, or `None` for all addresses.
     pub host_ip: Option<IpAddr>,
     /// Publishing mode.
@@ -199,10 +235,13 @@ pub struct PublishedPort {
 /// Protocol, port and host address of a published port. `None` means all addresses.
 pub(crate) type HostPort = (Protocol, u16, Option<IpAddr>);
 
+/// Protocol, ports and host address of a published range. `None` means all addresses.
+pub(crate) type HostPorts = (Protocol, PortRange, Option<IpAddr>);
+
 impl PublishedPort {
-    /// Returns the protocol, port and host address that this port occupies.
-    pub(crate) fn host_port(&self) -> HostPort {
-        (self.protocol, self.published, self.bind_ip())
+    /// Returns the protocol, ports and host address that this mapping occupies.
+    pub(crate) fn host_ports(&self) -> HostPorts {
+        (self.protocol, self.host_range(), self.bind_ip())
     }
 
     pub(crate) fn bind_ip(&self) -> Option<IpAddr> {
@@ -215,12 +254,18 @@ impl PublishedPort {
         self.proxy_protocol || self.host_ip.is_some_and(|ip| ip.is_loopback())
     }
 
-    /// Returns whether the port is not shadowed by the host-mode ports in `own`, which take
+    /// Returns the host-mode ports in `own` that shadow some of these ports, because they take
     /// precedence over ingress ports. A host-mode port on a specific address leaves the other
     /// addresses available.
-    pub(crate) fn is_free(&self, own: &BTreeSet<HostPort>) -> bool {
-        let is_taken = |at| own.contains(&(self.protocol, self.published, at));
-        self.mode == PortMode::Host || !(is_taken(None) || is_taken(self.bind_ip()))
+    pub(crate) fn shadowed(&self, own: &BTreeSet<HostPorts>) -> impl Iterator<Item = PortRange> {
+        let own = (self.mode == PortMode::Ingress).then_some(own).into_iter().flatten();
+        own.filter(|own| self.is_shadowed_by(**own)).map(|(_, ports, _)| *ports)
+    }
+
+    fn is_shadowed_by(&self, (protocol, ports, at): HostPorts) -> bool {
+        protocol == self.protocol
+            && ports.overlaps(self.host_range())
+            && (at.is_none() || at == self.bind_ip())
     }
 }
 
@@ -255,11 +300,14 @@ pub struct Container {
 impl Desired {
     /// Returns the host-mode ports of local containers. They take precedence over ingress ports,
     /// which may have been allocated without knowledge of them.
-    pub(crate) fn host_ports(&self) -> BTreeSet<HostPort> {
-        let here = self.services.iter().filter(|one| one.endpoints.iter().any(|one| one.local));
+    pub(crate) fn host_ports(&self) -> BTreeSet<HostPorts> {
+        let here = self
+            .services
+            .iter()
+            .filter(|one| one.endpoints.iter().any(Endpoint::is_published_locally));
         let ports = here.flat_map(|service| &service.ports);
         let own = ports.filter(|port| port.mode == PortMode::Host && port.published != 0);
-        own.map(PublishedPort::host_port).collect()
+        own.map(PublishedPort::host_ports).collect()
     }
 
     /// Returns every IPv4 and IPv6 address of the local containers, as (container, paired IPv4
@@ -280,9 +328,9 @@ impl Desired {
 
     /// Describes the local container whose host-mode port shadows `port`, if any.
     pub(crate) fn local_publisher(&self, port: &PublishedPort) -> Option<String> {
-        let wanted = [(port.protocol, port.published, None), port.host_port()];
-        let has =
-            |own: &PublishedPort| own.mode == PortMode::Host && wanted.contains(&own.host_port());
+        let has = |own: &PublishedPort| {
+            own.mode == PortMode::Host && port.is_shadowed_by(own.host_ports())
+        };
         let mut here = self.services.iter().filter(|one| one.ports.iter().any(has));
         here.find_map(|service| {
             let endpoint = service.endpoints.iter().find(|endpoint| endpoint.local)?;
@@ -315,9 +363,22 @@ impl Desired {
             overlay.routes.get(address).is_some_and(|node| gone.contains(node))
         };
         for service in &mut without.services {
-            service.endpoints.retain(|endpoint| !endpoint.addresses.values().any(is_gone));
+            for tasks in [&mut service.endpoints, &mut service.unready] {
+                tasks.retain(|endpoint| !endpoint.addresses.values().any(is_gone));
+            }
         }
         without
+    }
+
+    /// Makes the running tasks the endpoints of each service that has no healthy task. Health checks
+    /// that use the service's name or need a quorum could otherwise never pass.
+    pub(crate) fn with_fallback_endpoints(mut self) -> Self {
+        for service in self.services.iter_mut().filter(|service| service.endpoints.is_empty()) {
+            let tasks = std::mem::take(&mut service.unready).into_iter();
+            (service.endpoints, service.unready) =
+                tasks.partition(|task| task.exposure != Exposure::None);
+        }
+        self
     }
 
     /// Returns a copy without the endpoints, peer entries and routes of the given nodes.
@@ -368,6 +429,9 @@ impl Service {
             .endpoints
             .iter()
             .filter(|endpoint| endpoint.local || (port.mode == PortMode::Ingress && !has_local));
-        reachable.filter_map(Endpoint::publish_target).collect()
+        reachable
+            .filter(|endpoint| endpoint.exposure == Exposure::Published)
+            .filter_map(Endpoint::publish_target)
+            .collect()
     }
 }

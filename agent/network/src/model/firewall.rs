@@ -13,6 +13,7 @@ use crate::model::desired::{
     Desired, Endpoint, HostPort, Network, PortMode, Protocol, PublishedPort, Service,
 };
 use crate::model::masquerade::SourcePorts;
+use crate::model::port_range::PortRange;
 
 /// An IP address family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,7 +48,7 @@ pub(crate) struct FirewallModel {
     /// This is enforced on the receiving node, because a container can rewrite an address or port
     /// after the sending node's rules through checksum offload, and peers can keep flows to exited
     /// containers.
-    pub(crate) targets: BTreeSet<(IpAddr, Protocol, u16)>,
+    pub(crate) targets: BTreeSet<(IpAddr, Protocol, PortRange)>,
 }
 
 /// Observed state of the host and its peers.
@@ -115,9 +116,11 @@ pub(crate) enum Frontend {
         /// Host address, or `None` for all addresses.
         address: Option<IpAddr>,
         protocol: Protocol,
-        published: u16,
-        /// The container's port.
-        target: u16,
+        published: PortRange,
+        /// The container's ports: one, or as many as are published.
+        target: PortRange,
+        /// Whether the proxy has bound the ports. If not, the rules also forward host processes.
+        is_bound: bool,
     },
 }
 
@@ -164,6 +167,14 @@ impl Family {
         let dns = host.dns.get(&gateway).copied().unwrap_or(Some(DNS_PORT));
         let is_shared = network.id != Network::LOCAL_ID;
         Some(Subnet { subnet, gateway, internal: network.internal, is_shared, dns })
+    }
+
+    /// Returns the loopback addresses in CIDR notation.
+    pub(crate) fn loopback(self) -> &'static str {
+        match self {
+            Self::V4 => "127.0.0.0/8",
+            Self::V6 => "::1/128",
+        }
     }
 
     pub(crate) fn has(self, address: IpAddr) -> bool {
@@ -234,7 +245,7 @@ impl FirewallModel {
         let mut fronts = BTreeSet::new();
         let own_ports = desired.host_ports();
         for service in &desired.services {
-            let vips = service.vips.iter().enumerate();
+            let vips = service.vips.iter().chain(&service.former_addresses).enumerate();
             let vips = vips.filter_map(|(index, (network, vip))| {
                 let to = |endpoint: &Endpoint| {
                     endpoint
@@ -250,12 +261,19 @@ impl FirewallModel {
                 })
             });
             let ports = service.ports.iter().enumerate();
-            let ports = ports.filter(|(_, port)| {
-                port.is_free(&own_ports) && !host.conflicting_ports.contains(&port.host_port())
-            });
-            let ports = ports.filter_map(|(index, port)| {
-                let name = format!("port_{}_{index}", service.id);
-                published(family, address, name, service, port)
+            let ports = ports.flat_map(|(index, port)| {
+                let conflicts = host.conflicting_ports.iter().filter(|(protocol, _, at)| {
+                    (*protocol, *at) == (port.protocol, port.bind_ip())
+                });
+                let holes = conflicts.map(|(_, number, _)| PortRange::from(*number));
+                let parts = port.host_range().without(holes.chain(port.shadowed(&own_ports)));
+                parts.into_iter().filter_map(move |part| {
+                    let name = match part.first == port.published {
+                        true => format!("port_{}_{index}", service.id),
+                        false => format!("port_{}_{index}_{}", service.id, part.first),
+                    };
+                    published(family, address, name, service, port, part)
+                })
             });
             // The kernel rejects the whole table if a frontend is duplicated, so keep only the
             // first.
@@ -295,13 +313,15 @@ impl FirewallModel {
         }
     }
 
-    /// Returns the host ports that the rules forward, on any address.
+    /// Returns the host ports that the proxy has bound and the rules forward, on any address.
     pub(crate) fn forwarded_ports(&self) -> BTreeSet<(Protocol, u16)> {
         let port = |one: &LoadBalancer| match one.frontend {
-            Frontend::Port { protocol, published, .. } => Some((protocol, published)),
+            Frontend::Port { protocol, published, is_bound, .. } => {
+                is_bound.then(|| published.ports().map(move |port| (protocol, port)))
+            }
             Frontend::Vip(_) => None,
         };
-        self.balancers.iter().filter_map(port).collect()
+        self.balancers.iter().filter_map(port).flatten().collect()
     }
 }
 
@@ -310,7 +330,7 @@ impl FirewallModel {
 fn targets(
     desired: &Desired,
     address: impl Fn(&str, Ipv4Addr) -> Option<IpAddr>,
-) -> BTreeSet<(IpAddr, Protocol, u16)> {
+) -> BTreeSet<(IpAddr, Protocol, PortRange)> {
     let mut ports: BTreeMap<&str, Vec<&PublishedPort>> = BTreeMap::new();
     for service in &desired.services {
         let ingress = service
@@ -326,7 +346,7 @@ fn targets(
         for address in
             attachments.filter_map(|attachment| address(&attachment.network, attachment.address))
         {
-            targets.extend(ports.iter().map(|port| (address, port.protocol, port.target)));
+            targets.extend(ports.iter().map(|port| (address, port.protocol, port.target_range())));
         }
     }
     targets
@@ -340,6 +360,7 @@ fn published(
     name: String,
     service: &Service,
     port: &PublishedPort,
+    part: PortRange,
 ) -> Option<LoadBalancer> {
     let at = port.host_ip.filter(|ip| !ip.is_unspecified());
     // `0.0.0.0` covers only IPv4 and `::` only IPv6.
@@ -353,8 +374,9 @@ fn published(
         frontend: Frontend::Port {
             address: at,
             protocol: port.protocol,
-            published: port.published,
-            target: port.target,
+            published: part,
+            target: port.slice(part).target_range(),
+            is_bound: port.is_bound(),
         },
         targets: targets.filter_map(|(network, own)| address(network, own)).collect(),
         sticky: service.sticky,
@@ -366,7 +388,7 @@ fn key_of(frontend: Frontend) -> Frontend {
     match frontend {
         Frontend::Vip(_) => frontend,
         Frontend::Port { address, protocol, published, .. } => {
-            Frontend::Port { address, protocol, published, target: 0 }
+            Frontend::Port { address, protocol, published, target: published, is_bound: true }
         }
     }
 }

@@ -12,6 +12,7 @@ use std::ops::RangeInclusive;
 
 use crate::model::desired::{Desired, Protocol};
 use crate::model::firewall::{Frontend, LoadBalancer};
+use crate::model::port_range::PortRange;
 
 /// Ports from the start of Linux's default ephemeral range upward. Servers usually avoid them.
 pub(crate) const EPHEMERAL: RangeInclusive<u16> = 32_768..=65_535;
@@ -27,9 +28,9 @@ pub(crate) struct SourcePorts {
     pub(crate) range: RangeInclusive<u16>,
     /// Containers that are the only backend of a UDP port published under the same number. They
     /// keep it as their source port, as SIP, STUN and WireGuard require.
-    pub(crate) preserved: BTreeSet<(IpAddr, u16)>,
+    pub(crate) preserved: BTreeSet<(IpAddr, PortRange)>,
     /// Published ports in the ephemeral range, which older flows may use as their source port.
-    pub(crate) published: BTreeSet<(Protocol, u16)>,
+    pub(crate) published: BTreeSet<(Protocol, PortRange)>,
     /// All source ports that a container or host connection may use.
     pub(crate) possible: RangeInclusive<u16>,
 }
@@ -57,16 +58,17 @@ impl SourcePorts {
         let (first, last) = EPHEMERAL.into_inner();
         let possible = first_local.map_or(first, |preserved| preserved.min(first))..=last;
         let ports = || desired.services.iter().flat_map(|service| &service.ports);
-        let published = ports().filter(|port| EPHEMERAL.contains(&port.published));
+        let published = ports().filter(|port| EPHEMERAL.contains(&port.host_range().last));
         let published: BTreeSet<_> =
-            published.map(|port| (port.protocol, port.published)).collect();
+            published.map(|port| (port.protocol, port.host_range())).collect();
         let served =
-            published.iter().map(|(_, port)| *port..=*port).chain(reserved.iter().cloned());
-        let at_one: BTreeSet<u16> =
-            ports().filter(|port| port.bind_ip().is_some()).map(|port| port.published).collect();
+            published.iter().map(|(_, range)| range.ports()).chain(reserved.iter().cloned());
+        let at_one: Vec<PortRange> =
+            ports().filter(|port| port.bind_ip().is_some()).map(|port| port.host_range()).collect();
         let preserved = balanced.iter().filter_map(|one| match (one.frontend, &one.targets[..]) {
             (Frontend::Port { protocol: Protocol::Udp, published, target, .. }, [only]) => {
-                (published == target && !at_one.contains(&published)).then_some((*only, target))
+                (published == target && !at_one.iter().any(|ports| ports.overlaps(published)))
+                    .then_some((*only, target))
             }
             _ => None,
         });

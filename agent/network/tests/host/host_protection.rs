@@ -200,6 +200,7 @@ fn with_peer() -> Desired {
         host_ip: None,
         mode: PortMode::Ingress,
         proxy_protocol: false,
+        span: Default::default(),
     };
     let name = "names".to_owned();
     let service = Service { id: name.clone(), name, ports: vec![port], ..Service::default() };

@@ -41,6 +41,7 @@ fn endpoint(slot: u32, address: Ipv4Addr) -> Endpoint {
         local: true,
         addresses: BTreeMap::from([("net".to_owned(), address)]),
         default_network: None,
+        ..Default::default()
     }
 }
 
@@ -54,6 +55,7 @@ fn service(number: u32) -> Service {
         host_ip: None,
         mode: PortMode::Ingress,
         proxy_protocol: false,
+        span: Default::default(),
     };
     Service {
         id: format!("s{number}"),

@@ -27,6 +27,7 @@ pub(crate) fn publishing(ports: &[u16]) -> Desired {
         host_ip: None,
         mode: PortMode::Host,
         proxy_protocol: false,
+        span: Default::default(),
     };
     let endpoint = Endpoint {
         task: "task".to_owned(),
@@ -34,6 +35,7 @@ pub(crate) fn publishing(ports: &[u16]) -> Desired {
         local: true,
         addresses: [("net".to_owned(), SERVER)].into(),
         default_network: None,
+        ..Default::default()
     };
     let service = Service {
         id: "sip".to_owned(),

@@ -46,6 +46,7 @@ fn published(port: u16) -> PublishedPort {
         host_ip: None,
         mode: PortMode::Ingress,
         proxy_protocol: false,
+        span: Default::default(),
     }
 }
 
@@ -57,6 +58,7 @@ fn desired(ports: Vec<PublishedPort>) -> Desired {
         local: true,
         addresses: [("net".to_owned(), ADDRESS)].into(),
         default_network: None,
+        ..Default::default()
     };
     let service = Service {
         id: "web".to_owned(),

@@ -38,7 +38,10 @@ pub(crate) fn configuration(
     }
     let env = environment(&run, spec);
     run.insert("Env".to_owned(), env.into());
-    let ports = ports.iter().map(|port| format!("{}/{}", port.target_port, port.protocol()));
+    let ports = ports
+        .iter()
+        .flat_map(PortSpec::individual_ports)
+        .map(|port| format!("{}/{}", port.target_port, port.protocol()));
     let labels = spec.labels.iter().map(|(name, value)| (name.clone(), json!(value)));
     let ports = ports.map(|port| (port, json!({})));
     for (name, entries) in [("Labels", labels.collect()), ("ExposedPorts", ports.collect())] {

@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use shoal_network::{NetworkError, PortMode, Protocol, PublishedPort};
+use shoal_network::{NetworkError, PortMode, PortSpan, Protocol, PublishedPort};
 use shoal_proto::v1::assignment_change::Change;
 use shoal_proto::v1::{Assignments, PortProtocol, PortSpec, PublishMode};
 use tokio::time::{Instant, sleep};
@@ -239,13 +239,13 @@ impl UsedPorts {
         self.0.push((Publisher::Container(owner.to_owned()), port.clone()));
     }
 
-    fn publisher(&self, wanted: &PortSpec) -> Option<&Publisher> {
-        self.0.iter().find(|(_, port)| port.overlaps(wanted)).map(|(publisher, _)| publisher)
+    fn conflict(&self, wanted: &PortSpec) -> Option<&(Publisher, PortSpec)> {
+        self.0.iter().find(|(_, port)| port.overlaps(wanted))
     }
 
     fn check(&self, wanted: &PortSpec) -> Result<(), PortError> {
-        let Some(publisher) = self.publisher(wanted).cloned() else { return Ok(()) };
-        let (port, protocol) = (wanted.published_port, wanted.protocol());
+        let Some((publisher, used)) = self.conflict(wanted).cloned() else { return Ok(()) };
+        let (port, protocol) = (wanted.published_port.max(used.published_port), wanted.protocol());
         Err(PortError::Published { port, protocol, publisher })
     }
 
@@ -253,7 +253,7 @@ impl UsedPorts {
     fn free(&self, wanted: &PortSpec) -> impl Iterator<Item = PortSpec> {
         let numbers = range(wanted);
         let with = move |number| PortSpec { published_port: number, ..wanted.clone() };
-        numbers.map(with).filter(move |one| self.publisher(one).is_none())
+        numbers.map(with).filter(move |one| self.conflict(one).is_none())
     }
 }
 
@@ -273,6 +273,10 @@ pub(crate) fn port(port: &PortSpec) -> Option<PublishedPort> {
             PublishMode::Host => PortMode::Host,
         },
         proxy_protocol: port.proxy_protocol,
+        span: PortSpan {
+            extra: port.extra_ports.try_into().ok()?,
+            single_target: port.single_target,
+        },
     })
 }
 

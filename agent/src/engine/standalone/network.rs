@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU16;
 
 use shoal_network as net;
+use shoal_proto::net::port::format_range;
 use shoal_proto::v1::{
     ContainerConfig, ContainerRecord, ContainerSpec, PortProtocol, PortSpec, PublishMode,
 };
@@ -44,10 +45,11 @@ pub(super) fn check_ports(config: &ContainerConfig) -> Result<(), StandaloneErro
         )));
     }
     for spec in &config.ports {
-        if !(1..=65_535).contains(&spec.target_port) || spec.published_port > 65_535 {
+        if !spec.has_valid_numbers() {
             return Err(StandaloneError::Invalid(format!(
                 "port {}:{} is not between 1 and 65535",
-                spec.published_port, spec.target_port
+                format_range(spec.published_ports()),
+                format_range(spec.target_ports())
             )));
         }
         if !spec.host_ip.is_empty() && spec.host_ip.parse::<std::net::IpAddr>().is_err() {
@@ -224,6 +226,7 @@ impl StandaloneContainers {
                     local: true,
                     addresses: attached.iter().map(address).collect(),
                     default_network: default_network.map(|entry| entry.network.id.clone()),
+                    ..net::Endpoint::default()
                 }],
                 ..net::Service::default()
             });
@@ -265,9 +268,14 @@ fn exposed(image_config: &str, own: &[PortSpec], published: &[PortSpec]) -> Vec<
             ..PortSpec::default()
         })
     });
-    let of = |spec: &PortSpec| (spec.target_port, spec.protocol);
-    let mut known: BTreeSet<(u32, i32)> = published.iter().map(of).collect();
-    specs.chain(own.iter().cloned()).filter(|spec| known.insert(of(spec))).collect()
+    let is_published = |spec: &PortSpec| {
+        published.iter().any(|one| {
+            one.protocol == spec.protocol && one.target_ports().contains(&spec.target_port)
+        })
+    };
+    let mut seen = BTreeSet::new();
+    let unpublished = specs.chain(own.iter().cloned()).filter(|spec| !is_published(spec));
+    unpublished.filter(|spec| seen.insert((spec.target_port, spec.protocol))).collect()
 }
 
 /// Returns the ports to show in listings: the published ones and, while the container is attached,

@@ -1,6 +1,7 @@
 //! The node's assignments; [`desired_network`] derives their network state.
 
 mod desired_network;
+mod stable_address;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,7 @@ use shoal_proto::v1::{
 };
 
 pub(crate) use desired_network::mtu;
-pub(super) use desired_network::{configured_mtu, hostname, network};
+pub(super) use desired_network::{configured_mtu, network};
 
 use crate::engine::node::ClusterView;
 

@@ -3,7 +3,7 @@
 use shoal_proto::spec::template::{TemplateContext, expand, has_placeholders};
 use shoal_proto::v1::{ContainerSpec, MountType, PayloadKind, Task};
 
-use super::{assignments, volumes_from};
+use super::volumes_from;
 use crate::engine::node::Node;
 
 /// Expands templates in the task's environment, hostname and mount sources, and adds its
@@ -44,13 +44,6 @@ fn expand_settings(
             .map_err(|error| format!("mount at {}: {error}", mount.target))?;
     }
     Ok(())
-}
-
-/// Returns the task's hostname with templates expanded.
-pub(super) fn hostname(node: &Node, task: &Task) -> String {
-    let original = assignments::hostname(task);
-    // A task with an invalid template is never started.
-    expand(&original, &TaskContext { node, task, payload: None }).unwrap_or(original)
 }
 
 /// Callback that returns the text of one of the task's secrets or configs by name.

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use anyhow::{Context, bail};
 use clap::Args;
 use shoal_proto::ProtoDuration;
+use shoal_proto::net::port::coalesce;
 use shoal_proto::net::resolver;
 use shoal_proto::spec::ulimit;
 use shoal_proto::v1::{
@@ -365,7 +366,7 @@ impl Options {
             auto_remove: self.rm,
             restart: Some(self.restart),
             networks,
-            ports: self.publish.into_iter().flat_map(|published| published.0).collect(),
+            ports: self.publish.iter().flat_map(|published| coalesce(&published.0)).collect(),
             publish_all: self.publish_all,
             exposed: self.expose.into_iter().flat_map(|exposed| exposed.0).collect(),
             ..ContainerConfig::default()

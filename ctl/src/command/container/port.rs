@@ -4,6 +4,7 @@
 use std::net::IpAddr;
 
 use shoal_docker::text::port_range;
+use shoal_proto::net::port::format_range;
 use shoal_proto::v1::{PortProtocol, PortSpec, PublishMode};
 
 /// The ports that one `-p` publishes.
@@ -61,10 +62,10 @@ pub(in crate::command) fn parse(text: &str) -> Result<PublishedPorts, String> {
         published_port: published(target).into(),
         mode: PublishMode::Host.into(),
         host_ip: host_ip.clone(),
-        name: String::new(),
+
         published_from: published_from.into(),
         published_to: published_to.into(),
-        proxy_protocol: false,
+        ..PortSpec::default()
     });
     Ok(PublishedPorts(specs.collect()))
 }
@@ -106,8 +107,7 @@ fn address(text: &str) -> Option<String> {
 }
 
 /// Formats ports like Docker (docker/cli, `DisplayablePorts`): `53/udp, 0.0.0.0:8080->80/tcp`.
-/// Consecutive ports collapse into a range. Ports mapped to a different host port are listed last,
-/// individually.
+/// Consecutive ports collapse into a range. Ports mapped to a different host port are listed last.
 pub(super) fn show(ports: &[PortSpec]) -> String {
     let at = |port: &PortSpec| match port.published_port {
         0 => String::new(),
@@ -120,14 +120,16 @@ pub(super) fn show(ports: &[PortSpec]) -> String {
     let (mut shown, mut remapped) = (Vec::new(), Vec::new());
     for port in ports {
         let (own, key) = (port.target_port, (at(port), port.protocol()));
-        if port.published_port != 0 && port.published_port != own {
-            remapped.push(format!("{}:{}->{own}/{}", key.0, port.published_port, key.1));
+        let end = *port.target_ports().end();
+        if port.published_port != 0 && port.published_ports() != port.target_ports() {
+            let [from, to] = [port.published_ports(), port.target_ports()].map(format_range);
+            remapped.push(format!("{}:{from}->{to}/{}", key.0, key.1));
             continue;
         }
         match ranges.iter_mut().find(|(known, _)| *known == key) {
-            None => ranges.push((key, (own, own))),
-            Some((_, (_, last))) if *last + 1 == own => *last = own,
-            Some((_, range)) => shown.push(show_range(&key, std::mem::replace(range, (own, own)))),
+            None => ranges.push((key, (own, end))),
+            Some((_, (_, last))) if *last + 1 == own => *last = end,
+            Some((_, range)) => shown.push(show_range(&key, std::mem::replace(range, (own, end)))),
         }
     }
     shown.extend(ranges.iter().map(|(key, range)| show_range(key, *range)));
@@ -136,7 +138,7 @@ pub(super) fn show(ports: &[PortSpec]) -> String {
 }
 
 fn show_range((address, protocol): &(String, PortProtocol), (first, last): (u32, u32)) -> String {
-    let ports = if first == last { first.to_string() } else { format!("{first}-{last}") };
+    let ports = format_range(first..=last);
     match address.as_str() {
         "" => format!("{ports}/{protocol}"),
         address => format!("{address}:{ports}->{ports}/{protocol}"),

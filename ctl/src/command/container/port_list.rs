@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Args;
+use shoal_proto::v1::PortSpec;
 
 use super::{inspect_container, port as ports};
 use crate::client::Client;
@@ -19,9 +20,13 @@ pub(crate) struct Port {
 
 pub(super) async fn run(client: &mut Client, args: Port) -> anyhow::Result<ExitCode> {
     let found = inspect_container(&mut client.containers, &args.container).await?;
-    let published = found.summary.unwrap_or_default().ports.into_iter();
+    let published = found.summary.unwrap_or_default().ports;
     let mut any = false;
-    for port in published.filter(|port| port.published_port != 0) {
+    for port in published
+        .iter()
+        .flat_map(PortSpec::individual_ports)
+        .filter(|port| port.published_port != 0)
+    {
         let target = format!("{}/{}", port.target_port, port.protocol());
         let host = format!("{}:{}", ports::host(&port), port.published_port);
         match &args.port {

@@ -150,9 +150,7 @@ impl Options {
     pub(super) fn apply(&self, spec: &mut ServiceSpec, networks: &Networks) -> anyhow::Result<()> {
         self.apply_mode_flags(spec)?;
         spec.labels.extend(pairs::<Vec<_>>(&self.label));
-        let published: Vec<_> = self.publish.iter().flat_map(|published| &published.0).collect();
-        spec.ports.retain(|old| !published.iter().any(|new| port::replaces(new, old)));
-        spec.ports.extend(published.into_iter().cloned());
+        port::add(&mut spec.ports, &self.publish);
         match self.endpoint_mode {
             Some(Endpoint::Vip) => spec.set_endpoint_mode(EndpointMode::Vip),
             Some(Endpoint::Dnsrr) => spec.set_endpoint_mode(EndpointMode::Dnsrr),

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use clap::Args;
+use shoal_proto::net::port::coalesce;
 use shoal_proto::v1::{PayloadKind, Platform, ServiceSpec};
 
 use super::options::placement::spread;
@@ -102,9 +103,12 @@ impl Removals {
             }
         }
         for target in &self.publish_rm {
-            remove_matching(&mut spec.ports, "publish-rm", &target.to_string(), |port| {
+            let mut ports: Vec<_> =
+                spec.ports.iter().flat_map(|port| port.individual_ports()).collect();
+            remove_matching(&mut ports, "publish-rm", &target.to_string(), |port| {
                 target.matches(port)
             });
+            spec.ports = coalesce(&ports);
         }
         let task = spec.task.get_or_insert_default();
         for kind in &self.generic_resource_rm {

@@ -32,7 +32,7 @@ pub fn find_port_conflict(store: &Store, name: &str, ports: &[PortSpec]) -> Opti
     // Fast path: most services publish no ports.
     ports.peek()?;
     let picks = NodeAssignedPorts::from_store(store);
-    ports.find_map(|port| {
+    let conflict = |port: &PortSpec| {
         let mut taken = port.candidates().map(|number| {
             let candidate = PortSpec { published_port: number, ..port.clone() };
             let owner = owner(store, name, &candidate).map(|owner| (owner, false));
@@ -44,7 +44,10 @@ pub fn find_port_conflict(store: &Store, name: &str, ports: &[PortSpec]) -> Opti
         }
         let (port, protocol) = (*port.candidates().start(), port.protocol());
         Some(PortInUse { port, protocol, owner: owner.to_owned(), is_picked })
-    })
+    };
+    // Report the port that conflicts, not the start of its range.
+    let port = ports.find(|port| conflict(port).is_some())?;
+    port.individual_ports().find_map(|port| conflict(&port))
 }
 
 /// Host ports that nodes assigned to tasks, with each task's service name. Such a port cannot be

@@ -269,7 +269,10 @@ fn a_service_has_one_vip_on_each_of_its_networks() {
     };
     allocate(&mut allocator, &mut cluster);
     let first = vips(&cluster);
-    assert_eq!(first, [Vip { network: NetworkId::from_bits(1), address: ip("10.9.0.2") }]);
+    assert_eq!(
+        first,
+        [Vip { network: NetworkId::from_bits(1), address: ip("10.9.0.2"), stable: false }]
+    );
 
     let second = network(2, "second", "10.9.1.0/28");
     cluster.put(second.clone());
@@ -580,4 +583,22 @@ fn subnet_is_not_reused_while_node_is_down() {
     for (one, other) in [(first, second), (first, third), (second, third)] {
         assert!(one.0 != other.0 && one.1 != other.1, "{one:?}");
     }
+}
+
+#[test]
+fn single_container_service_keeps_its_stable_address_when_scaled() {
+    let mut allocator = Allocator::default();
+    let (mut cluster, web) = on_network("10.9.0.0/28");
+    let mut scale = |replicas| {
+        let mut web = (**cluster.store.service(web.id).unwrap()).clone();
+        task_spec_of(&mut web).set_semantics(shoal_proto::v1::Semantics::Compose);
+        spec_of(&mut web).mode = crate::testing::service_spec("", replicas).mode;
+        cluster.put(web.clone());
+        allocate(&mut allocator, &mut cluster);
+        cluster.store.service(web.id).unwrap().vips.iter().find(|vip| vip.stable).copied()
+    };
+    assert_eq!(scale(2), None);
+    let stable = scale(1);
+    assert!(stable.is_some());
+    assert_eq!([scale(0), scale(3), scale(1)], [stable; 3]);
 }

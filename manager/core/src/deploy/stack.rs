@@ -361,8 +361,9 @@ impl StackPass<'_, '_, '_> {
             return self.to_remove.contains(&owner.id);
         };
         let next = Service { spec: Arc::new(spec.clone()), ..(**owner).clone() };
-        let is_it =
-            |port: PortSpec| (port.published_port, port.protocol()) == (clash.port, clash.protocol);
+        let is_it = |port: PortSpec| {
+            port.protocol() == clash.protocol && port.published_ports().contains(&clash.port)
+        };
         !next.published().any(is_it)
     }
 }

@@ -723,7 +723,8 @@ fn address_pair_in_use_recreates_the_network() {
     assert_eq!(at(&net, "10.9.0.22"), "fd00:9::16");
     let mut holder = task(1, service_of(&cluster, "app_web"), 1);
     let address = "10.9.0.16/24".parse().unwrap();
-    holder.networks = vec![Attachment { network: net.id, address, aliases: Vec::new() }];
+    holder.networks =
+        vec![Attachment { network: net.id, address, aliases: Vec::new(), stable: false }];
     cluster.put(holder);
     spec.networks[0].spec.get_or_insert_default().pairs = Vec::new();
     let warnings = deploy(&mut cluster, &spec).unwrap().warnings;

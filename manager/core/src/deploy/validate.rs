@@ -10,6 +10,7 @@ use std::time::SystemTime;
 
 use ipnet::IpNet;
 
+use shoal_proto::net::port::format_range;
 use shoal_proto::net::{dual_stack, resolver};
 use shoal_proto::spec::colocation::SERVICE_MODE_PREFIX;
 use shoal_proto::spec::volume;
@@ -112,8 +113,9 @@ fn ports_of_services(spec: &StackSpec) -> Result<(), SpecError> {
             let other = published
                 .iter()
                 .find(|(owner, other)| *owner != service.name && other.conflicts_with(port));
-            if let Some((owner, _)) = other {
-                let (number, protocol) = (port.published_port, port.protocol());
+            if let Some((owner, other)) = other {
+                let (number, protocol) =
+                    (port.published_port.max(other.published_port), port.protocol());
                 let rule = format!(
                     "port {number}/{protocol} is also published by service {owner} in this stack"
                 );
@@ -255,12 +257,13 @@ pub(super) fn completions(service: &str, completions: u64) -> Result<(), SpecErr
 }
 
 fn ports(object: &str, ports: &[PortSpec]) -> Result<(), SpecError> {
-    let mut seen = BTreeSet::new();
+    let mut numbered = Vec::new();
     for port in ports {
-        if !(1..=65535).contains(&port.target_port) || port.published_port > 65535 {
+        if !port.has_valid_numbers() {
             let rule = format!(
                 "port {}:{} is not between 1 and 65535",
-                port.published_port, port.target_port
+                format_range(port.published_ports()),
+                format_range(port.target_ports())
             );
             return Err(invalid(object, rule));
         }
@@ -284,8 +287,13 @@ fn ports(object: &str, ports: &[PortSpec]) -> Result<(), SpecError> {
                 }
             },
         };
-        let key = (port.published_port, port.protocol, host_ip);
-        if port.published_port != 0 && !seen.insert(key) {
+        if port.published_port != 0 {
+            numbered.push((host_ip, port));
+        }
+    }
+    numbered.sort_by_key(|(host_ip, port)| (*host_ip, port.protocol, port.published_port));
+    for ((previous_ip, previous), (host_ip, port)) in numbered.iter().zip(numbered.iter().skip(1)) {
+        if previous_ip == host_ip && previous.shares_number(port) {
             let rule =
                 format!("port {}/{} is published twice", port.published_port, port.protocol());
             return Err(invalid(object, rule));

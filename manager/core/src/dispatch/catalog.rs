@@ -7,6 +7,7 @@
 //! visiting unchanged entries ([`entries`]). The cost of a commit is proportional to its size, not
 //! to the size of the cluster.
 
+pub(crate) mod discovery;
 mod entries;
 
 use std::collections::BTreeSet;
@@ -15,10 +16,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use prost::Message as _;
 use shoal_proto::v1::assignment_change::Change;
-use shoal_proto::v1::{
-    AssignmentChange, Endpoint, NodeState, PayloadKind, Peer, PublishMode, ServiceFrontend,
-    TaskState,
-};
+use shoal_proto::v1::{AssignmentChange, NodeState, PayloadKind, Peer, PublishMode, TaskState};
 use shoal_proto::{ContainerId, NetworkId, NodeId, PayloadId, ServiceId, TaskId};
 
 use crate::store::{Event, Key, Node, Object, Service, Store, Task};
@@ -135,6 +133,20 @@ impl Catalog {
         let mut update = Update::new(self, store);
         for event in events {
             touched.insert(event.key());
+            // Task names can contain the name of the service or node.
+            match event {
+                Event::Put { old: Some(Object::Service(old)), new: Object::Service(new) }
+                    if old.spec.name != new.spec.name || old.short_name != new.short_name =>
+                {
+                    touched.extend(store.service_tasks(new.id).map(|task| Key::Task(task.id)));
+                }
+                Event::Put { old: Some(Object::Node(old)), new: Object::Node(new) }
+                    if old.spec.name != new.spec.name =>
+                {
+                    touched.extend(store.node_tasks(new.id).map(|task| Key::Task(task.id)));
+                }
+                _ => {}
+            }
             update.observe_local(event);
             // Tasks on a down node only receive connections if the service has no other endpoints.
             if let Key::Node(id) = event.key()
@@ -272,7 +284,7 @@ impl<'a> Update<'a> {
                 touched.insert(Key::Network(network));
             }
         }
-        let change = service.map(|service| Change::Frontend(frontend(service)));
+        let change = service.map(|service| Change::Frontend(discovery::frontend(service)));
         self.publish(key, change, topics.into());
     }
 
@@ -302,7 +314,11 @@ impl<'a> Update<'a> {
         let accepts = is_reachable || (is_lost && !has);
         let topics =
             self.catalog.entry_topics.get(&Key::Service(service)).cloned().unwrap_or_default();
-        self.publish(key, task.map(|task| Change::Endpoint(endpoint(task, accepts))), topics);
+        self.publish(
+            key,
+            task.map(|task| Change::Endpoint(discovery::endpoint(self.store, task, accepts))),
+            topics,
+        );
     }
 
     fn container(&mut self, key: Key) {
@@ -450,38 +466,14 @@ fn is_placed(task: &Task) -> bool {
     task.node.is_some() && task.holds_resources()
 }
 
-/// Returns whether the task is running and not being stopped.
+/// Returns whether the task is healthy and not being stopped.
 fn is_endpoint(task: &Task) -> bool {
-    task.state() == TaskState::Running && task.desired <= TaskState::Running
+    task.is_healthy() && task.desired <= TaskState::Running
 }
 
-/// Returns whether the task was last reported as running and is not marked for removal.
+/// Returns whether the task was last reported as healthy and is not marked for removal.
 fn may_be_serving(task: &Task) -> bool {
-    task.state() == TaskState::Running && task.desired <= TaskState::Shutdown
-}
-
-fn endpoint(task: &Task, accepts_connections: bool) -> Endpoint {
-    Endpoint {
-        task_id: task.id.to_string(),
-        node_id: task.node.map(|node| node.to_string()).unwrap_or_default(),
-        slot: task.slot.0,
-        networks: task.networks.iter().map(Into::into).collect(),
-        service_id: task.service.to_string(),
-        accepts_connections,
-    }
-}
-
-fn frontend(service: &Service) -> ServiceFrontend {
-    ServiceFrontend {
-        service_id: service.id.to_string(),
-        name: service.spec.name.clone(),
-        short_name: service.short_name.to_string(),
-        vips: service.vips.iter().map(Into::into).collect(),
-        ports: service.ports.clone(),
-        networks: service.spec.task.as_ref().map(|spec| spec.networks.clone()).unwrap_or_default(),
-        endpoint_mode: service.spec.endpoint_mode().into(),
-        sticky: service.spec.sticky,
-    }
+    task.is_healthy() && task.desired <= TaskState::Shutdown
 }
 
 #[cfg(test)]

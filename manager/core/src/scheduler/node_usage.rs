@@ -34,8 +34,8 @@ pub(super) struct NodeLoad {
     by_service: BTreeMap<ServiceId, usize>,
     reserved: Amounts,
     generic: GenericAllocations,
-    /// Number of tasks that use each (protocol, port).
-    host_ports: BTreeMap<(i32, u32), usize>,
+    /// Number of tasks that use each (protocol, first port, last port).
+    host_ports: BTreeMap<(i32, u32, u32), usize>,
     volumes: BTreeMap<String, usize>,
     /// Times of task failures on this node, by service and spec version.
     failures: BTreeMap<(ServiceId, u64), Vec<Timestamp>>,
@@ -272,10 +272,12 @@ impl NodeLoad {
 
     /// Returns whether a host port that `task` needs is used by a task other than those in `older`.
     pub(super) fn has_host_port(&self, task: &Task, older: &[Arc<Task>]) -> bool {
-        host_ports(task).any(|port| {
-            let holders = self.host_ports.get(&port).copied().unwrap_or(0);
-            let own = older.iter().filter(|older| host_ports(older).any(|own| own == port));
-            holders > own.count()
+        host_ports(task).any(|(protocol, first, last)| {
+            let used = self.host_ports.range((protocol, 0, 0)..=(protocol, last, u32::MAX));
+            used.filter(|((_, _, end), _)| *end >= first).any(|(ports, holders)| {
+                let own = older.iter().filter(|older| host_ports(older).any(|own| own == *ports));
+                *holders > own.count()
+            })
         })
     }
 
@@ -299,8 +301,10 @@ fn failed_at(task: &Task) -> Option<Timestamp> {
 }
 
 /// Returns the task's host-mode ports, including those assigned by its node.
-fn host_ports(task: &Task) -> impl Iterator<Item = (i32, u32)> {
-    task.status.host_ports(&task.ports).map(|port| (port.protocol, port.published_port))
+fn host_ports(task: &Task) -> impl Iterator<Item = (i32, u32, u32)> {
+    task.status
+        .host_ports(&task.ports)
+        .map(|port| (port.protocol, port.published_port, *port.published_ports().end()))
 }
 
 /// Returns the task's non-movable named volumes with slot and service placeholders expanded. Names

@@ -109,6 +109,7 @@ impl From<&Vip> for v1::Vip {
         Self {
             network_id: vip.network.to_string(),
             address: vip.address.to_string(),
+            stable: vip.stable,
             address6: String::new(),
         }
     }
@@ -140,7 +141,11 @@ impl TryFrom<v1::Service> for Service {
 
     fn try_from(service: v1::Service) -> Result<Self, ConvertError> {
         let vip = |vip: v1::Vip| {
-            Ok(Vip { network: vip.network_id.parse()?, address: address(&vip.address)? })
+            Ok(Vip {
+                network: vip.network_id.parse()?,
+                address: address(&vip.address)?,
+                stable: vip.stable,
+            })
         };
         Ok(Self {
             id: service.id.parse()?,
@@ -209,6 +214,7 @@ impl From<&Attachment> for v1::NetworkAttachment {
             network_id: attachment.network.to_string(),
             address: attachment.address.to_string(),
             aliases: attachment.aliases.clone(),
+            stable: attachment.stable,
             address6: String::new(),
         }
     }
@@ -222,6 +228,7 @@ impl TryFrom<v1::NetworkAttachment> for Attachment {
             network: attachment.network_id.parse()?,
             address: address(&attachment.address)?,
             aliases: attachment.aliases,
+            stable: attachment.stable,
         })
     }
 }

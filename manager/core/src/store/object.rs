@@ -87,6 +87,8 @@ pub struct Vip {
     pub network: NetworkId,
     /// The address.
     pub address: IpAddr,
+    /// Whether this is the stable address of a single-container service, which its task uses.
+    pub stable: bool,
 }
 
 /// A service: a desired set of identical tasks.
@@ -206,6 +208,17 @@ impl Service {
         is_its.then_some(allocated.published_port)
     }
 
+    /// Returns whether the service has Compose semantics and never runs two tasks at once, so that
+    /// its tasks can use the same address in turn.
+    #[must_use]
+    pub fn is_single_container(&self) -> bool {
+        use shoal_proto::v1::{Semantics, UpdateOrder};
+        let mut updates = self.spec.update.iter().chain(&self.spec.rollback);
+        matches!(self.mode(), ServiceMode::Replicated(0 | 1))
+            && self.spec.task.as_ref().is_some_and(|task| task.semantics() == Semantics::Compose)
+            && updates.all(|config| config.order() == UpdateOrder::StopFirst)
+    }
+
     /// Returns the published ports that the service claims, with their numbers resolved.
     pub fn published(&self) -> impl Iterator<Item = PortSpec> {
         let ports = self.spec.ports.iter().enumerate().filter(|_| !self.removing);
@@ -216,6 +229,7 @@ impl Service {
             };
             Some(PortSpec {
                 published_port: number,
+                extra_ports: port.extra_ports,
                 protocol: port.protocol,
                 mode: port.mode,
                 host_ip: port.host_ip.clone(),
@@ -293,6 +307,8 @@ pub struct Attachment {
     pub address: IpNet,
     /// Additional DNS names of the service or container on this network.
     pub aliases: Vec<String>,
+    /// Whether this is the service's stable address. The service holds it, not the task.
+    pub stable: bool,
 }
 
 /// One attempt to run one container. It never moves and never restarts.

@@ -37,6 +37,7 @@ fn holding(number: u128, address: &str) -> super::Task {
         network: NetworkId::from_bits(1),
         address: address.parse().unwrap(),
         aliases: Vec::new(),
+        stable: false,
     }];
     task
 }
@@ -108,7 +109,7 @@ fn address_is_exclusive_until_holder_terminates() {
     let mut net = network(1, "net", "10.9.0.0/24");
     net.gateway = Some(ip("10.9.0.1"));
     let mut web = service(1, "web", 1);
-    web.vips = vec![Vip { network: net.id, address: ip("10.9.0.2") }];
+    web.vips = vec![Vip { network: net.id, address: ip("10.9.0.2"), stable: false }];
     cluster.put(net.clone());
     cluster.put(web.clone());
     cluster.put(holding(3, "10.9.0.3/24"));
@@ -368,7 +369,7 @@ fn whole_objects() -> Vec<Object> {
     web.short_name = "web".into();
     web.spec_version = 4;
     web.last_spec_version = 6;
-    web.vips = vec![Vip { network: net.id, address: ip("10.9.0.2") }];
+    web.vips = vec![Vip { network: net.id, address: ip("10.9.0.2"), stable: false }];
     web.ports = vec![port(8080)];
     web.removing = true;
     let mut one = holding(1, "10.9.0.3/24");

@@ -12,6 +12,8 @@ use shoal_proto::v1::{ObjectKind, PayloadKind, PortSpec};
 
 use super::kind::{Key, Object};
 
+/// Port number under which ranges are indexed. No claim has this number.
+const RANGE_BUCKET: u32 = 0;
 const FIRST_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 const LAST_ADDRESS: IpAddr = IpAddr::V6(Ipv6Addr::from_bits(u128::MAX));
 
@@ -91,9 +93,12 @@ pub(super) fn for_object(object: &Object) -> Vec<Claim> {
             own.chain([name(ObjectKind::Service, &service.spec.name)]).collect()
         }
         Object::Task(task) if !task.holds_resources() => Vec::new(),
-        Object::Task(task) => {
-            task.networks.iter().map(|held| address(held.network, held.address.addr())).collect()
-        }
+        Object::Task(task) => task
+            .networks
+            .iter()
+            .filter(|held| !held.stable)
+            .map(|held| address(held.network, held.address.addr()))
+            .collect(),
         Object::Container(one) => {
             one.networks.iter().map(|held| address(held.network, held.address.addr())).collect()
         }
@@ -110,7 +115,7 @@ pub(super) struct Claims {
     /// Non-overlapping subnets, keyed by their first address.
     ranges: OrdMap<IpAddr, (IpNet, Key)>,
     /// Published ports by protocol and number. Several services may share a port on different nodes
-    /// or host addresses.
+    /// or host addresses. See [`port_bucket`].
     ports: OrdMap<(i32, u32), Vec<(PortSpec, Key)>>,
 }
 
@@ -146,9 +151,11 @@ impl Claims {
 
     /// Returns the holders of published ports that conflict with `port`.
     pub(super) fn port(&self, port: &PortSpec) -> impl Iterator<Item = Key> {
-        let others = self.ports.get(&(port.protocol, port.published_port));
-        let others =
-            others.into_iter().flatten().filter(move |(other, _)| other.conflicts_with(port));
+        let (first, last) = port.published_ports().into_inner();
+        let singles = self.ports.range((port.protocol, first)..=(port.protocol, last));
+        let ranges = self.ports.get(&(port.protocol, RANGE_BUCKET));
+        let others = singles.map(|(_, ports)| ports).chain(ranges).flatten();
+        let others = others.filter(move |(other, _)| other.conflicts_with(port));
         others.map(|(_, holder)| *holder)
     }
 
@@ -186,11 +193,16 @@ impl Claims {
             }
             Claim::Range(range) => drop(self.ranges.insert(range.network(), (range, key))),
             Claim::Port(port) => {
-                let ports = self.ports.entry((port.protocol, port.published_port)).or_default();
+                let ports = self.ports.entry(port_bucket(&port)).or_default();
                 ports.push((*port, key));
                 // Sort so that the index does not depend on insertion order.
                 ports.sort_by(|(a, of), (b, and)| {
-                    (of, &a.host_ip, a.mode).cmp(&(and, &b.host_ip, b.mode))
+                    (of, &a.host_ip, a.mode, a.published_port).cmp(&(
+                        and,
+                        &b.host_ip,
+                        b.mode,
+                        b.published_port,
+                    ))
                 });
             }
         }
@@ -209,7 +221,7 @@ impl Claims {
             }
             Claim::Range(range) => drop(self.ranges.remove(&range.network())),
             Claim::Port(port) => {
-                let bucket = (port.protocol, port.published_port);
+                let bucket = port_bucket(port);
                 if let Some(ports) = self.ports.get_mut(&bucket) {
                     ports.retain(|(other, holder)| *holder != key || *other != **port);
                     if ports.is_empty() {
@@ -219,6 +231,11 @@ impl Claims {
             }
         }
     }
+}
+
+/// Returns the index key of a port. All ranges of a protocol share one key.
+fn port_bucket(port: &PortSpec) -> (i32, u32) {
+    (port.protocol, if port.extra_ports == 0 { port.published_port } else { RANGE_BUCKET })
 }
 
 fn remove_from<P: Ord + Clone, K: Ord + Clone + Borrow<Q>, Q: Ord + ?Sized>(

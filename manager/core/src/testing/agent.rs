@@ -7,6 +7,7 @@ use shoal_proto::v1::assignment_change::Change;
 use shoal_proto::v1::{self, NodeState, PayloadKind, PublishMode, TaskState};
 use shoal_proto::{NetworkId, NodeId};
 
+use crate::dispatch::catalog::discovery::{self, frontend};
 use crate::store::{Service, Store, Task};
 
 /// The assignments known to an agent, excluding task statuses.
@@ -116,7 +117,12 @@ impl Agent {
 
     /// Counts the endpoints that accept connections.
     pub(crate) fn serving_count(&self) -> usize {
-        self.endpoints.values().filter(|endpoint| endpoint.accepts_connections).count()
+        self.endpoints
+            .values()
+            .filter(|endpoint| {
+                matches!(endpoint.state(), v1::EndpointState::Ready | v1::EndpointState::Lost)
+            })
+            .count()
     }
 }
 
@@ -129,21 +135,8 @@ fn networks_of(service: &Service) -> Vec<NetworkId> {
     attached.filter_map(|attached| attached.network_id.parse().ok()).collect()
 }
 
-fn frontend(service: &Service) -> v1::ServiceFrontend {
-    v1::ServiceFrontend {
-        service_id: service.id.to_string(),
-        name: service.spec.name.clone(),
-        short_name: service.short_name.to_string(),
-        vips: service.vips.iter().map(Into::into).collect(),
-        ports: service.ports.clone(),
-        networks: service.spec.task.as_ref().map(|spec| spec.networks.clone()).unwrap_or_default(),
-        endpoint_mode: service.spec.endpoint_mode,
-        sticky: service.spec.sticky,
-    }
-}
-
 fn endpoints(store: &Store, service: &Service) -> Vec<v1::Endpoint> {
-    let runs = |task: &Task| task.state() == TaskState::Running;
+    let runs = |task: &Task| task.is_healthy();
     let is_serving =
         |task: &Task| runs(task) && task.desired <= TaskState::Running && !store.is_lost(task);
     let none_serving = !store.service_tasks(service.id).any(|task| is_serving(task));
@@ -152,14 +145,7 @@ fn endpoints(store: &Store, service: &Service) -> Vec<v1::Endpoint> {
     let endpoint = |task: &std::sync::Arc<Task>| {
         let may_be_serving =
             runs(task) && task.desired <= TaskState::Shutdown && store.is_lost(task);
-        v1::Endpoint {
-            task_id: task.id.to_string(),
-            node_id: task.node.map(|node| node.to_string()).unwrap_or_default(),
-            slot: task.slot.0,
-            networks: task.networks.iter().map(Into::into).collect(),
-            service_id: service.id.to_string(),
-            accepts_connections: is_serving(task) || (none_serving && may_be_serving),
-        }
+        discovery::endpoint(store, task, is_serving(task) || (none_serving && may_be_serving))
     };
     placed.map(endpoint).collect()
 }

@@ -93,9 +93,10 @@ fn matches(
 ) -> bool {
     let state = one.state.clone().unwrap_or_default();
     let created = order(one.created_at.as_ref());
-    let has_port = |port: &PortSpec, number: u32| {
+    let has_port = |port: &PortSpec, numbers: std::ops::RangeInclusive<u32>| {
         ports(value).is_some_and(|(first, last, protocol)| {
-            (u32::from(first)..=last.into()).contains(&number)
+            u32::from(first) <= *numbers.end()
+                && *numbers.start() <= u32::from(last)
                 && port.protocol().to_string() == protocol
         })
     };
@@ -121,8 +122,8 @@ fn matches(
             .iter()
             .any(|mount| [&mount.name, &mount.source, &mount.target].contains(&value)),
         "network" => one.networks.contains(value),
-        "publish" => one.ports.iter().any(|port| has_port(port, port.published_port)),
-        "expose" => one.ports.iter().any(|port| has_port(port, port.target_port)),
+        "publish" => one.ports.iter().any(|port| has_port(port, port.published_ports())),
+        "expose" => one.ports.iter().any(|port| has_port(port, port.target_ports())),
         "before" => time_of(value).is_some_and(|time| created < time),
         "since" => time_of(value).is_some_and(|time| created > time),
         _ => parse_bool(value) == Some(!one.task_id.is_empty()),

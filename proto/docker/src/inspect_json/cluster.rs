@@ -122,8 +122,8 @@ pub fn service(service: &Service) -> Value {
         "PreviousSpec": before.map_or(Value::OMITTED, self::spec),
         "Endpoint": object! {
             "Spec": endpoint(&spec),
-            "Ports": service.ports.iter().map(port).collect::<Vec<_>>(),
-            "VirtualIPs": service.vips.iter().map(vip).collect::<Vec<_>>(),
+            "Ports": service.ports.iter().flat_map(PortSpec::individual_ports).map(|one| port(&one)).collect::<Vec<_>>(),
+            "VirtualIPs": service.vips.iter().filter(|vip| !vip.stable).map(vip).collect::<Vec<_>>(),
         },
         "UpdateStatus": match update.state() {
             UpdateState::None => Value::OMITTED,
@@ -197,7 +197,7 @@ fn endpoint(spec: &ServiceSpec) -> Value {
             EndpointMode::Vip => "vip",
             EndpointMode::Dnsrr => "dnsrr",
         },
-        "Ports": spec.ports.iter().map(port).collect::<Vec<_>>(),
+        "Ports": spec.ports.iter().flat_map(PortSpec::individual_ports).map(|one| port(&one)).collect::<Vec<_>>(),
     }
 }
 

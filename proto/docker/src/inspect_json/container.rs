@@ -105,7 +105,7 @@ fn config(id: &str, config: &ContainerConfig, spec: &ContainerSpec, image: &Json
         (false, true) => Vec::new(),
         (false, false) => list("Cmd"),
     };
-    let listened = config.ports.iter().chain(&config.exposed);
+    let listened = config.ports.iter().chain(&config.exposed).flat_map(PortSpec::individual_ports);
     let published = listened.map(|port| format!("{}/{}", port.target_port, port.protocol()));
     let exposed: BTreeMap<String, Value> =
         keys("ExposedPorts").chain(published).map(|port| (port, nothing())).collect();
@@ -293,7 +293,7 @@ fn restart(policy: Option<&ContainerRestartPolicy>) -> Value {
 /// string.
 fn bindings(ports: &[PortSpec]) -> Value {
     let mut found: BTreeMap<String, Vec<Value>> = BTreeMap::new();
-    for port in ports {
+    for port in ports.iter().flat_map(PortSpec::individual_ports) {
         let at = found.entry(format!("{}/{}", port.target_port, port.protocol())).or_default();
         let number = match (port.published_port, port.published_from) {
             (0, 0) => String::new(),
@@ -309,7 +309,7 @@ fn bindings(ports: &[PortSpec]) -> Value {
 /// "8080"}]}`. Unpublished ports map to null.
 fn ports(ports: &[PortSpec]) -> Value {
     let mut found: BTreeMap<String, Vec<Value>> = BTreeMap::new();
-    for port in ports {
+    for port in ports.iter().flat_map(PortSpec::individual_ports) {
         let at = found.entry(format!("{}/{}", port.target_port, port.protocol())).or_default();
         if port.published_port != 0 {
             let address = if port.host_ip.is_empty() { "0.0.0.0" } else { &port.host_ip };

@@ -17,10 +17,20 @@ pub(super) fn rules(family: Family, balanced: &LoadBalancer) -> Vec<String> {
     // iptables accepts a port only together with a protocol.
     let (protocol, port) = match frontend {
         Frontend::Vip(_) => (String::new(), None),
-        Frontend::Port { protocol, target, .. } => (format!("-p {protocol} "), Some(*target)),
+        Frontend::Port { protocol, published, target, .. } => {
+            let ports = match target.is_single() {
+                true => Some(target.to_string()),
+                // A base port makes the kernel keep each port's offset in the range.
+                false => (published != target).then(|| format!("{target}/{}", published.first)),
+            };
+            (format!("-p {protocol} "), ports)
+        }
     };
     let to = |matches: &str, target: IpAddr| {
-        format!("{protocol}{matches}-j DNAT --to-destination {}", destination(target, port))
+        format!(
+            "{protocol}{matches}-j DNAT --to-destination {}",
+            destination(target, port.as_deref())
+        )
     };
     if *sticky {
         let chosen = sticky_matches(family, targets).into_iter();
@@ -33,7 +43,7 @@ pub(super) fn rules(family: Family, balanced: &LoadBalancer) -> Vec<String> {
     }
 }
 
-fn destination(target: IpAddr, port: Option<u16>) -> String {
+fn destination(target: IpAddr, port: Option<&str>) -> String {
     match (target, port) {
         (IpAddr::V6(target), Some(port)) => format!("[{target}]:{port}"),
         (target, Some(port)) => format!("{target}:{port}"),

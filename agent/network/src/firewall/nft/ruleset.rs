@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
 
+use crate::model::DOCKER_RESOLVER;
 use crate::model::conntrack_marks;
 use crate::model::firewall::{Device, Family, FirewallModel, OverlayPeers, Subnet};
 use crate::model::masquerade::{SYN_ACK_LABEL, SourcePorts};
@@ -63,7 +64,7 @@ pub(crate) struct Table {
     table: String,
     /// Static text of the table, with placeholders for the dynamic parts.
     template: String,
-    /// Single-rule chains, as (name, rule).
+    /// Dynamic chains, as (name, rules), with one rule per line.
     chains: Vec<(String, String)>,
     /// Elements of each set or map in [`DYNAMIC_SETS`], in the same order.
     parts: [Vec<String>; DYNAMIC_SETS.len()],
@@ -178,8 +179,10 @@ impl Table {
         for (part, elements) in DYNAMIC_SETS.iter().zip(&self.parts) {
             put(part.placeholder, part.head, part.kind, elements);
         }
-        let chain =
-            |(name, rule): &(String, String)| format!("  chain {name} {{\n    {rule}\n  }}\n");
+        let chain = |(name, rules): &(String, String)| {
+            let rules: String = rules.lines().map(|rule| format!("    {rule}\n")).collect();
+            format!("  chain {name} {{\n{rules}  }}\n")
+        };
         let chains: String = self.chains.iter().map(chain).collect();
         text.replace(CHAINS_PLACEHOLDER, &chains)
     }
@@ -196,14 +199,17 @@ impl Table {
             self.chains.iter().map(|(name, rule)| (name, rule)).collect(),
         );
         let mut text = String::new();
+        // Create all chains first, because rules can jump to them.
+        let mut rules = String::new();
         for (name, rule) in &new {
             match old.get(name) {
                 Some(same) if same == rule => continue,
                 Some(_) => text.push_str(&format!("flush chain {table} {name}\n")),
                 None => text.push_str(&format!("add chain {table} {name}\n")),
             }
-            text.push_str(&format!("add rule {table} {name} {rule}\n"));
+            rules.extend(rule.lines().map(|rule| format!("add rule {table} {name} {rule}\n")));
         }
+        text.push_str(&rules);
         for (part, (old, new)) in DYNAMIC_SETS.iter().zip(before.parts.iter().zip(&self.parts)) {
             let (old, new): (BTreeSet<_>, BTreeSet<_>) =
                 (old.iter().collect(), new.iter().collect());
@@ -258,6 +264,7 @@ fn table(names: &InstanceNames, view: &FirewallModel) -> Table {
     set(&mut text, "map dns", "ADDRESS : ADDRESS . inet_service", &dns.collect::<Vec<_>>());
     set(&mut text, "map gateway_of", "ADDRESS : ADDRESS; flags interval", &gateway_of);
     let restricted = restricted_sets(&mut text, &view.restricted_devices);
+    let docker_resolver = docker_resolver(&mut text, view);
     text.push_str(CHAINS_PLACEHOLDER);
     let [
         forwarded,
@@ -320,6 +327,8 @@ fn table(names: &InstanceNames, view: &FirewallModel) -> Table {
         Family::V6 => (NEIGHBOURS, NOT_LINK_LOCAL, UNTRACK_AUTH_HEADER),
     };
     let chains = chains
+        .replace("    DOCKER_RESOLVER\n", &docker_resolver)
+        .replace("LOOPBACK", family.loopback())
         .replace("    RESTRICT_HOST_FORWARDING\n", restricted)
         .replace("    BLOCK_CONTAINER_VXLAN\n", container_vxlan)
         .replace("    BLOCK_RELAYED_VXLAN\n", relayed_vxlan)
@@ -360,19 +369,35 @@ fn table(names: &InstanceNames, view: &FirewallModel) -> Table {
     text.push_str(&chains);
     text.push_str("}\n");
     let template = family.expand(&text);
-    let Balance { mut chains, vips, published, published_at } = balance;
+    let Balance { mut chains, vips, published, published_at, ranges, unbound_ranges } = balance;
     let SourcePorts { range, preserved: own, .. } = &view.source_ports;
     let leave = format!(
         "meta l4proto {{ tcp, udp, sctp }} masquerade to :{}-{}",
         range.start(),
         range.end()
     );
-    chains.push(("source_ports".to_owned(), leave));
+    let (own, own_ranges): (Vec<_>, Vec<_>) =
+        own.iter().copied().partition(|(_, ports)| ports.is_single());
+    let own_ranges = own_ranges.iter().map(|(address, ports)| {
+        format!("FAMILY saddr {address} udp sport {ports} masquerade to :udp sport")
+    });
+    let (targets, target_ranges): (Vec<_>, Vec<_>) =
+        view.targets.iter().copied().partition(|(_, _, ports)| ports.is_single());
+    let target_ranges = target_ranges
+        .iter()
+        .map(|(at, protocol, ports)| format!("FAMILY daddr {at} {protocol} dport {ports} accept"));
+    for (name, rules) in [
+        ("port_ranges", ranges),
+        ("unbound_ranges", unbound_ranges),
+        ("target_ranges", target_ranges.collect()),
+        ("source_ports", own_ranges.chain([leave]).collect()),
+    ] {
+        chains.push((name.to_owned(), family.expand(&rules.join("\n"))));
+    }
     let preserved_ports = own.iter().map(|(address, port)| format!("{address} . {port}")).collect();
     let throttled = view.throttled.iter().map(ToString::to_string).collect();
     let (refused, refused_at) = self::refused(view);
-    let targets =
-        view.targets.iter().map(|(at, protocol, port)| format!("{at} . {protocol} . {port}"));
+    let targets = targets.iter().map(|(at, protocol, port)| format!("{at} . {protocol} . {port}"));
     let parts = [
         view.forwarded_ports()
             .iter()
@@ -403,6 +428,19 @@ fn refused(view: &FirewallModel) -> (Vec<String>, Vec<String>) {
         }
     }
     (all, at_one)
+}
+
+/// Appends the map from each subnet to its DNS listener. Returns the rule that redirects queries for
+/// Docker's resolver address there.
+fn docker_resolver(text: &mut String, view: &FirewallModel) -> String {
+    if view.family == Family::V6 {
+        return String::new();
+    }
+    let element = |one: &Subnet| Some(format!("{} : {} . {}", one.subnet, one.gateway, one.dns?));
+    let elements: Vec<String> = view.networks.iter().filter_map(element).collect();
+    set(text, "map dns_of", "ADDRESS : ADDRESS . inet_service; flags interval", &elements);
+    let query = "meta l4proto { tcp, udp } th dport 53";
+    format!("    ip daddr {DOCKER_RESOLVER} {query} dnat ip to ip saddr map @dns_of\n")
 }
 
 /// Returns rules that reject DNS queries on gateways without an embedded DNS listener. They would

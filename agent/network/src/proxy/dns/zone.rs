@@ -1,5 +1,7 @@
 //! Per-network DNS records, computed from the desired state.
 
+mod task_records;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -22,6 +24,8 @@ pub(super) struct Zones {
     by_stack: BTreeMap<String, BTreeMap<NetworkId, Records>>,
     reverse: BTreeMap<NetworkId, BTreeMap<Ipv4Addr, String>>,
     clients: BTreeMap<IpAddr, Client>,
+    /// Lowercase network names, which can be appended to any name on the network.
+    domains: BTreeMap<NetworkId, String>,
     /// Networks that have an IPv6 subnet.
     dual: BTreeMap<NetworkId, Network>,
     /// Subnets of the networks with external connectivity.
@@ -61,39 +65,41 @@ impl Zones {
         zones.dual = dual.map(|network| (network.id.clone(), network.clone())).collect();
         let open = desired.networks.iter().filter(|network| !network.internal);
         zones.external_subnets = open.flat_map(Network::gateways).map(|one| one.trunc()).collect();
+        zones.domains =
+            desired.networks.iter().map(|one| (one.id.clone(), one.name.to_lowercase())).collect();
+        let services = service_names(desired);
         for service in &desired.services {
             for (network, addresses) in endpoints_by_network(service) {
                 let names = zones.by_network.entry(network.clone()).or_default();
                 let vip = service.vips.get(&network);
-                let shared: BTreeSet<Ipv4Addr> = vip.map_or_else(
-                    || addresses.iter().map(|(_, a)| *a).collect(),
-                    |vip| [*vip].into(),
-                );
+                let shared: BTreeSet<Ipv4Addr> = service
+                    .container_addresses
+                    .get(&network)
+                    .or(vip)
+                    .map_or_else(|| addresses.iter().copied().collect(), |vip| [*vip].into());
                 names.entry(service.name.to_lowercase()).or_default().extend(&shared);
-                let short = short_names(service, &network, &shared, &addresses);
+                let mut short = short_names(service, &network, &shared, &addresses);
+                merge(&mut short, &task_records::slot_names(service, &network));
                 if let Some(stack) = service.stack() {
                     let of_stack = zones.by_stack.entry(stack.to_owned()).or_default();
                     merge(of_stack.entry(network.clone()).or_default(), &short);
                 }
                 merge(names, &short);
-                for endpoint in &service.endpoints {
-                    let Some(address) = endpoint.addresses.get(&network) else { continue };
-                    // Use the names that the task's container has on its own node.
-                    let short = endpoint.task.get(..12).unwrap_or(&endpoint.task);
-                    let full = format!("{}.{}.{}", service.name, endpoint.slot, endpoint.task);
-                    for name in [&endpoint.task, short, &full.to_lowercase()] {
-                        names.entry(name.to_owned()).or_default().insert(*address);
-                    }
-                }
-                let reverse = zones.reverse.entry(network).or_default();
-                reverse.extend(vip.map(|vip| (*vip, service.name.clone())));
                 merge(names, &task_names(&service.name, &addresses));
-                for (slot, address) in addresses {
-                    reverse.insert(address, format!("{}.{slot}", service.name));
-                }
+                let mut own = task_records::container_names(service, &network);
+                // A hostname equal to a service name must not add to that service's records.
+                own.retain(|name, _| !services.contains(&(&network, name.clone())));
+                merge(names, &own);
+                let reverse = zones.reverse.entry(network.clone()).or_default();
+                reverse.extend(vip.map(|vip| (*vip, service.name.clone())));
+                reverse.extend(task_records::reverse(
+                    service,
+                    &network,
+                    zones.domains.get(&network),
+                ));
             }
         }
-        let services = service_names(desired);
+
         let stacks: BTreeMap<&str, &str> = desired
             .services
             .iter()
@@ -194,18 +200,32 @@ impl Zones {
     /// networks.
     pub(super) fn lookup(&self, client: IpAddr, name: &str) -> Option<Addresses> {
         let client = self.client(client)?;
+        self.lookup_on(client, &client.networks, name).or_else(|| {
+            client.networks.iter().find_map(|network| {
+                let name = name.strip_suffix(self.domains.get(network)?)?.strip_suffix('.')?;
+                self.lookup_on(client, &[network.clone()].into(), name)
+            })
+        })
+    }
+
+    fn lookup_on(
+        &self,
+        client: &Client,
+        networks: &BTreeSet<NetworkId>,
+        name: &str,
+    ) -> Option<Addresses> {
         let name = client.links.get(name).map_or(name, String::as_str);
         let own = client.stack.as_ref().and_then(|stack| self.by_stack.get(stack));
-        let own = own.and_then(|names| self.lookup_in(names, &client.networks, name));
+        let own = own.and_then(|names| self.lookup_in(names, networks, name));
         own.or_else(|| {
-            let found = self.lookup_in(&self.by_network, &client.networks, name)?;
+            let found = self.lookup_in(&self.by_network, networks, name)?;
             let is_lost = client.removed_names.contains(name);
             if client.stack.is_none() && !is_lost {
                 return Some(found);
             }
             // Also prefer hostnames and standalone containers on networks not shared with another
             // stack.
-            let own = client.networks.iter().filter(|network| !self.is_shared(network, client));
+            let own = networks.iter().filter(|network| !self.is_shared(network, client));
             let others = if is_lost { Addresses::default() } else { found };
             Some(self.lookup_in(&self.by_network, own, name).unwrap_or(others))
         })
@@ -268,7 +288,7 @@ fn short_names(
     service: &Service,
     network: &NetworkId,
     shared: &BTreeSet<Ipv4Addr>,
-    addresses: &[(u64, Ipv4Addr)],
+    addresses: &[Ipv4Addr],
 ) -> Records {
     let mut names = task_names(&service.short_name, addresses);
     let aliases = service.aliases.get(network).into_iter().flatten();
@@ -278,16 +298,9 @@ fn short_names(
     names
 }
 
-/// Returns the records `tasks.NAME` for all tasks of a service and `NAME.SLOT` for each task.
-fn task_names(name: &str, addresses: &[(u64, Ipv4Addr)]) -> Records {
-    let name = name.to_lowercase();
-    let mut names = Records::new();
-    let tasks = names.entry(format!("tasks.{name}")).or_default();
-    tasks.extend(addresses.iter().map(|(_, address)| *address));
-    for (slot, address) in addresses {
-        names.entry(format!("{name}.{slot}")).or_default().insert(*address);
-    }
-    names
+/// Returns the record `tasks.NAME` for the endpoints of a service.
+fn task_names(name: &str, addresses: &[Ipv4Addr]) -> Records {
+    [(format!("tasks.{}", name.to_lowercase()), addresses.iter().copied().collect())].into()
 }
 
 fn merge(names: &mut Records, extra: &Records) {
@@ -312,16 +325,15 @@ fn service_names(desired: &Desired) -> BTreeSet<(&NetworkId, String)> {
     all
 }
 
-/// Returns the slots and addresses of a service's tasks by network, including networks without
-/// tasks.
-fn endpoints_by_network(service: &Service) -> BTreeMap<NetworkId, Vec<(u64, Ipv4Addr)>> {
-    let mut found: BTreeMap<NetworkId, Vec<(u64, Ipv4Addr)>> = BTreeMap::new();
+/// Returns the addresses of a service's endpoints by network, including networks without any.
+fn endpoints_by_network(service: &Service) -> BTreeMap<NetworkId, Vec<Ipv4Addr>> {
+    let mut found: BTreeMap<NetworkId, Vec<Ipv4Addr>> = BTreeMap::new();
     for network in service.vips.keys().chain(service.aliases.keys()) {
         found.entry(network.clone()).or_default();
     }
     for endpoint in &service.endpoints {
         for (network, address) in &endpoint.addresses {
-            found.entry(network.clone()).or_default().push((endpoint.slot, *address));
+            found.entry(network.clone()).or_default().push(*address);
         }
     }
     found

@@ -7,29 +7,36 @@ use ipnet::Ipv4Net;
 use shoal_network as net;
 use shoal_proto::net::dual_stack::AddressPairs;
 use shoal_proto::v1::{
-    Container, Endpoint, Network, NetworkAttachment, NetworkAttachmentSpec, Peer, PortSpec,
-    PublishMode, ServiceFrontend, Task,
+    Container, Endpoint, EndpointState, Network, NetworkAttachment, NetworkAttachmentSpec, Peer,
+    PortSpec, PublishMode, ServiceFrontend, Task,
 };
 
-use super::Assigned;
+use super::{Assigned, stable_address};
 use crate::engine::container::{self, etc_files};
 use crate::engine::node::port;
 
 impl Assigned {
-    /// Returns the desired network state. The callbacks supply task hostnames, node-allocated ports
-    /// and peer addresses.
+    /// Returns the desired network state. The callbacks supply node-allocated ports and peer
+    /// addresses.
     pub(crate) fn network(
         &self,
         own: &str,
         address: Option<Ipv4Addr>,
-        hostname: impl Fn(&Task) -> String,
+
         node_ports: impl Fn(&str) -> Vec<PortSpec>,
         find: impl Fn(&str) -> Option<Ipv4Addr>,
     ) -> net::Desired {
         let live = self.tasks.values().filter(|task| {
             !task.status.as_ref().is_some_and(|status| status.state().is_terminal())
         });
-        let endpoints = self.by_service();
+        let superseded = stable_address::superseded(self.endpoints.values());
+        let live = live.filter(|task| !superseded.contains(task.id.as_str()));
+        let placed: Vec<&Endpoint> = self
+            .endpoints
+            .values()
+            .filter(|one| !superseded.contains(one.task_id.as_str()))
+            .collect();
+        let endpoints = by_service(&placed);
         let services = self.frontends.values().map(|service| {
             (service, endpoints.get(service.service_id.as_str()).map_or(&[][..], Vec::as_slice))
         });
@@ -43,24 +50,14 @@ impl Assigned {
             services: per_task
                 .chain(services.map(|(service, endpoints)| self.service(service, endpoints, own)))
                 .collect(),
-            containers: live.map(|task| container(task, hostname(task))).collect(),
+            containers: live.map(container).collect(),
             remote_containers: self.remote_containers(own),
             allocated: self
                 .attachments()
                 .filter_map(|allocated| self::address(&allocated.address))
                 .collect(),
-            overlay: address.map(|address| self.overlay(own, address, find)),
+            overlay: address.map(|address| self.overlay(&placed, own, address, find)),
         }
-    }
-
-    /// Returns each service's ready endpoints, ordered by slot.
-    fn by_service(&self) -> BTreeMap<&str, Vec<&Endpoint>> {
-        let mut services: BTreeMap<&str, Vec<&Endpoint>> = BTreeMap::new();
-        for endpoint in self.endpoints.values().filter(|endpoint| endpoint.accepts_connections) {
-            services.entry(&endpoint.service_id).or_default().push(endpoint);
-        }
-        services.values_mut().for_each(|all| all.sort_by_key(|endpoint| endpoint.slot));
-        services
     }
 
     /// Iterates over the network attachments of all tasks and standalone containers.
@@ -91,6 +88,7 @@ impl Assigned {
     /// Returns the overlay peers and the routes to their containers.
     fn overlay(
         &self,
+        endpoints: &[&Endpoint],
         own: &str,
         address: Ipv4Addr,
         find: impl Fn(&str) -> Option<Ipv4Addr>,
@@ -100,8 +98,7 @@ impl Assigned {
         let is_remote = |(_, outer): &(String, Ipv4Addr)| *outer != address;
         let nodes: BTreeMap<String, Ipv4Addr> =
             self.peers.values().filter_map(location).filter(is_remote).collect();
-        let locations =
-            self.endpoints.values().map(|location| (&location.node_id, &location.networks));
+        let locations = endpoints.iter().map(|location| (&location.node_id, &location.networks));
         let single = self.containers.values().map(|one| (&one.node_id, &one.networks));
         let locations = locations.chain(single).filter(|(node, _)| *node != own);
         let mut routes = BTreeMap::new();
@@ -157,6 +154,8 @@ impl Assigned {
         node_ports: &impl Fn(&str) -> Vec<PortSpec>,
     ) -> Vec<net::Service> {
         let local = endpoints.iter().filter(|endpoint| endpoint.node_id == own);
+        let local =
+            local.filter(|endpoint| exposure(service, endpoint) == net::Exposure::Published);
         let per_task = |endpoint: &&Endpoint| {
             let task = self.tasks.get(&endpoint.task_id)?;
             let ports = node_ports(&task.id);
@@ -188,7 +187,7 @@ impl Assigned {
         let mut others =
             self.frontends.values().filter(|service| service.service_id != task.service_id);
         let local = self.endpoints.values().filter(|endpoint| endpoint.node_id == own);
-        let local = local.filter(|endpoint| endpoint.accepts_connections);
+        let local = local.filter(|endpoint| is_ready(endpoint));
         let local: BTreeSet<&str> = local.map(|endpoint| endpoint.service_id.as_str()).collect();
         others.find_map(|service| {
             let mut open = service.ports.iter().filter(|port| {
@@ -218,6 +217,9 @@ impl Assigned {
                 })
                 .collect(),
             default_network: self.default_network(&endpoint.networks, &service.networks),
+            hostname: endpoint.hostname.clone(),
+            container_name: endpoint.container_name.clone(),
+            exposure: exposure(service, endpoint),
         }
     }
 
@@ -228,9 +230,12 @@ impl Assigned {
         own: &str,
     ) -> net::Service {
         let known = |id: &String| self.networks.contains_key(id);
-        let vips = service.vips.iter().filter(|vip| known(&vip.network_id));
+        let vips = service.vips.iter().filter(|vip| !vip.stable && known(&vip.network_id));
         let attached = service.networks.iter().filter(|attached| known(&attached.network_id));
-        let endpoints = endpoints.iter().map(|endpoint| self.endpoint(service, endpoint, own));
+        let select = |ready: bool| {
+            let selected = endpoints.iter().filter(|endpoint| is_ready(endpoint) == ready);
+            selected.map(|endpoint| self.endpoint(service, endpoint, own)).collect::<Vec<_>>()
+        };
         net::Service {
             id: service.service_id.clone(),
             name: service.name.clone(),
@@ -242,14 +247,47 @@ impl Assigned {
                 .map(|attached| (attached.network_id.clone(), attached.aliases.clone()))
                 .collect(),
             ports: service.ports.iter().filter_map(port).collect(),
-            endpoints: endpoints.collect(),
+            endpoints: select(true),
+            unready: select(false),
+            container_addresses: stable_address::named(service, endpoints),
+            former_addresses: stable_address::vacant(service, endpoints),
             sticky: service.sticky,
         }
     }
 }
 
+/// Returns each service's tasks that have DNS names, ordered by slot. A stopping task keeps its
+/// names until its replacement starts.
+fn by_service<'a>(endpoints: &[&'a Endpoint]) -> BTreeMap<&'a str, Vec<&'a Endpoint>> {
+    let mut services: BTreeMap<&str, Vec<&Endpoint>> = BTreeMap::new();
+    for endpoint in endpoints.iter().filter(|one| one.state() != EndpointState::Reserved) {
+        services.entry(&endpoint.service_id).or_default().push(endpoint);
+    }
+    let is_stopping = |endpoint: &Endpoint| endpoint.state() == EndpointState::Stopping;
+    for all in services.values_mut() {
+        all.sort_by_key(|endpoint| (endpoint.slot, is_stopping(endpoint)));
+        all.dedup_by(|next, kept| next.slot == kept.slot && is_stopping(next));
+    }
+    services
+}
+
+fn is_ready(endpoint: &Endpoint) -> bool {
+    matches!(endpoint.state(), EndpointState::Ready | EndpointState::Lost)
+}
+
+fn exposure(service: &ServiceFrontend, endpoint: &Endpoint) -> net::Exposure {
+    match endpoint.state() {
+        EndpointState::Ready | EndpointState::Lost => net::Exposure::Published,
+        EndpointState::Unready if service.publishes_unready => net::Exposure::Published,
+        EndpointState::Unready => net::Exposure::Internal,
+        EndpointState::Reserved | EndpointState::Starting | EndpointState::Stopping => {
+            net::Exposure::None
+        }
+    }
+}
+
 /// Parses the address from CIDR notation such as `10.1.2.3/24`.
-fn address(text: &str) -> Option<Ipv4Addr> {
+pub(super) fn address(text: &str) -> Option<Ipv4Addr> {
     text.parse::<Ipv4Net>().ok().map(|net| net.addr())
 }
 
@@ -295,8 +333,7 @@ pub(crate) fn mtu(configured: Option<u32>, overlay_mtu: Option<u32>) -> Option<u
     configured.into_iter().chain(overlay_mtu).min()
 }
 
-fn container(task: &Task, hostname: String) -> net::Container {
-    let name = format!("{}.{}", task.service_name, task.slot);
+fn container(task: &Task) -> net::Container {
     // Aliases belong to the service, not to its tasks.
     let attachments = task.networks.iter().filter_map(attachment);
     let attachments = attachments.map(|one| net::Attachment { aliases: Vec::new(), ..one });
@@ -304,18 +341,10 @@ fn container(task: &Task, hostname: String) -> net::Container {
     let dns = spec.map(|spec| etc_files::servers(&spec.dns));
     net::Container {
         id: task.id.clone(),
-        names: vec![name.clone(), format!("{name}.{}", task.id), hostname],
+        names: vec![format!("{}.{}.{}", task.service_name, task.slot, task.id)],
         service: task.service_name.clone(),
         dns: dns.unwrap_or_default(),
         links: spec.map(container::links).unwrap_or_default(),
         attachments: attachments.collect(),
-    }
-}
-
-/// Returns a task's hostname: the configured one, or its short ID as in Docker.
-pub(crate) fn hostname(task: &Task) -> String {
-    match task.spec.as_ref().and_then(|spec| spec.container.as_ref()) {
-        Some(spec) => container::hostname(&task.id, spec),
-        None => container::short_id(&task.id),
     }
 }

@@ -2,7 +2,8 @@ use std::net::IpAddr;
 
 use shoal_network as net;
 use shoal_proto::v1::{
-    ContainerSpec, NetworkAttachment, NetworkSpec, PortSpec, PublishMode, TaskSpec, TaskState,
+    ContainerSpec, EndpointState, NetworkAttachment, NetworkSpec, PortSpec, PublishMode, TaskSpec,
+    TaskState,
 };
 
 use super::*;
@@ -86,26 +87,8 @@ fn passes_task_dns_servers_to_engine() {
     };
     let mut assigned = Assigned::default();
     assigned.update(assignments(true, [Change::Task(task)]));
-    let desired = assigned.network("n", None, hostname, |_| Vec::new(), |_| None);
+    let desired = assigned.network("n", None, |_| Vec::new(), |_| None);
     assert_eq!(desired.containers[0].dns, [IpAddr::from([192, 0, 2, 53])]);
-}
-
-#[test]
-fn registers_expanded_hostname() {
-    let container =
-        ContainerSpec { hostname: "web-{{.Task.Slot}}".to_owned(), ..ContainerSpec::default() };
-    let task = Task {
-        id: "t".to_owned(),
-        service_name: "web".to_owned(),
-        slot: 3,
-        spec: Some(TaskSpec { container: Some(container), ..TaskSpec::default() }),
-        ..Task::default()
-    };
-    let mut assigned = Assigned::default();
-    assigned.update(assignments(true, [Change::Task(task)]));
-    let filled_in = |task: &Task| hostname(task).replace("{{.Task.Slot}}", "3");
-    let desired = assigned.network("n", None, filled_in, |_| Vec::new(), |_| None);
-    assert_eq!(desired.containers[0].names, ["web.3", "web.3.t", "web-3"]);
 }
 
 #[test]
@@ -127,7 +110,7 @@ fn drops_external_names_of_remote_containers() {
     };
     let mut assigned = Assigned::default();
     assigned.update(assignments(true, [container("other")]));
-    let desired = assigned.network("own", None, hostname, |_| Vec::new(), |_| None);
+    let desired = assigned.network("own", None, |_| Vec::new(), |_| None);
     assert_eq!(desired.remote_containers[0].names, ["db.1", "web"]);
     assert_eq!(desired.remote_containers[0].attachments[0].aliases, ["cache"]);
 }
@@ -152,7 +135,8 @@ fn web(ports: Vec<PortSpec>) -> [Change; 6] {
             slot: slot.into(),
             networks: vec![attachment(slot)],
             service_id: "s".to_owned(),
-            accepts_connections: true,
+            state: EndpointState::Ready.into(),
+            ..Endpoint::default()
         })
     };
     let task = |id: &str, slot: u64| {
@@ -175,7 +159,7 @@ fn omits_finished_tasks_from_network() {
     let mut assigned = Assigned::default();
     assigned.update(assignments(true, web(Vec::new())));
     let here = |assigned: &Assigned| -> Vec<String> {
-        let desired = assigned.network("own", None, hostname, |_| Vec::new(), |_| None);
+        let desired = assigned.network("own", None, |_| Vec::new(), |_| None);
         desired.containers.into_iter().map(|one| one.id).collect()
     };
     assert_eq!(here(&assigned), ["a", "b"]);
@@ -195,8 +179,7 @@ fn allocated_port_forwards_only_to_its_task() {
         "b" => vec![host_port(32_769)],
         _ => Vec::new(),
     };
-    let network =
-        |assigned: &Assigned| assigned.network("own", None, hostname, allocated, |_| None);
+    let network = |assigned: &Assigned| assigned.network("own", None, allocated, |_| None);
     let forwards = |desired: &net::Desired| -> Vec<(u16, Vec<String>)> {
         let all = desired.services.iter().flat_map(|service| {
             service.ports.iter().map(move |port| (port.published, &service.endpoints))

@@ -1,6 +1,7 @@
 //! Parses and formats a service's published ports, in short (`docker run`) or long syntax.
 
 use shoal_docker::text::port_range;
+use shoal_proto::net::port::{coalesce, format_range};
 use shoal_proto::v1::{PortProtocol, PortSpec, PublishMode};
 
 use crate::command::container::port::{self, PublishedPorts};
@@ -89,11 +90,11 @@ fn protocol(text: &str) -> Result<PortProtocol, String> {
 /// automatically.
 pub(in crate::command) fn published(port: &PortSpec) -> String {
     let host = if port.host_ip.is_empty() { "*" } else { &port.host_ip };
-    let target = format!("{}/{}", port.target_port, port.protocol());
+    let target = format!("{}/{}", format_range(port.target_ports()), port.protocol());
     match (port.published_port, port.published_from) {
         (0, 0) => target,
         (0, from) => format!("{host}:{from}-{}->{target}", port.published_to),
-        (number, _) => format!("{host}:{number}->{target}"),
+        _ => format!("{host}:{}->{target}", format_range(port.published_ports())),
     }
 }
 
@@ -104,13 +105,24 @@ fn same_target(one: &PortSpec, other: &PortSpec) -> bool {
 
 /// Returns whether `new` replaces `old`: they use the same host port, or both are auto-assigned
 /// with the same target and mode. Otherwise both are kept, as in Docker.
-pub(super) fn replaces(new: &PortSpec, old: &PortSpec) -> bool {
+fn replaces(new: &PortSpec, old: &PortSpec) -> bool {
     let is_of_other_family =
         matches!((&*new.host_ip, &*old.host_ip), ("0.0.0.0", "::") | ("::", "0.0.0.0"));
     match (new.published_port, old.published_port) {
         (0, 0) => same_target(new, old) && new.mode == old.mode,
         _ => new.overlaps(old) && !is_of_other_family,
     }
+}
+
+/// Adds published ports. An existing range loses only the ports that are replaced.
+pub(super) fn add(ports: &mut Vec<PortSpec>, added: &[PublishedPorts]) {
+    if added.is_empty() {
+        return;
+    }
+    let added: Vec<PortSpec> = added.iter().flat_map(|one| coalesce(&one.0)).collect();
+    let old = ports.iter().flat_map(PortSpec::individual_ports);
+    let kept: Vec<_> = old.filter(|old| !added.iter().any(|new| replaces(new, old))).collect();
+    *ports = [coalesce(&kept), added].concat();
 }
 
 /// The container ports selected by `--publish-rm`: `80`, `53/udp` or a full `--publish` value.
@@ -124,18 +136,23 @@ impl Target {
     ///
     /// Returns an error if the value is not a valid port specification.
     pub(in crate::command::service) fn parse(text: &str) -> Result<Self, String> {
-        parse(text).map(|published| Self(published.0))
+        parse(text).map(|published| Self(coalesce(&published.0)))
     }
 
     pub(in crate::command::service) fn matches(&self, port: &PortSpec) -> bool {
-        self.0.iter().any(|named| same_target(named, port))
+        self.0.iter().any(|named| {
+            named.protocol == port.protocol && named.target_ports().contains(&port.target_port)
+        })
     }
 }
 
 impl std::fmt::Display for Target {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let words: Vec<String> =
-            self.0.iter().map(|port| format!("{}/{}", port.target_port, port.protocol())).collect();
+        let words: Vec<String> = self
+            .0
+            .iter()
+            .map(|port| format!("{}/{}", format_range(port.target_ports()), port.protocol()))
+            .collect();
         f.write_str(&words.join(", "))
     }
 }
@@ -143,6 +160,16 @@ impl std::fmt::Display for Target {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn added_port_splits_a_range() {
+        let mut ports = Vec::new();
+        for text in ["100-200:100-200", "150:80"] {
+            add(&mut ports, &[parse(text).unwrap()]);
+        }
+        let shown: Vec<String> = ports.iter().map(published).collect();
+        assert_eq!(shown, ["*:100-149->100-149/tcp", "*:151-200->151-200/tcp", "*:150->80/tcp"]);
+    }
 
     #[test]
     fn added_port_replaces_same_published_port() {

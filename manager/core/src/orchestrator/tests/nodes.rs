@@ -70,6 +70,7 @@ fn lost_task_releases_static_address() {
         network: net.id,
         address: "10.9.0.9/24".parse().unwrap(),
         aliases: Vec::new(),
+        stable: false,
     };
     cluster.put(net);
     let web = (**cluster.store.service_by_name("web").unwrap()).clone();

@@ -8,6 +8,7 @@ use crate::model::desired::Protocol;
 use crate::model::firewall::{Device, Family, OverlayPeers, Subnet};
 use crate::model::masquerade::SYN_ACK_LABEL;
 use crate::model::name::node_mac;
+use crate::model::port_range::PortRange;
 use crate::overlay;
 
 /// Matches TCP segments with neither SYN nor RST set.
@@ -129,7 +130,8 @@ impl RuleBuilder<'_> {
             "INVALID",
             "-p tcp -m tcp --tcp-flags SYN NONE -j RETURN".to_owned(),
         );
-        for (protocol, port) in self.view.forwarded_ports() {
+        for (protocol, port) in PortRange::join(self.view.forwarded_ports()) {
+            let port = port.iptables();
             self.add(
                 Table::Filter,
                 "INVALID",
@@ -146,7 +148,8 @@ impl RuleBuilder<'_> {
             let reply = "-m conntrack --ctstate SNAT --ctdir REPLY";
             self.add(Table::Filter, "INPUT", format!("{reply} -j {remapped}"));
         }
-        for (protocol, port) in ports {
+        for (protocol, port) in PortRange::join(ports) {
+            let port = port.iptables();
             let rule = format!("-p {protocol} -m conntrack --ctrepldstport {port} -j DROP");
             self.add(Table::Filter, "REMAPPED", rule);
         }
@@ -189,7 +192,9 @@ impl RuleBuilder<'_> {
             Family::V4 => "icmp-port-unreachable",
             Family::V6 => "icmp6-port-unreachable",
         };
-        for (protocol, port, at) in &view.refused {
+        let refused = view.refused.iter().map(|(protocol, port, at)| ((protocol, at), *port));
+        for ((protocol, at), port) in PortRange::join(refused) {
+            let port = port.iptables();
             let at = at.map(|at| format!("-d {at} ")).unwrap_or_default();
             let (first, refusal) = match protocol {
                 Protocol::Tcp => ("--tcp-flags FIN,SYN,RST,ACK SYN ", "tcp-reset"),
@@ -391,6 +396,7 @@ impl RuleBuilder<'_> {
         });
         let view = self.view;
         for (at, protocol, port) in &view.targets {
+            let port = port.iptables();
             let rule = format!("-d {at} -p {protocol} -m {protocol} --dport {port} -j ACCEPT");
             self.add(Table::Filter, "OVERLAY-IN", rule);
         }

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use super::{FROM_LOCAL_PROCESS, RuleBuilder};
 use crate::firewall::iptables::chains::Table;
 use crate::firewall::iptables::load_balance;
+use crate::model::DOCKER_RESOLVER;
 use crate::model::conntrack_marks;
 use crate::model::desired::Protocol;
 use crate::model::firewall::{Family, Frontend, OverlayPeers, Subnet};
@@ -73,9 +74,11 @@ impl RuleBuilder<'_> {
                 IpAddr::V4(gateway) => format!("{gateway}:{port}"),
                 IpAddr::V6(gateway) => format!("[{gateway}]:{port}"),
             };
-            for protocol in ["udp", "tcp"] {
+            let servers = [*gateway, DOCKER_RESOLVER.into()].into_iter();
+            let servers = servers.filter(|server| server.is_ipv4() == gateway.is_ipv4());
+            for (server, protocol) in servers.flat_map(|one| [(one, "udp"), (one, "tcp")]) {
                 let matches =
-                    format!("-s {subnet} -d {gateway} -p {protocol} -m {protocol} --dport 53");
+                    format!("-s {subnet} -d {server} -p {protocol} -m {protocol} --dport 53");
                 self.add(
                     Table::Nat,
                     "PREROUTING",
@@ -98,7 +101,9 @@ impl RuleBuilder<'_> {
         }
         for (index, chain) in &by_network {
             let subnet = self.view.networks[*index].subnet;
-            self.add(Table::Nat, "PREROUTING", format!("-s {subnet} -d {subnet} -j {chain}"));
+            // A peer has already chosen a task, which may still have its service's former address.
+            let rule = format!("-s {subnet} -d {subnet} ! -i {} -j {chain}", self.names.overlay());
+            self.add(Table::Nat, "PREROUTING", rule);
             self.add(Table::Nat, "OUTPUT", format!("-d {subnet} -j {chain}"));
         }
         elsewhere.into_iter().for_each(|jump| self.add(Table::Nat, "OUTPUT", jump));
@@ -111,14 +116,20 @@ impl RuleBuilder<'_> {
 
     /// Adds DNAT rules for published ports. Ports on a specific address take precedence.
     pub(super) fn ports(&mut self) {
+        let mut unbound = Vec::new();
         let mut rules = BTreeMap::<bool, Vec<String>>::new();
         for balanced in &self.view.balancers {
-            let Frontend::Port { address, protocol, published, .. } = balanced.frontend else {
+            let Frontend::Port { address, protocol, published, is_bound, .. } = balanced.frontend
+            else {
                 continue;
             };
             let at = address.map(|address| format!("-d {address} ")).unwrap_or_default();
-            let matches = format!("{at}-p {protocol} -m {protocol} --dport {published}");
+            let matches =
+                format!("{at}-p {protocol} -m {protocol} --dport {}", published.iptables());
             let rule = format!("{matches} -j {}", self.chains.hashed(&balanced.name));
+            if !is_bound {
+                unbound.push(rule.clone());
+            }
             rules.entry(address.is_none()).or_default().push(rule);
         }
         if !rules.is_empty() {
@@ -127,6 +138,12 @@ impl RuleBuilder<'_> {
             self.add(Table::Nat, "PREROUTING", local);
         }
         rules.into_values().flatten().for_each(|rule| self.add(Table::Nat, "PORTS", rule));
+        if !unbound.is_empty() {
+            let (loopback, chain) = (self.view.family.loopback(), self.chains.named("UNBOUND"));
+            let local = format!("! -d {loopback} -m addrtype --dst-type LOCAL -j {chain}");
+            self.add(Table::Nat, "OUTPUT", local);
+        }
+        unbound.into_iter().for_each(|rule| self.add(Table::Nat, "UNBOUND", rule));
     }
 
     /// Adds SNAT rules for outbound and hairpin connections.
@@ -190,7 +207,10 @@ impl RuleBuilder<'_> {
         let SourcePorts { range, preserved, .. } = &self.view.source_ports;
         let mut chains = BTreeMap::new();
         for (address, port) in preserved {
-            let rule = format!("-p udp -m udp --sport {port} -j MASQUERADE --to-ports {port}");
+            let rule = format!(
+                "-p udp -m udp --sport {} -j MASQUERADE --to-ports {port}",
+                port.iptables()
+            );
             chains.insert(address, self.add_hashed(Table::Nat, &format!("sender {address}"), rule));
         }
         let preserved =

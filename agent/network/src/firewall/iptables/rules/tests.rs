@@ -71,7 +71,13 @@ fn vip(name: &str, vip: IpAddr, targets: &[IpAddr]) -> LoadBalancer {
 fn port(protocol: Protocol, published: u16, target: u16, targets: &[IpAddr]) -> LoadBalancer {
     LoadBalancer {
         name: format!("port_web_{protocol}_{published}"),
-        frontend: Frontend::Port { address: None, protocol, published, target },
+        frontend: Frontend::Port {
+            address: None,
+            protocol,
+            published: published.into(),
+            target: target.into(),
+            is_bound: true,
+        },
         targets: targets.to_vec(),
         sticky: false,
     }

@@ -37,6 +37,8 @@ pub(super) const RESTRICT_HOST_FORWARDING: &str = "    iifname . oifname @bridge
 
 /// The base chains of every table with networks. Established flows keep their original translation.
 ///
+/// Overlay traffic is not load balanced again: a service's former address may still be a task's.
+///
 /// Isolation:
 /// - Internal networks can use only DNS and ping on the node. DNS is the only DNAT to a gateway.
 /// - The input chain runs before other firewalls, so that ports without endpoints reject rather
@@ -68,13 +70,16 @@ pub(super) const CHAINS: &str = r#"
   chain prerouting {
     type nat hook prerouting priority dstnat; policy accept;
     meta l4proto { tcp, udp } th dport 53 FAMILY saddr . FAMILY daddr @same_network dnat FAMILY to FAMILY daddr map @dns
-    FAMILY saddr . FAMILY daddr @same_network FAMILY daddr vmap @vips
+    DOCKER_RESOLVER
+    iifname != "OVERLAY_DEVICE" FAMILY saddr . FAMILY daddr @same_network FAMILY daddr vmap @vips
     fib daddr type local FAMILY daddr . meta l4proto . th dport vmap @published_at
+    fib daddr type local jump port_ranges
     fib daddr type local meta l4proto . th dport vmap @published
   }
   chain output {
     type nat hook output priority -100; policy accept;
     FAMILY daddr vmap @vips
+    FAMILY daddr != LOOPBACK fib daddr type local jump unbound_ranges
   }
   chain postrouting {
     type nat hook postrouting priority srcnat; policy accept;
@@ -267,6 +272,7 @@ pub(super) const REJECT_OVERLAY_TO_HOST: &str = "    iifname \"OVERLAY_DEVICE\" 
 /// peers cannot use this node as a router.
 pub(super) const FROM_NODES: &str = r#"    iifname "OVERLAY_DEVICE" oifname != "ANCHOR" FAMILY saddr . FAMILY daddr @same_network accept
     iifname "OVERLAY_DEVICE" FAMILY daddr . meta l4proto . th dport @targets accept
+    iifname "OVERLAY_DEVICE" jump target_ranges
     iifname "OVERLAY_DEVICE" oifname != "ANCHOR" drop
 "#;
 

@@ -74,6 +74,7 @@ fn endpoint(slot: u64, local: bool, networks: &[(u8, u8)]) -> Endpoint {
         local,
         addresses: addresses.collect(),
         default_network: None,
+        ..Default::default()
     }
 }
 
@@ -95,6 +96,7 @@ fn port(protocol: Protocol, published: u16, target: u16) -> PublishedPort {
         host_ip: None,
         mode: PortMode::Ingress,
         proxy_protocol: false,
+        span: Default::default(),
     }
 }
 
@@ -574,4 +576,16 @@ fn drops_ipv6_from_ipv4_only_networks() {
     assert_script(&v6.script(), "no_ipv6.nft");
     let without = FirewallModel::all(&Desired::default(), &Marks::default(), &host);
     assert!(without.len() == 1 && without[0].is_idle());
+}
+
+#[test]
+fn port_range_needs_few_rules() {
+    let size = |extra| {
+        let span = crate::PortSpan { extra, single_target: false };
+        let desired =
+            publishing(vec![PublishedPort { span, ..port(Protocol::Udp, 10_000, 10_000) }]);
+        let views = FirewallModel::all(&desired, &Default::default(), &Default::default());
+        Rules::new(&InstanceNames::new(""), &views).script().len()
+    };
+    assert!(size(10_000) < size(0) + 200);
 }

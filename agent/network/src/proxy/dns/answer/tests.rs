@@ -29,7 +29,14 @@ fn network(id: &str, number: u8) -> Network {
 
 fn endpoint(task: &str, slot: u64, network: &str, address: [u8; 4]) -> Endpoint {
     let addresses = BTreeMap::from([(network.to_owned(), Ipv4Addr::from(address))]);
-    Endpoint { task: task.to_owned(), slot, local: false, addresses, default_network: None }
+    Endpoint {
+        task: task.to_owned(),
+        slot,
+        local: false,
+        addresses,
+        default_network: None,
+        ..Default::default()
+    }
 }
 
 fn container(id: &str, names: &[&str], networks: &[(&str, [u8; 4])]) -> Container {

@@ -1,0 +1,100 @@
+//! Builds the catalog entries from which nodes derive DNS records and load balancers.
+
+use std::convert::Infallible;
+
+use shoal_proto::spec::template::{self, TemplateContext};
+use shoal_proto::v1::{Endpoint, EndpointState, Semantics, ServiceFrontend, TaskState};
+
+use crate::store::{Service, Store, Task};
+
+/// Describes a service's names, addresses and ports.
+pub(crate) fn frontend(service: &Service) -> ServiceFrontend {
+    ServiceFrontend {
+        service_id: service.id.to_string(),
+        name: service.spec.name.clone(),
+        short_name: service.short_name.to_string(),
+        vips: service.vips.iter().map(Into::into).collect(),
+        ports: service.ports.clone(),
+        networks: service.spec.task.as_ref().map(|spec| spec.networks.clone()).unwrap_or_default(),
+        endpoint_mode: service.spec.endpoint_mode().into(),
+        sticky: service.spec.sticky,
+        single_container: service.is_single_container(),
+        publishes_unready: service
+            .spec
+            .task
+            .as_ref()
+            .is_some_and(|spec| spec.semantics() == Semantics::Compose),
+    }
+}
+
+/// Describes a task. `is_preferred` is whether the task is a first choice for new connections.
+pub(crate) fn endpoint(store: &Store, task: &Task, is_preferred: bool) -> Endpoint {
+    let hostname = task.spec.container.as_ref().map_or("", |spec| &spec.hostname);
+    Endpoint {
+        task_id: task.id.to_string(),
+        node_id: task.node.map(|node| node.to_string()).unwrap_or_default(),
+        slot: task.slot.0,
+        networks: task.networks.iter().map(Into::into).collect(),
+        service_id: task.service.to_string(),
+        state: state(task, is_preferred, store.is_lost(task)).into(),
+        // A task with an invalid template is never started.
+        hostname: template::expand(hostname, &TaskContext { store, task }).unwrap_or_default(),
+        container_name: container_name(store, task).unwrap_or_default(),
+    }
+}
+
+fn state(task: &Task, is_preferred: bool, is_lost: bool) -> EndpointState {
+    let is_wanted = task.desired == TaskState::Running && !is_lost;
+    let has_process = task.state() == TaskState::Running || task.status.pid != 0;
+    match (is_preferred, is_wanted) {
+        (true, _) if is_lost => EndpointState::Lost,
+        (true, _) => EndpointState::Ready,
+        (false, true) if has_process => EndpointState::Unready,
+        (false, true) => EndpointState::Starting,
+        (false, false) if task.state() >= TaskState::Starting => EndpointState::Stopping,
+        (false, false) => EndpointState::Reserved,
+    }
+}
+
+/// Returns the name that Compose gives a container: `container_name` or `PROJECT-SERVICE-N`.
+fn container_name(store: &Store, task: &Task) -> Option<String> {
+    if let Some(spec) = task.spec.container.as_ref().filter(|spec| !spec.name.is_empty()) {
+        return Some(spec.name.clone());
+    }
+    let service = store.service(task.service)?;
+    let name: &str = &service.short_name;
+    let project = service.spec.name.strip_suffix(name)?.strip_suffix('_')?;
+    Some(format!("{project}-{name}-{}", task.slot.0))
+}
+
+/// Provides the values with which the task's node expands its hostname.
+struct TaskContext<'a> {
+    store: &'a Store,
+    task: &'a Task,
+}
+
+impl TemplateContext for TaskContext<'_> {
+    type Error = Infallible;
+
+    fn field(&self, name: &str) -> Option<String> {
+        let Task { id, service, service_name, slot, node, .. } = self.task;
+        let node = self.store.node((*node)?)?;
+        let platform = node.description.platform.as_ref();
+        Some(match name {
+            ".Service.ID" => service.to_string(),
+            ".Service.Name" => service_name.to_string(),
+            ".Node.ID" => node.id.to_string(),
+            ".Node.Hostname" => node.spec.name.clone(),
+            ".Node.Platform.OS" => platform?.os.clone(),
+            ".Node.Platform.Architecture" => platform?.architecture.clone(),
+            ".Task.ID" => id.to_string(),
+            ".Task.Name" => format!("{service_name}.{}.{id}", slot.0),
+            ".Task.Slot" => slot.0.to_string(),
+            _ => return None,
+        })
+    }
+
+    fn call(&self, _: &str, _: &str) -> Result<String, Infallible> {
+        Ok(String::new())
+    }
+}
