@@ -77,6 +77,10 @@ isolation() {
     [ $# != 0 ] || /tests/agents containers::kernel || stop "the tests of containers failed"
 }
 
+network() {
+    SHOAL_REQUIRE_IPVLAN=1 /tests/network "$@" || stop "the network's tests failed"
+}
+
 volumes() {
     /tests/agents --ignored --test-threads 1 network_volumes:: "$@" || stop "the network volume tests failed"
 }
@@ -97,8 +101,8 @@ if [ $# = 0 ]; then
     runtime container_is_isolated expired_lease default_privileges apparmor:: limits_hold exec_runs_inside \
         a_new_agent killing_shim a_failed_create pause_freezes cgroups:: hung_shim exec_does_not_hold \
         mknod_is_limited cannot_open_devices protective_mounts_outlive host_information_is_masked
-    # Verify that the eBPF program also loads and works on this older kernel.
-    /tests/network --exact spoofed_frames::drops_forged_checksum_offload || stop "the network's test failed"
+    # Verify the eBPF programs on this older kernel, and ipvlan, which the host may lack.
+    network --exact spoofed_frames::drops_forged_checksum_offload lan::ipvlan_attaches_containers_to_vlan
     say "runtime: $(cut -d' ' -f1 /proc/uptime) s"
     example
     say "example: $(cut -d' ' -f1 /proc/uptime) s"

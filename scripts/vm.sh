@@ -6,6 +6,7 @@
 #   scripts/vm.sh runtime WORD…    the runtime's tests
 #   scripts/vm.sh example          an agent that deploys the example, and is killed and started again
 #   scripts/vm.sh isolation WORD…  the escape tests and other kernel-dependent container tests
+#   scripts/vm.sh network WORD…    the network engine's tests, including ipvlan
 #   scripts/vm.sh volumes WORD…    NFS and SMB volumes
 #   scripts/vm.sh docker WORD…     the comparison with Docker
 #   scripts/vm.sh package          the package test, on Debian with systemd
@@ -15,7 +16,7 @@ cd "$(dirname "$0")/.."
 . scripts/common.sh
 
 case ${1:-} in
-'' | runtime | example | isolation | volumes | docker | boot) ;;
+'' | runtime | example | isolation | network | volumes | docker | boot) ;;
 package) VM=1 exec scripts/package-test.sh ;;
 *) sed -n '2,/^cd/s/^# \{0,1\}//p' scripts/vm.sh >&2 && exit 2 ;;
 esac

@@ -158,7 +158,7 @@ fn samples() -> BTreeMap<&'static str, Value> {
 /// value).
 fn refused_values() -> [(&'static str, &'static str, Value); 6] {
     [
-        ("networks.*.driver", "macvlan", json!("macvlan")),
+        ("networks.*.driver", "weave", json!("weave")),
         ("networks.*.driver_opts", "encrypted", json!({"encrypted": "true"})),
         ("networks.*.enable_ipv4", "false", json!(false)),
         ("services.*.logging.driver", "syslog", json!("syslog")),

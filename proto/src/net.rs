@@ -5,6 +5,7 @@
 pub mod dual_stack;
 pub mod interface;
 pub mod ip_range;
+pub mod lan;
 pub mod mac;
 pub mod mtu;
 pub mod port;

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, SystemTime};
 
@@ -36,6 +36,7 @@ use crate::kernel::namespace::AddressEvents;
 use crate::kernel::{link, sysctl};
 use crate::model::desired::{Desired, Network, Peer, PublishedPort};
 use crate::model::firewall::{Device, Family, FirewallModel, HostState};
+use crate::model::lan::{self, DnsLeases};
 use crate::model::name::InstanceNames;
 use crate::overlay::{OVERHEAD, Overlay};
 use crate::proxy::{self, Proxy};
@@ -95,6 +96,7 @@ struct Shared {
     coexist: Option<Mutex<Coexist>>,
     netlink: Handle,
     antispoof: Antispoof,
+    dns_leases: std::sync::Mutex<Persisted<DnsLeases>>,
     switch: Switch,
     switch_state: Mutex<Persisted<SwitchState>>,
     /// The applied state. The lock serializes changes to rules, addresses and DNS zones.
@@ -175,6 +177,7 @@ impl Engine {
             names,
             netlink,
             antispoof,
+            dns_leases: Persisted::open(config.state_dir.join("dns-leases")).into(),
             switch,
             switch_state: Mutex::new(Persisted::open(config.state_dir.join("switch"))),
             applied: Mutex::new(Applied {
@@ -229,13 +232,22 @@ impl Engine {
     pub async fn apply(&self, desired: &Desired) -> Result<ApplyReport, NetworkError> {
         // Without IPv6, only containers that need it fail, when they are attached.
         let has_ipv6 = self.shared.has_ipv6_firewall && sysctl::has_ipv6();
-        let desired = Arc::new(match has_ipv6 {
+        let mut desired = match has_ipv6 {
             true => desired.clone(),
             false => desired.without_ipv6(),
-        });
+        };
+        self.with_dns_leases(|leases| lan::adapt(&mut desired, leases));
         let mut applied = self.shared.applied.lock().await;
         applied.host.has_ipv6 = has_ipv6;
-        self.reconcile(applied, desired).await
+        self.reconcile(applied, Arc::new(desired)).await
+    }
+
+    fn with_dns_leases<T>(&self, change: impl FnOnce(&mut DnsLeases) -> T) -> T {
+        let mut saved = self.shared.dns_leases.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut leases = saved.get().clone();
+        let result = change(&mut leases);
+        saved.set(leases);
+        result
     }
 
     async fn reconcile(
@@ -259,7 +271,7 @@ impl Engine {
         let peers = desired.overlay.iter().flat_map(|overlay| overlay.peers.keys().copied());
         let mut invalid_peers = link::invalid_peer_addresses(peers.clone())?;
         invalid_peers
-            .extend(peers.filter(|peer| desired.networks.iter().any(|one| one.gateway == *peer)));
+            .extend(peers.filter(|peer| desired.networks.iter().any(|one| one.lan.is_none() && one.gateway == *peer)));
         let valid = desired.without_nodes(&invalid_peers);
         if applied.invalid_peers != invalid_peers {
             tracing::warn!(
@@ -397,7 +409,7 @@ impl Engine {
             repaired = sysctl::enable_forwarding(&config.state_dir, Family::V4)?;
         }
         let index = link::ensure_anchor(netlink, &anchor).await?;
-        if networks.iter().any(|network| network.subnet6.is_some()) {
+        if networks.iter().any(|network| network.lan.is_none() && network.subnet6.is_some()) {
             repaired |= sysctl::enable_forwarding(&config.state_dir, Family::V6)?;
             sysctl::enable_ipv6(&anchor)?;
         }

@@ -76,6 +76,23 @@ pub enum NetworkError {
     /// A container cannot be attached because the network's firewall rules are not applied.
     #[error("network {0} is not on this node")]
     NetworkNotApplied(String),
+    /// The parent interface of a macvlan or ipvlan network does not exist.
+    #[error(
+        "network {network} needs the interface {parent}, which this node does not have; correct \
+         the parent option or add a placement constraint"
+    )]
+    NoParent {
+        /// Name of the network.
+        network: String,
+        /// Name of the interface.
+        parent: String,
+    },
+    /// The kernel lacks the named module.
+    #[error("this node's kernel does not support {0} interfaces; install the module {0}")]
+    NoDriver(&'static str),
+    /// The node has no address left for the DNS queries of a container on the named network.
+    #[error("cannot attach to network {0}: this node has too many macvlan and ipvlan interfaces")]
+    TooManyLanInterfaces(String),
     /// A firewall binary cannot be run.
     #[error(
         "cannot run {program}, which is required for published ports and network isolation: \

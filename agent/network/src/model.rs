@@ -5,6 +5,7 @@
 pub(crate) mod conntrack_marks;
 pub(crate) mod desired;
 pub(crate) mod firewall;
+pub(crate) mod lan;
 pub(crate) mod masquerade;
 pub(crate) mod name;
 pub(crate) mod port_range;

@@ -1,16 +1,21 @@
 //! Converts a network's `driver_opts:`.
 
 use shoal_proto::net::mtu::{self, MtuError};
+use shoal_proto::v1::LanSpec;
 
 use crate::diagnostic::Log;
 use crate::mapping_reader::Section;
 
-/// Validates the driver options and returns the requested MTU, or 0 if none is set.
-pub(super) fn mtu(network: &mut Section<'_>, has_ipv6: bool, log: &mut Log) -> u32 {
+/// Validates the driver options and returns the requested MTU, or 0 if none is set. Records the
+/// options of a macvlan or ipvlan network in `lan`.
+pub(super) fn mtu(network: &mut Section<'_>, lan: &mut Option<LanSpec>, has_ipv6: bool, log: &mut Log) -> u32 {
     let at = network.key_path("driver_opts");
     let mut requested = 0;
     for (key, value) in network.pairs("driver_opts") {
         let (path, value) = (format!("{at}.{}", key.name), value.unwrap_or_default());
+        if lan.as_mut().is_some_and(|lan| lan.set_option(&key.name, value)) {
+            continue;
+        }
         if let Some(option) = key.name.strip_prefix(BRIDGE_OPTION_PREFIX) {
             match bridge_option_support(option, value) {
                 OptionSupport::Default => continue,

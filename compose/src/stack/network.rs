@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnet::{Ipv4Net, Ipv6Net};
 use shoal_proto::net::dual_stack::{self, AddressPairs, DualStackError};
 use shoal_proto::net::static_ip;
-use shoal_proto::v1::{AddressPair, NetworkSpec, StackNetwork, StackService};
+use shoal_proto::v1::{AddressPair, LanSpec, NetworkSpec, StackNetwork, StackService};
 
 use super::{driver_opts, ip_range};
 use crate::Project;
@@ -95,22 +95,16 @@ pub(super) fn read<'a>(
 ) -> Vec<StackNetwork> {
     let read = networks.map(|(key, node)| {
         let mut section = Section::new(&format!("networks.{}", key.name), node);
-        section.parsed("driver", log, |driver| match driver {
-            "bridge" | "overlay" | "default" | "" => Ok(()),
-            "macvlan" | "ipvlan" => {
-                let rule = "attaching containers directly to the host's LAN is not supported yet";
-                let want = "publish ports, or set network_mode: host on the services";
-                Err(format!("{rule}; remove the driver and {want}"))
-            }
+        let lan = section.parsed("driver", log, |driver| match driver {
+            "bridge" | "overlay" | "default" | "" => Ok(None),
+            "macvlan" | "ipvlan" => Ok(LanSpec::for_driver(driver)),
             "host" | "none" => Err(format!(
                 "the {driver} driver is not supported; set network_mode: {driver} on the \
                  services instead"
             )),
-            other => {
-                let rule = "omit the driver, or use overlay or";
-                Err(format!("{other:?} is not supported: {rule} bridge"))
-            }
+            other => Err(format!("{other:?} is not supported; valid values: bridge, overlay, macvlan, ipvlan")),
         });
+        let mut lan = lan.flatten();
         let enable_ipv6 = section.flag("enable_ipv6").unwrap_or(false);
         let mut spec = NetworkSpec {
             name: section.text("name").unwrap_or_default(),
@@ -118,11 +112,21 @@ pub(super) fn read<'a>(
             attachable: section.flag("attachable").unwrap_or(false),
             labels: section.labels("labels"),
             enable_ipv6,
-            mtu: driver_opts::mtu(&mut section, enable_ipv6, log),
+            mtu: driver_opts::mtu(&mut section, &mut lan, enable_ipv6, log),
             ..NetworkSpec::default()
         };
         ipam(&mut section, &mut spec, log);
         let external = section.flag("external").unwrap_or(false);
+        if let Some(lan) = lan.filter(|_| !external) {
+            let path = section.key_path("driver_opts");
+            match lan.apply_to(&mut spec) {
+                Err(error) => log.error(key.location, format!("{path}: {error}")),
+                Ok(()) if spec.lan.is_none() => {
+                    log.warn(key.location, format!("{path}: no parent is set, so the network is internal"));
+                }
+                Ok(()) => {}
+            }
+        }
         if section.flag("enable_ipv4") == Some(false) {
             let path = section.key_path("enable_ipv4");
             log.error(key.location, format!("{path}: a network without IPv4 is not supported yet"));

@@ -20,7 +20,7 @@ services:
         target: /a
 networks:
   default:
-    driver: macvlan
+    driver: weave
 volumes:
   data:
     driver: nfs

@@ -12,7 +12,7 @@ use shoal_proto::net::mtu::{self, MtuError};
 use shoal_proto::net::{dual_stack, ip_range};
 use shoal_proto::v1::{
     ConnectNetworkRequest, ContainerNetwork, CreateNetworkRequest, DisconnectNetworkRequest,
-    NetworkSpec, PruneNetworksRequest, RemoveNetworkRequest,
+    LanSpec, NetworkSpec, PruneNetworksRequest, RemoveNetworkRequest,
 };
 use tonic::Code;
 
@@ -140,10 +140,10 @@ pub(crate) struct Create {
     /// Reserve an address so that it is never allocated
     #[arg(long, value_name = "NAME=ADDRESS", value_parser = reserved)]
     aux_address: Vec<(String, String)>,
-    /// Set the MTU (com.docker.network.driver.mtu=BYTES or mtu=BYTES). It is lowered if the path
-    /// between nodes requires it
-    #[arg(short = 'o', long = "opt", value_name = "NAME=VALUE", value_parser = option)]
-    mtu: Option<u32>,
+    /// Set a driver option: mtu=BYTES (or com.docker.network.driver.mtu), and for macvlan and ipvlan
+    /// parent=INTERFACE, macvlan_mode, ipvlan_mode and ipvlan_flag
+    #[arg(short = 'o', long = "opt", value_name = "NAME=VALUE")]
+    options: Vec<String>,
     /// Block external connectivity
     #[arg(long)]
     internal: bool,
@@ -161,9 +161,10 @@ pub(crate) struct Create {
     /// Set a label on the network (NAME=VALUE)
     #[arg(long)]
     label: Vec<String>,
-    /// Network driver; overlay and bridge are equivalent
-    #[arg(short, long, value_parser = ["overlay", "bridge"], hide = true)]
-    driver: Option<String>,
+    /// Network driver; overlay and bridge are equivalent. macvlan and ipvlan attach containers to
+    /// the LAN of the interface that --opt parent names
+    #[arg(short, long, value_parser = ["overlay", "bridge", "macvlan", "ipvlan"], default_value = "overlay")]
+    driver: String,
 }
 
 impl Create {
@@ -179,11 +180,9 @@ impl Create {
             attachable: self.attachable,
             enable_ipv6: self.ipv6,
             subnet6,
-            mtu: self.mtu.unwrap_or_default(),
             ip_range: self.ip_range,
             aux_addresses: self.aux_address.into_iter().collect(),
-            pairs: Vec::new(),
-            lan: None,
+            ..NetworkSpec::default()
         };
         let without = [("--subnet", &spec.subnet6), ("--gateway", &gateway6)];
         let without = without.into_iter().find(|(_, text)| !self.ipv6 && !text.is_empty());
@@ -196,16 +195,25 @@ impl Create {
                 .map_err(|error| anyhow!("--gateway: {error}"))?;
             spec.pairs.extend(pair);
         }
-        mtu::check(&spec).map_err(|error| anyhow!("--opt: {error}"))?;
+        set_driver(&mut spec, &self.driver, &self.options).map_err(|error| anyhow!("--opt: {error}"))?;
         ip_range::range(&spec).map_err(|error| anyhow!("--ip-range: {error}"))?;
         Ok(spec)
     }
 }
 
-fn option(text: &str) -> Result<u32, MtuError> {
-    let (name, value) = text.split_once('=').unwrap_or((text, ""));
-    // The IPv6 minimum is checked later, once `--ipv6` is known.
-    mtu::from_option(name, value, false)
+fn set_driver(spec: &mut NetworkSpec, driver: &str, options: &[String]) -> anyhow::Result<()> {
+    let mut lan = LanSpec::for_driver(driver);
+    for text in options {
+        let (name, value) = text.split_once('=').unwrap_or((text, ""));
+        if lan.as_mut().is_some_and(|lan| lan.set_option(name, value)) {
+            continue;
+        }
+        spec.mtu = match mtu::from_option(name, value, spec.enable_ipv6) {
+            Err(MtuError::Unknown { .. }) => bail!("the {driver} driver has no option {name:?}; see --help"),
+            parsed => parsed?,
+        };
+    }
+    Ok(lan.map_or(Ok(()), |lan| lan.apply_to(spec))?)
 }
 
 fn reserved(text: &str) -> Result<(String, String), String> {
@@ -374,9 +382,28 @@ mod tests {
     }
 
     #[test]
+    fn parses_lan_options() {
+        use shoal_proto::net::lan::{Mode, Switching};
+        for (words, mode, switching) in [
+            ("-d macvlan", Mode::Macvlan, Switching::Bridge),
+            ("-d macvlan -o macvlan_mode=vepa -o mtu=1400", Mode::Macvlan, Switching::Vepa),
+            ("-d ipvlan", Mode::IpvlanL2, Switching::Bridge),
+            ("-d ipvlan -o ipvlan_mode=l3 -o ipvlan_flag=private", Mode::IpvlanL3, Switching::Private),
+        ] {
+            let lan = spec(&format!("{words} -o parent=eth0")).unwrap().lan.unwrap().parse().unwrap();
+            assert_eq!((lan.parent.as_str(), lan.mode, lan.switching), ("eth0", mode, switching));
+        }
+        let without_parent = spec("-d macvlan").unwrap();
+        assert!(without_parent.internal && without_parent.lan.is_none());
+    }
+
+    #[test]
     fn errors_name_the_option() {
         for (words, fragment) in [
             ("--subnet fd00:1::/64", "--subnet fd00:1::/64 has no effect without --ipv6"),
+            ("-o parent=eth0", "--opt: the overlay driver has no option"),
+            ("-d macvlan -o parent=a/b", "--opt: invalid parent"),
+            ("-d ipvlan -o parent=eth0 -o ipvlan_mode=l4", "--opt: invalid ipvlan_mode"),
             ("--gateway fd00:1::1", "--gateway fd00:1::1 has no effect without --ipv6"),
             (
                 "--ipv6 --subnet fd00:1::/64 --subnet fd00:2::/64",

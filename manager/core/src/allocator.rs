@@ -128,7 +128,10 @@ impl Allocator {
             }
             EndpointMode::Dnsrr => BTreeSet::new(),
         };
-        let is_requested = |vip: &Vip| requested.contains(&vip.network);
+        // Nodes cannot load balance traffic on a LAN, which bypasses them.
+        let is_routed = |id: &NetworkId| view.network(*id).is_none_or(|one| one.spec.lan.is_none());
+        let balanced: BTreeSet<NetworkId> = requested.iter().copied().filter(is_routed).collect();
+        let is_requested = |vip: &Vip| if vip.stable { &requested } else { &balanced }.contains(&vip.network);
         let is_kept = |vip: &&Vip| {
             is_requested(vip) || stable_address::users(view, service, vip).next().is_some()
         };
@@ -136,7 +139,7 @@ impl Allocator {
         // An address that only an old task uses is released in a later run.
         let mut is_settled = vips.iter().all(is_requested);
         let stable = requested.iter().filter(|id| stable_address::is_wanted(service, **id));
-        let wanted = requested.iter().map(|id| (*id, false)).chain(stable.map(|id| (*id, true)));
+        let wanted = balanced.iter().map(|id| (*id, false)).chain(stable.map(|id| (*id, true)));
         for (network, stable) in wanted {
             if vips.iter().any(|vip| (vip.network, vip.stable) == (network, stable)) {
                 continue;
@@ -237,7 +240,7 @@ impl Allocator {
             return None;
         }
         check_available(view, view.network(network)?).ok()?;
-        let pool = pool::Pool::for_network(view.network(network)?)?;
+        let pool = pool::Pool::for_network(view, view.network(network)?)?;
         let Self { cursors, static_addresses, .. } = self;
         let cursor = cursors.entry(network).or_default();
         let address = address::next_free(&pool, cursor, |address| {
@@ -310,7 +313,7 @@ pub(crate) fn for_container(
             store.address_holder(network.id, address).is_some()
                 || static_addresses.contains(&(network.id, address))
         };
-        let free = pool::Pool::for_network(network).and_then(|pool| {
+        let free = pool::Pool::for_network(store, network).and_then(|pool| {
             let mut cursor = container_cursor(store, network, &pool).unwrap_or_default();
             address::next_free(&pool, &mut cursor, taken)
         });

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use shoal_proto::NetworkId;
 use shoal_proto::api::time::system_time;
 use shoal_proto::net::dual_stack::{AddressPairs, DualStackError};
-use shoal_proto::net::{ip_range, mtu};
+use shoal_proto::net::{ip_range, lan, mtu};
 use shoal_proto::v1::{NetworkSpec, PruneNetworksRequest};
 
 use crate::allocator;
@@ -26,6 +26,9 @@ pub enum FieldError {
     /// The MTU is invalid.
     #[error("mtu: {0}")]
     Mtu(#[source] mtu::MtuError),
+    /// The macvlan or ipvlan settings are invalid.
+    #[error(transparent)]
+    Lan(lan::LanError),
     /// The allocation range is invalid.
     #[error("ip_range: {0}")]
     IpRange(#[source] ip_range::IpRangeError),
@@ -164,6 +167,9 @@ pub(crate) fn create_all(
 /// field.
 pub(crate) fn check_fields(spec: &NetworkSpec) -> Result<(), FieldError> {
     mtu::check(spec).map_err(FieldError::Mtu)?;
+    if let Some(lan) = &spec.lan {
+        lan.parse().map_err(FieldError::Lan)?;
+    }
     ip_range::range(spec).map_err(FieldError::IpRange)?;
     AddressPairs::from_spec(spec).map_err(FieldError::Pairs)?;
     for (name, address) in &spec.aux_addresses {

@@ -1,5 +1,5 @@
 //! State file of a container's interfaces, so that a restarted agent can remove them or add more.
-//! Each line is `OUTER INNER NETWORK ADDRESS…`.
+//! Each line is `OUTER INNER NETWORK lan|routed ADDRESS…`.
 
 use std::net::IpAddr;
 
@@ -12,7 +12,9 @@ pub(crate) struct InterfaceRecord {
     pub(crate) inner: String,
     /// ID of the attached network.
     pub(crate) network: String,
-    /// The container's IPv4 and IPv6 addresses.
+    /// Whether `inner` is a macvlan or ipvlan interface. `outer` then belongs to its DNS veth.
+    pub(crate) is_lan: bool,
+    /// The addresses that the host routes to `outer`.
     pub(crate) addresses: Vec<IpAddr>,
 }
 
@@ -20,9 +22,9 @@ pub(crate) fn parse(text: &str) -> Vec<InterfaceRecord> {
     let line = |line: &str| {
         let mut words = line.split(' ').map(str::to_owned);
         let mut next = || words.next().unwrap_or_default();
-        let (outer, inner, network) = (next(), next(), next());
+        let (outer, inner, network, is_lan) = (next(), next(), next(), next() == "lan");
         let addresses = words.filter_map(|word| word.parse().ok()).collect();
-        InterfaceRecord { outer, inner, network, addresses }
+        InterfaceRecord { outer, inner, network, is_lan, addresses }
     };
     text.lines().map(line).collect()
 }
@@ -30,7 +32,8 @@ pub(crate) fn parse(text: &str) -> Vec<InterfaceRecord> {
 pub(crate) fn serialize(interfaces: &[InterfaceRecord]) -> String {
     let line = |one: &InterfaceRecord| {
         let addresses: String = one.addresses.iter().map(|address| format!(" {address}")).collect();
-        format!("{} {} {}{addresses}\n", one.outer, one.inner, one.network)
+        let kind = if one.is_lan { "lan" } else { "routed" };
+        format!("{} {} {} {kind}{addresses}\n", one.outer, one.inner, one.network)
     };
     interfaces.iter().map(line).collect()
 }
@@ -58,6 +61,7 @@ mod tests {
             outer: outer.to_owned(),
             inner: inner.to_owned(),
             network: "n".to_owned(),
+            is_lan: outer == "b",
             addresses: ["10.0.0.2", "fd00::2"].map(|text| text.parse().unwrap()).into(),
         };
         let all = [one("a", "eth0"), one("b", "eth2")];

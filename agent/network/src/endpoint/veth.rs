@@ -3,28 +3,21 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsRawFd, OwnedFd};
-use std::path::Path;
 
-use ipnet::{IpNet, Ipv4Net, Ipv6Net};
-use nix::sched::{CloneFlags, setns};
+use ipnet::{IpNet, Ipv6Net};
 use rtnetlink::packet_route::link::{InfoData, InfoKind, InfoVeth};
 use rtnetlink::packet_route::route::{RouteMessage, RouteScope};
-use rtnetlink::packet_route::rule::RuleAction;
 use rtnetlink::{Handle, LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder};
 
 use crate::endpoint::antispoof::Antispoof;
 use crate::error::NetworkError;
-use crate::kernel::link::{add_address, add_route, connect_in_thread, exists_already, index};
+use crate::kernel::link::{add_address, add_route, index};
 use crate::kernel::{link, sysctl, tc};
+use crate::model::desired::Network;
 use crate::model::name::link_local_address;
 
 /// The host's link-local address on every veth pair.
 pub(super) const ROUTER: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
-
-/// Base number of the per-interface routing tables in a container. Their rules precede the main
-/// table's.
-const FIRST_TABLE: u32 = 1000;
-const RULE_PRIORITY: u32 = 32_000;
 
 /// Configuration of one container interface.
 #[derive(Debug, Clone)]
@@ -34,13 +27,15 @@ pub(crate) struct Interface {
     /// Name on the host.
     pub(crate) outer: String,
     pub(crate) address: Ipv4Addr,
-    pub(crate) prefix_length: u8,
-    /// Gateway through which the DNS server is reached.
-    pub(crate) dns_via: Ipv4Addr,
+    pub(crate) network: Network,
+    /// Whether the interface has yet to be created.
+    pub(crate) is_new: bool,
     /// IPv6 address and prefix length.
     pub(crate) ipv6: Option<Ipv6Net>,
-    /// IPv4 default gateway. Set on at most one interface.
-    pub(crate) default_via: Option<Ipv4Addr>,
+    /// Whether published ports forward to this interface. Set on at most one interface.
+    pub(crate) is_published: bool,
+    /// Whether this interface carries the IPv4 default route.
+    pub(crate) is_default: bool,
     /// Whether this interface carries the IPv6 default route.
     pub(crate) is_ipv6_default: bool,
     /// MTU in bytes, or `None` for the kernel's default.
@@ -133,124 +128,4 @@ fn host_route(device: u32, address: IpAddr) -> RouteMessage {
             .output_interface(device)
             .build(),
     }
-}
-
-/// Configures addresses and routes inside the container, on a temporary thread that enters its
-/// network namespace.
-pub(crate) async fn set_up_inside(
-    netns: OwnedFd,
-    interfaces: Vec<Interface>,
-) -> Result<(), NetworkError> {
-    let (done, outcome) = tokio::sync::oneshot::channel();
-    let work = move || {
-        let enter = || {
-            setns(&netns, CloneFlags::CLONE_NEWNET)?;
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            Ok::<_, std::io::Error>(runtime)
-        };
-        let result = match enter() {
-            Ok(runtime) => runtime.block_on(configure(&interfaces)),
-            Err(source) => {
-                Err(NetworkError::Io { path: Path::new("/proc/self/ns/net").to_owned(), source })
-            }
-        };
-        // The caller may have been canceled.
-        let _ = done.send(result);
-    };
-    std::thread::Builder::new()
-        .name("netns".to_owned())
-        .spawn(work)
-        .map_err(NetworkError::io(Path::new("netns thread")))?;
-    outcome.await.unwrap_or_else(|_| {
-        let source = std::io::Error::other("the thread exited unexpectedly");
-        Err(NetworkError::Io { path: Path::new("netns thread").to_owned(), source })
-    })
-}
-
-async fn configure(interfaces: &[Interface]) -> Result<(), NetworkError> {
-    let handle = connect_in_thread()?;
-    let up = LinkUnspec::new_with_index(index("lo")?).up().build();
-    handle.link().set(up).execute().await.map_err(NetworkError::netlink("bring lo up"))?;
-    for interface in interfaces {
-        let device = index(&interface.inner)?;
-        let address = Ipv4Net::new_assert(interface.address, interface.prefix_length);
-        add_address(&handle, device, address.into()).await?;
-        if interface.ipv6.is_some() {
-            sysctl::enable_ipv6(&interface.inner)?;
-        }
-        for address in &interface.link_local {
-            if address.is_ipv6() {
-                sysctl::enable_ipv6(&interface.inner)?;
-            }
-            add_address(&handle, device, IpNet::from(*address)).await?;
-        }
-        for (name, value) in &interface.sysctls {
-            sysctl::set_for_interface(name, &interface.inner, value)?;
-        }
-        // A veth cannot be brought up at creation, before it is linked to its peer.
-        let up = LinkUnspec::new_with_index(device).up().build();
-        let what = format!("bring {} up", interface.inner);
-        handle.link().set(up).execute().await.map_err(NetworkError::netlink(what))?;
-        if let Some(gateway) = interface.default_via {
-            let route = RouteMessageBuilder::<Ipv4Addr>::new()
-                .gateway(gateway)
-                .output_interface(device)
-                .build();
-            let what = format!("add a default route via {gateway}");
-            add_route(&handle, route).await.map_err(NetworkError::netlink(what))?;
-        }
-        let Some(ipv6) = interface.ipv6 else { continue };
-        add_address(&handle, device, ipv6.into()).await?;
-        if interface.is_ipv6_default {
-            let route = via_router(device, None);
-            let what = format!("add an IPv6 default route on {}", interface.inner);
-            add_route(&handle, route.build()).await.map_err(NetworkError::netlink(what))?;
-        }
-    }
-    if let Some(first) = interfaces.first() {
-        super::resolver::add(&handle, &first.inner, first.dns_via).await?;
-    }
-    add_reply_routes(&handle, interfaces).await
-}
-
-/// Adds source-based routes for replies from the default network's address. Published ports forward
-/// to that address even for clients on the container's other networks, whose interfaces would drop
-/// the replies as spoofed.
-async fn add_reply_routes(handle: &Handle, interfaces: &[Interface]) -> Result<(), NetworkError> {
-    let default_route = interfaces.iter().find_map(|one| Some((one, one.default_via?)));
-    let Some((primary, gateway)) = default_route else { return Ok(()) };
-    let what = || NetworkError::netlink(format!("add reply routes for {}", primary.inner));
-    let device = index(&primary.inner)?;
-    let table = FIRST_TABLE + device;
-    let rule =
-        || handle.rule().add().table_id(table).priority(RULE_PRIORITY).action(RuleAction::ToTable);
-    let ignore_existing = |added: Result<(), _>| match added {
-        Err(error) if exists_already(&error) => Ok(()),
-        added => added.map_err(what()),
-    };
-    for other in interfaces.iter().filter(|other| other.inner != primary.inner) {
-        let subnet = Ipv4Net::new_assert(other.address, other.prefix_length).network();
-        let route = RouteMessageBuilder::<Ipv4Addr>::new()
-            .destination_prefix(subnet, other.prefix_length)
-            .gateway(gateway)
-            .output_interface(device)
-            .table_id(table);
-        add_route(handle, route.build()).await.map_err(what())?;
-        ignore_existing(rule().v4().source_prefix(primary.address, 32).execute().await)?;
-        let (Some(ipv6), Some(subnet)) = (primary.ipv6, other.ipv6) else { continue };
-        let route = via_router(device, Some(subnet.trunc())).table_id(table);
-        add_route(handle, route.build()).await.map_err(what())?;
-        ignore_existing(rule().v6().source_prefix(ipv6.addr(), 128).execute().await)?;
-    }
-    Ok(())
-}
-
-/// Builds an IPv6 route to `to` through [`ROUTER`], or a default route if `to` is `None`.
-fn via_router(device: u32, to: Option<Ipv6Net>) -> RouteMessageBuilder<Ipv6Addr> {
-    let mut route =
-        RouteMessageBuilder::<Ipv6Addr>::new().gateway(ROUTER).output_interface(device).onlink();
-    if let Some(to) = to {
-        route = route.destination_prefix(to.addr(), to.prefix_len());
-    }
-    route
 }

@@ -11,9 +11,11 @@ use std::time::Duration;
 use super::{Engine, Shared};
 use crate::endpoint::interface_state::{self, InterfaceRecord};
 use crate::endpoint::veth::{self, Interface};
+use crate::endpoint::{addressing, lan};
 use crate::error::NetworkError;
 use crate::kernel::link;
 use crate::model::desired::Network;
+use crate::model::lan::{DNS_NETWORK, dns_network};
 use crate::model::name;
 
 /// How long to wait for a network's rules. The network may have just been removed with its last
@@ -68,7 +70,7 @@ struct InterfacePlan {
     removed: Vec<InterfaceRecord>,
     kept: Vec<InterfaceRecord>,
     new: Vec<InterfaceRecord>,
-    /// All interfaces that the container will have, in request order.
+    /// All interfaces that the container will have. A LAN interface is followed by its DNS veth.
     interfaces: Vec<Interface>,
 }
 
@@ -104,11 +106,11 @@ impl Engine {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             Err(source) => return Err(NetworkError::Io { path, source }),
         };
-        let plan = self.plan(container, &before, requests);
+        let plan = self.plan(container, &before, requests)?;
         let all = [plan.removed.as_slice(), plan.kept.as_slice(), plan.new.as_slice()].concat();
         // Record the interfaces before creating them, so that a restarted agent can find them.
         fs::write(&path, interface_state::serialize(&all)).map_err(NetworkError::io(&path))?;
-        let attached = self.attach_all(namespace, &plan, requests).await;
+        let attached = self.attach_all(namespace, &plan).await;
         // A concurrent network removal would have missed the new interfaces.
         let attached = attached.and(self.require_networks(requests, Duration::ZERO).await);
         match &attached {
@@ -157,22 +159,26 @@ impl Engine {
         container: &str,
         before: &[InterfaceRecord],
         requests: &[AttachRequest],
-    ) -> InterfacePlan {
+    ) -> Result<InterfacePlan, NetworkError> {
         let wanted = |one: &InterfaceRecord| requests.iter().any(|r| r.network.id == one.network);
         let (kept, removed): (Vec<InterfaceRecord>, Vec<InterfaceRecord>) =
             before.iter().cloned().partition(wanted);
         let default_route = default_route_index(requests, |_| true);
         let default_route6 =
             self::default_route_index(requests, |request| request.network.subnet6.is_some());
+        let published = default_route_index(requests, |request| request.network.lan.is_none());
         let requested_names: Vec<&str> =
             requests.iter().filter_map(|request| request.settings.name.as_deref()).collect();
         let mut plan = InterfacePlan { removed, kept, new: Vec::new(), interfaces: Vec::new() };
         for (number, request) in requests.iter().enumerate() {
             let AttachRequest { network, settings, .. } = request;
             let known = plan.kept.iter().find(|one| one.network == network.id).cloned();
+            let (is_new, outer) = (known.is_none(), self.shared.names.veth(container, &network.id));
+            let outer = known.as_ref().map_or(outer, |known| known.outer.clone());
+            let dns = network.lan.as_ref().map(|_| self.dns_veth(request, &outer, is_new)).transpose()?;
             let own = known.unwrap_or_else(|| {
                 let created = InterfaceRecord {
-                    outer: self.shared.names.veth(container, &network.id),
+                    outer,
                     inner: request.settings.name.clone().unwrap_or_else(|| {
                         interface_state::free_name(
                             plan.kept.iter().chain(&plan.new),
@@ -180,7 +186,8 @@ impl Engine {
                         )
                     }),
                     network: network.id.clone(),
-                    addresses: network.dual_stack(request.address).collect(),
+                    is_lan: dns.is_some(),
+ addresses: match &dns { Some(dns) => vec![dns.address.into()], None => network.dual_stack(request.address).collect() },
                 };
                 plan.new.push(created.clone());
                 created
@@ -189,10 +196,9 @@ impl Engine {
                 inner: own.inner,
                 outer: own.outer,
                 address: request.address,
-                prefix_length: network.subnet.prefix_len(),
-                dns_via: network.gateway,
+                network: network.clone(), is_new,
                 ipv6: network.ipv6_net_for(request.address),
-                default_via: (default_route == Some(number)).then_some(network.gateway),
+                is_published: published == Some(number), is_default: default_route == Some(number),
                 is_ipv6_default: default_route6 == Some(number),
                 mtu: request.mtu,
                 mac: settings.mac.unwrap_or_else(|| name::hardware_address(request.address)),
@@ -200,28 +206,56 @@ impl Engine {
                 sysctls: settings.sysctls.clone(),
                 is_router: settings.is_router,
             });
+            plan.interfaces.extend(dns);
         }
-        plan
+        Ok(plan)
     }
 
-    async fn attach_all(
-        &self,
-        namespace: OwnedFd,
-        plan: &InterfacePlan,
-        requests: &[AttachRequest],
-    ) -> Result<(), NetworkError> {
+    /// Returns the veth through which a container on a LAN network reaches the DNS server.
+    fn dns_veth(&self, request: &AttachRequest, outer: &str, is_new: bool) -> Result<Interface, NetworkError> {
+        let address = self.with_dns_leases(|leases| leases.lease(request.address));
+        let address = address.ok_or_else(|| NetworkError::TooManyLanInterfaces(request.network.name.clone()))?;
+        Ok(Interface {
+            inner: format!("dns{}", address.to_bits() & dns_network().subnet.hostmask().to_bits()),
+            outer: outer.to_owned(),
+            address,
+            network: dns_network(),
+            is_new,
+            ipv6: None,
+            is_published: false,
+            is_default: false,
+            is_ipv6_default: false,
+            mtu: None,
+            mac: name::hardware_address(address),
+            link_local: Vec::new(),
+            sysctls: Vec::new(),
+            is_router: false,
+        })
+    }
+
+    async fn create_interface(&self, namespace: &OwnedFd, interface: &Interface) -> Result<(), NetworkError> {
         let Shared { netlink, antispoof, .. } = &*self.shared;
-        for (interface, request) in plan.interfaces.iter().zip(requests) {
-            if plan.new.iter().any(|created| created.outer == interface.outer) {
-                veth::add_veth(netlink, antispoof, &namespace, interface).await?;
-                self.connect_port(interface, &request.network).await?;
-                veth::activate(netlink, interface).await?;
+        if let Some(settings) = &interface.network.lan {
+            return lan::add(netlink, namespace, interface, settings).await;
+        }
+        veth::add_veth(netlink, antispoof, namespace, interface).await?;
+        match interface.network.id.as_str() {
+            DNS_NETWORK => lan::restrict_to_dns(netlink, &interface.outer).await?,
+            _ => self.connect_port(interface).await?,
+        }
+        veth::activate(netlink, interface).await
+    }
+
+    async fn attach_all(&self, namespace: OwnedFd, plan: &InterfacePlan) -> Result<(), NetworkError> {
+        for interface in &plan.interfaces {
+            if interface.is_new {
+                self.create_interface(&namespace, interface).await?;
             }
         }
         for removed in &plan.removed {
             self.delete_interface(removed).await?;
         }
-        veth::set_up_inside(namespace, plan.interfaces.clone()).await?;
+        addressing::set_up_inside(namespace, plan.interfaces.clone()).await?;
         for created in &plan.new {
             link::await_operational(&self.shared.netlink, &created.outer).await?;
         }
@@ -230,6 +264,7 @@ impl Engine {
 
     async fn delete_interface(&self, interface: &InterfaceRecord) -> Result<(), NetworkError> {
         self.disconnect_port(&interface.outer).await;
+        lan::delete(&self.shared.netlink, interface).await?;
         link::delete(&self.shared.netlink, &interface.outer).await
     }
 
@@ -256,6 +291,9 @@ impl Engine {
         let interfaces = interface_state::parse(&record);
         for device in &interfaces {
             self.disconnect_port(&device.outer).await;
+            if let Err(error) = lan::delete(&self.shared.netlink, device).await {
+                tracing::warn!(container.id = container, %error, "cannot delete the container's LAN interface");
+            }
             if let Err(error) = link::take_down(&self.shared.netlink, &device.outer).await {
                 tracing::warn!(container.id = container, %error, "cannot set the interface down before deleting it");
             }

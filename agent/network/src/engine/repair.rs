@@ -119,14 +119,10 @@ impl Engine {
             let Ok(record) = fs::read_to_string(self.state_file(&container.id)) else { continue };
             let interfaces = interface_state::parse(&record);
             for attachment in &container.attachments {
-                let device = interfaces.iter().find(|one| one.network == attachment.network);
-                let Some(device) = device.and_then(|one| link::index(&one.outer).ok()) else {
-                    continue;
-                };
-                let network = desired.networks.iter().find(|one| one.id == attachment.network);
-                let own =
-                    network.into_iter().flat_map(|network| network.dual_stack(attachment.address));
-                routes.extend(own.map(|address| (address, device)));
+                let interface = interfaces.iter().find(|one| one.network == attachment.network);
+                let Some(interface) = interface else { continue };
+                let Ok(device) = link::index(&interface.outer) else { continue };
+                routes.extend(interface.addresses.iter().map(|address| (*address, device)));
             }
         }
         for (address, device) in missing(&routes, &existing) {

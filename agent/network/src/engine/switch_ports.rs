@@ -12,7 +12,6 @@ use crate::endpoint::veth::{self, Interface};
 use crate::error::NetworkError;
 use crate::kernel::link;
 use crate::kernel::namespace::{self, AddressEvents};
-use crate::model::desired::Network;
 use crate::model::switch_port::{self, Port, Ports};
 
 /// Bounds on the pause between two updates. An address change ends the pause early.
@@ -43,11 +42,10 @@ impl Engine {
     pub(super) async fn connect_port(
         &self,
         interface: &Interface,
-        network: &Network,
     ) -> Result<(), NetworkError> {
         let port = Port {
             device: link::index(&interface.outer)?,
-            network: network.clone(),
+            network: interface.network.clone(),
             address: interface.address,
             mac: interface.mac,
             is_router: interface.is_router,

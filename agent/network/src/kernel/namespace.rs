@@ -7,12 +7,13 @@ use std::net::IpAddr;
 
 use futures_util::TryStreamExt;
 use netlink_sys::protocols::NETLINK_ROUTE;
-use nix::libc::{RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV6_IFADDR};
+use nix::libc::{EINVAL, ENODEV, RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV6_IFADDR};
 use rtnetlink::Handle;
 use rtnetlink::packet_route::address::AddressAttribute;
 use rtnetlink::packet_route::link::LinkAttribute;
 use rtnetlink::sys::{AsyncSocket, AsyncSocketExt, TokioSocket};
 
+use crate::error::NetworkError;
 use crate::kernel::{link, netlink};
 
 /// Returns the ID of the namespace at the other end of `veth`, unless it has been destroyed.
@@ -38,6 +39,19 @@ pub(crate) async fn addresses(handle: &Handle, veth: &str) -> Option<BTreeSet<Ip
         _ => None,
     });
     Some(addresses.collect())
+}
+
+/// Deletes an interface in the namespace at the other end of `veth`. Returns whether it existed.
+pub(crate) async fn delete_interface(handle: &Handle, veth: &str, name: &str) -> Result<bool, NetworkError> {
+    let Some(namespace) = id(handle, veth).await else { return Ok(false) };
+    let mut request = handle.link().del(0);
+    request.message_mut().attributes = vec![LinkAttribute::IfNetnsId(namespace), LinkAttribute::IfName(name.to_owned())];
+    match request.execute().await {
+        Ok(()) => Ok(true),
+        // `EINVAL` means that the namespace is being destroyed.
+        Err(error) if matches!(link::errno(&error), Some(ENODEV | EINVAL)) => Ok(false),
+        Err(error) => Err(NetworkError::netlink(format!("delete interface {name}"))(error)),
+    }
 }
 
 /// A subscription to address changes on the host and in its containers.

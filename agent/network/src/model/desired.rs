@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 use shoal_proto::net::dual_stack::AddressPairs;
+use shoal_proto::net::lan::Lan;
 
 use crate::model::port_range::{PortRange, PortSpan};
 
@@ -69,6 +70,8 @@ pub struct Network {
     pub pairs: AddressPairs,
     /// Whether external connectivity is disabled.
     pub internal: bool,
+    /// Settings of a macvlan or ipvlan network, whose gateway is a router on the LAN.
+    pub lan: Option<Lan>,
 }
 
 impl Network {
@@ -86,10 +89,17 @@ impl Network {
         [Some(IpAddr::V4(address)), self.ipv6_for(address).map(IpAddr::V6)].into_iter().flatten()
     }
 
-    /// Returns the gateway addresses with their prefix lengths.
+    /// Returns the address at which containers on this network reach the node's DNS server.
+    #[must_use]
+    pub fn nameserver(&self) -> Ipv4Addr {
+        if self.lan.is_some() { super::lan::DNS_GATEWAY } else { self.gateway }
+    }
+
+    /// Returns the node's addresses on this network with their prefix lengths. It has none on a LAN.
     pub(crate) fn gateways(&self) -> impl Iterator<Item = IpNet> + use<> {
         let v4 = IpNet::new(self.gateway.into(), self.subnet.prefix_len()).ok();
-        [v4, self.ipv6_net_for(self.gateway).map(IpNet::V6)].into_iter().flatten()
+        let both = [v4, self.ipv6_net_for(self.gateway).map(IpNet::V6)];
+        self.lan.is_none().then_some(both).into_iter().flatten().flatten()
     }
 
     /// Returns the IPv4 address paired with an IPv6 address.

@@ -12,6 +12,7 @@ use crate::model::conntrack_marks::Marks;
 use crate::model::desired::{
     Desired, Endpoint, HostPort, Network, PortMode, Protocol, PublishedPort, Service,
 };
+use crate::model::lan::DNS_NETWORK;
 use crate::model::masquerade::SourcePorts;
 use crate::model::port_range::PortRange;
 
@@ -150,9 +151,11 @@ impl Family {
         }
     }
 
-    /// Returns the address in this family that corresponds to an IPv4 address of `network`.
+    /// Returns the address in this family that corresponds to an IPv4 address of `network`. Addresses
+    /// on a LAN network are external to the firewall.
     fn address_for(self, network: &Network, address: Ipv4Addr) -> Option<IpAddr> {
         match self {
+            _ if network.lan.is_some() => None,
             Self::V4 => Some(address.into()),
             Self::V6 => network.ipv6_for(address).map(IpAddr::V6),
         }
@@ -165,7 +168,7 @@ impl Family {
         };
         let gateway = self.address_for(network, network.gateway)?;
         let dns = host.dns.get(&gateway).copied().unwrap_or(Some(DNS_PORT));
-        let is_shared = network.id != Network::LOCAL_ID;
+        let is_shared = ![Network::LOCAL_ID, DNS_NETWORK].contains(&network.id.as_str());
         Some(Subnet { subnet, gateway, internal: network.internal, is_shared, dns })
     }
 

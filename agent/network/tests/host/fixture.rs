@@ -27,6 +27,7 @@ pub(crate) fn network() -> Network {
         subnet6: None,
         pairs: Default::default(),
         internal: false,
+lan: None,
     }
 }
 
@@ -161,7 +162,7 @@ pub(crate) async fn expect_reachable(from: &Path, addresses: &[&str]) {
 
 /// Runs a shell script in a namespace and asserts that every command succeeds.
 pub(crate) fn shell(namespace: &Path, script: &str) {
-    run_in(namespace, "sh", &["-ec", script]);
+    run_in(namespace, "bash", &["-ec", script]);
 }
 
 pub(crate) fn block_on<T>(work: impl Future<Output = T>) -> T {

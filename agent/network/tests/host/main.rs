@@ -11,6 +11,7 @@ mod dns_flood;
 mod fixture;
 mod host_protection;
 mod icmp6;
+mod lan;
 mod load_balancing;
 mod port_shadowing;
 mod published_ports;
@@ -58,6 +59,8 @@ const TESTS: &[(&str, fn())] = named![
     switching::broadcast_and_multicast_stay_in_their_network,
     switching::floating_address_follows_latest_claim,
     switching::default_container_cannot_abuse_the_switch,
+    lan::macvlan_attaches_containers_to_lan,
+    lan::ipvlan_attaches_containers_to_vlan,
     icmp6::drops_link_local_and_forged_icmpv6,
     host_protection::proxy_only_port_rejects_other_networks,
     host_protection::unresponsive_node_cannot_reach_reassigned_address,

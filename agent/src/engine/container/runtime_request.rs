@@ -47,8 +47,10 @@ impl Sandbox {
         let mut sandbox = Self { hostname, ..Self::default() };
         for (network, address) in networks {
             sandbox.addresses.extend(network.dual_stack(address));
-            sandbox.nameservers.push(network.gateway);
+            sandbox.nameservers.push(network.nameserver());
         }
+        // The first address is also `host-gateway`, but that of a LAN network serves only DNS.
+        sandbox.nameservers.sort_by_key(Ipv4Addr::is_link_local);
         sandbox
     }
 }

@@ -84,6 +84,7 @@ impl NodeNetwork {
             subnet,
             gateway: Ipv4Addr::from(u32::from(subnet.network()) + 1),
             internal: false,
+lan: None,
             subnet6: None,
             pairs: Default::default(),
         };
@@ -116,7 +117,7 @@ impl NodeNetwork {
 
     pub(crate) async fn set_cluster(&self, cluster: Desired) -> Result<ApplyReport, NetworkError> {
         let mut parts = self.parts.lock().await;
-        let networks = cluster.networks.iter();
+        let networks = cluster.networks.iter().filter(|network| network.lan.is_none());
         let subnets = networks.flat_map(|network| {
             let ipv6 = network.subnet6.map(IpNet::V6);
             [IpNet::V4(network.subnet)].into_iter().chain(ipv6)

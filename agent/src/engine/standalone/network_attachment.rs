@@ -358,11 +358,11 @@ impl StandaloneContainers {
         };
         let own = &node.fabric.network().id;
         let cluster = node.cluster.borrow();
-        let mtu_of = |network: &str| task::mtu(cluster.mtus.get(network).copied(), mtu);
+        let mtu_of = |network: &net::Network| task::mtu(cluster.mtus.get(&network.id).copied(), mtu.filter(|_| network.lan.is_none()));
         let interface = |attachment: &Attachment| net::AttachRequest {
             network: attachment.network.clone(),
             address: attachment.address,
-            mtu: mtu_of(&attachment.network.id).filter(|_| attachment.network.id != *own),
+            mtu: mtu_of(&attachment.network).filter(|_| attachment.network.id != *own),
             settings: net::InterfaceSettings {
                 mac: attachment.mac,
                 ..task::settings(attachment.interface.clone())

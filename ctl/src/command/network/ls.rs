@@ -22,7 +22,7 @@ pub(crate) struct Ls {
     #[arg(long)]
     no_trunc: bool,
     /// Filter output: name=PATTERN, id=…, label=…[=…], dangling=true|false (unused),
-    /// driver=overlay|bridge, scope=swarm, type=custom
+    /// driver=NAME, scope=swarm, type=custom
     #[arg(short, long, value_name = "FILTER", value_parser = filter)]
     filter: Vec<Filter>,
 }
@@ -40,8 +40,8 @@ fn matches(filters: &[Filter], network: &Network) -> bool {
         "name" => pattern(value).is_ok_and(|pattern| pattern.is_match(spec.name.as_bytes())),
         "id" => network.id.starts_with(value.as_str()),
         "label" => has_label(&spec.labels, value),
-        // Both driver names create the same kind of network.
-        "driver" => ["overlay", "bridge"].contains(&value.as_str()),
+        // The drivers bridge and overlay create the same kind of network.
+        "driver" => value == spec.driver() || (value == "bridge" && spec.lan.is_none()),
         "scope" => value == "swarm",
         // Evaluated separately, because it needs each network's endpoints.
         "dangling" => true,
@@ -86,6 +86,9 @@ pub(super) async fn ls(client: &mut Client, args: &Ls) -> anyhow::Result<()> {
     if has_ipv6 {
         shown.insert(3, "Subnet6");
     }
+    if networks.iter().flat_map(|network| &network.spec).any(|spec| spec.lan.is_some()) {
+        shown.insert(2, "Driver");
+    }
     let rows: Vec<Row> = networks.iter().map(|network| row(network, args.no_trunc)).collect();
     args.ids.print(Table { headers: HEADERS, shown: &shown }, &rows, &networks)
 }
@@ -113,7 +116,7 @@ fn row(network: &Network, no_trunc: bool) -> Row {
         "Subnet": &network.subnet,
         "Subnet6": &network.subnet6,
         "Way": if spec.internal { "internal" } else { "" },
-        "Driver": "overlay",
+        "Driver": spec.driver(),
         "Scope": "swarm",
         "IPv6": spec.enable_ipv6.to_string(),
         "Internal": spec.internal.to_string(),

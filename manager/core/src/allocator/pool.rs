@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::{IpNet, Ipv4Net};
 
-use crate::store::Network;
+use crate::store::{Network, Store};
 
 /// A contiguous address range, excluding the network, broadcast and reserved addresses.
 #[derive(Debug)]
@@ -19,7 +19,7 @@ impl Pool {
     /// Returns the pool for the network's `ip_range` or, by default, its whole subnet. Returns
     /// `None` if the pool is empty. A network keeps its subnet when its spec changes, so a range
     /// outside the current subnet is ignored.
-    pub(super) fn for_network(network: &Network) -> Option<Self> {
+    pub(super) fn for_network(store: &Store, network: &Network) -> Option<Self> {
         let Some(IpNet::V4(subnet)) = network.subnet else { return None };
         let range = network.spec.ip_range.parse::<Ipv4Net>().ok();
         let range = range.filter(|range| subnet.contains(range)).unwrap_or(subnet);
@@ -27,7 +27,10 @@ impl Pool {
         let end = u32::from(subnet.broadcast());
         let end = u32::from(range.broadcast()).checked_add(1).unwrap_or(end).min(end);
         let count = end.checked_sub(first).filter(|count| *count > 0)?;
-        let reserved = network.spec.aux_addresses.values();
+        let reserved = network.spec.aux_addresses.values().map(String::as_str);
+        // The nodes themselves may be on a LAN network's subnet.
+        let nodes = network.spec.lan.iter().flat_map(|_| store.nodes());
+        let reserved = reserved.chain(nodes.filter_map(|node| node.status.address.split(':').next()));
         let reserved = reserved.filter_map(|text| text.parse().ok()).collect();
         Some(Self { first, count, reserved })
     }

@@ -161,10 +161,11 @@ fn is_usable(subnet: Ipv4Net) -> bool {
     })
 }
 
-/// Describes a network or host route that overlaps `subnet`, if any.
+/// Describes a network or host route that overlaps `subnet`, if any. Hosts are expected to have
+/// routes to the subnet of a LAN network.
 pub(super) fn overlap(store: &Store, spec: &NetworkSpec, subnet: IpNet) -> Option<String> {
     let route = || {
-        let (node, route) = routes(store, subnet).next()?;
+        let (node, route) = routes(store, subnet).next().filter(|_| spec.lan.is_none())?;
         Some(format!("the route {route} of node {}", node.spec.name))
     };
     overlapping_network(store, spec, subnet).or_else(route)

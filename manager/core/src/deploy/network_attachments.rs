@@ -1,6 +1,8 @@
-//! Deduplicates a service's network attachments.
+//! Normalizes a service's network attachments.
 
-use shoal_proto::v1::NetworkAttachmentSpec;
+use shoal_proto::v1::{NetworkAttachmentSpec, ServiceSpec, StackSpec};
+
+use crate::store::Store;
 
 /// Merges attachments to the same network, combining their aliases. Two keys in a compose file may
 /// refer to the same external network.
@@ -23,4 +25,23 @@ pub(super) fn merge_duplicates(attached: &mut Vec<NetworkAttachmentSpec>) {
         }
     }
     *attached = merged;
+}
+
+/// Removes the published ports of a stack's service that has only macvlan and ipvlan networks, and
+/// returns a warning. Docker ignores such ports, so they must not occupy the host's.
+pub(super) fn drop_lan_ports(store: &Store, stack: &StackSpec, service: &mut ServiceSpec) -> Option<String> {
+    let is_lan = |key: &str| {
+        let declared = stack.networks.iter().find(|network| network.key == key)?;
+        let spec = declared.spec.as_ref()?;
+        let spec = if declared.external { &*store.network_by_name(&spec.name)?.spec } else { spec };
+        Some(spec.lan.is_some())
+    };
+    let attached = &service.task.as_ref()?.networks;
+    let has_only_lans = attached.iter().all(|one| is_lan(&one.network_id) == Some(true));
+    if service.ports.is_empty() || attached.is_empty() || !has_only_lans {
+        return None;
+    }
+    service.ports.clear();
+    let name = &service.name;
+    Some(format!("service {name}: ports are not published; connect to the container's LAN address"))
 }

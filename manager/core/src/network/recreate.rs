@@ -23,6 +23,7 @@ pub(crate) fn is_required(store: &Store, network: &Network, spec: &NetworkSpec) 
         || differs(network.subnet6.map(IpNet::V6), &spec.subnet6)
         || (!spec.gateway.is_empty() && network.gateway != spec.gateway.parse().ok())
         || network.spec.enable_ipv6 != spec.enable_ipv6
+        || network.spec.lan != spec.lan
         || held.any(|one| network.ipv6_for(one) != new.ipv6_for(one))
 }
 

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use shoal_proto::v1::{GetNetworkResponse, Volume};
+use shoal_proto::v1::{GetNetworkResponse, NetworkSpec, Volume};
 
 use super::time;
 use crate::{Value, object};
 
 /// Converts a cluster network to Docker's `types.NetworkResource`.
 pub fn network(found: &GetNetworkResponse) -> Value {
-    network_resource(found, "overlay", "swarm")
+    let spec = found.network.as_ref().and_then(|network| network.spec.as_ref());
+    network_resource(found, spec.map_or("overlay", NetworkSpec::driver), "swarm")
 }
 
 /// Converts a node's `bridge`, `host` or `none` network to Docker's `types.NetworkResource`.
@@ -60,7 +61,7 @@ fn network_resource(found: &GetNetworkResponse, driver: &str, scope: &str) -> Va
         };
         (held.id.clone(), entry)
     });
-    let mut options = BTreeMap::new();
+    let mut options = spec.lan.clone().unwrap_or_default().options;
     if spec.mtu > 0 {
         options.insert("com.docker.network.driver.mtu".to_owned(), spec.mtu.to_string());
     }

@@ -9,6 +9,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use crate::model::desired::{Desired, Network, NetworkId, Service};
+use crate::model::lan::DNS_NETWORK;
 
 /// Addresses by name. Names are lowercase and have no trailing dot.
 type Records = BTreeMap<String, BTreeSet<Ipv4Addr>>;
@@ -148,6 +149,9 @@ impl Zones {
                 reverse.entry(attachment.address).or_insert_with(|| name.clone());
             }
         }
+        // The DNS network only identifies clients. Its members do not share names.
+        zones.by_network.remove(DNS_NETWORK);
+        zones.reverse.remove(DNS_NETWORK);
         zones
     }
 

@@ -122,16 +122,16 @@ impl Assigned {
         net::Overlay { local_addr: address, peers: peers.collect(), routes }
     }
 
-    /// Returns the network with the default route: the first non-internal one with the highest
-    /// gateway priority.
+    /// Returns the network that published ports forward to: the first with the highest gateway
+    /// priority that is neither internal nor a LAN.
     fn default_network(
         &self,
         allocated: &[NetworkAttachment],
         attached: &[NetworkAttachmentSpec],
     ) -> Option<String> {
-        let is_internal = |id: &String| {
+        let is_unpublished = |id: &String| {
             let spec = self.networks.get(id).and_then(|network| network.spec.as_ref());
-            spec.is_some_and(|spec| spec.internal)
+            spec.is_some_and(|spec| spec.internal || spec.lan.is_some())
         };
         let priority = |id: &String| {
             let attached = attached.iter().find(|attached| attached.network_id == *id);
@@ -139,7 +139,7 @@ impl Assigned {
             interface.map_or(0, |interface| interface.gateway_priority)
         };
         let fit =
-            allocated.iter().map(|allocated| &allocated.network_id).filter(|id| !is_internal(id));
+            allocated.iter().map(|allocated| &allocated.network_id).filter(|id| !is_unpublished(id));
         // Reverse, because `max_by_key` returns the last of equal elements.
         fit.rev().max_by_key(|id| priority(id)).cloned()
     }
@@ -318,6 +318,7 @@ pub(crate) fn network(network: &Network) -> Option<net::Network> {
         subnet: network.subnet.parse().ok()?,
         gateway: network.gateway.parse().ok()?,
         internal: spec.internal,
+        lan: spec.lan.as_ref().map(|lan| lan.parse()).transpose().ok()?,
         subnet6: network.subnet6.parse().ok(),
         pairs: AddressPairs::from_spec(&spec).unwrap_or_default(),
     })
