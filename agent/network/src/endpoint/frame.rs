@@ -9,6 +9,9 @@ pub(super) const ARP: u32 = 0x0806;
 pub(super) const ARP_OPERATION: u32 = PAYLOAD + 6;
 pub(super) const ARP_SENDER_MAC: u32 = PAYLOAD + 8;
 pub(super) const ARP_SENDER: u32 = PAYLOAD + 14;
+pub(super) const ARP_TARGET: u32 = PAYLOAD + 24;
+pub(super) const ARP_REQUEST: u32 = 1;
+pub(super) const ARP_REPLY: u32 = 2;
 
 pub(super) const IPV4: u32 = 0x0800;
 pub(super) const IPV4_FRAGMENT: u32 = PAYLOAD + 6;

@@ -8,7 +8,7 @@ use ipnet::IpNet;
 
 use super::{ROUTERS_ONLY, has_next_hop, is_within, mark, neighbor};
 use crate::endpoint::frame::{
-    ARP, DESTINATION_MAC, ETHER_TYPE, ICMP, ICMPV6, IPV4, IPV4_DESTINATION, IPV4_FRAGMENT,
+    ARP, ARP_OPERATION, ARP_REQUEST, ARP_SENDER, ARP_TARGET, DESTINATION_MAC, ETHER_TYPE, ICMP, ICMPV6, IPV4, IPV4_DESTINATION, IPV4_FRAGMENT,
     IPV4_PAYLOAD, IPV4_PROTOCOL, IPV4_SOURCE, IPV6, IPV6_DESTINATION, IPV6_HOP_LIMIT,
     IPV6_NEXT_HEADER, IPV6_PAYLOAD, IPV6_SOURCE, NEIGHBOR_SOLICITATION, TCP, UDP,
 };
@@ -46,9 +46,23 @@ pub(super) fn program(anchor: u32, port: &Port) -> Vec<u64> {
                 }
             }
         }
-        p.when(&[Is(Half(ETHER_TYPE), ARP)], pass_to_host);
+        p.when(&[Is(Half(ETHER_TYPE), ARP)], |p| arp(p, port));
         p.exit(DROP);
     })
+}
+
+/// Passes ARP to the host. A router may request from an address outside the subnet, which would fail
+/// the host's reverse path check, so such a request gets the port's address.
+fn arp(p: &mut Program, port: &Port) {
+    if port.is_router {
+        p.when(&is_within(ARP_SENDER, port.network.subnet.into()), pass_to_host);
+        // Probes and announcements must get no response (RFC 5227).
+        p.save(Word(ARP_SENDER));
+        p.when(&[Is(Word(ARP_SENDER), 0)], pass_to_host);
+        p.when(&[IsSaved(Word(ARP_TARGET))], pass_to_host);
+        p.when(&[Is(Half(ARP_OPERATION), ARP_REQUEST)], |p| p.write(ARP_SENDER, &port.address.octets()));
+    }
+    pass_to_host(p);
 }
 
 fn ipv4(p: &mut Program, port: &Port, gateway: IpNet, switch: impl Fn(&mut Program, u32)) {

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use super::is_within;
 use crate::endpoint::frame::{
-    ARP, ARP_OPERATION, ARP_SENDER, ARP_SENDER_MAC, DESTINATION_MAC, ETHER_TYPE, ICMPV6,
+    ARP, ARP_OPERATION, ARP_REPLY, ARP_SENDER, ARP_SENDER_MAC, DESTINATION_MAC, ETHER_TYPE, ICMPV6,
     IPV6_DESTINATION, IPV6_PAYLOAD, IPV6_SOURCE, NEIGHBOR_ADVERTISEMENT, SOURCE_MAC,
 };
 use crate::endpoint::veth::ROUTER;
@@ -20,7 +20,6 @@ use crate::kernel::tc::{DROP, NEXT, PASS};
 /// The first two bytes of a derived MAC address.
 const IPV4_PREFIX: u16 = 0x0242;
 const IPV6_PREFIX: u16 = 0x0246;
-const ARP_REPLY: u32 = 2;
 
 /// Layout of a solicitation or advertisement with a link-layer address (RFC 4861, section 4.3).
 const CHECKSUM: u32 = IPV6_PAYLOAD + 2;
