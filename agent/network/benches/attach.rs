@@ -43,7 +43,7 @@ fn network() -> Network {
         subnet6: None,
         pairs: Default::default(),
         internal: false,
-lan: None,
+        lan: None,
     }
 }
 

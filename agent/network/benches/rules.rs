@@ -64,7 +64,7 @@ fn desired(services: u32) -> Desired {
             subnet6: None,
             pairs: Default::default(),
             internal: false,
-lan: None,
+            lan: None,
         }],
         services: (0..services).map(service).collect(),
         ..Desired::default()

@@ -16,8 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError};
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use ipnet::IpNet;
@@ -270,8 +270,9 @@ impl Engine {
         // addresses count as local even while they are missing from the interface.
         let peers = desired.overlay.iter().flat_map(|overlay| overlay.peers.keys().copied());
         let mut invalid_peers = link::invalid_peer_addresses(peers.clone())?;
-        invalid_peers
-            .extend(peers.filter(|peer| desired.networks.iter().any(|one| one.lan.is_none() && one.gateway == *peer)));
+        invalid_peers.extend(peers.filter(|peer| {
+            desired.networks.iter().any(|one| one.lan.is_none() && one.gateway == *peer)
+        }));
         let valid = desired.without_nodes(&invalid_peers);
         if applied.invalid_peers != invalid_peers {
             tracing::warn!(

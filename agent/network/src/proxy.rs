@@ -247,7 +247,8 @@ impl Proxy {
     fn update_dns(&mut self, desired: &Desired) {
         self.gateways.clear();
         let before = std::mem::take(&mut self.dns_fallback_ports);
-        for gateway in desired.networks.iter().flat_map(|one| one.gateways().map(|own| own.addr())) {
+        for gateway in desired.networks.iter().flat_map(|one| one.gateways().map(|own| own.addr()))
+        {
             let port = match self.sockets.listen_dns(gateway) {
                 Ok(port) => {
                     self.gateways.extend(ListenAddr::for_dns((gateway, port).into()));

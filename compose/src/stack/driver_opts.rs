@@ -8,7 +8,12 @@ use crate::mapping_reader::Section;
 
 /// Validates the driver options and returns the requested MTU, or 0 if none is set. Records the
 /// options of a macvlan or ipvlan network in `lan`.
-pub(super) fn mtu(network: &mut Section<'_>, lan: &mut Option<LanSpec>, has_ipv6: bool, log: &mut Log) -> u32 {
+pub(super) fn mtu(
+    network: &mut Section<'_>,
+    lan: &mut Option<LanSpec>,
+    has_ipv6: bool,
+    log: &mut Log,
+) -> u32 {
     let at = network.key_path("driver_opts");
     let mut requested = 0;
     for (key, value) in network.pairs("driver_opts") {

@@ -102,7 +102,9 @@ pub(super) fn read<'a>(
                 "the {driver} driver is not supported; set network_mode: {driver} on the \
                  services instead"
             )),
-            other => Err(format!("{other:?} is not supported; valid values: bridge, overlay, macvlan, ipvlan")),
+            other => Err(format!(
+                "{other:?} is not supported; valid values: bridge, overlay, macvlan, ipvlan"
+            )),
         });
         let mut lan = lan.flatten();
         let enable_ipv6 = section.flag("enable_ipv6").unwrap_or(false);
@@ -122,7 +124,10 @@ pub(super) fn read<'a>(
             match lan.apply_to(&mut spec) {
                 Err(error) => log.error(key.location, format!("{path}: {error}")),
                 Ok(()) if spec.lan.is_none() => {
-                    log.warn(key.location, format!("{path}: no parent is set, so the network is internal"));
+                    log.warn(
+                        key.location,
+                        format!("{path}: no parent is set, so the network is internal"),
+                    );
                 }
                 Ok(()) => {}
             }

@@ -195,7 +195,8 @@ impl Create {
                 .map_err(|error| anyhow!("--gateway: {error}"))?;
             spec.pairs.extend(pair);
         }
-        set_driver(&mut spec, &self.driver, &self.options).map_err(|error| anyhow!("--opt: {error}"))?;
+        set_driver(&mut spec, &self.driver, &self.options)
+            .map_err(|error| anyhow!("--opt: {error}"))?;
         ip_range::range(&spec).map_err(|error| anyhow!("--ip-range: {error}"))?;
         Ok(spec)
     }
@@ -209,7 +210,9 @@ fn set_driver(spec: &mut NetworkSpec, driver: &str, options: &[String]) -> anyho
             continue;
         }
         spec.mtu = match mtu::from_option(name, value, spec.enable_ipv6) {
-            Err(MtuError::Unknown { .. }) => bail!("the {driver} driver has no option {name:?}; see --help"),
+            Err(MtuError::Unknown { .. }) => {
+                bail!("the {driver} driver has no option {name:?}; see --help")
+            }
             parsed => parsed?,
         };
     }
@@ -388,9 +391,14 @@ mod tests {
             ("-d macvlan", Mode::Macvlan, Switching::Bridge),
             ("-d macvlan -o macvlan_mode=vepa -o mtu=1400", Mode::Macvlan, Switching::Vepa),
             ("-d ipvlan", Mode::IpvlanL2, Switching::Bridge),
-            ("-d ipvlan -o ipvlan_mode=l3 -o ipvlan_flag=private", Mode::IpvlanL3, Switching::Private),
+            (
+                "-d ipvlan -o ipvlan_mode=l3 -o ipvlan_flag=private",
+                Mode::IpvlanL3,
+                Switching::Private,
+            ),
         ] {
-            let lan = spec(&format!("{words} -o parent=eth0")).unwrap().lan.unwrap().parse().unwrap();
+            let lan =
+                spec(&format!("{words} -o parent=eth0")).unwrap().lan.unwrap().parse().unwrap();
             assert_eq!((lan.parent.as_str(), lan.mode, lan.switching), ("eth0", mode, switching));
         }
         let without_parent = spec("-d macvlan").unwrap();

@@ -110,7 +110,11 @@ impl LanSpec {
         if !(1..=MAX_NAME_LEN).contains(&parent.len()) || !parent.bytes().all(is_valid) {
             return Err(LanError::Parent(parent));
         }
-        let paths = [("bridge", Switching::Bridge), ("private", Switching::Private), ("vepa", Switching::Vepa)];
+        let paths = [
+            ("bridge", Switching::Bridge),
+            ("private", Switching::Private),
+            ("vepa", Switching::Vepa),
+        ];
         let (mode, switching) = match self.driver.as_str() {
             "macvlan" => {
                 let mut modes = paths.map(|(name, path)| (name, (Mode::Macvlan, path))).to_vec();
@@ -118,7 +122,8 @@ impl LanSpec {
                 self.choose("macvlan_mode", &modes)?
             }
             "ipvlan" => {
-                let modes = [("l2", Mode::IpvlanL2), ("l3", Mode::IpvlanL3), ("l3s", Mode::IpvlanL3s)];
+                let modes =
+                    [("l2", Mode::IpvlanL2), ("l3", Mode::IpvlanL3), ("l3s", Mode::IpvlanL3s)];
                 (self.choose("ipvlan_mode", &modes)?, self.choose("ipvlan_flag", &paths)?)
             }
             other => {

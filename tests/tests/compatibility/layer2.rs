@@ -32,8 +32,12 @@ fn gateways_and_macvlan_work_across_nodes() {
     let file = manager.file("app.yml", COMPOSE);
     let deployed = manager.expect_exit(0, &["stack", "deploy", "-f", &file, "app"]);
     assert!(deployed.stderr.contains("app_fixed: ports are not published"), "{deployed:?}");
-    let exec = |service: &str, script: &str| manager.ctl(&["exec", &format!("app_{service}.1"), "sh", "-ec", script]);
-    let eventually = |service: &str, script: &str| until(script, || exec(service, script), |output| output.code == 0).stdout;
+    let exec = |service: &str, script: &str| {
+        manager.ctl(&["exec", &format!("app_{service}.1"), "sh", "-ec", script])
+    };
+    let eventually = |service: &str, script: &str| {
+        until(script, || exec(service, script), |output| output.code == 0).stdout
+    };
     let resolve = |service: &str, query: &str| {
         let script = format!("nslookup -type=a {query} | sed -n 's/^Address: //p' | grep .");
         eventually(service, &script).trim().to_owned()
@@ -52,7 +56,8 @@ fn gateways_and_macvlan_work_across_nodes() {
     }
 
     let expect_server = |service: &str, address: &str| {
-        let state = || (get(&lan, &format!("http://{address}/hostname")), exec(service, "hostname"));
+        let state =
+            || (get(&lan, &format!("http://{address}/hostname")), exec(service, "hostname"));
         until(address, state, |(body, own)| body.as_ref() == Some(&own.stdout));
     };
     assert_eq!(resolve("leased", "fixed."), "192.0.2.53");
@@ -68,7 +73,13 @@ fn gateways_and_macvlan_work_across_nodes() {
         expect_server(service, address);
         let name = format!("app_{service}");
         let node = running(&cluster, &name).into_keys().next().unwrap();
-        manager.must(&["service", "update", "--constraint-add", &format!("node.hostname!={node}"), &name]);
+        manager.must(&[
+            "service",
+            "update",
+            "--constraint-add",
+            &format!("node.hostname!={node}"),
+            &name,
+        ]);
         expect_server(service, address);
     }
 

@@ -63,7 +63,8 @@ async fn configure_when_free(interfaces: &[Interface]) -> Result<(), NetworkErro
     loop {
         match configure(interfaces).await {
             Err(NetworkError::Netlink { source, .. })
-                if link::errno(&source) == Some(EADDRINUSE) && begin.elapsed() < RELEASE_TIMEOUT =>
+                if link::errno(&source) == Some(EADDRINUSE)
+                    && begin.elapsed() < RELEASE_TIMEOUT =>
             {
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
@@ -112,7 +113,11 @@ async fn configure(interfaces: &[Interface]) -> Result<(), NetworkError> {
 
 /// Adds the default routes that an interface carries. Only a new interface replaces existing routes,
 /// because the container may have pointed them at a gateway container.
-async fn add_default_routes(handle: &Handle, interface: &Interface, device: u32) -> Result<(), NetworkError> {
+async fn add_default_routes(
+    handle: &Handle,
+    interface: &Interface,
+    device: u32,
+) -> Result<(), NetworkError> {
     let (v4, v6) = match &interface.network.lan {
         Some(lan) => lan::default_routes(interface, lan, device),
         None => (via_gateway(device, interface), via_router(device, None)),
@@ -145,11 +150,14 @@ async fn add_reply_routes(handle: &Handle, interfaces: &[Interface]) -> Result<(
     };
     for other in interfaces.iter().filter(|other| other.inner != primary.inner) {
         let subnet = if other.is_default { Ipv4Net::default() } else { other.network.subnet };
-        let route = via_gateway(device, primary).destination_prefix(subnet.network(), subnet.prefix_len()).table_id(table);
+        let route = via_gateway(device, primary)
+            .destination_prefix(subnet.network(), subnet.prefix_len())
+            .table_id(table);
         add_route(handle, route.build()).await.map_err(what())?;
         ignore_existing(rule().v4().source_prefix(primary.address, 32).execute().await)?;
         let (Some(ipv6), Some(subnet)) = (primary.ipv6, other.ipv6) else { continue };
-        let route = via_router(device, (!other.is_ipv6_default).then(|| subnet.trunc())).table_id(table);
+        let route =
+            via_router(device, (!other.is_ipv6_default).then(|| subnet.trunc())).table_id(table);
         add_route(handle, route.build()).await.map_err(what())?;
         ignore_existing(rule().v6().source_prefix(ipv6.addr(), 128).execute().await)?;
     }
@@ -158,7 +166,9 @@ async fn add_reply_routes(handle: &Handle, interfaces: &[Interface]) -> Result<(
 
 /// Builds an IPv4 route through the gateway of the interface with the index `device`.
 fn via_gateway(device: u32, interface: &Interface) -> RouteMessageBuilder<Ipv4Addr> {
-    RouteMessageBuilder::<Ipv4Addr>::new().gateway(interface.network.gateway).output_interface(device)
+    RouteMessageBuilder::<Ipv4Addr>::new()
+        .gateway(interface.network.gateway)
+        .output_interface(device)
 }
 
 /// Builds an IPv6 route to `to` through [`ROUTER`], or a default route if `to` is `None`.

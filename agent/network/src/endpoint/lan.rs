@@ -21,10 +21,17 @@ use crate::model::DOCKER_RESOLVER;
 use crate::model::lan::DNS_GATEWAY;
 
 /// Creates the interface in the container's namespace.
-pub(crate) async fn add(handle: &Handle, netns: &OwnedFd, interface: &Interface, lan: &Lan) -> Result<(), NetworkError> {
-    let parent = ensure_parent(handle, &lan.parent).await?.ok_or_else(|| {
-        NetworkError::NoParent { network: interface.network.name.clone(), parent: lan.parent.clone() }
-    })?;
+pub(crate) async fn add(
+    handle: &Handle,
+    netns: &OwnedFd,
+    interface: &Interface,
+    lan: &Lan,
+) -> Result<(), NetworkError> {
+    let parent =
+        ensure_parent(handle, &lan.parent).await?.ok_or_else(|| NetworkError::NoParent {
+            network: interface.network.name.clone(),
+            parent: lan.parent.clone(),
+        })?;
     let (macvlan_mode, ipvlan_flag) = match lan.switching {
         Switching::Bridge => (MacVlanMode::Bridge, IpVlanFlags::empty()),
         Switching::Private => (MacVlanMode::Private, IpVlanFlags::Private),
@@ -43,7 +50,10 @@ pub(crate) async fn add(handle: &Handle, netns: &OwnedFd, interface: &Interface,
     message.attributes.extend(interface.mtu.map(LinkAttribute::Mtu));
     match handle.link().add(message).execute().await {
         Err(error) if link::is_missing(&error) => Err(NetworkError::NoDriver(driver)),
-        added => added.map_err(NetworkError::netlink(format!("create the {driver} interface on {}", lan.parent))),
+        added => added.map_err(NetworkError::netlink(format!(
+            "create the {driver} interface on {}",
+            lan.parent
+        ))),
     }
 }
 
@@ -64,7 +74,8 @@ async fn ensure_parent(handle: &Handle, parent: &str) -> Result<Option<u32>, Net
 
 /// Lets a veth on the DNS network reach only the node, and not the containers of other LANs.
 pub(crate) async fn restrict_to_dns(handle: &Handle, veth: &str) -> Result<(), NetworkError> {
-    let to = |server: Ipv4Addr| (vec![(LOAD_WORD, IPV4_DESTINATION), (JUMP_EQ, server.to_bits())], PASS);
+    let to =
+        |server: Ipv4Addr| (vec![(LOAD_WORD, IPV4_DESTINATION), (JUMP_EQ, server.to_bits())], PASS);
     let arp = (vec![(LOAD_HALF, ETHER_TYPE), (JUMP_EQ, ARP)], PASS);
     let program = bpf::first_match(&[arp, to(DNS_GATEWAY), to(DOCKER_RESOLVER)], DROP);
     let after_antispoof = Filter::ingress(link::index(veth)?, 3);
@@ -73,7 +84,10 @@ pub(crate) async fn restrict_to_dns(handle: &Handle, veth: &str) -> Result<(), N
 
 /// Renames a new interface in the calling thread's namespace. It will announce its address when it
 /// comes up, because the LAN may have last seen that address on another node.
-pub(super) async fn prepare_inside(handle: &Handle, interface: &Interface) -> Result<(), NetworkError> {
+pub(super) async fn prepare_inside(
+    handle: &Handle,
+    interface: &Interface,
+) -> Result<(), NetworkError> {
     let Ok(device) = link::index(&interface.outer) else { return Ok(()) };
     let name = &interface.inner;
     let rename = LinkUnspec::new_with_index(device).name(name.clone()).build();

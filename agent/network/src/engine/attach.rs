@@ -175,7 +175,8 @@ impl Engine {
             let known = plan.kept.iter().find(|one| one.network == network.id).cloned();
             let (is_new, outer) = (known.is_none(), self.shared.names.veth(container, &network.id));
             let outer = known.as_ref().map_or(outer, |known| known.outer.clone());
-            let dns = network.lan.as_ref().map(|_| self.dns_veth(request, &outer, is_new)).transpose()?;
+            let dns =
+                network.lan.as_ref().map(|_| self.dns_veth(request, &outer, is_new)).transpose()?;
             let own = known.unwrap_or_else(|| {
                 let created = InterfaceRecord {
                     outer,
@@ -187,7 +188,10 @@ impl Engine {
                     }),
                     network: network.id.clone(),
                     is_lan: dns.is_some(),
- addresses: match &dns { Some(dns) => vec![dns.address.into()], None => network.dual_stack(request.address).collect() },
+                    addresses: match &dns {
+                        Some(dns) => vec![dns.address.into()],
+                        None => network.dual_stack(request.address).collect(),
+                    },
                 };
                 plan.new.push(created.clone());
                 created
@@ -196,9 +200,11 @@ impl Engine {
                 inner: own.inner,
                 outer: own.outer,
                 address: request.address,
-                network: network.clone(), is_new,
+                network: network.clone(),
+                is_new,
                 ipv6: network.ipv6_net_for(request.address),
-                is_published: published == Some(number), is_default: default_route == Some(number),
+                is_published: published == Some(number),
+                is_default: default_route == Some(number),
                 is_ipv6_default: default_route6 == Some(number),
                 mtu: request.mtu,
                 mac: settings.mac.unwrap_or_else(|| name::hardware_address(request.address)),
@@ -212,9 +218,15 @@ impl Engine {
     }
 
     /// Returns the veth through which a container on a LAN network reaches the DNS server.
-    fn dns_veth(&self, request: &AttachRequest, outer: &str, is_new: bool) -> Result<Interface, NetworkError> {
+    fn dns_veth(
+        &self,
+        request: &AttachRequest,
+        outer: &str,
+        is_new: bool,
+    ) -> Result<Interface, NetworkError> {
         let address = self.with_dns_leases(|leases| leases.lease(request.address));
-        let address = address.ok_or_else(|| NetworkError::TooManyLanInterfaces(request.network.name.clone()))?;
+        let address = address
+            .ok_or_else(|| NetworkError::TooManyLanInterfaces(request.network.name.clone()))?;
         Ok(Interface {
             inner: format!("dns{}", address.to_bits() & dns_network().subnet.hostmask().to_bits()),
             outer: outer.to_owned(),
@@ -233,7 +245,11 @@ impl Engine {
         })
     }
 
-    async fn create_interface(&self, namespace: &OwnedFd, interface: &Interface) -> Result<(), NetworkError> {
+    async fn create_interface(
+        &self,
+        namespace: &OwnedFd,
+        interface: &Interface,
+    ) -> Result<(), NetworkError> {
         let Shared { netlink, antispoof, .. } = &*self.shared;
         if let Some(settings) = &interface.network.lan {
             return lan::add(netlink, namespace, interface, settings).await;
@@ -246,7 +262,11 @@ impl Engine {
         veth::activate(netlink, interface).await
     }
 
-    async fn attach_all(&self, namespace: OwnedFd, plan: &InterfacePlan) -> Result<(), NetworkError> {
+    async fn attach_all(
+        &self,
+        namespace: OwnedFd,
+        plan: &InterfacePlan,
+    ) -> Result<(), NetworkError> {
         for interface in &plan.interfaces {
             if interface.is_new {
                 self.create_interface(&namespace, interface).await?;

@@ -115,7 +115,7 @@ mod tests {
             subnet6: None,
             pairs: Default::default(),
             internal: false,
-lan: None,
+            lan: None,
         };
         let port = PublishedPort {
             protocol: Protocol::Tcp,

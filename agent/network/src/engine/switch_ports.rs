@@ -39,10 +39,7 @@ pub(super) async fn run(engine: Engine, events: AddressEvents, strict: Handle) {
 
 impl Engine {
     /// Connects a new veth pair to the switch.
-    pub(super) async fn connect_port(
-        &self,
-        interface: &Interface,
-    ) -> Result<(), NetworkError> {
+    pub(super) async fn connect_port(&self, interface: &Interface) -> Result<(), NetworkError> {
         let port = Port {
             device: link::index(&interface.outer)?,
             network: interface.network.clone(),

@@ -42,10 +42,15 @@ pub(crate) async fn addresses(handle: &Handle, veth: &str) -> Option<BTreeSet<Ip
 }
 
 /// Deletes an interface in the namespace at the other end of `veth`. Returns whether it existed.
-pub(crate) async fn delete_interface(handle: &Handle, veth: &str, name: &str) -> Result<bool, NetworkError> {
+pub(crate) async fn delete_interface(
+    handle: &Handle,
+    veth: &str,
+    name: &str,
+) -> Result<bool, NetworkError> {
     let Some(namespace) = id(handle, veth).await else { return Ok(false) };
     let mut request = handle.link().del(0);
-    request.message_mut().attributes = vec![LinkAttribute::IfNetnsId(namespace), LinkAttribute::IfName(name.to_owned())];
+    request.message_mut().attributes =
+        vec![LinkAttribute::IfNetnsId(namespace), LinkAttribute::IfName(name.to_owned())];
     match request.execute().await {
         Ok(()) => Ok(true),
         // `EINVAL` means that the namespace is being destroyed.

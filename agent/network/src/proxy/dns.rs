@@ -344,7 +344,7 @@ mod tests {
             subnet6: None,
             pairs: Default::default(),
             internal: false,
-lan: None,
+            lan: None,
         };
         let desired = Desired { networks: vec![loopback], ..Desired::default() };
         let served = tokio::spawn(serve_udp(

@@ -27,7 +27,7 @@ pub(crate) fn network() -> Network {
         subnet6: None,
         pairs: Default::default(),
         internal: false,
-lan: None,
+        lan: None,
     }
 }
 

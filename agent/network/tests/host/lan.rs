@@ -34,7 +34,10 @@ fn check(router: &Path, network: &Network) {
     let dir = tempfile::tempdir().unwrap();
     fixture::block_on(async {
         let engine = fixture::engine(FirewallKind::Nftables, dir.path()).await;
-        engine.apply(&Desired { networks: vec![network.clone()], ..Desired::default() }).await.unwrap();
+        engine
+            .apply(&Desired { networks: vec![network.clone()], ..Desired::default() })
+            .await
+            .unwrap();
         let neighbor = idle();
         attach(&engine, "neighbor", &neighbor, network, 6).await;
         assert!(reaches(&neighbor, "169.254.112.2"));
@@ -42,7 +45,8 @@ fn check(router: &Path, network: &Network) {
             let container = idle();
             attach(&engine, id, &container, network, 5).await;
             expect_reachable(router, &OWN).await;
-            expect_reachable(&container, &[REMOTE[0], REMOTE[1], "192.0.2.6", "169.254.112.1"]).await;
+            expect_reachable(&container, &[REMOTE[0], REMOTE[1], "192.0.2.6", "169.254.112.1"])
+                .await;
             assert!(!reaches(&container, "169.254.112.2"), "the DNS network connects containers");
             engine.detach(id).await.unwrap();
             shell(&container, "! ip link show eth0");
@@ -80,7 +84,10 @@ pub(crate) fn ipvlan_attaches_containers_to_vlan() {
     // In layer 3 mode, the host and the router need routes to each other.
     let host = Path::new("/proc/thread-self/ns/net");
     shell(&router, "ip link del tagged; ip address add fd00::2/64 dev up0 nodad");
-    shell(&router, &format!("ip address add {} dev up0; ip address add {} dev up0", REMOTE[0], REMOTE[1]));
+    shell(
+        &router,
+        &format!("ip address add {} dev up0; ip address add {} dev up0", REMOTE[0], REMOTE[1]),
+    );
     shell(&router, "ip route add default via fd00::1");
     shell(host, "ip address add fd00::1/64 dev eth0 nodad");
     shell(host, "ip route add default via 198.51.100.2; ip route add default via fd00::2");

@@ -84,7 +84,7 @@ impl NodeNetwork {
             subnet,
             gateway: Ipv4Addr::from(u32::from(subnet.network()) + 1),
             internal: false,
-lan: None,
+            lan: None,
             subnet6: None,
             pairs: Default::default(),
         };

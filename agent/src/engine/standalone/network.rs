@@ -214,7 +214,9 @@ impl StandaloneContainers {
             });
             let address =
                 |entry: &network_attachment::Attachment| (entry.network.id.clone(), entry.address);
-            let default_network = attached.iter().find(|entry| !entry.network.internal && entry.network.lan.is_none());
+            let default_network = attached
+                .iter()
+                .find(|entry| !entry.network.internal && entry.network.lan.is_none());
             local.services.push(net::Service {
                 id: container.id.clone(),
                 name: config.name.clone(),

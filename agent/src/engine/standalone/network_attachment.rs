@@ -358,7 +358,9 @@ impl StandaloneContainers {
         };
         let own = &node.fabric.network().id;
         let cluster = node.cluster.borrow();
-        let mtu_of = |network: &net::Network| task::mtu(cluster.mtus.get(&network.id).copied(), mtu.filter(|_| network.lan.is_none()));
+        let mtu_of = |network: &net::Network| {
+            task::mtu(cluster.mtus.get(&network.id).copied(), mtu.filter(|_| network.lan.is_none()))
+        };
         let interface = |attachment: &Attachment| net::AttachRequest {
             network: attachment.network.clone(),
             address: attachment.address,

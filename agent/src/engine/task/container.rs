@@ -298,7 +298,10 @@ fn interfaces(
         let known = networks.get(&allocated.network_id)?;
         let network = assignments::network(known)?;
         let address: ipnet::Ipv4Net = allocated.address.parse().ok()?;
-        let mtu = assignments::mtu(assignments::configured_mtu(known), mtu.filter(|_| network.lan.is_none()));
+        let mtu = assignments::mtu(
+            assignments::configured_mtu(known),
+            mtu.filter(|_| network.lan.is_none()),
+        );
         let attached = task.spec.iter().flat_map(|spec| &spec.networks);
         let attached = attached.into_iter().find(|one| one.network_id == allocated.network_id);
         let interface = attached.and_then(|attached| attached.interface.clone());

@@ -30,7 +30,8 @@ impl Pool {
         let reserved = network.spec.aux_addresses.values().map(String::as_str);
         // The nodes themselves may be on a LAN network's subnet.
         let nodes = network.spec.lan.iter().flat_map(|_| store.nodes());
-        let reserved = reserved.chain(nodes.filter_map(|node| node.status.address.split(':').next()));
+        let reserved =
+            reserved.chain(nodes.filter_map(|node| node.status.address.split(':').next()));
         let reserved = reserved.filter_map(|text| text.parse().ok()).collect();
         Some(Self { first, count, reserved })
     }

@@ -29,7 +29,11 @@ pub(super) fn merge_duplicates(attached: &mut Vec<NetworkAttachmentSpec>) {
 
 /// Removes the published ports of a stack's service that has only macvlan and ipvlan networks, and
 /// returns a warning. Docker ignores such ports, so they must not occupy the host's.
-pub(super) fn drop_lan_ports(store: &Store, stack: &StackSpec, service: &mut ServiceSpec) -> Option<String> {
+pub(super) fn drop_lan_ports(
+    store: &Store,
+    stack: &StackSpec,
+    service: &mut ServiceSpec,
+) -> Option<String> {
     let is_lan = |key: &str| {
         let declared = stack.networks.iter().find(|network| network.key == key)?;
         let spec = declared.spec.as_ref()?;

@@ -259,7 +259,9 @@ impl StackPass<'_, '_, '_> {
                 let name = &network.spec.as_ref()?.name;
                 mode_of(self.store, name).filter(|_| network.external)
             })?;
-            deployed.warnings.extend(network_attachments::drop_lan_ports(self.store, self.spec, &mut spec));
+            deployed
+                .warnings
+                .extend(network_attachments::drop_lan_ports(self.store, self.spec, &mut spec));
             let mut spec = resolve(spec, networks);
             for used in secrets_configs::references_mut(&mut spec) {
                 if let Some((id, name)) = payloads.get(&(used.kind(), used.payload_id.clone())) {

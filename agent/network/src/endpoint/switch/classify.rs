@@ -8,9 +8,10 @@ use ipnet::IpNet;
 
 use super::{ROUTERS_ONLY, has_next_hop, is_within, mark, neighbor};
 use crate::endpoint::frame::{
-    ARP, ARP_OPERATION, ARP_REQUEST, ARP_SENDER, ARP_TARGET, DESTINATION_MAC, ETHER_TYPE, ICMP, ICMPV6, IPV4, IPV4_DESTINATION, IPV4_FRAGMENT,
-    IPV4_PAYLOAD, IPV4_PROTOCOL, IPV4_SOURCE, IPV6, IPV6_DESTINATION, IPV6_HOP_LIMIT,
-    IPV6_NEXT_HEADER, IPV6_PAYLOAD, IPV6_SOURCE, NEIGHBOR_SOLICITATION, TCP, UDP,
+    ARP, ARP_OPERATION, ARP_REQUEST, ARP_SENDER, ARP_TARGET, DESTINATION_MAC, ETHER_TYPE, ICMP,
+    ICMPV6, IPV4, IPV4_DESTINATION, IPV4_FRAGMENT, IPV4_PAYLOAD, IPV4_PROTOCOL, IPV4_SOURCE, IPV6,
+    IPV6_DESTINATION, IPV6_HOP_LIMIT, IPV6_NEXT_HEADER, IPV6_PAYLOAD, IPV6_SOURCE,
+    NEIGHBOR_SOLICITATION, TCP, UDP,
 };
 use crate::kernel::ebpf::Test::{Is, IsSaved, Masked};
 use crate::kernel::ebpf::Value::{self, Byte, Digest, Half, Meta, Word};
@@ -60,7 +61,9 @@ fn arp(p: &mut Program, port: &Port) {
         p.save(Word(ARP_SENDER));
         p.when(&[Is(Word(ARP_SENDER), 0)], pass_to_host);
         p.when(&[IsSaved(Word(ARP_TARGET))], pass_to_host);
-        p.when(&[Is(Half(ARP_OPERATION), ARP_REQUEST)], |p| p.write(ARP_SENDER, &port.address.octets()));
+        p.when(&[Is(Half(ARP_OPERATION), ARP_REQUEST)], |p| {
+            p.write(ARP_SENDER, &port.address.octets())
+        });
     }
     pass_to_host(p);
 }

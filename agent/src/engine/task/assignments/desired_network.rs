@@ -138,8 +138,10 @@ impl Assigned {
             let interface = attached.and_then(|attached| attached.interface.as_ref());
             interface.map_or(0, |interface| interface.gateway_priority)
         };
-        let fit =
-            allocated.iter().map(|allocated| &allocated.network_id).filter(|id| !is_unpublished(id));
+        let fit = allocated
+            .iter()
+            .map(|allocated| &allocated.network_id)
+            .filter(|id| !is_unpublished(id));
         // Reverse, because `max_by_key` returns the last of equal elements.
         fit.rev().max_by_key(|id| priority(id)).cloned()
     }

@@ -46,7 +46,7 @@ fn network(number: u8) -> Network {
         subnet6: None,
         pairs: Default::default(),
         internal: false,
-lan: None,
+        lan: None,
     }
 }
 

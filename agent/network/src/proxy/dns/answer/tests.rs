@@ -24,7 +24,7 @@ fn network(id: &str, number: u8) -> Network {
         subnet6: None,
         pairs: Default::default(),
         internal: false,
-lan: None,
+        lan: None,
     }
 }
 
