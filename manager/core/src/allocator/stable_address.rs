@@ -37,6 +37,7 @@ pub(super) fn attach(
 ) -> Option<Attachment> {
     let service = store.service(task.service).filter(|service| service.is_single_container())?;
     let network = store.network(requested.network_id.parse().ok()?)?;
+    super::check_available(store, network).ok()?;
     let vip = service.vips.iter().find(|vip| vip.stable && vip.network == network.id)?;
     let is_static = !requested.address.is_empty() || !requested.address6.is_empty();
     // Only the tasks of one slot wait for each other.

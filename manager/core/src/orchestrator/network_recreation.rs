@@ -9,7 +9,7 @@ use shoal_proto::v1::TaskState;
 use super::stopped;
 use crate::clock_random::Context;
 use crate::network::recreate;
-use crate::store::{Changes, Key, Network, Object, Stack, Store};
+use crate::store::{Changes, Key, Network, Stack, Store, Task};
 
 /// Records the next step for each of the stack's networks that must be recreated.
 pub(super) fn reconcile(
@@ -18,13 +18,17 @@ pub(super) fn reconcile(
     context: &Context<'_>,
     changes: &mut Changes,
 ) {
-    let (mut networks, mut holders) = (BTreeSet::new(), BTreeSet::new());
+    let (mut networks, mut services) = (BTreeSet::new(), BTreeSet::new());
     for network in store.stack_networks(stack.id) {
         let Some(spec) = recreate::pending_spec(store, network) else { continue };
         let own: Vec<Key> = store.address_holders(network.id).collect();
         if !own.is_empty() {
             networks.insert(network.id);
-            holders.extend(own);
+            services.extend(own.into_iter().filter_map(|holder| match holder {
+                Key::Service(id) => Some(id),
+                Key::Task(id) => store.task(id).map(|task| task.service),
+                _ => None,
+            }));
             continue;
         }
         let network = Network {
@@ -34,24 +38,26 @@ pub(super) fn reconcile(
         // The allocator assigns the subnets, or reports on the tasks why it cannot.
         changes.update(context, network);
     }
-    for holder in holders {
-        match store.object(holder) {
-            Some(Object::Service(service)) => {
-                let mut service = Arc::unwrap_or_clone(service);
-                service.vips.retain(|vip| !networks.contains(&vip.network));
-                changes.update(context, service);
+    let is_attached = |task: &&Arc<Task>| {
+        task.holds_resources() && task.networks.iter().any(|held| networks.contains(&held.network))
+    };
+    for service in services.into_iter().filter_map(|id| store.service(id)) {
+        let tasks: Vec<_> = store.service_tasks(service.id).filter(is_attached).collect();
+        // The service's addresses go last, because a task may be using its stable address.
+        if tasks.is_empty() {
+            let mut service = (**service).clone();
+            service.vips.retain(|vip| !networks.contains(&vip.network));
+            changes.update(context, service);
+        }
+        for task in tasks.into_iter().filter(|task| task.is_live() || store.is_lost(task)) {
+            let desired = task.desired.max(TaskState::Shutdown);
+            let reason = || "its network was recreated".to_owned();
+            let mut task = stopped(task, desired, reason, context);
+            // An unreachable node cannot confirm the shutdown.
+            if store.is_lost(&task) {
+                task.networks.retain(|held| !networks.contains(&held.network));
             }
-            Some(Object::Task(task)) if task.is_live() || store.is_lost(&task) => {
-                let desired = task.desired.max(TaskState::Shutdown);
-                let reason = || "its network was recreated".to_owned();
-                let mut task = stopped(&task, desired, reason, context);
-                // An unreachable node cannot confirm the shutdown.
-                if store.is_lost(&task) {
-                    task.networks.retain(|held| !networks.contains(&held.network));
-                }
-                changes.update(context, task);
-            }
-            _ => {}
+            changes.update(context, task);
         }
     }
 }
