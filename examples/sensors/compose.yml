@@ -22,6 +22,8 @@ services:
     command: sh -c 'exec mosquitto_sub -h broker -i recorder -c -q 1 -t "home/#" -F "%I %t %p" >>/data/readings'
     volumes: ["readings:/data"]
     depends_on: [broker]
+    # The client exits if the broker is not listening yet.
+    restart: always
 
 volumes:
   readings:

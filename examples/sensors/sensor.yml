@@ -6,3 +6,4 @@ services:
       EVERY: 1
     volumes: ["./sensor.sh:/sensor.sh:ro"]
     depends_on: [broker]
+    restart: always

@@ -1,6 +1,7 @@
 services:
   web:
     image: nginx
+    secrets: [unset]
 secrets:
   nothing: {}
   two:

@@ -93,8 +93,9 @@ fn is_met(store: &Store, dependency: &Dependency) -> bool {
         }
         (DependencyCondition::Healthy, TaskState::Running) => task.is_healthy(),
         (_, TaskState::Running | TaskState::Complete) => true,
-        (condition, state) => {
-            condition == DependencyCondition::Started && state == TaskState::Starting
-        }
+        // A starting task has a PID once its container runs.
+        (DependencyCondition::Started, TaskState::Starting) => task.status.pid != 0,
+        (DependencyCondition::Started, TaskState::Failed) => task.had_container(),
+        _ => false,
     })
 }

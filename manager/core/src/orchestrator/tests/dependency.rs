@@ -35,7 +35,7 @@ fn depends_on_holds_a_task_ready_until_its_condition_is_met() {
     use TaskState::{Complete, Failed, Preparing, Running, Starting};
     for (condition, state, expected) in [
         (Started, Preparing, "waiting for db to start"),
-        (Started, Starting, ""),
+        (Started, Starting, "waiting for db to start"),
         (Started, Running, ""),
         (Started, Complete, ""),
         (Healthy, Starting, "waiting for db to be healthy"),
@@ -145,4 +145,17 @@ fn outdated_task_does_not_satisfy_dependency() {
     cluster.put(placed(task(1, &db, 1), 1, TaskState::Running));
     cluster.put(Service { spec_version: 2, ..db });
     assert_waits(&mut cluster, "waiting for db to start", "db is being updated");
+}
+
+#[test]
+fn dependency_has_started_once_its_container_has_run() {
+    for (state, pid) in [(TaskState::Starting, 7), (TaskState::Failed, 0)] {
+        let mut cluster = dependent(DependencyCondition::Started, true);
+        let db = service(2, "db", 1);
+        let mut own = placed(task(1, &db, 1), 1, state);
+        (own.status.pid, own.status.container_id) = (pid, "db".to_owned());
+        cluster.put(own);
+        cluster.put(db);
+        assert_waits(&mut cluster, "", &state.to_string());
+    }
 }
