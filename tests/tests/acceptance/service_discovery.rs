@@ -21,7 +21,7 @@ fn nginx_resolves_upstreams_with_dockers_resolver() {
             for upstream in ["shop", "blog", "app-shop-1", "blog.app_default"] {
                 until(
                     &format!("nginx proxies to {upstream}"),
-                    || host.get_from_outside(8080, &format!("/{upstream}")),
+                    || host.get_from_loopback(8080, &format!("/{upstream}")),
                     |body| body.as_deref() == Some(upstream),
                 );
             }

@@ -39,7 +39,7 @@ pub(crate) fn check_records(exec: impl Fn(&str, &str) -> Output) {
     expect("client", "timeout 5 wget -qO- http://api/hostname", "api-host\n");
     expect("dns", "timeout 5 wget -qO- http://127.0.0.1:53/hostname", &short_id);
     let response = format!("(printf '{TCP_QUERY}'; sleep 0.2) | timeout 5 nc 127.0.0.11 53");
-    expect("dns", &format!("echo $({response} | tail -c 4 | od -An -tu1) | tr ' ' ."), &api);
+    expect("dns", &format!("echo $( {response} | tail -c 4 | od -An -tu1) | tr ' ' ."), &api);
 }
 
 fn exec(agent: &Agent, task: &str, script: &str) -> Output {
@@ -100,7 +100,7 @@ fn compose_names_resolve_on_every_node_and_keep_their_address() {
     for node in cluster.agents() {
         until(
             "the port is open",
-            || node.host.get_from_outside(8080, "/hostname"),
+            || node.host.get_from_loopback(8080, "/hostname"),
             Option::is_some,
         );
     }
@@ -147,7 +147,7 @@ fn services_prefer_healthy_tasks_and_cached_addresses_keep_working() {
         ["queue.1", "queue.2"].iter().for_each(|task| expect(agent, task, &script, expected));
     };
     reaches("queue", "queue1\nqueue2\n");
-    let published = || agent.host.get_from_outside(8080, "/hostname");
+    let published = || agent.host.get_from_loopback(8080, "/hostname");
     assert_eq!(published(), None, "Swarm semantics publish only healthy tasks");
     exec(agent, "queue.1", "touch /ok");
     reaches("queue", "queue1\n");

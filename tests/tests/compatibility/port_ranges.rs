@@ -32,18 +32,15 @@ fn range_is_forwarded_listed_and_reserved_as_a_whole() {
     let is = |name: &'static str| {
         move |body: &Option<String>| body.as_deref().map(str::trim) == Some(name)
     };
-    let of_host = || agent.host.get_from_outside(21_100, "/hostname");
+    let client = cluster.switch.host(9);
+    let of_host = || get(&client, &format!("http://{}:21100/hostname", agent.host.address()));
     until("the host's server is up", of_host, is("host"));
 
     agent.must(&["stack", "deploy", "-d", "-f", &agent.file("app.yml", PROJECT), "app"]);
     for host in cluster.agents().into_iter().map(|node| &node.host) {
         for port in [10_500, 21_005, 21_500, 24_000, 25_005] {
             let url = format!("http://{}:{port}/hostname", host.address());
-            until(
-                &format!("{url} responds"),
-                || host.get_from_outside(port, "/hostname"),
-                is("media"),
-            );
+            until(&format!("{url} responds"), || get(&client, &url), is("media"));
             until(&format!("{url} responds on the node"), || get(host, &url), is("media"));
         }
         until(
