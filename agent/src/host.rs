@@ -46,7 +46,8 @@ pub(crate) fn describe(
         host_routes: Vec::new(),
         trusted_roots: Vec::new(),
         generic_resources: generic_resources.to_vec(),
-        volumes: Vec::new(),
+        volumes: Default::default(),
+volumes_outdated: false,
         labels: labels.clone(),
     }
 }

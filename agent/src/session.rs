@@ -163,13 +163,13 @@ async fn run_session(
     renewed.mark_unchanged();
     let (channel, manager) = connect(managers, credentials).await?;
     let mut client = DispatcherClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE);
-    let mut volumes = node.volumes.names();
+    let mut volumes = node.volumes.inventory();
     let mut unschedulable_reason = node.unschedulable_reason.subscribe();
     let mut hosts = node.peer_addresses.subscribe();
     let mut conflicts = node.network.port_conflicts();
     conflicts.mark_changed();
     let mut description = crate::host::describe(&node.generic_resources, &node.labels);
-    description.volumes = volumes.borrow_and_update().iter().cloned().collect();
+    description.volumes = volumes.borrow_and_update().clone();
     description.host_routes =
         node.network.host_routes().await?.iter().map(ToString::to_string).collect();
     // Also keep the managers from allocating the node-local subnet.
@@ -230,7 +230,7 @@ async fn run_session(
                 outbound.send(wrap(agent_message::Message::Status(update))).await?;
             }
             () = any_changed(&mut volumes, &mut unschedulable_reason, &mut conflicts) => {
-                let volumes = volumes.borrow_and_update().iter().cloned().collect();
+                let volumes = volumes.borrow_and_update().clone();
                 let unschedulable_reason = unschedulable_reason.borrow_and_update().clone();
                 let port_conflicts = conflicts.borrow_and_update().iter().map(port_conflict).collect();
                 let inventory = Inventory { volumes, unschedulable_reason, port_conflicts };

@@ -14,9 +14,11 @@ mod secrets_configs;
 mod services;
 mod stacks;
 mod view;
+mod volumes;
 mod watch;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use shoal_core::clock_random::Context;
 use shoal_core::store::{Changes, Store};
@@ -36,6 +38,8 @@ use crate::{linearizable_read, transaction};
 const READ_CONSISTENCY_KEY: &str = "shoal-read";
 /// Metadata value that allows reading this manager's local state, even during a partition.
 const STALE: &str = "stale";
+/// How long a request waits for a node to report a recent change, such as a new volume.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The control API service. Clones share their state.
 #[derive(Clone)]
@@ -86,6 +90,11 @@ impl Api {
                 "invalid {READ_CONSISTENCY_KEY} value {value:?}: use {STALE:?} or omit it"
             ))),
         }
+    }
+
+    /// Waits briefly until `is_reported` holds. The caller must check the condition again.
+    async fn await_report(&self, is_reported: impl Fn(&Store) -> bool) {
+        let _ = tokio::time::timeout(REPORT_TIMEOUT, self.shared.raft.store_until(is_reported)).await;
     }
 
     /// Runs `decide` on the latest state and commits its changes, retrying on conflicts.

@@ -66,6 +66,8 @@ impl Bootstrap {
         let BootstrapNode { node, name, address, raft_id } = &self.node;
         match store.node(*node) {
             None => {
+                // Any other nodes in the store come from a backup.
+                shoal_core::volume::mark_restored(store, changes);
                 let taken = store.nodes().any(|node| node.spec.name == *name);
                 let name = if taken { format!("{name}-{node}") } else { name.clone() };
                 let mut spec = NodeSpec { name, ..NodeSpec::default() };

@@ -122,11 +122,11 @@ impl NodeCa {
         let store = linearizable_read::barrier(&self.raft).await?;
         transaction::commit(&self.raft, store, |store, context, changes| {
             let role = role_in(store)?;
-            check_name(store, name)?;
+            let id = NodeId::from_random(context.bits());
+            let name = unique_name(store, name, id)?;
             status_validation::check_name("the address", address)
                 .map_err(|error| Status::invalid_argument(error.to_string()))?;
-            let id = NodeId::from_random(context.bits());
-            let mut spec = NodeSpec { name: name.clone(), ..NodeSpec::default() };
+            let mut spec = NodeSpec { name, ..NodeSpec::default() };
             spec.set_role(role);
             let number = match role {
                 NodeRole::Worker => None,
@@ -189,7 +189,8 @@ fn not_bootstrapped() -> Status {
     Status::unavailable("the cluster is being set up; try again")
 }
 
-fn check_name(store: &Store, name: &str) -> Result<(), Status> {
+/// Validates the name that the new node `id` asks for, and returns the name that it gets.
+fn unique_name(store: &Store, name: &str, id: NodeId) -> Result<String, Status> {
     if name.is_empty() || name.len() > 128 || name.contains(char::is_control) {
         return Err(Status::invalid_argument(
             "invalid node name: expected 1 to 128 bytes of printable characters",
@@ -203,12 +204,14 @@ fn check_name(store: &Store, name: &str) -> Result<(), Status> {
         )));
     }
     match store.nodes().find(|node| node.spec.name == name) {
+        // The host may be rejoining. Only an operator can give it the name and the volumes.
+        Some(other) if shoal_core::volume::awaits_host(store, other) => Ok(format!("{name}-{id}")),
         Some(other) => Err(Status::already_exists(format!(
             "a node named {name:?} is already in the cluster ({}); start the agent with another \
              --name, or remove the old node with \"ctl node rm {name}\"",
             other.status.state()
         ))),
-        None => Ok(()),
+        None => Ok(name.to_owned()),
     }
 }
 

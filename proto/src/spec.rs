@@ -6,6 +6,7 @@ pub mod colocation;
 pub mod host_path;
 pub mod image_name;
 pub mod log;
+pub mod pinning;
 pub mod platform;
 pub mod signal;
 pub mod template;

@@ -12,6 +12,7 @@ mod startup;
 mod stop;
 mod storage_reuse;
 mod template;
+mod volume_claims;
 mod volumes_from;
 mod worker;
 
@@ -166,6 +167,7 @@ impl Tasks {
         if let Err(error) = self.node.statuses.save_assignments(self.assigned.to_message()) {
             tracing::warn!(%error, "cannot save the task assignments");
         }
+        volume_claims::apply_records(&self.node, self.assigned.volumes().clone()).await;
         for (id, task) in self.assigned.tasks() {
             match self.workers.get(id) {
                 Some(worker) => {

@@ -46,7 +46,7 @@ pub async fn deploy(
         false => BTreeMap::new(),
     };
     let request =
-        DeployStackRequest { spec: Some(stack.spec.clone()), prune: options.prune, registry_auths };
+        DeployStackRequest { spec: Some(stack.spec.clone()), prune: options.prune, registry_auths, ..Default::default() };
     let deployed = client.control.deploy_stack(request).await;
     Ok(deployed.map_err(|status| deploy_error(stack, status))?.into_inner())
 }

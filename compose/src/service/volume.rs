@@ -111,7 +111,7 @@ fn read_mount(names: &ProjectIndex<'_>, mut section: Section<'_>, log: &mut Log)
         Some(MountType::Volume) => {
             if let Some(volume) = names.volumes.get(&source) {
                 mount.source.clone_from(&volume.name);
-                mount.movable = volume.movable;
+                mount.disposable = volume.movable;
                 mount.external = volume.options.is_none();
                 mount.volume.clone_from(&volume.options);
             }

@@ -1,6 +1,7 @@
 //! Implements the `ctl node` subcommands.
 
 mod pretty;
+mod reclaim;
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -35,6 +36,8 @@ pub(crate) enum Command {
     Ps(Ps),
     /// Update a node's availability, role or labels
     Update(Update),
+    /// Give a rejoined or restored host the volumes, name and labels of its former node
+    Reclaim(reclaim::Reclaim),
     /// Promote one or more nodes to manager
     Promote {
         /// Node names or IDs
@@ -167,6 +170,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
                 availability,
                 add_labels: labels(&update.label_add)?,
                 remove_labels: update.label_rm,
+accept_impact: false,
                 role: update.role.map(|role| match role {
                     Role::Worker => NodeRole::Worker.into(),
                     Role::Manager => NodeRole::Manager.into(),
@@ -176,12 +180,13 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
             output::line(update.node)?;
             Ok(ExitCode::SUCCESS)
         }
+        Command::Reclaim(args) => reclaim::run(client, args).await,
         Command::Promote { nodes } => set_role(client, nodes, NodeRole::Manager).await,
         Command::Demote { nodes } => set_role(client, nodes, NodeRole::Worker).await,
         Command::Rm { nodes, force } => {
             let mut outcome = Batch::new();
             for node in nodes {
-                let request = RemoveNodeRequest { node: node.clone(), force };
+                let request = RemoveNodeRequest { node: node.clone(), force, accept_impact: false };
                 outcome.add(client.control.remove_node(request).await, |_| node)?;
             }
             Ok(outcome.code)

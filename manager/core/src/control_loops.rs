@@ -7,7 +7,7 @@ mod dependents;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
-use shoal_proto::{ServiceId, StackId};
+use shoal_proto::{ServiceId, StackId, VolumeId};
 
 use crate::allocator::Allocator;
 use crate::clock_random::{Context, earliest};
@@ -15,6 +15,7 @@ use crate::orchestrator::{self, LeaderState};
 use crate::scheduler::Scheduler;
 use crate::secrets_configs;
 use crate::store::{Change, Changes, Conflict, Event, Key, Object, Store};
+use crate::volume;
 use dependents::DependentIndex;
 
 /// Number of changed objects per pass after which further tasks are deferred. This bounds the Raft
@@ -31,6 +32,7 @@ pub struct Control {
     allocator: Allocator,
     services: BTreeSet<ServiceId>,
     stacks: BTreeSet<StackId>,
+    volumes: BTreeSet<VolumeId>,
     /// Services with a timed reconciliation, and when it is due.
     waiting: BTreeMap<ServiceId, SystemTime>,
     /// When the loops last ran.
@@ -64,6 +66,7 @@ impl Control {
             allocator: Allocator::default(),
             services: BTreeSet::new(),
             stacks: BTreeSet::new(),
+            volumes: BTreeSet::new(),
             waiting: BTreeMap::new(),
             ran_at: SystemTime::UNIX_EPOCH,
             settled: BTreeSet::new(),
@@ -100,6 +103,7 @@ impl Control {
             self.settled.remove(&id);
             self.services.insert(id);
             self.allocator.enqueue(id);
+            self.volumes.extend(store.service_tasks(id).flat_map(|task| task.volumes()));
         }
         self.has_old_payloads = true;
         Some(left)
@@ -112,6 +116,7 @@ impl Control {
         self.dependents = DependentIndex::from_store(store);
         self.allocator.enqueue_all(store);
         self.stacks.extend(store.stacks().map(|stack| stack.id));
+        self.volumes.extend(volume::reconcile::all(store));
         self.scheduler = Scheduler::new(store);
         self.has_old_payloads = true;
     }
@@ -127,6 +132,7 @@ impl Control {
                 continue;
             }
             self.allocator.observe(event);
+            volume::reconcile::enqueue(store, event, &mut self.volumes);
             match event {
                 Event::Put { new: Object::Service(service), .. } => self.dependents.put(service),
                 Event::Deleted(Object::Service(service)) => self.dependents.remove(service.id),
@@ -161,7 +167,7 @@ impl Control {
                     }
                 }
                 Object::Payload(_) | Object::Revision(_) => self.has_old_payloads = true,
-                Object::Cluster(_) | Object::Container(_) => {}
+                Object::Cluster(_) | Object::Container(_) | Object::Volume(_) => {}
             }
         }
     }
@@ -171,6 +177,18 @@ impl Control {
         self.settled.remove(&id);
         self.stacks.extend(stack);
         self.services.extend(self.dependents.dependents(name));
+    }
+
+    fn reconcile_volumes(&mut self, view: &mut View, context: &mut Context<'_>) {
+        while !view.is_full()
+            && let Some(id) = self.volumes.pop_first()
+        {
+            let mut changes = Changes::default();
+            volume::reconcile::run(&view.store, id, context, &mut changes);
+            if !changes.is_empty() && !view.stage(changes) {
+                self.volumes.insert(id);
+            }
+        }
     }
 
     /// Runs one pass of all control loops. `store` must be at the last observed commit, and
@@ -186,6 +204,7 @@ impl Control {
         let is_due = |at: &SystemTime| is_set_back || *at <= context.now;
         let due = self.waiting.iter().filter(|(_, at)| is_due(at)).map(|(id, _)| *id);
         self.services.extend(due);
+        self.reconcile_volumes(&mut view, context);
         let mut deferred = BTreeSet::new();
         while !view.is_full()
             && let Some(id) = self.services.pop_first()
@@ -248,7 +267,7 @@ impl Control {
         let changes = merge(store, view.decided);
         let mut wake_at = earliest(retry_at, self.waiting.values().min().copied());
         wake_at = earliest(wake_at, move_at);
-        if !self.services.is_empty() || !self.stacks.is_empty() {
+        if !self.services.is_empty() || !self.stacks.is_empty() || !self.volumes.is_empty() {
             wake_at = Some(context.now);
         }
         Pass { changes, wake_at }

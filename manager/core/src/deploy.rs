@@ -14,6 +14,7 @@ mod source_location;
 mod stack;
 mod validate;
 mod volume;
+mod writers;
 
 pub use error::DeployError;
 pub use service::{
@@ -22,6 +23,7 @@ pub use service::{
 pub use stack::{DeploySummary, deploy_stack, remove_stack};
 pub use validate::SpecError;
 pub use volume::missing_volume;
+pub use writers::{WriterOptions, check_writers};
 
 #[cfg(test)]
 mod tests;

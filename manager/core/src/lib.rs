@@ -25,6 +25,7 @@ pub mod secrets_configs;
 pub mod settings;
 pub mod standalone_container;
 pub mod store;
+pub mod volume;
 
 #[cfg(test)]
 mod testing;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 pub use container::{TaskNames, container, is_service_name, resolve_name};
 
-use crate::store::{Network, Node, Service, Stack, Store, Task};
+use crate::store::{Network, Node, Service, Stack, Store, Task, Volume};
 
 /// Error returned when a name matches no object or several objects.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -26,6 +26,14 @@ pub enum LookupError {
         /// The object type: "service", "network", "node" or "task".
         kind: &'static str,
         /// The requested prefix.
+        name: String,
+        /// Number of matches.
+        count: usize,
+    },
+    /// Several nodes have a volume or host path of this name.
+    #[error("{name} is in use on {count} nodes; specify one of them as {name}@NODE")]
+    AmbiguousVolume {
+        /// The requested name.
         name: String,
         /// Number of matches.
         count: usize,
@@ -103,6 +111,27 @@ pub fn node<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<Node>, LookupErr
     match by_id.or_else(|| store.node_by_name(name)) {
         Some(node) => Ok(node),
         None => by_id_prefix("node", name, store.nodes().map(|n| (n.id.to_string(), n))),
+    }
+}
+
+/// Finds a volume record by volume name, host path, `NAME@NODE` or full ID.
+///
+/// # Errors
+///
+/// Returns an error unless exactly one record matches.
+pub fn volume<'a>(store: &'a Store, text: &str) -> Result<&'a Arc<Volume>, LookupError> {
+    let by_id = text.parse().ok().and_then(|id| store.volume(id));
+    if let Some(volume) = by_id.or_else(|| store.volume_by_name(text)) {
+        return Ok(volume);
+    }
+    let mut found: Vec<_> = store.volumes_named(text.trim_end_matches('/')).collect();
+    if let Some((name, node)) = text.rsplit_once('@').filter(|_| found.is_empty()) {
+        found.extend(store.volumes_named(name).filter(|volume| volume.node_name == node));
+    }
+    match found[..] {
+        [] => Err(LookupError::Missing { kind: "volume", name: text.to_owned() }),
+        [volume] => Ok(volume),
+        _ => Err(LookupError::AmbiguousVolume { name: text.to_owned(), count: found.len() }),
     }
 }
 

@@ -26,7 +26,8 @@ use shoal_proto::v1::TaskState;
 use shoal_proto::{NodeId, ServiceId};
 
 use crate::clock_random::{Context, earliest};
-use crate::store::{Changes, ColocatedTask, Event, Object, Store, Task};
+use crate::store::{Changes, ColocatedTask, Event, Node, Object, Store, Task};
+use crate::volume::{claim, placement};
 pub use capacity::{NodeCapacity, node_capacity};
 use node_usage::Loads;
 use preemption::Preemption;
@@ -96,6 +97,7 @@ impl Scheduler {
         sort_queue(&mut due);
         let mut pass = Pass {
             store,
+            with_claims: store.clone(),
             loads: &mut self.loads,
             preemption: Preemption::default(),
             added: Vec::new(),
@@ -132,6 +134,8 @@ fn sort_queue(tasks: &mut [&Arc<Task>]) {
 /// The state of one scheduler run.
 struct Pass<'a> {
     store: &'a Store,
+    /// `store` plus this run's volume records and the tasks that claim them.
+    with_claims: Store,
     loads: &'a mut Loads,
     preemption: Preemption,
     /// Uncommitted tasks that were temporarily added to the loads.
@@ -151,6 +155,10 @@ impl Pass<'_> {
         if let Some(reason) = group.waits_for_storage_node(self.store, task) {
             return Self::hold(task, reason, context, changes);
         }
+        group.volumes = match placement::for_task(&self.with_claims, task) {
+            Ok(requirements) => requirements,
+            Err(reason) => return Self::hold(task, reason.to_string(), context, changes),
+        };
         let mut reason = match group.find((self.store, &self.added), task, self.loads, context.now)
         {
             Ok(index) => return self.assign(group, index, task, context, changes),
@@ -188,11 +196,13 @@ impl Pass<'_> {
         group: &mut TaskGroup,
         index: usize,
         task: &Task,
-        context: &Context<'_>,
+        context: &mut Context<'_>,
         changes: &mut Changes,
     ) {
-        let load = self.loads.at(index);
         let mut placed = task.clone();
+        let node = Arc::clone(&self.loads.at(index).node);
+        self.claim_volumes(group, &mut placed, &node, context, changes);
+        let load = self.loads.at(index);
         placed.node = Some(load.node.id);
         let handed_over = group.handed_over(self.store, task, load.node.id);
         let older = filter::older(handed_over.as_ref());
@@ -210,12 +220,38 @@ impl Pass<'_> {
         placed.status.message = format!("assigned to {}", load.node.spec.name);
         placed.status.error.clear();
         placed.volume_warning =
-            volume_warning::for_placement(self.store, task, load).unwrap_or_default();
+            volume_warning::for_placement(self.store, task, &node).unwrap_or_default();
         self.used.insert(load.node.id);
         group.placed(load);
         self.loads.add(&placed);
         self.added.push(placed.clone());
+        let (has_claims, recorded) = (!placed.volume_claims.is_empty(), changes.as_slice().len());
         changes.update(context, placed);
+        if has_claims {
+            self.preview(changes, recorded);
+        }
+    }
+
+    fn claim_volumes(
+        &mut self,
+        group: &TaskGroup,
+        task: &mut Task,
+        node: &Node,
+        context: &mut Context<'_>,
+        changes: &mut Changes,
+    ) {
+        for requirement in &group.volumes {
+            let recorded = changes.as_slice().len();
+            let claim = claim::claim(&self.with_claims, requirement, (task, node), context, changes);
+            task.volume_claims.extend(claim);
+            self.preview(changes, recorded);
+        }
+    }
+
+    /// Makes the changes from index `first` on visible to the remaining tasks of this run.
+    fn preview(&mut self, changes: &Changes, first: usize) {
+        // A conflict recurs when the changes are staged, and is handled there.
+        let _ = self.with_claims.apply(self.store.version() + 1, changes.as_slice()[first..].to_vec());
     }
 
     /// Adds version preconditions for the nodes used and reverts the temporary loads. They are

@@ -16,6 +16,8 @@ mod kind;
 mod object;
 mod reference;
 mod unique_keys;
+mod volume;
+mod volume_index;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -35,6 +37,7 @@ pub use object::{
     Revision, RevisionId, Service, ServiceMode, Slot, Stack, Task, Vip,
 };
 pub use unique_keys::Claim;
+pub use volume::Volume;
 
 pub(crate) use object::container_name;
 
@@ -43,6 +46,7 @@ use index::Indexes;
 use kind::Tables;
 use reference::UsedBy;
 use unique_keys::Claims;
+use volume_index::VolumeIndex;
 
 use crate::dispatch::status_validation::is_update;
 
@@ -54,6 +58,7 @@ pub struct Store {
     indexes: Indexes,
     claims: Claims,
     used_by: UsedBy,
+    volume_index: VolumeIndex,
     history: History,
 }
 

@@ -327,6 +327,7 @@ pub(crate) fn task(number: u128, service: &Service, slot: u64) -> Task {
         stop_reason: String::new(),
         preempted: false,
         volume_warning: String::new(),
+volume_claims: Vec::new(),
         pinned_node: None,
         job_iteration: service.job.iteration,
         moving: false,

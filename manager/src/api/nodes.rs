@@ -6,9 +6,10 @@ use shoal_core::lookup;
 use shoal_core::node::{self, NodeError, NodeUpdate};
 use shoal_core::scheduler;
 use shoal_core::store::{Node, Store};
-use shoal_proto::NodeId;
+use shoal_core::volume::{self, DataAtRisk};
+use shoal_proto::{NodeId, StatusExt};
 use shoal_proto::v1::{
-    ManagerState, NodeAvailability, NodeRole, NodeState, RemoveNodeRequest, RemoveNodeResponse,
+    ErrorReason, ManagerState, NodeAvailability, NodeRole, NodeState, RemoveNodeRequest, RemoveNodeResponse,
     UpdateNodeRequest, UpdateNodeResponse,
 };
 use tonic::{Response, Status};
@@ -77,6 +78,10 @@ fn to_status(error: NodeError) -> Status {
     }
 }
 
+fn at_risk(node: &Node, error: &DataAtRisk) -> Status {
+    Status::failed_precondition(error.to_string()).with_object(ErrorReason::DataAtRisk, "node", &node.spec.name)
+}
+
 fn parse_enum<T: TryFrom<i32>>(what: &str, number: Option<i32>) -> Result<Option<T>, Status> {
     let read = |number| {
         T::try_from(number)
@@ -100,6 +105,9 @@ impl Api {
             .change(|store, context, changes| {
                 let node = lookup::node(store, &request.node).map_err(not_found)?;
                 node::update(store, node, &update, context, changes).map_err(to_status)?;
+if update.availability == Some(NodeAvailability::Drain) && !request.accept_impact {
+volume::check_drain(store, node).map_err(|error| at_risk(node, &error))?;
+}
                 Ok(node.id)
             })
             .await?;
@@ -112,11 +120,14 @@ impl Api {
         &self,
         request: RemoveNodeRequest,
     ) -> Result<Response<RemoveNodeResponse>, Status> {
-        let RemoveNodeRequest { node: name, force } = request;
+        let RemoveNodeRequest { node: name, force, accept_impact } = request;
         let (id, _) = self
             .change(|store, context, changes| {
                 let node = lookup::node(store, &name).map_err(not_found)?;
                 node::remove(store, node, force, context, changes).map_err(to_status)?;
+if !force && !accept_impact {
+volume::check_removal(store, node).map_err(|error| at_risk(node, &error))?;
+}
                 Ok(node.id)
             })
             .await?;

@@ -1,8 +1,8 @@
 //! Control API handlers for individual services.
 
+use shoal_core::deploy::WriterOptions;
 use shoal_core::image::registry_auth;
 use shoal_core::{deploy, lookup};
-use shoal_proto::ServiceId;
 use shoal_proto::v1::{
     CreateServiceRequest, CreateServiceResponse, RemoveServiceRequest, RemoveServiceResponse,
     RollbackServiceRequest, RollbackServiceResponse, ScaleServiceRequest, ScaleServiceResponse,
@@ -24,7 +24,7 @@ impl Api {
     ) -> Result<CreateServiceResponse, Status> {
         let CreateServiceRequest { spec: requested, registry_auth } = request;
         let spec = spec(requested)?;
-        let (id, store): (ServiceId, _) = self
+        let ((id, warnings), store) = self
             .change(|store, context, changes| {
                 let created = deploy::create_service(store, spec.clone(), context, changes);
                 let id = created.map_err(deploy_status)?;
@@ -35,11 +35,12 @@ impl Api {
                     context,
                     changes,
                 );
-                Ok(id)
+                let warnings = deploy::check_writers(store, WriterOptions::default(), context, changes);
+Ok((id, warnings.map_err(deploy_status)?))
             })
             .await?;
         let service = store.service(id).map(|service| (&**service).into());
-        Ok(CreateServiceResponse { service })
+        Ok(CreateServiceResponse { service, warnings })
     }
 
     pub(super) async fn handle_update_service(
@@ -49,7 +50,7 @@ impl Api {
         let UpdateServiceRequest { service: name, version, spec: requested, registry_auth } =
             request;
         let requested = spec(requested)?;
-        let (id, store) = self
+        let ((id, warnings), store) = self
             .change(|store, context, changes| {
                 let service = lookup::service(store, &name).map_err(not_found)?;
                 let spec = requested.clone();
@@ -62,11 +63,12 @@ impl Api {
                     context,
                     changes,
                 );
-                Ok(service.id)
+                let warnings = deploy::check_writers(store, WriterOptions::default(), context, changes);
+Ok((service.id, warnings.map_err(deploy_status)?))
             })
             .await?;
         let service = store.service(id).map(|service| (&**service).into());
-        Ok(UpdateServiceResponse { service })
+        Ok(UpdateServiceResponse { service, warnings })
     }
 
     pub(super) async fn handle_rollback_service(
@@ -91,17 +93,19 @@ impl Api {
         &self,
         request: ScaleServiceRequest,
     ) -> Result<ScaleServiceResponse, Status> {
-        let ScaleServiceRequest { service: name, replicas } = request;
-        let (id, store) = self
+        let options = WriterOptions { replicas: request.volume_replicas(), relocate_paths: false };
+let ScaleServiceRequest { service: name, replicas, .. } = request;
+        let ((id, warnings), store) = self
             .change(|store, context, changes| {
                 let service = lookup::service(store, &name).map_err(not_found)?;
                 deploy::scale_service(service, replicas, context, changes)
                     .map_err(deploy_status)?;
-                Ok(service.id)
+                let warnings = deploy::check_writers(store, options, context, changes);
+Ok((service.id, warnings.map_err(deploy_status)?))
             })
             .await?;
         let service = store.service(id).map(|service| (&**service).into());
-        Ok(ScaleServiceResponse { service })
+        Ok(ScaleServiceResponse { service, warnings })
     }
 
     pub(super) async fn handle_remove_service(

@@ -1,9 +1,7 @@
 //! Control API handlers for deploying and removing stacks.
 
-use std::time::Duration;
-
 use shoal_core::image::registry_auth;
-use shoal_core::store::Store;
+use shoal_core::deploy::{DeployError, WriterOptions};
 use shoal_core::{deploy, lookup};
 use shoal_proto::v1::{
     DeployStackRequest, DeployStackResponse, RemoveStackRequest, RemoveStackResponse,
@@ -14,32 +12,28 @@ use tonic::Status;
 use super::error::{deploy_status, not_found, with_source_path};
 use super::{Api, secrets_configs};
 
-/// How long a deploy waits for nodes to report missing external volumes.
-const VOLUME_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
-
 impl Api {
     pub(super) async fn deploy(
         &self,
         request: DeployStackRequest,
     ) -> Result<DeployStackResponse, Status> {
-        let DeployStackRequest { spec, prune, registry_auths } = request;
+        let options = WriterOptions { replicas: request.volume_replicas(), relocate_paths: request.relocate_paths };
+        let DeployStackRequest { spec, prune, registry_auths, .. } = request;
         let spec = spec.unwrap_or_default();
         let name = spec.name.clone();
         // A newly created volume takes a moment to be reported.
-        let volumes_exist = |store: &Store| deploy::missing_volume(store, &spec).is_none();
-        let reported = self.shared.raft.store_until(volumes_exist);
-        let _ = tokio::time::timeout(VOLUME_REPORT_TIMEOUT, reported).await;
-        let (deployed, store) = self
+        self.await_report(|store| deploy::missing_volume(store, &spec).is_none()).await;
+        let to_status = |error: DeployError| with_source_path(error.source_path(&spec), deploy_status(error));
+let ((deployed, warnings), store) = self
             .change(|store, context, changes| {
                 let deployed = deploy::deploy_stack(store, spec.clone(), prune, context, changes)
-                    .map_err(|error| {
-                    with_source_path(error.source_path(&spec), deploy_status(error))
-                })?;
+                    .map_err(to_status)?;
+let warnings = deploy::check_writers(store, options, context, changes).map_err(to_status)?;
                 for service in spec.services.iter().filter_map(|service| service.spec.as_ref()) {
                     let login = registry_auths.get(&service.name);
                     registry_auth::set_for_service(store, &service.name, login, context, changes);
                 }
-                Ok(deployed)
+                Ok((deployed, warnings))
             })
             .await?;
         let stack = lookup::stack(&store, &name).map_err(not_found)?;
@@ -50,7 +44,7 @@ impl Api {
             created: deployed.created,
             updated: deployed.updated,
             removed: deployed.removed,
-            warnings: deployed.warnings,
+            warnings: [warnings, deployed.warnings].concat(),
             orphaned_services: deployed.orphaned,
             renamed: deployed
                 .renamed

@@ -105,6 +105,8 @@ ids! {
     PayloadId
     /// ID of a standalone container.
     ContainerId
+    /// ID of the record of a named volume or a writable host path.
+    VolumeId
 }
 
 #[cfg(test)]

@@ -50,14 +50,14 @@ pub(super) fn hello(rng: &mut Rng, hello: &mut Hello) {
     if let Some(description) = &mut hello.description {
         description.host_routes = vec![any(), any()];
         description.trusted_roots = vec![any()];
-        description.volumes = vec![any(), any()];
+        description.volumes = [any(), any()].map(|name| (name, Default::default())).into();
         description.labels.insert(any(), any());
     }
 }
 
 /// Generates a bogus inventory to send during a session.
 pub(super) fn inventory(rng: &mut Rng) -> Inventory {
-    let volumes = (0..rng.below(4)).map(|number| format!("volume-{number}")).collect();
+    let volumes = (0..rng.below(4)).map(|number| (format!("volume-{number}"), Default::default())).collect();
     let unschedulable_reason =
         rng.chance(50).then(|| NodeCondition::DiskFull.with_message("not really"));
     Inventory { volumes, unschedulable_reason, ..Inventory::default() }

@@ -88,6 +88,7 @@ fn volume(error: &VolumeError, message: String) -> Status {
         VolumeError::OptionsDiffer(_)
         | VolumeError::HasFiles { .. }
         | VolumeError::DirInUse { .. }
+        | VolumeError::Copy(_)
         | VolumeError::Changed(_) => Status::failed_precondition(message),
         VolumeError::Files { .. } | VolumeError::Mount { .. } => Status::unknown(message),
     }

@@ -6,8 +6,10 @@
 
 mod anonymous;
 mod external_mount;
+mod identity;
 mod mount_args;
 mod options;
+mod records;
 mod references;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,13 +25,14 @@ use serde::Serialize;
 use shoal_files::fsync::sync_entry;
 use shoal_files::{atomic, remove_tree};
 use shoal_proto::spec::volume::{Kind, Source, VolumeOptionError};
-use shoal_proto::v1::Mount;
+use shoal_proto::v1::{Mount, VolumeCopy};
 use tokio::sync::watch;
 
 pub(crate) use anonymous::is_by_name;
 use anonymous::{TARGET, is_anonymous};
 use external_mount::{Mounts, detach};
 use options::requested_options;
+use records::{CopyError, Records};
 use references::VolumeRefs;
 
 const LABELS: &str = "labels.json";
@@ -40,8 +43,9 @@ const DATA_DIR: &str = "_data";
 
 pub(crate) struct Volumes {
     dir: PathBuf,
-    /// Names of the named volumes.
-    names: watch::Sender<BTreeSet<String>>,
+    /// The named volumes and written host paths, as reported to the managers.
+    inventory: watch::Sender<BTreeMap<String, VolumeCopy>>,
+    records: watch::Sender<Records>,
     /// Held while a volume is created or removed.
     changing: Mutex<()>,
     trash_counter: AtomicU64,
@@ -60,6 +64,12 @@ pub(crate) struct Volume {
     pub(crate) created: Option<SystemTime>,
     /// Whether this is an anonymous volume.
     pub(crate) is_anonymous: bool,
+    /// Identity of this copy. Empty if no task has used the volume.
+    pub(crate) copy_id: String,
+    /// Whether another copy has superseded this copy.
+    pub(crate) is_stale: bool,
+    /// Services that need this copy.
+    pub(crate) services: Vec<String>,
 }
 
 /// An error from using, creating or removing a volume.
@@ -102,6 +112,8 @@ pub(crate) enum VolumeError {
     Changed(String),
     #[error("volume {name}: {error}")]
     Mount { name: String, error: io::Error },
+    #[error(transparent)]
+    Copy(#[from] CopyError),
 }
 
 impl Volumes {
@@ -111,7 +123,8 @@ impl Volumes {
             mounts: Mounts::open(&dir)?,
             dir_holders: VolumeRefs::open(&dir, "dir-holders")?,
             dir,
-            names: watch::channel(BTreeSet::new()).0,
+            inventory: watch::Sender::default(),
+records: watch::Sender::default(),
             changing: Mutex::default(),
             trash_counter: AtomicU64::default(),
         };
@@ -136,33 +149,6 @@ impl Volumes {
 
     fn changing(&self) -> MutexGuard<'_, ()> {
         self.changing.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Rescans the named volumes and subscribes to changes in their names.
-    pub(crate) fn names(&self) -> watch::Receiver<BTreeSet<String>> {
-        // Rescan, because a volume may have been deleted manually.
-        if let Err(error) = self.rescan() {
-            tracing::warn!(%error, "cannot list the volumes");
-        }
-        self.names.subscribe()
-    }
-
-    /// Reloads the names while holding the channel's lock, so that concurrently created volumes are
-    /// added afterwards.
-    fn rescan(&self) -> io::Result<()> {
-        let mut result = Ok(());
-        self.names.send_if_modified(|known| match list(&self.dir) {
-            Ok(names) => {
-                let differ = *known != names;
-                *known = names;
-                differ
-            }
-            Err(error) => {
-                result = Err(error);
-                false
-            }
-        });
-        result
     }
 
     /// Returns the path of a volume's data, creating and mounting the volume if needed. It stays
@@ -259,9 +245,7 @@ impl Volumes {
 
     fn create_dir(&self, name: &str) -> Result<(), VolumeError> {
         fs::create_dir_all(self.path(name)).map_err(self.failed(name))?;
-        if !is_anonymous(name) {
-            self.names.send_if_modified(|names| names.insert(name.to_owned()));
-        }
+        self.report(name);
         Ok(())
     }
 
@@ -289,6 +273,7 @@ impl Volumes {
             }
             if !options.is_empty() {
                 self.record(name, options, false)?;
+self.report(name);
             }
         } else if !options.is_empty() && self.recorded(name)?.options != *options {
             return Err(VolumeError::OptionsDiffer(name.to_owned()));
@@ -330,7 +315,12 @@ impl Volumes {
         let labels = fs::read(dir.join(LABELS)).ok();
         let labels = labels.and_then(|text| serde_json::from_slice(&text).ok());
         let metadata = fs::metadata(&dir).ok();
+        let identity = self.identity(&name);
+        let users = self.record_of(&identity.copy_id).into_iter().flat_map(|record| record.users);
         Volume {
+            services: users.filter(|user| !user.former).map(|user| user.service).collect(),
+            copy_id: identity.copy_id,
+            is_stale: identity.stale,
             labels: labels.unwrap_or_default(),
             options: self.recorded(&name).unwrap_or_default().options,
             // Not every filesystem records the creation time.
@@ -360,22 +350,25 @@ impl Volumes {
                 break trash;
             }
         };
-        {
+        let (identity, recorded) = {
             let _changing = self.changing();
             self.find(name)?;
             let users = users()?;
             if !users.is_empty() {
                 return Err(VolumeError::InUse { name: name.to_owned(), users });
             }
-            let path = self.dir.join(name);
+            let (path, identity) = (self.dir.join(name), self.identity(name));
             // Unmount first, so that data on the mounted filesystem is not deleted.
             let freed = detach(&path.join(DATA_DIR)).and_then(|()| fs::rename(&path, &trash));
             if let Err(source) = freed {
                 return Err(VolumeError::Files { path, source });
             }
-            self.names.send_if_modified(|names| names.remove(name));
-        }
-        remove_tree(&trash).map_err(|source| VolumeError::Files { path: trash, source })
+            let recorded = self.add_tombstone(&identity);
+            (identity, recorded)
+        };
+        remove_tree(&trash).map_err(|source| VolumeError::Files { path: trash, source })?;
+        // On a full disk, the tombstone fits only now.
+        recorded.or_else(|_| self.add_tombstone(&identity)).map_err(self.failed(name))
     }
 
     /// Syncs the creation or removal of a volume to disk.
@@ -393,13 +386,6 @@ impl Volumes {
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.dir.join(name).join(DATA_DIR)
     }
-}
-
-/// Lists the named volumes in `dir`.
-fn list(dir: &Path) -> io::Result<BTreeSet<String>> {
-    let mut names = entries(dir)?;
-    names.retain(|name| !is_hidden(name) && !is_anonymous(name));
-    Ok(names)
 }
 
 fn entries(dir: &Path) -> io::Result<BTreeSet<String>> {
@@ -423,8 +409,8 @@ fn is_valid_name(name: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn shown(names: &BTreeSet<String>) -> Vec<String> {
-        names.iter().cloned().collect()
+    fn shown(names: &BTreeMap<String, VolumeCopy>) -> Vec<String> {
+        names.keys().cloned().collect()
     }
 
     fn ensure(volumes: &Volumes, name: &str) -> Result<PathBuf, VolumeError> {
@@ -436,7 +422,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let open = || Volumes::open(dir.path().join("volumes")).unwrap();
         let volumes = open();
-        let mut names = volumes.names();
+        let mut names = volumes.inventory();
         assert!(names.borrow_and_update().is_empty());
         let task = shoal_proto::TaskId::from_bits(7).to_string();
         ensure(&volumes, &Volumes::anonymous(&task, "/data")).unwrap();
@@ -452,9 +438,9 @@ mod tests {
 
         // Restart the agent, then delete a volume manually.
         let reopened = open();
-        assert_eq!(shown(&reopened.names().borrow()), ["data", "web-2"]);
+        assert_eq!(shown(&reopened.inventory().borrow()), ["data", "web-2"]);
         fs::remove_dir_all(dir.path().join("volumes/data")).unwrap();
-        assert_eq!(shown(&reopened.names().borrow()), ["web-2"]);
+        assert_eq!(shown(&reopened.inventory().borrow()), ["web-2"]);
     }
 
     #[test]
@@ -483,7 +469,7 @@ mod tests {
         let used = volumes.remove("data", || Ok(vec!["web".to_owned(), "app_db.1".to_owned()]));
         let message = "volume data is in use by web, app_db.1; remove those containers first";
         assert_eq!(used.unwrap_err().to_string(), message);
-        let names = volumes.names();
+        let names = volumes.inventory();
         volumes.remove("data", || Ok(Vec::new())).unwrap();
         assert!(!volumes.path("data").exists() && names.borrow().is_empty());
         for missing in ["data", "..", ".", ""] {

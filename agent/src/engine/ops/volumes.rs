@@ -102,15 +102,16 @@ impl VolumeOps {
         &self,
         request: v1::VolumeRequest,
     ) -> Result<v1::RemoveVolumeResponse, OpError> {
-        let name = request.name;
+        let name = request.name.clone();
         self.blocking(move |standalone| {
             let of = || Ok(users_of(&name, &users(standalone)?));
             standalone.node().volumes.remove(&name, of)?;
             record_event(standalone, "destroy", &name);
-            standalone.node().volumes.sync(&name)?;
-            Ok(v1::RemoveVolumeResponse {})
+            standalone.node().volumes.sync(&name)
         })
-        .await
+        .await?;
+        self.standalone.node().volumes.await_removal_recorded(&request.name).await;
+        Ok(v1::RemoveVolumeResponse {})
     }
 }
 
@@ -133,6 +134,9 @@ fn to_proto(node: &Node, mut volume: Volume, users: &[VolumeUser]) -> v1::Volume
         used_by: users_of(&volume.name, users),
         name: volume.name,
         size: 0,
+        copy_id: volume.copy_id,
+        stale: volume.is_stale,
+        services: volume.services,
     }
 }
 

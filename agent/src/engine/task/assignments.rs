@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::v1::assignment_change::Change;
 use shoal_proto::v1::{
-    AssignmentChange, Assignments, Container, Endpoint, Network, Payload, Peer, ServiceFrontend,
+    AssignmentChange, Assignments, ClusterVolume, Container, Endpoint, Network, Payload, Peer, ServiceFrontend,
     Task, TaskStatus,
 };
 
@@ -32,6 +32,8 @@ pub(crate) struct Assigned {
     containers: BTreeMap<String, Container>,
     /// The other nodes, by ID.
     peers: BTreeMap<String, Peer>,
+    /// Records of the volumes of which this node has a copy.
+    volumes: BTreeMap<String, ClusterVolume>,
 }
 
 impl Assigned {
@@ -42,6 +44,10 @@ impl Assigned {
     pub(crate) fn tasks(&self) -> &BTreeMap<String, Task> {
         &self.tasks
     }
+
+    pub(crate) fn volumes(&self) -> &BTreeMap<String, ClusterVolume> {
+&self.volumes
+}
 
     pub(crate) fn networks(&self) -> &BTreeMap<String, Network> {
         &self.networks
@@ -76,6 +82,8 @@ impl Assigned {
                 }
                 Change::RemoveContainer(id) => drop(self.containers.remove(&id)),
                 Change::Peer(peer) => drop(self.peers.insert(peer.node_id.clone(), peer)),
+Change::Volume(volume) => drop(self.volumes.insert(volume.id.clone(), volume)),
+Change::RemoveVolume(id) => drop(self.volumes.remove(&id)),
                 Change::RemovePeer(id) => drop(self.peers.remove(&id)),
                 Change::RemovePayload(id) => drop(self.payloads.remove(&id)),
                 Change::RemoveTask(id) => drop(self.tasks.remove(&id)),
@@ -142,7 +150,8 @@ impl Assigned {
         let peers = self.peers.values().cloned().map(Change::Peer);
         let containers = self.containers.values().cloned().map(Change::Container);
         let changes = peers.chain(networks).chain(frontends).chain(endpoints).chain(containers);
-        let changes = changes.chain(payloads).chain(tasks);
+let volumes = self.volumes.values().cloned().map(Change::Volume);
+        let changes = changes.chain(volumes).chain(payloads).chain(tasks);
         let changes = changes.map(|change| AssignmentChange { change: Some(change) }).collect();
         Assignments { full: true, changes, epoch: self.epoch, ..Assignments::default() }
     }

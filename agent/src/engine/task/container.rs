@@ -9,14 +9,14 @@ use shoal_proto::api::time::std_duration;
 use shoal_proto::net::mac;
 use shoal_proto::spec::colocation::SERVICE_MODE_PREFIX;
 use shoal_proto::v1::{
-    ContainerSpec, GenericResource, InterfaceSpec, Network, PortSpec, PullPolicy, Task, TaskSpec,
+    ContainerSpec, GenericResource, InterfaceSpec, MountType, Network, PortSpec, PullPolicy, Task, TaskSpec,
     TaskState,
 };
 use shoal_runtime::ContainerState;
 use tokio::sync::watch;
 
 use super::worker::TaskError;
-use super::{assignments, fencing, secrets_configs, template, volumes_from};
+use super::{assignments, fencing, secrets_configs, template, volume_claims, volumes_from};
 use crate::engine::container::{self, CreateParams, Sandbox, StartError, UnknownMode};
 use crate::engine::node::{Node, port};
 use crate::host;
@@ -198,6 +198,7 @@ pub(super) async fn start(
     let sent = |used: &_| secrets_configs::assigned_payload(node, used);
     let injected = secrets_configs::inject(node, task, &mut spec, (user, ids), &sent);
     let files = injected.map_err(TaskError::Rejected)?;
+    volume_claims::fulfill(node, task, (&spec, MountType::Volume), desired).await?;
     // Skip volume population if an earlier attempt already initialized this writable layer.
     if !snapshot.is_initialized() {
         let created =
@@ -205,6 +206,8 @@ pub(super) async fn start(
         created.map_err(TaskError::Rejected)?;
         snapshot.set_initialized().map_err(rejected)?;
     }
+    // Only now is it known that no missing source stands for a file of the image.
+    volume_claims::fulfill(node, task, (&spec, MountType::Bind), desired).await?;
     let syncing = sync_in_background(node.clone(), task.id.clone());
     let networks = interfaces.iter().map(|one| (&one.network, one.address));
     let mut sandbox = Sandbox::new(container::uts_name(&task.id, &spec), networks);

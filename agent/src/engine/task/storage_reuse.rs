@@ -20,8 +20,8 @@ pub(super) struct Inheritance {
     /// Identifies the chain of tasks that reused this storage, by the first's `created_version`.
     pub(super) lineage: u64,
 
-    /// Whether the task mounts anonymous volumes, which can only be reused on this node.
-    pub(super) has_anonymous_volumes: bool,
+    /// The anonymous volumes that the task mounts, which can only be reused on this node.
+    pub(super) anonymous_volumes: Vec<String>,
     /// Whether a predecessor ran with anonymous volumes on this node.
     pub(super) were_volumes_used: bool,
 }
@@ -70,8 +70,8 @@ pub(super) async fn take_over(
             .map_err(|error| format!("cannot take over the volumes of task {older}: {error}"))?;
     }
     let mounts = container::effective_mounts(&super::effective_spec(node, task)?, &image.config)?;
-    let has_anonymous_volumes =
-        mounts.iter().any(|one| one.r#type() == MountType::Volume && one.source.is_empty());
+    let anonymous = mounts.iter().filter(|one| one.r#type() == MountType::Volume && one.source.is_empty());
+    let anonymous_volumes = anonymous.map(|one| node.volumes.anonymous_at(&task.id, &one.target)).collect();
     mark_unmounted(node, task, mounts).await?;
     let mut reused = false;
     for older in &finished {
@@ -89,8 +89,8 @@ pub(super) async fn take_over(
         container::remove_layer(node, &older.task_id).await.map_err(files)?;
     }
     let own = task.meta.map_or(NO_LINEAGE, |meta| meta.created_version);
-    let were_volumes_used = local.iter().any(|(_, status)| status.has_anonymous_volumes);
-    Ok(Inheritance { lineage: lineage.unwrap_or(own), has_anonymous_volumes, were_volumes_used })
+    let were_volumes_used = local.iter().any(|(_, status)| !status.anonymous_volumes.is_empty());
+    Ok(Inheritance { lineage: lineage.unwrap_or(own), anonymous_volumes, were_volumes_used })
 }
 
 /// Marks the inherited volumes that the task does not mount and keeps only for a rollback.

@@ -3,17 +3,18 @@
 use shoal_proto::spec::template::{TemplateContext, expand, has_placeholders};
 use shoal_proto::v1::{ContainerSpec, MountType, PayloadKind, Task};
 
-use super::volumes_from;
+use super::{volume_claims, volumes_from};
 use crate::engine::node::Node;
 
-/// Expands templates in the task's environment, hostname and mount sources, and adds its
-/// `volumes_from` mounts.
+/// Expands templates in the task's environment, hostname and mount sources, applies its volume
+/// claims, and adds its `volumes_from` mounts.
 pub(crate) fn expand_templates(node: &Node, task: &mut Task) -> Result<(), String> {
     let original = task.clone();
     let context = TaskContext { node, task: &original, payload: None };
     match task.spec.as_mut().and_then(|spec| spec.container.as_mut()) {
         Some(container) => {
             expand_settings(container, &context)?;
+volume_claims::bind_mounts(node, &original, container);
             volumes_from::mount(node, &original, container)
         }
         None => Ok(()),

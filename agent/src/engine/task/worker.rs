@@ -220,13 +220,15 @@ impl Worker {
         let inherited = taken_over.map_err(TaskError::Rejected)?;
         // From here on this task owns the storage, even if it fails.
         self.status.lineage = inherited.lineage;
-        self.status.has_anonymous_volumes = inherited.has_anonymous_volumes;
+        self.status.anonymous_volumes = inherited.anonymous_volumes;
         self.status.container_id.clone_from(&self.task.id);
         self.save();
         let pid =
             container::start(&self.node, &self.task, &self.networks, prepared, &self.desired).await;
         // Unused volumes must not pin the slot to a node that cannot start it.
-        self.status.has_anonymous_volumes &= pid.is_ok() || inherited.were_volumes_used;
+        if pid.is_err() && !inherited.were_volumes_used {
+self.status.anonymous_volumes.clear();
+}
         self.status.pid = pid?;
         let started_at = SystemTime::now();
         match self.post_start().await? {

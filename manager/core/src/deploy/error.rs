@@ -14,6 +14,45 @@ pub enum DeployError {
     /// The spec is invalid.
     #[error(transparent)]
     Spec(#[from] SpecError),
+    /// Several replicas would write to a volume, and no choice says whether they share it.
+    #[error(
+        "service {service}: {replicas} replicas would write to volume {volume}, which exists on \
+         one node only; add one of these lines to the volume in the compose file:\n  \
+         x-shoal-replicas: shared    # all replicas run on one node and share the volume\n  \
+         x-shoal-replicas: separate  # each replica has its own volume\n\
+         or pass --volume-replicas shared|separate to deploy or scale, or add \
+         volume-replicas=shared|separate to --mount"
+    )]
+    ReplicasUndecided {
+        /// The service.
+        service: String,
+        /// The volume.
+        volume: String,
+        /// Number of concurrent tasks.
+        replicas: u64,
+    },
+    /// A flag contradicts the choice that was made for a volume.
+    #[error(
+        "--volume-replicas contradicts the choice that was made for volume {volume}; to change \
+         it, set x-shoal-replicas in the compose file or volume-replicas in --mount"
+    )]
+    ReplicasDecided {
+        /// The volume.
+        volume: String,
+    },
+    /// A deploy from another node would separate a service from its data.
+    #[error(
+        "service {service} has written to {path} on node {node}; deploy from that node, or pass \
+         --relocate-paths to use this node's files instead"
+    )]
+    DataOnOtherNode {
+        /// The service.
+        service: String,
+        /// The project path on the other node.
+        path: String,
+        /// The node that has the data.
+        node: String,
+    },
     /// A port is already published by another service.
     #[error("service {service}: {clash}; publish another port or remove that service")]
     Port {

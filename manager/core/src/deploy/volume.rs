@@ -14,10 +14,8 @@ pub fn missing_volume<'a>(store: &Store, spec: &'a StackSpec) -> Option<&'a Stac
     external.find(|volume| !volume.name.contains("{{") && holder(store, &volume.name).is_none())
 }
 
-fn holder<'a>(store: &'a Store, name: &str) -> Option<&'a str> {
-    let mut nodes = store.nodes();
-    let node = nodes.find(|node| node.description.volumes.iter().any(|own| own == name))?;
-    Some(&node.spec.name)
+fn holder<'a>(store: &'a Store, name: &'a str) -> Option<&'a str> {
+    store.copies(name).next().map(|(node, _)| node.spec.name.as_str())
 }
 
 fn source(volume: &StackVolume) -> Option<Source> {
@@ -90,7 +88,7 @@ mod tests {
         assert!(message.contains("no node has it"), "{message}");
 
         let mut first = node(1);
-        first.description.volumes.push("app_data".to_owned());
+        first.description.volumes.insert("app_data".to_owned(), Default::default());
         cluster.put(first);
         assert_eq!(refused(&mut cluster, &spec), None);
         let memory = |size| volume(false, &[("type", "tmpfs"), ("o", size)]);

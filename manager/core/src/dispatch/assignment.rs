@@ -7,10 +7,10 @@ use std::sync::Arc;
 use prost::bytes::Bytes;
 use shoal_proto::v1::assignment_change::Change;
 use shoal_proto::v1::{self, AssignmentChange, TaskState};
-use shoal_proto::{NodeId, PayloadId, TaskId};
+use shoal_proto::{NodeId, PayloadId, TaskId, VolumeId};
 
 use crate::dispatch::catalog::{Catalog, Entries, Entry, Topic};
-use crate::store::{Key, Payload, Store, Task};
+use crate::store::{Key, Payload, Store, Task, Volume};
 
 /// The part of the cluster state that is sent to one node.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -30,6 +30,8 @@ struct LocalAssignments {
     tasks: BTreeMap<TaskId, Arc<Task>>,
     /// Secrets and configs of non-terminal tasks.
     payloads: BTreeMap<PayloadId, Arc<Payload>>,
+    /// Records of the volumes of which the node has a copy.
+    volumes: BTreeMap<VolumeId, Arc<Volume>>,
 }
 
 impl Assignments {
@@ -47,7 +49,8 @@ impl Assignments {
         let used = used.filter_map(|used| used.payload_id.parse().ok());
         let payloads = used.chain(logins).filter_map(|id| store.payload(id));
         let payloads = payloads.map(|payload| (payload.id, Arc::clone(payload))).collect();
-        let local = Arc::new(LocalAssignments { tasks, payloads });
+        let volumes = store.node_volumes(node).map(|one| (one.id, Arc::clone(one))).collect();
+        let local = Arc::new(LocalAssignments { tasks, payloads, volumes });
         let topics = catalog.subscriptions(node).map(|topic| (topic, catalog.entries(topic)));
         Self { local, topics: topics.collect(), node: Some(Key::Node(node)) }
     }
@@ -161,6 +164,13 @@ impl LocalAssignments {
                 changes.push(Change::Payload((&**payload).into()));
             }
         }
+        for (id, volume) in &self.volumes {
+            if old.volumes.get(id).is_none_or(|old| old.meta.version != volume.meta.version) {
+                changes.push(Change::Volume((&**volume).into()));
+            }
+        }
+        let gone = old.volumes.keys().filter(|id| !self.volumes.contains_key(*id));
+        changes.extend(gone.map(|id| Change::RemoveVolume(id.to_string())));
         for (id, task) in &self.tasks {
             // Do not echo the node's own status reports back to it.
             let known = old.tasks.get(id).is_some_and(|old| {
@@ -185,7 +195,7 @@ fn removal(key: Key) -> Option<Change> {
         Key::Task(id) => Change::RemoveEndpoint(id.to_string()),
         Key::Container(id) => Change::RemoveContainer(id.to_string()),
         Key::Payload(id) => Change::RemovePayload(id.to_string()),
-        Key::Cluster(_) | Key::Stack(_) | Key::Revision(_) => return None,
+        Key::Cluster(_) | Key::Stack(_) | Key::Revision(_) | Key::Volume(_) => return None,
     })
 }
 

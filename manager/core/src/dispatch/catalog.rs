@@ -203,7 +203,7 @@ impl<'a> Update<'a> {
                 Key::Task(id) => self.task(id, &mut touched),
                 Key::Container(_) => self.container(key),
                 Key::Payload(id) => self.payload(id),
-                Key::Cluster(_) | Key::Stack(_) | Key::Revision(_) => {}
+                Key::Cluster(_) | Key::Stack(_) | Key::Revision(_) | Key::Volume(_) => {}
             }
         }
         for topic in &self.changed {
@@ -224,14 +224,19 @@ impl<'a> Update<'a> {
         self.catalog.node_versions.nodes.insert(node, self.store.version());
     }
 
-    /// Marks the nodes whose tasks or payloads are changed by `event`. Plain status reports are not
-    /// echoed back.
+    /// Marks the nodes whose tasks, payloads or volumes are changed by `event`. Plain status
+    /// reports are not echoed back.
     fn observe_local(&mut self, event: &Event) {
         if let Event::Put { old: Some(Object::Service(old)), new: Object::Service(new) } = event
             && old.registry_auth != new.registry_auth
         {
             let tasks = self.store.service_tasks(new.id);
             tasks.filter_map(|task| task.node).for_each(|node| self.mark_node_changed(node));
+        }
+        for object in event.objects() {
+            if let Object::Volume(volume) = object {
+                volume.nodes().for_each(|node| self.mark_node_changed(node));
+            }
         }
         let Some((old, new)) = event.task() else { return };
         let version = |task: Option<&Task>| task.map(|task| task.meta.version);

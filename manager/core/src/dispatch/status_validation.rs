@@ -13,7 +13,9 @@ use crate::store::Task;
 pub(crate) const MAX_TEXT_LEN: usize = 4096;
 /// Maximum length of a name or address in bytes.
 pub(crate) const MAX_NAME_LEN: usize = 253;
-/// Maximum encoded size of a node description in bytes. Enough for tens of thousands of volumes.
+/// Maximum number of anonymous volume names stored per task.
+const MAX_ANONYMOUS_VOLUMES: usize = 16;
+/// Maximum encoded size of a node description in bytes. Enough for about ten thousand volumes.
 const MAX_DESCRIPTION_BYTES: usize = 1 << 20;
 
 /// An invalid report from a node.
@@ -55,6 +57,7 @@ pub fn sanitize_status(task: &Task, report: TaskStatus, now: SystemTime) -> Opti
     let picked = picked.filter(|(_, number)| (1..=u32::from(u16::MAX)).contains(number));
     let ports =
         picked.map(|(own, published_port)| PortSpec { published_port, ..own.clone() }).collect();
+    let volumes = report.anonymous_volumes.iter().take(MAX_ANONYMOUS_VOLUMES);
     Some(TaskStatus {
         since,
         message: truncate(&report.message, MAX_TEXT_LEN),
@@ -64,6 +67,7 @@ pub fn sanitize_status(task: &Task, report: TaskStatus, now: SystemTime) -> Opti
         container_id: truncate(&report.container_id, MAX_TEXT_LEN),
         health: Health::try_from(report.health).unwrap_or(Health::None).into(),
         ports,
+        anonymous_volumes: volumes.map(|name| truncate(name, MAX_NAME_LEN)).collect(),
         ..report
     })
 }

@@ -71,6 +71,8 @@ pub fn registered(
         node.spec.name.clone_from(&registration.name);
     }
     node.description.clone_from(&registration.description);
+    // Only a restore sets this. A node could otherwise block the creation of all volumes.
+    node.description.volumes_outdated = false;
     node.status.address.clone_from(&registration.address);
     node.status.message.clear();
     node.status.unschedulable_reason = registration.unschedulable_reason.as_ref().map(sanitize);
@@ -183,7 +185,7 @@ mod tests {
         let taken =
             PortConflict { port: 8080, holder: "x".repeat(1000), ..PortConflict::default() };
         let inventory = Inventory {
-            volumes: vec!["data".to_owned()],
+            volumes: [("data".to_owned(), Default::default())].into(),
             unschedulable_reason: Some(shoal_proto::v1::NodeCondition::DiskFull.with_message("0")),
             port_conflicts: vec![taken; 1000],
         };
@@ -199,7 +201,7 @@ mod tests {
             "port conflicts are cleared when a node goes down"
         );
         assert_eq!(with_inventory(&new, &inventory), Ok(None));
-        let all = Inventory { volumes: vec!["x".repeat(1000); 2000], ..Inventory::default() };
+        let all = Inventory { volumes: [("x".repeat(2 << 20), Default::default())].into(), ..Inventory::default() };
         assert!(with_inventory(&new, &all).is_err());
     }
 

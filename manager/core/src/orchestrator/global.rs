@@ -12,6 +12,7 @@ use crate::clock_random::Context;
 use crate::colocation::ProviderNodes;
 use crate::placement::PlacementRules;
 use crate::store::{Changes, Node, Service, Slot, Store, Task};
+use crate::volume::mounts;
 
 /// Determines the nodes that should run a global service: those that meet its placement rules and
 /// host the services that it is co-located with.
@@ -19,12 +20,16 @@ use crate::store::{Changes, Node, Service, Slot, Store, Task};
 pub(super) struct Eligibility<'a> {
     rules: PlacementRules,
     hosts: ProviderNodes<'a>,
+    /// The nodes that have the service's project paths. `None` stands for a removed node.
+    project_nodes: Vec<Option<NodeId>>,
 }
 
 impl<'a> Eligibility<'a> {
     pub(super) fn for_service(store: &Store, service: &'a Service) -> Self {
         let Some(task) = &service.spec.task else { return Self::default() };
-        Self { rules: PlacementRules::from_spec(task), hosts: ProviderNodes::for_spec(store, task) }
+        let project = mounts::of_task(task).filter(|mount| !mount.node_id.is_empty());
+        let project_nodes = project.map(|mount| Some(store.host(&mount.node_id)?.id)).collect();
+        Self { rules: PlacementRules::from_spec(task), hosts: ProviderNodes::for_spec(store, task), project_nodes }
     }
 
     fn fits(&self, node: &Node, has_task: bool) -> bool {
@@ -33,7 +38,7 @@ impl<'a> Eligibility<'a> {
             NodeAvailability::Pause => has_task,
             NodeAvailability::Drain => false,
         };
-        takes && self.rules.violation(node).is_none() && self.hosts.missing_on(node.id).is_none()
+        takes && self.project_nodes.iter().all(|id| *id == Some(node.id)) && self.rules.violation(node).is_none() && self.hosts.missing_on(node.id).is_none()
     }
 
     /// Returns whether a new task of the service should be created on `node`.
@@ -122,7 +127,7 @@ pub(super) fn count(store: &Store, service: &Service) -> u64 {
 
 /// Returns the stop reason for a task whose node is no longer eligible.
 pub(super) fn stop_reason(store: &Store, service: &Service, node: Option<NodeId>) -> String {
-    let Eligibility { rules, hosts } = Eligibility::for_service(store, service);
+    let Eligibility { rules, hosts, .. } = Eligibility::for_service(store, service);
     let node = node.and_then(|node| store.node(node));
     let is_drained = node.is_some_and(|node| node.spec.availability() == NodeAvailability::Drain);
     let fit = node.filter(|node| rules.violation(node).is_none());
@@ -135,8 +140,8 @@ pub(super) fn stop_reason(store: &Store, service: &Service, node: Option<NodeId>
 
 /// Explains why no node is eligible for the service.
 pub(super) fn no_node_reason(store: &Store, service: &Service) -> String {
-    let Eligibility { rules, hosts } = Eligibility::for_service(store, service);
-    let alone = Eligibility { rules, hosts: ProviderNodes::default() };
+    let Eligibility { rules, hosts, project_nodes } = Eligibility::for_service(store, service);
+    let alone = Eligibility { rules, hosts: ProviderNodes::default(), project_nodes };
     let mut fit = store.nodes().filter(|node| alone.accepts_new_task(node));
     match fit.find_map(|node| hosts.missing_on(node.id)) {
         Some(other) => format!("no eligible node has a task of co-located service {other}"),

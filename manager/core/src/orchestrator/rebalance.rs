@@ -66,7 +66,7 @@ fn can_rebalance(store: &Store, service: &Service) -> bool {
             && placement.affinities.iter().all(|affinity| affinity.preferred)
     });
     let has_volumes = service.spec.task.iter().flat_map(|task| &task.container).any(|container| {
-        container.mounts.iter().any(|mount| !mount.source.is_empty() && !mount.movable)
+        container.mounts.iter().any(|mount| mount.is_node_local() || !mount.node_id.is_empty())
     });
     // Co-located tasks cannot move independently.
     let has_companions = service.spec.task.iter().any(|task| !task.colocated_services().is_empty());
@@ -77,7 +77,7 @@ fn can_rebalance(store: &Store, service: &Service) -> bool {
             && task.spec_version == service.spec_version
             && !task.moving
             && !store.is_lost(task);
-        if !is_settled || task.status.has_anonymous_volumes {
+        if !is_settled || task.has_anonymous_volumes() {
             return false;
         }
         running += 1;

@@ -8,13 +8,15 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use shoal_proto::v1::{GenericReservation, TaskSpec};
+use shoal_proto::v1::{GenericReservation, Mount, MountType, TaskSpec};
 use shoal_proto::{NodeId, ServiceId};
 
 use super::filter;
-use super::node_usage::{Amounts, Loads, NodeLoad, sources};
+use super::node_usage::{Amounts, NodeLoad};
 use crate::placement::PlacementRules;
 use crate::store::{Service, ServiceMode, Slot, Store, Task};
+use crate::volume::mounts::{self, FIRST_SLOT};
+use crate::volume::placement::{Request, Requirement};
 
 /// The node requirements of a co-located service.
 pub(super) struct ColocatedService {
@@ -24,8 +26,8 @@ pub(super) struct ColocatedService {
     /// Whether this service follows the service being scheduled, rather than the reverse.
     follows: bool,
     rules: PlacementRules,
-    /// For each existing volume of this service, the nodes that have it.
-    volumes: Vec<BTreeSet<NodeId>>,
+    /// Where this service finds the data that all its slots share.
+    volumes: Vec<Requirement>,
     reserved: Amounts,
     generic: Vec<GenericReservation>,
     /// Node of this service's task that is paired with the task being scheduled.
@@ -62,7 +64,7 @@ impl ColocatedService {
         let mut generic = self.generic.iter();
         !is_elsewhere
             && self.rules.violation(&load.node).is_none()
-            && self.volumes.iter().all(|nodes| nodes.contains(&load.node.id))
+            && self.volumes.iter().all(|volume| volume.allows(load.node.id))
             && (self.is_on(load) || generic.all(|one| load.pick_generic(one, &[]).is_some()))
     }
 }
@@ -83,7 +85,6 @@ pub(super) fn have_capacity(
 pub(super) fn for_service(
     store: &Store,
     service: ServiceId,
-    loads: &Loads,
 ) -> Vec<ColocatedService> {
     let Some((first, stack)) = store.service(service).and_then(|one| Some((one, one.stack?)))
     else {
@@ -100,10 +101,6 @@ pub(super) fn for_service(
         }
     }
     let followers = followers(&known);
-    let locate = |name: &str| {
-        let there = loads.iter().filter(|load| load.has_volume(name));
-        there.map(|load| load.node.id).collect::<BTreeSet<_>>()
-    };
     let sharers = known.into_iter().skip(1).filter_map(|sharer| {
         let task = sharer.spec.task.as_ref()?;
         let slots = match sharer.mode() {
@@ -116,7 +113,7 @@ pub(super) fn for_service(
             slots,
             follows: followers.contains(sharer.spec.name.as_str()),
             rules: PlacementRules::from_spec(task),
-            volumes: volumes(task).map(locate).filter(|nodes| !nodes.is_empty()).collect(),
+            volumes: shared_data(store, sharer, task),
             reserved: Amounts::reserved(task),
             generic: task.generic_reservations.clone(),
             node: None,
@@ -145,10 +142,23 @@ fn are_colocated(one: &Arc<Service>, other: &Arc<Service>) -> bool {
     let (Some(task), Some(theirs)) = (&one.spec.task, &other.spec.task) else { return false };
     task.colocated_services().contains(&other.spec.name.as_str())
         || theirs.colocated_services().contains(&one.spec.name.as_str())
-        || volumes(task).any(|name| volumes(theirs).any(|their| their == name))
+        || local_mounts(task).any(|own| local_mounts(theirs).any(|their| share_data(own, their)))
 }
 
-/// Returns the volume names that are not templated.
-fn volumes(task: &TaskSpec) -> impl Iterator<Item = &str> {
-    sources(task).filter(|name| !name.contains("{{"))
+/// Returns the mounts of node-local data whose sources are not templated.
+fn local_mounts(task: &TaskSpec) -> impl Iterator<Item = &Mount> {
+    mounts::of_task(task).filter(|mount| mount.is_node_local() && !mount.source.contains("{{"))
+}
+
+fn share_data(one: &Mount, other: &Mount) -> bool {
+    let is_only_read = one.r#type() == MountType::Bind && one.read_only && other.read_only;
+    !is_only_read && mounts::overlap(&one.source, &other.source)
+}
+
+fn shared_data(store: &Store, service: &Service, spec: &TaskSpec) -> Vec<Requirement> {
+    if service.is_global() || mounts::has_slot_volumes(store, service) {
+        return Vec::new();
+    }
+    let request = Request { store, service, spec, slot: FIRST_SLOT, pinned_node: None };
+    request.requirements().unwrap_or_default()
 }

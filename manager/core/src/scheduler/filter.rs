@@ -8,6 +8,7 @@ use super::node_usage::{Amounts, NodeLoad};
 use super::task_group::{HandedOver, TaskGroup};
 use crate::placement::Violation;
 use crate::store::Task;
+use crate::volume::describe;
 
 /// The reason why a node was filtered out.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,6 +24,7 @@ pub(super) enum Rejection {
     HostPort,
     MaxReplicas(u64),
     Volume(String),
+    OtherData(String),
     Affinity { service: String, topology: String },
     AntiAffinity { service: String, topology: String },
     Constraint(String),
@@ -62,7 +64,10 @@ impl Rejection {
                 };
                 format!("{count} {} {its} {bound} {replicas} already", verb("has", "have"))
             }
-            Self::Volume(name) => format!("{count} {} volume {name}", verb("lacks", "lack")),
+            Self::Volume(name) => format!("{count} {} {}", verb("lacks", "lack"), describe(name)),
+            Self::OtherData(path) => {
+                format!("{count} {} stale data or another slot's data in {path}", verb("has", "have"))
+            }
             Self::Affinity { service, topology } => {
                 let scope = scope(topology);
                 format!("{count} {} no task of {service} {scope}", verb("has", "have"))
@@ -109,7 +114,7 @@ pub(super) fn eligibility(
         .or_else(|| load.node.condition().map(Rejection::Unschedulable))
         .or_else(|| rules(kind, load))
         .or_else(|| colocation(kind, load))
-        .or_else(|| volume(kind, task, load))
+        .or_else(|| volume(kind, load))
         .or_else(|| full(kind, load, handed_over))
         .or_else(|| kind.affinity_refusal(load, handed_over))
         .or_else(|| load.has_host_port(task, older(handed_over)).then_some(Rejection::HostPort))
@@ -147,14 +152,13 @@ fn colocation(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
     Some(Rejection::Colocation(service.clone()))
 }
 
-/// Requires a node that has the task's existing volumes. Global services are exempt, because they
-/// use a separate volume on each node.
-fn volume(kind: &TaskGroup, task: &Task, load: &NodeLoad) -> Option<Rejection> {
-    if task.pinned_node.is_some() {
-        return None;
-    }
-    let lacking = kind.volumes.iter().find(|volume| !volume.is_on(load.node.id))?;
-    Some(Rejection::Volume(lacking.name.clone()))
+/// Requires a node that has the task's data.
+fn volume(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
+    let unmet = kind.volumes.iter().find(|volume| !volume.allows(load.node.id))?;
+    Some(match unmet.only.as_ref().is_some_and(|only| !only.contains(&load.node.id)) {
+        true => Rejection::Volume(unmet.name.clone()),
+        false => Rejection::OtherData(unmet.name.clone()),
+    })
 }
 
 fn full(kind: &TaskGroup, load: &NodeLoad, handed_over: Option<&HandedOver>) -> Option<Rejection> {

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use shoal_proto::api::time::{abs_diff, system_time};
 use shoal_proto::v1::{
-    GenericReservation, GenericResource, MountType, Resources, TaskSpec, TaskState,
+    GenericReservation, GenericResource, Resources, TaskSpec, TaskState,
 };
 use shoal_proto::{NodeId, ServiceId, Timestamp};
 
@@ -36,7 +36,6 @@ pub(super) struct NodeLoad {
     generic: GenericAllocations,
     /// Number of tasks that use each (protocol, first port, last port).
     host_ports: BTreeMap<(i32, u32, u32), usize>,
-    volumes: BTreeMap<String, usize>,
     /// Times of task failures on this node, by service and spec version.
     failures: BTreeMap<(ServiceId, u64), Vec<Timestamp>>,
 }
@@ -172,7 +171,6 @@ impl NodeLoad {
             reserved: Amounts::default(),
             generic: GenericAllocations::default(),
             host_ports: BTreeMap::new(),
-            volumes: BTreeMap::new(),
             failures: BTreeMap::new(),
         }
     }
@@ -190,9 +188,6 @@ impl NodeLoad {
         self.generic.add(&task.generic_resources);
         for port in host_ports(task) {
             *self.host_ports.entry(port).or_default() += 1;
-        }
-        for volume in volumes(task) {
-            *self.volumes.entry(volume).or_default() += 1;
         }
     }
 
@@ -218,9 +213,6 @@ impl NodeLoad {
         self.generic.remove(&task.generic_resources);
         for port in host_ports(task) {
             count_down(&mut self.host_ports, &port);
-        }
-        for volume in volumes(task) {
-            count_down(&mut self.volumes, &volume);
         }
     }
 
@@ -281,12 +273,6 @@ impl NodeLoad {
         })
     }
 
-    /// Returns whether the volume exists on this node or will be created by an assigned task.
-    pub(super) fn has_volume(&self, name: &str) -> bool {
-        self.volumes.contains_key(name)
-            || self.node.description.volumes.iter().any(|volume| volume == name)
-    }
-
     /// Returns whether the task group has failed repeatedly on this node in the recent past.
     pub(super) fn keeps_failing(&self, kind: (ServiceId, u64), now: SystemTime) -> bool {
         let times = self.failures.get(&kind).map(Vec::as_slice).unwrap_or_default();
@@ -305,34 +291,4 @@ fn host_ports(task: &Task) -> impl Iterator<Item = (i32, u32, u32)> {
     task.status
         .host_ports(&task.ports)
         .map(|port| (port.protocol, port.published_port, *port.published_ports().end()))
-}
-
-/// Returns the task's non-movable named volumes with slot and service placeholders expanded. Names
-/// with other placeholders do not constrain placement and are omitted.
-pub(super) fn volumes(task: &Task) -> Vec<String> {
-    let slot = task.slot.to_string();
-    let fill_in = |name: &str| {
-        let mut name = name.to_owned();
-        for (field, value) in [(".Task.Slot", &*slot), (".Service.Name", &*task.service_name)] {
-            for placeholder in [format!("{{{{{field}}}}}"), format!("{{{{ {field} }}}}")] {
-                name = name.replace(&placeholder, value);
-            }
-        }
-        (!name.contains("{{")).then_some(name)
-    };
-    sources(&task.spec).filter_map(fill_in).collect()
-}
-
-/// Returns whether any volume name is templated and may differ per task.
-pub(super) fn has_templated_volumes(spec: &TaskSpec) -> bool {
-    sources(spec).any(|name| name.contains("{{"))
-}
-
-/// Returns the unexpanded names of the non-movable named volumes.
-pub(super) fn sources(spec: &TaskSpec) -> impl Iterator<Item = &str> {
-    let mounts = spec.container.iter().flat_map(|container| &container.mounts);
-    let named = mounts.filter(|mount| {
-        mount.r#type() == MountType::Volume && !mount.source.is_empty() && !mount.movable
-    });
-    named.map(|mount| mount.source.as_str())
 }

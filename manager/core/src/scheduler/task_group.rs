@@ -1,7 +1,7 @@
 //! Node selection for a task group: tasks with the same service and spec, and therefore the same
 //! requirements.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -12,11 +12,12 @@ use shoal_proto::{NodeId, ServiceId};
 
 use super::colocation::{self, ColocatedService};
 use super::filter::{self, Rejection};
-use super::node_usage::{Amounts, Loads, NodeLoad, has_templated_volumes, volumes};
+use super::node_usage::{Amounts, Loads, NodeLoad};
 use super::spread::{self, Groups, Tree};
 use crate::node::flapping_until;
 use crate::placement::{PlacementRules, Subject};
 use crate::store::{Node, Slot, Store, Task};
+use crate::volume::placement::Requirement;
 
 /// Sort key for candidate nodes; lower is better. In order: whether the node is flapping; whether
 /// the group's tasks keep failing on it; the number of unmet preferences and co-located services
@@ -32,9 +33,9 @@ pub(super) enum Unschedulable {
     /// The filters rejected every node. Holds the number of nodes for each reason.
     #[error("{}", explain(.0))]
     Filtered(BTreeMap<Rejection, usize>),
-    /// The filters rejected every node, some because they lack a volume that `nodes` have.
-    #[error("{}; volume {volume} is on {}", explain(.refusals), .nodes.join(", "))]
-    VolumeElsewhere { refusals: BTreeMap<Rejection, usize>, volume: String, nodes: Vec<String> },
+    /// The filters rejected the nodes that have the task's data. `details` locates the data.
+    #[error("{}; {}", explain(.refusals), .details.join("; "))]
+    Pinned { refusals: BTreeMap<Rejection, usize>, details: Vec<String> },
 }
 
 /// A task group and its cached state for one scheduler run.
@@ -45,10 +46,8 @@ pub(super) struct TaskGroup {
     ports: Vec<PortSpec>,
     pub(super) rules: PlacementRules,
     pub(super) max_per_node: Option<u64>,
-    /// Named volumes that already exist on some node. Recomputed for each task if the names are
-    /// templated.
-    pub(super) volumes: Vec<PlacedVolume>,
-    has_templated_volumes: bool,
+    /// Where the current task finds its data.
+    pub(super) volumes: Vec<Requirement>,
     /// The services whose namespaces or volumes are shared, each with the provider for the current
     /// task.
     pub(super) providers: Vec<(String, Option<Arc<Task>>)>,
@@ -126,10 +125,9 @@ impl TaskGroup {
                 0 => None,
                 bound => Some(bound),
             },
-            volumes: placed_volumes(store, task, loads),
-            has_templated_volumes: has_templated_volumes(&task.spec),
+            volumes: Vec::new(),
             providers: companions(store, task),
-            colocated: colocation::for_service(store, task.service, loads),
+            colocated: colocation::for_service(store, task.service),
             affinities: affinities.collect(),
             packs: placement.strategy() == PlacementStrategy::Pack,
             groups: Groups::new(levels, loads, |load| staying(load, task.service, &departing)),
@@ -156,9 +154,6 @@ impl TaskGroup {
         loads: &Loads,
         now: SystemTime,
     ) -> Result<usize, Unschedulable> {
-        if self.has_templated_volumes {
-            self.volumes = placed_volumes(store, task, loads);
-        }
         let has_companions = !self.providers.is_empty();
         if has_companions {
             self.providers = companions(store, task);
@@ -172,7 +167,7 @@ impl TaskGroup {
         }
         // A held task may inherit resources from its slot, so it cannot use the shared ranking.
         let is_like_others =
-            !self.has_templated_volumes && !has_companions && self.colocated.is_empty();
+            self.volumes.iter().all(Requirement::allows_any_node) && !has_companions && self.colocated.is_empty();
         if task.desired < TaskState::Running || !is_like_others {
             return self.scan(store, task, loads, now);
         }
@@ -217,7 +212,7 @@ impl TaskGroup {
         earlier().filter(|last| last.had_container() || !has_files).find_map(|last| {
             // Never abandon anonymous volumes because of changed preferences or a rejection: any
             // local user can cause a rejection by binding a port.
-            let may_leave = !last.status.has_anonymous_volumes;
+            let may_leave = !last.has_anonymous_volumes();
             let placement_changed = may_leave && last.spec.placement != task.spec.placement;
             if last.moving || last.preempted || placement_changed {
                 return None;
@@ -240,7 +235,7 @@ impl TaskGroup {
         let last = store.task(task.predecessors.first()?.task)?;
         let node = store.node(last.node?)?;
         let (name, condition) = (&node.spec.name, node.condition()?);
-        let is_bound = last.status.has_anonymous_volumes && !last.moving && !last.preempted;
+        let is_bound = last.has_anonymous_volumes() && !last.moving && !last.preempted;
         let is_in_service = node.status.state() == NodeState::Ready
             && node.spec.availability() == NodeAvailability::Active;
         let may_stay = task.pinned_node.is_none() && self.rules.violation(node).is_none();
@@ -266,7 +261,7 @@ impl TaskGroup {
         }
     }
 
-    /// Finds the best node by checking every node.
+    /// Finds the best node by checking every node that has the task's data.
     fn scan(
         &mut self,
         store: &Store,
@@ -276,7 +271,12 @@ impl TaskGroup {
     ) -> Result<usize, Unschedulable> {
         let mut refusals: BTreeMap<Rejection, usize> = BTreeMap::new();
         let mut best: Option<((Vec<usize>, Rank), usize)> = None;
-        for (index, load) in loads.iter().enumerate() {
+        let candidates: Vec<usize> = match self.volumes.iter().find_map(|one| one.only.as_ref()) {
+            Some(nodes) => nodes.iter().filter_map(|node| loads.index_of(*node)).collect(),
+            None => (0..loads.iter().count()).collect(),
+        };
+        for index in candidates {
+            let load = loads.at(index);
             let handed_over = self.handed_over(store, task, load.node.id);
             if let Some(refusal) = filter::rejection(self, task, load, handed_over.as_ref()) {
                 *refusals.entry(refusal).or_default() += 1;
@@ -289,7 +289,7 @@ impl TaskGroup {
         }
         match best {
             Some((_, index)) => Ok(index),
-            None => Err(self.explain(refusals, loads)),
+            None => Err(self.explain(refusals, store)),
         }
     }
 
@@ -386,17 +386,14 @@ impl TaskGroup {
         }
     }
 
-    fn explain(&self, refusals: BTreeMap<Rejection, usize>, loads: &Loads) -> Unschedulable {
-        let lacking = refusals.keys().find_map(|refusal| match refusal {
-            Rejection::Volume(name) => Some(name.clone()),
-            _ => None,
-        });
-        let Some(name) = lacking else { return Unschedulable::Filtered(refusals) };
-        let volume = self.volumes.iter().find(|volume| volume.name == name);
-        let is_there = |load: &&NodeLoad| volume.is_some_and(|one| one.is_on(load.node.id));
-        let places = loads.iter().filter(is_there);
-        let nodes = places.take(3).map(|load| load.node.spec.name.clone()).collect();
-        Unschedulable::VolumeElsewhere { refusals, volume: name, nodes }
+    fn explain(&self, refusals: BTreeMap<Rejection, usize>, store: &Store) -> Unschedulable {
+        let mut details: Vec<_> = self.volumes.iter().filter_map(|one| one.location(store)).collect();
+        details.dedup();
+        details.extend(self.volumes.iter().find_map(|one| one.remedy(store)));
+        match details.is_empty() {
+            true => Unschedulable::Filtered(refusals),
+            false => Unschedulable::Pinned { refusals, details },
+        }
     }
 }
 
@@ -423,33 +420,6 @@ fn departing_counts(store: &Store, service: ServiceId) -> BTreeMap<NodeId, usize
 fn staying(load: &NodeLoad, service: ServiceId, departing: &BTreeMap<NodeId, usize>) -> usize {
     let departing = departing.get(&load.node.id).copied().unwrap_or(0);
     load.service_task_count(service).saturating_sub(departing)
-}
-
-/// A named volume and the nodes that have it.
-pub(super) struct PlacedVolume {
-    pub(super) name: String,
-    nodes: BTreeSet<NodeId>,
-}
-
-impl PlacedVolume {
-    pub(super) fn is_on(&self, node: NodeId) -> bool {
-        self.nodes.contains(&node)
-    }
-}
-
-/// Locates the task's existing volumes. Nodes on which the service has used a volume take
-/// precedence, because a volume of the same name on another node may be unrelated.
-fn placed_volumes(store: &Store, task: &Task, loads: &Loads) -> Vec<PlacedVolume> {
-    let placed = volumes(task).into_iter().map(|name| {
-        let there = loads.iter().filter(|load| load.has_volume(&name));
-        let there: BTreeSet<NodeId> = there.map(|load| load.node.id).collect();
-        let has_run = |other: &&Arc<Task>| other.state() >= TaskState::Running;
-        let used = store.service_tasks(task.service).filter(has_run);
-        let used = used.filter(|other| volumes(other).contains(&name)).filter_map(|one| one.node);
-        let own: BTreeSet<NodeId> = used.filter(|node| there.contains(node)).collect();
-        PlacedVolume { name, nodes: if own.is_empty() { there } else { own } }
-    });
-    placed.filter(|volume| !volume.nodes.is_empty()).collect()
 }
 
 /// Selects the tasks whose namespaces or volumes `task` will share.

@@ -427,13 +427,13 @@ fn replacement_prefers_node_with_its_storage() {
                     Some(shoal_proto::v1::NodeCondition::DiskFull.with_message(""));
                 full.spec.set_availability(availability);
                 cluster.put(full);
-                failed.status.has_anonymous_volumes = has_volumes;
+                failed.status.anonymous_volumes.extend(has_volumes.then(|| "anonymous".to_owned()));
             })
         };
         assert_eq!(with_full_disk(NodeAvailability::Active).is_none(), has_volumes);
         assert!(with_full_disk(NodeAvailability::Pause).is_some());
         let with_a_further_rule = node_after(&|_, failed, next| {
-            failed.status.has_anonymous_volumes = has_volumes;
+            failed.status.anonymous_volumes.extend(has_volumes.then(|| "anonymous".to_owned()));
             std::sync::Arc::make_mut(&mut next.spec)
                 .placement
                 .get_or_insert_default()
@@ -447,19 +447,21 @@ fn replacement_prefers_node_with_its_storage() {
 fn moved_task_warns_only_if_it_leaves_volumes_behind() {
     use shoal_proto::v1::{Mount, MountType};
 
-    let warning = |previous_node, volume: Option<&str>, has_anonymous_volumes| {
+    let warning = |previous_node, volume: Option<&str>, has_anonymous_volumes: bool| {
         let (web, mut cluster) = (service(1, "web", 1), Cluster::default());
         cluster.put(node(1));
         let mut down = node(2);
         down.spec.name = "n2".to_owned();
+        down.description.volumes = [("data".to_owned(), Default::default())].into();
         down.status.set_state(NodeState::Down);
         cluster.put(down);
         let mut previous = placed(task(1, &web, 1), previous_node, TaskState::Failed);
         previous.status.container_id = previous.id.to_string();
-        previous.status.has_anonymous_volumes = has_anonymous_volumes;
+        previous.status.anonymous_volumes.extend(has_anonymous_volumes.then(|| "anonymous".to_owned()));
         let mount = volume.map(|name| Mount {
             r#type: MountType::Volume.into(),
             source: name.to_owned(),
+            disposable: true,
             ..Mount::default()
         });
         Arc::make_mut(&mut previous.spec).container.get_or_insert_default().mounts.extend(mount);

@@ -1,27 +1,26 @@
-//! Warns when a task is placed on a node that lacks the volumes of the previous task in its slot.
+//! Warns when a task leaves the anonymous or disposable volumes of its slot on another node.
 
-use super::node_usage::{NodeLoad, volumes};
-use crate::store::{Store, Task};
+use shoal_proto::v1::MountType;
+
+use crate::store::{Node, Store, Task};
+use crate::volume::{mounts, previous_task_elsewhere};
 
 /// Returns a warning if `task` starts with empty volumes on `target` because its data is on another
 /// node.
-pub(super) fn for_placement(store: &Store, task: &Task, target: &NodeLoad) -> Option<String> {
-    let predecessors = task.predecessors.iter().filter_map(|earlier| store.task(earlier.task));
-    let predecessors: Vec<_> = predecessors.filter(|earlier| earlier.had_container()).collect();
-    if predecessors.iter().any(|earlier| earlier.node == Some(target.node.id)) {
-        return None;
-    }
-    let previous = predecessors.first()?;
-    let previous_volumes = volumes(previous);
-    let mut empty = volumes(task);
-    empty.retain(|name| previous_volumes.contains(name) && !target.has_volume(name));
-    let subject = match (empty.as_slice(), previous.status.has_anonymous_volumes) {
+pub(super) fn for_placement(store: &Store, task: &Task, target: &Node) -> Option<String> {
+    let previous = previous_task_elsewhere(store, task, target.id)?;
+    let (service, node) = (store.service(task.service)?, store.node(previous.node?)?);
+    let empty: Vec<String> = mounts::of_task(&task.spec)
+        .filter(|mount| mount.disposable && mount.r#type() == MountType::Volume)
+        .filter_map(|mount| mounts::source(service, mount, task.slot))
+        .filter(|name| node.copy(name).is_some() && target.copy(name).is_none())
+        .collect();
+    let subject = match (empty.as_slice(), previous.has_anonymous_volumes()) {
         ([], false) => return None,
         ([], true) => "empty anonymous volumes".to_owned(),
         ([name], false) => format!("an empty volume {name}"),
         (names, false) => format!("empty volumes {}", names.join(", ")),
         (names, true) => format!("empty {} and anonymous volumes", names.join(", ")),
     };
-    let node = store.node(previous.node?).map_or("a removed node", |node| &node.spec.name);
-    Some(format!("started with {subject}; the previous data is on {node}"))
+    Some(format!("started with {subject}; the previous data is on {}", node.spec.name))
 }

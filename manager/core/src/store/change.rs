@@ -1,9 +1,10 @@
 //! Changes proposed by the control loops and the API, and the events or conflicts that result from
 //! applying them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use shoal_proto::v1::{HistoryEntry, NodeDescription, NodeStatus, TaskStatus};
+use shoal_proto::v1::{HistoryEntry, NodeDescription, NodeStatus, TaskStatus, VolumeCopy};
 use shoal_proto::{NodeId, TaskId};
 
 use super::kind::{Key, Object};
@@ -62,7 +63,7 @@ pub enum Observation {
     /// The host description reported by the agent.
     Description(Box<NodeDescription>),
     /// Only the volume list of the description.
-    Volumes(Vec<String>),
+    Volumes(BTreeMap<String, VolumeCopy>),
     /// The node's status, including reachability.
     Status(NodeStatus),
 }
@@ -146,6 +147,15 @@ impl Event {
         }
     }
 
+    /// Returns the object before and after the change, as far as it existed.
+    pub fn objects(&self) -> impl Iterator<Item = &Object> {
+        let versions = match self {
+            Self::Put { old, new } => [old.as_ref(), Some(new)],
+            Self::Deleted(old) => [Some(old), None],
+        };
+        versions.into_iter().flatten()
+    }
+
     /// Returns the task if this event is only a non-terminal status report from its agent.
     #[must_use]
     pub fn progress(&self) -> Option<&Task> {
@@ -201,6 +211,14 @@ impl Changes {
         meta.updated_at = context.stamp();
         let expected = meta.version;
         self.list.push(Change::Put { expected, object: object.into() });
+    }
+
+    /// Creates an object that has never been committed, and updates any other.
+    pub fn put<T: Stamped>(&mut self, context: &Context<'_>, mut object: T) {
+        match object.meta_mut().version {
+            0 => self.create(context, object),
+            _ => self.update(context, object),
+        }
     }
 
     /// Returns the pending write of the named service for further modification, if there is one.

@@ -256,6 +256,7 @@ impl From<&Task> for v1::Task {
             stop_reason: task.stop_reason.clone(),
             preempted: task.preempted,
             volume_warning: task.volume_warning.clone(),
+            volume_claims: task.volume_claims.clone(),
             pinned_node_id: text_of(&task.pinned_node),
             job_iteration: task.job_iteration,
             moving: task.moving,
@@ -332,6 +333,7 @@ impl TryFrom<v1::Task> for Task {
             stop_reason: task.stop_reason,
             preempted: task.preempted,
             volume_warning: task.volume_warning,
+            volume_claims: task.volume_claims,
             pinned_node: optional(&task.pinned_node_id, |text| Ok(text.parse()?))?,
             job_iteration: task.job_iteration,
             moving: task.moving,
@@ -497,8 +499,8 @@ impl From<&Change> for v1::Change {
                         Wired::Description((**description).clone())
                     }
                     Observation::Status(status) => Wired::Status(status.clone()),
-                    Observation::Volumes(names) => {
-                        Wired::Volumes(v1::NamedVolumes { names: names.clone() })
+                    Observation::Volumes(copies) => {
+                        Wired::Volumes(v1::NamedVolumes { copies: copies.clone() })
                     }
                 };
                 (0, Wire::Node(v1::NodeReport { node_id: node.to_string(), seen: Some(seen) }))
@@ -531,7 +533,7 @@ impl TryFrom<v1::Change> for Change {
                         Observation::Description(Box::new(description))
                     }
                     Wired::Status(status) => Observation::Status(status),
-                    Wired::Volumes(volumes) => Observation::Volumes(volumes.names),
+                    Wired::Volumes(volumes) => Observation::Volumes(volumes.copies),
                 };
                 Self::Observe { node: report.node_id.parse()?, seen }
             }

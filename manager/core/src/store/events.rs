@@ -4,6 +4,8 @@
 //! Events are kept for one hour, and the latest user changes are kept longer. Each category is
 //! capped at [`MAX_ENTRIES`] entries, because every manager holds the history in memory.
 
+mod volume;
+
 use std::cmp::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
@@ -115,8 +117,9 @@ impl Store {
 
     /// Adds history entries for a commit's events and expires old entries.
     pub fn record_history(&mut self, origin: &Origin, events: &[Event]) {
-        for event in events {
-            let Some(EntryBuilder(entry)) = describe_event(self, event) else { continue };
+        let described = events.iter().filter_map(|event| describe_event(self, event));
+        let entries: Vec<_> = described.chain(volume::describe(self, events)).collect();
+        for EntryBuilder(entry) in entries {
             self.history.add(HistoryEntry {
                 time: Some(origin.time),
                 author: origin.author.clone(),

@@ -34,6 +34,7 @@ impl Store {
     /// Indexes the claims and references of an object restored from a snapshot.
     pub(super) fn index_object(&mut self, object: &Object) {
         let key = object.key();
+        self.volume_index.update(None, Some(object));
         unique_keys::for_object(object)
             .into_iter()
             .for_each(|claim| self.claims.insert(claim, key));
@@ -52,6 +53,7 @@ impl Store {
         let (mut claimed, mut referred) = (Vec::new(), Vec::new());
         for key in &changed {
             let (old, new) = (before.object(*key), self.object(*key));
+            self.volume_index.update(old.as_ref(), new.as_ref());
             let (had, has) = (claims_of(old.as_ref()), claims_of(new.as_ref()));
             had.iter().filter(|claim| !has.contains(claim)).for_each(|claim| {
                 self.claims.remove(claim, *key);

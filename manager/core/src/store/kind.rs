@@ -8,13 +8,14 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use shoal_proto::v1::{self, object::Object as Wire};
-use shoal_proto::{ContainerId, IdError, NetworkId, NodeId, PayloadId, ServiceId, StackId, TaskId};
+use shoal_proto::{ContainerId, IdError, NetworkId, NodeId, PayloadId, ServiceId, StackId, TaskId, VolumeId};
 
 use super::change::Stamped;
 use super::convert::ConvertError;
 use super::object::{
     Cluster, Container, Meta, Network, Node, Payload, Revision, RevisionId, Service, Stack, Task,
 };
+use super::volume::Volume;
 
 /// The ID of a singleton object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -190,6 +191,8 @@ kinds! {
     Service(one: ServiceId = one.id) services "service ";
     /// A revision of a service's spec.
     Revision(one: RevisionId = one.id) revisions "revision ";
+    /// The record of a named volume or a writable host path.
+    Volume(one: VolumeId = one.id) volumes "volume ";
     /// A task.
     Task(one: TaskId = one.id) tasks "task ";
     /// A standalone container.

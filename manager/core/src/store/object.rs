@@ -15,10 +15,10 @@ use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
     ClusterState, GenericResource, Health, JobStatus, NodeCondition, NodeDescription, NodeRole,
     NodeSpec, NodeStatus, PayloadKind, PayloadSpec, PortSpec, ServiceSpec, StackSpec, TaskActivity,
-    TaskSpec, TaskState, TaskStatus, UpdateState, UpdateStatus,
+    TaskSpec, TaskState, TaskStatus, UpdateState, UpdateStatus, VolumeClaim, VolumeCopy,
 };
 use shoal_proto::{
-    ContainerId, IdError, NetworkId, NodeId, PayloadId, ServiceId, StackId, TaskId, Timestamp,
+    ContainerId, IdError, NetworkId, NodeId, PayloadId, ServiceId, StackId, TaskId, Timestamp, VolumeId,
 };
 
 /// Metadata common to all objects.
@@ -61,6 +61,12 @@ impl Node {
         let name = &self.spec.name;
         let is_plain = name.chars().all(|one| one.is_ascii_alphanumeric() || "-_.".contains(one));
         if is_plain && !name.starts_with('-') { name.clone() } else { self.id.to_string() }
+    }
+
+    /// Returns the copy that the node has reported under a volume name or host path.
+    #[must_use]
+    pub fn copy(&self, name: &str) -> Option<&VolumeCopy> {
+        self.description.volumes.get(name).filter(|copy| !copy.removed)
     }
 
     /// Returns the condition that keeps new tasks off this node, if any.
@@ -354,6 +360,8 @@ pub struct Task {
     pub preempted: bool,
     /// Warning for the operator if the task was placed away from its slot's volumes.
     pub volume_warning: String,
+    /// The copies of volumes and host paths that the task must mount, once scheduled.
+    pub volume_claims: Vec<VolumeClaim>,
     /// The node that the task is pinned to, if any.
     pub pinned_node: Option<NodeId>,
     /// The job run that the task belongs to.
@@ -366,8 +374,8 @@ pub struct Task {
     /// Whether the slot has moved on to other storage, so that this task's storage will not be
     /// reused.
     pub storage_superseded: bool,
-    /// Whether this task of a global service was stopped because its node is drained or ineligible.
-    /// The node keeps its storage.
+    /// Whether the task's slot is not needed at present: it was scaled down, or it belongs to a
+    /// global service and its node is drained or ineligible. The node keeps its storage.
     pub dormant: bool,
     /// Tasks whose namespaces or volumes this task shares, once scheduled.
     pub colocated_tasks: Vec<ColocatedTask>,
@@ -425,6 +433,17 @@ impl Task {
     #[must_use]
     pub fn had_container(&self) -> bool {
         !self.status.container_id.is_empty()
+    }
+
+    /// Returns the IDs of the volume records that the task has claimed.
+    pub fn volumes(&self) -> impl Iterator<Item = VolumeId> {
+        self.volume_claims.iter().filter_map(|claim| claim.volume_id.parse().ok())
+    }
+
+    /// Returns whether the task mounts anonymous volumes.
+    #[must_use]
+    pub fn has_anonymous_volumes(&self) -> bool {
+        !self.status.anonymous_volumes.is_empty()
     }
 
     /// Returns whether the task is neither terminated nor marked for shutdown.

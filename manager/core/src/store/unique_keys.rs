@@ -102,6 +102,7 @@ pub(super) fn for_object(object: &Object) -> Vec<Claim> {
         Object::Container(one) => {
             one.networks.iter().map(|held| address(held.network, held.address.addr())).collect()
         }
+        Object::Volume(volume) => vec![name(ObjectKind::Volume, &volume.unique_name())],
         Object::Cluster(_) | Object::Revision(_) => Vec::new(),
     }
 }

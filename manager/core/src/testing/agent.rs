@@ -20,6 +20,7 @@ pub(crate) struct Agent {
     pub(crate) payloads: BTreeMap<String, v1::Payload>,
     pub(crate) peers: BTreeMap<String, v1::Peer>,
     pub(crate) containers: BTreeMap<String, v1::Container>,
+    pub(crate) volumes: BTreeMap<String, v1::ClusterVolume>,
 }
 
 impl Agent {
@@ -41,6 +42,8 @@ impl Agent {
                 Change::Payload(one) => drop(self.payloads.insert(one.id.clone(), one)),
                 Change::Peer(one) => drop(self.peers.insert(one.node_id.clone(), one)),
                 Change::Container(one) => drop(self.containers.insert(one.id.clone(), one)),
+                Change::Volume(one) => drop(self.volumes.insert(one.id.clone(), one)),
+                Change::RemoveVolume(id) => assert!(self.volumes.remove(&id).is_some()),
                 Change::RemoveTask(id) => assert!(self.tasks.remove(&id).is_some()),
                 Change::RemoveNetwork(id) => assert!(self.networks.remove(&id).is_some()),
                 Change::RemoveFrontend(id) => assert!(self.services.remove(&id).is_some()),
@@ -111,6 +114,7 @@ impl Agent {
                 })
                 .map(|peer| (peer.node_id.clone(), peer))
                 .collect(),
+            volumes: store.node_volumes(node).map(|one| (one.id.to_string(), (&**one).into())).collect(),
             containers: containers.map(|one| (one.id.to_string(), (&**one).into())).collect(),
         }
     }

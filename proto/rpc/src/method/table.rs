@@ -68,6 +68,12 @@ const CONTROL: &[Method] = &[
     rpc("GetNode", Operator, Manager),
     rpc("UpdateNode", Operator, Leader),
     rpc("RemoveNode", Operator, Leader),
+    rpc("GetNodeImpact", Operator, Manager),
+    rpc("ReclaimNode", Operator, Leader),
+    rpc("ListClusterVolumes", Operator, Manager),
+    rpc("AdoptVolume", Operator, Leader),
+    rpc("ResetVolume", Operator, Leader),
+    rpc("RemoveClusterVolume", Operator, Leader),
     // Writes to the store when it rotates the token.
     rpc("GetJoinToken", Operator, Leader),
     rpc("DeployStack", Operator, Leader),

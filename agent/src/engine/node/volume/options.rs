@@ -54,6 +54,13 @@ impl Volumes {
         !host.aliases(&all.join(name).join(DATA_DIR)).iter().all(is_volume)
     }
 
+    /// Returns whether the volume was created by hand as a network filesystem or a tmpfs. Options
+    /// that a mount has declared do not count, because the next mount may replace them.
+    pub(super) fn is_portable(&self, name: &str) -> bool {
+        let recorded = self.recorded(name).unwrap_or_default();
+        !recorded.declared && volume::source(&recorded.options).is_ok_and(|own| own.kind.is_portable())
+    }
+
     /// Returns the host path of a volume's data.
     pub(crate) fn mountpoint(&self, name: &str) -> PathBuf {
         self.bind_source(name).unwrap_or_else(|| self.path(name))

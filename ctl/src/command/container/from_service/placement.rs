@@ -100,7 +100,7 @@ fn local_mount_sources(task: &TaskSpec) -> impl Iterator<Item = &str> {
     let mounts = task.container.iter().flat_map(|container| &container.mounts);
     let own = mounts.filter(|mount| {
         let is_own = matches!(mount.r#type(), MountType::Volume | MountType::Bind);
-        is_own && !mount.source.is_empty() && !mount.movable
+        is_own && !mount.source.is_empty() && !mount.disposable
     });
     own.map(|mount| mount.source.as_str())
 }
@@ -116,7 +116,7 @@ fn choose_node(task: &TaskSpec, tasks: &[(String, Vec<Task>)], nodes: &[Node]) -
         tasks.iter().filter_map(|(_, tasks)| Some(&first_task(tasks, None)?.node_id));
     let of_task = of_tasks.find(|id| nodes.iter().any(|node| node.id == **id)).cloned();
     let has_volume = |node: &&Node| {
-        let mut volumes = node.description.iter().flat_map(|node| &node.volumes);
+        let mut volumes = node.description.iter().flat_map(|node| node.volumes.keys());
         volumes.any(|volume| local_mount_sources(task).any(|wanted| wanted == volume))
     };
     of_task.or_else(|| nodes.iter().find(has_volume).map(|node| node.id.clone()))
@@ -165,7 +165,7 @@ mod tests {
         let container = ContainerSpec { mounts: vec![mount], ..ContainerSpec::default() };
         let spec = TaskSpec { container: Some(container), ..TaskSpec::default() };
         assert!(is_node_bound(&spec) && !is_node_bound(&TaskSpec::default()));
-        let volumes = vec!["data".to_owned()];
+        let volumes = [("data".to_owned(), Default::default())].into();
         let description = Some(NodeDescription { volumes, ..NodeDescription::default() });
         let node = |id: &str| Node { id: id.to_owned(), ..Node::default() };
         let nodes = [node("w1"), node("w2"), node("w3"), Node { description, ..node("w9") }];

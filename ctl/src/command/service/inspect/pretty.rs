@@ -290,7 +290,7 @@ fn mounts(page: &mut DetailView, container: &ContainerSpec) {
             page.field("Source", &mount.source);
             page.field("Type", kind);
             page.field("Read Only", mount.read_only);
-            if mount.movable {
+            if mount.disposable {
                 page.field("Movable", true);
             }
         });

@@ -114,7 +114,7 @@ fn parse_mount(text: &str) -> Result<Mount, String> {
         return Err("source= must be an absolute path on the nodes".to_owned());
     }
     let mount = mount::from_fields(&rest)?;
-    Ok(Mount { movable: movable || mount.movable, ..mount })
+    Ok(Mount { disposable: movable || mount.disposable, ..mount })
 }
 
 /// Parses an /etc/hosts entry into the API's `NAME=ADDRESS` form.
@@ -221,8 +221,8 @@ mod tests {
     #[test]
     fn mount_accepts_movable_and_rejects_relative_bind() {
         let data = parse_mount("type=volume,source=data,target=/data,volume-movable").unwrap();
-        assert!(data.movable && data.source == "data");
-        assert!(!parse_mount("source=data,target=/data").unwrap().movable);
+        assert!(data.disposable && data.source == "data");
+        assert!(!parse_mount("source=data,target=/data").unwrap().disposable);
         assert!(parse_mount("type=bind,source=./data,target=/data").is_err());
     }
 

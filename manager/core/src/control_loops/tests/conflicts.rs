@@ -73,7 +73,7 @@ fn node_observations_do_not_conflict() {
         description.resources = Some(Resources { nano_cpus: 1, ..Resources::default() });
         let seen = [
             Observation::Description(Box::new(description)),
-            Observation::Volumes(vec!["data".to_owned()]),
+            Observation::Volumes([("data".to_owned(), Default::default())].into()),
             Observation::Status(shoal_proto::v1::NodeStatus::default()),
         ];
         let seen = seen.map(|seen| Change::Observe { node: node.id, seen });

@@ -78,7 +78,7 @@ fn noisy_node_is_throttled_without_delaying_others() {
         now += SECOND / 1000;
         let health = if number % 2 == 0 { Health::Healthy } else { Health::Unhealthy };
         report(&mut reports, &cluster, 1, 1, status(TaskState::Running, health));
-        let volumes = vec![format!("volume-{number}")];
+        let volumes = [(format!("volume-{number}"), Default::default())].into();
         let inventory = Inventory { volumes, ..Inventory::default() };
         reports.queue_inventory(NodeId::from_bits(1), inventory);
         written += write(&mut reports, &mut cluster, now);
@@ -93,7 +93,7 @@ fn noisy_node_is_throttled_without_delaying_others() {
     assert!(next < now + SECOND, "{next:?}");
     write(&mut reports, &mut cluster, next + SECOND);
     let node = cluster.store.node(NodeId::from_bits(1)).unwrap();
-    assert_eq!(node.description.volumes, ["volume-9999"]);
+    assert!(node.description.volumes.keys().eq(["volume-9999"]));
     assert_eq!(cluster.task(1).status.health(), Health::Unhealthy);
     assert_eq!(reports.next_due(), None);
 }
@@ -130,7 +130,7 @@ fn batch_size_is_bounded() {
     let (mut cluster, mut reports) = (cluster(), Reports::default());
     for number in 1..=40 {
         cluster.put(node(number));
-        let volumes = vec!["x".repeat(100_000); 9];
+        let volumes = [("x".repeat(900_000), Default::default())].into();
         let inventory = Inventory { volumes, ..Inventory::default() };
         reports.queue_inventory(NodeId::from_bits(number), inventory);
     }
@@ -141,7 +141,7 @@ fn batch_size_is_bounded() {
         rounds += 1;
     }
     assert_eq!(rounds, 20);
-    let volumes = vec!["x".repeat(1 << 20); 2];
+    let volumes = [("x".repeat(2 << 20), Default::default())].into();
     reports.queue_inventory(NodeId::from_bits(1), Inventory { volumes, ..Inventory::default() });
     let later = BEGIN + SECOND * 60;
     assert_eq!(reports.take(&cluster.store, later).refused.len(), 1);

@@ -130,7 +130,7 @@ fn tasks_with_anonymous_volumes_are_not_moved() {
         let mut cluster = uneven(true, &[4, 0]);
         let reports = cluster.store.tasks().map(|task| {
             let mut status = task.status.clone();
-            status.has_anonymous_volumes = has_volumes;
+            status.anonymous_volumes.extend(has_volumes.then(|| "anonymous".to_owned()));
             Change::Report { task: task.id, status }
         });
         cluster.apply(reports.collect());

@@ -9,7 +9,7 @@ use shoal_proto::v1::{
     Affinity, ContainerSpec, Mount, MountType, NodeState, Placement, PlacementStrategy, Platform,
     Resources, TaskState,
 };
-use shoal_proto::{NodeId, StackId, TaskId};
+use shoal_proto::StackId;
 
 use super::{label, reserve, schedule, task_nodes};
 use crate::store::{Service, Task};
@@ -179,12 +179,12 @@ fn reports_unmet_affinity() {
     assert_eq!(cluster.task(1).status.error, reason);
 }
 
-fn mount(task: &mut Task, name: &str, movable: bool) {
+fn mount(task: &mut Task, name: &str, disposable: bool) {
     let mount = Mount {
         r#type: MountType::Volume.into(),
         source: name.to_owned(),
         target: "/data".to_owned(),
-        movable,
+        disposable,
         ..Mount::default()
     };
     Arc::make_mut(&mut task.spec).container = Some(ContainerSpec {
@@ -196,50 +196,27 @@ fn mount(task: &mut Task, name: &str, movable: bool) {
 
 #[test]
 fn task_follows_its_volume() {
-    for (state, movable, expected, reason) in [
+    for (state, disposable, expected, reason) in [
         (NodeState::Ready, false, 3, ""),
         (NodeState::Ready, true, 1, ""),
         (
             NodeState::Down,
             false,
             0,
-            "no suitable node (1 is down, 2 lack volume data); volume data is on node-3",
+            "no suitable node (1 is down); volume data is on node-3",
         ),
         (NodeState::Down, true, 1, ""),
     ] {
         let mut cluster = zoned(&["", ""]);
         let mut host = node(3);
-        host.description.volumes = vec!["data".to_owned()];
+        host.description.volumes = [("data".to_owned(), Default::default())].into();
         host.status.set_state(state);
         cluster.put(host);
         let web = service(1, "web", 1);
-        schedule_tasks(&mut cluster, &web, 1, |task| mount(task, "data", movable));
-        assert_eq!(task_nodes(&cluster, &web), [expected], "{state}, movable {movable}");
+        schedule_tasks(&mut cluster, &web, 1, |task| mount(task, "data", disposable));
+        assert_eq!(task_nodes(&cluster, &web), [expected], "{state}, disposable {disposable}");
         assert_eq!(cluster.task(1).status.error, reason);
     }
-}
-
-#[test]
-fn ignores_unrelated_volume_with_same_name() {
-    let mut cluster = zoned(&["", ""]);
-    for (number, state) in [(2, NodeState::Ready), (3, NodeState::Down)] {
-        let mut host = node(number);
-        host.description.volumes = vec!["data".to_owned()];
-        host.status.set_state(state);
-        cluster.put(host);
-    }
-    let web = service(1, "web", 1);
-    schedule_tasks(&mut cluster, &web, 1, |task| {
-        mount(task, "data", false);
-        task.node = Some(NodeId::from_bits(3));
-        task.status.set_state(TaskState::Orphaned);
-    });
-    schedule_tasks(&mut cluster, &web, 1, |task| {
-        mount(task, "data", false);
-        task.id = TaskId::from_bits(9);
-    });
-    let reason = "no suitable node (1 is down, 2 lack volume data); volume data is on node-3";
-    assert_eq!(cluster.task(9).status.error, reason);
 }
 
 #[test]
@@ -247,7 +224,7 @@ fn tasks_follow_templated_volumes() {
     let mut cluster = zoned(&["", "", ""]);
     for (number, slot) in [(1, 3), (2, 1), (3, 2)] {
         let mut host = node(number);
-        host.description.volumes = vec![format!("data-{slot}")];
+        host.description.volumes = [(format!("data-{slot}"), Default::default())].into();
         cluster.put(host);
     }
     let web = service(1, "web", 4);
@@ -257,11 +234,11 @@ fn tasks_follow_templated_volumes() {
 }
 
 #[test]
-fn new_volume_does_not_constrain_placement() {
+fn replicas_share_a_new_volume() {
     let mut cluster = zoned(&["", ""]);
     let web = service(1, "web", 2);
     schedule_tasks(&mut cluster, &web, 2, |task| mount(task, "data", false));
-    assert_eq!(sorted(task_nodes(&cluster, &web)), [1, 2]);
+    assert_eq!(task_nodes(&cluster, &web), [1, 1]);
 }
 
 #[test]
@@ -376,7 +353,7 @@ fn prefers_node_eligible_for_colocated_services() {
     let mut cluster = zoned(&["eu", "us", "eu", "eu"]);
     let mut third = node(3);
     label(&mut third, "zone", "eu");
-    third.description.volumes.push("data".to_owned());
+    third.description.volumes.insert("data".to_owned(), Default::default());
     cluster.put(third);
     let vpn = stack_service(1, "app_vpn", "");
     let mut near = stack_service(2, "app_near", "service:app_vpn");

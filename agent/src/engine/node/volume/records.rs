@@ -1,0 +1,179 @@
+//! Applies the managers' volume records to the copies on this node, and verifies a copy before a
+//! task mounts it.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use shoal_core::volume::node_copy::{self, Action};
+use shoal_core::volume::{copy_id, describe};
+use shoal_proto::v1::{ClusterVolume, VolumeState};
+use tokio::sync::watch;
+
+use super::identity::{Identity, is_path};
+use super::{VolumeError, Volumes, is_valid_name};
+
+/// How long a removal waits for the managers to record it.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Volume records by ID.
+pub(super) type Records = BTreeMap<String, ClusterVolume>;
+
+/// The reason why the data on this node is not the copy that the managers expect.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CopyError {
+    #[error(
+        "{data} is missing on this node; restore it, or start empty with \"ctl volume reset {0}\"",
+        data = describe(.0)
+    )]
+    Missing(String),
+    #[error(
+        "this node has a stale or different copy of {data}; choose a copy with \"ctl volume adopt {0} \
+         --node NODE\"", data = describe(.0)
+    )]
+    Different(String),
+    #[error(
+        "path {name} was on a filesystem that is no longer mounted at {}; mount it, or accept the \
+         present content with \"ctl volume adopt {name} --node NODE\"", .mount_point.display()
+    )]
+    Unmounted { name: String, mount_point: PathBuf },
+    #[error(
+        "path {0} was reset but is not empty on this node; delete its content, or keep it with \
+         \"ctl volume adopt {0} --node NODE\""
+    )]
+    NotEmpty(String),
+}
+
+impl Volumes {
+    /// Subscribes to the records of the volumes of which this node has a copy.
+    pub(crate) fn records(&self) -> watch::Receiver<Records> {
+        self.records.subscribe()
+    }
+
+    /// Returns the record that needs the given copy.
+    pub(super) fn record_of(&self, copy_id: &str) -> Option<ClusterVolume> {
+        let record = self.records.borrow().get(&copy_id::volume(copy_id)?.to_string())?.clone();
+        (record.copy_id == copy_id && record.state() != VolumeState::Removed).then_some(record)
+    }
+
+    /// Applies the records sent to the node `own`: marks stale copies, adopts volumes, and drops the
+    /// tombstones that the managers have seen. Failures are retried with the next assignments.
+    pub(crate) fn apply_records(&self, own: &str, records: &Records) {
+        for record in records.values() {
+            if let Err(error) = self.apply_record(own, record) {
+                tracing::warn!(volume = record.name, %error, "cannot update the volume's identity");
+            }
+        }
+        self.records.send_if_modified(|known| std::mem::replace(known, records.clone()) != *records);
+        let mut removed = self.inventory.borrow().clone();
+        removed.retain(|_, copy| copy.removed && self.record_of(&copy.copy_id).is_none());
+        for name in removed.keys() {
+            let _changing = self.changing();
+            if let Err(error) = self.remove_tombstone(name) {
+                tracing::warn!(volume = name, %error, "cannot delete the volume's tombstone");
+            }
+        }
+    }
+
+    fn apply_record(&self, own: &str, record: &ClusterVolume) -> Result<(), VolumeError> {
+        let name = &record.name;
+        // Host paths are adopted when a task starts, because accessing them may block.
+        if record.node_id == own && record.state() == VolumeState::Adopting && self.has_volume(name) {
+            return self.provide(record);
+        }
+        for stale in record.stale_copies.iter().filter(|stale| stale.node_id == own) {
+            let _changing = self.changing();
+            let identity = self.identity(name);
+            let exists = is_path(name) || self.has_volume(name);
+            if exists && !identity.stale && identity.copy_id == stale.copy_id {
+                self.set_identity(&Identity { stale: true, ..identity })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits briefly until the managers know that a volume was deleted. A stack that is deployed
+    /// next would otherwise wait for the volume.
+    pub(crate) async fn await_removal_recorded(&self, name: &str) {
+        let mut inventory = self.inventory.subscribe();
+        let recorded = inventory.wait_for(|all| all.get(name).is_none_or(|copy| !copy.removed));
+        let _ = tokio::time::timeout(REMOVAL_TIMEOUT, recorded).await;
+    }
+
+    /// Checks that the named volume exists and is the copy `copy_id`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the volume is missing, stale or another copy.
+    pub(crate) fn verify(&self, name: &str, copy_id: &str) -> Result<(), VolumeError> {
+        let identity = self.has_volume(name).then(|| self.identity(name));
+        match identity {
+            None => Err(CopyError::Missing(name.to_owned()).into()),
+            Some(own) if own.stale || own.copy_id != copy_id => Err(CopyError::Different(own.name).into()),
+            Some(_) => Ok(()),
+        }
+    }
+
+    /// Verifies the current copy of `record`, after creating or adopting it if the record's state
+    /// asks for that. A host path must already exist.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if this node does not have the copy and must not create it.
+    pub(crate) fn provide(&self, record: &ClusterVolume) -> Result<(), VolumeError> {
+        let ClusterVolume { name, copy_id, .. } = record;
+        if is_path(name) {
+            return self.provide_path(record);
+        }
+        if !is_valid_name(name) {
+            return Err(VolumeError::Name(name.clone()));
+        }
+        let _changing = self.changing();
+        match node_copy::decide(record, self.volume_copy(name).as_ref()) {
+            Action::Verify => return self.verify(name, copy_id),
+            Action::Adopt => {}
+            Action::Create => self.set_aside(name)?,
+        }
+        fs::create_dir_all(self.path(name)).map_err(self.failed(name))?;
+        self.set_identity(&Identity::new(name, copy_id))
+    }
+
+    /// Verifies a host path. Node and path identify the data, so the operator may replace its files.
+    fn provide_path(&self, record: &ClusterVolume) -> Result<(), VolumeError> {
+        let (name, state) = (record.name.clone(), record.state());
+        let Ok(path) = fs::canonicalize(&name) else { return Err(CopyError::Missing(name).into()) };
+        let own = self.identity(&name);
+        let is_same = own.copy_id == record.copy_id;
+        let error = match own.mount_point.clone() {
+            _ if (is_same && own.stale) || copy_id::supersedes(&own.copy_id, &record.copy_id) => {
+                CopyError::Different(name)
+            }
+            Some(mount_point) if is_same && path.starts_with(&mount_point) && !is_mount_point(&mount_point) => {
+                CopyError::Unmounted { name, mount_point }
+            }
+            _ if is_same => return Ok(()),
+            _ if own.stale && state == VolumeState::New && !is_empty(&path) => CopyError::Different(name),
+            _ if state == VolumeState::Reset && !is_empty(&path) => CopyError::NotEmpty(name),
+            _ => {
+                let mount_point = path.ancestors().find(|dir| is_mount_point(dir)).map(Path::to_owned);
+                let _changing = self.changing();
+                return self.set_identity(&Identity { mount_point, ..Identity::new(&name, &record.copy_id) });
+            }
+        };
+        Err(error.into())
+    }
+}
+
+fn is_mount_point(path: &Path) -> bool {
+    let device = |path: &Path| fs::metadata(path).ok().map(|metadata| metadata.dev());
+    path.is_dir() && path.parent().is_some_and(|parent| device(parent) != device(path))
+}
+
+fn is_empty(path: &Path) -> bool {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flatten().all(|entry| entry.file_name() == "lost+found"),
+        Err(_) => fs::metadata(path).is_ok_and(|file| file.len() == 0),
+    }
+}

@@ -1,0 +1,107 @@
+//! Makes sure that a task mounts exactly the copies that the scheduler has claimed for it.
+
+use std::collections::BTreeMap;
+use std::fs;
+
+use shoal_core::volume::describe;
+use shoal_proto::v1::{
+    ClusterVolume, ContainerSpec, Mount, MountType, Task, TaskState, VolumeClaim, VolumeState,
+};
+use tokio::sync::watch;
+
+use super::worker::TaskError;
+use crate::engine::container;
+use crate::engine::node::Node;
+
+/// Passes the assigned volume records to the volume store.
+pub(super) async fn apply_records(node: &Node, records: BTreeMap<String, ClusterVolume>) {
+    let node = node.clone();
+    let apply = move || node.volumes.apply_records(&node.id.to_string(), &records);
+    if let Err(error) = tokio::task::spawn_blocking(apply).await {
+        tracing::error!(%error, "cannot apply the volume records");
+    }
+}
+
+fn claim_of<'a>(task: &'a Task, mount: &Mount) -> Option<&'a VolumeClaim> {
+    task.volume_claims.iter().find(|claim| claim.target == mount.target)
+}
+
+/// Points the mounts at the claimed volumes, and keeps missing sources from being created where the
+/// task expects data.
+pub(super) fn bind_mounts(node: &Node, task: &Task, container: &mut ContainerSpec) {
+    let mut earlier = task.predecessors.iter().filter(|one| one.same_spec);
+    let is_failover = earlier.next().is_some_and(|one| node.statuses.status(&one.task_id).is_none());
+    for mount in &mut container.mounts {
+        match claim_of(task, mount) {
+            Some(claim) if mount.r#type() == MountType::Volume => mount.source.clone_from(&claim.name),
+            None if mount.shared_storage || (is_failover && mount.read_only && mount.is_node_local()) => {
+                mount.create_host_path = false;
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Verifies the claimed sources of one mount type, creating those that are new, and waits until the
+/// managers have recorded that this node has them.
+pub(super) async fn fulfill(
+    node: &Node,
+    task: &Task,
+    (spec, kind): (&ContainerSpec, MountType),
+    desired: &watch::Receiver<TaskState>,
+) -> Result<(), TaskError> {
+    let mut mounts: Vec<&Mount> = spec.mounts.iter().filter(|one| one.r#type() == kind).collect();
+    // Create outer directories first, because a host symlink may point to one.
+    mounts.sort_by_key(|mount| mount.source.matches('/').count());
+    let mut records = node.volumes.records();
+    let mut provided = Vec::new();
+    for mount in mounts {
+        let Some(claim) = claim_of(task, mount) else { continue };
+        let record = current(&records.borrow(), claim)?;
+        let (node, id, spec, mount) = (node.clone(), task.id.clone(), spec.clone(), mount.clone());
+        let work = tokio::task::spawn_blocking(move || provide(&node, &id, &spec, mount, &record));
+        if work.await.map_err(|error| TaskError::Rejected(error.to_string()))?? {
+            provided.push(claim);
+        }
+    }
+    let mut desired = desired.clone();
+    for claim in provided {
+        while current(&records.borrow_and_update(), claim)?.state() != VolumeState::Ready {
+            let shutdown = async { desired.wait_for(|state| *state > TaskState::Running).await.is_ok() };
+            tokio::select! {
+                // The sender lives as long as the node.
+                _ = records.changed() => {}
+                true = shutdown => return Err(TaskError::Shutdown),
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the claim's record, provided that the claimed copy is still current.
+fn current(records: &BTreeMap<String, ClusterVolume>, claim: &VolumeClaim) -> Result<ClusterVolume, TaskError> {
+    let record = records.get(&claim.volume_id).filter(|record| record.copy_id == claim.copy_id);
+    record.cloned().ok_or_else(|| {
+        TaskError::Rejected(format!("{} was replaced by another copy", describe(&claim.name)))
+    })
+}
+
+/// Creates or verifies one source. Returns `false` for a socket, device or pipe, which holds no
+/// data: its record is never confirmed, so the service stays free to move.
+fn provide(
+    node: &Node,
+    task: &str,
+    spec: &ContainerSpec,
+    mount: Mount,
+    record: &ClusterVolume,
+) -> Result<bool, TaskError> {
+    if mount.r#type() == MountType::Bind && matches!(record.state(), VolumeState::New | VolumeState::Reset) {
+        container::create_bind_source(node, task, mount, spec).map_err(TaskError::Rejected)?;
+        // The container's start reports why a source is inaccessible.
+        if !fs::metadata(&record.name).is_ok_and(|found| found.is_dir() || found.is_file()) {
+            return Ok(false);
+        }
+    }
+    node.volumes.provide(record).map_err(|error| TaskError::Rejected(error.to_string()))?;
+    Ok(true)
+}

@@ -1,0 +1,168 @@
+//! Checks how new and changed services write to node-local data, and records the operator's choices.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use shoal_proto::v1::{Mount, MountType, UpdateOrder, VolumeReplicas};
+
+use super::DeployError;
+use crate::clock_random::Context;
+use crate::store::{Change, Changes, Object, Service, ServiceMode, Store, Volume};
+use crate::volume::describe;
+use crate::volume::mounts::{self, FIRST_SLOT};
+
+/// The choices that a request makes about data.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct WriterOptions {
+    /// How replicas use the volumes for which no choice has been made.
+    pub replicas: VolumeReplicas,
+    /// Use project paths even if services have written to them on another node.
+    pub relocate_paths: bool,
+}
+
+/// Checks the services that `changes` creates or updates, and adds the resulting changes to volume
+/// records. Returns warnings for the operator.
+///
+/// # Errors
+///
+/// Returns an error if it is not clear whether replicas share a volume, or if a service would leave
+/// the data in a project path behind.
+pub fn check_writers(
+    store: &Store,
+    options: WriterOptions,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> Result<Vec<String>, DeployError> {
+    let services = changes.as_slice().iter().filter_map(|change| match change {
+        Change::Put { object: Object::Service(one), .. } if !one.removing => Some(Arc::clone(one)),
+        _ => None,
+    });
+    let mut check = Check { store, options, records: BTreeMap::new(), warnings: Vec::new() };
+    for service in services {
+        for mount in mounts::of_service(&service).filter(|mount| mount.is_node_local()) {
+            let Some(name) = mounts::source(&service, mount, FIRST_SLOT) else { continue };
+            check.project_path(&service, mount, &name)?;
+            let mut copies = store.copies(&name).peekable();
+            let is_portable = copies.peek().is_some() && copies.all(|(_, copy)| copy.portable);
+            if !mount.read_only && !is_portable {
+                let choice = check.choose(&service, mount, &name, context)?;
+                check.start_first(&service, &name, choice);
+            }
+        }
+    }
+    check.records.into_values().for_each(|record| changes.put(context, record));
+    check.warnings.dedup();
+    Ok(check.warnings)
+}
+
+struct Check<'a> {
+    store: &'a Store,
+    options: WriterOptions,
+    /// Changed records by unique name.
+    records: BTreeMap<String, Volume>,
+    warnings: Vec<String>,
+}
+
+/// Returns how many tasks of a service may use the same source at once.
+fn concurrency(service: &Service) -> u64 {
+    match service.mode() {
+        ServiceMode::Replicated(count) | ServiceMode::ReplicatedJob { concurrent: count, .. } => count,
+        ServiceMode::Global | ServiceMode::GlobalJob => 1,
+    }
+}
+
+impl Check<'_> {
+    /// Determines and records how the service's replicas use a writable mount.
+    fn choose(
+        &mut self,
+        service: &Service,
+        mount: &Mount,
+        name: &str,
+        context: &mut Context<'_>,
+    ) -> Result<VolumeReplicas, DeployError> {
+        use VolumeReplicas::{Separate, Shared, Unspecified};
+        if service.is_global() || mounts::has_slot_template(service, mount) {
+            return Ok(Separate);
+        }
+        let (replicas, is_path) = (concurrency(service), mount.r#type() == MountType::Bind);
+        let flag = if is_path { Unspecified } else { self.options.replicas };
+        let choice = match (mounts::replicas(self.store, service, mount), flag) {
+            (choice, _) if replicas <= 1 => choice,
+            (Unspecified, Unspecified) if is_path || self.store.nodes().nth(1).is_none() => Shared,
+            (Unspecified, Unspecified) => {
+                let (service, volume) = (service.spec.name.clone(), name.to_owned());
+                return Err(DeployError::ReplicasUndecided { service, volume, replicas });
+            }
+            (Unspecified, choice) | (choice, Unspecified) => choice,
+            (choice, flag) if choice == flag || choice == mount.replicas() => choice,
+            _ => return Err(DeployError::ReplicasDecided { volume: name.to_owned() }),
+        };
+        if replicas > 1 && choice == Shared && mount.replicas() != Shared && flag != Shared {
+            self.warnings.push(format!(
+                "{replicas} replicas of {} share {} on one node, which corrupts most databases; \
+                 set x-shoal-replicas to shared or separate",
+                service.spec.name,
+                describe(name)
+            ));
+        }
+        let old = self.store.volume_by_name(name);
+        let recorded = old.map_or(Unspecified, |old| old.replicas);
+        if is_path || choice == recorded {
+            return Ok(choice);
+        }
+        self.warnings.extend(match recorded {
+            Unspecified => None,
+            Shared => Some(format!("volume {name} now belongs to slot 1; other slots get their own")),
+            Separate => Some(format!(
+                "all replicas now use volume {name} of slot 1; the other slots' volumes are kept"
+            )),
+        });
+        let record = self.records.entry(name.to_owned()).or_insert_with(|| {
+            old.map_or_else(|| Volume::new(name, context), |old| (**old).clone())
+        });
+        record.replicas = choice;
+        record.add_user(&service.spec.name, None, &mount.target);
+        Ok(choice)
+    }
+
+    fn start_first(&mut self, service: &Service, name: &str, choice: VolumeReplicas) {
+        let mut configs = service.spec.update.iter().chain(&service.spec.rollback);
+        let overlaps = configs.any(|config| config.order() == UpdateOrder::StartFirst)
+            && !service.spec.task.as_ref().is_some_and(|task| task.fenced);
+        if overlaps && choice != VolumeReplicas::Shared && !service.is_job() {
+            self.warnings.push(format!(
+                "service {} uses the order start-first, so two tasks write to {} during an \
+                 update; use stop-first unless the application supports that",
+                service.spec.name,
+                describe(name)
+            ));
+        }
+    }
+
+    /// Checks that a project path is on the node where the service has used it before. Another
+    /// checkout of the project may be in another directory, so the target is compared too.
+    fn project_path(&mut self, service: &Service, mount: &Mount, path: &str) -> Result<(), DeployError> {
+        let Some(node) = self.store.host(&mount.node_id) else { return Ok(()) };
+        let service = &service.spec.name;
+        for old in self.store.service_volumes(service).filter(|old| old.is_path()) {
+            let is_same = mounts::overlap(&old.name, path)
+                || old.user(service).is_some_and(|user| user.target == mount.target);
+            if !is_same || old.is_unwritten() || old.node == Some(node.id) {
+                continue;
+            }
+            let (path, node) = (old.name.clone(), old.node_name.clone());
+            match (mount.read_only, self.options.relocate_paths) {
+                (false, false) => {
+                    return Err(DeployError::DataOnOtherNode { service: service.clone(), path, node });
+                }
+                (false, true) => {
+                    self.warnings.push(format!("service {service} leaves its data in {path} on {node}"));
+                }
+                (true, _) => {}
+            }
+            let record = self.records.entry(old.unique_name()).or_insert_with(|| (**old).clone());
+            record.users.retain(|user| user.service != *service);
+        }
+        Ok(())
+    }
+}

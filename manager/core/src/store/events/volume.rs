@@ -1,0 +1,55 @@
+//! Events about volumes: a change of the current copy, and anonymous volumes left behind.
+
+use shoal_proto::v1::VolumeState;
+
+use super::EntryBuilder;
+use crate::store::{Event, Node, Object, Store, Task, Volume};
+use crate::volume::previous_task_elsewhere;
+
+/// Returns the volume events of one commit.
+pub(super) fn describe(store: &Store, events: &[Event]) -> Vec<EntryBuilder> {
+    let mut entries = Vec::new();
+    for event in events {
+        match event {
+            Event::Put { old: Some(Object::Volume(old)), new: Object::Volume(new) } => {
+                entries.extend(replaced_copy(old, new));
+            }
+            Event::Put { old, new: Object::Task(new) } => {
+                let was_placed = matches!(old, Some(Object::Task(old)) if old.node.is_some());
+                if let Some(target) = new.node.filter(|_| !was_placed)
+                    && let Some(previous) = previous_task_elsewhere(store, new, target)
+                    && let Some(node) = previous.node.and_then(|node| store.node(node))
+                {
+                    entries.extend(left_behind(previous, node));
+                }
+            }
+            Event::Deleted(Object::Node(node)) => {
+                let tasks = events.iter().filter_map(|event| event.task()?.0);
+                let tasks = tasks.filter(|task| task.node == Some(node.id) && task.is_live());
+                entries.extend(tasks.flat_map(|task| left_behind(task, node)));
+            }
+            _ => {}
+        }
+    }
+    entries
+}
+
+fn replaced_copy(old: &Volume, new: &Volume) -> Option<EntryBuilder> {
+    let action = match new.state {
+        _ if old.copy_id == new.copy_id || old.is_unwritten() => return None,
+        VolumeState::Reset => "reset",
+        VolumeState::Adopting => "adopt",
+        VolumeState::New | VolumeState::Ready | VolumeState::Removed => return None,
+    };
+    let entry = EntryBuilder::new("volume", action, new.id, &new.name);
+    Some(entry.change("node", &old.node_name, &new.node_name))
+}
+
+fn left_behind(task: &Task, node: &Node) -> impl Iterator<Item = EntryBuilder> {
+    task.status.anonymous_volumes.iter().map(move |name| {
+        EntryBuilder::new("volume", "left_behind", name, name)
+            .with("node", &node.spec.name)
+            .with("service", &task.service_name)
+            .with("slot", task.slot)
+    })
+}

@@ -1,0 +1,227 @@
+//! The record of a named local volume or a writable host path. See [`crate::volume`].
+
+use std::fmt;
+use std::time::UNIX_EPOCH;
+
+use shoal_proto::v1::{self, StaleCopy, VolumeReplicas, VolumeState, VolumeUser};
+use shoal_proto::{NodeId, VolumeId};
+
+use super::convert::ConvertError;
+use super::object::{Meta, Node, Slot};
+use crate::clock_random::Context;
+use crate::volume::copy_id;
+
+/// Number of former users that a record remembers.
+const MAX_FORMER_USERS: usize = 32;
+
+/// Records which copy of a volume or host path is current. It references no other object, so it
+/// outlives its services and its node.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Volume {
+    /// The record's ID.
+    pub id: VolumeId,
+    /// Version and timestamps.
+    pub meta: Meta,
+    /// Name of the volume on its node, or an absolute host path.
+    pub name: String,
+    /// Mount source in the service spec. Differs from `name` for templates and per-slot volumes.
+    pub source: String,
+    /// The owning slot, if replicas have separate volumes.
+    pub slot: Option<Slot>,
+    /// Whether only global services use the volume. Each node then has a record of this name.
+    pub per_node: bool,
+    /// Identity of the current copy. See [`copy_id`].
+    pub copy_id: String,
+    /// Node of the current copy, which may have been removed. `None` until a task is scheduled.
+    pub node: Option<NodeId>,
+    /// Last known name of `node`.
+    pub node_name: String,
+    /// State of the current copy.
+    pub state: VolumeState,
+    /// Services that use or have used the volume.
+    pub users: Vec<VolumeUser>,
+    /// How several replicas use the volume, unless their mount specifies it.
+    pub replicas: VolumeReplicas,
+    /// Superseded copies that are still on their nodes.
+    pub stale_copies: Vec<StaleCopy>,
+}
+
+impl Volume {
+    /// Creates the record of a new volume that has no node yet.
+    pub fn new(name: &str, context: &mut Context<'_>) -> Self {
+        let mut volume = Self {
+            id: VolumeId::from_random(context.bits()),
+            meta: Meta::default(),
+            name: name.to_owned(),
+            source: name.to_owned(),
+            slot: None,
+            per_node: false,
+            copy_id: String::new(),
+            node: None,
+            node_name: String::new(),
+            state: VolumeState::New,
+            users: Vec::new(),
+            replicas: VolumeReplicas::Unspecified,
+            stale_copies: Vec::new(),
+        };
+        volume.copy_id = volume.copy_id_after(0, context);
+        volume
+    }
+
+    /// Returns whether this is a host path rather than a named volume.
+    #[must_use]
+    pub fn is_path(&self) -> bool {
+        self.name.starts_with('/')
+    }
+
+    /// Returns whether no container can have written to the current copy.
+    #[must_use]
+    pub fn is_unwritten(&self) -> bool {
+        matches!(self.state, VolumeState::New | VolumeState::Reset)
+    }
+
+    /// Returns the names of the services that mount the volume, even if they have no tasks.
+    pub fn services(&self) -> impl Iterator<Item = &str> {
+        self.users.iter().filter(|user| !user.former).map(|user| user.service.as_str())
+    }
+
+    /// Returns the nodes that are sent this record.
+    pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
+        let stale = self.stale_copies.iter().filter_map(|stale| stale.node_id.parse().ok());
+        self.node.into_iter().chain(stale)
+    }
+
+    /// Returns an identity for a copy on `node`. It is newer than the current copy and than the
+    /// data that the node has under this name.
+    pub fn next_copy_id(&self, node: &Node, context: &mut Context<'_>) -> String {
+        let existing = node.description.volumes.get(&self.name);
+        self.copy_id_after(existing.map_or(0, |copy| copy_id::generation(&copy.copy_id)), context)
+    }
+
+    fn copy_id_after(&self, generation: u64, context: &mut Context<'_>) -> String {
+        // The clock orders this copy after copies that a restored cluster does not know about.
+        let now = context.now.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+        let next = generation.max(copy_id::generation(&self.copy_id)).saturating_add(1);
+        copy_id::format(self.id, next.max(u64::try_from(now).unwrap_or(0)), context.bits())
+    }
+
+    /// Makes a copy on `node` current. The previous copy becomes stale.
+    pub fn relocate(&mut self, node: &Node, copy_id: String, state: VolumeState) {
+        self.retire_copy();
+        // The new copy takes the place of any other copy on its node.
+        self.stale_copies.retain(|stale| stale.node_id != node.id.to_string());
+        (self.node, self.copy_id, self.state) = (Some(node.id), copy_id, state);
+        self.node_name.clone_from(&node.spec.name);
+    }
+
+    /// Leaves the volume without a node. The previous copy becomes stale.
+    pub(crate) fn detach(&mut self, state: VolumeState, context: &mut Context<'_>) {
+        self.retire_copy();
+        (self.copy_id, self.state) = (self.copy_id_after(0, context), state);
+    }
+
+    fn retire_copy(&mut self) {
+        let node_name = std::mem::take(&mut self.node_name);
+        if let Some(node) = self.node.take().filter(|_| self.state != VolumeState::Removed) {
+            let (node_id, copy_id) = (node.to_string(), self.copy_id.clone());
+            self.stale_copies.push(StaleCopy { node_id, node_name, copy_id });
+        }
+    }
+
+    /// Lists the copy on `node` as stale.
+    pub(crate) fn add_stale(&mut self, node: &Node, copy_id: &str) {
+        if !self.lists_as_stale(node.id, copy_id) {
+            let (node_id, node_name) = (node.id.to_string(), node.spec.name.clone());
+            self.stale_copies.retain(|stale| stale.node_id != node_id);
+            self.stale_copies.push(StaleCopy { node_id, node_name, copy_id: copy_id.to_owned() });
+        }
+    }
+
+    pub(crate) fn lists_as_stale(&self, node: NodeId, copy_id: &str) -> bool {
+        let mut stale = self.stale_copies.iter();
+        stale.any(|stale| stale.copy_id == copy_id && stale.node_id.parse() == Ok(node))
+    }
+
+    pub(crate) fn user(&self, service: &str) -> Option<&VolumeUser> {
+        self.users.iter().find(|user| user.service == service)
+    }
+
+    /// Records that `service` mounts the volume at `target`.
+    pub(crate) fn add_user(&mut self, service: &str, slot: Option<Slot>, target: &str) {
+        if self.user(service).is_none() {
+            let former = self.users.iter().filter(|user| user.former).count();
+            if let Some(oldest) = self.users.iter().position(|user| user.former)
+                && former >= MAX_FORMER_USERS
+            {
+                self.users.remove(oldest);
+            }
+            self.users.push(VolumeUser { service: service.to_owned(), ..VolumeUser::default() });
+        }
+        for user in self.users.iter_mut().filter(|user| user.service == service) {
+            user.former = false;
+            target.clone_into(&mut user.target);
+            if let Some(Slot(slot)) = slot
+                && let Err(index) = user.slots.binary_search(&slot)
+            {
+                user.slots.insert(index, slot);
+            }
+        }
+    }
+
+    /// Returns the name that no other record may have, which also selects the record in commands.
+    pub(crate) fn unique_name(&self) -> String {
+        match self.node {
+            _ if !self.per_node && !self.is_path() => self.name.clone(),
+            Some(node) => format!("{}@{node}", self.name),
+            None => self.id.to_string(),
+        }
+    }
+}
+
+impl fmt::Display for Volume {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&crate::volume::describe(&self.name))
+    }
+}
+
+impl From<&Volume> for v1::ClusterVolume {
+    fn from(volume: &Volume) -> Self {
+        Self {
+            id: volume.id.to_string(),
+            meta: Some((&volume.meta).into()),
+            name: volume.name.clone(),
+            source: volume.source.clone(),
+            slot: volume.slot.map_or(0, |slot| slot.0),
+            per_node: volume.per_node,
+            copy_id: volume.copy_id.clone(),
+            node_id: volume.node.map(|node| node.to_string()).unwrap_or_default(),
+            node_name: volume.node_name.clone(),
+            state: volume.state.into(),
+            users: volume.users.clone(),
+            replicas: volume.replicas.into(),
+            stale_copies: volume.stale_copies.clone(),
+        }
+    }
+}
+
+impl TryFrom<v1::ClusterVolume> for Volume {
+    type Error = ConvertError;
+
+    fn try_from(volume: v1::ClusterVolume) -> Result<Self, ConvertError> {
+        Ok(Self {
+            id: volume.id.parse()?,
+            state: volume.state(),
+            replicas: volume.replicas(),
+            node: (!volume.node_id.is_empty()).then(|| volume.node_id.parse()).transpose()?,
+            meta: volume.meta.into(),
+            name: volume.name,
+            source: volume.source,
+            slot: (volume.slot > 0).then_some(Slot(volume.slot)),
+            per_node: volume.per_node,
+            copy_id: volume.copy_id,
+            node_name: volume.node_name,
+            users: volume.users,
+            stale_copies: volume.stale_copies,
+        })
+    }
+}

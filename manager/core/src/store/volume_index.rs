@@ -1,0 +1,155 @@
+//! Indexes and queries for volume records and for the copies that nodes report. They keep the cost
+//! of placing a task independent of the number of nodes and volumes.
+
+use std::sync::Arc;
+
+use imbl::{OrdMap, OrdSet};
+use shoal_proto::v1::{ObjectKind, VolumeCopy};
+use shoal_proto::{NodeId, TaskId, VolumeId};
+
+use super::{Key, Node, Object, Store, Task, Volume};
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct VolumeIndex {
+    by_name: OrdMap<String, OrdSet<VolumeId>>,
+    by_node: OrdMap<NodeId, OrdSet<VolumeId>>,
+    by_service: OrdMap<String, OrdSet<VolumeId>>,
+    tasks: OrdMap<VolumeId, OrdSet<TaskId>>,
+    copies: OrdMap<String, OrdSet<NodeId>>,
+    /// Nodes by the IDs that their hosts had before.
+    successors: OrdMap<String, OrdSet<NodeId>>,
+    outdated: OrdSet<NodeId>,
+}
+
+impl VolumeIndex {
+    /// Replaces the entries for `old` with the entries for `new`.
+    pub(super) fn update(&mut self, old: Option<&Object>, new: Option<&Object>) {
+        old.into_iter().for_each(|old| self.set_entries(old, new, false));
+        new.into_iter().for_each(|new| self.set_entries(new, old, true));
+    }
+
+    /// Adds or removes an object's entries. `other` is its version before or after the change.
+    fn set_entries(&mut self, object: &Object, other: Option<&Object>, add: bool) {
+        match object {
+            Object::Volume(volume) => {
+                set(&mut self.by_name, &volume.name, volume.id, add);
+                volume.nodes().for_each(|node| set(&mut self.by_node, &node, volume.id, add));
+                for user in &volume.users {
+                    set(&mut self.by_service, &user.service, volume.id, add);
+                }
+            }
+            Object::Task(task) if task.holds_resources() => {
+                task.volumes().for_each(|volume| set(&mut self.tasks, &volume, task.id, add));
+            }
+            Object::Node(node) => {
+                let is_in_both = |name: &str| match other {
+                    Some(Object::Node(other)) => other.description.volumes.contains_key(name),
+                    _ => false,
+                };
+                for name in node.description.volumes.keys().filter(|name| !is_in_both(name)) {
+                    set(&mut self.copies, name, node.id, add);
+                }
+                for former in &node.spec.former_ids {
+                    set(&mut self.successors, former, node.id, add);
+                }
+                match add && node.description.volumes_outdated {
+                    true => self.outdated.insert(node.id),
+                    false => self.outdated.remove(&node.id),
+                };
+            }
+            _ => {}
+        }
+    }
+}
+
+fn set<K: Ord + Clone, V: Ord + Clone>(
+    index: &mut OrdMap<K, OrdSet<V>>,
+    key: &K,
+    value: V,
+    add: bool,
+) {
+    if add {
+        index.entry(key.clone()).or_default().insert(value);
+    } else if let Some(values) = index.get_mut(key) {
+        values.remove(&value);
+        if values.is_empty() {
+            index.remove(key);
+        }
+    }
+}
+
+impl Store {
+    /// Returns the volume record with the given ID.
+    #[must_use]
+    pub fn volume(&self, id: VolumeId) -> Option<&Arc<Volume>> {
+        self.tables.volumes.get(&id)
+    }
+
+    /// Returns all volume records in ID order.
+    pub fn volumes(&self) -> impl Iterator<Item = &Arc<Volume>> {
+        self.tables.volumes.values()
+    }
+
+    /// Returns the record of the named volume that replicated services use.
+    #[must_use]
+    pub fn volume_by_name(&self, name: &str) -> Option<&Arc<Volume>> {
+        match self.claims.name(ObjectKind::Volume, name)? {
+            Key::Volume(id) => self.volume(id),
+            _ => None,
+        }
+    }
+
+    /// Returns the record whose current copy has the given name or path on `node`.
+    #[must_use]
+    pub fn volume_on(&self, name: &str, node: NodeId) -> Option<&Arc<Volume>> {
+        let named = self.volume_by_name(name).filter(|volume| volume.node == Some(node));
+        named.or_else(|| self.volume_by_name(&format!("{name}@{node}")))
+    }
+
+    /// Returns all records with the given name or path.
+    pub fn volumes_named<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a Arc<Volume>> + use<'a> {
+        self.resolve_volumes(self.volume_index.by_name.get(name))
+    }
+
+    /// Returns the records whose [`Volume::nodes`] include `node`.
+    pub fn node_volumes(&self, node: NodeId) -> impl Iterator<Item = &Arc<Volume>> {
+        self.resolve_volumes(self.volume_index.by_node.get(&node))
+    }
+
+    /// Returns the records that the service with the given name uses or has used.
+    pub fn service_volumes<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a Arc<Volume>> + use<'a> {
+        self.resolve_volumes(self.volume_index.by_service.get(name))
+    }
+
+    fn resolve_volumes<'a>(
+        &'a self,
+        ids: Option<&'a OrdSet<VolumeId>>,
+    ) -> impl Iterator<Item = &'a Arc<Volume>> {
+        ids.into_iter().flatten().filter_map(|id| self.volume(*id))
+    }
+
+    /// Returns the non-terminal tasks that have a claim on any copy of a volume.
+    pub fn volume_tasks(&self, id: VolumeId) -> impl Iterator<Item = &Arc<Task>> {
+        self.resolve(self.volume_index.tasks.get(&id))
+    }
+
+    /// Returns the existing copies that nodes have reported under a name or path.
+    pub fn copies<'a>(&'a self, name: &'a str) -> impl Iterator<Item = (&'a Arc<Node>, &'a VolumeCopy)> {
+        let nodes = self.volume_index.copies.get(name).into_iter().flatten();
+        let nodes = nodes.filter_map(|id| self.node(*id));
+        nodes.filter_map(move |node| Some((node, node.copy(name)?)))
+    }
+
+    /// Returns the node of the host that has, or once had, the given node ID.
+    #[must_use]
+    pub fn host(&self, id: &str) -> Option<&Arc<Node>> {
+        let successor = || self.node(*self.volume_index.successors.get(id)?.get_min()?);
+        self.node(id.parse().ok()?).or_else(successor)
+    }
+
+    /// Returns a node that has not reported its volumes since the cluster was restored.
+    #[must_use]
+    pub fn unreported_node(&self) -> Option<&Arc<Node>> {
+        self.node(*self.volume_index.outdated.get_min()?)
+    }
+}

@@ -1,0 +1,154 @@
+//! Operator actions that give up a volume's current copy. None of them deletes data.
+
+use std::sync::Arc;
+
+use shoal_proto::v1::{NodeState, VolumeState};
+
+use super::{copy_id, describe};
+use crate::clock_random::Context;
+use crate::lookup::{self, LookupError};
+use crate::store::{Changes, Node, Object, Store, Volume};
+
+/// Error returned when a volume record cannot be changed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum VolumeError {
+    /// The volume is unknown or ambiguous.
+    #[error(transparent)]
+    Lookup(#[from] LookupError),
+    /// The node has nothing to adopt.
+    #[error("node {node} has no volume {name}; list the copies with \"ctl volume ls --all-nodes\"")]
+    NoCopy {
+        /// The volume.
+        name: String,
+        /// The node.
+        node: String,
+    },
+    /// The data on the node belongs to another record.
+    #[error("{} on {node} holds the data of {}; choose another node", describe(.name), .services.join(", "))]
+    Occupied {
+        /// The volume or path.
+        name: String,
+        /// The node.
+        node: String,
+        /// The services that use the data.
+        services: Vec<String>,
+    },
+    /// Services still mount the volume.
+    #[error("{} is used by {}; remove those services first", describe(.name), .services.join(", "))]
+    InUse {
+        /// The volume or path.
+        name: String,
+        /// The services.
+        services: Vec<String>,
+    },
+}
+
+/// Finds a record, or creates one for data that so far only nodes know about.
+fn find_or_create(store: &Store, text: &str, context: &mut Context<'_>) -> Result<Volume, LookupError> {
+    match lookup::volume(store, text) {
+        Err(LookupError::Missing { .. }) if store.copies(text).next().is_some() => {
+            Ok(Volume::new(text, context))
+        }
+        found => found.map(|volume| (**volume).clone()),
+    }
+}
+
+/// Lists the copies on other nodes as stale. For a host path, they may be other services' data.
+fn reject_other_copies(store: &Store, volume: &mut Volume) {
+    let name = volume.name.clone();
+    for (node, copy) in store.copies(&name) {
+        let is_related = (!volume.is_path() && !volume.per_node)
+            || copy_id::volume(&copy.copy_id) == Some(volume.id);
+        let is_free = store.volume_on(&name, node.id).is_none_or(|other| other.id == volume.id);
+        if is_related && is_free && volume.node != Some(node.id) {
+            volume.add_stale(node, &copy.copy_id);
+        }
+    }
+}
+
+/// Makes the data on `node` the current copy of the volume that `text` names. Returns the record.
+///
+/// # Errors
+///
+/// Returns an error if the volume is unknown, the node has no volume of that name, or the data
+/// there belongs to another service or slot.
+pub fn adopt(
+    store: &Store,
+    text: &str,
+    node: &Node,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> Result<Volume, VolumeError> {
+    let mut volume = match (find_or_create(store, text, context), store.volume_on(text, node.id)) {
+        // Among the volumes that a global service has left, choose one for replicated services.
+        (Err(_), Some(local)) if local.per_node => {
+            Volume { per_node: local.services().next().is_some(), ..(**local).clone() }
+        }
+        (found, _) => found?,
+    };
+    let name = volume.name.clone();
+    let copy = node.copy(&name);
+    if copy.is_none() && !volume.is_path() {
+        return Err(VolumeError::NoCopy { name, node: node.spec.name.clone() });
+    }
+    if let Some(other) = store.volume_on(&name, node.id).filter(|other| other.id != volume.id) {
+        let services: Vec<String> = other.services().map(str::to_owned).collect();
+        if !services.is_empty() && other.per_node == volume.per_node {
+            return Err(VolumeError::Occupied { name, node: node.spec.name.clone(), services });
+        }
+        changes.delete(&Object::Volume(Arc::clone(other)));
+    }
+    // A path always gets a new identity, because the operator may have replaced its filesystem.
+    let is_current = (volume.node, volume.state) == (Some(node.id), VolumeState::Ready)
+        && !volume.is_path()
+        && copy.is_some_and(|copy| copy.copy_id == volume.copy_id && !copy.stale);
+    if !is_current {
+        volume.relocate(node, volume.next_copy_id(node, context), VolumeState::Adopting);
+    }
+    reject_other_copies(store, &mut volume);
+    changes.put(context, volume.clone());
+    Ok(volume)
+}
+
+/// Lets the tasks of the volume that `text` names start with empty data. Returns the record.
+///
+/// # Errors
+///
+/// Returns an error if the volume is unknown.
+pub fn reset(
+    store: &Store,
+    text: &str,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> Result<Volume, VolumeError> {
+    let mut volume = find_or_create(store, text, context)?;
+    // A path that was deleted on a running node can be created there again.
+    let stays = |node: &&Arc<Node>| {
+        volume.per_node || (volume.is_path() && node.status.state() == NodeState::Ready)
+    };
+    match volume.node.and_then(|node| store.node(node)).filter(stays) {
+        Some(node) => volume.relocate(node, volume.next_copy_id(node, context), VolumeState::Reset),
+        None => volume.detach(VolumeState::Reset, context),
+    }
+    reject_other_copies(store, &mut volume);
+    changes.put(context, volume.clone());
+    Ok(volume)
+}
+
+/// Removes the record that `text` names, and returns it. Copies that remain on nodes are found
+/// again when a service next mounts the name.
+///
+/// # Errors
+///
+/// Returns an error if the volume is unknown or a service mounts it.
+pub fn remove(store: &Store, text: &str, changes: &mut Changes) -> Result<Volume, VolumeError> {
+    let volume = lookup::volume(store, text)?;
+    let services: Vec<String> = volume.services().map(str::to_owned).collect();
+    // No task waits for a global service's volume on a removed node.
+    let is_orphaned = volume.per_node && volume.node.and_then(|node| store.node(node)).is_none();
+    if !services.is_empty() && !is_orphaned {
+        return Err(VolumeError::InUse { name: volume.name.clone(), services });
+    }
+    changes.delete(&Object::Volume(Arc::clone(volume)));
+    Ok((**volume).clone())
+}

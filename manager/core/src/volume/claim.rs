@@ -1,0 +1,68 @@
+//! Creates or updates the record of a mount when its task is assigned to a node.
+
+use std::sync::Arc;
+
+use shoal_proto::v1::{VolumeClaim, VolumeState};
+
+use super::copy_id;
+use super::placement::Requirement;
+use crate::clock_random::Context;
+use crate::store::{Changes, Node, Object, Store, Task, Volume};
+
+/// Returns whether `node` has data under `name` that a new record may start with: data that is
+/// neither stale nor an unconfirmed attempt to create the volume.
+pub(super) fn is_adoptable(store: &Store, name: &str, node: &Node) -> bool {
+    let Some(copy) = node.copy(name).filter(|copy| !copy.stale) else { return false };
+    store.volume_by_name(name).is_none_or(|record| {
+        !record.lists_as_stale(node.id, &copy.copy_id)
+            && copy_id::volume(&copy.copy_id) != Some(record.id)
+    })
+}
+
+/// Records that `task` uses the data on `node`, which `requirement` must allow. Returns the task's
+/// claim, or `None` if the data needs no record.
+pub(crate) fn claim(
+    store: &Store,
+    requirement: &Requirement,
+    (task, node): (&Task, &Node),
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> Option<VolumeClaim> {
+    let Requirement { name, target, .. } = requirement.is_tracked.then_some(requirement)?;
+    let followed = requirement.record.and_then(|id| store.volume(id));
+    let old = store.volume_on(name, node.id).or(followed);
+    let mut volume = match old {
+        Some(old) => (**old).clone(),
+        None => Volume { per_node: true, ..Volume::new(name, context) },
+    };
+    // Another service already has data here, which takes the place of the unwritten record.
+    if let Some(unwritten) = followed.filter(|followed| followed.id != volume.id) {
+        volume.replicas = unwritten.replicas;
+        changes.delete(&Object::Volume(Arc::clone(unwritten)));
+    }
+    if volume.node != Some(node.id) {
+        let adopts = volume.state == VolumeState::New
+            && !volume.is_path()
+            && is_adoptable(store, name, node);
+        let state = if adopts { VolumeState::Adopting } else { volume.state };
+        volume.relocate(node, volume.next_copy_id(node, context), state);
+    }
+    volume.per_node &= task.pinned_node.is_some();
+    if volume.services().all(|service| *service == *task.service_name) {
+        volume.source.clone_from(&requirement.source);
+        volume.slot = requirement.slot;
+    }
+    // Jobs number their slots without bound.
+    let slot = (task.job_iteration == 0).then_some(task.slot).or(requirement.slot);
+    volume.add_user(&task.service_name, slot, target);
+    let claim = VolumeClaim {
+        target: target.clone(),
+        name: name.clone(),
+        volume_id: volume.id.to_string(),
+        copy_id: volume.copy_id.clone(),
+    };
+    if old.is_none_or(|old| **old != volume) {
+        changes.put(context, volume);
+    }
+    Some(claim)
+}

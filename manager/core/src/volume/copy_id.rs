@@ -1,0 +1,29 @@
+//! The identity of one copy of a volume: `VOLUME_ID.GENERATION.RANDOM`.
+//!
+//! Generations increase, so managers that were restored from an old backup can recognize a copy
+//! that is newer than their record. Only nodes that have held a copy learn the volume ID, so no
+//! other node can pretend to have a newer copy.
+
+use shoal_proto::VolumeId;
+
+pub(crate) fn format(volume: VolumeId, generation: u64, random: u128) -> String {
+    format!("{volume}.{generation}.{:08x}", random as u32)
+}
+
+/// Returns the ID of the record for which a copy was created.
+#[must_use]
+pub fn volume(copy_id: &str) -> Option<VolumeId> {
+    copy_id.split('.').next()?.parse().ok()
+}
+
+/// Returns a copy's generation, or 0 for data without an identity.
+#[must_use]
+pub fn generation(copy_id: &str) -> u64 {
+    copy_id.split('.').nth(1).and_then(|number| number.parse().ok()).unwrap_or(0)
+}
+
+/// Returns whether both are copies of the same volume and `copy_id` was created after `other`.
+#[must_use]
+pub fn supersedes(copy_id: &str, other: &str) -> bool {
+    volume(copy_id) == volume(other) && generation(copy_id) > generation(other)
+}

@@ -1,0 +1,119 @@
+//! Computes what removing or draining a node does to data and to the services that need it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use shoal_proto::v1::{NodeAvailability, NodeImpact, TaskState, VolumeState};
+
+use super::{describe, mounts};
+use crate::store::{Node, Store, Task, Volume};
+
+/// Error returned when an operation on a node needs the operator's consent.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{action} node {node} affects its data:\n  {}", .consequences.join("\n  "))]
+pub struct DataAtRisk {
+    action: &'static str,
+    node: String,
+    consequences: Vec<String>,
+}
+
+fn volumes<'a>(store: &'a Store, node: &Node) -> Vec<&'a Arc<Volume>> {
+    let mut volumes: Vec<_> = store.node_volumes(node.id).collect();
+    volumes.retain(|volume| {
+        volume.node == Some(node.id) && !volume.is_unwritten() && volume.state != VolumeState::Removed
+    });
+    volumes.sort_by(|one, other| one.name.cmp(&other.name));
+    volumes
+}
+
+/// Returns the node's tasks that would be replaced on another node.
+fn replicas<'a>(store: &'a Store, node: &Node) -> impl Iterator<Item = &'a Arc<Task>> + use<'a> {
+    store.node_tasks(node.id).filter(|task| task.is_live() && task.pinned_node.is_none())
+}
+
+/// Returns the services that cannot leave the node, each with the data that keeps it there.
+fn pinned_services(store: &Store, node: &Node) -> BTreeMap<String, BTreeSet<String>> {
+    let mut pinned: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    let mut pin = |service: &str, name: &str| {
+        pinned.entry(service.to_owned()).or_default().insert(describe(name));
+    };
+    for volume in volumes(store, node) {
+        for service in volume.services().filter_map(|name| store.service_by_name(name)) {
+            // Include tasks that wait to be restarted, and jobs that will run again.
+            let needs_volume = |task: &Arc<Task>| {
+                task.desired <= TaskState::Running
+                    && task.state() != TaskState::Complete
+                    && volume.slot.is_none_or(|slot| slot == task.slot)
+            };
+            let is_active =
+                || service.spec.schedule.is_some() || store.service_tasks(service.id).any(needs_volume);
+            if !service.is_global() && is_active() {
+                pin(&service.spec.name, &volume.name);
+            }
+        }
+    }
+    for task in replicas(store, node) {
+        let project = mounts::of_task(&task.spec).filter(|mount| !mount.node_id.is_empty());
+        project.for_each(|mount| pin(&task.service_name, &mount.source));
+    }
+    pinned
+}
+
+fn anonymous_volume_tasks(store: &Store, node: &Node) -> BTreeSet<String> {
+    let tasks = replicas(store, node).filter(|task| task.has_anonymous_volumes());
+    tasks.map(|task| format!("{}.{}", task.service_name, task.slot)).collect()
+}
+
+/// Lists the data and services that depend on `node`.
+#[must_use]
+pub fn node_impact(store: &Store, node: &Node) -> NodeImpact {
+    NodeImpact {
+        volumes: volumes(store, node).into_iter().map(|volume| (&**volume).into()).collect(),
+        pinned_services: pinned_services(store, node).into_keys().collect(),
+        anonymous_volume_tasks: anonymous_volume_tasks(store, node).into_iter().collect(),
+    }
+}
+
+/// Checks that `node` can be drained without stopping a service.
+///
+/// # Errors
+///
+/// Returns the services that cannot move.
+pub fn check_drain(store: &Store, node: &Node) -> Result<(), DataAtRisk> {
+    match node.spec.availability() {
+        NodeAvailability::Drain => Ok(()),
+        _ => check(store, node, "draining", Vec::new()),
+    }
+}
+
+/// Checks that `node` can be removed without losing access to data.
+///
+/// # Errors
+///
+/// Returns the data that would become unreachable and the services that cannot move.
+pub fn check_removal(store: &Store, node: &Node) -> Result<(), DataAtRisk> {
+    let unreachable = volumes(store, node).into_iter().map(|volume| {
+        match volume.services().collect::<Vec<_>>().join(", ").as_str() {
+            "" => format!("{volume} becomes unreachable"),
+            services => format!("{volume} of {services} becomes unreachable"),
+        }
+    });
+    check(store, node, "removing", unreachable.collect())
+}
+
+fn check(
+    store: &Store,
+    node: &Node,
+    action: &'static str,
+    mut consequences: Vec<String>,
+) -> Result<(), DataAtRisk> {
+    consequences.extend(pinned_services(store, node).into_iter().map(|(service, data)| {
+        format!("service {service} cannot move and waits for {}", Vec::from_iter(data).join(", "))
+    }));
+    if consequences.is_empty() {
+        return Ok(());
+    }
+    let tasks = anonymous_volume_tasks(store, node).into_iter();
+    consequences.extend(tasks.map(|task| format!("task {task} has anonymous volumes that stay behind")));
+    Err(DataAtRisk { action, node: node.spec.name.clone(), consequences })
+}

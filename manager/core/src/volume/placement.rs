@@ -1,0 +1,182 @@
+//! Determines the nodes on which a task finds its data.
+
+mod host_path;
+mod named;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use shoal_proto::v1::{Mount, MountType, NodeState, TaskSpec, VolumeReplicas, VolumeState};
+use shoal_proto::{NodeId, VolumeId};
+
+use super::unavailable::{Unavailable, alternatives};
+use super::{copy_id, describe, mounts, node_names};
+use crate::placement::PlacementRules;
+use crate::store::{Node, Service, Slot, Store, Task, Volume};
+
+/// What one mount requires of a task's node.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Requirement {
+    /// Volume name or host path.
+    pub(crate) name: String,
+    /// The only nodes that have the data, or `None` if it does not exist yet.
+    pub(crate) only: Option<BTreeSet<NodeId>>,
+    /// Nodes on which the path holds another slot's data.
+    excluded: BTreeSet<NodeId>,
+    /// Whether the data has a record, or gets one when the task is assigned.
+    pub(super) is_tracked: bool,
+    pub(super) record: Option<VolumeId>,
+    /// The owning slot, if replicas have separate data.
+    pub(super) slot: Option<Slot>,
+    pub(super) source: String,
+    /// Mount target. Empty if the task only reads a directory above or below the path.
+    pub(super) target: String,
+}
+
+impl Requirement {
+    pub(crate) fn allows(&self, node: NodeId) -> bool {
+        self.only.as_ref().is_none_or(|only| only.contains(&node)) && !self.excluded.contains(&node)
+    }
+
+    pub(crate) fn allows_any_node(&self) -> bool {
+        self.only.is_none() && self.excluded.is_empty()
+    }
+
+    /// Describes where the data is, for a task that cannot run there.
+    pub(crate) fn location(&self, store: &Store) -> Option<String> {
+        let only = self.only.as_ref()?;
+        let (data, nodes) = (describe(&self.name), node_names(store, only.iter().copied()));
+        let others = store.copies(&self.name).map(|(node, _)| node.id);
+        Some(match node_names(store, others.filter(|node| !only.contains(node))).as_str() {
+            "" => format!("{data} is on {nodes}"),
+            others => format!("{data} is on {nodes} (a different copy is on {others})"),
+        })
+    }
+
+    /// Describes how to run the task on another node.
+    pub(crate) fn remedy(&self, store: &Store) -> Option<String> {
+        let node = store.node(*self.only.as_ref()?.first()?)?;
+        let record = store.volume(self.record?).filter(|record| !record.is_unwritten())?;
+        let name = &self.name;
+        Some(match node.status.state() {
+            NodeState::Ready if record.is_path() => {
+                format!("to run elsewhere, copy it and run \"ctl volume adopt {name} --node NODE\"")
+            }
+            NodeState::Ready => format!("to run elsewhere, run \"ctl volume move {name} --to NODE\""),
+            _ => format!("bring the node back, {}", alternatives(name)),
+        })
+    }
+}
+
+/// A slot whose requirements are being determined.
+pub(crate) struct Request<'a> {
+    pub(crate) store: &'a Store,
+    pub(crate) service: &'a Service,
+    pub(crate) spec: &'a TaskSpec,
+    pub(crate) slot: Slot,
+    /// The node of a global service's task.
+    pub(crate) pinned_node: Option<NodeId>,
+}
+
+/// Returns the requirements of a task's mounts, or the reason why the task must wait.
+pub(crate) fn for_task(store: &Store, task: &Task) -> Result<Vec<Requirement>, Unavailable> {
+    let Some(service) = store.service(task.service) else { return Ok(Vec::new()) };
+    Request { store, service, spec: &task.spec, slot: task.slot, pinned_node: task.pinned_node }
+        .requirements()
+}
+
+impl Request<'_> {
+    pub(crate) fn requirements(&self) -> Result<Vec<Requirement>, Unavailable> {
+        let mut all = Vec::new();
+        for mount in mounts::of_task(self.spec).filter(|mount| !mount.source.is_empty()) {
+            let Some(mut requirement) = self.unrestricted(mount) else { continue };
+            match mount.r#type() {
+                MountType::Volume => self.restrict_volume(mount, &mut requirement)?,
+                MountType::Bind => self.restrict_path(mount, &mut requirement)?,
+                MountType::Tmpfs | MountType::Image => {}
+            }
+            if requirement.is_tracked || !requirement.allows_any_node() {
+                all.push(requirement);
+            }
+        }
+        Ok(all)
+    }
+
+    fn unrestricted(&self, mount: &Mount) -> Option<Requirement> {
+        let is_tracked = mount.is_node_local();
+        let is_separate = is_tracked
+            && mounts::replicas(self.store, self.service, mount) == VolumeReplicas::Separate;
+        Some(Requirement {
+            name: mounts::source(self.service, mount, self.slot)?,
+            is_tracked,
+            slot: is_separate.then_some(self.slot),
+            source: mount.source.clone(),
+            target: mount.target.clone(),
+            ..Requirement::default()
+        })
+    }
+
+    /// Returns the nodes among `nodes` that meet the placement constraints.
+    fn eligible(&self, nodes: impl IntoIterator<Item = NodeId>) -> BTreeSet<NodeId> {
+        let rules = PlacementRules::from_spec(self.spec);
+        let nodes = nodes.into_iter().filter_map(|id| self.store.node(id));
+        nodes.filter(|node| rules.violation(node).is_none()).map(|node| node.id).collect()
+    }
+
+    /// Checks that no node can have data under `name` that the managers do not know about.
+    fn check_all_reported(&self, name: &str) -> Result<(), Unavailable> {
+        self.store.unreported_node().map_or(Ok(()), |node| {
+            Err(Unavailable::Unreported { name: name.to_owned(), node: node.shell_safe_name() })
+        })
+    }
+}
+
+/// Returns whether a record's node is fixed: it has the data, or a task is about to create it there.
+fn is_bound(store: &Store, volume: &Volume) -> bool {
+    let is_creating = |task: &Arc<Task>| {
+        task.is_live() && !store.is_lost(task) && task.node == volume.node
+    };
+    !volume.is_unwritten() || store.volume_tasks(volume.id).any(is_creating)
+}
+
+/// Returns a node with a copy that was created after the record was written to a cluster backup.
+pub(super) fn newer_copy<'a>(store: &'a Store, volume: &'a Volume) -> Option<&'a Arc<Node>> {
+    if volume.per_node {
+        return None;
+    }
+    let newer = store.copies(&volume.name).filter(|(node, copy)| {
+        copy_id::supersedes(&copy.copy_id, &volume.copy_id)
+            && !volume.lists_as_stale(node.id, &copy.copy_id)
+    });
+    newer.max_by_key(|(_, copy)| copy_id::generation(&copy.copy_id)).map(|(node, _)| node)
+}
+
+/// Makes `requirement` follow a record, and restricts it to the record's node if that is fixed.
+fn require_record(
+    store: &Store,
+    volume: &Volume,
+    requirement: &mut Requirement,
+) -> Result<(), Unavailable> {
+    requirement.record = Some(volume.id);
+    let (name, node) = (volume.name.clone(), volume.node_name.clone());
+    if let Some(newer) = newer_copy(store, volume) {
+        return Err(Unavailable::Superseded { name, node: newer.shell_safe_name() });
+    }
+    if !is_bound(store, volume) {
+        return Ok(());
+    }
+    let Some(host) = volume.node.and_then(|id| store.node(id)) else {
+        return Err(Unavailable::NodeRemoved { name, node });
+    };
+    requirement.only = Some(BTreeSet::from([host.id]));
+    match (volume.state, host.copy(&name)) {
+        (VolumeState::Removed, _) => Err(Unavailable::Deleted { name, node }),
+        // Host paths change without the agent's knowledge, so it checks them at each start.
+        _ if volume.is_path() || host.status.state() != NodeState::Ready => Ok(()),
+        (VolumeState::Ready | VolumeState::Adopting, None) => Err(Unavailable::Missing { name, node }),
+        (VolumeState::Ready, Some(copy)) if copy.stale || copy.copy_id != volume.copy_id => {
+            Err(Unavailable::Stale { name, node })
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,123 @@
+//! Placement for bind mounts. Data is identified by node and path, so services whose constraints
+//! select different nodes may use the same path independently.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use shoal_proto::NodeId;
+use shoal_proto::v1::{Mount, VolumeState};
+
+use super::{Request, Requirement, Unavailable, is_bound, require_record};
+use crate::store::Volume;
+use crate::volume::mounts::{FIRST_SLOT, written_in_stack};
+use crate::volume::node_names;
+
+impl Request<'_> {
+    pub(super) fn restrict_path(
+        &self,
+        mount: &Mount,
+        requirement: &mut Requirement,
+    ) -> Result<(), Unavailable> {
+        requirement.is_tracked &= self.pinned_node.is_none();
+        if requirement.is_tracked && mount.read_only {
+            self.follow_writer(requirement);
+        }
+        let (store, name) = (self.store, requirement.name.clone());
+        let project_node = store.host(&mount.node_id).map(|node| node.id);
+        let records = requirement.is_tracked.then(|| store.volumes_named(&name));
+        let (records, of_other_slots): (Vec<_>, Vec<_>) =
+            records.into_iter().flatten().partition(|record| {
+                requirement.slot.is_none_or(|slot| record.slot.unwrap_or(FIRST_SLOT) == slot)
+            });
+        let is_own = |record: &&&Arc<Volume>| record.user(&self.service.spec.name).is_some();
+        let taken = of_other_slots.iter().filter(|record| record.slot.is_some() || is_own(record));
+        requirement.excluded = taken.filter_map(|record| record.node).collect();
+        let own = records.iter().filter(is_own);
+        let own = own.min_by_key(|own| (own.is_unwritten(), own.node != project_node, own.slot));
+        if let Some(own) = own {
+            require_record(store, own, requirement)?;
+        }
+        if requirement.only.is_some() {
+            return Ok(());
+        }
+        if !mount.node_id.is_empty() {
+            let node = project_node.ok_or(Unavailable::ProjectNodeRemoved { name })?;
+            requirement.only = Some(BTreeSet::from([node]));
+            return Ok(());
+        }
+        if !requirement.is_tracked {
+            return Ok(());
+        }
+        match own.filter(|own| own.state == VolumeState::Reset) {
+            Some(reset) => {
+                // Unlike a volume, a host directory is never renamed to free its place.
+                requirement.excluded.extend(reset.nodes().filter(|id| Some(*id) != reset.node));
+                self.check_all_reported(&name)
+            }
+            None => self.join_others(mount, &records, requirement),
+        }
+    }
+
+    /// Ties a read-only mount to the path that another service writes to, if there is such a path.
+    fn follow_writer(&self, requirement: &mut Requirement) {
+        let written = written_in_stack(self.store, self.service, &requirement.name, self.slot);
+        let has_other_user = |record: &Arc<Volume>| {
+            record.users.iter().any(|user| user.service != self.service.spec.name)
+        };
+        if written.contains(&requirement.name)
+            || self.store.volumes_named(&requirement.name).any(has_other_user)
+        {
+            return;
+        }
+        match written.into_iter().min() {
+            Some(path) => {
+                (requirement.source, requirement.name) = (path.clone(), path);
+                requirement.target.clear();
+            }
+            None => requirement.is_tracked = false,
+        }
+    }
+
+    /// Places a service that has not used the path where other services have written to it.
+    fn join_others(
+        &self,
+        mount: &Mount,
+        records: &[&Arc<Volume>],
+        requirement: &mut Requirement,
+    ) -> Result<(), Unavailable> {
+        let (store, name) = (self.store, requirement.name.clone());
+        let bound = || records.iter().filter(|record| is_bound(store, record));
+        let in_use = bound().filter(|record| record.services().next().is_some());
+        let mut nodes = self.eligible(in_use.filter_map(|record| record.node));
+        if nodes.is_empty() {
+            nodes = self.eligible(bound().filter_map(|record| record.node));
+        }
+        if nodes.is_empty() {
+            let is_unconstrained = self.spec.placement.iter().all(|one| one.constraints.is_empty());
+            if let Some(on_removed_node) = bound().next().filter(|_| is_unconstrained) {
+                return require_record(store, on_removed_node, requirement);
+            }
+            self.check_all_reported(&name)?;
+            // Nodes remember paths that were first used after the cluster was backed up.
+            let unrecorded = store.copies(&name).filter(|(node, copy)| {
+                !copy.stale && store.node_volumes(node.id).all(|record| record.name != name)
+            });
+            nodes = self.eligible(unrecorded.map(|(node, _)| node.id));
+        }
+        if nodes.len() > 1 && !mount.read_only {
+            return Err(Unavailable::Ambiguous { name, nodes: node_names(store, nodes) });
+        }
+        if nodes.is_empty() && requirement.slot.is_none() {
+            nodes = self.nodes_with_overlapping_paths(&name);
+        }
+        requirement.only = Some(nodes).filter(|nodes| !nodes.is_empty());
+        Ok(())
+    }
+
+    fn nodes_with_overlapping_paths(&self, path: &str) -> BTreeSet<NodeId> {
+        let paths = written_in_stack(self.store, self.service, path, self.slot);
+        let records = paths.iter().flat_map(|path| self.store.volumes_named(path));
+        let bound = records.filter(|record| is_bound(self.store, record));
+        self.eligible(bound.filter_map(|record| record.node))
+    }
+}

@@ -1,0 +1,138 @@
+//! The control loop that keeps volume records in step with node reports and services, and stops
+//! tasks whose copy is no longer current.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use shoal_proto::VolumeId;
+use shoal_proto::v1::{NodeState, TaskState, VolumeState, VolumeUser};
+
+use super::placement::newer_copy;
+use super::{copy_id, describe, mounts};
+use crate::clock_random::Context;
+use crate::store::{Changes, Event, Object, Slot, Store, Task, Volume};
+
+/// Returns every record that exists or that a task claims.
+pub(crate) fn all(store: &Store) -> impl Iterator<Item = VolumeId> {
+    store.volumes().map(|volume| volume.id).chain(store.tasks().flat_map(|task| task.volumes()))
+}
+
+/// Adds the records that `event` may affect to `queue`.
+pub(crate) fn enqueue(store: &Store, event: &Event, queue: &mut BTreeSet<VolumeId>) {
+    if let Event::Put { old: Some(Object::Service(old)), new: Object::Service(new) } = event
+        && (&old.spec, old.removing) == (&new.spec, new.removing)
+    {
+        return;
+    }
+    let id = |volume: &Arc<Volume>| volume.id;
+    for object in event.objects() {
+        match object {
+            Object::Volume(volume) => {
+                queue.insert(volume.id);
+                let local = volume.node.map(|node| format!("{}@{node}", volume.name));
+                queue.extend(local.and_then(|name| store.volume_by_name(&name)).map(id));
+            }
+            Object::Task(task) if event.progress().is_none() => queue.extend(task.volumes()),
+            Object::Service(service) => queue.extend(store.service_volumes(&service.spec.name).map(id)),
+            Object::Node(node) => {
+                queue.extend(store.node_volumes(node.id).map(id));
+                let copies = node.description.volumes.values();
+                queue.extend(copies.filter_map(|copy| copy_id::volume(&copy.copy_id)));
+                if node.description.volumes_outdated && store.unreported_node().is_none() {
+                    queue.extend(store.volumes().map(id));
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Reconciles one record, which may have been deleted.
+pub(crate) fn run(store: &Store, id: VolumeId, context: &mut Context<'_>, changes: &mut Changes) {
+    stop_outdated_tasks(store, id, context, changes);
+    let Some(old) = store.volume(id) else { return };
+    let mut volume = (**old).clone();
+    for user in &mut volume.users {
+        user.former = !is_mounted(store, old, user);
+    }
+    observe_current_copy(store, &mut volume);
+    observe_stale_copies(store, &mut volume);
+    let is_unused = volume.services().next().is_none() && store.volume_tasks(id).next().is_none();
+    if is_unused && volume.state == VolumeState::Removed {
+        volume.detach(VolumeState::New, context);
+    }
+    // A replicated service's volume of the same name has been moved to this node.
+    let on_node = volume.node.and_then(|node| store.volume_on(&volume.name, node));
+    let is_displaced = on_node.is_some_and(|other| other.id != id);
+    if is_displaced || (is_unused && volume.is_unwritten() && volume.stale_copies.is_empty()) {
+        changes.delete(&Object::Volume(Arc::clone(old)));
+    } else if volume != **old {
+        changes.update(context, volume);
+    }
+}
+
+fn stop_outdated_tasks(store: &Store, id: VolumeId, context: &Context<'_>, changes: &mut Changes) {
+    let current = store.volume(id).map(|volume| &volume.copy_id);
+    let volume_id = id.to_string();
+    for task in store.volume_tasks(id).filter(|task| task.is_live()) {
+        let mut claims = task.volume_claims.iter().filter(|claim| claim.volume_id == volume_id);
+        if let Some(claim) = claims.find(|claim| Some(&claim.copy_id) != current) {
+            let stop_reason = format!("{} was replaced by another copy", describe(&claim.name));
+            let desired = TaskState::Shutdown;
+            changes.update(context, Task { desired, stop_reason, ..(**task).clone() });
+        }
+    }
+}
+
+/// Returns whether the user's service exists and its spec mounts the volume.
+fn is_mounted(store: &Store, volume: &Volume, user: &VolumeUser) -> bool {
+    let service = store.service_by_name(&user.service).filter(|service| !service.removing);
+    let Some(service) = service else { return false };
+    let slot = user.slots.first().copied().map_or(mounts::FIRST_SLOT, Slot);
+    mounts::of_service(service).filter(|mount| mount.is_node_local()).any(|mount| {
+        let source = mounts::source(service, mount, slot);
+        mount.source == volume.source
+            || source.is_some_and(|source| mounts::overlap(&source, &volume.name))
+    })
+}
+
+/// Applies the report of the record's own node. No other node can change the state.
+fn observe_current_copy(store: &Store, volume: &mut Volume) {
+    let Some(node) = volume.node.and_then(|node| store.node(node)) else { return };
+    volume.node_name.clone_from(&node.spec.name);
+    let copy = node.description.volumes.get(&volume.name);
+    let Some(copy) = copy.filter(|copy| copy.copy_id == volume.copy_id && !copy.stale) else {
+        return;
+    };
+    // After a restore, the volume may since have been created and used on another node.
+    let may_be_elsewhere = || {
+        let is_unknown = store.unreported_node().is_some() && !volume.per_node;
+        (is_unknown && volume.is_unwritten()) || newer_copy(store, volume).is_some()
+    };
+    if copy.removed {
+        volume.state = VolumeState::Removed;
+    } else if volume.state != VolumeState::Ready && !may_be_elsewhere() {
+        volume.state = VolumeState::Ready;
+    }
+}
+
+/// Drops the stale copies that were deleted, and lists older copies that have appeared, for example
+/// on a host that has rejoined.
+fn observe_stale_copies(store: &Store, volume: &mut Volume) {
+    let name = volume.name.clone();
+    volume.stale_copies.retain(|stale| {
+        let node = stale.node_id.parse().ok().and_then(|id| store.node(id));
+        let Some(node) = node.filter(|node| node.status.state() == NodeState::Ready) else {
+            return true;
+        };
+        node.copy(&name).is_some_and(|copy| copy.copy_id == stale.copy_id)
+    });
+    if volume.per_node {
+        return;
+    }
+    for (node, copy) in store.copies(&name) {
+        if volume.node != Some(node.id) && copy_id::supersedes(&volume.copy_id, &copy.copy_id) {
+            volume.add_stale(node, &copy.copy_id);
+        }
+    }
+}

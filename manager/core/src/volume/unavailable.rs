@@ -1,0 +1,57 @@
+//! The reasons why a task waits for its data, each with its remedy.
+
+use super::describe;
+
+/// The reason why no node can provide a mount's data. In the variants, `name` is a volume name or
+/// host path, and `node` is a node name.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Unavailable {
+    #[error(
+        "{} is on {node}, which has left the cluster; rejoin that host and run \"ctl node reclaim \
+         NODE\", {}", describe(.name), alternatives(.name)
+    )]
+    NodeRemoved { name: String, node: String },
+    #[error(
+        "path {name} is on a node that has left the cluster; rejoin that host and run \"ctl node \
+         reclaim NODE\", or deploy the stack again"
+    )]
+    ProjectNodeRemoved { name: String },
+    #[error(
+        "volume {name} is missing on {node}; mount its disk and restart the agent, {}",
+        alternatives(.name)
+    )]
+    Missing { name: String, node: String },
+    #[error("volume {name} was deleted on {node}; restore a backup, {}", alternatives(.name))]
+    Deleted { name: String, node: String },
+    #[error(
+        "{node} has a stale or different copy of {}; find the current copy with \"ctl volume ls \
+         --all-nodes\", {}", describe(.name), alternatives(.name)
+    )]
+    Stale { name: String, node: String },
+    #[error(
+        "{node} has a newer copy of {} than the cluster has recorded; to use it, run \"ctl volume \
+         adopt {name} --node {node}\"", describe(.name)
+    )]
+    Superseded { name: String, node: String },
+    #[error(
+        "{} exists on several nodes: {nodes}; choose a copy with \"ctl volume adopt {name} --node \
+         NODE\" or with a placement constraint", describe(.name)
+    )]
+    Ambiguous { name: String, nodes: String },
+    #[error(
+        "{} may exist on {node}, which has not connected since the cluster was restored; start its \
+         agent, run \"ctl node reclaim NODE\" if the host has rejoined, or remove it with \"ctl \
+         node rm {node}\"", describe(.name)
+    )]
+    Unreported { name: String, node: String },
+    #[error("external volume {name} not found on any node; create it with \"ctl volume create\"")]
+    External { name: String },
+}
+
+/// Describes the commands that give up the current copy.
+pub(super) fn alternatives(name: &str) -> String {
+    format!(
+        "use another copy with \"ctl volume adopt {name} --node NODE\", or start empty with \"ctl \
+         volume reset {name}\""
+    )
+}

@@ -1,0 +1,73 @@
+//! Control API handlers for volume records.
+
+use shoal_core::lookup;
+use shoal_core::store::Store;
+use shoal_core::volume::{self, ReclaimError, VolumeError};
+use shoal_proto::StatusExt;
+use shoal_proto::v1::{
+    AdoptVolumeRequest, ClusterVolume, ErrorReason, ListClusterVolumesResponse, NodeState,
+    ReclaimNodeRequest, ReclaimNodeResponse,
+};
+use tonic::Status;
+
+use super::Api;
+use super::error::not_found;
+
+pub(super) fn list(store: &Store) -> ListClusterVolumesResponse {
+    let mut volumes: Vec<ClusterVolume> = store.volumes().map(|one| (&**one).into()).collect();
+    volumes.sort_by(|a, b| (&a.name, &a.node_name).cmp(&(&b.name, &b.node_name)));
+    ListClusterVolumesResponse { volumes }
+}
+
+fn to_status(error: VolumeError) -> Status {
+    let refused = Status::failed_precondition(error.to_string());
+    match error {
+        VolumeError::Lookup(error) => not_found(error),
+        VolumeError::InUse { name, .. } => refused.with_object(ErrorReason::InUse, "volume", &name),
+        _ => refused,
+    }
+}
+
+impl Api {
+    pub(super) async fn handle_adopt_volume(&self, request: AdoptVolumeRequest) -> Result<ClusterVolume, Status> {
+        self.await_report(|store| {
+            let node = lookup::node(store, &request.node).ok();
+            request.volume.contains(['/', '@'])
+                || node.is_none_or(|node| node.copy(&request.volume).is_some())
+        })
+        .await;
+        let adopted = self.change(|store, context, changes| {
+            let node = lookup::node(store, &request.node).map_err(not_found)?;
+            volume::adopt(store, &request.volume, node, context, changes).map_err(to_status)
+        });
+        Ok((&adopted.await?.0).into())
+    }
+
+    pub(super) async fn handle_reset_volume(&self, name: &str) -> Result<ClusterVolume, Status> {
+        let reset = self.change(|store, context, changes| {
+            volume::reset(store, name, context, changes).map_err(to_status)
+        });
+        Ok((&reset.await?.0).into())
+    }
+
+    pub(super) async fn handle_remove_volume(&self, name: &str) -> Result<ClusterVolume, Status> {
+        let removed = self.change(|store, _, changes| volume::remove(store, name, changes).map_err(to_status));
+        Ok((&removed.await?.0).into())
+    }
+
+    pub(super) async fn handle_reclaim_node(&self, request: ReclaimNodeRequest) -> Result<ReclaimNodeResponse, Status> {
+        self.await_report(|store| {
+            let node = lookup::node(store, &request.node).ok();
+            node.is_none_or(|node| node.status.state() == NodeState::Ready)
+        })
+        .await;
+        let reclaimed = self.change(|store, context, changes| {
+            let node = lookup::node(store, &request.node).map_err(not_found)?;
+            volume::reclaim(store, node, &request.former, context, changes).map_err(|error| match error {
+                ReclaimError::NotFound(_) => Status::not_found(error.to_string()),
+                _ => Status::failed_precondition(error.to_string()),
+            })
+        });
+        Ok(reclaimed.await?.0)
+    }
+}
