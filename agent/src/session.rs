@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, bail};
+use shoal_core::node::{REJOIN_HINT, RESET_HINT};
 use shoal_manager::ca::Credentials;
 use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::api::time::std_duration;
@@ -53,8 +54,6 @@ const MAX_MESSAGE: usize = 256 << 20;
 const MAX_REDIRECTS: usize = 3;
 /// Number of queued outbound messages.
 const BACKLOG: usize = 16;
-const EXPIRED_HINT: &str = "this node's certificate has expired; if its clock is correct, remove it with \"ctl node \
-     rm\" and rejoin with a new --data-dir";
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The reason that a session closed without an error.
@@ -93,7 +92,7 @@ pub(crate) async fn run(
             Ok(SessionEnd::Closed) => tracing::info!("manager closed the session"),
             Err(error) => {
                 let error = format!("{error:#}");
-                let expired = is_expired(credentials).then_some(EXPIRED_HINT);
+                let expired = is_expired(credentials).then(expired_hint);
                 if backoff.should_log(&error) {
                     tracing::warn!(error, hint = expired, "no session with a manager");
                 }
@@ -137,6 +136,13 @@ impl Backoff {
 fn is_expired(credentials: &Credentials) -> bool {
     let certificate = credentials.current();
     certificate.identity().role == NodeRole::Worker && certificate.expires_at() <= SystemTime::now()
+}
+
+fn expired_hint() -> String {
+    format!(
+        "this node's certificate has expired; if its clock is correct, remove it with \"ctl node \
+         rm\", {RESET_HINT}; {REJOIN_HINT}"
+    )
 }
 
 /// Connects to the next manager. Also returns its endpoint, for separate log connections.

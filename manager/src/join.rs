@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use shoal_core::dispatch::status_validation;
-use shoal_core::node::{check_manager_limit, raft_id, serialize_role_change};
+use shoal_core::node::{REJOIN_HINT, RESET_HINT, check_manager_limit, raft_id, serialize_role_change};
 use shoal_core::settings::Settings;
 use shoal_core::store::{Node, Store};
 use shoal_proto::api::time::system_time;
@@ -326,8 +326,7 @@ pub(crate) fn is_removed(store: &Store, node: NodeId) -> bool {
 /// Returns the error that tells a node that it was removed from the cluster.
 pub(crate) fn removed(node: NodeId) -> Status {
     let mut status = Status::permission_denied(format!(
-        "node {node} was removed from the cluster; to join again, start the agent with a new \
-         --data-dir, --join and --token"
+        "node {node} was removed from the cluster; to join again, {RESET_HINT}; {REJOIN_HINT}"
     ));
     status.metadata_mut().insert("shoal-removed", MetadataValue::from_static("1"));
     status

@@ -9,6 +9,7 @@ mod state_dir;
 use std::num::NonZeroU64;
 
 use anyhow::{Context, bail};
+use shoal_core::node::{REJOIN_HINT, RESET_HINT};
 use shoal_manager::Bootstrap;
 use shoal_manager::ca::NodeCertificate;
 use shoal_manager::keys::{self, KeyError, UnlockKey};
@@ -62,12 +63,12 @@ pub(crate) async fn establish(config: &Config, address: &str) -> anyhow::Result<
         }
     } else if config.restore.is_some() && !dir.restore_file().exists() {
         bail!(
-            "{} belongs to a cluster already; to restore a backup, use a new --data-dir",
+            "{} belongs to a cluster already; to restore a backup, {RESET_HINT}",
             config.data_dir.display()
         );
     } else if !config.join.is_empty() && dir.is_first_node()? && dir.managers()?.len() <= 1 {
         bail!(
-            "{} belongs to a cluster of its own already; to join another, use a new --data-dir",
+            "{} belongs to a cluster of its own already; to join another, {RESET_HINT}",
             config.data_dir.display()
         );
     }
@@ -143,7 +144,7 @@ pub(crate) fn load(
     {
         bail!(
             "{} is missing, but the node is a manager; restore it, or remove the node from the \
-             cluster and rejoin with a new --data-dir",
+             cluster, {RESET_HINT}; {REJOIN_HINT}",
             dir.raft_dir().display()
         );
     }

@@ -19,6 +19,13 @@ pub use status::{
     with_inventory,
 };
 
+/// Tells an operator how to discard a node's cluster membership without losing its volumes.
+pub const RESET_HINT: &str = "stop the agent and delete only identity, node, raft and ca in its \
+     data directory, which also holds the volumes";
+/// Tells an operator what to do after [`RESET_HINT`] to return to the same cluster.
+pub const REJOIN_HINT: &str =
+    "then start it with --join and --token, and run \"ctl node reclaim NODE\" on a manager";
+
 /// Error returned when a node cannot be updated or removed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NodeError {

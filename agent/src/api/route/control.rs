@@ -2,6 +2,7 @@
 //! names the managers.
 
 use http::{Request, Response};
+use shoal_core::node::{REJOIN_HINT, RESET_HINT};
 use shoal_proto::StatusExt;
 use shoal_proto::v1::ErrorReason;
 use tonic::Status;
@@ -33,9 +34,8 @@ impl Control {
             },
             Role::Worker | Role::Unknown if self.managers.is_removed() => refuse(
                 ErrorReason::NodeRemoved,
-                "this node was removed from the cluster, or the cluster was recovered without \
-                 it; to join again, start the agent with a new --data-dir, --join and --token"
-                    .to_owned(),
+                format!("this node was removed from the cluster, or the cluster was recovered without \
+                     it; to join again, {RESET_HINT}; {REJOIN_HINT}"),
             ),
             Role::Worker | Role::Unknown => {
                 let managers = self.managers.addresses().join(", ");
