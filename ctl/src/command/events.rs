@@ -175,8 +175,8 @@ async fn follow(
 /// Returns whether the filters match only node-local events.
 fn is_all_local(filters: &[Filter]) -> bool {
     let mut types = filters.iter().filter(|filter| filter.key == "type").peekable();
-    let is_local = |filter: &Filter| matches!(filter.value.as_str(), "container" | "volume");
-    let is_named = filters.iter().any(|filter| matches!(filter.key, "container" | "volume"));
+    let is_local = |filter: &Filter| filter.value == "container";
+    let is_named = filters.iter().any(|filter| filter.key == "container");
     is_named || types.peek().is_some() && types.all(is_local)
 }
 
@@ -187,7 +187,9 @@ fn attribute<'a>(entry: &'a HistoryEntry, name: &str) -> &'a str {
 
 /// Returns Docker's event scope: `local` for node events and `swarm` for cluster events.
 fn scope(entry: &HistoryEntry) -> &'static str {
-    if LOCAL_TYPES.contains(&entry.kind.as_str()) { "local" } else { "swarm" }
+    // Nodes report the driver of their own volumes. Other volume events come from the managers.
+    let is_record = entry.kind == "volume" && attribute(entry, "driver").is_empty();
+    if LOCAL_TYPES.contains(&entry.kind.as_str()) && !is_record { "local" } else { "swarm" }
 }
 
 /// Returns whether `value` is the object's name, an image name without its tag, or an ID prefix.
