@@ -47,7 +47,7 @@ pub(crate) fn describe(
         trusted_roots: Vec::new(),
         generic_resources: generic_resources.to_vec(),
         volumes: Default::default(),
-volumes_outdated: false,
+        volumes_outdated: false,
         labels: labels.clone(),
     }
 }

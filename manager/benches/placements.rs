@@ -119,7 +119,7 @@ fn cluster(nodes: u64) -> Store {
                 stop_reason: String::new(),
                 preempted: false,
                 volume_warning: String::new(),
-volume_claims: Vec::new(),
+                volume_claims: Vec::new(),
                 pinned_node: None,
                 job_iteration: 0,
                 moving: false,

@@ -94,7 +94,8 @@ impl Api {
 
     /// Waits briefly until `is_reported` holds. The caller must check the condition again.
     async fn await_report(&self, is_reported: impl Fn(&Store) -> bool) {
-        let _ = tokio::time::timeout(REPORT_TIMEOUT, self.shared.raft.store_until(is_reported)).await;
+        let _ =
+            tokio::time::timeout(REPORT_TIMEOUT, self.shared.raft.store_until(is_reported)).await;
     }
 
     /// Runs `decide` on the latest state and commits its changes, retrying on conflicts.

@@ -303,7 +303,11 @@ fn attach_status(error: AttachError) -> Status {
         AttachError::Lookup(LookupError::Missing { kind, name }) => {
             Status::not_found(message).with_object(ErrorReason::NotFound, kind, &name)
         }
-        AttachError::Lookup(LookupError::Ambiguous { .. } | LookupError::AmbiguousName { .. } | LookupError::AmbiguousVolume { .. })
+        AttachError::Lookup(
+            LookupError::Ambiguous { .. }
+            | LookupError::AmbiguousName { .. }
+            | LookupError::AmbiguousVolume { .. },
+        )
         | AttachError::DuplicateNetwork { .. }
         | AttachError::Names => Status::invalid_argument(message),
         AttachError::TooMany | AttachError::TooManyNames => Status::resource_exhausted(message),

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use shoal_core::dispatch::status_validation;
-use shoal_core::node::{REJOIN_HINT, RESET_HINT, check_manager_limit, raft_id, serialize_role_change};
+use shoal_core::node::{
+    REJOIN_HINT, RESET_HINT, check_manager_limit, raft_id, serialize_role_change,
+};
 use shoal_core::settings::Settings;
 use shoal_core::store::{Node, Store};
 use shoal_proto::api::time::system_time;

@@ -27,6 +27,8 @@ pub const PROTOCOL_VERSION: u32 = 3;
 pub const MAX_HEADER_BYTES: u32 = 1 << 20;
 
 pub use api::error_info::StatusExt;
-pub use api::id::{ContainerId, IdError, NetworkId, NodeId, PayloadId, ServiceId, StackId, TaskId, VolumeId};
+pub use api::id::{
+    ContainerId, IdError, NetworkId, NodeId, PayloadId, ServiceId, StackId, TaskId, VolumeId,
+};
 pub use prost_types::{Duration as ProtoDuration, Timestamp};
 pub use units::bytesize::ByteSize;

@@ -19,6 +19,7 @@ pub mod scale;
 mod sessions;
 mod shared_resources;
 pub mod stale_disk;
+pub mod volumes;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};

@@ -26,6 +26,15 @@ fn restored_manager_does_not_depose_leader() {
 
 #[test]
 fn invariants_hold_under_random_faults() {
+    run_seeds(shoal_tests::sim::run);
+}
+
+#[test]
+fn tasks_start_only_on_their_own_current_data() {
+    run_seeds(shoal_tests::sim::volumes::run);
+}
+
+fn run_seeds(simulate: fn(u64)) {
     let first = env_number("SHOAL_FIRST_SEED", 1);
     let last = first + env_number("SHOAL_SEEDS", SEEDS);
     let end = Instant::now() + Duration::from_secs(env_number("SHOAL_SECONDS", SECONDS));
@@ -40,7 +49,7 @@ fn invariants_hold_under_random_faults() {
             if seed >= last {
                 return;
             }
-            if catch_unwind(AssertUnwindSafe(|| shoal_tests::sim::run(seed))).is_err() {
+            if catch_unwind(AssertUnwindSafe(|| simulate(seed))).is_err() {
                 failed.lock().unwrap().push(seed);
             }
         }

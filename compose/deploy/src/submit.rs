@@ -45,8 +45,12 @@ pub async fn deploy(
         true => credentials_by_service(&stack.spec, &credentials, events),
         false => BTreeMap::new(),
     };
-    let request =
-        DeployStackRequest { spec: Some(stack.spec.clone()), prune: options.prune, registry_auths, ..Default::default() };
+    let request = DeployStackRequest {
+        spec: Some(stack.spec.clone()),
+        prune: options.prune,
+        registry_auths,
+        ..Default::default()
+    };
     let deployed = client.control.deploy_stack(request).await;
     Ok(deployed.map_err(|status| deploy_error(stack, status))?.into_inner())
 }

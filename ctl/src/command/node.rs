@@ -170,7 +170,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
                 availability,
                 add_labels: labels(&update.label_add)?,
                 remove_labels: update.label_rm,
-accept_impact: false,
+                accept_impact: false,
                 role: update.role.map(|role| match role {
                     Role::Worker => NodeRole::Worker.into(),
                     Role::Manager => NodeRole::Manager.into(),

@@ -239,7 +239,11 @@ fn revoke_certificate(store: &Store, node: &Node, context: &Context<'_>, changes
     new.state.removed.retain(good);
     let until = context.now + longest_validity(store);
     let until = Some(timestamp(until));
-    new.state.removed.push(RemovedNode { id: node.id.to_string(), until, spec: Some(node.spec.clone()) });
+    new.state.removed.push(RemovedNode {
+        id: node.id.to_string(),
+        until,
+        spec: Some(node.spec.clone()),
+    });
     changes.update(context, new);
 }
 

@@ -242,7 +242,8 @@ impl Pass<'_> {
     ) {
         for requirement in &group.volumes {
             let recorded = changes.as_slice().len();
-            let claim = claim::claim(&self.with_claims, requirement, (task, node), context, changes);
+            let claim =
+                claim::claim(&self.with_claims, requirement, (task, node), context, changes);
             task.volume_claims.extend(claim);
             self.preview(changes, recorded);
         }
@@ -251,7 +252,8 @@ impl Pass<'_> {
     /// Makes the changes from index `first` on visible to the remaining tasks of this run.
     fn preview(&mut self, changes: &Changes, first: usize) {
         // A conflict recurs when the changes are staged, and is handled there.
-        let _ = self.with_claims.apply(self.store.version() + 1, changes.as_slice()[first..].to_vec());
+        let _ =
+            self.with_claims.apply(self.store.version() + 1, changes.as_slice()[first..].to_vec());
     }
 
     /// Adds version preconditions for the nodes used and reverts the temporary loads. They are

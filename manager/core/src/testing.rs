@@ -129,6 +129,7 @@ impl Cluster {
         let mut status = TaskStatus { state: state.into(), since, ..TaskStatus::default() };
         if let Some(before) = self.store.task(task).map(|task| &task.status) {
             (status.container_id, status.lineage) = (before.container_id.clone(), before.lineage);
+            status.anonymous_volumes.clone_from(&before.anonymous_volumes);
         }
         if state == TaskState::Running {
             status.set_health(shoal_proto::v1::Health::Healthy);
@@ -327,7 +328,7 @@ pub(crate) fn task(number: u128, service: &Service, slot: u64) -> Task {
         stop_reason: String::new(),
         preempted: false,
         volume_warning: String::new(),
-volume_claims: Vec::new(),
+        volume_claims: Vec::new(),
         pinned_node: None,
         job_iteration: service.job.iteration,
         moving: false,

@@ -34,7 +34,9 @@ use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
 use super::error::not_found;
-use super::{Api, cluster, events, logs, networks, nodes, rollout, secrets_configs, view, volumes, watch};
+use super::{
+    Api, cluster, events, logs, networks, nodes, rollout, secrets_configs, view, volumes, watch,
+};
 
 #[tonic::async_trait]
 impl Control for Api {
@@ -83,30 +85,48 @@ impl Control for Api {
         self.handle_remove_node(request.into_inner()).await
     }
 
-    async fn get_node_impact(&self, request: Request<v1::GetNodeImpactRequest>) -> Result<Response<v1::NodeImpact>, Status> {
+    async fn get_node_impact(
+        &self,
+        request: Request<v1::GetNodeImpactRequest>,
+    ) -> Result<Response<v1::NodeImpact>, Status> {
         let store = self.store_for(&request).await?;
-let node = lookup::node(&store, &request.into_inner().node).map_err(not_found)?;
-Ok(Response::new(volume::node_impact(&store, node)))
+        let node = lookup::node(&store, &request.into_inner().node).map_err(not_found)?;
+        Ok(Response::new(volume::node_impact(&store, node)))
     }
 
-    async fn reclaim_node(&self, request: Request<v1::ReclaimNodeRequest>) -> Result<Response<v1::ReclaimNodeResponse>, Status> {
+    async fn reclaim_node(
+        &self,
+        request: Request<v1::ReclaimNodeRequest>,
+    ) -> Result<Response<v1::ReclaimNodeResponse>, Status> {
         self.handle_reclaim_node(request.into_inner()).await.map(Response::new)
     }
 
-    async fn list_cluster_volumes(&self, request: Request<v1::ListClusterVolumesRequest>) -> Result<Response<v1::ListClusterVolumesResponse>, Status> {
+    async fn list_cluster_volumes(
+        &self,
+        request: Request<v1::ListClusterVolumesRequest>,
+    ) -> Result<Response<v1::ListClusterVolumesResponse>, Status> {
         let store = self.store_for(&request).await?;
-Ok(Response::new(volumes::list(&store)))
+        Ok(Response::new(volumes::list(&store)))
     }
 
-    async fn adopt_volume(&self, request: Request<v1::AdoptVolumeRequest>) -> Result<Response<v1::ClusterVolume>, Status> {
+    async fn adopt_volume(
+        &self,
+        request: Request<v1::AdoptVolumeRequest>,
+    ) -> Result<Response<v1::ClusterVolume>, Status> {
         self.handle_adopt_volume(request.into_inner()).await.map(Response::new)
     }
 
-    async fn reset_volume(&self, request: Request<v1::ClusterVolumeRequest>) -> Result<Response<v1::ClusterVolume>, Status> {
+    async fn reset_volume(
+        &self,
+        request: Request<v1::ClusterVolumeRequest>,
+    ) -> Result<Response<v1::ClusterVolume>, Status> {
         self.handle_reset_volume(&request.into_inner().volume).await.map(Response::new)
     }
 
-    async fn remove_cluster_volume(&self, request: Request<v1::ClusterVolumeRequest>) -> Result<Response<v1::ClusterVolume>, Status> {
+    async fn remove_cluster_volume(
+        &self,
+        request: Request<v1::ClusterVolumeRequest>,
+    ) -> Result<Response<v1::ClusterVolume>, Status> {
         self.handle_remove_volume(&request.into_inner().volume).await.map(Response::new)
     }
 

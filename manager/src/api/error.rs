@@ -16,9 +16,9 @@ pub(super) fn not_found(error: LookupError) -> Status {
         LookupError::Missing { kind, name } => {
             Status::not_found(error.to_string()).with_object(ErrorReason::NotFound, kind, name)
         }
-        LookupError::Ambiguous { .. } | LookupError::AmbiguousName { .. } | LookupError::AmbiguousVolume { .. } => {
-            Status::invalid_argument(error.to_string())
-        }
+        LookupError::Ambiguous { .. }
+        | LookupError::AmbiguousName { .. }
+        | LookupError::AmbiguousVolume { .. } => Status::invalid_argument(error.to_string()),
     }
 }
 
@@ -52,7 +52,9 @@ pub(super) fn deploy_status(error: DeployError) -> Status {
         DeployError::Removing { .. }
         | DeployError::ServiceRemoving { .. }
         | DeployError::HiddenFiles { .. }
-| DeployError::ReplicasUndecided { .. } | DeployError::ReplicasDecided { .. } | DeployError::DataOnOtherNode { .. }
+        | DeployError::ReplicasUndecided { .. }
+        | DeployError::ReplicasDecided { .. }
+        | DeployError::DataOnOtherNode { .. }
         | DeployError::NetworkInUse { .. } => Status::failed_precondition(message),
         DeployError::Stale { .. } => Status::aborted(message),
         DeployError::Network(error) => not_found(error),

@@ -7,11 +7,11 @@ use shoal_core::node::{self, NodeError, NodeUpdate};
 use shoal_core::scheduler;
 use shoal_core::store::{Node, Store};
 use shoal_core::volume::{self, DataAtRisk};
-use shoal_proto::{NodeId, StatusExt};
 use shoal_proto::v1::{
-    ErrorReason, ManagerState, NodeAvailability, NodeRole, NodeState, RemoveNodeRequest, RemoveNodeResponse,
-    UpdateNodeRequest, UpdateNodeResponse,
+    ErrorReason, ManagerState, NodeAvailability, NodeRole, NodeState, RemoveNodeRequest,
+    RemoveNodeResponse, UpdateNodeRequest, UpdateNodeResponse,
 };
+use shoal_proto::{NodeId, StatusExt};
 use tonic::{Response, Status};
 
 use super::Api;
@@ -79,7 +79,11 @@ fn to_status(error: NodeError) -> Status {
 }
 
 fn at_risk(node: &Node, error: &DataAtRisk) -> Status {
-    Status::failed_precondition(error.to_string()).with_object(ErrorReason::DataAtRisk, "node", &node.spec.name)
+    Status::failed_precondition(error.to_string()).with_object(
+        ErrorReason::DataAtRisk,
+        "node",
+        &node.spec.name,
+    )
 }
 
 fn parse_enum<T: TryFrom<i32>>(what: &str, number: Option<i32>) -> Result<Option<T>, Status> {
@@ -105,9 +109,9 @@ impl Api {
             .change(|store, context, changes| {
                 let node = lookup::node(store, &request.node).map_err(not_found)?;
                 node::update(store, node, &update, context, changes).map_err(to_status)?;
-if update.availability == Some(NodeAvailability::Drain) && !request.accept_impact {
-volume::check_drain(store, node).map_err(|error| at_risk(node, &error))?;
-}
+                if update.availability == Some(NodeAvailability::Drain) && !request.accept_impact {
+                    volume::check_drain(store, node).map_err(|error| at_risk(node, &error))?;
+                }
                 Ok(node.id)
             })
             .await?;
@@ -125,9 +129,9 @@ volume::check_drain(store, node).map_err(|error| at_risk(node, &error))?;
             .change(|store, context, changes| {
                 let node = lookup::node(store, &name).map_err(not_found)?;
                 node::remove(store, node, force, context, changes).map_err(to_status)?;
-if !force && !accept_impact {
-volume::check_removal(store, node).map_err(|error| at_risk(node, &error))?;
-}
+                if !force && !accept_impact {
+                    volume::check_removal(store, node).map_err(|error| at_risk(node, &error))?;
+                }
                 Ok(node.id)
             })
             .await?;

@@ -35,8 +35,9 @@ impl Api {
                     context,
                     changes,
                 );
-                let warnings = deploy::check_writers(store, WriterOptions::default(), context, changes);
-Ok((id, warnings.map_err(deploy_status)?))
+                let warnings =
+                    deploy::check_writers(store, WriterOptions::default(), context, changes);
+                Ok((id, warnings.map_err(deploy_status)?))
             })
             .await?;
         let service = store.service(id).map(|service| (&**service).into());
@@ -63,8 +64,9 @@ Ok((id, warnings.map_err(deploy_status)?))
                     context,
                     changes,
                 );
-                let warnings = deploy::check_writers(store, WriterOptions::default(), context, changes);
-Ok((service.id, warnings.map_err(deploy_status)?))
+                let warnings =
+                    deploy::check_writers(store, WriterOptions::default(), context, changes);
+                Ok((service.id, warnings.map_err(deploy_status)?))
             })
             .await?;
         let service = store.service(id).map(|service| (&**service).into());
@@ -94,14 +96,14 @@ Ok((service.id, warnings.map_err(deploy_status)?))
         request: ScaleServiceRequest,
     ) -> Result<ScaleServiceResponse, Status> {
         let options = WriterOptions { replicas: request.volume_replicas(), relocate_paths: false };
-let ScaleServiceRequest { service: name, replicas, .. } = request;
+        let ScaleServiceRequest { service: name, replicas, .. } = request;
         let ((id, warnings), store) = self
             .change(|store, context, changes| {
                 let service = lookup::service(store, &name).map_err(not_found)?;
                 deploy::scale_service(service, replicas, context, changes)
                     .map_err(deploy_status)?;
                 let warnings = deploy::check_writers(store, options, context, changes);
-Ok((service.id, warnings.map_err(deploy_status)?))
+                Ok((service.id, warnings.map_err(deploy_status)?))
             })
             .await?;
         let service = store.service(id).map(|service| (&**service).into());

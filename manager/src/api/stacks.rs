@@ -1,7 +1,7 @@
 //! Control API handlers for deploying and removing stacks.
 
-use shoal_core::image::registry_auth;
 use shoal_core::deploy::{DeployError, WriterOptions};
+use shoal_core::image::registry_auth;
 use shoal_core::{deploy, lookup};
 use shoal_proto::v1::{
     DeployStackRequest, DeployStackResponse, RemoveStackRequest, RemoveStackResponse,
@@ -17,18 +17,23 @@ impl Api {
         &self,
         request: DeployStackRequest,
     ) -> Result<DeployStackResponse, Status> {
-        let options = WriterOptions { replicas: request.volume_replicas(), relocate_paths: request.relocate_paths };
+        let options = WriterOptions {
+            replicas: request.volume_replicas(),
+            relocate_paths: request.relocate_paths,
+        };
         let DeployStackRequest { spec, prune, registry_auths, .. } = request;
         let spec = spec.unwrap_or_default();
         let name = spec.name.clone();
         // A newly created volume takes a moment to be reported.
         self.await_report(|store| deploy::missing_volume(store, &spec).is_none()).await;
-        let to_status = |error: DeployError| with_source_path(error.source_path(&spec), deploy_status(error));
-let ((deployed, warnings), store) = self
+        let to_status =
+            |error: DeployError| with_source_path(error.source_path(&spec), deploy_status(error));
+        let ((deployed, warnings), store) = self
             .change(|store, context, changes| {
                 let deployed = deploy::deploy_stack(store, spec.clone(), prune, context, changes)
                     .map_err(to_status)?;
-let warnings = deploy::check_writers(store, options, context, changes).map_err(to_status)?;
+                let warnings =
+                    deploy::check_writers(store, options, context, changes).map_err(to_status)?;
                 for service in spec.services.iter().filter_map(|service| service.spec.as_ref()) {
                     let login = registry_auths.get(&service.name);
                     registry_auth::set_for_service(store, &service.name, login, context, changes);

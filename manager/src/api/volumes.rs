@@ -29,7 +29,10 @@ fn to_status(error: VolumeError) -> Status {
 }
 
 impl Api {
-    pub(super) async fn handle_adopt_volume(&self, request: AdoptVolumeRequest) -> Result<ClusterVolume, Status> {
+    pub(super) async fn handle_adopt_volume(
+        &self,
+        request: AdoptVolumeRequest,
+    ) -> Result<ClusterVolume, Status> {
         self.await_report(|store| {
             let node = lookup::node(store, &request.node).ok();
             request.volume.contains(['/', '@'])
@@ -51,11 +54,15 @@ impl Api {
     }
 
     pub(super) async fn handle_remove_volume(&self, name: &str) -> Result<ClusterVolume, Status> {
-        let removed = self.change(|store, _, changes| volume::remove(store, name, changes).map_err(to_status));
+        let removed = self
+            .change(|store, _, changes| volume::remove(store, name, changes).map_err(to_status));
         Ok((&removed.await?.0).into())
     }
 
-    pub(super) async fn handle_reclaim_node(&self, request: ReclaimNodeRequest) -> Result<ReclaimNodeResponse, Status> {
+    pub(super) async fn handle_reclaim_node(
+        &self,
+        request: ReclaimNodeRequest,
+    ) -> Result<ReclaimNodeResponse, Status> {
         self.await_report(|store| {
             let node = lookup::node(store, &request.node).ok();
             node.is_none_or(|node| node.status.state() == NodeState::Ready)
@@ -63,9 +70,11 @@ impl Api {
         .await;
         let reclaimed = self.change(|store, context, changes| {
             let node = lookup::node(store, &request.node).map_err(not_found)?;
-            volume::reclaim(store, node, &request.former, context, changes).map_err(|error| match error {
-                ReclaimError::NotFound(_) => Status::not_found(error.to_string()),
-                _ => Status::failed_precondition(error.to_string()),
+            volume::reclaim(store, node, &request.former, context, changes).map_err(|error| {
+                match error {
+                    ReclaimError::NotFound(_) => Status::not_found(error.to_string()),
+                    _ => Status::failed_precondition(error.to_string()),
+                }
             })
         });
         Ok(reclaimed.await?.0)

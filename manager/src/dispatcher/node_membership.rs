@@ -90,7 +90,9 @@ mod tests {
         };
         let (manager, worker) = (node(NodeRole::Manager, 1), node(NodeRole::Worker, 0));
         for node in [&manager, &worker] {
-            let affected = touched(node, |node| node.description.volumes = [("data".to_owned(), Default::default())].into());
+            let affected = touched(node, |node| {
+                node.description.volumes = [("data".to_owned(), Default::default())].into()
+            });
             assert_eq!(affected, (false, false));
         }
         let moves = |node: &mut Node| node.status.address = "192.0.2.9:2377".to_owned();

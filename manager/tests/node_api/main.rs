@@ -140,7 +140,12 @@ async fn inventory_flood_does_not_fill_raft_log() {
     let cluster = Cluster::bootstrap().await;
     let worker = cluster.join("w1", NodeRole::Worker).await;
     let mut client = DispatcherClient::new(cluster.connect(&worker).await);
-    let volumes = |number| std::collections::BTreeMap::from([(format!("volume-{number}"), shoal_proto::v1::VolumeCopy::default())]);
+    let volumes = |number| {
+        std::collections::BTreeMap::from([(
+            format!("volume-{number}"),
+            shoal_proto::v1::VolumeCopy::default(),
+        )])
+    };
     let messages = async_stream::stream! {
         yield hello();
         for number in 1..=LAST {

@@ -474,9 +474,15 @@ pub struct NodeDescription {
     /// Generic resources configured on the agent, one entry per kind.
     #[prost(message, repeated, tag = "8")]
     pub generic_resources: ::prost::alloc::vec::Vec<GenericResource>,
-    /// Named volumes that the node has.
-    #[prost(string, repeated, tag = "10")]
-    pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The node's named volumes, and the host paths that tasks have written to, by name or path.
+    #[prost(btree_map = "string, message", tag = "10")]
+    pub volumes: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        VolumeCopy,
+    >,
+    /// Whether `volumes` comes from a cluster backup, and the node has not connected since the restore.
+    #[prost(bool, tag = "100")]
+    pub volumes_outdated: bool,
     /// Labels that the agent was started with.
     #[prost(btree_map = "string, string", tag = "11")]
     pub labels: ::prost::alloc::collections::BTreeMap<
@@ -507,6 +513,9 @@ pub struct NodeSpec {
     pub role: i32,
     #[prost(enumeration = "NodeAvailability", tag = "4")]
     pub availability: i32,
+    /// IDs that the host had before it rejoined; see Control.ReclaimNode.
+    #[prost(string, repeated, tag = "100")]
+    pub former_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for NodeSpec {
     const NAME: &'static str = "NodeSpec";
@@ -869,10 +878,10 @@ pub struct Mount {
     /// volume only: do not copy the image's files into a new volume.
     #[prost(bool, tag = "9")]
     pub no_copy: bool,
-    /// Allow scheduling on a node that lacks the volume, even if another node has it. The task then
-    /// starts with an empty volume. Volume mounts only.
+    /// Whether the data may be lost: a task may start on another node with an empty volume or
+    /// directory.
     #[prost(bool, tag = "10")]
-    pub movable: bool,
+    pub disposable: bool,
     /// Path within the volume or image to mount. Empty to mount its root.
     #[prost(string, tag = "11")]
     pub subpath: ::prost::alloc::string::String,
@@ -894,6 +903,15 @@ pub struct Mount {
     /// last container that shares it this way, but never with a container that mounts it by name.
     #[prost(bool, tag = "16")]
     pub inherited: bool,
+    /// Whether the source has the same content on every node, so that it pins no task.
+    #[prost(bool, tag = "100")]
+    pub shared_storage: bool,
+    /// How several replicas use the source. Defaults to the choice recorded for the volume.
+    #[prost(enumeration = "VolumeReplicas", tag = "101")]
+    pub replicas: i32,
+    /// ID of the node that has the source, for a path in a compose project. Bind mounts only.
+    #[prost(string, tag = "102")]
+    pub node_id: ::prost::alloc::string::String,
 }
 impl ::prost::Name for Mount {
     const NAME: &'static str = "Mount";
@@ -1987,10 +2005,10 @@ pub struct TaskStatus {
     /// Set together with container_id.
     #[prost(uint64, tag = "12")]
     pub lineage: u64,
-    /// Whether the task mounts anonymous volumes, which the next task in its slot can only reuse on
-    /// this node. Set together with container_id.
-    #[prost(bool, tag = "13")]
-    pub has_anonymous_volumes: bool,
+    /// Names of the anonymous volumes that the task mounts, which the next task in its slot can only
+    /// reuse on this node. Set together with container_id.
+    #[prost(string, repeated, tag = "13")]
+    pub anonymous_volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Human-readable warning about untrusted symlinks in the task's mount sources.
     #[prost(string, tag = "130")]
     pub mount_warning: ::prost::alloc::string::String,
@@ -2098,8 +2116,8 @@ pub struct Task {
     /// Whether the slot has moved on to other storage, so that this task's storage will not be reused.
     #[prost(bool, tag = "22")]
     pub storage_superseded: bool,
-    /// Whether this task of a global service was stopped because its node is drained or ineligible.
-    /// The node keeps its storage.
+    /// Whether the task's slot is not needed at present: it was scaled down, or it belongs to a global
+    /// service and its node is drained or ineligible. The node keeps its storage.
     #[prost(bool, tag = "23")]
     pub dormant: bool,
     /// The scheduler stopped the task to free resources for a task of higher priority.
@@ -2112,6 +2130,9 @@ pub struct Task {
     /// Tasks whose namespaces or volumes this task shares. Assigned by the scheduler.
     #[prost(message, repeated, tag = "30")]
     pub colocated_tasks: ::prost::alloc::vec::Vec<ColocatedTask>,
+    /// The copies of volumes and host paths that the task must mount. Assigned by the scheduler.
+    #[prost(message, repeated, tag = "100")]
+    pub volume_claims: ::prost::alloc::vec::Vec<VolumeClaim>,
 }
 impl ::prost::Name for Task {
     const NAME: &'static str = "Task";
@@ -2166,6 +2187,148 @@ impl ::prost::Name for Predecessor {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.Predecessor".into()
+    }
+}
+/// The cluster's record of a named local volume or a writable host path.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ClusterVolume {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub meta: ::core::option::Option<Meta>,
+    /// Name of the volume on its node, or an absolute host path.
+    #[prost(string, tag = "3")]
+    pub name: ::prost::alloc::string::String,
+    /// Mount source in the service spec. Differs from `name` for templates and per-slot volumes.
+    #[prost(string, tag = "4")]
+    pub source: ::prost::alloc::string::String,
+    /// The slot that owns the volume if replicas have separate volumes, otherwise 0.
+    #[prost(uint64, tag = "5")]
+    pub slot: u64,
+    /// Whether only global services use the volume. Each node then has a record of this name.
+    #[prost(bool, tag = "6")]
+    pub per_node: bool,
+    /// Identity of the current copy, as VOLUME_ID.GENERATION.RANDOM.
+    #[prost(string, tag = "7")]
+    pub copy_id: ::prost::alloc::string::String,
+    /// Node of the current copy, which may have been removed. Empty until a task is scheduled.
+    #[prost(string, tag = "8")]
+    pub node_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "9")]
+    pub node_name: ::prost::alloc::string::String,
+    #[prost(enumeration = "VolumeState", tag = "10")]
+    pub state: i32,
+    /// Services that use or have used the volume.
+    #[prost(message, repeated, tag = "11")]
+    pub users: ::prost::alloc::vec::Vec<VolumeUser>,
+    #[prost(enumeration = "VolumeReplicas", tag = "12")]
+    pub replicas: i32,
+    /// Superseded copies that are still on their nodes.
+    #[prost(message, repeated, tag = "13")]
+    pub stale_copies: ::prost::alloc::vec::Vec<StaleCopy>,
+}
+impl ::prost::Name for ClusterVolume {
+    const NAME: &'static str = "ClusterVolume";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ClusterVolume".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ClusterVolume".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeUser {
+    /// Full service name.
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    #[prost(uint64, repeated, tag = "2")]
+    pub slots: ::prost::alloc::vec::Vec<u64>,
+    /// Mount target in the service's containers.
+    #[prost(string, tag = "3")]
+    pub target: ::prost::alloc::string::String,
+    /// Whether the service was removed or no longer mounts the volume.
+    #[prost(bool, tag = "4")]
+    pub former: bool,
+}
+impl ::prost::Name for VolumeUser {
+    const NAME: &'static str = "VolumeUser";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.VolumeUser".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.VolumeUser".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StaleCopy {
+    #[prost(string, tag = "1")]
+    pub node_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub node_name: ::prost::alloc::string::String,
+    /// Empty for a volume of the same name that no task has used.
+    #[prost(string, tag = "3")]
+    pub copy_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for StaleCopy {
+    const NAME: &'static str = "StaleCopy";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StaleCopy".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StaleCopy".into()
+    }
+}
+/// A node's report about one of its volumes or host paths.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeCopy {
+    /// Identity stored with the data. Empty if no task has used it.
+    #[prost(string, tag = "1")]
+    pub copy_id: ::prost::alloc::string::String,
+    /// Whether another copy has superseded this copy.
+    #[prost(bool, tag = "2")]
+    pub stale: bool,
+    /// Whether an operator has deleted the copy. Reported until the managers have recorded that.
+    #[prost(bool, tag = "3")]
+    pub removed: bool,
+    /// Whether the volume is a network filesystem or a tmpfs.
+    #[prost(bool, tag = "4")]
+    pub portable: bool,
+}
+impl ::prost::Name for VolumeCopy {
+    const NAME: &'static str = "VolumeCopy";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.VolumeCopy".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.VolumeCopy".into()
+    }
+}
+/// Binds one of a task's mounts to one copy of a volume.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeClaim {
+    /// Target of the mount.
+    #[prost(string, tag = "1")]
+    pub target: ::prost::alloc::string::String,
+    /// Volume name or host path to mount instead of the mount's source.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub volume_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub copy_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for VolumeClaim {
+    const NAME: &'static str = "VolumeClaim";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.VolumeClaim".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.VolumeClaim".into()
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3400,6 +3563,80 @@ impl TaskActivity {
             "TASK_ACTIVITY_AWAITING_DISK_SPACE" => Some(Self::AwaitingDiskSpace),
             "TASK_ACTIVITY_POST_START_HOOKS" => Some(Self::PostStartHooks),
             "TASK_ACTIVITY_AWAITING_HEALTH_CHECK" => Some(Self::AwaitingHealthCheck),
+            _ => None,
+        }
+    }
+}
+/// How the replicas of a service use a writable volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum VolumeReplicas {
+    Unspecified = 0,
+    /// All replicas run on one node and mount the same volume.
+    Shared = 1,
+    /// Each slot has its own volume: NAME for slot 1 and NAME.slotN for the others. With a host path,
+    /// each slot has its own node.
+    Separate = 2,
+}
+impl VolumeReplicas {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "VOLUME_REPLICAS_UNSPECIFIED",
+            Self::Shared => "VOLUME_REPLICAS_SHARED",
+            Self::Separate => "VOLUME_REPLICAS_SEPARATE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "VOLUME_REPLICAS_UNSPECIFIED" => Some(Self::Unspecified),
+            "VOLUME_REPLICAS_SHARED" => Some(Self::Shared),
+            "VOLUME_REPLICAS_SEPARATE" => Some(Self::Separate),
+            _ => None,
+        }
+    }
+}
+/// State of the current copy of a volume. Containers start only on a copy that is ready.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum VolumeState {
+    /// No task has used the volume. Its node may create it, and the scheduler may pick another node.
+    New = 0,
+    /// The operator has accepted an empty volume. Like NEW, but existing data is never used.
+    Reset = 1,
+    /// The node is to give the identity to the data that it already has.
+    Adopting = 2,
+    /// The node has confirmed that it has the copy.
+    Ready = 3,
+    /// The copy was deleted on its node while a service still referred to it.
+    Removed = 4,
+}
+impl VolumeState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::New => "VOLUME_STATE_NEW",
+            Self::Reset => "VOLUME_STATE_RESET",
+            Self::Adopting => "VOLUME_STATE_ADOPTING",
+            Self::Ready => "VOLUME_STATE_READY",
+            Self::Removed => "VOLUME_STATE_REMOVED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "VOLUME_STATE_NEW" => Some(Self::New),
+            "VOLUME_STATE_RESET" => Some(Self::Reset),
+            "VOLUME_STATE_ADOPTING" => Some(Self::Adopting),
+            "VOLUME_STATE_READY" => Some(Self::Ready),
+            "VOLUME_STATE_REMOVED" => Some(Self::Removed),
             _ => None,
         }
     }
@@ -7480,6 +7717,9 @@ pub struct UpdateNodeRequest {
     /// New role. Demotion fails if too few managers would remain.
     #[prost(enumeration = "NodeRole", optional, tag = "5")]
     pub role: ::core::option::Option<i32>,
+    /// Drain the node even if services cannot leave it because of their data.
+    #[prost(bool, tag = "100")]
+    pub accept_impact: bool,
 }
 impl ::prost::Name for UpdateNodeRequest {
     const NAME: &'static str = "UpdateNodeRequest";
@@ -7510,9 +7750,12 @@ impl ::prost::Name for UpdateNodeResponse {
 pub struct RemoveNodeRequest {
     #[prost(string, tag = "1")]
     pub node: ::prost::alloc::string::String,
-    /// Remove the node even if it is not down.
+    /// Remove the node even if it is not down. Implies `accept_impact`.
     #[prost(bool, tag = "2")]
     pub force: bool,
+    /// Remove the node even if data becomes unreachable.
+    #[prost(bool, tag = "100")]
+    pub accept_impact: bool,
 }
 impl ::prost::Name for RemoveNodeRequest {
     const NAME: &'static str = "RemoveNodeRequest";
@@ -7537,6 +7780,147 @@ impl ::prost::Name for RemoveNodeResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.RemoveNodeResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetNodeImpactRequest {
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+}
+impl ::prost::Name for GetNodeImpactRequest {
+    const NAME: &'static str = "GetNodeImpactRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetNodeImpactRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetNodeImpactRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodeImpact {
+    /// Volumes and host paths whose current copy is on the node. Removal makes them unreachable.
+    #[prost(message, repeated, tag = "1")]
+    pub volumes: ::prost::alloc::vec::Vec<ClusterVolume>,
+    /// Services with tasks that cannot run on another node. A drain stops those tasks.
+    #[prost(string, repeated, tag = "2")]
+    pub pinned_services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Tasks, as SERVICE.SLOT, that would leave anonymous volumes behind.
+    #[prost(string, repeated, tag = "3")]
+    pub anonymous_volume_tasks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for NodeImpact {
+    const NAME: &'static str = "NodeImpact";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.NodeImpact".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.NodeImpact".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReclaimNodeRequest {
+    /// The host's present node.
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    /// Name or ID of its former node, which must be down or removed. Defaults to the name with which
+    /// the host joined.
+    #[prost(string, tag = "2")]
+    pub former: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ReclaimNodeRequest {
+    const NAME: &'static str = "ReclaimNodeRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ReclaimNodeRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ReclaimNodeRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReclaimNodeResponse {
+    /// The node's name from now on.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Volumes and host paths that the node has regained.
+    #[prost(string, repeated, tag = "2")]
+    pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Volumes of the former node whose current copy the host lacks. Their tasks keep waiting.
+    #[prost(string, repeated, tag = "3")]
+    pub missing: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for ReclaimNodeResponse {
+    const NAME: &'static str = "ReclaimNodeResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ReclaimNodeResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ReclaimNodeResponse".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListClusterVolumesRequest {}
+impl ::prost::Name for ListClusterVolumesRequest {
+    const NAME: &'static str = "ListClusterVolumesRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListClusterVolumesRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListClusterVolumesRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListClusterVolumesResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub volumes: ::prost::alloc::vec::Vec<ClusterVolume>,
+}
+impl ::prost::Name for ListClusterVolumesResponse {
+    const NAME: &'static str = "ListClusterVolumesResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListClusterVolumesResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListClusterVolumesResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClusterVolumeRequest {
+    /// Volume name, host path or record ID. NAME@NODE selects among records of the same name.
+    #[prost(string, tag = "1")]
+    pub volume: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ClusterVolumeRequest {
+    const NAME: &'static str = "ClusterVolumeRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ClusterVolumeRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ClusterVolumeRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AdoptVolumeRequest {
+    /// The volume, as in ClusterVolumeRequest.
+    #[prost(string, tag = "1")]
+    pub volume: ::prost::alloc::string::String,
+    /// The node whose data to use.
+    #[prost(string, tag = "2")]
+    pub node: ::prost::alloc::string::String,
+}
+impl ::prost::Name for AdoptVolumeRequest {
+    const NAME: &'static str = "AdoptVolumeRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.AdoptVolumeRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.AdoptVolumeRequest".into()
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7591,6 +7975,12 @@ pub struct DeployStackRequest {
         ::prost::alloc::string::String,
         RegistryAuth,
     >,
+    /// Use the project paths in the spec even if services have written to them on another node.
+    #[prost(bool, tag = "100")]
+    pub relocate_paths: bool,
+    /// Choice for volumes that several replicas write to and for which none has been made.
+    #[prost(enumeration = "VolumeReplicas", tag = "101")]
+    pub volume_replicas: i32,
 }
 impl ::prost::Name for DeployStackRequest {
     const NAME: &'static str = "DeployStackRequest";
@@ -7840,6 +8230,8 @@ impl ::prost::Name for CreateServiceRequest {
 pub struct CreateServiceResponse {
     #[prost(message, optional, tag = "1")]
     pub service: ::core::option::Option<Service>,
+    #[prost(string, repeated, tag = "100")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for CreateServiceResponse {
     const NAME: &'static str = "CreateServiceResponse";
@@ -7879,6 +8271,8 @@ impl ::prost::Name for UpdateServiceRequest {
 pub struct UpdateServiceResponse {
     #[prost(message, optional, tag = "1")]
     pub service: ::core::option::Option<Service>,
+    #[prost(string, repeated, tag = "100")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for UpdateServiceResponse {
     const NAME: &'static str = "UpdateServiceResponse";
@@ -8133,6 +8527,9 @@ pub struct ScaleServiceRequest {
     pub service: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
     pub replicas: u64,
+    /// Choice for the service's writable volumes for which none has been made.
+    #[prost(enumeration = "VolumeReplicas", tag = "100")]
+    pub volume_replicas: i32,
 }
 impl ::prost::Name for ScaleServiceRequest {
     const NAME: &'static str = "ScaleServiceRequest";
@@ -8148,6 +8545,8 @@ impl ::prost::Name for ScaleServiceRequest {
 pub struct ScaleServiceResponse {
     #[prost(message, optional, tag = "1")]
     pub service: ::core::option::Option<Service>,
+    #[prost(string, repeated, tag = "100")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for ScaleServiceResponse {
     const NAME: &'static str = "ScaleServiceResponse";
@@ -8995,6 +9394,145 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "RemoveNode"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lists the data and services that removing or draining a node would affect.
+        pub async fn get_node_impact(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetNodeImpactRequest>,
+        ) -> std::result::Result<tonic::Response<super::NodeImpact>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/GetNodeImpact",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "GetNodeImpact"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Gives a rejoined or restored host the volumes, name and labels of its former node, which is
+        /// removed.
+        pub async fn reclaim_node(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReclaimNodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReclaimNodeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/ReclaimNode",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "ReclaimNode"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the records of named local volumes and writable host paths.
+        pub async fn list_cluster_volumes(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListClusterVolumesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListClusterVolumesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/ListClusterVolumes",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "ListClusterVolumes"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Makes the data on a node the current copy of a volume. Tasks on another copy are replaced.
+        pub async fn adopt_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AdoptVolumeRequest>,
+        ) -> std::result::Result<tonic::Response<super::ClusterVolume>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/AdoptVolume",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "AdoptVolume"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lets a volume's tasks start with an empty volume. The previous copy is kept and marked stale.
+        pub async fn reset_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ClusterVolumeRequest>,
+        ) -> std::result::Result<tonic::Response<super::ClusterVolume>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/ResetVolume",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "ResetVolume"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Removes the record of a volume that no service uses. Deletes no data.
+        pub async fn remove_cluster_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ClusterVolumeRequest>,
+        ) -> std::result::Result<tonic::Response<super::ClusterVolume>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/RemoveClusterVolume",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "RemoveClusterVolume"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Returns the token that a host needs to join the cluster.
         pub async fn get_join_token(
             &mut self,
@@ -9820,6 +10358,43 @@ pub mod control_server {
             tonic::Response<super::RemoveNodeResponse>,
             tonic::Status,
         >;
+        /// Lists the data and services that removing or draining a node would affect.
+        async fn get_node_impact(
+            &self,
+            request: tonic::Request<super::GetNodeImpactRequest>,
+        ) -> std::result::Result<tonic::Response<super::NodeImpact>, tonic::Status>;
+        /// Gives a rejoined or restored host the volumes, name and labels of its former node, which is
+        /// removed.
+        async fn reclaim_node(
+            &self,
+            request: tonic::Request<super::ReclaimNodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReclaimNodeResponse>,
+            tonic::Status,
+        >;
+        /// Lists the records of named local volumes and writable host paths.
+        async fn list_cluster_volumes(
+            &self,
+            request: tonic::Request<super::ListClusterVolumesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListClusterVolumesResponse>,
+            tonic::Status,
+        >;
+        /// Makes the data on a node the current copy of a volume. Tasks on another copy are replaced.
+        async fn adopt_volume(
+            &self,
+            request: tonic::Request<super::AdoptVolumeRequest>,
+        ) -> std::result::Result<tonic::Response<super::ClusterVolume>, tonic::Status>;
+        /// Lets a volume's tasks start with an empty volume. The previous copy is kept and marked stale.
+        async fn reset_volume(
+            &self,
+            request: tonic::Request<super::ClusterVolumeRequest>,
+        ) -> std::result::Result<tonic::Response<super::ClusterVolume>, tonic::Status>;
+        /// Removes the record of a volume that no service uses. Deletes no data.
+        async fn remove_cluster_volume(
+            &self,
+            request: tonic::Request<super::ClusterVolumeRequest>,
+        ) -> std::result::Result<tonic::Response<super::ClusterVolume>, tonic::Status>;
         /// Returns the token that a host needs to join the cluster.
         async fn get_join_token(
             &self,
@@ -10368,6 +10943,276 @@ pub mod control_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RemoveNodeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Control/GetNodeImpact" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetNodeImpactSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::GetNodeImpactRequest>
+                    for GetNodeImpactSvc<T> {
+                        type Response = super::NodeImpact;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetNodeImpactRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::get_node_impact(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetNodeImpactSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Control/ReclaimNode" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReclaimNodeSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::ReclaimNodeRequest>
+                    for ReclaimNodeSvc<T> {
+                        type Response = super::ReclaimNodeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReclaimNodeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::reclaim_node(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReclaimNodeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Control/ListClusterVolumes" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListClusterVolumesSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::ListClusterVolumesRequest>
+                    for ListClusterVolumesSvc<T> {
+                        type Response = super::ListClusterVolumesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListClusterVolumesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::list_cluster_volumes(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListClusterVolumesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Control/AdoptVolume" => {
+                    #[allow(non_camel_case_types)]
+                    struct AdoptVolumeSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::AdoptVolumeRequest>
+                    for AdoptVolumeSvc<T> {
+                        type Response = super::ClusterVolume;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AdoptVolumeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::adopt_volume(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AdoptVolumeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Control/ResetVolume" => {
+                    #[allow(non_camel_case_types)]
+                    struct ResetVolumeSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::ClusterVolumeRequest>
+                    for ResetVolumeSvc<T> {
+                        type Response = super::ClusterVolume;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ClusterVolumeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::reset_volume(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ResetVolumeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Control/RemoveClusterVolume" => {
+                    #[allow(non_camel_case_types)]
+                    struct RemoveClusterVolumeSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::ClusterVolumeRequest>
+                    for RemoveClusterVolumeSvc<T> {
+                        type Response = super::ClusterVolume;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ClusterVolumeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::remove_cluster_volume(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RemoveClusterVolumeSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -12186,6 +13031,15 @@ pub struct Volume {
     /// Disk usage in bytes, if requested. 0 for a volume backed by external storage.
     #[prost(uint64, tag = "9")]
     pub size: u64,
+    /// Identity of this copy; see ClusterVolume. Empty if no task has used the volume.
+    #[prost(string, tag = "100")]
+    pub copy_id: ::prost::alloc::string::String,
+    /// Whether another copy has superseded this copy.
+    #[prost(bool, tag = "101")]
+    pub stale: bool,
+    /// Services that need this copy, even if they have no task at present.
+    #[prost(string, repeated, tag = "102")]
+    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for Volume {
     const NAME: &'static str = "Volume";
@@ -17074,6 +17928,8 @@ pub enum ErrorReason {
     NodeRemoved = 8,
     /// The managers have not elected a leader.
     NoLeader = 9,
+    /// The operation would make data unreachable or stop a service that cannot move.
+    DataAtRisk = 100,
 }
 impl ErrorReason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -17092,6 +17948,7 @@ impl ErrorReason {
             Self::ManagerLocked => "ERROR_REASON_MANAGER_LOCKED",
             Self::NodeRemoved => "ERROR_REASON_NODE_REMOVED",
             Self::NoLeader => "ERROR_REASON_NO_LEADER",
+            Self::DataAtRisk => "ERROR_REASON_DATA_AT_RISK",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -17107,6 +17964,7 @@ impl ErrorReason {
             "ERROR_REASON_MANAGER_LOCKED" => Some(Self::ManagerLocked),
             "ERROR_REASON_NODE_REMOVED" => Some(Self::NodeRemoved),
             "ERROR_REASON_NO_LEADER" => Some(Self::NoLeader),
+            "ERROR_REASON_DATA_AT_RISK" => Some(Self::DataAtRisk),
             _ => None,
         }
     }
@@ -17500,9 +18358,12 @@ impl ::prost::Name for ImageReport {
 /// Node-local state that affects scheduling and other nodes.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Inventory {
-    /// Named volumes.
-    #[prost(string, repeated, tag = "1")]
-    pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Named volumes and written host paths; see NodeDescription.
+    #[prost(btree_map = "string, message", tag = "1")]
+    pub volumes: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        VolumeCopy,
+    >,
     /// Reason why the node cannot accept tasks; see NodeStatus.
     #[prost(message, optional, tag = "2")]
     pub unschedulable_reason: ::core::option::Option<UnschedulableReason>,
@@ -17786,7 +18647,7 @@ impl ::prost::Name for Peer {
 pub struct AssignmentChange {
     #[prost(
         oneof = "assignment_change::Change",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
+        tags = "1, 2, 3, 100, 101, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
     )]
     pub change: ::core::option::Option<assignment_change::Change>,
 }
@@ -17800,6 +18661,11 @@ pub mod assignment_change {
         Network(super::Network),
         #[prost(message, tag = "3")]
         Frontend(super::ServiceFrontend),
+        /// A volume of which the node has the current copy or a stale copy.
+        #[prost(message, tag = "100")]
+        Volume(super::ClusterVolume),
+        #[prost(string, tag = "101")]
+        RemoveVolume(::prost::alloc::string::String),
         #[prost(string, tag = "4")]
         RemoveTask(::prost::alloc::string::String),
         #[prost(string, tag = "5")]
@@ -18917,7 +19783,7 @@ pub mod dispatcher_server {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Object {
-    #[prost(oneof = "object::Object", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "object::Object", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
     pub object: ::core::option::Option<object::Object>,
 }
 /// Nested message and enum types in `Object`.
@@ -18942,6 +19808,8 @@ pub mod object {
         Container(super::Container),
         #[prost(message, tag = "9")]
         Revision(super::Revision),
+        #[prost(message, tag = "10")]
+        Volume(super::ClusterVolume),
     }
 }
 impl ::prost::Name for Object {
@@ -19053,13 +19921,16 @@ impl ::prost::Name for ClusterState {
         "/shoal.v1.ClusterState".into()
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RemovedNode {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
     /// Time by which the node's certificate will have expired.
     #[prost(message, optional, tag = "2")]
     pub until: ::core::option::Option<::prost_types::Timestamp>,
+    /// Name and labels of the node, for a host that rejoins.
+    #[prost(message, optional, tag = "3")]
+    pub spec: ::core::option::Option<NodeSpec>,
 }
 impl ::prost::Name for RemovedNode {
     const NAME: &'static str = "RemovedNode";
@@ -19175,10 +20046,13 @@ impl ::prost::Name for NodeReport {
         "/shoal.v1.NodeReport".into()
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NamedVolumes {
-    #[prost(string, repeated, tag = "1")]
-    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(btree_map = "string, message", tag = "1")]
+    pub copies: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        VolumeCopy,
+    >,
 }
 impl ::prost::Name for NamedVolumes {
     const NAME: &'static str = "NamedVolumes";
@@ -19274,6 +20148,7 @@ pub enum ObjectKind {
     Payload = 7,
     Container = 8,
     Revision = 9,
+    Volume = 10,
 }
 impl ObjectKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -19292,6 +20167,7 @@ impl ObjectKind {
             Self::Payload => "OBJECT_KIND_PAYLOAD",
             Self::Container => "OBJECT_KIND_CONTAINER",
             Self::Revision => "OBJECT_KIND_REVISION",
+            Self::Volume => "OBJECT_KIND_VOLUME",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -19307,6 +20183,7 @@ impl ObjectKind {
             "OBJECT_KIND_PAYLOAD" => Some(Self::Payload),
             "OBJECT_KIND_CONTAINER" => Some(Self::Container),
             "OBJECT_KIND_REVISION" => Some(Self::Revision),
+            "OBJECT_KIND_VOLUME" => Some(Self::Volume),
             _ => None,
         }
     }

@@ -39,8 +39,8 @@ impl ClusterView {
                 Change::Endpoint(object) => (Kind::Endpoint, &object.task_id),
                 Change::Container(object) => (Kind::Container, &object.id),
                 Change::Payload(object) => (Kind::Payload, &object.id),
-Change::Volume(object) => (Kind::Volume, &object.id),
-Change::RemoveVolume(id) => (Kind::Volume, id),
+                Change::Volume(object) => (Kind::Volume, &object.id),
+                Change::RemoveVolume(id) => (Kind::Volume, id),
                 Change::RemovePeer(id) => (Kind::Peer, id),
                 Change::RemoveNetwork(id) => (Kind::Network, id),
                 Change::RemoveFrontend(id) => (Kind::Frontend, id),
@@ -56,7 +56,8 @@ Change::RemoveVolume(id) => (Kind::Volume, id),
                     | Change::RemoveFrontend(_)
                     | Change::RemoveEndpoint(_)
                     | Change::RemoveContainer(_)
-                    | Change::RemovePayload(_) | Change::RemoveVolume(_)
+                    | Change::RemovePayload(_)
+                    | Change::RemoveVolume(_)
             );
             match is_removal {
                 true => drop(self.0.remove(&key)),

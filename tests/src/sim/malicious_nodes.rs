@@ -57,7 +57,8 @@ pub(super) fn hello(rng: &mut Rng, hello: &mut Hello) {
 
 /// Generates a bogus inventory to send during a session.
 pub(super) fn inventory(rng: &mut Rng) -> Inventory {
-    let volumes = (0..rng.below(4)).map(|number| (format!("volume-{number}"), Default::default())).collect();
+    let volumes =
+        (0..rng.below(4)).map(|number| (format!("volume-{number}"), Default::default())).collect();
     let unschedulable_reason =
         rng.chance(50).then(|| NodeCondition::DiskFull.with_message("not really"));
     Inventory { volumes, unschedulable_reason, ..Inventory::default() }

@@ -34,8 +34,10 @@ impl Control {
             },
             Role::Worker | Role::Unknown if self.managers.is_removed() => refuse(
                 ErrorReason::NodeRemoved,
-                format!("this node was removed from the cluster, or the cluster was recovered without \
-                     it; to join again, {RESET_HINT}; {REJOIN_HINT}"),
+                format!(
+                    "this node was removed from the cluster, or the cluster was recovered without \
+                     it; to join again, {RESET_HINT}; {REJOIN_HINT}"
+                ),
             ),
             Role::Worker | Role::Unknown => {
                 let managers = self.managers.addresses().join(", ");

@@ -292,7 +292,12 @@ pub(super) fn prepare_sources<'a>(
 }
 
 /// Creates the source of one of the spec's bind mounts if it is missing and the mount allows that.
-pub(crate) fn create_bind_source(node: &Node, container: &str, mount: Mount, spec: &ContainerSpec) -> Result<(), String> {
+pub(crate) fn create_bind_source(
+    node: &Node,
+    container: &str,
+    mount: Mount,
+    spec: &ContainerSpec,
+) -> Result<(), String> {
     let all = effective_mounts(spec, &ImageConfiguration::default())?;
     let target = target(&mount.target)?.to_string_lossy().into_owned();
     prepare_sources(node, container, &[Mount { target, ..mount }], &all, spec).map(drop)

@@ -124,7 +124,7 @@ impl Volumes {
             dir_holders: VolumeRefs::open(&dir, "dir-holders")?,
             dir,
             inventory: watch::Sender::default(),
-records: watch::Sender::default(),
+            records: watch::Sender::default(),
             changing: Mutex::default(),
             trash_counter: AtomicU64::default(),
         };
@@ -273,7 +273,7 @@ records: watch::Sender::default(),
             }
             if !options.is_empty() {
                 self.record(name, options, false)?;
-self.report(name);
+                self.report(name);
             }
         } else if !options.is_empty() && self.recorded(name)?.options != *options {
             return Err(VolumeError::OptionsDiffer(name.to_owned()));

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::v1::assignment_change::Change;
 use shoal_proto::v1::{
-    AssignmentChange, Assignments, ClusterVolume, Container, Endpoint, Network, Payload, Peer, ServiceFrontend,
-    Task, TaskStatus,
+    AssignmentChange, Assignments, ClusterVolume, Container, Endpoint, Network, Payload, Peer,
+    ServiceFrontend, Task, TaskStatus,
 };
 
 pub(crate) use desired_network::mtu;
@@ -46,8 +46,8 @@ impl Assigned {
     }
 
     pub(crate) fn volumes(&self) -> &BTreeMap<String, ClusterVolume> {
-&self.volumes
-}
+        &self.volumes
+    }
 
     pub(crate) fn networks(&self) -> &BTreeMap<String, Network> {
         &self.networks
@@ -82,8 +82,8 @@ impl Assigned {
                 }
                 Change::RemoveContainer(id) => drop(self.containers.remove(&id)),
                 Change::Peer(peer) => drop(self.peers.insert(peer.node_id.clone(), peer)),
-Change::Volume(volume) => drop(self.volumes.insert(volume.id.clone(), volume)),
-Change::RemoveVolume(id) => drop(self.volumes.remove(&id)),
+                Change::Volume(volume) => drop(self.volumes.insert(volume.id.clone(), volume)),
+                Change::RemoveVolume(id) => drop(self.volumes.remove(&id)),
                 Change::RemovePeer(id) => drop(self.peers.remove(&id)),
                 Change::RemovePayload(id) => drop(self.payloads.remove(&id)),
                 Change::RemoveTask(id) => drop(self.tasks.remove(&id)),
@@ -150,7 +150,7 @@ Change::RemoveVolume(id) => drop(self.volumes.remove(&id)),
         let peers = self.peers.values().cloned().map(Change::Peer);
         let containers = self.containers.values().cloned().map(Change::Container);
         let changes = peers.chain(networks).chain(frontends).chain(endpoints).chain(containers);
-let volumes = self.volumes.values().cloned().map(Change::Volume);
+        let volumes = self.volumes.values().cloned().map(Change::Volume);
         let changes = changes.chain(volumes).chain(payloads).chain(tasks);
         let changes = changes.map(|change| AssignmentChange { change: Some(change) }).collect();
         Assignments { full: true, changes, epoch: self.epoch, ..Assignments::default() }

@@ -9,8 +9,8 @@ use shoal_proto::api::time::std_duration;
 use shoal_proto::net::mac;
 use shoal_proto::spec::colocation::SERVICE_MODE_PREFIX;
 use shoal_proto::v1::{
-    ContainerSpec, GenericResource, InterfaceSpec, MountType, Network, PortSpec, PullPolicy, Task, TaskSpec,
-    TaskState,
+    ContainerSpec, GenericResource, InterfaceSpec, MountType, Network, PortSpec, PullPolicy, Task,
+    TaskSpec, TaskState,
 };
 use shoal_runtime::ContainerState;
 use tokio::sync::watch;

@@ -70,8 +70,10 @@ pub(super) async fn take_over(
             .map_err(|error| format!("cannot take over the volumes of task {older}: {error}"))?;
     }
     let mounts = container::effective_mounts(&super::effective_spec(node, task)?, &image.config)?;
-    let anonymous = mounts.iter().filter(|one| one.r#type() == MountType::Volume && one.source.is_empty());
-    let anonymous_volumes = anonymous.map(|one| node.volumes.anonymous_at(&task.id, &one.target)).collect();
+    let anonymous =
+        mounts.iter().filter(|one| one.r#type() == MountType::Volume && one.source.is_empty());
+    let anonymous_volumes =
+        anonymous.map(|one| node.volumes.anonymous_at(&task.id, &one.target)).collect();
     mark_unmounted(node, task, mounts).await?;
     let mut reused = false;
     for older in &finished {

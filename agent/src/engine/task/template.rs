@@ -14,7 +14,7 @@ pub(crate) fn expand_templates(node: &Node, task: &mut Task) -> Result<(), Strin
     match task.spec.as_mut().and_then(|spec| spec.container.as_mut()) {
         Some(container) => {
             expand_settings(container, &context)?;
-volume_claims::bind_mounts(node, &original, container);
+            volume_claims::bind_mounts(node, &original, container);
             volumes_from::mount(node, &original, container)
         }
         None => Ok(()),

@@ -30,11 +30,16 @@ fn claim_of<'a>(task: &'a Task, mount: &Mount) -> Option<&'a VolumeClaim> {
 /// task expects data.
 pub(super) fn bind_mounts(node: &Node, task: &Task, container: &mut ContainerSpec) {
     let mut earlier = task.predecessors.iter().filter(|one| one.same_spec);
-    let is_failover = earlier.next().is_some_and(|one| node.statuses.status(&one.task_id).is_none());
+    let is_failover =
+        earlier.next().is_some_and(|one| node.statuses.status(&one.task_id).is_none());
     for mount in &mut container.mounts {
         match claim_of(task, mount) {
-            Some(claim) if mount.r#type() == MountType::Volume => mount.source.clone_from(&claim.name),
-            None if mount.shared_storage || (is_failover && mount.read_only && mount.is_node_local()) => {
+            Some(claim) if mount.r#type() == MountType::Volume => {
+                mount.source.clone_from(&claim.name)
+            }
+            None if mount.shared_storage
+                || (is_failover && mount.read_only && mount.is_node_local()) =>
+            {
                 mount.create_host_path = false;
             }
             _ => {}
@@ -67,7 +72,8 @@ pub(super) async fn fulfill(
     let mut desired = desired.clone();
     for claim in provided {
         while current(&records.borrow_and_update(), claim)?.state() != VolumeState::Ready {
-            let shutdown = async { desired.wait_for(|state| *state > TaskState::Running).await.is_ok() };
+            let shutdown =
+                async { desired.wait_for(|state| *state > TaskState::Running).await.is_ok() };
             tokio::select! {
                 // The sender lives as long as the node.
                 _ = records.changed() => {}
@@ -79,7 +85,10 @@ pub(super) async fn fulfill(
 }
 
 /// Returns the claim's record, provided that the claimed copy is still current.
-fn current(records: &BTreeMap<String, ClusterVolume>, claim: &VolumeClaim) -> Result<ClusterVolume, TaskError> {
+fn current(
+    records: &BTreeMap<String, ClusterVolume>,
+    claim: &VolumeClaim,
+) -> Result<ClusterVolume, TaskError> {
     let record = records.get(&claim.volume_id).filter(|record| record.copy_id == claim.copy_id);
     record.cloned().ok_or_else(|| {
         TaskError::Rejected(format!("{} was replaced by another copy", describe(&claim.name)))
@@ -95,7 +104,9 @@ fn provide(
     mount: Mount,
     record: &ClusterVolume,
 ) -> Result<bool, TaskError> {
-    if mount.r#type() == MountType::Bind && matches!(record.state(), VolumeState::New | VolumeState::Reset) {
+    if mount.r#type() == MountType::Bind
+        && matches!(record.state(), VolumeState::New | VolumeState::Reset)
+    {
         container::create_bind_source(node, task, mount, spec).map_err(TaskError::Rejected)?;
         // The container's start reports why a source is inaccessible.
         if !fs::metadata(&record.name).is_ok_and(|found| found.is_dir() || found.is_file()) {

@@ -227,8 +227,8 @@ impl Worker {
             container::start(&self.node, &self.task, &self.networks, prepared, &self.desired).await;
         // Unused volumes must not pin the slot to a node that cannot start it.
         if pid.is_err() && !inherited.were_volumes_used {
-self.status.anonymous_volumes.clear();
-}
+            self.status.anonymous_volumes.clear();
+        }
         self.status.pid = pid?;
         let started_at = SystemTime::now();
         match self.post_start().await? {

@@ -32,7 +32,8 @@ fn replicas(text: &str) -> Result<(String, u64), String> {
 pub(super) async fn run(client: &mut Client, args: Scale) -> anyhow::Result<ExitCode> {
     let mut scaled = Vec::new();
     for (service, replicas) in args.services {
-        let request = ScaleServiceRequest { service: service.clone(), replicas, ..Default::default() };
+        let request =
+            ScaleServiceRequest { service: service.clone(), replicas, ..Default::default() };
         let response = client.control.scale_service(request).await?.into_inner();
         let Some(changed) = response.service else {
             bail!("service {service} was removed while it was being scaled");

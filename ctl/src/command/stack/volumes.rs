@@ -89,7 +89,8 @@ impl StackVolumes {
         let nodes =
             client.control.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
         for node in nodes.into_iter().filter(|node| node.id != own) {
-            let mut names = Vec::from_iter(node.description.unwrap_or_default().volumes.into_keys());
+            let mut names =
+                Vec::from_iter(node.description.unwrap_or_default().volumes.into_keys());
             names.retain(|name| self.matches_name(name));
             let node_name = node.spec.unwrap_or_default().name;
             if names.is_empty() {

@@ -4,6 +4,7 @@ mod colocation;
 mod conflicts;
 mod properties;
 mod spread;
+mod volumes;
 
 use std::time::{Duration, SystemTime};
 

@@ -33,7 +33,9 @@ impl DeployError {
             Some(format!("volumes/{}", found.key))
         };
         match self {
-            Self::ExternalVolume { name } | Self::ReplicasUndecided { volume: name, .. } => volume(name),
+            Self::ExternalVolume { name } | Self::ReplicasUndecided { volume: name, .. } => {
+                volume(name)
+            }
             Self::HiddenFiles { name, .. } => Some(format!("{}/driver_opts", volume(name)?)),
             Self::Port { service: name, .. } => Some(format!("{}/ports", service(name)?)),
             Self::ContainerName { service: name, .. } => {

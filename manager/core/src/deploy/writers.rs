@@ -66,7 +66,9 @@ struct Check<'a> {
 /// Returns how many tasks of a service may use the same source at once.
 fn concurrency(service: &Service) -> u64 {
     match service.mode() {
-        ServiceMode::Replicated(count) | ServiceMode::ReplicatedJob { concurrent: count, .. } => count,
+        ServiceMode::Replicated(count) | ServiceMode::ReplicatedJob { concurrent: count, .. } => {
+            count
+        }
         ServiceMode::Global | ServiceMode::GlobalJob => 1,
     }
 }
@@ -112,7 +114,9 @@ impl Check<'_> {
         }
         self.warnings.extend(match recorded {
             Unspecified => None,
-            Shared => Some(format!("volume {name} now belongs to slot 1; other slots get their own")),
+            Shared => {
+                Some(format!("volume {name} now belongs to slot 1; other slots get their own"))
+            }
             Separate => Some(format!(
                 "all replicas now use volume {name} of slot 1; the other slots' volumes are kept"
             )),
@@ -141,7 +145,12 @@ impl Check<'_> {
 
     /// Checks that a project path is on the node where the service has used it before. Another
     /// checkout of the project may be in another directory, so the target is compared too.
-    fn project_path(&mut self, service: &Service, mount: &Mount, path: &str) -> Result<(), DeployError> {
+    fn project_path(
+        &mut self,
+        service: &Service,
+        mount: &Mount,
+        path: &str,
+    ) -> Result<(), DeployError> {
         let Some(node) = self.store.host(&mount.node_id) else { return Ok(()) };
         let service = &service.spec.name;
         for old in self.store.service_volumes(service).filter(|old| old.is_path()) {
@@ -153,10 +162,15 @@ impl Check<'_> {
             let (path, node) = (old.name.clone(), old.node_name.clone());
             match (mount.read_only, self.options.relocate_paths) {
                 (false, false) => {
-                    return Err(DeployError::DataOnOtherNode { service: service.clone(), path, node });
+                    return Err(DeployError::DataOnOtherNode {
+                        service: service.clone(),
+                        path,
+                        node,
+                    });
                 }
                 (false, true) => {
-                    self.warnings.push(format!("service {service} leaves its data in {path} on {node}"));
+                    self.warnings
+                        .push(format!("service {service} leaves its data in {path} on {node}"));
                 }
                 (true, _) => {}
             }

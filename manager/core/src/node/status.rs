@@ -201,7 +201,10 @@ mod tests {
             "port conflicts are cleared when a node goes down"
         );
         assert_eq!(with_inventory(&new, &inventory), Ok(None));
-        let all = Inventory { volumes: [("x".repeat(2 << 20), Default::default())].into(), ..Inventory::default() };
+        let all = Inventory {
+            volumes: [("x".repeat(2 << 20), Default::default())].into(),
+            ..Inventory::default()
+        };
         assert!(with_inventory(&new, &all).is_err());
     }
 

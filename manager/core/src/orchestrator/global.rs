@@ -29,7 +29,11 @@ impl<'a> Eligibility<'a> {
         let Some(task) = &service.spec.task else { return Self::default() };
         let project = mounts::of_task(task).filter(|mount| !mount.node_id.is_empty());
         let project_nodes = project.map(|mount| Some(store.host(&mount.node_id)?.id)).collect();
-        Self { rules: PlacementRules::from_spec(task), hosts: ProviderNodes::for_spec(store, task), project_nodes }
+        Self {
+            rules: PlacementRules::from_spec(task),
+            hosts: ProviderNodes::for_spec(store, task),
+            project_nodes,
+        }
     }
 
     fn fits(&self, node: &Node, has_task: bool) -> bool {
@@ -38,7 +42,10 @@ impl<'a> Eligibility<'a> {
             NodeAvailability::Pause => has_task,
             NodeAvailability::Drain => false,
         };
-        takes && self.project_nodes.iter().all(|id| *id == Some(node.id)) && self.rules.violation(node).is_none() && self.hosts.missing_on(node.id).is_none()
+        takes
+            && self.project_nodes.iter().all(|id| *id == Some(node.id))
+            && self.rules.violation(node).is_none()
+            && self.hosts.missing_on(node.id).is_none()
     }
 
     /// Returns whether a new task of the service should be created on `node`.

@@ -34,7 +34,9 @@ pub(super) fn reconcile(
 ) -> Option<SystemTime> {
     let mut slots = by_slot(store, service);
     let wanted = match service.mode() {
-        ServiceMode::Replicated(replicas) => replicated::desired_slots(store, service, replicas, &slots),
+        ServiceMode::Replicated(replicas) => {
+            replicated::desired_slots(store, service, replicas, &slots)
+        }
         _ => global::desired_slots(store, service, &slots),
     };
     let eligible = std::cell::LazyCell::new(|| global::Eligibility::for_service(store, service));
@@ -44,11 +46,11 @@ pub(super) fn reconcile(
         let is_wanted = wanted.slots.contains_key(slot)
             || wanted.frozen.contains(slot)
             || is_completed_on_node(store, service, tasks);
-        let is_dormant =
-            !is_wanted && match service.is_global() {
-true => global::make_dormant(store, service, &eligible, tasks, context, changes),
-false => replicated::make_dormant(tasks, context, changes),
-};
+        let is_dormant = !is_wanted
+            && match service.is_global() {
+                true => global::make_dormant(store, service, &eligible, tasks, context, changes),
+                false => replicated::make_dormant(tasks, context, changes),
+            };
         if is_dormant && tasks.iter().all(|task| task.dormant) {
             resting.insert(*slot);
         }

@@ -42,7 +42,7 @@ pub(super) fn task(
         stop_reason: String::new(),
         preempted: false,
         volume_warning: String::new(),
-volume_claims: Vec::new(),
+        volume_claims: Vec::new(),
         pinned_node: None,
         job_iteration: service.job.iteration,
         moving: false,

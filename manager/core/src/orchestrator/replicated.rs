@@ -14,7 +14,12 @@ use crate::volume::mounts;
 /// Returns the slots to fill. Prefers slots with a healthy task, then with any live task, then with
 /// only history, then dormant slots, then new slots. Lower numbers win ties. Slots with their own
 /// volumes are always numbered from 1, so that the replica count determines the volumes in use.
-pub(super) fn desired_slots(store: &Store, service: &Service, replicas: u64, slots: &Slots<'_>) -> DesiredSlots {
+pub(super) fn desired_slots(
+    store: &Store,
+    service: &Service,
+    replicas: u64,
+    slots: &Slots<'_>,
+) -> DesiredSlots {
     if mounts::has_slot_volumes(store, service) {
         let slots = (1..=replicas).map(|number| (Slot(number), None)).collect();
         return DesiredSlots { slots, ..DesiredSlots::default() };
@@ -46,7 +51,11 @@ pub(super) fn desired_slots(store: &Store, service: &Service, replicas: u64, slo
 
 /// Stops the tasks of a slot that was scaled down and marks them dormant if it has anonymous
 /// volumes, so that scaling up continues with the data. Returns whether the slot is dormant.
-pub(super) fn make_dormant(tasks: &[&Arc<Task>], context: &Context<'_>, changes: &mut Changes) -> bool {
+pub(super) fn make_dormant(
+    tasks: &[&Arc<Task>],
+    context: &Context<'_>,
+    changes: &mut Changes,
+) -> bool {
     let kept = || tasks.iter().filter(|task| task.desired < TaskState::Remove);
     if !kept().any(|task| task.has_anonymous_volumes() && !task.storage_superseded) {
         return false;

@@ -139,7 +139,9 @@ impl<'a> View<'a> {
     ) -> Self {
         let slots = by_slot(store, service);
         let wanted = match service.mode() {
-            ServiceMode::Replicated(replicas) => replicated::desired_slots(store, service, replicas, &slots),
+            ServiceMode::Replicated(replicas) => {
+                replicated::desired_slots(store, service, replicas, &slots)
+            }
             ServiceMode::Global => global::desired_slots(store, service, &slots),
             ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob => {
                 job::desired_slots(store, service, &slots)

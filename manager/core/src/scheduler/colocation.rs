@@ -82,10 +82,7 @@ pub(super) fn have_capacity(
 }
 
 /// Returns the services in the same stack that are transitively co-located with `service`.
-pub(super) fn for_service(
-    store: &Store,
-    service: ServiceId,
-) -> Vec<ColocatedService> {
+pub(super) fn for_service(store: &Store, service: ServiceId) -> Vec<ColocatedService> {
     let Some((first, stack)) = store.service(service).and_then(|one| Some((one, one.stack?)))
     else {
         return Vec::new();

@@ -66,7 +66,10 @@ impl Rejection {
             }
             Self::Volume(name) => format!("{count} {} {}", verb("lacks", "lack"), describe(name)),
             Self::OtherData(path) => {
-                format!("{count} {} stale data or another slot's data in {path}", verb("has", "have"))
+                format!(
+                    "{count} {} stale data or another slot's data in {path}",
+                    verb("has", "have")
+                )
             }
             Self::Affinity { service, topology } => {
                 let scope = scope(topology);

@@ -5,9 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::api::time::{abs_diff, system_time};
-use shoal_proto::v1::{
-    GenericReservation, GenericResource, Resources, TaskSpec, TaskState,
-};
+use shoal_proto::v1::{GenericReservation, GenericResource, Resources, TaskSpec, TaskState};
 use shoal_proto::{NodeId, ServiceId, Timestamp};
 
 use super::generic_resources::GenericAllocations;

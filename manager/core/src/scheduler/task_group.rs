@@ -166,8 +166,9 @@ impl TaskGroup {
             return Ok(index);
         }
         // A held task may inherit resources from its slot, so it cannot use the shared ranking.
-        let is_like_others =
-            self.volumes.iter().all(Requirement::allows_any_node) && !has_companions && self.colocated.is_empty();
+        let is_like_others = self.volumes.iter().all(Requirement::allows_any_node)
+            && !has_companions
+            && self.colocated.is_empty();
         if task.desired < TaskState::Running || !is_like_others {
             return self.scan(store, task, loads, now);
         }
@@ -387,7 +388,8 @@ impl TaskGroup {
     }
 
     fn explain(&self, refusals: BTreeMap<Rejection, usize>, store: &Store) -> Unschedulable {
-        let mut details: Vec<_> = self.volumes.iter().filter_map(|one| one.location(store)).collect();
+        let mut details: Vec<_> =
+            self.volumes.iter().filter_map(|one| one.location(store)).collect();
         details.dedup();
         details.extend(self.volumes.iter().find_map(|one| one.remedy(store)));
         match details.is_empty() {

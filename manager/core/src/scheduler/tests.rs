@@ -457,7 +457,10 @@ fn moved_task_warns_only_if_it_leaves_volumes_behind() {
         cluster.put(down);
         let mut previous = placed(task(1, &web, 1), previous_node, TaskState::Failed);
         previous.status.container_id = previous.id.to_string();
-        previous.status.anonymous_volumes.extend(has_anonymous_volumes.then(|| "anonymous".to_owned()));
+        previous
+            .status
+            .anonymous_volumes
+            .extend(has_anonymous_volumes.then(|| "anonymous".to_owned()));
         let mount = volume.map(|name| Mount {
             r#type: MountType::Volume.into(),
             source: name.to_owned(),

@@ -8,7 +8,9 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use shoal_proto::v1::{self, object::Object as Wire};
-use shoal_proto::{ContainerId, IdError, NetworkId, NodeId, PayloadId, ServiceId, StackId, TaskId, VolumeId};
+use shoal_proto::{
+    ContainerId, IdError, NetworkId, NodeId, PayloadId, ServiceId, StackId, TaskId, VolumeId,
+};
 
 use super::change::Stamped;
 use super::convert::ConvertError;

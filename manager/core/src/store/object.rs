@@ -18,7 +18,8 @@ use shoal_proto::v1::{
     TaskSpec, TaskState, TaskStatus, UpdateState, UpdateStatus, VolumeClaim, VolumeCopy,
 };
 use shoal_proto::{
-    ContainerId, IdError, NetworkId, NodeId, PayloadId, ServiceId, StackId, TaskId, Timestamp, VolumeId,
+    ContainerId, IdError, NetworkId, NodeId, PayloadId, ServiceId, StackId, TaskId, Timestamp,
+    VolumeId,
 };
 
 /// Metadata common to all objects.

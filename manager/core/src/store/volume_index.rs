@@ -107,7 +107,10 @@ impl Store {
     }
 
     /// Returns all records with the given name or path.
-    pub fn volumes_named<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a Arc<Volume>> + use<'a> {
+    pub fn volumes_named<'a>(
+        &'a self,
+        name: &str,
+    ) -> impl Iterator<Item = &'a Arc<Volume>> + use<'a> {
         self.resolve_volumes(self.volume_index.by_name.get(name))
     }
 
@@ -117,7 +120,10 @@ impl Store {
     }
 
     /// Returns the records that the service with the given name uses or has used.
-    pub fn service_volumes<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a Arc<Volume>> + use<'a> {
+    pub fn service_volumes<'a>(
+        &'a self,
+        name: &str,
+    ) -> impl Iterator<Item = &'a Arc<Volume>> + use<'a> {
         self.resolve_volumes(self.volume_index.by_service.get(name))
     }
 
@@ -134,7 +140,10 @@ impl Store {
     }
 
     /// Returns the existing copies that nodes have reported under a name or path.
-    pub fn copies<'a>(&'a self, name: &'a str) -> impl Iterator<Item = (&'a Arc<Node>, &'a VolumeCopy)> {
+    pub fn copies<'a>(
+        &'a self,
+        name: &'a str,
+    ) -> impl Iterator<Item = (&'a Arc<Node>, &'a VolumeCopy)> {
         let nodes = self.volume_index.copies.get(name).into_iter().flatten();
         let nodes = nodes.filter_map(|id| self.node(*id));
         nodes.filter_map(move |node| Some((node, node.copy(name)?)))

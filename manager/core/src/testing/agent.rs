@@ -114,7 +114,10 @@ impl Agent {
                 })
                 .map(|peer| (peer.node_id.clone(), peer))
                 .collect(),
-            volumes: store.node_volumes(node).map(|one| (one.id.to_string(), (&**one).into())).collect(),
+            volumes: store
+                .node_volumes(node)
+                .map(|one| (one.id.to_string(), (&**one).into()))
+                .collect(),
             containers: containers.map(|one| (one.id.to_string(), (&**one).into())).collect(),
         }
     }

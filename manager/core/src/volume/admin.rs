@@ -44,7 +44,11 @@ pub enum VolumeError {
 }
 
 /// Finds a record, or creates one for data that so far only nodes know about.
-fn find_or_create(store: &Store, text: &str, context: &mut Context<'_>) -> Result<Volume, LookupError> {
+fn find_or_create(
+    store: &Store,
+    text: &str,
+    context: &mut Context<'_>,
+) -> Result<Volume, LookupError> {
     match lookup::volume(store, text) {
         Err(LookupError::Missing { .. }) if store.copies(text).next().is_some() => {
             Ok(Volume::new(text, context))

@@ -20,7 +20,9 @@ pub struct DataAtRisk {
 fn volumes<'a>(store: &'a Store, node: &Node) -> Vec<&'a Arc<Volume>> {
     let mut volumes: Vec<_> = store.node_volumes(node.id).collect();
     volumes.retain(|volume| {
-        volume.node == Some(node.id) && !volume.is_unwritten() && volume.state != VolumeState::Removed
+        volume.node == Some(node.id)
+            && !volume.is_unwritten()
+            && volume.state != VolumeState::Removed
     });
     volumes.sort_by(|one, other| one.name.cmp(&other.name));
     volumes
@@ -45,8 +47,9 @@ fn pinned_services(store: &Store, node: &Node) -> BTreeMap<String, BTreeSet<Stri
                     && task.state() != TaskState::Complete
                     && volume.slot.is_none_or(|slot| slot == task.slot)
             };
-            let is_active =
-                || service.spec.schedule.is_some() || store.service_tasks(service.id).any(needs_volume);
+            let is_active = || {
+                service.spec.schedule.is_some() || store.service_tasks(service.id).any(needs_volume)
+            };
             if !service.is_global() && is_active() {
                 pin(&service.spec.name, &volume.name);
             }
@@ -114,6 +117,7 @@ fn check(
         return Ok(());
     }
     let tasks = anonymous_volume_tasks(store, node).into_iter();
-    consequences.extend(tasks.map(|task| format!("task {task} has anonymous volumes that stay behind")));
+    consequences
+        .extend(tasks.map(|task| format!("task {task} has anonymous volumes that stay behind")));
     Err(DataAtRisk { action, node: node.spec.name.clone(), consequences })
 }

@@ -59,7 +59,12 @@ pub(crate) fn overlap(source: &str, other: &str) -> bool {
 }
 
 /// Returns the host paths overlapping `path` that replicated services of the same stack write to.
-pub(super) fn written_in_stack(store: &Store, service: &Service, path: &str, slot: Slot) -> Vec<String> {
+pub(super) fn written_in_stack(
+    store: &Store,
+    service: &Service,
+    path: &str,
+    slot: Slot,
+) -> Vec<String> {
     let stack = service.stack.into_iter().flat_map(|stack| store.stack_services(stack));
     let written = stack.filter(|other| !other.removing && !other.is_global()).flat_map(|other| {
         let mounts = of_service(other).filter(|mount| !mount.read_only && mount.is_node_local());

@@ -27,7 +27,9 @@ pub fn decide(record: &ClusterVolume, own: Option<&VolumeCopy>) -> Action {
         (_, Some(own)) if generation(&own.copy_id) > generation(wanted) => Action::Verify,
         (VolumeState::Adopting, Some(_)) => Action::Adopt,
         // The volume was created by hand so recently that the scheduler did not know about it.
-        (VolumeState::New, Some(own)) if !own.stale && !supersedes(wanted, &own.copy_id) => Action::Adopt,
+        (VolumeState::New, Some(own)) if !own.stale && !supersedes(wanted, &own.copy_id) => {
+            Action::Adopt
+        }
         (VolumeState::New | VolumeState::Reset, _) => Action::Create,
         (VolumeState::Adopting | VolumeState::Ready | VolumeState::Removed, _) => Action::Verify,
     }

@@ -62,7 +62,9 @@ impl Requirement {
             NodeState::Ready if record.is_path() => {
                 format!("to run elsewhere, copy it and run \"ctl volume adopt {name} --node NODE\"")
             }
-            NodeState::Ready => format!("to run elsewhere, run \"ctl volume move {name} --to NODE\""),
+            NodeState::Ready => {
+                format!("to run elsewhere, run \"ctl volume move {name} --to NODE\"")
+            }
             _ => format!("bring the node back, {}", alternatives(name)),
         })
     }
@@ -133,9 +135,8 @@ impl Request<'_> {
 
 /// Returns whether a record's node is fixed: it has the data, or a task is about to create it there.
 fn is_bound(store: &Store, volume: &Volume) -> bool {
-    let is_creating = |task: &Arc<Task>| {
-        task.is_live() && !store.is_lost(task) && task.node == volume.node
-    };
+    let is_creating =
+        |task: &Arc<Task>| task.is_live() && !store.is_lost(task) && task.node == volume.node;
     !volume.is_unwritten() || store.volume_tasks(volume.id).any(is_creating)
 }
 
@@ -173,7 +174,9 @@ fn require_record(
         (VolumeState::Removed, _) => Err(Unavailable::Deleted { name, node }),
         // Host paths change without the agent's knowledge, so it checks them at each start.
         _ if volume.is_path() || host.status.state() != NodeState::Ready => Ok(()),
-        (VolumeState::Ready | VolumeState::Adopting, None) => Err(Unavailable::Missing { name, node }),
+        (VolumeState::Ready | VolumeState::Adopting, None) => {
+            Err(Unavailable::Missing { name, node })
+        }
         (VolumeState::Ready, Some(copy)) if copy.stale || copy.copy_id != volume.copy_id => {
             Err(Unavailable::Stale { name, node })
         }

@@ -23,7 +23,9 @@ pub enum ReclaimError {
     #[error("several former nodes had that name: {}; specify one of them with --from", .0.join(", "))]
     Ambiguous(Vec<String>),
     /// The former node is connected.
-    #[error("node {0} is not down; stop its agent, or use \"ctl volume move\" if it is another host")]
+    #[error(
+        "node {0} is not down; stop its agent, or use \"ctl volume move\" if it is another host"
+    )]
     Running(String),
     /// The host's present node is not connected.
     #[error("node {0} is down; start its agent, and specify the node that the host has joined as")]
@@ -77,7 +79,8 @@ pub fn reclaim(
     if node.status.state() != NodeState::Ready || node.description.volumes_outdated {
         return Err(ReclaimError::Down(node.spec.name.clone()));
     }
-    let (id, spec) = find_former(store, node, if former.is_empty() { joined_as(node) } else { former })?;
+    let (id, spec) =
+        find_former(store, node, if former.is_empty() { joined_as(node) } else { former })?;
     if let Some(old) = store.node(id) {
         if old.status.state() != NodeState::Down && !old.description.volumes_outdated {
             return Err(ReclaimError::Running(spec.name));
@@ -156,7 +159,9 @@ fn transfer_volumes(
         if let Some(local) = local.filter(|_| old.per_node || old.is_path()) {
             // A task has used the same data since the host rejoined.
             let mut merged = (**local).clone();
-            merged.users.extend(volume.users.into_iter().filter(|one| local.user(&one.service).is_none()));
+            merged
+                .users
+                .extend(volume.users.into_iter().filter(|one| local.user(&one.service).is_none()));
             merged.stale_copies.retain(|stale| stale.node_id != former.to_string());
             changes.delete(&Object::Volume(Arc::clone(old)));
             changes.update(context, merged);

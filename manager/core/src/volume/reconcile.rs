@@ -33,7 +33,9 @@ pub(crate) fn enqueue(store: &Store, event: &Event, queue: &mut BTreeSet<VolumeI
                 queue.extend(local.and_then(|name| store.volume_by_name(&name)).map(id));
             }
             Object::Task(task) if event.progress().is_none() => queue.extend(task.volumes()),
-            Object::Service(service) => queue.extend(store.service_volumes(&service.spec.name).map(id)),
+            Object::Service(service) => {
+                queue.extend(store.service_volumes(&service.spec.name).map(id))
+            }
             Object::Node(node) => {
                 queue.extend(store.node_volumes(node.id).map(id));
                 let copies = node.description.volumes.values();

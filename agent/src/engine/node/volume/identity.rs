@@ -5,8 +5,8 @@
 //! deleted volumes, are in a hidden directory.
 
 use std::collections::BTreeMap;
-use std::io::{self, ErrorKind, Write};
 use std::fs;
+use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -80,7 +80,10 @@ impl Volumes {
     /// last of several concurrent updates is correct.
     pub(super) fn report(&self, name: &str) {
         // A service may mount an anonymous volume by name, which gives it an identity.
-        if is_anonymous(name) && !self.identity_file(name).exists() && !self.inventory.borrow().contains_key(name) {
+        if is_anonymous(name)
+            && !self.identity_file(name).exists()
+            && !self.inventory.borrow().contains_key(name)
+        {
             return;
         }
         self.inventory.send_if_modified(|inventory| match self.read_copy(name) {
@@ -105,7 +108,8 @@ impl Volumes {
 
     /// Returns whether a volume and its data directory exist.
     pub(super) fn has_volume(&self, name: &str) -> bool {
-        is_valid_name(name) && entries(&self.dir(name)).is_ok_and(|all| all.contains(super::DATA_DIR))
+        is_valid_name(name)
+            && entries(&self.dir(name)).is_ok_and(|all| all.contains(super::DATA_DIR))
     }
 
     fn detached_file(&self, name: &str) -> PathBuf {
@@ -132,7 +136,9 @@ impl Volumes {
     /// Records that an operator has deleted a copy, so that the managers do not consider it lost.
     pub(super) fn add_tombstone(&self, identity: &Identity) -> io::Result<()> {
         let written = match self.record_of(&identity.copy_id) {
-            Some(record) if record.name == identity.name => identity.write(&self.detached_file(&record.name)),
+            Some(record) if record.name == identity.name => {
+                identity.write(&self.detached_file(&record.name))
+            }
             _ => Ok(()),
         };
         self.report(&identity.name);
@@ -159,7 +165,8 @@ impl Volumes {
         self.set_identity(&Identity { stale: true, ..self.identity(name) })?;
         let mut names = (1..u32::MAX).map(|number| format!("{name}.stale-{number}"));
         let aside = names.find(|aside| !self.dir(aside).exists()).unwrap_or_default();
-        let renamed = detach(&self.path(name)).and_then(|()| fs::rename(self.dir(name), self.dir(&aside)));
+        let renamed =
+            detach(&self.path(name)).and_then(|()| fs::rename(self.dir(name), self.dir(&aside)));
         renamed.map_err(self.failed(name))?;
         self.report(&aside);
         Ok(())
@@ -172,7 +179,12 @@ impl Volumes {
     /// # Errors
     ///
     /// Returns an error if the name is invalid or the directories cannot be renamed.
-    pub(crate) fn install(&self, name: &str, staged: &Path, copy_id: &str) -> Result<(), VolumeError> {
+    pub(crate) fn install(
+        &self,
+        name: &str,
+        staged: &Path,
+        copy_id: &str,
+    ) -> Result<(), VolumeError> {
         if !is_valid_name(name) {
             return Err(VolumeError::Name(name.to_owned()));
         }

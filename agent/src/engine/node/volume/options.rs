@@ -58,7 +58,8 @@ impl Volumes {
     /// that a mount has declared do not count, because the next mount may replace them.
     pub(super) fn is_portable(&self, name: &str) -> bool {
         let recorded = self.recorded(name).unwrap_or_default();
-        !recorded.declared && volume::source(&recorded.options).is_ok_and(|own| own.kind.is_portable())
+        !recorded.declared
+            && volume::source(&recorded.options).is_ok_and(|own| own.kind.is_portable())
     }
 
     /// Returns the host path of a volume's data.

@@ -66,7 +66,8 @@ impl Volumes {
                 tracing::warn!(volume = record.name, %error, "cannot update the volume's identity");
             }
         }
-        self.records.send_if_modified(|known| std::mem::replace(known, records.clone()) != *records);
+        self.records
+            .send_if_modified(|known| std::mem::replace(known, records.clone()) != *records);
         let mut removed = self.inventory.borrow().clone();
         removed.retain(|_, copy| copy.removed && self.record_of(&copy.copy_id).is_none());
         for name in removed.keys() {
@@ -80,7 +81,8 @@ impl Volumes {
     fn apply_record(&self, own: &str, record: &ClusterVolume) -> Result<(), VolumeError> {
         let name = &record.name;
         // Host paths are adopted when a task starts, because accessing them may block.
-        if record.node_id == own && record.state() == VolumeState::Adopting && self.has_volume(name) {
+        if record.node_id == own && record.state() == VolumeState::Adopting && self.has_volume(name)
+        {
             return self.provide(record);
         }
         for stale in record.stale_copies.iter().filter(|stale| stale.node_id == own) {
@@ -111,7 +113,9 @@ impl Volumes {
         let identity = self.has_volume(name).then(|| self.identity(name));
         match identity {
             None => Err(CopyError::Missing(name.to_owned()).into()),
-            Some(own) if own.stale || own.copy_id != copy_id => Err(CopyError::Different(own.name).into()),
+            Some(own) if own.stale || own.copy_id != copy_id => {
+                Err(CopyError::Different(own.name).into())
+            }
             Some(_) => Ok(()),
         }
     }
@@ -150,16 +154,24 @@ impl Volumes {
             _ if (is_same && own.stale) || copy_id::supersedes(&own.copy_id, &record.copy_id) => {
                 CopyError::Different(name)
             }
-            Some(mount_point) if is_same && path.starts_with(&mount_point) && !is_mount_point(&mount_point) => {
+            Some(mount_point)
+                if is_same && path.starts_with(&mount_point) && !is_mount_point(&mount_point) =>
+            {
                 CopyError::Unmounted { name, mount_point }
             }
             _ if is_same => return Ok(()),
-            _ if own.stale && state == VolumeState::New && !is_empty(&path) => CopyError::Different(name),
+            _ if own.stale && state == VolumeState::New && !is_empty(&path) => {
+                CopyError::Different(name)
+            }
             _ if state == VolumeState::Reset && !is_empty(&path) => CopyError::NotEmpty(name),
             _ => {
-                let mount_point = path.ancestors().find(|dir| is_mount_point(dir)).map(Path::to_owned);
+                let mount_point =
+                    path.ancestors().find(|dir| is_mount_point(dir)).map(Path::to_owned);
                 let _changing = self.changing();
-                return self.set_identity(&Identity { mount_point, ..Identity::new(&name, &record.copy_id) });
+                return self.set_identity(&Identity {
+                    mount_point,
+                    ..Identity::new(&name, &record.copy_id)
+                });
             }
         };
         Err(error.into())
@@ -177,3 +189,6 @@ fn is_empty(path: &Path) -> bool {
         Err(_) => fs::metadata(path).is_ok_and(|file| file.len() == 0),
     }
 }
+
+#[cfg(test)]
+mod tests;

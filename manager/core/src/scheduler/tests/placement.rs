@@ -4,12 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use shoal_proto::StackId;
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{
     Affinity, ContainerSpec, Mount, MountType, NodeState, Placement, PlacementStrategy, Platform,
     Resources, TaskState,
 };
-use shoal_proto::StackId;
 
 use super::{label, reserve, schedule, task_nodes};
 use crate::store::{Service, Task};
@@ -199,12 +199,7 @@ fn task_follows_its_volume() {
     for (state, disposable, expected, reason) in [
         (NodeState::Ready, false, 3, ""),
         (NodeState::Ready, true, 1, ""),
-        (
-            NodeState::Down,
-            false,
-            0,
-            "no suitable node (1 is down); volume data is on node-3",
-        ),
+        (NodeState::Down, false, 0, "no suitable node (1 is down); volume data is on node-3"),
         (NodeState::Down, true, 1, ""),
     ] {
         let mut cluster = zoned(&["", ""]);
