@@ -210,7 +210,7 @@ impl<R: BufRead> Archive<R> {
     }
 
     /// Passes the current entry's data to `sink` until `rest` bytes remain.
-    fn data_until<E: From<TarError>>(
+    pub(crate) fn data_until<E: From<TarError>>(
         &mut self,
         rest: u64,
         mut sink: impl FnMut(&[u8]) -> Result<(), E>,

@@ -3,13 +3,14 @@
 //! reading ([`archive`]) tar archives.
 //!
 //! The runtime uses this crate to copy and export container files, and the image store uses it to
-//! create layers.
+//! create layers. The agent copies volumes with [`mirror`].
 
 pub mod archive;
 pub mod atomic;
 pub mod device;
 pub mod free_space;
 pub mod fsync;
+pub mod mirror;
 mod mount_table;
 mod pack;
 pub mod preexisting_symlinks;

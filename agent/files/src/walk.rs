@@ -193,7 +193,7 @@ fn names(dir: &SafeDir, after: &OsStr, limit: usize) -> io::Result<(Vec<OsString
 }
 
 /// Returns `None` instead of an error if the entry is missing or no longer a directory.
-fn ignore_missing<T>(stat: io::Result<T>) -> io::Result<Option<T>> {
+pub(crate) fn ignore_missing<T>(stat: io::Result<T>) -> io::Result<Option<T>> {
     match stat {
         Ok(stat) => Ok(Some(stat)),
         Err(error) => match Errno::from_io_error(&error) {

@@ -9,7 +9,7 @@ use rustix::fs::{fgetxattr, flistxattr, lgetxattr, llistxattr};
 use rustix::io::Errno;
 
 /// Maximum size in bytes of an xattr name list or value (xattr(7)).
-const MAX_XATTR_BYTES: usize = 64 << 10;
+pub(crate) const MAX_XATTR_BYTES: usize = 64 << 10;
 
 /// Buffer size to try first. It fits most name lists, and the kernel allocates as much as the
 /// caller requests.
@@ -17,9 +17,9 @@ const INITIAL_BUFFER_BYTES: usize = 256;
 
 /// Maximum total size in bytes of one file's xattrs, matching the tar reader's extended header
 /// limit. Some filesystems allow thousands of maximum-size values.
-const MAX_TOTAL_BYTES: usize = 1 << 20;
+pub(crate) const MAX_TOTAL_BYTES: usize = 1 << 20;
 /// Size in bytes of a pax record, excluding the xattr name and value.
-const OVERHEAD: usize = 32;
+pub(crate) const OVERHEAD: usize = 32;
 
 const CAPABILITY: &[u8] = b"security.capability";
 /// Size in bytes of a namespaced file capability (capabilities(7), "Namespaced file capabilities").
@@ -40,12 +40,22 @@ pub fn is_portable(name: &[u8]) -> bool {
     is_encodable && !name.starts_with(b"user.overlay.") && (name == CAPABILITY || begins(&portable))
 }
 
+/// Returns whether an xattr belongs to a volume's data. A volume is never an overlayfs layer of the
+/// host, but it can hold the layers of a nested container engine, or Samba's ACLs.
+pub(crate) fn is_volume_data(name: &[u8]) -> bool {
+    is_portable(name)
+        || name.starts_with(b"user.")
+        || name == b"security.NTACL"
+        || (name.starts_with(b"trusted.") && !name.starts_with(b"trusted.SGI_"))
+}
+
 /// An xattr reader that reuses its buffers across files.
 pub struct XattrReader {
     names: Vec<u8>,
     value: Vec<u8>,
     /// Maximum total size in bytes of one file's xattrs.
     limit: usize,
+    is_wanted: fn(&[u8]) -> bool,
 }
 
 impl Default for XattrReader {
@@ -61,8 +71,13 @@ impl XattrReader {
         Self::with_limit(MAX_TOTAL_BYTES)
     }
 
+    /// Creates a reader for all xattrs that belong to a volume's data, portable or not.
+    pub(crate) fn for_volumes() -> Self {
+        Self { is_wanted: is_volume_data, ..Self::new() }
+    }
+
     fn with_limit(limit: usize) -> Self {
-        Self { names: vec![0; MAX_XATTR_BYTES], value: vec![0; MAX_XATTR_BYTES], limit }
+        Self { names: vec![0; MAX_XATTR_BYTES], value: vec![0; MAX_XATTR_BYTES], limit, is_wanted: is_portable }
     }
 
     /// Reads the portable xattrs of an open file, keyed by name.
@@ -82,7 +97,7 @@ impl XattrReader {
             Err(Errno::OPNOTSUPP) => return Ok(xattrs),
             Err(error) => return Err(error.into()),
         };
-        for name in self.names[..length].split(|byte| *byte == 0).filter(|name| is_portable(name)) {
+        for name in self.names[..length].split(|byte| *byte == 0).filter(|name| (self.is_wanted)(name)) {
             match fgetxattr(&file, name, &mut self.value[..]) {
                 Ok(NAMESPACED_CAPABILITY_LEN) | Err(Errno::OVERFLOW) if name == CAPABILITY => {}
                 Ok(length) => {

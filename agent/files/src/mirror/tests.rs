@@ -1,0 +1,215 @@
+use std::collections::BTreeMap;
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, lchown, symlink};
+use std::os::unix::net::UnixListener;
+use std::path::PathBuf;
+
+use proptest::prelude::*;
+use rustix::fs::{CWD, FileType, Mode, XattrFlags};
+use tempfile::TempDir;
+
+use super::wire::{Attributes, Encoder, Tag};
+use super::*;
+use crate::{Packer, SafeDir, Walk, XattrReader};
+
+/// A pass that treats every ctime as old enough.
+const SETTLED: Pass = Pass { cutoff: i64::MAX };
+
+/// Creates a directory on tmpfs, where syncing is free and stamps are hashes.
+fn memory_dir() -> TempDir {
+    tempfile::tempdir_in("/dev/shm").unwrap()
+}
+
+fn open(dir: &TempDir) -> SafeDir {
+    SafeDir::from_path(dir.path()).unwrap()
+}
+
+/// Runs one pass, checks that the copy is exact and returns the stream.
+fn mirror(source: &TempDir, copy: &TempDir, index: &mut Vec<u8>, pass: Pass) -> Vec<u8> {
+    let mut stream = Vec::new();
+    send(&open(source), pass, &mut &std::mem::take(index)[..], &mut stream).unwrap();
+    receive(&open(copy), &mut &stream[..], index).unwrap();
+    assert_eq!(describe(copy), describe(source));
+    stream
+}
+
+fn describe(dir: &TempDir) -> Vec<String> {
+    let root = open(dir);
+    let mut walk = Walk::new(&root);
+    let paths = std::iter::from_fn(|| walk.next().unwrap()).map(|entry| entry.path);
+    let mut first_links = BTreeMap::new();
+    let describe = |path: PathBuf| {
+        let full = dir.path().join(&path);
+        let meta = fs::symlink_metadata(&full).unwrap();
+        let first = first_links.entry(meta.ino()).or_insert(path.clone());
+        let read = |output: &mut dyn io::Write| output.write_all(&fs::read(&full)?);
+        let data = meta.is_file().then(|| stamp::hash(&mut io::sink(), read).unwrap());
+        let xattrs = (meta.is_file() || meta.is_dir())
+            .then(|| XattrReader::for_volumes().read(File::open(&full).unwrap()).unwrap());
+        let attributes = (meta.mode(), meta.uid(), meta.gid(), meta.modified().unwrap(), xattrs);
+        format!("{path:?} {first:?} {attributes:?} {data:?} {:?}", fs::read_link(&full).ok())
+    };
+    paths.chain([PathBuf::new()]).map(describe).collect()
+}
+
+#[test]
+fn preserves_every_file_type_and_attribute() {
+    let (source, copy, mut index) = (memory_dir(), memory_dir(), Vec::new());
+    let path = |name: &str| source.path().join(name);
+    fs::create_dir(path("dir")).unwrap();
+    fs::write(path("dir/file"), "one").unwrap();
+    fs::hard_link(path("dir/file"), path("link")).unwrap();
+    symlink("/etc", path("symlink")).unwrap();
+    UnixListener::bind(path("socket")).unwrap();
+    rustix::fs::mknodat(CWD, path("fifo"), FileType::Fifo, Mode::RUSR, 0).unwrap();
+    let sparse = File::create(path("sparse")).unwrap();
+    sparse.set_len(4 << 20).unwrap();
+    sparse.write_all_at(b"middle", 1 << 20).unwrap();
+    // These calls need root or support from the filesystem.
+    for name in ["dir", "dir/file", "symlink", "fifo"] {
+        let _ = lchown(path(name), Some(70), Some(71));
+    }
+    let acl = b"\x02\0\0\0\x01\0\x07\0\xff\xff\xff\xff\x02\0\x07\0\x46\0\0\0\
+        \x04\0\x05\0\xff\xff\xff\xff\x10\0\x07\0\xff\xff\xff\xff\x20\0\0\0\xff\xff\xff\xff";
+    for name in ["system.posix_acl_default", "trusted.overlay.opaque", "user.a=b"] {
+        let _ = rustix::fs::setxattr(path("dir"), name, acl, XattrFlags::empty());
+    }
+    fs::set_permissions(path("dir/file"), Permissions::from_mode(0o4750)).unwrap();
+    mirror(&source, &copy, &mut index, SETTLED);
+    assert!(fs::metadata(copy.path().join("sparse")).unwrap().blocks() * 512 < 4 << 20);
+
+    // The rewritten file must not inherit the directory's default ACL.
+    fs::write(path("dir/file"), "two").unwrap();
+    let _ = rustix::fs::removexattr(path("dir"), "trusted.overlay.opaque");
+    mirror(&source, &copy, &mut index, Pass::FINAL);
+}
+
+#[test]
+fn resends_only_changed_files_even_if_size_and_mtime_are_equal() {
+    for source in [tempfile::tempdir().unwrap(), memory_dir()] {
+        let (copy, mut index) = (memory_dir(), Vec::new());
+        fs::write(source.path().join("large"), vec![1; 1 << 20]).unwrap();
+        let small = File::create(source.path().join("small")).unwrap();
+        small.write_all_at(b"old", 0).unwrap();
+        let before = small.metadata().unwrap();
+        mirror(&source, &copy, &mut index, SETTLED);
+        small.write_all_at(b"new", 0).unwrap();
+        let ctime = |meta: &fs::Metadata| (meta.ctime(), meta.ctime_nsec());
+        loop {
+            small.set_modified(before.modified().unwrap()).unwrap();
+            if ctime(&small.metadata().unwrap()) != ctime(&before) {
+                break;
+            }
+        }
+        assert!(mirror(&source, &copy, &mut index, Pass::FINAL).len() < 1000);
+    }
+}
+
+#[test]
+fn recent_ctime_is_not_a_stamp() {
+    let dir = memory_dir();
+    let pass = Pass::online(&open(&dir)).unwrap();
+    let mut stat = rustix::fs::fstat(open(&dir).create_tmpfile().unwrap()).unwrap();
+    assert!(pass.stamp(&stat).is_empty());
+    stat.st_ctime -= 3600;
+    assert!(!pass.stamp(&stat).is_empty());
+}
+
+#[test]
+fn malicious_sender_cannot_reach_outside() {
+    let outside = memory_dir();
+    let secret = outside.path().join("secret");
+    fs::write(&secret, "secret").unwrap();
+    let before = describe(&outside);
+    let attributes = Attributes::new(&open(&outside).stat().unwrap(), BTreeMap::new());
+    let climbing = Path::new("..").join(outside.path().file_name().unwrap()).join("secret");
+    for path in [&*secret, &climbing, Path::new("out/secret"), Path::new("out"), Path::new("out/")] {
+        for tag in [Tag::Dir, Tag::DirEnd, Tag::File, Tag::HardLink, Tag::Removed] {
+            let mut stream = Vec::new();
+            let mut output = Encoder(&mut stream);
+            output.record(Tag::Symlink, Path::new("out")).unwrap();
+            output.attributes(&attributes).unwrap();
+            output.path(outside.path()).unwrap();
+            if tag == Tag::HardLink {
+                output.record(tag, Path::new("stolen")).unwrap();
+                output.path(path).unwrap();
+            } else {
+                output.record(tag, path).unwrap();
+                output.attributes(&Attributes { mode: 0o777, ..attributes.clone() }).unwrap();
+                output.0.write_all(&[0; 24]).unwrap();
+            }
+            let copy = memory_dir();
+            receive(&open(&copy), &mut &stream[..], &mut io::sink()).unwrap_err();
+            assert_eq!(describe(&outside), before, "{tag:?} {path:?}");
+            assert_eq!(fs::metadata(&secret).unwrap().nlink(), 1);
+        }
+    }
+}
+
+#[test]
+fn rejects_truncated_streams_and_survives_corrupt_input() {
+    let (source, mut index) = (memory_dir(), Vec::new());
+    fs::create_dir(source.path().join("dir")).unwrap();
+    fs::write(source.path().join("dir/file"), "data").unwrap();
+    let stream = mirror(&source, &memory_dir(), &mut index, SETTLED);
+    let corrupt = |bytes: &[u8], at: usize| [&bytes[..at], &[!bytes[at]], &bytes[at + 1..]].concat();
+    for at in 0..stream.len() {
+        receive(&open(&memory_dir()), &mut &stream[..at], &mut io::sink()).unwrap_err();
+        let _ = receive(&open(&memory_dir()), &mut &corrupt(&stream, at)[..], &mut io::sink());
+    }
+    for at in 0..index.len() {
+        let _ = send(&open(&source), SETTLED, &mut &corrupt(&index, at)[..], &mut io::sink());
+    }
+}
+
+#[test]
+fn extracts_only_complete_and_confined_archives() {
+    let (source, outside) = (memory_dir(), memory_dir());
+    symlink(outside.path(), source.path().join("1")).unwrap();
+    fs::write(source.path().join("2"), "data").unwrap();
+    let pack = |file: &str| {
+        let (root, mut packer) = (open(&source), Packer::new(Vec::new()));
+        let mut walk = Walk::new(&root);
+        for name in ["out", file] {
+            packer.add_entry(Path::new(name), &walk.next().unwrap().unwrap()).unwrap();
+        }
+        packer.finish().unwrap()
+    };
+    let (archive, copy) = (pack("./new/dir/file"), memory_dir());
+    extract(&open(&copy), &mut &archive[..]).unwrap();
+    assert_eq!(fs::read(copy.path().join("new/dir/file")).unwrap(), b"data");
+    for length in (0..archive.len()).step_by(512) {
+        extract(&open(&memory_dir()), &mut &archive[..length]).unwrap_err();
+    }
+    for name in ["out/file", "out/dir/file", "../file"] {
+        extract(&open(&memory_dir()), &mut &pack(name)[..]).unwrap_err();
+    }
+    assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    #[test]
+    fn copy_is_exact_after_any_changes(
+        changes in prop::collection::vec((0..9, "(a|a-|b)(/[ab]){0,2}", "(a|a-|b)(/[ab])?"), 0..60),
+    ) {
+        let (source, copy, mut index) = (memory_dir(), memory_dir(), Vec::new());
+        for (number, (change, path, other)) in changes.into_iter().enumerate() {
+            let (path, other) = (source.path().join(path), source.path().join(other));
+            let _ = match change {
+                0 => fs::create_dir_all(path),
+                1 | 2 => fs::write(path, number.to_string()),
+                3 => fs::rename(path, other),
+                4 => fs::hard_link(path, other),
+                5 => symlink("b", path),
+                6 => fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path)),
+                _ => {
+                    mirror(&source, &copy, &mut index, SETTLED);
+                    Ok(())
+                }
+            };
+        }
+        mirror(&source, &copy, &mut index, Pass::FINAL);
+    }
+}

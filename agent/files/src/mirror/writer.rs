@@ -1,0 +1,198 @@
+//! Creates files with untrusted paths and attributes in a private directory.
+//!
+//! Parent directories are opened without following symlinks. An existing file is replaced rather
+//! than opened, so a write can pass through neither a symlink nor a hard link.
+
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd, AsRawFd};
+use std::os::unix::fs::FileExt;
+use std::path::{Component, Path, PathBuf};
+
+use rustix::fs::{self, AtFlags, Dev, FileType, Gid, Mode, Timestamps, Uid, XattrFlags};
+use rustix::io::Errno;
+
+use super::invalid;
+use super::wire::Attributes;
+use crate::free_space::FreeSpaceGuard;
+use crate::xattr::is_volume_data;
+use crate::{SafeDir, XattrReader, device, kind, remove_tree, split};
+
+/// Mode of a directory until its attributes are set.
+const DIR_MODE: Mode = Mode::from_raw_mode(0o755);
+
+pub(super) struct TreeWriter<'a> {
+    root: &'a SafeDir,
+    /// The parent directory of the most recent path.
+    parent: (PathBuf, SafeDir),
+    space: FreeSpaceGuard,
+    xattrs: XattrReader,
+}
+
+impl<'a> TreeWriter<'a> {
+    pub(super) fn new(root: &'a SafeDir) -> io::Result<Self> {
+        let parent = (PathBuf::new(), root.open_dir_nofollow(Path::new(""))?);
+        let (space, xattrs) = (FreeSpaceGuard::new(), XattrReader::for_volumes());
+        let mut writer = Self { root, parent, space, xattrs };
+        writer.clear_xattrs(root)?;
+        Ok(writer)
+    }
+
+    /// Fails with ENOSPC if writing `bytes` would use the disk's reserve.
+    pub(super) fn charge(&mut self, bytes: u64) -> io::Result<()> {
+        self.space.charge(self.root, bytes)
+    }
+
+    /// Returns the parent directory and the file name of `path`.
+    pub(super) fn locate<'p>(&mut self, path: &'p Path) -> io::Result<(&SafeDir, &'p OsStr)> {
+        let (parent, name) = checked_split(path)?;
+        if self.parent.0 != parent {
+            self.parent = (parent.to_owned(), self.root.open_dir_nofollow(parent)?);
+        }
+        Ok((&self.parent.1, name))
+    }
+
+    /// Creates a directory, or prepares an existing directory for changes.
+    pub(super) fn dir(&mut self, path: &Path) -> io::Result<()> {
+        let (parent, name) = self.locate(path)?;
+        if parent.lstat(name).is_ok_and(|stat| kind(&stat) == FileType::Directory) {
+            let dir = parent.open_dir_nofollow(Path::new(name))?;
+            return self.clear_xattrs(&dir);
+        }
+        replace(parent, name, || Ok(fs::mkdirat(parent, name, DIR_MODE)?))
+    }
+
+    /// Removes a directory's xattrs, so that new files do not inherit a default ACL.
+    fn clear_xattrs(&mut self, dir: &SafeDir) -> io::Result<()> {
+        self.xattrs.read(dir)?.keys().try_for_each(|name| Ok(fs::fremovexattr(dir, &name[..])?))
+    }
+
+    pub(super) fn end_dir(&self, path: &Path, attributes: &Attributes) -> io::Result<()> {
+        set_attributes(self.root.open_dir_nofollow(path)?, attributes)
+    }
+
+    pub(super) fn file(&mut self, path: &Path) -> io::Result<File> {
+        let (parent, name) = self.locate(path)?;
+        replace(parent, name, || parent.create(name))
+    }
+
+    pub(super) fn write(&mut self, file: &File, data: &[u8], offset: u64) -> io::Result<()> {
+        // Even one byte can allocate a block.
+        self.charge(FreeSpaceGuard::ENTRY_COST.max(data.len() as u64))?;
+        file.write_all_at(data, offset)
+    }
+
+    pub(super) fn symlink(
+        &mut self,
+        path: &Path,
+        attributes: &Attributes,
+        target: &Path,
+    ) -> io::Result<()> {
+        let (parent, name) = self.locate(path)?;
+        replace(parent, name, || Ok(fs::symlinkat(target, parent, name)?))?;
+        set_owner_and_times(parent, name, attributes)
+    }
+
+    /// Creates a FIFO, a socket or an [inert](device::inert) device.
+    pub(super) fn special(
+        &mut self,
+        path: &Path,
+        attributes: &Attributes,
+        number: Dev,
+    ) -> io::Result<()> {
+        let (parent, name) = self.locate(path)?;
+        let kind = FileType::from_raw_mode(attributes.mode);
+        let number = match kind {
+            FileType::CharacterDevice | FileType::BlockDevice => device::inert(kind, number),
+            FileType::Fifo | FileType::Socket => 0,
+            _ => return Err(invalid("invalid file type")),
+        };
+        replace(parent, name, || Ok(fs::mknodat(parent, name, kind, Mode::empty(), number)?))?;
+        set_owner_and_times(parent, name, attributes)?;
+        Ok(fs::chmodat(parent, name, permissions(attributes), AtFlags::empty())?)
+    }
+
+    pub(super) fn hard_link(&mut self, path: &Path, first: &Path) -> io::Result<()> {
+        let (first_dir, first_name) = checked_split(first)?;
+        let first_dir = self.root.open_dir_nofollow(first_dir)?;
+        let inode = first_dir.lstat(first_name)?.st_ino;
+        let (parent, name) = self.locate(path)?;
+        if parent.lstat(name).is_ok_and(|stat| stat.st_ino == inode) {
+            return Ok(());
+        }
+        let link = || Ok(fs::linkat(&first_dir, first_name, parent, name, AtFlags::empty())?);
+        replace(parent, name, link)
+    }
+
+    pub(super) fn remove(&mut self, path: &Path) -> io::Result<()> {
+        let (parent, name) = self.locate(path)?;
+        remove(parent, name)
+    }
+}
+
+fn checked_split(path: &Path) -> io::Result<(&Path, &OsStr)> {
+    let is_beneath = path.components().all(|part| matches!(part, Component::Normal(_)));
+    match is_beneath && !path.as_os_str().is_empty() {
+        true => Ok(split(path)),
+        false => Err(invalid("path leads outside the volume")),
+    }
+}
+
+/// Runs `create`, first removing whatever has the same name.
+fn replace<T>(parent: &SafeDir, name: &OsStr, create: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    match create() {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+            remove(parent, name)?;
+            create()
+        }
+        created => created,
+    }
+}
+
+fn remove(parent: &SafeDir, name: &OsStr) -> io::Result<()> {
+    match fs::unlinkat(parent, name, AtFlags::empty()) {
+        Ok(()) | Err(Errno::NOENT) => Ok(()),
+        Err(Errno::ISDIR) => {
+            let parent = format!("/proc/self/fd/{}", parent.as_fd().as_raw_fd());
+            remove_tree(&Path::new(&parent).join(name))
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Sets the attributes of a file or directory. The owner comes first, because changing it clears
+/// the setuid bit and file capabilities.
+pub(super) fn set_attributes(file: impl AsFd, attributes: &Attributes) -> io::Result<()> {
+    let (uid, gid) = owner(attributes)?;
+    fs::fchown(&file, Some(uid), Some(gid))?;
+    for (name, value) in attributes.xattrs.iter().filter(|(name, _)| is_volume_data(name)) {
+        fs::fsetxattr(&file, &name[..], value, XattrFlags::empty()).map_err(|error| {
+            io::Error::new(error.kind(), format!("cannot set an extended attribute: {error}"))
+        })?;
+    }
+    fs::fchmod(&file, permissions(attributes))?;
+    Ok(fs::futimens(&file, &timestamps(attributes))?)
+}
+
+fn set_owner_and_times(parent: &SafeDir, name: &OsStr, attributes: &Attributes) -> io::Result<()> {
+    let (uid, gid) = owner(attributes)?;
+    fs::chownat(parent, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
+    Ok(fs::utimensat(parent, name, &timestamps(attributes), AtFlags::SYMLINK_NOFOLLOW)?)
+}
+
+fn owner(attributes: &Attributes) -> io::Result<(Uid, Gid)> {
+    // To chown(2), -1 means "unchanged", which would leave the file owned by root.
+    if attributes.uid == u32::MAX || attributes.gid == u32::MAX {
+        return Err(invalid("invalid owner"));
+    }
+    Ok((Uid::from_raw(attributes.uid), Gid::from_raw(attributes.gid)))
+}
+
+fn permissions(attributes: &Attributes) -> Mode {
+    Mode::from_raw_mode(attributes.mode & 0o7777)
+}
+
+fn timestamps(attributes: &Attributes) -> Timestamps {
+    Timestamps { last_access: attributes.mtime, last_modification: attributes.mtime }
+}
