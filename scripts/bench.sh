@@ -7,7 +7,7 @@ cd "$(dirname "$0")/.."
 
 need_to_build
 need busybox busybox-static nft nftables ip iproute2 curl curl docker-registry docker-registry nsenter util-linux \
-    dnsmasq dnsmasq-base docker-compose docker-compose
+    dnsmasq dnsmasq-base rsync rsync docker-compose docker-compose
 say "building"
 cargo build --release -q -p shoal-agent -p shoal-ctl
 cargo bench -q -p shoal-tests --no-run

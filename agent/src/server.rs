@@ -24,6 +24,7 @@ use shoal_proto::v1::builds_server::BuildsServer;
 use shoal_proto::v1::containers_server::ContainersServer;
 use shoal_proto::v1::images_server::ImagesServer;
 use shoal_proto::v1::lock_server::LockServer;
+use shoal_proto::v1::volume_transfer_server::VolumeTransferServer;
 use shoal_proto::v1::volumes_server::VolumesServer;
 use shoal_rpc::auth::{PeerAuth, authorize};
 use shoal_rpc::method::{Method, Route};
@@ -118,6 +119,7 @@ impl Apis {
         Ok(Routes::new(ContainersServer::new(self.containers))
             .add_service(ImagesServer::new(self.images))
             .add_service(BuildsServer::new(self.builds))
+.add_service(VolumeTransferServer::new(self.volumes.clone()))
             .add_service(VolumesServer::new(self.volumes))
             .add_service(LockServer::new(self.lock))
             .add_service(self.blobs)

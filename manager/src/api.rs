@@ -16,6 +16,7 @@ mod stacks;
 mod view;
 mod volumes;
 mod watch;
+mod volume_operations;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -9,3 +9,4 @@ pub mod json;
 pub(crate) mod redacted_debug;
 pub(crate) mod task_state;
 pub mod time;
+mod volume_operation;

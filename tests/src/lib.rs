@@ -27,7 +27,7 @@ pub use agent::{Agent, Output, firewall};
 pub use busybox::busybox_root;
 pub use cdi::CdiFile;
 pub use disk::Disk;
-pub use host::{Host, Switch};
+pub use host::{BackgroundProcess, Host, Switch};
 pub use host_mount::MountGuard;
 pub use managers::{ListedNode, TestCluster};
 pub use registry::Registry;

@@ -6,3 +6,4 @@ mod peer_crash;
 mod platforms;
 mod registry_throttling;
 mod service_discovery;
+mod move_faults;

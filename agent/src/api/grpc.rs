@@ -8,6 +8,7 @@ pub(super) mod images;
 mod status;
 pub(super) mod unlock;
 pub(super) mod volumes;
+mod volume_transfer;
 
 use futures_util::TryStreamExt;
 use futures_util::stream::BoxStream;

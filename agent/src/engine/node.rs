@@ -27,7 +27,7 @@ use shoal_image::ImageStore;
 use shoal_image::build::Builder;
 use shoal_network::Engine;
 use shoal_proto::NodeId;
-use shoal_proto::v1::{GenericResource, Task, Ulimit, UnschedulableReason};
+use shoal_proto::v1::{VolumeStep, GenericResource, Task, Ulimit, UnschedulableReason};
 use shoal_runtime::Runtime;
 use tokio::sync::watch;
 
@@ -70,6 +70,8 @@ pub(crate) struct Shared {
     pub(crate) fabric: NodeNetwork,
     pub(crate) ports: Ports,
     pub(crate) volumes: Volumes,
+    /// Running volume operations by ID, or `None` until a manager has sent them.
+    pub(crate) volume_steps: watch::Sender<Option<BTreeMap<String, VolumeStep>>>,
     pub(crate) writable_dirs: WritableDirStore,
     /// Whether symlinks that a container could have created in host paths are refused.
     pub(crate) strict_mounts: bool,

@@ -1,7 +1,7 @@
 //! Defines `ctl image` and implements listing, tagging, verification and removal.
 
 pub(super) mod archive;
-mod archive_input;
+pub(super) mod archive_input;
 pub(super) mod history;
 pub(super) mod import;
 mod progress;

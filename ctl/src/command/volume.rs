@@ -43,6 +43,17 @@ pub(crate) enum Command {
     },
     /// Remove unused anonymous volumes and their data from this node
     Prune(Prune),
+    /// Move a volume and its services to another node
+    Move(relocate::Move),
+    /// Write the contents of a volume to a tar archive
+    Export(archive::Export),
+    /// Create or replace a volume from a tar archive
+    Import(archive::Import),
+    /// Cancel the move, import, backup or restore of a volume
+    Cancel {
+        /// Volume name
+        name: String,
+    },
 }
 
 /// Options for `ctl volume create`.
@@ -135,6 +146,10 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
         Command::Inspect(args) => args.run(client, inspect::Kind::Volume).await,
         Command::Rm { volumes, force } => rm(client, volumes, force).await,
         Command::Prune(args) => prune(client, &args).await,
+Command::Move(args) => relocate::run(client, args).await,
+Command::Export(args) => archive::export(client, args).await,
+Command::Import(args) => archive::import(client, args).await,
+Command::Cancel { name } => operation::cancel(client, &name).await,
     }
 }
 
@@ -311,3 +326,7 @@ mod tests {
         );
     }
 }
+
+mod archive;
+mod operation;
+pub(super) mod relocate;

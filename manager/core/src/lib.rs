@@ -26,6 +26,7 @@ pub mod settings;
 pub mod standalone_container;
 pub mod store;
 pub mod volume;
+pub mod volume_operation;
 
 #[cfg(test)]
 mod testing;

@@ -222,7 +222,7 @@ fn supersede_storage(tasks: &[&Arc<Task>], context: &Context<'_>, changes: &mut 
 
 /// Records that a task must stop, with a reason. An unscheduled task has no agent to report its
 /// shutdown, so it is terminated here.
-fn stop(
+pub(crate) fn stop(
     task: &Task,
     desired: TaskState,
     reason: impl FnOnce() -> String,

@@ -16,6 +16,7 @@ mod preemption;
 mod spread;
 mod task_group;
 mod volume_warning;
+mod relocation;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +32,7 @@ use crate::volume::{claim, placement};
 pub use capacity::{NodeCapacity, node_capacity};
 use node_usage::Loads;
 use preemption::Preemption;
+pub(crate) use relocation::relocation_refusal;
 use task_group::TaskGroup;
 
 /// The scheduler and its cache of node loads.

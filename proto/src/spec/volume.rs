@@ -319,6 +319,14 @@ fn check(source: &Source) -> Result<(), VolumeOptionError> {
     }
 }
 
+/// Returns whether `name` is a valid volume name by Docker's rules.
+#[must_use]
+pub fn is_valid_name(name: &str) -> bool {
+    let is_word = |byte: u8| byte.is_ascii_alphanumeric();
+    name.bytes().next().is_some_and(is_word)
+        && name.bytes().all(|byte| is_word(byte) || b"_.-".contains(&byte))
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;

@@ -5,6 +5,7 @@
 //!   from its return until its stale containers are removed.
 //! - `rollout`: creating, scaling and updating a service.
 //! - `pulls`: 20 agents pulling the same image concurrently.
+//! - `move`: moving a 1 GB volume, compared with rsync.
 //! - `scale`: 5,000 simulated agents with 100,000 tasks, compared with 500 agents and 10,000 tasks.
 //!
 //! Runs are interleaved and medians are reported. A missed target does not fail the run. Run all
@@ -15,6 +16,7 @@
 mod concurrent_pulls;
 mod rollout;
 mod swarm;
+mod volume_move;
 
 use std::time::{Duration, Instant};
 
@@ -39,6 +41,9 @@ fn main() {
     }
     if is_selected("pulls") {
         concurrent_pulls::measure();
+    }
+    if is_selected("move") {
+        volume_move::measure(runs);
     }
     if is_selected("scale") {
         println!();

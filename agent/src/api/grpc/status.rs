@@ -86,6 +86,7 @@ fn volume(error: &VolumeError, message: String) -> Status {
             Status::failed_precondition(message).with_object(InUse, "volume", name)
         }
         VolumeError::OptionsDiffer(_)
+| VolumeError::Held { .. } | VolumeError::HasOptions(_)
         | VolumeError::HasFiles { .. }
         | VolumeError::DirInUse { .. }
         | VolumeError::Copy(_)

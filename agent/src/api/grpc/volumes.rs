@@ -2,21 +2,24 @@
 
 use shoal_proto::v1;
 use shoal_proto::v1::volumes_server::Volumes;
-use tonic::Request;
+use tonic::{Request, Response, Streaming};
 
-use super::{Reply, caller_of, reply};
+use super::volume_transfer::{respond, split_header};
+use crate::engine::volume_steps::VolumeSteps;
+use super::{ResponseStream, Reply, caller_of, reply};
 use crate::engine::ops::VolumeOps;
 use crate::engine::standalone::StandaloneContainers;
 
-/// Serves [`VolumeOps`] over gRPC.
+/// Serves [`VolumeOps`] and the transfers of [`VolumeSteps`] over gRPC.
 #[derive(Clone)]
 pub(crate) struct VolumesApi {
     ops: VolumeOps,
+pub(super) steps: VolumeSteps,
 }
 
 impl VolumesApi {
-    pub(crate) fn new(standalone: StandaloneContainers) -> Self {
-        Self { ops: VolumeOps::new(standalone) }
+    pub(crate) fn new(standalone: StandaloneContainers, steps: VolumeSteps) -> Self {
+        Self { ops: VolumeOps::new(standalone), steps }
     }
 }
 
@@ -59,4 +62,20 @@ impl Volumes for VolumesApi {
         let caller = caller_of(&request);
         reply(self.ops.prune_volumes(request.into_inner(), caller).await)
     }
+
+type ExportVolumeStream = ResponseStream<v1::VolumeChunk>;
+
+async fn export_volume(&self, request: Request<v1::ExportVolumeRequest>) -> Reply<Self::ExportVolumeStream> {
+Ok(respond(self.steps.export(request.into_inner()).await?))
+}
+
+async fn import_volume(&self, request: Request<Streaming<v1::VolumeChunk>>) -> Reply<v1::ImportVolumeResponse> {
+let (header, archive) = split_header(request).await?;
+self.steps.import(&header.operation_id, archive).await?;
+Ok(Response::new(v1::ImportVolumeResponse {}))
+}
+
+async fn get_volume_progress(&self, request: Request<v1::VolumeOperationRequest>) -> Reply<v1::VolumeProgress> {
+Ok(Response::new(v1::VolumeProgress { bytes: self.steps.progress(&request.get_ref().operation_id) }))
+}
 }

@@ -11,6 +11,7 @@ mod mount_args;
 mod options;
 mod records;
 mod references;
+mod staging;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder};
@@ -24,7 +25,7 @@ use std::time::SystemTime;
 use serde::Serialize;
 use shoal_files::fsync::sync_entry;
 use shoal_files::{atomic, remove_tree};
-use shoal_proto::spec::volume::{Kind, Source, VolumeOptionError};
+use shoal_proto::spec::volume::{Kind, Source, VolumeOptionError, is_valid_name};
 use shoal_proto::v1::{Mount, VolumeCopy};
 use tokio::sync::watch;
 
@@ -114,6 +115,10 @@ pub(crate) enum VolumeError {
     Mount { name: String, error: io::Error },
     #[error(transparent)]
     Copy(#[from] CopyError),
+    #[error("the {kind} of volume {name} is in progress; try again when it has finished")]
+    Held { name: String, kind: shoal_proto::v1::VolumeOperationKind },
+    #[error("volume {0} has driver options, so its data is not stored by Shoal")]
+    HasOptions(String),
 }
 
 impl Volumes {
@@ -195,6 +200,7 @@ impl Volumes {
             return Err(VolumeError::Name(name.to_owned()));
         }
         let _changing = self.changing();
+self.check_not_held(name)?;
         let exists = self.dir(name).exists();
         if mount.external && !exists {
             return Err(VolumeError::External(name.to_owned()));
@@ -353,6 +359,7 @@ impl Volumes {
         let (identity, recorded) = {
             let _changing = self.changing();
             self.find(name)?;
+self.check_not_held(name)?;
             let users = users()?;
             if !users.is_empty() {
                 return Err(VolumeError::InUse { name: name.to_owned(), users });
@@ -396,13 +403,6 @@ fn entries(dir: &Path) -> io::Result<BTreeSet<String>> {
 /// Returns whether a directory entry is internal bookkeeping rather than a volume.
 fn is_hidden(entry: &str) -> bool {
     entry.starts_with('.')
-}
-
-/// Returns whether `name` is a valid volume name by Docker's rules.
-fn is_valid_name(name: &str) -> bool {
-    let is_word = |byte: u8| byte.is_ascii_alphanumeric();
-    name.bytes().next().is_some_and(is_word)
-        && name.bytes().all(|byte| is_word(byte) || b"_.-".contains(&byte))
 }
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ const CHUNK_SIZE: usize = 128 << 10;
 const CHANNEL_CAPACITY: usize = 8;
 
 /// An open local archive.
-pub(super) struct Archive {
+pub(crate) struct Archive {
     file: File,
     /// Name shown in messages.
     name: String,
@@ -31,7 +31,7 @@ pub(super) struct Archive {
 
 impl Archive {
     /// Opens `path`, or stdin if it is `None`.
-    pub(super) fn open(path: Option<&Path>) -> anyhow::Result<Self> {
+    pub(crate) fn open(path: Option<&Path>) -> anyhow::Result<Self> {
         let (opened, name) = match path {
             Some(path) => (UntrustedDirs::default().open_file(path), path.display().to_string()),
             None => {
@@ -41,6 +41,8 @@ impl Archive {
         let file = opened.with_context(|| format!("cannot read the archive {name}"))?;
         Ok(Self { file, name })
     }
+
+pub(crate) fn into_file(self) -> File { self.file }
 
     /// Passes the archive to the RPC `call`. If the agent cannot access the file, repeats the call
     /// and streams the contents.

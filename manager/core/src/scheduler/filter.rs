@@ -31,29 +31,40 @@ pub(super) enum Rejection {
     Colocation(String),
 }
 
+impl From<Violation> for Rejection {
+fn from(violation: Violation) -> Self { match violation {
+Violation::Constraint(text) => Self::Constraint(text),
+Violation::Platform => Self::Platform,
+}}}
+
 impl Rejection {
     /// Describes this reason for `count` nodes, such as "2 lack memory".
     pub(super) fn describe(&self, count: usize) -> String {
+format!("{count} {}", self.predicate(count))
+}
+
+/// Describes this reason without its subject, such as "lack memory".
+pub(super) fn predicate(&self, count: usize) -> String {
         let verb = |one: &str, many: &str| (if count == 1 { one } else { many }).to_owned();
         let scope = |topology: &str| match topology {
             "" => "on it".to_owned(),
             topology => format!("in its {topology}"),
         };
         match self {
-            Self::Down => format!("{count} {} down", verb("is", "are")),
-            Self::NotActive(state) => format!("{count} {} {state}", verb("is", "are")),
+            Self::Down => format!("{} down", verb("is", "are")),
+            Self::NotActive(state) => format!("{} {state}", verb("is", "are")),
             Self::Unschedulable(what) => {
-                format!("{count} {} unschedulable ({what})", verb("is", "are"))
+                format!("{} unschedulable ({what})", verb("is", "are"))
             }
-            Self::Platform => format!("{count} {} on an unsupported platform", verb("is", "are")),
-            Self::Cpu => format!("{count} {} cpu", verb("lacks", "lack")),
-            Self::Memory => format!("{count} {} memory", verb("lacks", "lack")),
-            Self::Pids => format!("{count} {} pids", verb("lacks", "lack")),
+            Self::Platform => format!("{} on an unsupported platform", verb("is", "are")),
+            Self::Cpu => format!("{} cpu", verb("lacks", "lack")),
+            Self::Memory => format!("{} memory", verb("lacks", "lack")),
+            Self::Pids => format!("{} pids", verb("lacks", "lack")),
             Self::Generic(kind) => {
-                format!("{count} {} generic resource {kind}", verb("lacks", "lack"))
+                format!("{} generic resource {kind}", verb("lacks", "lack"))
             }
             Self::HostPort => {
-                format!("{count} {} the host port in use", verb("has", "have"))
+                format!("{} the host port in use", verb("has", "have"))
             }
             Self::MaxReplicas(bound) => {
                 let (its, replicas) = match (count, bound) {
@@ -62,28 +73,25 @@ impl Rejection {
                     (_, 1) => ("their", "replica"),
                     (_, _) => ("their", "replicas"),
                 };
-                format!("{count} {} {its} {bound} {replicas} already", verb("has", "have"))
+                format!("{} {its} {bound} {replicas} already", verb("has", "have"))
             }
-            Self::Volume(name) => format!("{count} {} {}", verb("lacks", "lack"), describe(name)),
+            Self::Volume(name) => format!("{} {}", verb("lacks", "lack"), describe(name)),
             Self::OtherData(path) => {
-                format!(
-                    "{count} {} stale data or another slot's data in {path}",
-                    verb("has", "have")
-                )
+                format!("{} stale data or another slot's data in {path}", verb("has", "have"))
             }
             Self::Affinity { service, topology } => {
                 let scope = scope(topology);
-                format!("{count} {} no task of {service} {scope}", verb("has", "have"))
+                format!("{} no task of {service} {scope}", verb("has", "have"))
             }
             Self::AntiAffinity { service, topology } => {
                 let scope = scope(topology);
-                format!("{count} {} a task of {service} {scope}", verb("has", "have"))
+                format!("{} a task of {service} {scope}", verb("has", "have"))
             }
             Self::Colocation(service) => {
-                format!("{count} {} no task of {service} to share with", verb("has", "have"))
+                format!("{} no task of {service} to share with", verb("has", "have"))
             }
             Self::Constraint(text) => {
-                format!("{count} {} not meet {text}", verb("does", "do"))
+                format!("{} not meet {text}", verb("does", "do"))
             }
         }
     }
@@ -112,13 +120,25 @@ pub(super) fn eligibility(
     load: &NodeLoad,
     handed_over: Option<&HandedOver>,
 ) -> Option<Rejection> {
+node(kind, load).or_else(|| colocation(kind, load)).or_else(|| volume(kind, load)).or_else(|| neighbors(kind, task, load, handed_over))
+}
+
+/// Applies the filters as if the task's volumes and providers were on the node.
+pub(super) fn ignoring_data(kind: &TaskGroup, task: &Task, load: &NodeLoad) -> Option<Rejection> {
+node(kind, load).or_else(|| neighbors(kind, task, load, None)).or_else(|| capacity(task, load, None))
+}
+
+/// Applies the filters that depend only on the node.
+fn node(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
     ready(load)
         .or_else(|| available(load))
         .or_else(|| load.node.condition().map(Rejection::Unschedulable))
         .or_else(|| rules(kind, load))
-        .or_else(|| colocation(kind, load))
-        .or_else(|| volume(kind, load))
-        .or_else(|| full(kind, load, handed_over))
+}
+
+/// Applies the filters that depend on the node's other tasks.
+fn neighbors(kind: &TaskGroup, task: &Task, load: &NodeLoad, handed_over: Option<&HandedOver>) -> Option<Rejection> {
+full(kind, load, handed_over)
         .or_else(|| kind.affinity_refusal(load, handed_over))
         .or_else(|| load.has_host_port(task, older(handed_over)).then_some(Rejection::HostPort))
 }
@@ -141,10 +161,7 @@ fn available(load: &NodeLoad) -> Option<Rejection> {
 }
 
 fn rules(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
-    Some(match kind.rules.violation(&load.node)? {
-        Violation::Constraint(text) => Rejection::Constraint(text),
-        Violation::Platform => Rejection::Platform,
-    })
+kind.rules.violation(&load.node).map(Rejection::from)
 }
 
 /// Requires the node to host the tasks whose namespaces or volumes are shared.

@@ -44,6 +44,8 @@ pub struct Volume {
     pub replicas: VolumeReplicas,
     /// Superseded copies that are still on their nodes.
     pub stale_copies: Vec<StaleCopy>,
+    /// The running or most recent operation. See [`crate::volume_operation`].
+    pub operation: Option<v1::VolumeOperation>,
 }
 
 impl Volume {
@@ -63,6 +65,7 @@ impl Volume {
             users: Vec::new(),
             replicas: VolumeReplicas::Unspecified,
             stale_copies: Vec::new(),
+operation: None,
         };
         volume.copy_id = volume.copy_id_after(0, context);
         volume
@@ -88,7 +91,8 @@ impl Volume {
     /// Returns the nodes that are sent this record.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
         let stale = self.stale_copies.iter().filter_map(|stale| stale.node_id.parse().ok());
-        self.node.into_iter().chain(stale)
+        let target = self.running_operation().and_then(|one| one.target_node_id.parse().ok());
+self.node.into_iter().chain(stale).chain(target)
     }
 
     /// Returns an identity for a copy on `node`. It is newer than the current copy and than the
@@ -200,6 +204,7 @@ impl From<&Volume> for v1::ClusterVolume {
             users: volume.users.clone(),
             replicas: volume.replicas.into(),
             stale_copies: volume.stale_copies.clone(),
+operation: volume.operation.clone(),
         }
     }
 }
@@ -222,6 +227,7 @@ impl TryFrom<v1::ClusterVolume> for Volume {
             node_name: volume.node_name,
             users: volume.users,
             stale_copies: volume.stale_copies,
+operation: volume.operation,
         })
     }
 }

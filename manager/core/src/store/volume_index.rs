@@ -19,6 +19,8 @@ pub(super) struct VolumeIndex {
     /// Nodes by the IDs that their hosts had before.
     successors: OrdMap<String, OrdSet<NodeId>>,
     outdated: OrdSet<NodeId>,
+    /// Volumes with a running operation.
+    busy: OrdSet<VolumeId>,
 }
 
 impl VolumeIndex {
@@ -34,6 +36,7 @@ impl VolumeIndex {
             Object::Volume(volume) => {
                 set(&mut self.by_name, &volume.name, volume.id, add);
                 volume.nodes().for_each(|node| set(&mut self.by_node, &node, volume.id, add));
+match add && volume.running_operation().is_some() { true => self.busy.insert(volume.id), false => self.busy.remove(&volume.id), };
                 for user in &volume.users {
                     set(&mut self.by_service, &user.service, volume.id, add);
                 }
@@ -125,6 +128,11 @@ impl Store {
         name: &str,
     ) -> impl Iterator<Item = &'a Arc<Volume>> + use<'a> {
         self.resolve_volumes(self.volume_index.by_service.get(name))
+    }
+
+    /// Returns the records on which an operation is running.
+    pub fn busy_volumes(&self) -> impl Iterator<Item = &Arc<Volume>> {
+        self.resolve_volumes(Some(&self.volume_index.busy))
     }
 
     fn resolve_volumes<'a>(

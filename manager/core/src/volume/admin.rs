@@ -15,6 +15,9 @@ pub enum VolumeError {
     /// The volume is unknown or ambiguous.
     #[error(transparent)]
     Lookup(#[from] LookupError),
+    /// An operation is running on the volume.
+    #[error(transparent)]
+    Busy(#[from] crate::volume_operation::Busy),
     /// The node has nothing to adopt.
     #[error("node {node} has no volume {name}; list the copies with \"ctl volume ls --all-nodes\"")]
     NoCopy {
@@ -89,7 +92,7 @@ pub fn adopt(
             Volume { per_node: local.services().next().is_some(), ..(**local).clone() }
         }
         (found, _) => found?,
-    };
+    }.idle(store)?;
     let name = volume.name.clone();
     let copy = node.copy(&name);
     if copy.is_none() && !volume.is_path() {
@@ -125,7 +128,7 @@ pub fn reset(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<Volume, VolumeError> {
-    let mut volume = find_or_create(store, text, context)?;
+    let mut volume = find_or_create(store, text, context)?.idle(store)?;
     // A path that was deleted on a running node can be created there again.
     let stays = |node: &&Arc<Node>| {
         volume.per_node || (volume.is_path() && node.status.state() == NodeState::Ready)
@@ -147,6 +150,7 @@ pub fn reset(
 /// Returns an error if the volume is unknown or a service mounts it.
 pub fn remove(store: &Store, text: &str, changes: &mut Changes) -> Result<Volume, VolumeError> {
     let volume = lookup::volume(store, text)?;
+volume.idle(store)?;
     let services: Vec<String> = volume.services().map(str::to_owned).collect();
     // No task waits for a global service's volume on a removed node.
     let is_orphaned = volume.per_node && volume.node.and_then(|node| store.node(node)).is_none();

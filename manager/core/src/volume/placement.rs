@@ -141,7 +141,7 @@ fn is_bound(store: &Store, volume: &Volume) -> bool {
 }
 
 /// Returns a node with a copy that was created after the record was written to a cluster backup.
-pub(super) fn newer_copy<'a>(store: &'a Store, volume: &'a Volume) -> Option<&'a Arc<Node>> {
+pub(crate) fn newer_copy<'a>(store: &'a Store, volume: &'a Volume) -> Option<&'a Arc<Node>> {
     if volume.per_node {
         return None;
     }
@@ -160,6 +160,7 @@ fn require_record(
 ) -> Result<(), Unavailable> {
     requirement.record = Some(volume.id);
     let (name, node) = (volume.name.clone(), volume.node_name.clone());
+if let Some(operation) = volume.held_by() { return Err(Unavailable::Held { name, kind: operation.kind() }); }
     if let Some(newer) = newer_copy(store, volume) {
         return Err(Unavailable::Superseded { name, node: newer.shell_safe_name() });
     }

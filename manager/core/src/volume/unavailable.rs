@@ -46,6 +46,8 @@ pub(crate) enum Unavailable {
     Unreported { name: String, node: String },
     #[error("external volume {name} not found on any node; create it with \"ctl volume create\"")]
     External { name: String },
+    #[error("waiting for the {kind} of volume {name}")]
+    Held { name: String, kind: shoal_proto::v1::VolumeOperationKind },
 }
 
 /// Describes the commands that give up the current copy.

@@ -16,6 +16,7 @@ pub(super) const SERVICES: &[(&str, &[Method])] = &[
     ("shoal.v1.Lock", LOCK),
     ("shoal.v1.NodeCa", NODE_CA),
     ("shoal.v1.Raft", RAFT),
+    ("shoal.v1.VolumeTransfer", VOLUME_TRANSFER),
     ("shoal.v1.Volumes", VOLUMES),
     ("grpc.health.v1.Health", HEALTH),
     ("grpc.reflection.v1.ServerReflection", SERVER_REFLECTION),
@@ -108,6 +109,10 @@ const CONTROL: &[Method] = &[
     rpc("GetUnlockKey", Operator, Leader),
     rpc("RotateCa", Operator, Leader),
     rpc("Backup", Operator, Manager),
+rpc("MoveVolume", Operator, Leader),
+rpc("StartVolumeImport", Operator, Leader),
+rpc("GetVolumeOperation", Operator, Manager),
+rpc("CancelVolumeOperation", Operator, Leader),
 ];
 
 const DISPATCHER: &[Method] = &[
@@ -120,6 +125,7 @@ const DISPATCHER: &[Method] = &[
     // These two requests can list thousands of images.
     rpc("CheckImages", Permission::Node, Manager).max_fields(30_000, 2),
     rpc("ReportRemovedImages", Permission::Node, Manager).max_fields(30_000, 2),
+rpc("ReportVolumeStep", Permission::Node, Manager),
 ];
 
 const IMAGES: &[Method] = &[
@@ -146,6 +152,8 @@ const NODE_CA: &[Method] = &[rpc("GetRoot", Join, Manager), rpc("IssueCertificat
 
 const RAFT: &[Method] = &[rpc("Step", Permission::Manager, Manager)];
 
+const VOLUME_TRANSFER: &[Method] = &[rpc("ReadVolume", Permission::Node, Local).raw_bytes()];
+
 const VOLUMES: &[Method] = &[
     rpc("CreateVolume", Operator, Node),
     rpc("ListVolumes", Operator, Node),
@@ -153,6 +161,9 @@ const VOLUMES: &[Method] = &[
     rpc("InspectVolume", Operator, Node),
     rpc("RemoveVolume", Operator, Node),
     rpc("PruneVolumes", Operator, Node),
+rpc("ExportVolume", Operator, Node).raw_bytes(),
+rpc("ImportVolume", Operator, Node).raw_bytes(),
+rpc("GetVolumeProgress", Operator, Node),
 ];
 
 const HEALTH: &[Method] = &[rpc("Check", LocalOperator, Local), rpc("Watch", LocalOperator, Local)];

@@ -1,4 +1,5 @@
-//! Events about volumes: a change of the current copy, and anonymous volumes left behind.
+//! Events about volumes: a new current copy, the end of an operation, and anonymous volumes left
+//! behind.
 
 use shoal_proto::v1::VolumeState;
 
@@ -13,6 +14,7 @@ pub(super) fn describe(store: &Store, events: &[Event]) -> Vec<EntryBuilder> {
         match event {
             Event::Put { old: Some(Object::Volume(old)), new: Object::Volume(new) } => {
                 entries.extend(replaced_copy(old, new));
+entries.extend(ended_operation(old, new));
             }
             Event::Put { old, new: Object::Task(new) } => {
                 let was_placed = matches!(old, Some(Object::Task(old)) if old.node.is_some());
@@ -43,6 +45,16 @@ fn replaced_copy(old: &Volume, new: &Volume) -> Option<EntryBuilder> {
     };
     let entry = EntryBuilder::new("volume", action, new.id, &new.name);
     Some(entry.change("node", &old.node_name, &new.node_name))
+}
+
+fn ended_operation(old: &Volume, new: &Volume) -> Option<EntryBuilder> {
+    old.running_operation()?;
+    let ended = new.operation.as_ref().filter(|operation| !operation.is_running())?;
+    let entry = |action: &str| EntryBuilder::new("volume", action, new.id, &new.name).with("node", &new.node_name);
+    Some(match ended.error.as_str() {
+        "" => entry(&ended.kind().to_string()),
+        error => entry(&format!("{}_failed", ended.kind())).with("error", error),
+    })
 }
 
 fn left_behind(task: &Task, node: &Node) -> impl Iterator<Item = EntryBuilder> {

@@ -1,0 +1,94 @@
+//! Support for volume operations: staging directories for new copies, and the hold that keeps
+//! containers off a volume.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::{fs, io};
+
+use shoal_files::remove_tree;
+use shoal_proto::NodeId;
+
+use super::{DATA_DIR, LABELS, VolumeError, Volumes, entries, is_anonymous, is_valid_name};
+
+/// Name prefix of an operation's directory, which has one subdirectory per volume.
+const STAGING_PREFIX: &str = ".staging-";
+/// File with the ID that the node had when it staged the copies.
+const OWNER: &str = ".node";
+
+impl Volumes {
+    fn operation_dir(&self, operation: &str) -> PathBuf {
+        self.dir.join(format!("{STAGING_PREFIX}{operation}"))
+    }
+
+    /// Returns the directory that becomes the volume's directory after the commit.
+    pub(crate) fn staging_dir(&self, operation: &str, name: &str) -> PathBuf {
+        self.operation_dir(operation).join(name)
+    }
+
+    /// Returns the path of a staged copy's data.
+    pub(crate) fn staged_data(&self, operation: &str, name: &str) -> PathBuf {
+        self.staging_dir(operation, name).join(DATA_DIR)
+    }
+
+    /// Creates an empty staged copy with the labels of the local volume that it will replace, if
+    /// any. Returns the path of its data.
+    pub(crate) fn create_staging(&self, node: NodeId, operation: &str, name: &str) -> io::Result<PathBuf> {
+        if !is_valid_name(name) || is_anonymous(name) {
+            return Err(io::Error::other(VolumeError::Name(name.to_owned())));
+        }
+        let existing = self.volume(name.to_owned());
+        if !existing.options.is_empty() {
+            return Err(io::Error::other(VolumeError::HasOptions(existing.name)));
+        }
+        let data = self.staged_data(operation, name);
+        if data.exists() {
+            remove_tree(&data)?;
+        }
+        fs::create_dir_all(&data)?;
+        fs::write(self.operation_dir(operation).join(OWNER), node.to_string())?;
+        self.set_staged_labels(operation, name, &existing.labels)?;
+        Ok(data)
+    }
+
+    /// Sets the labels of a staged copy, without syncing them.
+    pub(crate) fn set_staged_labels(
+        &self,
+        operation: &str,
+        name: &str,
+        labels: &BTreeMap<String, String>,
+    ) -> io::Result<()> {
+        fs::write(self.staging_dir(operation, name).join(LABELS), serde_json::to_vec(labels)?)
+    }
+
+    /// Deletes the staged copies of the operations that have ended. Copies from before the host
+    /// rejoined under a new ID are kept, because they may have been committed.
+    pub(crate) fn remove_staging(&self, node: NodeId, has_ended: impl Fn(&str) -> bool) -> io::Result<()> {
+        let entries = entries(&self.dir)?;
+        for operation in entries.iter().filter_map(|entry| entry.strip_prefix(STAGING_PREFIX)) {
+            let dir = self.operation_dir(operation);
+            let owner = fs::read_to_string(dir.join(OWNER)).unwrap_or_default().parse().ok();
+            if owner.is_none_or(|owner: NodeId| owner == node) && has_ended(operation) {
+                remove_tree(&dir)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the containers and copies that have the volume mounted. While an operation holds the
+    /// volume, the set can only shrink.
+    pub(crate) fn holders(&self, name: &str) -> BTreeSet<String> {
+        let _changing = self.changing();
+        self.dir_holders.get(name)
+    }
+
+    /// Fails if an operation holds the volume.
+    pub(super) fn check_not_held(&self, name: &str) -> Result<(), VolumeError> {
+        let records = self.records();
+        let records = records.borrow();
+        let named = records.values().filter(|record| record.name == name);
+        match named.flat_map(|record| &record.operation).find(|operation| operation.holds_volume()) {
+            Some(operation) => Err(VolumeError::Held { name: name.to_owned(), kind: operation.kind() }),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! Runs this node's steps of volume operations, and serves volume data to peers and clients.
+//!
+//! The managers own the state of an operation. A step starts when it appears in the assignments and
+//! is canceled when it disappears. New copies are written to a staging directory, which no
+//! container can mount, until the managers have committed them.
+
+mod archive;
+mod chunks;
+mod error;
+mod job;
+mod run;
+mod source;
+mod target;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use shoal_manager::ca::Credentials;
+use shoal_proto::NodeId;
+use shoal_proto::v1::VolumeStep;
+use shoal_rpc::limit::quota::Quota;
+use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
+
+pub(crate) use chunks::Chunks;
+pub(crate) use error::StepError;
+pub(crate) use job::Job;
+use job::OperationState;
+
+use crate::engine::node::Node;
+use crate::engine::standalone::StandaloneContainers;
+
+/// How long a request waits for its operation, of which the caller may have learned first.
+const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum number of volumes that peers read concurrently. Each read occupies a thread.
+const MAX_READS: usize = 32;
+/// One peer's share of [`MAX_READS`].
+const MAX_READS_PER_NODE: usize = 8;
+
+/// The volume operations in which this node takes part. Clones share their state.
+#[derive(Clone)]
+pub(crate) struct VolumeSteps {
+    standalone: StandaloneContainers,
+    credentials: watch::Receiver<Option<Credentials>>,
+    /// State by operation ID.
+    states: Arc<Mutex<BTreeMap<String, Arc<OperationState>>>>,
+    reads: Quota<NodeId>,
+}
+
+impl VolumeSteps {
+    pub(crate) fn new(
+        standalone: StandaloneContainers,
+        credentials: watch::Receiver<Option<Credentials>>,
+    ) -> Self {
+        let reads = Quota::new(MAX_READS, MAX_READS_PER_NODE);
+        Self { standalone, credentials, states: Arc::default(), reads }
+    }
+
+    fn node(&self) -> &Node {
+        self.standalone.node()
+    }
+
+    fn states(&self) -> MutexGuard<'_, BTreeMap<String, Arc<OperationState>>> {
+        self.states.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn job(&self, step: VolumeStep) -> Job {
+        let operation = step.operation.clone().unwrap_or_default();
+        let state = Arc::clone(self.states().entry(operation.id.clone()).or_default());
+        Job {
+            standalone: self.standalone.clone(),
+            credentials: self.credentials.clone(),
+            progress: Arc::clone(&state.progress),
+            step,
+            operation,
+            state,
+        }
+    }
+
+    /// Starts and cancels steps as the assignments change. Never returns.
+    pub(crate) async fn run(self) {
+        let own = self.node().id.to_string();
+        let mut assigned = self.node().volume_steps.subscribe();
+        assigned.mark_changed();
+        let _cleanup = AbortOnDropHandle::new(tokio::spawn(run::clean_up(self.node().clone())));
+        let mut running = BTreeMap::new();
+        while assigned.changed().await.is_ok() {
+            let steps = assigned.borrow_and_update().clone().unwrap_or_default();
+            self.states().retain(|id, _| steps.contains_key(id));
+            let mut previous = std::mem::take(&mut running);
+            let jobs = steps.into_values().map(|step| self.job(step));
+            for job in jobs.filter(|job| job.operation.acting_node() == Some(&own)) {
+                let key = (job.operation.id.clone(), job.operation.phase);
+                let start = || AbortOnDropHandle::new(tokio::spawn(run::run(job)));
+                let task = previous.remove(&key).unwrap_or_else(start);
+                running.insert(key, task);
+            }
+        }
+    }
+
+    /// Returns the number of bytes that the operation has processed on this node.
+    pub(crate) fn progress(&self, id: &str) -> u64 {
+        self.states().get(id).map_or(0, |state| state.progress.load(Ordering::Relaxed))
+    }
+
+    /// Waits until the operation is assigned to this node.
+    async fn assigned_job(&self, id: &str) -> Result<Job, StepError> {
+        id.parse::<shoal_proto::VolumeId>().map_err(|_| StepError::NotAssigned)?;
+        let mut assigned = self.node().volume_steps.subscribe();
+        let wait = async {
+            let steps = assigned.wait_for(|steps| steps.iter().any(|all| all.contains_key(id)));
+            steps.await.ok()?.as_ref()?.get(id).cloned()
+        };
+        let step = tokio::time::timeout(ASSIGNMENT_TIMEOUT, wait).await.ok().flatten();
+        Ok(self.job(step.ok_or(StepError::NotAssigned)?))
+    }
+}

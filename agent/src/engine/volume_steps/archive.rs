@@ -1,0 +1,99 @@
+//! Exports volumes to tar archives and imports them.
+
+use std::io::{self, BufReader};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::TryStreamExt;
+use shoal_files::{Packer, SafeDir, Source, Walk, mirror};
+use shoal_proto::v1::{ExportVolumeRequest, VolumeOperationKind, VolumePhase};
+use tokio::sync::oneshot;
+use tokio::task::spawn_blocking;
+
+use super::chunks::{self, Chunks};
+use super::job::data_dir;
+use super::{Job, StepError, VolumeSteps, run};
+
+/// How long an import waits for its client to connect.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(30);
+const READ_BUFFER_BYTES: usize = 256 << 10;
+
+/// A client's archive. The client's call returns when this is dropped.
+pub(super) struct Upload {
+    chunks: Chunks,
+    done: oneshot::Sender<()>,
+}
+
+impl VolumeSteps {
+    /// Streams a volume as a tar archive.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the volume does not exist, is another copy or has driver options.
+    pub(crate) async fn export(&self, request: ExportVolumeRequest) -> Result<Chunks, StepError> {
+        let node = self.node().clone();
+        let path = spawn_blocking(move || {
+            let path = data_dir(&node, &request.name)?;
+            if !request.copy_id.is_empty() {
+                node.volumes.verify(&request.name, &request.copy_id)?;
+            }
+            Ok::<_, StepError>(path)
+        }).await??;
+        Ok(chunks::produce(move |output| {
+            let (root, top) = (SafeDir::from_path(&path)?, Path::new(""));
+            let mut packer = Packer::new(output);
+            packer.add(top, &root.stat()?, Source::Dir(root.open_dir_nofollow(top)?))?;
+            let mut walk = Walk::new(&root);
+            while let Some(entry) = walk.next()? {
+                packer.add_entry(&entry.path, &entry)?;
+            }
+            // The walk skips deleted files, so the archive of a removed volume would look complete.
+            let inode = SafeDir::from_path(&path).and_then(|now| now.stat()).map(|now| now.st_ino);
+            if inode.ok() != Some(root.stat()?.st_ino) {
+                return Err(io::Error::other("the volume was removed or replaced during the export"));
+            }
+            packer.finish().map(drop)
+        }))
+    }
+
+    /// Passes an archive to an import and waits until it has been read. The result is recorded in
+    /// the operation.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this node is not waiting for an archive for the operation.
+    pub(crate) async fn import(&self, id: &str, chunks: Chunks) -> Result<(), StepError> {
+        let Job { operation, state, .. } = self.assigned_job(id).await?;
+        if (operation.kind(), operation.phase()) != (VolumeOperationKind::Import, VolumePhase::Online)
+        {
+            return Err(StepError::NotAssigned);
+        }
+        let (done, dropped) = oneshot::channel();
+        *state.upload.lock().await = Some(Upload { chunks, done });
+        state.upload_arrived.notify_one();
+        drop(state);
+        let _ = dropped.await;
+        Ok(())
+    }
+}
+
+/// Fills the new copy from the client's archive.
+pub(super) async fn extract(job: &Job) -> Result<(), StepError> {
+    job.blocking(run::is_mounted).await?;
+    let _ = tokio::time::timeout(UPLOAD_TIMEOUT, job.state.upload_arrived.notified()).await;
+    let upload = job.state.upload.lock().await.take();
+    let Upload { chunks, done: _done } = upload.ok_or(StepError::NoArchive)?;
+    let dir = job.empty_staging_dir(job.volume()).await?;
+    let progress = Arc::clone(&job.progress);
+    let (archive, _feed) = chunks::reader(chunks.inspect_ok(move |chunk| {
+        progress.fetch_add(chunk.data.len() as u64, Ordering::Relaxed);
+    }));
+    job.blocking(move |_| {
+        let archive = shoal_image::decompress(archive).map_err(io::Error::other)?;
+        let mut archive = BufReader::with_capacity(READ_BUFFER_BYTES, archive);
+        Ok(mirror::extract(&SafeDir::from_path(&dir)?, &mut archive)?)
+    })
+    .await
+}

@@ -1,0 +1,83 @@
+//! The context in which a step runs.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use shoal_manager::ca::Credentials;
+use shoal_proto::v1::{VolumeOperation, VolumeStep};
+use tokio::sync::{Mutex, Notify, watch};
+
+use super::StepError;
+use super::archive::Upload;
+use crate::engine::node::{Node, VolumeError};
+use crate::engine::standalone::StandaloneContainers;
+
+/// The state that the steps of an operation share. It is lost when the agent restarts.
+#[derive(Default)]
+pub(super) struct OperationState {
+    pub(super) progress: Arc<AtomicU64>,
+    /// The index that the last complete pass wrote, by volume name.
+    pub(super) indexes: Mutex<BTreeMap<String, File>>,
+    pub(super) upload: Mutex<Option<Upload>>,
+    pub(super) upload_arrived: Notify,
+}
+
+/// One step of an operation.
+#[derive(Clone)]
+pub(crate) struct Job {
+    pub(crate) standalone: StandaloneContainers,
+    pub(crate) step: VolumeStep,
+    pub(crate) operation: VolumeOperation,
+    /// Number of bytes processed, which clients display.
+    pub(crate) progress: Arc<AtomicU64>,
+    pub(super) credentials: watch::Receiver<Option<Credentials>>,
+    pub(super) state: Arc<OperationState>,
+}
+
+impl Job {
+    pub(crate) fn node(&self) -> &Node {
+        self.standalone.node()
+    }
+
+    /// Returns the name of the volume. Only a move can have several.
+    pub(crate) fn volume(&self) -> &str {
+        self.step.volumes.keys().next().map_or("", String::as_str)
+    }
+
+    /// Returns the data directory of one of the volumes, after verifying that it is the current copy.
+    pub(crate) fn current_dir(&self, name: &str) -> Result<PathBuf, StepError> {
+        let copy_id = self.step.volumes.get(name).ok_or(StepError::NotAssigned)?;
+        self.node().volumes.verify(name, copy_id)?;
+        data_dir(self.node(), name)
+    }
+
+    /// Creates the data directory of a volume's new copy, discarding that of an earlier attempt.
+    pub(crate) async fn empty_staging_dir(&self, name: &str) -> Result<PathBuf, StepError> {
+        let name = name.to_owned();
+        self.blocking(move |job| {
+            let node = job.node();
+            Ok(node.volumes.create_staging(node.id, &job.operation.id, &name)?)
+        })
+        .await
+    }
+
+    /// Runs filesystem work on a blocking thread.
+    pub(super) async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Self) -> Result<T, StepError> + Send + 'static,
+    ) -> Result<T, StepError> {
+        let job = self.clone();
+        tokio::task::spawn_blocking(move || work(&job)).await?
+    }
+}
+
+/// Returns the directory of a volume that has no driver options.
+pub(super) fn data_dir(node: &Node, name: &str) -> Result<PathBuf, StepError> {
+    match node.volumes.find(name)?.options.is_empty() {
+        true => Ok(node.volumes.path(name)),
+        false => Err(VolumeError::HasOptions(name.to_owned()).into()),
+    }
+}

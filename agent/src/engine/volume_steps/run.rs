@@ -1,0 +1,114 @@
+//! Runs one step and reports its result to the leader.
+
+use std::time::Duration;
+
+use shoal_proto::v1::{ReportVolumeStepRequest, VolumeOperationKind, VolumePhase};
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+
+use super::{Job, StepError, archive, target};
+use crate::engine::node::Node;
+
+/// Interval between checks of whether the users of a volume have stopped.
+const HOLDER_POLL_INTERVAL: Duration = Duration::from_millis(10);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+const REPORT_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// Delay before retrying work that cannot be abandoned.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+pub(super) async fn run(job: Job) {
+    loop {
+        let result = match job.operation.phase() {
+            VolumePhase::Stopping => wait_for_users(&job).await.map(|()| String::new()),
+            VolumePhase::Committed => job.blocking(install).await.map(|()| String::new()),
+            _ => work(&job).await,
+        };
+        let must_retry = result.is_err() && job.operation.phase() == VolumePhase::Committed;
+        report(&job, result).await;
+        if !must_retry {
+            return;
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Runs the online or offline step. A new copy must be synced to disk when this returns.
+async fn work(job: &Job) -> Result<String, StepError> {
+    match job.operation.kind() {
+        VolumeOperationKind::Move => target::copy(job).await.map(|()| String::new()),
+        VolumeOperationKind::Import => archive::extract(job).await.map(|()| String::new()),
+        _ => Err(StepError::NotAssigned),
+    }
+}
+
+/// Waits until nothing has the volumes mounted. The volume store already refuses new mounts.
+async fn wait_for_users(job: &Job) -> Result<(), StepError> {
+    while job.blocking(is_mounted).await? {
+        sleep(HOLDER_POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Returns whether any of the volumes is mounted on this node.
+///
+/// # Errors
+///
+/// Fails if a standalone container has mounted a volume, because the managers cannot stop it.
+pub(super) fn is_mounted(job: &Job) -> Result<bool, StepError> {
+    let mut is_mounted = false;
+    for volume in job.step.volumes.keys() {
+        let holders = job.node().volumes.holders(volume);
+        if let Some(user) = job.standalone.all().into_iter().find(|one| holders.contains(&one.id)) {
+            return Err(StepError::InUse { volume: volume.clone(), container: user.name() });
+        }
+        is_mounted |= !holders.is_empty();
+    }
+    Ok(is_mounted)
+}
+
+fn install(job: &Job) -> Result<(), StepError> {
+    let volumes = &job.node().volumes;
+    for (name, copy_id) in &job.step.volumes {
+        volumes.install(name, &volumes.staging_dir(&job.operation.id, name), copy_id)?;
+    }
+    Ok(())
+}
+
+/// Reports a result, retrying until a leader has recorded it.
+async fn report(job: &Job, result: Result<String, StepError>) {
+    let node = job.node();
+    let (outcome, error) = match result {
+        Ok(outcome) => (outcome, String::new()),
+        Err(error) => (String::new(), format!("node {}: {error}", node.name)),
+    };
+    let (operation_id, phase) = (job.operation.id.clone(), job.operation.phase);
+    let request = ReportVolumeStepRequest { operation_id, phase, error, outcome };
+    loop {
+        if let Some(mut leader) = node.leader_client.leader(REPORT_TIMEOUT).await
+            && let Ok(Ok(_)) = timeout(REPORT_TIMEOUT, leader.report_volume_step(request.clone())).await
+        {
+            return;
+        }
+        sleep(REPORT_RETRY_INTERVAL).await;
+    }
+}
+
+/// Deletes the staging directories of operations that have ended. Never returns.
+pub(super) async fn clean_up(node: Node) {
+    let mut assigned = node.volume_steps.subscribe();
+    assigned.mark_changed();
+    while assigned.changed().await.is_ok() {
+        let node = node.clone();
+        let removed = spawn_blocking(move || {
+            let has_ended =
+                |id: &str| node.volume_steps.borrow().iter().any(|steps| !steps.contains_key(id));
+            node.volumes.remove_staging(node.id, has_ended)
+        });
+        // A canceled step may still have been writing.
+        if let Ok(Err(error)) = removed.await {
+            tracing::warn!(%error, "cannot delete an unfinished copy of a volume; retrying");
+            sleep(RETRY_INTERVAL).await;
+            assigned.mark_changed();
+        }
+    }
+}

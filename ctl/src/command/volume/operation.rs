@@ -1,0 +1,189 @@
+//! Follows and cancels volume operations. The managers run them, so they outlive this process.
+
+use std::convert::Infallible;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use indicatif::{ProgressBar, ProgressStyle};
+use shoal_proto::v1::{
+    ClusterVolume, GetServiceRequest, ListClusterVolumesRequest, ListVolumesRequest,
+    VolumeOperation, VolumeOperationKind as Kind, VolumeOperationRequest, VolumeOperationStatus,
+    VolumePhase,
+};
+use tokio::signal::ctrl_c;
+use tokio::time::sleep;
+
+use crate::client::Client;
+use crate::stream_resume::with_retry;
+use crate::ui::output;
+use crate::ui::rollout_progress::{WaitOptions, awaited, wait_for_rollout};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Shows an operation's progress until it ends. Ctrl-C cancels it unless it has committed.
+///
+/// # Errors
+///
+/// Fails if the operation fails or is interrupted.
+pub(crate) async fn follow(
+    client: &Client,
+    started: VolumeOperationStatus,
+    total_bytes: Option<u64>,
+) -> anyhow::Result<VolumeOperationStatus> {
+    let operation = started.operation.clone().unwrap_or_default();
+    let bar = if output::on_terminal() { ProgressBar::no_length() } else { ProgressBar::hidden() };
+    set_total(&bar, total_bytes);
+    let ended = tokio::select! {
+        ended = wait(client.clone(), started.clone(), &bar) => Some(ended),
+        Ok(never) = count_bytes(client, &started, &bar), if !bar.is_hidden() => match never {},
+        _ = ctrl_c() => None,
+    };
+    bar.finish_and_clear();
+    if let Some(ended) = ended {
+        return ended;
+    }
+    let (mut client, kind) = (client.clone(), operation.kind());
+    tokio::select! {
+        canceled = client.control.cancel_volume_operation(request(&operation)) => drop(canceled?),
+        _ = ctrl_c() => bail!("interrupted; the {kind} may continue"),
+    }
+    bail!("the {kind} was canceled; no data was changed")
+}
+
+fn request(operation: &VolumeOperation) -> VolumeOperationRequest {
+    VolumeOperationRequest { operation_id: operation.id.clone() }
+}
+
+async fn wait(
+    mut client: Client,
+    mut status: VolumeOperationStatus,
+    bar: &ProgressBar,
+) -> anyhow::Result<VolumeOperationStatus> {
+    let mut shown = String::new();
+    loop {
+        let operation = status.operation.clone().unwrap_or_default();
+        match operation.phase() {
+            VolumePhase::Succeeded => return Ok(status),
+            VolumePhase::Failed => bail!(
+                "the {} of {} failed, and no data was changed: {}",
+                operation.kind(),
+                status.volumes.join(", "),
+                operation.error
+            ),
+            _ => {}
+        }
+        let text = describe(&status, &operation);
+        if text != shown {
+            bar.suspend(|| output::note(&text));
+            shown = text;
+        }
+        sleep(POLL_INTERVAL).await;
+        let get = async || client.control.get_volume_operation(request(&operation)).await;
+        status = with_retry(get).await?.into_inner();
+    }
+}
+
+fn describe(status: &VolumeOperationStatus, operation: &VolumeOperation) -> String {
+    let (volumes, target) = (status.volumes.join(", "), &status.target_node_name);
+    match (operation.phase(), operation.kind()) {
+        (VolumePhase::Stopping, _) if status.services.is_empty() => {
+            format!("Checking that no container uses {volumes}")
+        }
+        (VolumePhase::Stopping, _) => format!("Stopping {}", status.services.join(", ")),
+        (VolumePhase::Committed, _) if status.target_down => {
+            format!("Committed; waiting for node {target}, which is down")
+        }
+        (VolumePhase::Committed, _) if !operation.error.is_empty() => {
+            format!("Committed; retrying after an error: {}", operation.error)
+        }
+        (VolumePhase::Committed, _) => format!("Committed; switching to the new copy on {target}"),
+        (VolumePhase::Offline, Kind::Move) => "Copying the remaining changes".to_owned(),
+        (_, Kind::Move | Kind::Unspecified) => {
+            format!("Copying {volumes} from {} to {target}", status.source_node_name)
+        }
+        (_, Kind::Import) => format!("Importing {volumes} on {target}"),
+        (_, Kind::Restore) => format!("Restoring {volumes} on {target}"),
+        (_, Kind::Backup | Kind::OfflineBackup) => format!("Backing up {volumes} on {target}"),
+    }
+}
+
+fn set_total(bar: &ProgressBar, total: Option<u64>) {
+    let template = match total {
+        Some(total) => {
+            bar.set_length(total);
+            "{bar:30} {bytes}/{total_bytes} {bytes_per_sec} {eta}"
+        }
+        None => "{spinner} {bytes} {bytes_per_sec}",
+    };
+    let style = ProgressStyle::with_template(template);
+    bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
+}
+
+/// Updates the progress bar from the nodes. Byte counts are not written to the Raft log.
+async fn count_bytes(
+    client: &Client,
+    status: &VolumeOperationStatus,
+    bar: &ProgressBar,
+) -> anyhow::Result<Infallible> {
+    let operation = status.operation.clone().unwrap_or_default();
+    let mut target = client.for_node(&operation.target_node_id).await?;
+    let measure = async {
+        if operation.kind() == Kind::Move {
+            set_total(bar, size(client, &operation.source_node_id, &status.volumes).await.ok());
+        }
+    };
+    let poll = async {
+        loop {
+            if let Ok(progress) = target.volumes.get_volume_progress(request(&operation)).await {
+                // Files that change are copied more than once.
+                bar.set_position(progress.get_ref().bytes.min(bar.length().unwrap_or(u64::MAX)));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    tokio::join!(measure, poll).1
+}
+
+async fn size(client: &Client, node: &str, names: &[String]) -> anyhow::Result<u64> {
+    let mut node = client.for_node(node).await?;
+    let listed = node.volumes.list_volumes(ListVolumesRequest { sizes: true }).await?.into_inner();
+    let volumes = listed.volumes.iter().filter(|volume| names.contains(&volume.name));
+    Ok(volumes.fold(0, |total, volume| volume.size.saturating_add(total)))
+}
+
+/// Waits until the long-running services that an operation stopped are running again.
+pub(crate) async fn wait_for_users(
+    client: &mut Client,
+    ended: &VolumeOperationStatus,
+) -> anyhow::Result<ExitCode> {
+    let since = ended.operation.as_ref().and_then(|operation| operation.started_at);
+    let mut services = Vec::new();
+    for service in ended.services.iter().cloned() {
+        let found = client.control.get_service(GetServiceRequest { service }).await?.into_inner();
+        services.extend(found.service.map(|service| awaited(&service, since)));
+    }
+    services.retain(|service| service.job_iteration == 0);
+    if services.is_empty() {
+        return Ok(ExitCode::SUCCESS);
+    }
+    wait_for_rollout(client, services, WaitOptions::default()).await
+}
+
+/// Returns the cluster's records for `NAME` or `NAME@NODE`.
+pub(super) async fn records(client: &mut Client, text: &str) -> Result<Vec<ClusterVolume>, tonic::Status> {
+    let listed = client.control.list_cluster_volumes(ListClusterVolumesRequest {}).await?;
+    let mut volumes = listed.into_inner().volumes;
+    volumes.retain(|one| one.name == text || format!("{}@{}", one.name, one.node_name) == text);
+    Ok(volumes)
+}
+
+/// Implements `ctl volume cancel`.
+pub(super) async fn cancel(client: &mut Client, name: &str) -> anyhow::Result<ExitCode> {
+    let mut operations = records(client, name).await?.into_iter().filter_map(|one| one.operation);
+    let operation = operations.find(VolumeOperation::is_running);
+    let operation = operation.with_context(|| format!("no operation is in progress on volume {name}"))?;
+    let canceled = client.control.cancel_volume_operation(request(&operation)).await?.into_inner();
+    output::line(format!("Canceled the {} of {}", operation.kind(), canceled.volumes.join(", ")))?;
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,88 @@
+//! Implements `ctl volume move` and `ctl node drain --move-volumes`.
+
+use std::collections::BTreeSet;
+use std::process::ExitCode;
+
+use anyhow::Context;
+use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
+use shoal_proto::v1::{GetNodeImpactRequest, MoveVolumeRequest, VolumeOperationStatus, VolumeState};
+use tonic::Code;
+
+use super::operation::{follow, wait_for_users};
+use crate::client::Client;
+use crate::ui::output;
+
+/// Options for `ctl volume move`.
+#[derive(Debug, Args)]
+#[command(after_help = "The volume is copied while its services run. They stop only while the last \
+    changes are copied. Other volumes of those services move too. Ctrl-C cancels the move unless it \
+    has been committed.\n\nExample:\n  ctl volume move app_data --to node2")]
+pub(crate) struct Move {
+    /// Volume name
+    name: String,
+    /// Node to move the volume to
+    #[arg(long, value_name = "NODE", value_parser = NonEmptyStringValueParser::new())]
+    to: String,
+    /// Exit immediately instead of waiting for the move to finish
+    #[arg(short, long)]
+    detach: bool,
+    /// Move even if anonymous volumes of the services stay behind
+    #[arg(short, long)]
+    force: bool,
+}
+
+pub(super) async fn run(client: &mut Client, args: Move) -> anyhow::Result<ExitCode> {
+    let Move { name, to, detach, force } = args;
+    let started = client.control.move_volume(MoveVolumeRequest { name, to, force }).await?.into_inner();
+    if detach {
+        started.volumes.iter().try_for_each(output::line)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    finish(client, started).await
+}
+
+async fn finish(client: &mut Client, started: VolumeOperationStatus) -> anyhow::Result<ExitCode> {
+    let ended = follow(client, started, None).await?;
+    output::line(format!(
+        "Moved {} to {}; the stale data remains on {} until it is pruned",
+        ended.volumes.join(", "),
+        ended.target_node_name,
+        ended.source_node_name
+    ))?;
+    wait_for_users(client, &ended).await
+}
+
+/// Moves a node's volumes to other nodes, one group at a time, and warns about those that cannot
+/// move. Stops at the first move that fails or whose services do not start again.
+pub(in crate::command) async fn empty_node(
+    client: &mut Client,
+    node: &str,
+    force: bool,
+) -> anyhow::Result<ExitCode> {
+    let mut tried = BTreeSet::new();
+    loop {
+        let request = GetNodeImpactRequest { node: node.to_owned() };
+        let volumes = client.control.get_node_impact(request).await?.into_inner().volumes;
+        let mut movable = volumes.into_iter().filter(|volume| {
+            volume.state() == VolumeState::Ready && !volume.per_node && !volume.name.starts_with('/')
+        });
+        let Some(volume) = movable.find(|volume| tried.insert(volume.id.clone())) else {
+            return Ok(ExitCode::SUCCESS);
+        };
+        let request = MoveVolumeRequest { name: volume.id, to: String::new(), force };
+        match client.control.move_volume(request).await {
+            Err(status) if status.code() == Code::FailedPrecondition => {
+                output::note(format!("warning: cannot move {}: {}", volume.name, status.message()));
+            }
+            started => {
+                let finished = finish(client, started?.into_inner()).await;
+                let code = finished.with_context(|| format!("node {node} was not drained"))?;
+                if code != ExitCode::SUCCESS {
+                    output::note(format!("node {node} was not drained"));
+                    return Ok(code);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! Predicts whether tasks can follow their volumes to another node.
+
+use std::sync::Arc;
+
+use super::filter::{self, Rejection};
+use super::node_usage::Loads;
+use super::task_group::TaskGroup;
+use crate::placement::PlacementRules;
+use crate::store::{Node, Service, Store, Task};
+
+/// Returns the name of a service that could not run on `node` if `tasks` were replaced there, and a
+/// predicate that says why, such as "lacks memory".
+pub(crate) fn relocation_refusal(
+    store: &Store,
+    services: &[&Arc<Service>],
+    mut tasks: Vec<&Arc<Task>>,
+    node: &Node,
+) -> Option<(String, String)> {
+    let refusal = |service: &str, rejection: Rejection| {
+        Some((service.to_owned(), rejection.predicate(1)))
+    };
+    // A service that is scaled to 0 has no tasks.
+    for service in services {
+        if let Some(violation) = PlacementRules::from_spec(&service.task_spec()).violation(node) {
+            return refusal(&service.spec.name, violation.into());
+        }
+    }
+    let mut loads = Loads::from_store(store);
+    let index = loads.index_of(node.id)?;
+    tasks.iter().for_each(|task| loads.remove(task));
+    loop {
+        let rejection = |task: &Task| {
+            filter::ignoring_data(&TaskGroup::new(store, task, &loads), task, loads.at(index))
+        };
+        // A task may have an affinity for another of the tasks, so take them in any order that works.
+        let Some(next) = tasks.iter().position(|task| rejection(task).is_none()) else {
+            let task = tasks.first()?;
+            return refusal(&task.service_name, rejection(task)?);
+        };
+        loads.add(&Task { node: Some(node.id), ..(**tasks.swap_remove(next)).clone() });
+    }
+}

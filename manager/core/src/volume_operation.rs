@@ -1,0 +1,234 @@
+//! Operations on cluster volumes: move, import, restore and backup.
+//!
+//! An operation is a state machine in the records of its volumes. In each phase one node runs an
+//! idempotent step ([`steps`]) and reports the result, and only the control loop ([`machine`])
+//! changes the phase. A single change set makes the new copies current. Any failure before that
+//! commit abandons the operation, and any failure after it is retried.
+
+mod error;
+mod group;
+mod machine;
+mod request;
+pub mod steps;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use shoal_proto::api::time::system_time;
+use shoal_proto::v1::{
+    NodeState, ReportVolumeStepRequest, VolumeOperation, VolumeOperationKind,
+    VolumeOperationStatus, VolumePhase, VolumeState,
+};
+use shoal_proto::{NodeId, VolumeId};
+
+pub use error::{Busy, OperationError};
+pub(crate) use machine::reconcile;
+pub use request::{start_import, start_move};
+
+use crate::clock_random::Context;
+use crate::dispatch::status_validation::{MAX_TEXT_LEN, truncate};
+use crate::store::{Changes, Node, Store, Volume};
+
+/// How long the record of a volume that was never filled is kept, so that clients can read the error.
+const RESULT_RETENTION: Duration = Duration::from_secs(30);
+
+impl Volume {
+    /// Returns the operation that is in progress on the volume, if any.
+    #[must_use]
+    pub fn running_operation(&self) -> Option<&VolumeOperation> {
+        self.operation.as_ref().filter(|operation| operation.is_running())
+    }
+
+    /// Returns the operation that keeps tasks off the volume, if any. A volume without data is held
+    /// from the start, so that no task initializes it while it is being filled.
+    #[must_use]
+    pub fn held_by(&self) -> Option<&VolumeOperation> {
+        self.running_operation()
+            .filter(|operation| operation.holds_volume() || self.state != VolumeState::Ready)
+    }
+
+    /// Returns the time until which an otherwise unused record must not be deleted.
+    pub(crate) fn result_kept_until(&self, now: SystemTime) -> Option<SystemTime> {
+        let has_failed = self.operation.as_ref()?.phase() == VolumePhase::Failed;
+        let until = system_time(&self.meta.updated_at) + RESULT_RETENTION;
+        (has_failed && self.is_unwritten() && until > now).then_some(until)
+    }
+
+    /// Returns the record without an operation, for a change that must not overlap with one. The
+    /// operator may give up a committed copy that its node cannot put in place.
+    pub(crate) fn idle(&self, store: &Store) -> Result<Self, Busy> {
+        let is_stuck = |operation: &VolumeOperation| {
+            operation.phase() == VolumePhase::Committed
+                && (!operation.error.is_empty() || ready_node(store, &operation.target_node_id).is_none())
+        };
+        match self.running_operation().filter(|operation| !is_stuck(operation)) {
+            Some(running) => Err(Busy { name: self.name.clone(), kind: running.kind() }),
+            None => Ok(Self { operation: None, ..self.clone() }),
+        }
+    }
+}
+
+/// Creates an operation for [`start`], in which `target` does the work.
+pub fn new(kind: VolumeOperationKind, target: NodeId, context: &mut Context<'_>) -> VolumeOperation {
+    VolumeOperation {
+        id: VolumeId::from_random(context.bits()).to_string(),
+        kind: kind.into(),
+        phase: machine::next_phase(kind, VolumePhase::Unspecified).into(),
+        target_node_id: target.to_string(),
+        started_at: Some(context.stamp()),
+        ..VolumeOperation::default()
+    }
+}
+
+/// Starts `operation` on one volume, creating its record if it is new.
+///
+/// # Errors
+///
+/// Fails if the volume is busy, a node that the operation needs is down, or the volume's users
+/// cannot run on the target.
+pub fn start(
+    store: &Store,
+    volume: Volume,
+    operation: &VolumeOperation,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) -> Result<(), OperationError> {
+    start_group(store, &[Arc::new(volume)], operation, context, changes)
+}
+
+/// Starts `operation` on volumes that are all on the same node.
+fn start_group(
+    store: &Store,
+    volumes: &[Arc<Volume>],
+    operation: &VolumeOperation,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) -> Result<(), OperationError> {
+    for volume in volumes {
+        let name = volume.name.clone();
+        volume.idle(store)?;
+        // The committed copy is still staged, so there is nothing to read.
+        if volume.running_operation().is_some() && machine::reads_volume(operation.kind()) {
+            return Err(OperationError::NoData(name));
+        }
+        if volume.is_path() {
+            return Err(OperationError::HostPath(name));
+        }
+    }
+    let source = volumes.iter().find_map(|volume| volume.node);
+    let operation = VolumeOperation {
+        source_node_id: source.map(|node| node.to_string()).unwrap_or_default(),
+        epoch: epoch(store),
+        ..operation.clone()
+    };
+    let target = machine::check_nodes(store, volumes, &operation)?;
+    group::check_target(store, volumes, target)?;
+    for volume in volumes {
+        let volume = Volume { operation: Some(operation.clone()), ..(**volume).clone() };
+changes.put(context, volume);
+    }
+    Ok(())
+}
+
+/// Records the result of a step. Ignores a report that is late, repeated or from the wrong node.
+pub fn report(
+    store: &Store,
+    node: NodeId,
+    report: &ReportVolumeStepRequest,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
+    for volume in store.node_volumes(node) {
+        let Some(old) = volume.running_operation() else { continue };
+        if (&old.id, old.phase) != (&report.operation_id, report.phase)
+            || old.acting_node() != Some(&node.to_string())
+        {
+            continue;
+        }
+        let mut new = old.clone();
+        new.step_done = report.error.is_empty();
+        new.error = truncate(&report.error, MAX_TEXT_LEN);
+        if !report.outcome.is_empty() {
+            new.outcome = truncate(&report.outcome, MAX_TEXT_LEN);
+        }
+        if new != *old {
+            changes.update(context, Volume { operation: Some(new), ..(**volume).clone() });
+        }
+    }
+}
+
+/// Abandons an operation. Its volumes keep their data, and their users start again.
+///
+/// # Errors
+///
+/// Fails if the operation is unknown or has already committed.
+pub fn cancel(
+    store: &Store,
+    id: &str,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) -> Result<(), OperationError> {
+    let (operation, volumes) = find(store, id)?;
+    match operation.phase() {
+        VolumePhase::Committed | VolumePhase::Succeeded => {
+            return Err(OperationError::Committed(operation.kind()));
+        }
+        VolumePhase::Failed => {}
+        _ => machine::abandon(&volumes, operation, &OperationError::Canceled, context, changes),
+    }
+    Ok(())
+}
+
+/// Describes an operation. It remains available until the next operation on its volumes.
+///
+/// # Errors
+///
+/// Fails if the operation is unknown.
+pub fn status(store: &Store, id: &str) -> Result<VolumeOperationStatus, OperationError> {
+    let (operation, volumes) = find(store, id)?;
+    let names: BTreeSet<&String> = volumes.iter().map(|volume| &volume.name).collect();
+    let services = group::services(store, &volumes).map(|service| service.spec.name.clone());
+    Ok(VolumeOperationStatus {
+        operation: Some(operation.clone()),
+        volumes: names.into_iter().cloned().collect(),
+        services: services.collect(),
+        source_node_name: node_name(store, &operation.source_node_id),
+        target_node_name: node_name(store, &operation.target_node_id),
+        target_down: ready_node(store, &operation.target_node_id).is_none(),
+    })
+}
+
+/// An operation and its volumes.
+type Group<'a> = (&'a VolumeOperation, Vec<Arc<Volume>>);
+
+/// Groups volumes by their latest operation.
+fn by_operation<'a>(volumes: impl Iterator<Item = &'a Arc<Volume>>) -> Vec<Group<'a>> {
+    let mut groups = std::collections::BTreeMap::new();
+    for volume in volumes {
+        let Some(operation) = &volume.operation else { continue };
+        groups.entry(&operation.id).or_insert((operation, Vec::new())).1.push(Arc::clone(volume));
+    }
+    groups.into_values().collect()
+}
+
+fn find<'a>(store: &'a Store, id: &str) -> Result<Group<'a>, OperationError> {
+    let has_id = |volume: &&Arc<Volume>| volume.operation.as_ref().is_some_and(|one| one.id == id);
+    by_operation(store.volumes().filter(has_id)).pop().ok_or(OperationError::Unknown)
+}
+
+fn ready_node<'a>(store: &'a Store, id: &str) -> Option<&'a Arc<Node>> {
+    store.node(id.parse().ok()?).filter(|node| node.status.state() == NodeState::Ready)
+}
+
+fn node_name(store: &Store, id: &str) -> String {
+    let node = id.parse().ok().and_then(|id| store.node(id));
+    node.map_or(id, |node| &node.spec.name).to_owned()
+}
+
+fn epoch(store: &Store) -> u64 {
+    store.cluster().map_or(0, |cluster| cluster.state.epoch)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,84 @@
+//! The reasons why a volume operation is refused or abandoned.
+
+use shoal_proto::v1::VolumeOperationKind;
+
+use crate::lookup::LookupError;
+
+/// The reason why a volume operation is refused or abandoned.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs)] // the messages describe the variants
+pub enum OperationError {
+    #[error(transparent)]
+    Lookup(#[from] LookupError),
+    #[error("no such volume operation; a newer operation may have replaced it")]
+    Unknown,
+    #[error(
+        "invalid volume name {0:?}: expected a letter or digit followed by letters, digits, \
+         \"_\", \".\" or \"-\""
+    )]
+    Name(String),
+    #[error(transparent)]
+    Busy(#[from] Busy),
+    #[error("the {0} has already been committed and cannot be canceled")]
+    Committed(VolumeOperationKind),
+    #[error("canceled by the user")]
+    Canceled,
+    #[error("the cluster was restored from a backup")]
+    ClusterRestored,
+    /// A node reported that its step failed.
+    #[error("{0}")]
+    Step(String),
+    #[error("node {0} is down or was removed")]
+    NodeDown(String),
+    #[error("volume {0} has no current copy; see \"ctl volume ls --all-nodes\"")]
+    NoData(String),
+    #[error(
+        "no service has used volume {name}, so the cluster does not manage it; first run \"ctl \
+         volume adopt {name} --node {node}\""
+    )]
+    Unmanaged { name: String, node: String },
+    #[error("volume {name} is already on node {node}")]
+    AlreadyThere { name: String, node: String },
+    #[error("volume {0} already exists; use --force to replace its data")]
+    Exists(String),
+    #[error(
+        "node {node} has another volume named {name}; remove it there with \"ctl volume rm {name}\""
+    )]
+    NameTaken { name: String, node: String },
+    #[error(
+        "{0} is a host path, not a volume; copy it yourself, then run \"ctl volume adopt {0} \
+         --node NODE\""
+    )]
+    HostPath(String),
+    #[error("volume {0} belongs to a global service, which has a separate volume on each node")]
+    PerNode(String),
+    #[error(
+        "service {service} also uses host path {path}, which cannot be moved; replace it with a \
+         named volume or a config, or mark it with x-shoal-shared if all nodes have it"
+    )]
+    PinnedByPath { service: String, path: String },
+    #[error(
+        "volume {0} is used by the same services and would stay behind; move the volumes together \
+         with \"ctl volume move\""
+    )]
+    LeftBehind(String),
+    #[error(
+        "service {service} shares the namespaces or volumes of service {provider}, which would \
+         not move with it; add a named volume to {provider}, so that both move"
+    )]
+    Colocated { service: String, provider: String },
+    #[error(
+        "service {0} has anonymous volumes, which do not move; give them names, or use --force \
+         to start with empty anonymous volumes"
+    )]
+    AnonymousVolumes(String),
+    #[error("service {service} cannot run on node {node}, which {reason}")]
+    Unsuitable { service: String, node: String, reason: String },
+    #[error("no other node is available for volume {0}")]
+    NoTarget(String),
+}
+
+/// Another operation is running on the volume.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("the {kind} of volume {name} is in progress; wait, or run \"ctl volume cancel {name}\"")]
+pub struct Busy { pub(super) name: String, pub(super) kind: VolumeOperationKind }

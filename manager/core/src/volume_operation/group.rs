@@ -1,0 +1,126 @@
+//! Determines which volumes must move together, and whether their users can follow them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use shoal_proto::v1::NodeState;
+
+use super::OperationError;
+use crate::scheduler;
+use crate::store::{Node, Service, Store, Task, Volume};
+
+/// Returns the services that use any of the volumes.
+pub(super) fn services<'a>(
+    store: &'a Store,
+    volumes: &'a [Arc<Volume>],
+) -> impl Iterator<Item = &'a Arc<Service>> {
+    let names: BTreeSet<&str> = volumes.iter().flat_map(|volume| volume.services()).collect();
+    let services = names.into_iter().filter_map(|name| store.service_by_name(name));
+    services.filter(|service| !service.removing)
+}
+
+/// Returns the tasks of `service` whose slots use any of the volumes, including terminated tasks.
+pub(super) fn tasks<'a>(
+    store: &'a Store,
+    service: &'a Service,
+    volumes: &'a [Arc<Volume>],
+) -> impl Iterator<Item = &'a Arc<Task>> {
+    store.service_tasks(service.id).filter(|task| {
+        volumes.iter().any(|volume| {
+            volume.slot.is_none_or(|slot| slot == task.slot)
+                && volume.services().any(|name| name == service.spec.name)
+        })
+    })
+}
+
+/// Returns `volumes` followed by the volumes and host paths that must be on the same node.
+pub(super) fn closure(store: &Store, volumes: &[Arc<Volume>]) -> Vec<Arc<Volume>> {
+    let mut group = volumes.to_vec();
+    let Some(node) = volumes.iter().find_map(|volume| volume.node) else { return group };
+    let mut others: Vec<&Arc<Volume>> = store.node_volumes(node).collect();
+    others.retain(|other| other.node == Some(node) && group.iter().all(|one| one.id != other.id));
+    let mut next = 0;
+    while let Some(member) = group.get(next).cloned() {
+        group.extend(others.extract_if(.., |other| are_tied(store, &member, other)).cloned());
+        next += 1;
+    }
+    group
+}
+
+/// Returns whether one task, or two co-located tasks, use both volumes.
+fn are_tied(store: &Store, a: &Volume, b: &Volume) -> bool {
+    let services = |volume: &Volume| -> BTreeSet<&str> {
+        let users = volume.services().filter_map(|name| store.service_by_name(name));
+        let users = users.filter(|service| !service.is_global());
+        users.flat_map(|service| providers(service).chain([service.spec.name.as_str()])).collect()
+    };
+    a.slot.zip(b.slot).is_none_or(|(a, b)| a == b) && !services(a).is_disjoint(&services(b))
+}
+
+fn providers(service: &Service) -> impl Iterator<Item = &str> {
+    service.spec.task.iter().flat_map(|spec| spec.colocated_services())
+}
+
+/// Checks that the users of `volumes` can run once the volumes are on `target`.
+pub(super) fn check_target(
+    store: &Store,
+    volumes: &[Arc<Volume>],
+    target: &Node,
+) -> Result<(), OperationError> {
+    let source = volumes.iter().find_map(|volume| volume.node);
+    if source == Some(target.id) {
+        return Ok(());
+    }
+    let users: Vec<&Arc<Service>> =
+        services(store, volumes).filter(|service| !service.is_global()).collect();
+    // The volumes of a lost node are restored one at a time.
+    let source = source.and_then(|node| store.node(node));
+    if source.is_some_and(|node| node.status.state() == NodeState::Ready) {
+        check_nothing_stays(store, volumes, &users, target)?;
+    }
+    let live = users.iter().flat_map(|service| tasks(store, service, volumes));
+    let live = live.filter(|task| task.is_live()).map(|task| ((task.service, task.slot), task));
+    let one_per_slot = live.collect::<BTreeMap<_, _>>().into_values().collect();
+    match scheduler::relocation_refusal(store, &users, one_per_slot, target) {
+        Some((service, reason)) => {
+            Err(OperationError::Unsuitable { service, node: target.spec.name.clone(), reason })
+        }
+        None => Ok(()),
+    }
+}
+
+/// Checks that nothing else ties the users to the volumes' current node.
+fn check_nothing_stays(
+    store: &Store,
+    volumes: &[Arc<Volume>],
+    users: &[&Arc<Service>],
+    target: &Node,
+) -> Result<(), OperationError> {
+    if let Some(volume) = volumes.iter().find(|volume| volume.per_node) {
+        return Err(OperationError::PerNode(volume.name.clone()));
+    }
+    if let Some(other) = closure(store, volumes).get(volumes.len()) {
+        let service = other.services().next().unwrap_or_default().to_owned();
+        return Err(match other.is_path() {
+            true => OperationError::PinnedByPath { service, path: other.name.clone() },
+            false => OperationError::LeftBehind(other.name.clone()),
+        });
+    }
+    let target = target.id.to_string();
+    for user in users {
+        let service = user.spec.name.clone();
+        let containers = user.spec.task.iter().flat_map(|spec| &spec.container);
+        let mut mounts = containers.flat_map(|container| &container.mounts);
+        if let Some(mount) = mounts.find(|one| !one.node_id.is_empty() && one.node_id != target) {
+            return Err(OperationError::PinnedByPath { service, path: mount.source.clone() });
+        }
+        let stays = |other: &&Arc<Service>| {
+            !other.is_global() && users.iter().all(|user| user.id != other.id)
+        };
+        if let Some(other) = providers(user).filter_map(|one| store.service_by_name(one)).find(stays)
+        {
+            return Err(OperationError::Colocated { service, provider: other.spec.name.clone() });
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,173 @@
+//! The control loop that advances operations. It keeps no state outside the store, so a new leader
+//! continues where its predecessor stopped.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use shoal_proto::v1::VolumePhase::{self, Committed, Failed, Offline, Online, Stopping, Succeeded};
+use shoal_proto::v1::{TaskState, VolumeOperation, VolumeOperationKind as Kind, VolumeState};
+
+use super::{OperationError, by_operation, epoch, group, node_name, ready_node};
+use crate::clock_random::Context;
+use crate::orchestrator::stop;
+use crate::store::{Changes, Node, Store, Volume};
+use crate::volume::placement::newer_copy;
+
+/// Returns the phase that follows `phase` in an operation of this kind.
+pub(super) fn next_phase(kind: Kind, phase: VolumePhase) -> VolumePhase {
+    let phases: &[VolumePhase] = match kind {
+        Kind::Move => &[Online, Stopping, Offline, Committed],
+        Kind::Import | Kind::Restore => &[Online, Stopping, Committed],
+        Kind::Backup => &[Online],
+        Kind::OfflineBackup => &[Stopping, Offline],
+        Kind::Unspecified => &[],
+    };
+    phases.iter().copied().find(|next| *next > phase).unwrap_or(Succeeded)
+}
+
+/// Returns whether an operation of this kind needs the current copy.
+pub(super) fn reads_volume(kind: Kind) -> bool { !matches!(kind, Kind::Import | Kind::Restore) }
+
+/// Advances each running operation by at most one phase.
+pub(crate) fn reconcile(store: &Store, context: &mut Context<'_>, changes: &mut Changes) {
+    for (operation, volumes) in by_operation(store.busy_volumes()) {
+        if operation.phase() == Committed {
+            complete(&volumes, operation, context, changes);
+        } else if let Err(error) = advance(store, &volumes, operation, context, changes) {
+            abandon(&volumes, operation, &error, context, changes);
+        }
+    }
+}
+
+/// Advances an operation that has not committed, or returns why it must be abandoned.
+fn advance(
+    store: &Store,
+    volumes: &[Arc<Volume>],
+    operation: &VolumeOperation,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> Result<(), OperationError> {
+    if !operation.error.is_empty() {
+        return Err(OperationError::Step(operation.error.clone()));
+    }
+    // The operation may have ended after the backup was taken, and its users may have run since.
+    if operation.epoch != epoch(store) {
+        return Err(OperationError::ClusterRestored);
+    }
+    let target = check_nodes(store, volumes, operation)?;
+    if operation.holds_volume() && !stop_users(store, volumes, operation, context, changes) {
+        return Ok(());
+    }
+    let has_no_step =
+        operation.phase() == Stopping && ready_node(store, &operation.source_node_id).is_none();
+    if !operation.step_done && !has_no_step {
+        return Ok(());
+    }
+    // Services and nodes may have changed since the operation started.
+    group::check_target(store, volumes, target)?;
+    let phase = next_phase(operation.kind(), operation.phase());
+    let next = VolumeOperation { phase: phase.into(), step_done: false, ..operation.clone() };
+    for volume in volumes {
+        let mut volume = (**volume).clone();
+        if phase == Committed {
+            let copy_id = volume.next_copy_id(target, context);
+            volume.relocate(target, copy_id, VolumeState::Ready);
+        }
+        record(volume, next.clone(), context, changes);
+    }
+    Ok(())
+}
+
+/// Ends a committed operation once the new copies are in place.
+fn complete(
+    volumes: &[Arc<Volume>],
+    operation: &VolumeOperation,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
+    for volume in volumes {
+        let mut next = operation.clone();
+        if operation.step_done {
+            next.set_phase(Succeeded);
+        } else if let Some(node) = volume.node {
+            // The target has a new ID if it was removed and has rejoined.
+            next.target_node_id = node.to_string();
+        }
+        if next != *operation {
+            record((**volume).clone(), next, context, changes);
+        }
+    }
+}
+
+pub(super) fn abandon(
+    volumes: &[Arc<Volume>],
+    operation: &VolumeOperation,
+    error: &OperationError,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
+    let failed =
+        VolumeOperation { phase: Failed.into(), error: error.to_string(), ..operation.clone() };
+    for volume in volumes {
+        record((**volume).clone(), failed.clone(), context, changes);
+    }
+}
+
+/// Writes a transition of `operation` to a volume's record.
+fn record(
+    mut volume: Volume,
+    operation: VolumeOperation,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
+    volume.operation = Some(operation);
+    changes.update(context, volume);
+}
+
+/// Checks that the nodes and the data that the operation needs are available. Returns the target.
+pub(super) fn check_nodes<'a>(
+    store: &'a Store,
+    volumes: &[Arc<Volume>],
+    operation: &VolumeOperation,
+) -> Result<&'a Arc<Node>, OperationError> {
+    for volume in volumes.iter().filter(|_| reads_volume(operation.kind())) {
+        // In a restored cluster, the record may name an outdated copy.
+        if volume.state != VolumeState::Ready || newer_copy(store, volume).is_some() {
+            return Err(OperationError::NoData(volume.name.clone()));
+        }
+        if ready_node(store, &operation.source_node_id).is_none() {
+            return Err(OperationError::NodeDown(volume.node_name.clone()));
+        }
+    }
+    let target = &operation.target_node_id;
+    ready_node(store, target).ok_or_else(|| OperationError::NodeDown(node_name(store, target)))
+}
+
+/// Shuts down the tasks that use the volumes. Returns whether none is left on a reachable node.
+/// Their replacements stay pending while the volumes are held.
+fn stop_users(
+    store: &Store,
+    volumes: &[Arc<Volume>],
+    operation: &VolumeOperation,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) -> bool {
+    let mut users = BTreeMap::new();
+    for volume in volumes {
+        users.extend(store.volume_tasks(volume.id).map(|task| (task.id, (task, volume))));
+        // With `volumes_from`, a task mounts the volumes of another service.
+        let neighbors = volume.node.into_iter().flat_map(|node| store.node_tasks(node));
+        for task in neighbors.filter(|task| task.holds_resources()) {
+            let mut providers = task.spec.volumes_from.iter();
+            if providers.any(|from| volume.services().any(|service| service == from.service)) {
+                users.insert(task.id, (task, volume));
+            }
+        }
+    }
+    for (task, volume) in users.values().filter(|(task, _)| task.is_live()) {
+        let reason = || format!("stopped for the {} of {volume}", operation.kind());
+        stop(task, TaskState::Shutdown, reason, context, changes);
+    }
+    let mut claimants = volumes.iter().flat_map(|volume| store.volume_tasks(volume.id));
+    claimants.all(|task| store.is_lost(task))
+}

@@ -1,0 +1,132 @@
+//! Validates and starts the moves and imports that users request.
+
+use std::sync::Arc;
+
+use shoal_proto::spec::volume::is_valid_name;
+use shoal_proto::v1::{
+    MoveVolumeRequest, NodeAvailability, NodeState, StartVolumeImportRequest, VolumeOperationKind,
+    VolumeState,
+};
+
+use super::{OperationError, group, new, start, start_group};
+use crate::clock_random::Context;
+use crate::lookup::{self, LookupError};
+use crate::store::{Changes, Node, Store, Volume};
+
+/// Starts moving a volume, together with the other volumes of its users. Returns the operation ID.
+///
+/// # Errors
+///
+/// Fails if a volume is busy or unreachable, or its users cannot follow it to the target.
+pub fn start_move(
+    store: &Store,
+    request: &MoveVolumeRequest,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> Result<String, OperationError> {
+    let volume = lookup::volume(store, &request.name).map_err(|error| {
+        match (&error, store.nodes().find(|node| has_copy(node, &request.name))) {
+            (LookupError::Missing { .. }, Some(node)) => {
+                OperationError::Unmanaged { name: request.name.clone(), node: node.shell_safe_name() }
+            }
+            _ => error.into(),
+        }
+    })?;
+    if volume.is_path() {
+        return Err(OperationError::HostPath(volume.name.clone()));
+    }
+    if volume.per_node {
+        return Err(OperationError::PerNode(volume.name.clone()));
+    }
+    let mut volumes = group::closure(store, std::slice::from_ref(volume));
+    volumes.retain(|volume| !volume.is_path());
+    for service in group::services(store, &volumes).filter(|_| !request.force) {
+        let mut tasks = group::tasks(store, service, &volumes).filter(|task| {
+            task.node == volume.node && !task.storage_superseded && !service.is_global()
+        });
+        if tasks.any(|task| !task.status.anonymous_volumes.is_empty()) {
+            return Err(OperationError::AnonymousVolumes(service.spec.name.clone()));
+        }
+    }
+    let targets = match request.to.as_str() {
+        "" => candidates(store, volume),
+        name => vec![lookup::node(store, name)?],
+    };
+    let mut first_error = None;
+    for target in targets {
+        let operation = new(VolumeOperationKind::Move, target.id, context);
+        let started = check_names(&volumes, target)
+            .and_then(|()| start_group(store, &volumes, &operation, context, changes));
+        match started {
+            Ok(()) => return Ok(operation.id),
+            Err(error) => first_error = first_error.or(Some(error)),
+        }
+    }
+    Err(first_error.unwrap_or_else(|| OperationError::NoTarget(volume.name.clone())))
+}
+
+/// Returns the other nodes that accept tasks, the least busy first.
+fn candidates<'a>(store: &'a Store, volume: &Volume) -> Vec<&'a Arc<Node>> {
+    let mut nodes: Vec<&Arc<Node>> = store.nodes().collect();
+    nodes.retain(|node| {
+        Some(node.id) != volume.node
+            && node.status.state() == NodeState::Ready
+            && node.spec.availability() == NodeAvailability::Active
+            && node.condition().is_none()
+    });
+    nodes.sort_by_cached_key(|node| store.node_tasks(node.id).filter(|one| one.is_live()).count());
+    nodes
+}
+
+/// Checks that the move would displace only stale copies on `target`.
+fn check_names(volumes: &[Arc<Volume>], target: &Node) -> Result<(), OperationError> {
+    for volume in volumes {
+        let (name, node) = (volume.name.clone(), target.spec.name.clone());
+        if volume.node == Some(target.id) {
+            return Err(OperationError::AlreadyThere { name, node });
+        }
+        let is_stale = volume.stale_copies.iter().any(|copy| copy.node_id == target.id.to_string());
+        if has_copy(target, &name) && !is_stale {
+            return Err(OperationError::NameTaken { name, node });
+        }
+    }
+    Ok(())
+}
+
+fn has_copy(node: &Node, name: &str) -> bool {
+    node.copy(name).is_some_and(|copy| !copy.stale)
+}
+
+/// Starts an import, whose target then waits for the archive. Returns the operation ID.
+///
+/// # Errors
+///
+/// Fails if the volume has data that the request does not allow to be replaced, or like [`start`].
+pub fn start_import(
+    store: &Store,
+    request: &StartVolumeImportRequest,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> Result<String, OperationError> {
+    let volume = match lookup::volume(store, &request.name) {
+        Ok(volume) => (**volume).clone(),
+        Err(LookupError::Missing { .. }) if is_valid_name(&request.name) => {
+            Volume::new(&request.name, context)
+        }
+        Err(LookupError::Missing { .. }) => return Err(OperationError::Name(request.name.clone())),
+        Err(error) => return Err(error.into()),
+    };
+    let holder = store.nodes().find(|node| has_copy(node, &volume.name));
+    if !request.replace && (volume.state == VolumeState::Ready || holder.is_some()) {
+        return Err(OperationError::Exists(volume.name));
+    }
+    let current = volume.node.and_then(|node| store.node(node)).or(holder);
+    let target = match (request.node.as_str(), current) {
+        ("", Some(node)) => node,
+        ("", None) => lookup::node(store, &request.default_node)?,
+        (name, _) => lookup::node(store, name)?,
+    };
+    let operation = new(VolumeOperationKind::Import, target.id, context);
+    start(store, volume, &operation, context, changes)?;
+    Ok(operation.id)
+}

@@ -1,0 +1,29 @@
+//! Describes running operations to the nodes that take part in them.
+
+use shoal_proto::NodeId;
+use shoal_proto::v1::{PullPolicy, VolumeStep, VolumeSteps};
+
+use super::{by_operation, group, ready_node};
+use crate::store::Store;
+
+/// Returns the running operations of which `node` is the source or the target.
+#[must_use]
+pub fn for_node(store: &Store, node: NodeId) -> VolumeSteps {
+    let volumes = store.node_volumes(node).filter(|volume| {
+        volume.running_operation().is_some_and(|operation| {
+            [&operation.source_node_id, &operation.target_node_id].contains(&&node.to_string())
+        })
+    });
+    let steps = by_operation(volumes).into_iter().map(|(operation, volumes)| {
+        let source = ready_node(store, &operation.source_node_id);
+        let specs = group::services(store, &volumes).flat_map(|service| &service.spec.task);
+        let pulled = specs.filter(|spec| spec.pull() != PullPolicy::Never);
+        VolumeStep {
+            operation: Some(operation.clone()),
+            volumes: volumes.iter().map(|one| (one.name.clone(), one.copy_id.clone())).collect(),
+            source_address: source.map(|node| node.status.address.clone()).unwrap_or_default(),
+            images: pulled.flat_map(|spec| &spec.container).map(|one| one.image.clone()).collect(),
+        }
+    });
+    VolumeSteps { steps: steps.collect() }
+}
