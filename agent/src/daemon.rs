@@ -87,9 +87,11 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     let containers = ContainersApi::new(standalone.clone());
     let commands = CommandRunner::new(standalone.clone(), config.build_memory);
     let builds = BuildsApi::new(node.clone(), commands.clone(), stop.clone());
-let volume_steps = VolumeSteps::new(standalone.clone(), credentials.clone());
-    let (images, volumes) =
-        (ImagesApi::new(standalone.clone()), VolumesApi::new(standalone.clone(), volume_steps.clone()));
+    let volume_steps = VolumeSteps::new(standalone.clone(), credentials.clone());
+    let (images, volumes) = (
+        ImagesApi::new(standalone.clone()),
+        VolumesApi::new(standalone.clone(), volume_steps.clone()),
+    );
     let registry = Registry::new(node.clone(), role.clone(), managers.clone(), credentials.clone());
     node.images.set_peers(image_p2p::PeerClient::new(&node.leader_client, credentials.clone()));
     let blobs = image_p2p::BlobServer::new(node.images.clone());
@@ -137,7 +139,7 @@ let volume_steps = VolumeSteps::new(standalone.clone(), credentials.clone());
     systemd::notify_ready();
     tokio::spawn(standalone.clone().run_manager_sync());
     tokio::spawn(standalone.clone().watch_networks());
-tokio::spawn(volume_steps.run());
+    tokio::spawn(volume_steps.run());
 
     let part = async {
         let membership =
@@ -405,7 +407,7 @@ async fn open_node(
             .map_err(|error| anyhow::anyhow!("userns-remap: {error}"))?,
         ports: Ports::open(&statuses),
         volumes: Volumes::open(config.data_dir.join("volumes"))?,
-volume_steps: watch::Sender::default(),
+        volume_steps: watch::Sender::default(),
         writable_dirs: written.context("cannot open the list of container-writable directories")?,
         strict_mounts: config.strict_mounts,
         default_ulimits: config.default_ulimits.clone(),

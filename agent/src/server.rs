@@ -119,7 +119,7 @@ impl Apis {
         Ok(Routes::new(ContainersServer::new(self.containers))
             .add_service(ImagesServer::new(self.images))
             .add_service(BuildsServer::new(self.builds))
-.add_service(VolumeTransferServer::new(self.volumes.clone()))
+            .add_service(VolumeTransferServer::new(self.volumes.clone()))
             .add_service(VolumesServer::new(self.volumes))
             .add_service(LockServer::new(self.lock))
             .add_service(self.blobs)

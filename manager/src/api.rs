@@ -14,9 +14,9 @@ mod secrets_configs;
 mod services;
 mod stacks;
 mod view;
+mod volume_operations;
 mod volumes;
 mod watch;
-mod volume_operations;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -23,12 +23,13 @@ use shoal_core::settings::Settings;
 use shoal_core::standalone_container::{self, AttachError, AttachmentRequest};
 use shoal_core::store::{Changes, Store};
 use shoal_core::volume_operation;
-use shoal_proto::v1::{ReportVolumeStepRequest, ReportVolumeStepResponse,
+use shoal_proto::v1::{
     AgentMessage, CheckImagesRequest, CheckImagesResponse, EndSearchRequest, EndSearchResponse,
     ErrorReason, FindBlobRequest, FindBlobResponse, Hello, ManagerMessage, NodeState,
     PublishLogsRequest, PublishLogsResponse, Redirect, ReportRemovedImagesRequest,
-    ReportRemovedImagesResponse, SetContainerNetworksRequest, SetContainerNetworksResponse,
-    agent_message, dispatcher_server, manager_message,
+    ReportRemovedImagesResponse, ReportVolumeStepRequest, ReportVolumeStepResponse,
+    SetContainerNetworksRequest, SetContainerNetworksResponse, agent_message, dispatcher_server,
+    manager_message,
 };
 use shoal_proto::{NodeId, StatusExt};
 use shoal_rpc::auth::calling_node;
@@ -283,17 +284,21 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         Ok(Response::new(ReportRemovedImagesResponse {}))
     }
 
-async fn report_volume_step(&self, request: Request<ReportVolumeStepRequest>) -> Result<Response<ReportVolumeStepResponse>, Status> {
-let (node, report) = (calling_node(&request)?.node, request.get_ref());
-self.shared.calls.admit(node, WRITE_COST + log_write_cost(report.encoded_len())).await?;
-// On an outdated store, the report would be ignored and never repeated.
-crate::linearizable_read::barrier(&self.shared.raft).await?;
-self.change(|store, context, changes| {
-volume_operation::report(store, node, report, context, changes);
-Ok(())
-}).await?;
-Ok(Response::new(ReportVolumeStepResponse {}))
-}
+    async fn report_volume_step(
+        &self,
+        request: Request<ReportVolumeStepRequest>,
+    ) -> Result<Response<ReportVolumeStepResponse>, Status> {
+        let (node, report) = (calling_node(&request)?.node, request.get_ref());
+        self.shared.calls.admit(node, WRITE_COST + log_write_cost(report.encoded_len())).await?;
+        // On an outdated store, the report would be ignored and never repeated.
+        crate::linearizable_read::barrier(&self.shared.raft).await?;
+        self.change(|store, context, changes| {
+            volume_operation::report(store, node, report, context, changes);
+            Ok(())
+        })
+        .await?;
+        Ok(Response::new(ReportVolumeStepResponse {}))
+    }
 }
 
 /// Returns the rate limit cost of a Hello. It is higher if the node's name or description changed,

@@ -2,8 +2,8 @@
 //! `#[ignore = "make acceptance"]`.
 
 mod gateways;
+mod move_faults;
 mod peer_crash;
 mod platforms;
 mod registry_throttling;
 mod service_discovery;
-mod move_faults;

@@ -40,7 +40,9 @@ fn expected(service: &str, server: Peer, client: Peer, claims_user: bool) -> Out
     }
     let is_allowed = match service {
         "NodeCa" => !claims_user,
-        "Blobs" | "Dispatcher" | "VolumeTransfer" => !claims_user && matches!(client, Peer::Worker | Peer::Manager),
+        "Blobs" | "Dispatcher" | "VolumeTransfer" => {
+            !claims_user && matches!(client, Peer::Worker | Peer::Manager)
+        }
         "Raft" => !claims_user && client == Peer::Manager,
         "Control" | "Containers" | "Images" | "Builds" | "Volumes" => client == Peer::Manager,
         "Lock" => false,

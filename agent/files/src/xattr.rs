@@ -77,7 +77,12 @@ impl XattrReader {
     }
 
     fn with_limit(limit: usize) -> Self {
-        Self { names: vec![0; MAX_XATTR_BYTES], value: vec![0; MAX_XATTR_BYTES], limit, is_wanted: is_portable }
+        Self {
+            names: vec![0; MAX_XATTR_BYTES],
+            value: vec![0; MAX_XATTR_BYTES],
+            limit,
+            is_wanted: is_portable,
+        }
     }
 
     /// Reads the portable xattrs of an open file, keyed by name.
@@ -97,7 +102,9 @@ impl XattrReader {
             Err(Errno::OPNOTSUPP) => return Ok(xattrs),
             Err(error) => return Err(error.into()),
         };
-        for name in self.names[..length].split(|byte| *byte == 0).filter(|name| (self.is_wanted)(name)) {
+        for name in
+            self.names[..length].split(|byte| *byte == 0).filter(|name| (self.is_wanted)(name))
+        {
             match fgetxattr(&file, name, &mut self.value[..]) {
                 Ok(NAMESPACED_CAPABILITY_LEN) | Err(Errno::OVERFLOW) if name == CAPABILITY => {}
                 Ok(length) => {

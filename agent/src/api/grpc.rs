@@ -7,8 +7,8 @@ pub(super) mod containers;
 pub(super) mod images;
 mod status;
 pub(super) mod unlock;
-pub(super) mod volumes;
 mod volume_transfer;
+pub(super) mod volumes;
 
 use futures_util::TryStreamExt;
 use futures_util::stream::BoxStream;

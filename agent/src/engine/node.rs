@@ -27,7 +27,7 @@ use shoal_image::ImageStore;
 use shoal_image::build::Builder;
 use shoal_network::Engine;
 use shoal_proto::NodeId;
-use shoal_proto::v1::{VolumeStep, GenericResource, Task, Ulimit, UnschedulableReason};
+use shoal_proto::v1::{GenericResource, Task, Ulimit, UnschedulableReason, VolumeStep};
 use shoal_runtime::Runtime;
 use tokio::sync::watch;
 

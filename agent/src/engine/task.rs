@@ -168,9 +168,11 @@ impl Tasks {
             tracing::warn!(%error, "cannot save the task assignments");
         }
         volume_claims::apply_records(&self.node, self.assigned.volumes().clone()).await;
-// Steps rely on the records to keep containers off their volumes, so they come second.
-let steps = self.assigned.volume_steps();
-if *self.node.volume_steps.borrow() != steps { self.node.volume_steps.send_replace(steps); }
+        // Steps rely on the records to keep containers off their volumes, so they come second.
+        let steps = self.assigned.volume_steps();
+        if *self.node.volume_steps.borrow() != steps {
+            self.node.volume_steps.send_replace(steps);
+        }
         for (id, task) in self.assigned.tasks() {
             match self.workers.get(id) {
                 Some(worker) => {

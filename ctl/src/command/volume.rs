@@ -146,10 +146,10 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
         Command::Inspect(args) => args.run(client, inspect::Kind::Volume).await,
         Command::Rm { volumes, force } => rm(client, volumes, force).await,
         Command::Prune(args) => prune(client, &args).await,
-Command::Move(args) => relocate::run(client, args).await,
-Command::Export(args) => archive::export(client, args).await,
-Command::Import(args) => archive::import(client, args).await,
-Command::Cancel { name } => operation::cancel(client, &name).await,
+        Command::Move(args) => relocate::run(client, args).await,
+        Command::Export(args) => archive::export(client, args).await,
+        Command::Import(args) => archive::import(client, args).await,
+        Command::Cancel { name } => operation::cancel(client, &name).await,
     }
 }
 

@@ -69,7 +69,7 @@ impl Control {
             services: BTreeSet::new(),
             stacks: BTreeSet::new(),
             volumes: BTreeSet::new(),
-expiring_volumes: BTreeMap::new(),
+            expiring_volumes: BTreeMap::new(),
             waiting: BTreeMap::new(),
             ran_at: SystemTime::UNIX_EPOCH,
             settled: BTreeSet::new(),
@@ -183,18 +183,20 @@ expiring_volumes: BTreeMap::new(),
     }
 
     fn reconcile_volumes(&mut self, view: &mut View, context: &mut Context<'_>) {
-let mut changes = Changes::default();
-volume_operation::reconcile(&view.store, context, &mut changes);
-view.stage(changes);
-self.volumes.extend(self.expiring_volumes.iter().filter(|(_, at)| **at <= context.now).map(|(id, _)| *id));
-self.expiring_volumes.retain(|_, at| *at > context.now);
+        let mut changes = Changes::default();
+        volume_operation::reconcile(&view.store, context, &mut changes);
+        view.stage(changes);
+        self.volumes.extend(
+            self.expiring_volumes.iter().filter(|(_, at)| **at <= context.now).map(|(id, _)| *id),
+        );
+        self.expiring_volumes.retain(|_, at| *at > context.now);
         while !view.is_full()
             && let Some(id) = self.volumes.pop_first()
         {
             let mut changes = Changes::default();
             volume::reconcile::run(&view.store, id, context, &mut changes);
-let expiry = view.store.volume(id).and_then(|one| one.result_kept_until(context.now));
-self.expiring_volumes.extend(expiry.map(|at| (id, at)));
+            let expiry = view.store.volume(id).and_then(|one| one.result_kept_until(context.now));
+            self.expiring_volumes.extend(expiry.map(|at| (id, at)));
             if !changes.is_empty() && !view.stage(changes) {
                 self.volumes.insert(id);
             }
@@ -277,7 +279,7 @@ self.expiring_volumes.extend(expiry.map(|at| (id, at)));
         let changes = merge(store, view.decided);
         let mut wake_at = earliest(retry_at, self.waiting.values().min().copied());
         wake_at = earliest(wake_at, move_at);
-wake_at = earliest(wake_at, self.expiring_volumes.values().min().copied());
+        wake_at = earliest(wake_at, self.expiring_volumes.values().min().copied());
         if !self.services.is_empty() || !self.stacks.is_empty() || !self.volumes.is_empty() {
             wake_at = Some(context.now);
         }

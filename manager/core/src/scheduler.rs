@@ -13,10 +13,10 @@ mod filter;
 mod generic_resources;
 mod node_usage;
 mod preemption;
+mod relocation;
 mod spread;
 mod task_group;
 mod volume_warning;
-mod relocation;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

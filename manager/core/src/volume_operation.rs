@@ -60,7 +60,8 @@ impl Volume {
     pub(crate) fn idle(&self, store: &Store) -> Result<Self, Busy> {
         let is_stuck = |operation: &VolumeOperation| {
             operation.phase() == VolumePhase::Committed
-                && (!operation.error.is_empty() || ready_node(store, &operation.target_node_id).is_none())
+                && (!operation.error.is_empty()
+                    || ready_node(store, &operation.target_node_id).is_none())
         };
         match self.running_operation().filter(|operation| !is_stuck(operation)) {
             Some(running) => Err(Busy { name: self.name.clone(), kind: running.kind() }),
@@ -70,7 +71,11 @@ impl Volume {
 }
 
 /// Creates an operation for [`start`], in which `target` does the work.
-pub fn new(kind: VolumeOperationKind, target: NodeId, context: &mut Context<'_>) -> VolumeOperation {
+pub fn new(
+    kind: VolumeOperationKind,
+    target: NodeId,
+    context: &mut Context<'_>,
+) -> VolumeOperation {
     VolumeOperation {
         id: VolumeId::from_random(context.bits()).to_string(),
         kind: kind.into(),
@@ -126,7 +131,7 @@ fn start_group(
     group::check_target(store, volumes, target)?;
     for volume in volumes {
         let volume = Volume { operation: Some(operation.clone()), ..(**volume).clone() };
-changes.put(context, volume);
+        changes.put(context, volume);
     }
     Ok(())
 }

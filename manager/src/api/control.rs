@@ -8,10 +8,10 @@ use shoal_core::image::registry;
 use shoal_core::orchestrator::counts;
 use shoal_core::placement::PlacementRules;
 use shoal_core::store::Task;
-use shoal_core::{volume_operation, lookup, network, volume};
+use shoal_core::{lookup, network, volume, volume_operation};
 use shoal_proto::v1;
 use shoal_proto::v1::control_server::Control;
-use shoal_proto::v1::{MoveVolumeRequest, StartVolumeImportRequest, VolumeOperationRequest, VolumeOperationStatus,
+use shoal_proto::v1::{
     BackupPart, BackupRequest, CreateNetworkRequest, CreateNetworkResponse, CreatePayloadRequest,
     CreatePayloadResponse, CreateServiceRequest, CreateServiceResponse, DeployStackRequest,
     DeployStackResponse, GetClusterRequest, GetClusterResponse, GetInfoRequest, GetInfoResponse,
@@ -21,20 +21,25 @@ use shoal_proto::v1::{MoveVolumeRequest, StartVolumeImportRequest, VolumeOperati
     ListNetworksRequest, ListNetworksResponse, ListNodesRequest, ListNodesResponse,
     ListPayloadsRequest, ListPayloadsResponse, ListServicesRequest, ListServicesResponse,
     ListStacksRequest, ListStacksResponse, ListTasksRequest, ListTasksResponse, LogEntry,
-    LogsRequest, PruneNetworksRequest, PruneNetworksResponse, PruneRegistryRequest,
-    PruneRegistryResponse, RemoveNetworkRequest, RemoveNetworkResponse, RemoveNodeRequest,
-    RemoveNodeResponse, RemovePayloadRequest, RemovePayloadResponse, RemoveServiceRequest,
-    RemoveServiceResponse, RemoveStackRequest, RemoveStackResponse, RollbackServiceRequest,
-    RollbackServiceResponse, RolloutStatus, RotateCaRequest, RotateCaResponse, ScaleServiceRequest,
-    ScaleServiceResponse, UpdateClusterRequest, UpdateClusterResponse, UpdateNodeRequest,
-    UpdateNodeResponse, UpdatePayloadRequest, UpdatePayloadResponse, UpdateServiceRequest,
-    UpdateServiceResponse, WatchEvent, WatchHistoryRequest, WatchRequest, WatchRolloutRequest,
+    LogsRequest, MoveVolumeRequest, PruneNetworksRequest, PruneNetworksResponse,
+    PruneRegistryRequest, PruneRegistryResponse, RemoveNetworkRequest, RemoveNetworkResponse,
+    RemoveNodeRequest, RemoveNodeResponse, RemovePayloadRequest, RemovePayloadResponse,
+    RemoveServiceRequest, RemoveServiceResponse, RemoveStackRequest, RemoveStackResponse,
+    RollbackServiceRequest, RollbackServiceResponse, RolloutStatus, RotateCaRequest,
+    RotateCaResponse, ScaleServiceRequest, ScaleServiceResponse, StartVolumeImportRequest,
+    UpdateClusterRequest, UpdateClusterResponse, UpdateNodeRequest, UpdateNodeResponse,
+    UpdatePayloadRequest, UpdatePayloadResponse, UpdateServiceRequest, UpdateServiceResponse,
+    VolumeOperationRequest, VolumeOperationStatus, WatchEvent, WatchHistoryRequest, WatchRequest,
+    WatchRolloutRequest,
 };
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
 use super::error::not_found;
-use super::{volume_operations, Api, cluster, events, logs, networks, nodes, rollout, secrets_configs, view, volumes, watch};
+use super::{
+    Api, cluster, events, logs, networks, nodes, rollout, secrets_configs, view, volume_operations,
+    volumes, watch,
+};
 
 #[tonic::async_trait]
 impl Control for Api {
@@ -421,20 +426,44 @@ impl Control for Api {
         Ok(Response::new(cluster::backup(&store)))
     }
 
-async fn move_volume(&self, request: Request<MoveVolumeRequest>) -> Result<Response<VolumeOperationStatus>, Status> {
-self.change_operation(|store, context, changes| volume_operation::start_move(store, request.get_ref(), context, changes)).await
-}
+    async fn move_volume(
+        &self,
+        request: Request<MoveVolumeRequest>,
+    ) -> Result<Response<VolumeOperationStatus>, Status> {
+        self.change_operation(|store, context, changes| {
+            volume_operation::start_move(store, request.get_ref(), context, changes)
+        })
+        .await
+    }
 
-async fn start_volume_import(&self, request: Request<StartVolumeImportRequest>) -> Result<Response<VolumeOperationStatus>, Status> {
-self.change_operation(|store, context, changes| volume_operation::start_import(store, request.get_ref(), context, changes)).await
-}
+    async fn start_volume_import(
+        &self,
+        request: Request<StartVolumeImportRequest>,
+    ) -> Result<Response<VolumeOperationStatus>, Status> {
+        self.change_operation(|store, context, changes| {
+            volume_operation::start_import(store, request.get_ref(), context, changes)
+        })
+        .await
+    }
 
-async fn get_volume_operation(&self, request: Request<VolumeOperationRequest>) -> Result<Response<VolumeOperationStatus>, Status> {
-volume_operations::describe(&self.store_for(&request).await?, &request.get_ref().operation_id)
-}
+    async fn get_volume_operation(
+        &self,
+        request: Request<VolumeOperationRequest>,
+    ) -> Result<Response<VolumeOperationStatus>, Status> {
+        volume_operations::describe(
+            &self.store_for(&request).await?,
+            &request.get_ref().operation_id,
+        )
+    }
 
-async fn cancel_volume_operation(&self, request: Request<VolumeOperationRequest>) -> Result<Response<VolumeOperationStatus>, Status> {
-let id = request.into_inner().operation_id;
-self.change_operation(|store, context, changes| volume_operation::cancel(store, &id, context, changes).map(|()| id.clone())).await
-}
+    async fn cancel_volume_operation(
+        &self,
+        request: Request<VolumeOperationRequest>,
+    ) -> Result<Response<VolumeOperationStatus>, Status> {
+        let id = request.into_inner().operation_id;
+        self.change_operation(|store, context, changes| {
+            volume_operation::cancel(store, &id, context, changes).map(|()| id.clone())
+        })
+        .await
+    }
 }

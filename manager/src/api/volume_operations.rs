@@ -16,7 +16,9 @@ impl Api {
         decide: impl Fn(&Store, &mut Context<'_>, &mut Changes) -> Result<String, OperationError>,
     ) -> Result<Response<VolumeOperationStatus>, Status> {
         let (id, store) = self
-            .change(|store, context, changes| decide(store, context, changes).map_err(operation_status))
+            .change(|store, context, changes| {
+                decide(store, context, changes).map_err(operation_status)
+            })
             .await?;
         describe(&store, &id)
     }

@@ -14,7 +14,10 @@ impl VolumeOperation {
     /// Returns whether containers must not mount the operation's volumes.
     #[must_use]
     pub fn holds_volume(&self) -> bool {
-        matches!(self.phase(), VolumePhase::Stopping | VolumePhase::Offline | VolumePhase::Committed)
+        matches!(
+            self.phase(),
+            VolumePhase::Stopping | VolumePhase::Offline | VolumePhase::Committed
+        )
     }
 
     /// Returns the ID of the node whose step the operation is waiting for, if any.

@@ -339,6 +339,681 @@ pub mod blobs_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// A part of a byte stream with a volume's data.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VolumeChunk {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub data: ::prost::bytes::Bytes,
+    /// Marks the end. A stream that closes without it is incomplete.
+    #[prost(bool, tag = "2")]
+    pub last: bool,
+    /// Set in the first message of a request, which has no data.
+    #[prost(string, tag = "3")]
+    pub operation_id: ::prost::alloc::string::String,
+    /// The volume's name on the node. Set in the first message of a ReadVolume request.
+    #[prost(string, tag = "4")]
+    pub volume: ::prost::alloc::string::String,
+    /// The volume's labels. Set in the first message of a ReadVolume response.
+    #[prost(btree_map = "string, string", tag = "5")]
+    pub labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
+impl ::prost::Name for VolumeChunk {
+    const NAME: &'static str = "VolumeChunk";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.VolumeChunk".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.VolumeChunk".into()
+    }
+}
+/// The state of an operation. Volumes that move together have equal copies of it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeOperation {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(enumeration = "VolumeOperationKind", tag = "2")]
+    pub kind: i32,
+    #[prost(enumeration = "VolumePhase", tag = "3")]
+    pub phase: i32,
+    /// The node that had the volume when the operation started.
+    #[prost(string, tag = "4")]
+    pub source_node_id: ::prost::alloc::string::String,
+    /// The node that does the work and receives the new copy, if there is one.
+    #[prost(string, tag = "5")]
+    pub target_node_id: ::prost::alloc::string::String,
+    /// Whether the step of the current phase has been reported as complete.
+    #[prost(bool, tag = "6")]
+    pub step_done: bool,
+    /// Why the operation failed or, after the commit, why its step is being retried.
+    #[prost(string, tag = "7")]
+    pub error: ::prost::alloc::string::String,
+    /// Result of the last step that had one, such as a snapshot ID.
+    #[prost(string, tag = "8")]
+    pub outcome: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "9")]
+    pub started_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Cluster epoch in which the operation started.
+    #[prost(uint64, tag = "10")]
+    pub epoch: u64,
+}
+impl ::prost::Name for VolumeOperation {
+    const NAME: &'static str = "VolumeOperation";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.VolumeOperation".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.VolumeOperation".into()
+    }
+}
+/// An operation as assigned to its source and its target.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VolumeStep {
+    #[prost(message, optional, tag = "1")]
+    pub operation: ::core::option::Option<VolumeOperation>,
+    /// The identity of each volume's current copy, by the volume's name on the node.
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub volumes: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Address of the source as HOST:PORT.
+    #[prost(string, tag = "3")]
+    pub source_address: ::prost::alloc::string::String,
+    /// Images of the volumes' users, which the target of a move pulls before they stop.
+    #[prost(string, repeated, tag = "4")]
+    pub images: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for VolumeStep {
+    const NAME: &'static str = "VolumeStep";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.VolumeStep".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.VolumeStep".into()
+    }
+}
+/// All running operations that involve a node.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VolumeSteps {
+    #[prost(message, repeated, tag = "1")]
+    pub steps: ::prost::alloc::vec::Vec<VolumeStep>,
+}
+impl ::prost::Name for VolumeSteps {
+    const NAME: &'static str = "VolumeSteps";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.VolumeSteps".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.VolumeSteps".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportVolumeStepRequest {
+    #[prost(string, tag = "1")]
+    pub operation_id: ::prost::alloc::string::String,
+    #[prost(enumeration = "VolumePhase", tag = "2")]
+    pub phase: i32,
+    /// Empty if the step succeeded.
+    #[prost(string, tag = "3")]
+    pub error: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub outcome: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ReportVolumeStepRequest {
+    const NAME: &'static str = "ReportVolumeStepRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ReportVolumeStepRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ReportVolumeStepRequest".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportVolumeStepResponse {}
+impl ::prost::Name for ReportVolumeStepResponse {
+    const NAME: &'static str = "ReportVolumeStepResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ReportVolumeStepResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ReportVolumeStepResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MoveVolumeRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Target node by name or ID. If empty, the eligible node with the fewest tasks is chosen.
+    #[prost(string, tag = "2")]
+    pub to: ::prost::alloc::string::String,
+    /// Move even if anonymous volumes of the users stay behind.
+    #[prost(bool, tag = "3")]
+    pub force: bool,
+}
+impl ::prost::Name for MoveVolumeRequest {
+    const NAME: &'static str = "MoveVolumeRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.MoveVolumeRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.MoveVolumeRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExportVolumeRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Identity that the node's copy must have. If empty, any copy is exported.
+    #[prost(string, tag = "2")]
+    pub copy_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ExportVolumeRequest {
+    const NAME: &'static str = "ExportVolumeRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ExportVolumeRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ExportVolumeRequest".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImportVolumeResponse {}
+impl ::prost::Name for ImportVolumeResponse {
+    const NAME: &'static str = "ImportVolumeResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ImportVolumeResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ImportVolumeResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StartVolumeImportRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Node that receives the data. Defaults to the volume's node or, for a new volume, to
+    /// `default_node`.
+    #[prost(string, tag = "2")]
+    pub node: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub default_node: ::prost::alloc::string::String,
+    /// Replace the data of an existing volume.
+    #[prost(bool, tag = "4")]
+    pub replace: bool,
+}
+impl ::prost::Name for StartVolumeImportRequest {
+    const NAME: &'static str = "StartVolumeImportRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StartVolumeImportRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StartVolumeImportRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeOperationRequest {
+    #[prost(string, tag = "1")]
+    pub operation_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for VolumeOperationRequest {
+    const NAME: &'static str = "VolumeOperationRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.VolumeOperationRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.VolumeOperationRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeOperationStatus {
+    #[prost(message, optional, tag = "1")]
+    pub operation: ::core::option::Option<VolumeOperation>,
+    #[prost(string, repeated, tag = "2")]
+    pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Services that use the volumes.
+    #[prost(string, repeated, tag = "3")]
+    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "4")]
+    pub source_node_name: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub target_node_name: ::prost::alloc::string::String,
+    /// Whether the target is down or was removed.
+    #[prost(bool, tag = "6")]
+    pub target_down: bool,
+}
+impl ::prost::Name for VolumeOperationStatus {
+    const NAME: &'static str = "VolumeOperationStatus";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.VolumeOperationStatus".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.VolumeOperationStatus".into()
+    }
+}
+/// Progress of the step that a node is running.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeProgress {
+    #[prost(uint64, tag = "1")]
+    pub bytes: u64,
+}
+impl ::prost::Name for VolumeProgress {
+    const NAME: &'static str = "VolumeProgress";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.VolumeProgress".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.VolumeProgress".into()
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum VolumeOperationKind {
+    Unspecified = 0,
+    Move = 1,
+    Import = 2,
+    Restore = 3,
+    /// A backup while the volume's users run.
+    Backup = 4,
+    /// A backup for which the volume's users are stopped.
+    OfflineBackup = 5,
+}
+impl VolumeOperationKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "VOLUME_OPERATION_KIND_UNSPECIFIED",
+            Self::Move => "VOLUME_OPERATION_KIND_MOVE",
+            Self::Import => "VOLUME_OPERATION_KIND_IMPORT",
+            Self::Restore => "VOLUME_OPERATION_KIND_RESTORE",
+            Self::Backup => "VOLUME_OPERATION_KIND_BACKUP",
+            Self::OfflineBackup => "VOLUME_OPERATION_KIND_OFFLINE_BACKUP",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "VOLUME_OPERATION_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "VOLUME_OPERATION_KIND_MOVE" => Some(Self::Move),
+            "VOLUME_OPERATION_KIND_IMPORT" => Some(Self::Import),
+            "VOLUME_OPERATION_KIND_RESTORE" => Some(Self::Restore),
+            "VOLUME_OPERATION_KIND_BACKUP" => Some(Self::Backup),
+            "VOLUME_OPERATION_KIND_OFFLINE_BACKUP" => Some(Self::OfflineBackup),
+            _ => None,
+        }
+    }
+}
+/// Phases in order. Each kind of operation skips those that it does not need.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum VolumePhase {
+    Unspecified = 0,
+    /// The target works while the volume's users run.
+    Online = 1,
+    /// The users stop, and the source confirms that nothing has the volume mounted.
+    Stopping = 2,
+    /// The target works while the users are stopped.
+    Offline = 3,
+    /// The new copy is current, and the target puts it in place. There is no rollback from here.
+    Committed = 4,
+    Succeeded = 5,
+    Failed = 6,
+}
+impl VolumePhase {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "VOLUME_PHASE_UNSPECIFIED",
+            Self::Online => "VOLUME_PHASE_ONLINE",
+            Self::Stopping => "VOLUME_PHASE_STOPPING",
+            Self::Offline => "VOLUME_PHASE_OFFLINE",
+            Self::Committed => "VOLUME_PHASE_COMMITTED",
+            Self::Succeeded => "VOLUME_PHASE_SUCCEEDED",
+            Self::Failed => "VOLUME_PHASE_FAILED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "VOLUME_PHASE_UNSPECIFIED" => Some(Self::Unspecified),
+            "VOLUME_PHASE_ONLINE" => Some(Self::Online),
+            "VOLUME_PHASE_STOPPING" => Some(Self::Stopping),
+            "VOLUME_PHASE_OFFLINE" => Some(Self::Offline),
+            "VOLUME_PHASE_COMMITTED" => Some(Self::Committed),
+            "VOLUME_PHASE_SUCCEEDED" => Some(Self::Succeeded),
+            "VOLUME_PHASE_FAILED" => Some(Self::Failed),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod volume_transfer_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    #[derive(Debug, Clone)]
+    pub struct VolumeTransferClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl VolumeTransferClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> VolumeTransferClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> VolumeTransferClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            VolumeTransferClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Copies a volume to the caller, which must be the target of its move. The caller sends the index
+        /// of the files that it already has and receives the differences.
+        pub async fn read_volume(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::VolumeChunk>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::VolumeChunk>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.VolumeTransfer/ReadVolume",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.VolumeTransfer", "ReadVolume"));
+            self.inner.streaming(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod volume_transfer_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with VolumeTransferServer.
+    #[async_trait]
+    pub trait VolumeTransfer: std::marker::Send + std::marker::Sync + 'static {
+        /// Server streaming response type for the ReadVolume method.
+        type ReadVolumeStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::VolumeChunk, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Copies a volume to the caller, which must be the target of its move. The caller sends the index
+        /// of the files that it already has and receives the differences.
+        async fn read_volume(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::VolumeChunk>>,
+        ) -> std::result::Result<tonic::Response<Self::ReadVolumeStream>, tonic::Status>;
+    }
+    #[derive(Debug)]
+    pub struct VolumeTransferServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> VolumeTransferServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for VolumeTransferServer<T>
+    where
+        T: VolumeTransfer,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/shoal.v1.VolumeTransfer/ReadVolume" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReadVolumeSvc<T: VolumeTransfer>(pub Arc<T>);
+                    impl<
+                        T: VolumeTransfer,
+                    > tonic::server::StreamingService<super::VolumeChunk>
+                    for ReadVolumeSvc<T> {
+                        type Response = super::VolumeChunk;
+                        type ResponseStream = T::ReadVolumeStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<tonic::Streaming<super::VolumeChunk>>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as VolumeTransfer>::read_volume(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReadVolumeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for VolumeTransferServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "shoal.v1.VolumeTransfer";
+    impl<T> tonic::server::NamedService for VolumeTransferServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 /// Metadata that the store maintains for every object.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Meta {
@@ -2226,6 +2901,9 @@ pub struct ClusterVolume {
     /// Superseded copies that are still on their nodes.
     #[prost(message, repeated, tag = "13")]
     pub stale_copies: ::prost::alloc::vec::Vec<StaleCopy>,
+    /// The running or most recent operation.
+    #[prost(message, optional, tag = "120")]
+    pub operation: ::core::option::Option<VolumeOperation>,
 }
 impl ::prost::Name for ClusterVolume {
     const NAME: &'static str = "ClusterVolume";
@@ -10313,6 +10991,105 @@ pub mod control_client {
             req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Control", "Backup"));
             self.inner.server_streaming(req, path, codec).await
         }
+        /// Starts moving a volume, and the volumes that its services also use, to another node.
+        pub async fn move_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::MoveVolumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::VolumeOperationStatus>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/MoveVolume",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "MoveVolume"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Starts an import. The client must then call Volumes.ImportVolume on the operation's target.
+        pub async fn start_volume_import(
+            &mut self,
+            request: impl tonic::IntoRequest<super::StartVolumeImportRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::VolumeOperationStatus>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/StartVolumeImport",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "StartVolumeImport"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn get_volume_operation(
+            &mut self,
+            request: impl tonic::IntoRequest<super::VolumeOperationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::VolumeOperationStatus>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/GetVolumeOperation",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "GetVolumeOperation"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Abandons an operation. Fails if it has been committed.
+        pub async fn cancel_volume_operation(
+            &mut self,
+            request: impl tonic::IntoRequest<super::VolumeOperationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::VolumeOperationStatus>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/CancelVolumeOperation",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "CancelVolumeOperation"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -10662,6 +11439,37 @@ pub mod control_server {
             &self,
             request: tonic::Request<super::BackupRequest>,
         ) -> std::result::Result<tonic::Response<Self::BackupStream>, tonic::Status>;
+        /// Starts moving a volume, and the volumes that its services also use, to another node.
+        async fn move_volume(
+            &self,
+            request: tonic::Request<super::MoveVolumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::VolumeOperationStatus>,
+            tonic::Status,
+        >;
+        /// Starts an import. The client must then call Volumes.ImportVolume on the operation's target.
+        async fn start_volume_import(
+            &self,
+            request: tonic::Request<super::StartVolumeImportRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::VolumeOperationStatus>,
+            tonic::Status,
+        >;
+        async fn get_volume_operation(
+            &self,
+            request: tonic::Request<super::VolumeOperationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::VolumeOperationStatus>,
+            tonic::Status,
+        >;
+        /// Abandons an operation. Fails if it has been committed.
+        async fn cancel_volume_operation(
+            &self,
+            request: tonic::Request<super::VolumeOperationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::VolumeOperationStatus>,
+            tonic::Status,
+        >;
     }
     #[derive(Debug)]
     pub struct ControlServer<T> {
@@ -12669,6 +13477,187 @@ pub mod control_server {
                     };
                     Box::pin(fut)
                 }
+                "/shoal.v1.Control/MoveVolume" => {
+                    #[allow(non_camel_case_types)]
+                    struct MoveVolumeSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::MoveVolumeRequest>
+                    for MoveVolumeSvc<T> {
+                        type Response = super::VolumeOperationStatus;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::MoveVolumeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::move_volume(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = MoveVolumeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Control/StartVolumeImport" => {
+                    #[allow(non_camel_case_types)]
+                    struct StartVolumeImportSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::StartVolumeImportRequest>
+                    for StartVolumeImportSvc<T> {
+                        type Response = super::VolumeOperationStatus;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::StartVolumeImportRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::start_volume_import(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = StartVolumeImportSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Control/GetVolumeOperation" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetVolumeOperationSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::VolumeOperationRequest>
+                    for GetVolumeOperationSvc<T> {
+                        type Response = super::VolumeOperationStatus;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::VolumeOperationRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::get_volume_operation(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetVolumeOperationSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Control/CancelVolumeOperation" => {
+                    #[allow(non_camel_case_types)]
+                    struct CancelVolumeOperationSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::VolumeOperationRequest>
+                    for CancelVolumeOperationSvc<T> {
+                        type Response = super::VolumeOperationStatus;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::VolumeOperationRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::cancel_volume_operation(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CancelVolumeOperationSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 _ => {
                     Box::pin(async move {
                         let mut response = http::Response::new(
@@ -13482,6 +14471,77 @@ pub mod volumes_client {
                 .insert(GrpcMethod::new("shoal.v1.Volumes", "PruneVolumes"));
             self.inner.unary(req, path, codec).await
         }
+        /// Streams a volume as a tar archive.
+        pub async fn export_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ExportVolumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::VolumeChunk>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Volumes/ExportVolume",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Volumes", "ExportVolume"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+        /// Uploads the tar archive for Control.StartVolumeImport. The operation records the result.
+        pub async fn import_volume(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::VolumeChunk>,
+        ) -> std::result::Result<
+            tonic::Response<super::ImportVolumeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Volumes/ImportVolume",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Volumes", "ImportVolume"));
+            self.inner.client_streaming(req, path, codec).await
+        }
+        pub async fn get_volume_progress(
+            &mut self,
+            request: impl tonic::IntoRequest<super::VolumeOperationRequest>,
+        ) -> std::result::Result<tonic::Response<super::VolumeProgress>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Volumes/GetVolumeProgress",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Volumes", "GetVolumeProgress"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -13537,6 +14597,32 @@ pub mod volumes_server {
             tonic::Response<super::PruneVolumesResponse>,
             tonic::Status,
         >;
+        /// Server streaming response type for the ExportVolume method.
+        type ExportVolumeStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::VolumeChunk, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Streams a volume as a tar archive.
+        async fn export_volume(
+            &self,
+            request: tonic::Request<super::ExportVolumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<Self::ExportVolumeStream>,
+            tonic::Status,
+        >;
+        /// Uploads the tar archive for Control.StartVolumeImport. The operation records the result.
+        async fn import_volume(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::VolumeChunk>>,
+        ) -> std::result::Result<
+            tonic::Response<super::ImportVolumeResponse>,
+            tonic::Status,
+        >;
+        async fn get_volume_progress(
+            &self,
+            request: tonic::Request<super::VolumeOperationRequest>,
+        ) -> std::result::Result<tonic::Response<super::VolumeProgress>, tonic::Status>;
     }
     #[derive(Debug)]
     pub struct VolumesServer<T> {
@@ -13865,6 +14951,142 @@ pub mod volumes_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = PruneVolumesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Volumes/ExportVolume" => {
+                    #[allow(non_camel_case_types)]
+                    struct ExportVolumeSvc<T: Volumes>(pub Arc<T>);
+                    impl<
+                        T: Volumes,
+                    > tonic::server::ServerStreamingService<super::ExportVolumeRequest>
+                    for ExportVolumeSvc<T> {
+                        type Response = super::VolumeChunk;
+                        type ResponseStream = T::ExportVolumeStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ExportVolumeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Volumes>::export_volume(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ExportVolumeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Volumes/ImportVolume" => {
+                    #[allow(non_camel_case_types)]
+                    struct ImportVolumeSvc<T: Volumes>(pub Arc<T>);
+                    impl<
+                        T: Volumes,
+                    > tonic::server::ClientStreamingService<super::VolumeChunk>
+                    for ImportVolumeSvc<T> {
+                        type Response = super::ImportVolumeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<tonic::Streaming<super::VolumeChunk>>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Volumes>::import_volume(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ImportVolumeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.client_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Volumes/GetVolumeProgress" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetVolumeProgressSvc<T: Volumes>(pub Arc<T>);
+                    impl<
+                        T: Volumes,
+                    > tonic::server::UnaryService<super::VolumeOperationRequest>
+                    for GetVolumeProgressSvc<T> {
+                        type Response = super::VolumeProgress;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::VolumeOperationRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Volumes>::get_volume_progress(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetVolumeProgressSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -18647,7 +19869,7 @@ impl ::prost::Name for Peer {
 pub struct AssignmentChange {
     #[prost(
         oneof = "assignment_change::Change",
-        tags = "1, 2, 3, 100, 101, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
+        tags = "1, 2, 3, 100, 101, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 120"
     )]
     pub change: ::core::option::Option<assignment_change::Change>,
 }
@@ -18691,6 +19913,9 @@ pub mod assignment_change {
         /// Task ID of the endpoint to remove.
         #[prost(string, tag = "14")]
         RemoveEndpoint(::prost::alloc::string::String),
+        /// Replaces the previous list.
+        #[prost(message, tag = "120")]
+        VolumeSteps(super::VolumeSteps),
     }
 }
 impl ::prost::Name for AssignmentChange {
@@ -19264,6 +20489,31 @@ pub mod dispatcher_client {
                 .insert(GrpcMethod::new("shoal.v1.Dispatcher", "ReportRemovedImages"));
             self.inner.unary(req, path, codec).await
         }
+        /// Reports the result of a step of a volume operation.
+        pub async fn report_volume_step(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReportVolumeStepRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportVolumeStepResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Dispatcher/ReportVolumeStep",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Dispatcher", "ReportVolumeStep"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -19340,6 +20590,14 @@ pub mod dispatcher_server {
             request: tonic::Request<super::ReportRemovedImagesRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ReportRemovedImagesResponse>,
+            tonic::Status,
+        >;
+        /// Reports the result of a step of a volume operation.
+        async fn report_volume_step(
+            &self,
+            request: tonic::Request<super::ReportVolumeStepRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportVolumeStepResponse>,
             tonic::Status,
         >;
     }
@@ -19726,6 +20984,51 @@ pub mod dispatcher_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReportRemovedImagesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Dispatcher/ReportVolumeStep" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReportVolumeStepSvc<T: Dispatcher>(pub Arc<T>);
+                    impl<
+                        T: Dispatcher,
+                    > tonic::server::UnaryService<super::ReportVolumeStepRequest>
+                    for ReportVolumeStepSvc<T> {
+                        type Response = super::ReportVolumeStepResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReportVolumeStepRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Dispatcher>::report_volume_step(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReportVolumeStepSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

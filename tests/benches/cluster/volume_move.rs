@@ -64,7 +64,10 @@ pub(crate) fn measure(runs: usize) {
         memory.push(sent.max(received));
         wait("the stale copy is removed", || source.ctl(&["volume", "rm", "data"]).code == 0);
     }
-    let mut report = Report::with_peer(runs, if rsync.ssh.is_some() { "rsync over SSH" } else { "unencrypted rsync" });
+    let mut report = Report::with_peer(
+        runs,
+        if rsync.ssh.is_some() { "rsync over SSH" } else { "unencrypted rsync" },
+    );
     let label = format!("move {megabytes} MB in {FILES} files");
     report.add(&format!("{label}, s"), moves.clone(), Some(copies), "ratio <= 1.2");
     report.add(&format!("{label} (rsync followed by sync), s"), moves, Some(synced), "");
@@ -97,9 +100,11 @@ impl Rsync {
         let key = manager.dir().join("key").display().to_string();
         manager.host.run("ssh-keygen", &["-q", "-t", "ed25519", "-N", "", "-f", &key]);
         fs::create_dir_all("/run/sshd").unwrap();
-        let config = format!("HostKey {key}\nAuthorizedKeysFile {key}.pub\nStrictModes no\nPidFile none\n");
+        let config =
+            format!("HostKey {key}\nAuthorizedKeysFile {key}.pub\nStrictModes no\nPidFile none\n");
         let config = manager.file("sshd_config", &config);
-        let options = "-o BatchMode=yes -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null";
+        let options =
+            "-o BatchMode=yes -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null";
         Self {
             ssh: Some(format!("ssh -F none -i {key} {options}")),
             _servers: workers.map(|one| one.host.start(SSHD, &["-D", "-f", &config])).collect(),

@@ -15,7 +15,8 @@ use crate::Random;
 use crate::random_message::{Call, Dictionary, Schema};
 
 /// Services exposed to other nodes on the cluster port.
-pub const CLUSTER_SERVICES: [&str; 6] = ["Dispatcher", "NodeCa", "Raft", "Control", "Blobs", "VolumeTransfer"];
+pub const CLUSTER_SERVICES: [&str; 6] =
+    ["Dispatcher", "NodeCa", "Raft", "Control", "Blobs", "VolumeTransfer"];
 /// Services exposed to users on the node's local socket.
 pub const LOCAL_SERVICES: [&str; 6] =
     ["Control", "Containers", "Images", "Builds", "Volumes", "Lock"];

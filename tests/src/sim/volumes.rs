@@ -1,13 +1,15 @@
 //! Checks that no task starts on empty, stale or another slot's data under random scaling, drains,
-//! node removals, cluster restores, partitions and disk failures.
+//! moves, node removals, cluster restores, partitions and disk failures.
 //!
 //! It runs the real store, control loops and operator commands, without Raft. [`host`] models the
 //! nodes and their disks, and [`ledger`] knows where the data is without looking at any record.
 
 mod host;
 mod ledger;
+mod moves;
 mod operator;
 
+use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use shoal_core::clock_random::Context;
@@ -33,6 +35,8 @@ struct Simulation {
     control: Control,
     hosts: Vec<Host>,
     ledger: Ledger,
+    /// The copies that moves have made, by operation ID.
+    staged: BTreeMap<String, moves::StagedCopy>,
     backup: Option<operator::Backup>,
     /// Whether a restore or a disk failure may leave tasks waiting for the operator.
     needs_repair: bool,
@@ -52,6 +56,7 @@ pub fn run(seed: u64) {
         store,
         hosts: (0..HOSTS).map(Host::new).collect(),
         ledger: Ledger::default(),
+        staged: BTreeMap::new(),
         backup: None,
         needs_repair: false,
     };
@@ -104,6 +109,7 @@ impl Simulation {
         let mut context = Context { now, random: &mut || self.rng.bits() };
         let pass = self.control.run(&self.store, self.uptime, &mut context);
         self.commit(pass.changes);
+        self.observe_moves();
         self.ledger.observe_assignments(&self.store);
         if self.rng.chance(2) {
             // Another manager takes over.
@@ -115,6 +121,7 @@ impl Simulation {
             host.run_tasks(&mut self.ledger, &mut self.rng);
         }
         self.commit(reports);
+        self.run_steps();
     }
 
     /// Steps until every service runs all its tasks. Returns whether that has happened.

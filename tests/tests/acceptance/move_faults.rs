@@ -112,7 +112,9 @@ fn killing_any_node_at_any_step_leaves_one_current_copy() {
     for phase in [Phase::Online, Phase::Stopping, Phase::Offline, Phase::Committed] {
         for victim in ["source", "target", "leader"] {
             cluster.wait_until_healthy();
-            let leader = until("a leader", || cluster.leader(&cluster.managers[0]), Option::is_some).unwrap();
+            let leader =
+                until("a leader", || cluster.leader(&cluster.managers[0]), Option::is_some)
+                    .unwrap();
             let moving = Move::stall(&cluster, &cluster.managers[(leader + 1) % 3], from, phase);
             let agent = match victim {
                 "source" => &mut cluster.workers[from],
@@ -122,7 +124,8 @@ fn killing_any_node_at_any_step_leaves_one_current_copy() {
             agent.kill("-9");
             agent.restart_worker();
             let current = moving.finish(&cluster, from);
-            let may_abandon = victim == "target" && matches!(phase, Phase::Stopping | Phase::Offline);
+            let may_abandon =
+                victim == "target" && matches!(phase, Phase::Stopping | Phase::Offline);
             assert!(current != from || may_abandon, "killed the {victim} in {phase:?}");
             from = current;
         }

@@ -64,7 +64,10 @@ pub(crate) fn wait_for_writes(agent: &Agent) {
 pub(crate) fn assert_moved(source: &Agent, target: &Agent) {
     wait_for_writes(target);
     let (old, new) = (log(source), log(target));
-    assert!(old.ends_with("stop\n") && new.starts_with(&format!("{old}start\n")), "{old:?} {new:?}");
+    assert!(
+        old.ends_with("stop\n") && new.starts_with(&format!("{old}start\n")),
+        "{old:?} {new:?}"
+    );
 }
 
 pub(crate) fn wait_for_cleanup(agent: &Agent) {
@@ -72,7 +75,9 @@ pub(crate) fn wait_for_cleanup(agent: &Agent) {
         let entries = fs::read_dir(agent.dir().join("data/volumes")).unwrap();
         Vec::from_iter(entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()))
     };
-    until("staged copies are deleted", names, |all| !all.iter().any(|one| one.starts_with(".staging")));
+    until("staged copies are deleted", names, |all| {
+        !all.iter().any(|one| one.starts_with(".staging"))
+    });
 }
 
 #[test]
@@ -113,5 +118,8 @@ fn volumes_follow_move_drain_export_and_import() {
     wait_for_writes(w1);
 
     must(m1, &format!("volume import copy {archive}"));
-    assert_eq!(must(m1, "run --rm --network none -v copy:/copy busybox cat /copy/file"), "original");
+    assert_eq!(
+        must(m1, "run --rm --network none -v copy:/copy busybox cat /copy/file"),
+        "original"
+    );
 }

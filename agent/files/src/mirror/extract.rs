@@ -123,5 +123,7 @@ fn read_pieces(
 
 /// Removes a leading `/` or `./`, as tar(1) does.
 fn relative(path: &Path) -> PathBuf {
-    path.components().filter(|part| !matches!(part, Component::RootDir | Component::CurDir)).collect()
+    path.components()
+        .filter(|part| !matches!(part, Component::RootDir | Component::CurDir))
+        .collect()
 }

@@ -128,7 +128,9 @@ impl Sender<'_> {
         } else {
             let source = match Source::from_entry_checked(entry) {
                 // A running file server holds a lease on the file. The final pass copies it.
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock && !self.pass.is_final() => {
+                Err(error)
+                    if error.kind() == io::ErrorKind::WouldBlock && !self.pass.is_final() =>
+                {
                     Source::Vanished
                 }
                 source => source?,

@@ -123,7 +123,8 @@ fn malicious_sender_cannot_reach_outside() {
     let before = describe(&outside);
     let attributes = Attributes::new(&open(&outside).stat().unwrap(), BTreeMap::new());
     let climbing = Path::new("..").join(outside.path().file_name().unwrap()).join("secret");
-    for path in [&*secret, &climbing, Path::new("out/secret"), Path::new("out"), Path::new("out/")] {
+    for path in [&*secret, &climbing, Path::new("out/secret"), Path::new("out"), Path::new("out/")]
+    {
         for tag in [Tag::Dir, Tag::DirEnd, Tag::File, Tag::HardLink, Tag::Removed] {
             let mut stream = Vec::new();
             let mut output = Encoder(&mut stream);
@@ -152,7 +153,8 @@ fn rejects_truncated_streams_and_survives_corrupt_input() {
     fs::create_dir(source.path().join("dir")).unwrap();
     fs::write(source.path().join("dir/file"), "data").unwrap();
     let stream = mirror(&source, &memory_dir(), &mut index, SETTLED);
-    let corrupt = |bytes: &[u8], at: usize| [&bytes[..at], &[!bytes[at]], &bytes[at + 1..]].concat();
+    let corrupt =
+        |bytes: &[u8], at: usize| [&bytes[..at], &[!bytes[at]], &bytes[at + 1..]].concat();
     for at in 0..stream.len() {
         receive(&open(&memory_dir()), &mut &stream[..at], &mut io::sink()).unwrap_err();
         let _ = receive(&open(&memory_dir()), &mut &corrupt(&stream, at)[..], &mut io::sink());

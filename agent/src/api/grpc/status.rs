@@ -86,7 +86,8 @@ fn volume(error: &VolumeError, message: String) -> Status {
             Status::failed_precondition(message).with_object(InUse, "volume", name)
         }
         VolumeError::OptionsDiffer(_)
-| VolumeError::Held { .. } | VolumeError::HasOptions(_)
+        | VolumeError::Held { .. }
+        | VolumeError::HasOptions(_)
         | VolumeError::HasFiles { .. }
         | VolumeError::DirInUse { .. }
         | VolumeError::Copy(_)

@@ -5,16 +5,16 @@ use shoal_proto::v1::volumes_server::Volumes;
 use tonic::{Request, Response, Streaming};
 
 use super::volume_transfer::{respond, split_header};
-use crate::engine::volume_steps::VolumeSteps;
-use super::{ResponseStream, Reply, caller_of, reply};
+use super::{Reply, ResponseStream, caller_of, reply};
 use crate::engine::ops::VolumeOps;
 use crate::engine::standalone::StandaloneContainers;
+use crate::engine::volume_steps::VolumeSteps;
 
 /// Serves [`VolumeOps`] and the transfers of [`VolumeSteps`] over gRPC.
 #[derive(Clone)]
 pub(crate) struct VolumesApi {
     ops: VolumeOps,
-pub(super) steps: VolumeSteps,
+    pub(super) steps: VolumeSteps,
 }
 
 impl VolumesApi {
@@ -63,19 +63,30 @@ impl Volumes for VolumesApi {
         reply(self.ops.prune_volumes(request.into_inner(), caller).await)
     }
 
-type ExportVolumeStream = ResponseStream<v1::VolumeChunk>;
+    type ExportVolumeStream = ResponseStream<v1::VolumeChunk>;
 
-async fn export_volume(&self, request: Request<v1::ExportVolumeRequest>) -> Reply<Self::ExportVolumeStream> {
-Ok(respond(self.steps.export(request.into_inner()).await?))
-}
+    async fn export_volume(
+        &self,
+        request: Request<v1::ExportVolumeRequest>,
+    ) -> Reply<Self::ExportVolumeStream> {
+        Ok(respond(self.steps.export(request.into_inner()).await?))
+    }
 
-async fn import_volume(&self, request: Request<Streaming<v1::VolumeChunk>>) -> Reply<v1::ImportVolumeResponse> {
-let (header, archive) = split_header(request).await?;
-self.steps.import(&header.operation_id, archive).await?;
-Ok(Response::new(v1::ImportVolumeResponse {}))
-}
+    async fn import_volume(
+        &self,
+        request: Request<Streaming<v1::VolumeChunk>>,
+    ) -> Reply<v1::ImportVolumeResponse> {
+        let (header, archive) = split_header(request).await?;
+        self.steps.import(&header.operation_id, archive).await?;
+        Ok(Response::new(v1::ImportVolumeResponse {}))
+    }
 
-async fn get_volume_progress(&self, request: Request<v1::VolumeOperationRequest>) -> Reply<v1::VolumeProgress> {
-Ok(Response::new(v1::VolumeProgress { bytes: self.steps.progress(&request.get_ref().operation_id) }))
-}
+    async fn get_volume_progress(
+        &self,
+        request: Request<v1::VolumeOperationRequest>,
+    ) -> Reply<v1::VolumeProgress> {
+        Ok(Response::new(v1::VolumeProgress {
+            bytes: self.steps.progress(&request.get_ref().operation_id),
+        }))
+    }
 }

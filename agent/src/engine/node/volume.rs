@@ -200,7 +200,7 @@ impl Volumes {
             return Err(VolumeError::Name(name.to_owned()));
         }
         let _changing = self.changing();
-self.check_not_held(name)?;
+        self.check_not_held(name)?;
         let exists = self.dir(name).exists();
         if mount.external && !exists {
             return Err(VolumeError::External(name.to_owned()));
@@ -359,7 +359,7 @@ self.check_not_held(name)?;
         let (identity, recorded) = {
             let _changing = self.changing();
             self.find(name)?;
-self.check_not_held(name)?;
+            self.check_not_held(name)?;
             let users = users()?;
             if !users.is_empty() {
                 return Err(VolumeError::InUse { name: name.to_owned(), users });

@@ -6,9 +6,9 @@ mod stable_address;
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::v1::assignment_change::Change;
-use shoal_proto::v1::{VolumeStep, 
-    AssignmentChange, Assignments, ClusterVolume, Container, Endpoint, Network, Payload, Peer, ServiceFrontend,
-    Task, TaskStatus,
+use shoal_proto::v1::{
+    AssignmentChange, Assignments, ClusterVolume, Container, Endpoint, Network, Payload, Peer,
+    ServiceFrontend, Task, TaskStatus, VolumeStep,
 };
 
 pub(crate) use desired_network::mtu;
@@ -51,11 +51,11 @@ impl Assigned {
         &self.volumes
     }
 
-/// Returns the running volume operations by ID, if they are known.
-pub(crate) fn volume_steps(&self) -> Option<BTreeMap<String, VolumeStep>> {
-let with_id = |step: &VolumeStep| Some((step.operation.as_ref()?.id.clone(), step.clone()));
-Some(self.volume_steps.as_ref()?.iter().filter_map(with_id).collect())
-}
+    /// Returns the running volume operations by ID, if they are known.
+    pub(crate) fn volume_steps(&self) -> Option<BTreeMap<String, VolumeStep>> {
+        let with_id = |step: &VolumeStep| Some((step.operation.as_ref()?.id.clone(), step.clone()));
+        Some(self.volume_steps.as_ref()?.iter().filter_map(with_id).collect())
+    }
 
     pub(crate) fn networks(&self) -> &BTreeMap<String, Network> {
         &self.networks
@@ -69,8 +69,8 @@ Some(self.volume_steps.as_ref()?.iter().filter_map(with_id).collect())
     pub(crate) fn update(&mut self, assignments: Assignments) {
         if assignments.full {
             *self = Self { epoch: assignments.epoch, ..Self::default() };
-// Only saved assignments have no sequence number.
-self.volume_steps = (assignments.sequence > 0).then(Vec::new);
+            // Only saved assignments have no sequence number.
+            self.volume_steps = (assignments.sequence > 0).then(Vec::new);
         }
         for change in assignments.changes.into_iter().filter_map(|change| change.change) {
             match change {
@@ -92,9 +92,9 @@ self.volume_steps = (assignments.sequence > 0).then(Vec::new);
                 }
                 Change::RemoveContainer(id) => drop(self.containers.remove(&id)),
                 Change::Peer(peer) => drop(self.peers.insert(peer.node_id.clone(), peer)),
-Change::Volume(volume) => drop(self.volumes.insert(volume.id.clone(), volume)),
-Change::VolumeSteps(all) => self.volume_steps = Some(all.steps),
-Change::RemoveVolume(id) => drop(self.volumes.remove(&id)),
+                Change::Volume(volume) => drop(self.volumes.insert(volume.id.clone(), volume)),
+                Change::VolumeSteps(all) => self.volume_steps = Some(all.steps),
+                Change::RemoveVolume(id) => drop(self.volumes.remove(&id)),
                 Change::RemovePeer(id) => drop(self.peers.remove(&id)),
                 Change::RemovePayload(id) => drop(self.payloads.remove(&id)),
                 Change::RemoveTask(id) => drop(self.tasks.remove(&id)),

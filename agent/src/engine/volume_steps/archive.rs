@@ -40,7 +40,8 @@ impl VolumeSteps {
                 node.volumes.verify(&request.name, &request.copy_id)?;
             }
             Ok::<_, StepError>(path)
-        }).await??;
+        })
+        .await??;
         Ok(chunks::produce(move |output| {
             let (root, top) = (SafeDir::from_path(&path)?, Path::new(""));
             let mut packer = Packer::new(output);
@@ -52,7 +53,9 @@ impl VolumeSteps {
             // The walk skips deleted files, so the archive of a removed volume would look complete.
             let inode = SafeDir::from_path(&path).and_then(|now| now.stat()).map(|now| now.st_ino);
             if inode.ok() != Some(root.stat()?.st_ino) {
-                return Err(io::Error::other("the volume was removed or replaced during the export"));
+                return Err(io::Error::other(
+                    "the volume was removed or replaced during the export",
+                ));
             }
             packer.finish().map(drop)
         }))
@@ -66,7 +69,8 @@ impl VolumeSteps {
     /// Fails if this node is not waiting for an archive for the operation.
     pub(crate) async fn import(&self, id: &str, chunks: Chunks) -> Result<(), StepError> {
         let Job { operation, state, .. } = self.assigned_job(id).await?;
-        if (operation.kind(), operation.phase()) != (VolumeOperationKind::Import, VolumePhase::Online)
+        if (operation.kind(), operation.phase())
+            != (VolumeOperationKind::Import, VolumePhase::Online)
         {
             return Err(StepError::NotAssigned);
         }

@@ -85,7 +85,8 @@ async fn report(job: &Job, result: Result<String, StepError>) {
     let request = ReportVolumeStepRequest { operation_id, phase, error, outcome };
     loop {
         if let Some(mut leader) = node.leader_client.leader(REPORT_TIMEOUT).await
-            && let Ok(Ok(_)) = timeout(REPORT_TIMEOUT, leader.report_volume_step(request.clone())).await
+            && let Ok(Ok(_)) =
+                timeout(REPORT_TIMEOUT, leader.report_volume_step(request.clone())).await
         {
             return;
         }

@@ -45,7 +45,8 @@ impl VolumeSteps {
         let mut assigned = self.node().volume_steps.subscribe();
         let ended = async move {
             let _feed = feed;
-            let wait = assigned.wait_for(|steps| steps.iter().any(|all| !all.contains_key(&operation_id)));
+            let wait =
+                assigned.wait_for(|steps| steps.iter().any(|all| !all.contains_key(&operation_id)));
             // The sender lives as long as the node.
             let _ = wait.await;
         };

@@ -111,7 +111,8 @@ async fn copy_volume(
         index.rewind()?;
         io::copy(&mut index, output).map(drop)
     });
-    let mut changes = source.read_volume(request(header, index)).await.map_err(failed)?.into_inner();
+    let mut changes =
+        source.read_volume(request(header, index)).await.map_err(failed)?.into_inner();
     let labels = changes.message().await.map_err(failed)?.unwrap_or_default().labels;
     let progress = Arc::clone(&job.progress);
     let changes = changes.map_err(|status| io::Error::other(failed(status)));
@@ -130,7 +131,10 @@ async fn copy_volume(
 }
 
 /// Builds the request stream. After an error it lacks its last chunk, which fails the call.
-fn request(header: VolumeChunk, index: chunks::Chunks) -> impl stream::Stream<Item = VolumeChunk> + Send {
+fn request(
+    header: VolumeChunk,
+    index: chunks::Chunks,
+) -> impl stream::Stream<Item = VolumeChunk> + Send {
     async_stream::stream! {
         yield header;
         let mut index = index;

@@ -42,7 +42,9 @@ impl Archive {
         Ok(Self { file, name })
     }
 
-pub(crate) fn into_file(self) -> File { self.file }
+    pub(crate) fn into_file(self) -> File {
+        self.file
+    }
 
     /// Passes the archive to the RPC `call`. If the agent cannot access the file, repeats the call
     /// and streams the contents.

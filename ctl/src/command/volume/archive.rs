@@ -59,7 +59,8 @@ pub(super) async fn export(client: &mut Client, args: Export) -> anyhow::Result<
     }
     let (mut node, request) = locate(client, &args).await?;
     let name = &request.name;
-    let volume = node.volumes.inspect_volume(VolumeRequest { name: name.clone() }).await?.into_inner();
+    let volume =
+        node.volumes.inspect_volume(VolumeRequest { name: name.clone() }).await?.into_inner();
     if volume.stale {
         output::note(format!("warning: this copy of {name} is stale"));
     } else if !volume.used_by.is_empty() {
@@ -74,7 +75,10 @@ pub(super) async fn export(client: &mut Client, args: Export) -> anyhow::Result<
 }
 
 /// Returns the node to export from and the request for it.
-async fn locate(client: &mut Client, args: &Export) -> anyhow::Result<(Client, ExportVolumeRequest)> {
+async fn locate(
+    client: &mut Client,
+    args: &Export,
+) -> anyhow::Result<(Client, ExportVolumeRequest)> {
     let name = &args.name;
     let any_copy = ExportVolumeRequest { name: name.clone(), copy_id: String::new() };
     if let Some(node) = args.node.clone() {
@@ -94,7 +98,8 @@ async fn locate(client: &mut Client, args: &Export) -> anyhow::Result<(Client, E
     match &found[..] {
         [] => Ok((client.clone(), any_copy)),
         [one] => {
-            let request = ExportVolumeRequest { name: one.name.clone(), copy_id: one.copy_id.clone() };
+            let request =
+                ExportVolumeRequest { name: one.name.clone(), copy_id: one.copy_id.clone() };
             Ok((client.for_node(&one.node_id).await?, request))
         }
         _ => bail!("several nodes have a volume named {name}; choose one with --node"),

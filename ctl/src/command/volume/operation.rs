@@ -171,7 +171,10 @@ pub(crate) async fn wait_for_users(
 }
 
 /// Returns the cluster's records for `NAME` or `NAME@NODE`.
-pub(super) async fn records(client: &mut Client, text: &str) -> Result<Vec<ClusterVolume>, tonic::Status> {
+pub(super) async fn records(
+    client: &mut Client,
+    text: &str,
+) -> Result<Vec<ClusterVolume>, tonic::Status> {
     let listed = client.control.list_cluster_volumes(ListClusterVolumesRequest {}).await?;
     let mut volumes = listed.into_inner().volumes;
     volumes.retain(|one| one.name == text || format!("{}@{}", one.name, one.node_name) == text);
@@ -182,7 +185,8 @@ pub(super) async fn records(client: &mut Client, text: &str) -> Result<Vec<Clust
 pub(super) async fn cancel(client: &mut Client, name: &str) -> anyhow::Result<ExitCode> {
     let mut operations = records(client, name).await?.into_iter().filter_map(|one| one.operation);
     let operation = operations.find(VolumeOperation::is_running);
-    let operation = operation.with_context(|| format!("no operation is in progress on volume {name}"))?;
+    let operation =
+        operation.with_context(|| format!("no operation is in progress on volume {name}"))?;
     let canceled = client.control.cancel_volume_operation(request(&operation)).await?.into_inner();
     output::line(format!("Canceled the {} of {}", operation.kind(), canceled.volumes.join(", ")))?;
     Ok(ExitCode::SUCCESS)

@@ -6,7 +6,9 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use shoal_proto::v1::{GetNodeImpactRequest, MoveVolumeRequest, VolumeOperationStatus, VolumeState};
+use shoal_proto::v1::{
+    GetNodeImpactRequest, MoveVolumeRequest, VolumeOperationStatus, VolumeState,
+};
 use tonic::Code;
 
 use super::operation::{follow, wait_for_users};
@@ -15,9 +17,11 @@ use crate::ui::output;
 
 /// Options for `ctl volume move`.
 #[derive(Debug, Args)]
-#[command(after_help = "The volume is copied while its services run. They stop only while the last \
+#[command(
+    after_help = "The volume is copied while its services run. They stop only while the last \
     changes are copied. Other volumes of those services move too. Ctrl-C cancels the move unless it \
-    has been committed.\n\nExample:\n  ctl volume move app_data --to node2")]
+    has been committed.\n\nExample:\n  ctl volume move app_data --to node2"
+)]
 pub(crate) struct Move {
     /// Volume name
     name: String,
@@ -34,7 +38,8 @@ pub(crate) struct Move {
 
 pub(super) async fn run(client: &mut Client, args: Move) -> anyhow::Result<ExitCode> {
     let Move { name, to, detach, force } = args;
-    let started = client.control.move_volume(MoveVolumeRequest { name, to, force }).await?.into_inner();
+    let started =
+        client.control.move_volume(MoveVolumeRequest { name, to, force }).await?.into_inner();
     if detach {
         started.volumes.iter().try_for_each(output::line)?;
         return Ok(ExitCode::SUCCESS);
@@ -65,7 +70,9 @@ pub(in crate::command) async fn empty_node(
         let request = GetNodeImpactRequest { node: node.to_owned() };
         let volumes = client.control.get_node_impact(request).await?.into_inner().volumes;
         let mut movable = volumes.into_iter().filter(|volume| {
-            volume.state() == VolumeState::Ready && !volume.per_node && !volume.name.starts_with('/')
+            volume.state() == VolumeState::Ready
+                && !volume.per_node
+                && !volume.name.starts_with('/')
         });
         let Some(volume) = movable.find(|volume| tried.insert(volume.id.clone())) else {
             return Ok(ExitCode::SUCCESS);

@@ -32,7 +32,7 @@ struct LocalAssignments {
     payloads: BTreeMap<PayloadId, Arc<Payload>>,
     /// Records of the volumes of which the node has a copy.
     volumes: BTreeMap<VolumeId, Arc<Volume>>,
-volume_steps: v1::VolumeSteps,
+    volume_steps: v1::VolumeSteps,
 }
 
 impl Assignments {
@@ -52,7 +52,7 @@ impl Assignments {
         let payloads = payloads.map(|payload| (payload.id, Arc::clone(payload))).collect();
         let volumes = store.node_volumes(node).map(|one| (one.id, Arc::clone(one))).collect();
         let volume_steps = crate::volume_operation::steps::for_node(store, node);
-let local = Arc::new(LocalAssignments { tasks, payloads, volumes, volume_steps });
+        let local = Arc::new(LocalAssignments { tasks, payloads, volumes, volume_steps });
         let topics = catalog.subscriptions(node).map(|topic| (topic, catalog.entries(topic)));
         Self { local, topics: topics.collect(), node: Some(Key::Node(node)) }
     }
@@ -166,7 +166,9 @@ impl LocalAssignments {
                 changes.push(Change::Payload((&**payload).into()));
             }
         }
-if self.volume_steps != old.volume_steps { changes.push(Change::VolumeSteps(self.volume_steps.clone())); }
+        if self.volume_steps != old.volume_steps {
+            changes.push(Change::VolumeSteps(self.volume_steps.clone()));
+        }
         for (id, volume) in &self.volumes {
             if old.volumes.get(id).is_none_or(|old| old.meta.version != volume.meta.version) {
                 changes.push(Change::Volume((&**volume).into()));

@@ -32,19 +32,22 @@ pub(super) enum Rejection {
 }
 
 impl From<Violation> for Rejection {
-fn from(violation: Violation) -> Self { match violation {
-Violation::Constraint(text) => Self::Constraint(text),
-Violation::Platform => Self::Platform,
-}}}
+    fn from(violation: Violation) -> Self {
+        match violation {
+            Violation::Constraint(text) => Self::Constraint(text),
+            Violation::Platform => Self::Platform,
+        }
+    }
+}
 
 impl Rejection {
     /// Describes this reason for `count` nodes, such as "2 lack memory".
     pub(super) fn describe(&self, count: usize) -> String {
-format!("{count} {}", self.predicate(count))
-}
+        format!("{count} {}", self.predicate(count))
+    }
 
-/// Describes this reason without its subject, such as "lack memory".
-pub(super) fn predicate(&self, count: usize) -> String {
+    /// Describes this reason without its subject, such as "lack memory".
+    pub(super) fn predicate(&self, count: usize) -> String {
         let verb = |one: &str, many: &str| (if count == 1 { one } else { many }).to_owned();
         let scope = |topology: &str| match topology {
             "" => "on it".to_owned(),
@@ -120,12 +123,17 @@ pub(super) fn eligibility(
     load: &NodeLoad,
     handed_over: Option<&HandedOver>,
 ) -> Option<Rejection> {
-node(kind, load).or_else(|| colocation(kind, load)).or_else(|| volume(kind, load)).or_else(|| neighbors(kind, task, load, handed_over))
+    node(kind, load)
+        .or_else(|| colocation(kind, load))
+        .or_else(|| volume(kind, load))
+        .or_else(|| neighbors(kind, task, load, handed_over))
 }
 
 /// Applies the filters as if the task's volumes and providers were on the node.
 pub(super) fn ignoring_data(kind: &TaskGroup, task: &Task, load: &NodeLoad) -> Option<Rejection> {
-node(kind, load).or_else(|| neighbors(kind, task, load, None)).or_else(|| capacity(task, load, None))
+    node(kind, load)
+        .or_else(|| neighbors(kind, task, load, None))
+        .or_else(|| capacity(task, load, None))
 }
 
 /// Applies the filters that depend only on the node.
@@ -137,8 +145,13 @@ fn node(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
 }
 
 /// Applies the filters that depend on the node's other tasks.
-fn neighbors(kind: &TaskGroup, task: &Task, load: &NodeLoad, handed_over: Option<&HandedOver>) -> Option<Rejection> {
-full(kind, load, handed_over)
+fn neighbors(
+    kind: &TaskGroup,
+    task: &Task,
+    load: &NodeLoad,
+    handed_over: Option<&HandedOver>,
+) -> Option<Rejection> {
+    full(kind, load, handed_over)
         .or_else(|| kind.affinity_refusal(load, handed_over))
         .or_else(|| load.has_host_port(task, older(handed_over)).then_some(Rejection::HostPort))
 }
@@ -161,7 +174,7 @@ fn available(load: &NodeLoad) -> Option<Rejection> {
 }
 
 fn rules(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
-kind.rules.violation(&load.node).map(Rejection::from)
+    kind.rules.violation(&load.node).map(Rejection::from)
 }
 
 /// Requires the node to host the tasks whose namespaces or volumes are shared.

@@ -16,9 +16,8 @@ pub(crate) fn relocation_refusal(
     mut tasks: Vec<&Arc<Task>>,
     node: &Node,
 ) -> Option<(String, String)> {
-    let refusal = |service: &str, rejection: Rejection| {
-        Some((service.to_owned(), rejection.predicate(1)))
-    };
+    let refusal =
+        |service: &str, rejection: Rejection| Some((service.to_owned(), rejection.predicate(1)));
     // A service that is scaled to 0 has no tasks.
     for service in services {
         if let Some(violation) = PlacementRules::from_spec(&service.task_spec()).violation(node) {

@@ -65,7 +65,7 @@ impl Volume {
             users: Vec::new(),
             replicas: VolumeReplicas::Unspecified,
             stale_copies: Vec::new(),
-operation: None,
+            operation: None,
         };
         volume.copy_id = volume.copy_id_after(0, context);
         volume
@@ -92,7 +92,7 @@ operation: None,
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
         let stale = self.stale_copies.iter().filter_map(|stale| stale.node_id.parse().ok());
         let target = self.running_operation().and_then(|one| one.target_node_id.parse().ok());
-self.node.into_iter().chain(stale).chain(target)
+        self.node.into_iter().chain(stale).chain(target)
     }
 
     /// Returns an identity for a copy on `node`. It is newer than the current copy and than the
@@ -204,7 +204,7 @@ impl From<&Volume> for v1::ClusterVolume {
             users: volume.users.clone(),
             replicas: volume.replicas.into(),
             stale_copies: volume.stale_copies.clone(),
-operation: volume.operation.clone(),
+            operation: volume.operation.clone(),
         }
     }
 }
@@ -227,7 +227,7 @@ impl TryFrom<v1::ClusterVolume> for Volume {
             node_name: volume.node_name,
             users: volume.users,
             stale_copies: volume.stale_copies,
-operation: volume.operation,
+            operation: volume.operation,
         })
     }
 }

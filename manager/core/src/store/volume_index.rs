@@ -36,7 +36,10 @@ impl VolumeIndex {
             Object::Volume(volume) => {
                 set(&mut self.by_name, &volume.name, volume.id, add);
                 volume.nodes().for_each(|node| set(&mut self.by_node, &node, volume.id, add));
-match add && volume.running_operation().is_some() { true => self.busy.insert(volume.id), false => self.busy.remove(&volume.id), };
+                match add && volume.running_operation().is_some() {
+                    true => self.busy.insert(volume.id),
+                    false => self.busy.remove(&volume.id),
+                };
                 for user in &volume.users {
                     set(&mut self.by_service, &user.service, volume.id, add);
                 }

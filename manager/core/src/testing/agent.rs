@@ -43,7 +43,7 @@ impl Agent {
                 Change::Peer(one) => drop(self.peers.insert(one.node_id.clone(), one)),
                 Change::Container(one) => drop(self.containers.insert(one.id.clone(), one)),
                 Change::Volume(one) => drop(self.volumes.insert(one.id.clone(), one)),
-Change::VolumeSteps(_) => {}
+                Change::VolumeSteps(_) => {}
                 Change::RemoveVolume(id) => assert!(self.volumes.remove(&id).is_some()),
                 Change::RemoveTask(id) => assert!(self.tasks.remove(&id).is_some()),
                 Change::RemoveNetwork(id) => assert!(self.networks.remove(&id).is_some()),

@@ -92,7 +92,8 @@ pub fn adopt(
             Volume { per_node: local.services().next().is_some(), ..(**local).clone() }
         }
         (found, _) => found?,
-    }.idle(store)?;
+    }
+    .idle(store)?;
     let name = volume.name.clone();
     let copy = node.copy(&name);
     if copy.is_none() && !volume.is_path() {
@@ -150,7 +151,7 @@ pub fn reset(
 /// Returns an error if the volume is unknown or a service mounts it.
 pub fn remove(store: &Store, text: &str, changes: &mut Changes) -> Result<Volume, VolumeError> {
     let volume = lookup::volume(store, text)?;
-volume.idle(store)?;
+    volume.idle(store)?;
     let services: Vec<String> = volume.services().map(str::to_owned).collect();
     // No task waits for a global service's volume on a removed node.
     let is_orphaned = volume.per_node && volume.node.and_then(|node| store.node(node)).is_none();

@@ -160,7 +160,9 @@ fn require_record(
 ) -> Result<(), Unavailable> {
     requirement.record = Some(volume.id);
     let (name, node) = (volume.name.clone(), volume.node_name.clone());
-if let Some(operation) = volume.held_by() { return Err(Unavailable::Held { name, kind: operation.kind() }); }
+    if let Some(operation) = volume.held_by() {
+        return Err(Unavailable::Held { name, kind: operation.kind() });
+    }
     if let Some(newer) = newer_copy(store, volume) {
         return Err(Unavailable::Superseded { name, node: newer.shell_safe_name() });
     }

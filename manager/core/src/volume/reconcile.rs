@@ -59,7 +59,10 @@ pub(crate) fn run(store: &Store, id: VolumeId, context: &mut Context<'_>, change
     }
     observe_current_copy(store, &mut volume);
     observe_stale_copies(store, &mut volume);
-    let is_unused = volume.running_operation().is_none() && volume.result_kept_until(context.now).is_none() && volume.services().next().is_none() && store.volume_tasks(id).next().is_none();
+    let is_unused = volume.running_operation().is_none()
+        && volume.result_kept_until(context.now).is_none()
+        && volume.services().next().is_none()
+        && store.volume_tasks(id).next().is_none();
     if is_unused && volume.state == VolumeState::Removed {
         volume.detach(VolumeState::New, context);
     }

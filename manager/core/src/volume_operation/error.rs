@@ -81,4 +81,7 @@ pub enum OperationError {
 /// Another operation is running on the volume.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the {kind} of volume {name} is in progress; wait, or run \"ctl volume cancel {name}\"")]
-pub struct Busy { pub(super) name: String, pub(super) kind: VolumeOperationKind }
+pub struct Busy {
+    pub(super) name: String,
+    pub(super) kind: VolumeOperationKind,
+}

@@ -117,7 +117,8 @@ fn check_nothing_stays(
         let stays = |other: &&Arc<Service>| {
             !other.is_global() && users.iter().all(|user| user.id != other.id)
         };
-        if let Some(other) = providers(user).filter_map(|one| store.service_by_name(one)).find(stays)
+        if let Some(other) =
+            providers(user).filter_map(|one| store.service_by_name(one)).find(stays)
         {
             return Err(OperationError::Colocated { service, provider: other.spec.name.clone() });
         }

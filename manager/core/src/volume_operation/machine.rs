@@ -26,7 +26,9 @@ pub(super) fn next_phase(kind: Kind, phase: VolumePhase) -> VolumePhase {
 }
 
 /// Returns whether an operation of this kind needs the current copy.
-pub(super) fn reads_volume(kind: Kind) -> bool { !matches!(kind, Kind::Import | Kind::Restore) }
+pub(super) fn reads_volume(kind: Kind) -> bool {
+    !matches!(kind, Kind::Import | Kind::Restore)
+}
 
 /// Advances each running operation by at most one phase.
 pub(crate) fn reconcile(store: &Store, context: &mut Context<'_>, changes: &mut Changes) {

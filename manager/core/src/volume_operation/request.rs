@@ -26,9 +26,10 @@ pub fn start_move(
 ) -> Result<String, OperationError> {
     let volume = lookup::volume(store, &request.name).map_err(|error| {
         match (&error, store.nodes().find(|node| has_copy(node, &request.name))) {
-            (LookupError::Missing { .. }, Some(node)) => {
-                OperationError::Unmanaged { name: request.name.clone(), node: node.shell_safe_name() }
-            }
+            (LookupError::Missing { .. }, Some(node)) => OperationError::Unmanaged {
+                name: request.name.clone(),
+                node: node.shell_safe_name(),
+            },
             _ => error.into(),
         }
     })?;

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use shoal_proto::v1::{
-    Mount, MountType, MoveVolumeRequest, NodeAvailability, Resources, TaskSpec, TaskState, VolumeCopy,
+    Mount, MountType, MoveVolumeRequest, NodeAvailability, Resources, TaskSpec, TaskState,
+    VolumeCopy,
 };
 
 use super::*;
@@ -23,7 +24,9 @@ impl World {
     fn new(edit_db: impl Fn(&mut TaskSpec)) -> Self {
         let mut world = Self(Cluster::default());
         world.0.put(node(SOURCE));
-        for (number, name, volumes) in [(1, "db", ["data", "wal"]), (2, "archiver", ["wal", "archive"])] {
+        for (number, name, volumes) in
+            [(1, "db", ["data", "wal"]), (2, "archiver", ["wal", "archive"])]
+        {
             let mut service = service(number, name, 1);
             let spec = task_spec_of(&mut service);
             volumes.iter().for_each(|name| mount(spec, MountType::Volume, name));
@@ -74,7 +77,8 @@ impl World {
             }
             if matches!(self.operation().phase(), VolumePhase::Offline | VolumePhase::Committed) {
                 let store = &self.0.store;
-                let mut users = store.busy_volumes().flat_map(|volume| store.volume_tasks(volume.id));
+                let mut users =
+                    store.busy_volumes().flat_map(|volume| store.volume_tasks(volume.id));
                 assert!(users.all(|task| store.is_lost(task)));
             }
         }
@@ -151,7 +155,9 @@ fn fault_at_any_step_abandons_a_move_only_before_its_commit() {
                 "error" if operation.step_done => continue,
                 "error" => world.report_step("disk full"),
                 _ => {
-                    let result = world.0.commit(|store, context, changes| cancel(store, &id, context, changes));
+                    let result = world
+                        .0
+                        .commit(|store, context, changes| cancel(store, &id, context, changes));
                     assert_eq!(result.is_err(), is_committed);
                 }
             }
@@ -177,7 +183,10 @@ fn crash_at_any_step_of_a_restore_or_backup_restarts_the_users() {
             world.crash(SOURCE);
             world.run(MAX_STEPS);
             world.assert_everything_is_on(SOURCE, &format!("{kind} after {steps} steps"));
-            assert_eq!(world.data().copy_id != old, is_committed && kind == VolumeOperationKind::Restore);
+            assert_eq!(
+                world.data().copy_id != old,
+                is_committed && kind == VolumeOperationKind::Restore
+            );
         }
     }
 }
@@ -201,7 +210,12 @@ fn ignores_reports_for_other_nodes_and_phases() {
     world.report(NodeId::from_bits(TARGET), VolumePhase::Offline, "");
     assert_eq!(world.operation(), before);
     assert!(matches!(world.start_move(), Err(OperationError::Busy { .. })));
-    assert!(world.0.commit(|store, context, changes| crate::volume::reset(store, "wal", context, changes)).is_err());
+    assert!(
+        world
+            .0
+            .commit(|store, context, changes| crate::volume::reset(store, "wal", context, changes))
+            .is_err()
+    );
 }
 
 #[test]
@@ -211,8 +225,13 @@ fn refuses_a_move_that_the_services_cannot_follow() {
         assert!(error.contains(text), "{error}");
     };
     let constraint = format!("node.id=={}", NodeId::from_bits(SOURCE));
-    let constrained = World::new(|db| db.placement.get_or_insert_default().constraints = vec![constraint.clone()]);
-    assert_refused(constrained, "service db cannot run on node node-2, which does not meet node.id");
+    let constrained = World::new(|db| {
+        db.placement.get_or_insert_default().constraints = vec![constraint.clone()]
+    });
+    assert_refused(
+        constrained,
+        "service db cannot run on node node-2, which does not meet node.id",
+    );
     assert_refused(World::new(|db| mount(db, MountType::Bind, "/srv/db")), "host path /srv/db");
 
     let memory = |memory_bytes| Some(Resources { memory_bytes, ..Resources::default() });
@@ -221,7 +240,9 @@ fn refuses_a_move_that_the_services_cannot_follow() {
     assert_refused(large, "lacks memory");
 
     let mut taken = World::new(|_| {});
-    taken.edit_node(TARGET, |node| node.description.volumes = [("wal".into(), VolumeCopy::default())].into());
+    taken.edit_node(TARGET, |node| {
+        node.description.volumes = [("wal".into(), VolumeCopy::default())].into()
+    });
     assert_refused(taken, "another volume named wal");
 
     let mut anonymous = World::new(|_| {});

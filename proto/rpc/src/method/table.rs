@@ -109,10 +109,10 @@ const CONTROL: &[Method] = &[
     rpc("GetUnlockKey", Operator, Leader),
     rpc("RotateCa", Operator, Leader),
     rpc("Backup", Operator, Manager),
-rpc("MoveVolume", Operator, Leader),
-rpc("StartVolumeImport", Operator, Leader),
-rpc("GetVolumeOperation", Operator, Manager),
-rpc("CancelVolumeOperation", Operator, Leader),
+    rpc("MoveVolume", Operator, Leader),
+    rpc("StartVolumeImport", Operator, Leader),
+    rpc("GetVolumeOperation", Operator, Manager),
+    rpc("CancelVolumeOperation", Operator, Leader),
 ];
 
 const DISPATCHER: &[Method] = &[
@@ -125,7 +125,7 @@ const DISPATCHER: &[Method] = &[
     // These two requests can list thousands of images.
     rpc("CheckImages", Permission::Node, Manager).max_fields(30_000, 2),
     rpc("ReportRemovedImages", Permission::Node, Manager).max_fields(30_000, 2),
-rpc("ReportVolumeStep", Permission::Node, Manager),
+    rpc("ReportVolumeStep", Permission::Node, Manager),
 ];
 
 const IMAGES: &[Method] = &[
@@ -161,9 +161,9 @@ const VOLUMES: &[Method] = &[
     rpc("InspectVolume", Operator, Node),
     rpc("RemoveVolume", Operator, Node),
     rpc("PruneVolumes", Operator, Node),
-rpc("ExportVolume", Operator, Node).raw_bytes(),
-rpc("ImportVolume", Operator, Node).raw_bytes(),
-rpc("GetVolumeProgress", Operator, Node),
+    rpc("ExportVolume", Operator, Node).raw_bytes(),
+    rpc("ImportVolume", Operator, Node).raw_bytes(),
+    rpc("GetVolumeProgress", Operator, Node),
 ];
 
 const HEALTH: &[Method] = &[rpc("Check", LocalOperator, Local), rpc("Watch", LocalOperator, Local)];

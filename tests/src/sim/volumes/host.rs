@@ -7,8 +7,10 @@ use std::time::SystemTime;
 use shoal_core::node;
 use shoal_core::store::{Change, Observation, Store, Task};
 use shoal_core::volume::node_copy::{self, Action};
+use shoal_core::volume_operation::steps;
 use shoal_proto::v1::{
     ClusterVolume, NodeDescription, NodeState, TaskState, TaskStatus, VolumeCopy, VolumeState,
+    VolumeStep,
 };
 use shoal_proto::{NodeId, TaskId};
 
@@ -24,6 +26,7 @@ pub(super) struct Host {
     /// Probability in percent that a task fails at each step.
     pub(super) failure_rate: u64,
     pub(super) disk: BTreeMap<String, (Directory, VolumeCopy)>,
+    pub(super) steps: Vec<VolumeStep>,
     records: Vec<ClusterVolume>,
     tasks: BTreeMap<TaskId, (Arc<Task>, TaskState)>,
 }
@@ -37,6 +40,7 @@ impl Host {
             is_connected: true,
             failure_rate: 3,
             disk: BTreeMap::new(),
+            steps: Vec::new(),
             records: Vec::new(),
             tasks: BTreeMap::new(),
         }
@@ -45,6 +49,7 @@ impl Host {
     /// Deletes the agent's cluster state, but not the volumes.
     pub(super) fn reset(&mut self, id: NodeId) {
         (self.id, self.is_connected) = (id, true);
+        self.steps.clear();
         self.records.clear();
         self.tasks.clear();
     }
@@ -96,6 +101,7 @@ impl Host {
             (task.id, (Arc::clone(task), state))
         });
         self.tasks = tasks.collect();
+        self.steps = steps::for_node(store, self.id).steps;
         self.records = store.node_volumes(self.id).map(|record| (&**record).into()).collect();
         let id = self.id.to_string();
         for record in &self.records {
@@ -108,6 +114,11 @@ impl Host {
                 *copy = current_copy(record);
             }
         }
+    }
+
+    pub(super) fn has_mounted(&self, name: &str) -> bool {
+        let running = self.tasks.values().filter(|(_, state)| *state == TaskState::Running);
+        running.flat_map(|(task, _)| &task.volume_claims).any(|claim| claim.name == name)
     }
 
     pub(super) fn run_tasks(&mut self, ledger: &mut Ledger, rng: &mut Rng) {

@@ -22,6 +22,8 @@ pub(super) struct Ledger {
     /// The entry that applies to each task. A partitioned node cannot know about later decisions.
     decisions: BTreeMap<TaskId, usize>,
     history: Vec<String>,
+    /// Number of tasks that have started on each inode.
+    starts: BTreeMap<u64, u64>,
 }
 
 /// Returns the data set that a task of the simulated stack must find.
@@ -74,6 +76,11 @@ impl Ledger {
             assert!(is_first_use, "{data_set} should be {expected:?}:\n{}", self.history());
         }
         directory.is_written = true;
+        *self.starts.entry(directory.inode).or_default() += 1;
+    }
+
+    pub(super) fn starts(&self, inode: u64) -> u64 {
+        self.starts.get(&inode).copied().unwrap_or(0)
     }
 
     pub(super) fn log(&mut self, event: String) {

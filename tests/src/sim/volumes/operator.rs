@@ -65,7 +65,7 @@ impl Simulation {
     pub(super) fn act(&mut self) {
         let host = self.rng.below(HOSTS as u64) as usize;
         let name = VOLUMES[self.rng.below(VOLUMES.len() as u64) as usize];
-        match self.rng.below(40) {
+        match self.rng.below(46) {
             0..5 => self.deploy(),
             5..11 => self.scale(),
             11 => self.remove_stack(),
@@ -80,6 +80,7 @@ impl Simulation {
             34..36 => self.restore(),
             36 => self.choose_copy(name, None),
             37..39 => self.choose_copy(name, Some(host)),
+            39..45 => self.start_move(name, host),
             _ => self.lose_volume(host, name),
         }
     }
@@ -182,7 +183,9 @@ impl Simulation {
     }
 
     fn back_up(&mut self) {
-        if self.is_whole() && (self.backup.is_none() || self.rng.chance(30)) {
+        // The simulation has no cluster epoch, whose change abandons a move in a restored store.
+        let is_idle = self.store.busy_volumes().next().is_none();
+        if is_idle && self.is_whole() && (self.backup.is_none() || self.rng.chance(30)) {
             self.ledger.log("backup".to_owned());
             let ids = self.hosts.iter().map(|host| host.id).collect();
             self.backup = Some(Backup(self.store.snapshot(), ids));

@@ -32,7 +32,12 @@ impl Volumes {
 
     /// Creates an empty staged copy with the labels of the local volume that it will replace, if
     /// any. Returns the path of its data.
-    pub(crate) fn create_staging(&self, node: NodeId, operation: &str, name: &str) -> io::Result<PathBuf> {
+    pub(crate) fn create_staging(
+        &self,
+        node: NodeId,
+        operation: &str,
+        name: &str,
+    ) -> io::Result<PathBuf> {
         if !is_valid_name(name) || is_anonymous(name) {
             return Err(io::Error::other(VolumeError::Name(name.to_owned())));
         }
@@ -62,7 +67,11 @@ impl Volumes {
 
     /// Deletes the staged copies of the operations that have ended. Copies from before the host
     /// rejoined under a new ID are kept, because they may have been committed.
-    pub(crate) fn remove_staging(&self, node: NodeId, has_ended: impl Fn(&str) -> bool) -> io::Result<()> {
+    pub(crate) fn remove_staging(
+        &self,
+        node: NodeId,
+        has_ended: impl Fn(&str) -> bool,
+    ) -> io::Result<()> {
         let entries = entries(&self.dir)?;
         for operation in entries.iter().filter_map(|entry| entry.strip_prefix(STAGING_PREFIX)) {
             let dir = self.operation_dir(operation);
@@ -86,8 +95,11 @@ impl Volumes {
         let records = self.records();
         let records = records.borrow();
         let named = records.values().filter(|record| record.name == name);
-        match named.flat_map(|record| &record.operation).find(|operation| operation.holds_volume()) {
-            Some(operation) => Err(VolumeError::Held { name: name.to_owned(), kind: operation.kind() }),
+        match named.flat_map(|record| &record.operation).find(|operation| operation.holds_volume())
+        {
+            Some(operation) => {
+                Err(VolumeError::Held { name: name.to_owned(), kind: operation.kind() })
+            }
             None => Ok(()),
         }
     }

@@ -14,7 +14,7 @@ pub(super) fn describe(store: &Store, events: &[Event]) -> Vec<EntryBuilder> {
         match event {
             Event::Put { old: Some(Object::Volume(old)), new: Object::Volume(new) } => {
                 entries.extend(replaced_copy(old, new));
-entries.extend(ended_operation(old, new));
+                entries.extend(ended_operation(old, new));
             }
             Event::Put { old, new: Object::Task(new) } => {
                 let was_placed = matches!(old, Some(Object::Task(old)) if old.node.is_some());
@@ -50,7 +50,9 @@ fn replaced_copy(old: &Volume, new: &Volume) -> Option<EntryBuilder> {
 fn ended_operation(old: &Volume, new: &Volume) -> Option<EntryBuilder> {
     old.running_operation()?;
     let ended = new.operation.as_ref().filter(|operation| !operation.is_running())?;
-    let entry = |action: &str| EntryBuilder::new("volume", action, new.id, &new.name).with("node", &new.node_name);
+    let entry = |action: &str| {
+        EntryBuilder::new("volume", action, new.id, &new.name).with("node", &new.node_name)
+    };
     Some(match ended.error.as_str() {
         "" => entry(&ended.kind().to_string()),
         error => entry(&format!("{}_failed", ended.kind())).with("error", error),
