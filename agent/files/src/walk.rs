@@ -189,7 +189,10 @@ fn names(dir: &SafeDir, after: &OsStr, limit: usize) -> io::Result<(Vec<OsString
             taken -= left.as_deref().map_or(0, size);
         }
     }
-    Ok((names.into_sorted_vec(), left.is_none()))
+    let mut names = names.into_sorted_vec();
+    // A name that is replaced during the listing can appear twice.
+    names.dedup();
+    Ok((names, left.is_none()))
 }
 
 /// Returns `None` instead of an error if the entry is missing or no longer a directory.

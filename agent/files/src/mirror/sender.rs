@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{FileType, Stat};
 
-use super::at;
+use super::{at, invalid};
 use super::stamp::{self, HASH_LEN, Pass};
 use super::wire::{Attributes, Decoder, Encoder, Tag};
 use crate::walk::ignore_missing;
@@ -83,6 +83,9 @@ impl Sender<'_> {
             self.indexed.take_if(|(path, _)| next.is_none_or(|next| path.as_path() <= next))
         {
             self.read_index()?;
+            if self.indexed.as_ref().is_some_and(|(following, _)| *following <= path) {
+                return Err(invalid("the index is not sorted"));
+            }
             if Some(path.as_path()) == next {
                 return Ok(stamp);
             }
