@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{FileType, Stat};
 
-use super::{at, invalid};
 use super::stamp::{self, HASH_LEN, Pass};
 use super::wire::{Attributes, Decoder, Encoder, Tag};
+use super::{at, invalid};
 use crate::walk::ignore_missing;
 use crate::{
     Entry, HardLinks, SafeDir, Source, Walk, XattrReader, has_reliable_ctime, kind, next_data,

@@ -7,6 +7,7 @@ use std::{fs, io};
 
 use shoal_files::remove_tree;
 use shoal_proto::NodeId;
+use shoal_proto::v1::VolumePhase;
 
 use super::{DATA_DIR, LABELS, VolumeError, Volumes, entries, is_anonymous, is_valid_name};
 
@@ -90,17 +91,17 @@ impl Volumes {
         self.dir_holders.get(name)
     }
 
-    /// Fails if an operation holds the volume.
+    /// Fails if an operation holds the volume. A committed copy is usable once it is in place,
+    /// because a client can learn that the operation has ended before this node does.
     pub(super) fn check_not_held(&self, name: &str) -> Result<(), VolumeError> {
-        let records = self.records();
-        let records = records.borrow();
-        let named = records.values().filter(|record| record.name == name);
-        match named.flat_map(|record| &record.operation).find(|operation| operation.holds_volume())
-        {
-            Some(operation) => {
-                Err(VolumeError::Held { name: name.to_owned(), kind: operation.kind() })
+        for record in self.records.borrow().values().filter(|record| record.name == name) {
+            let Some(operation) = &record.operation else { continue };
+            let is_installed = operation.phase() == VolumePhase::Committed
+                && self.identity(name).copy_id == record.copy_id;
+            if operation.holds_volume() && !is_installed {
+                return Err(VolumeError::Held { name: name.to_owned(), kind: operation.kind() });
             }
-            None => Ok(()),
         }
+        Ok(())
     }
 }
