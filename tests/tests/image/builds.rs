@@ -249,8 +249,9 @@ fn run_mounts_are_visible_and_not_committed() {
     let dockerfile =
         |run: &str| format!("FROM busybox AS tools\nRUN echo T >/tool\nFROM busybox\nRUN {run}\n");
     let cache = "--mount=type=cache,target=/cache echo x >>/cache/log; wc -l </cache/log >/lines";
-    for lines in ["1\n", "2\n"] {
-        let built = fixture.build_spec(BuildSpec { no_cache: true, ..spec(&dockerfile(cache)) });
+    for (build, no_cache, lines) in [(1, false, "1\n"), (2, false, "2\n"), (2, true, "1\n")] {
+        let dockerfile = dockerfile(&format!("{cache} # {build}"));
+        let built = fixture.build_spec(BuildSpec { no_cache, ..spec(&dockerfile) });
         built.assert_success();
         assert_eq!(fixture.run(&["cat", "/lines"]), lines);
     }

@@ -57,7 +57,11 @@ fn built_image_survives_its_node() {
     cluster.managers[0].kill("-9");
 
     let late = &cluster.managers[1];
-    until("another manager leads", || cluster.leader(late), |leader| *leader > Some(0));
+    until(
+        "the builder is down",
+        || cluster.nodes(late),
+        |nodes| nodes.get("m1").is_some_and(|node| node.state == "DOWN"),
+    );
     let keys = "image: built, deploy: {replicas: 1, placement: {constraints: [node.hostname==m2]}}";
     let messages = deploy(late, keys, &["--timeout", "60s"]);
     assert!(
