@@ -187,10 +187,16 @@ fn v2(hierarchy: &Hierarchy, path: &Path, limits: &LinuxResources) -> Result<(),
         v2_block_io(path, block_io)?;
     }
     let cpu = limits.cpu().as_ref();
-    // A weight is only a preference, and every build step has one, so it needs no controller.
-    if let Some(cpu) = cpu.filter(|cpu| {
-        (cpu.shares().is_some() && has_controller(path, "cpu")) || cpu.quota().is_some()
-    }) && has("cpu")?
+    // A weight is only a preference, and every build step has one, so it never prevents a start.
+    let has_cpu = |has_quota: bool| match has("cpu") {
+        Err(error) if !has_quota => {
+            tracing::warn!(%error, "ignoring the CPU weight");
+            Ok(false)
+        }
+        result => result,
+    };
+    if let Some(cpu) = cpu.filter(|cpu| cpu.shares().is_some() || cpu.quota().is_some())
+        && has_cpu(cpu.quota().is_some())?
     {
         if let Some(shares) = cpu.shares() {
             // The usual mapping of 2..262144 shares to a weight of 1..10000.
