@@ -131,8 +131,12 @@ impl Allocator {
         // Nodes cannot load balance traffic on a LAN, which bypasses them.
         let is_routed = |id: &NetworkId| view.network(*id).is_none_or(|one| one.spec.lan.is_none());
         let balanced: BTreeSet<NetworkId> = requested.iter().copied().filter(is_routed).collect();
-        let is_requested =
-            |vip: &Vip| if vip.stable { &requested } else { &balanced }.contains(&vip.network);
+        let is_requested = |vip: &Vip| match vip.stable {
+            true => {
+                requested.contains(&vip.network) && !stable_address::is_static(service, vip.network)
+            }
+            false => balanced.contains(&vip.network),
+        };
         let is_kept = |vip: &&Vip| {
             is_requested(vip) || stable_address::users(view, service, vip).next().is_some()
         };

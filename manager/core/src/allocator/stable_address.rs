@@ -14,8 +14,12 @@ use crate::store::{Attachment, Service, Store, Task, Vip};
 
 /// Returns whether the service needs a stable address. A static address is stable already.
 pub(super) fn is_wanted(service: &Service, network: NetworkId) -> bool {
-    service.is_single_container()
-        && !static_attachments(service).any(|one| one.network_id == network.to_string())
+    service.is_single_container() && !is_static(service, network)
+}
+
+/// Returns whether the service requests a static address, which may be its former stable address.
+pub(super) fn is_static(service: &Service, network: NetworkId) -> bool {
+    static_attachments(service).any(|one| one.network_id == network.to_string())
 }
 
 /// Returns the unfinished tasks that have `vip` as their own address.

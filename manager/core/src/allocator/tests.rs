@@ -601,4 +601,11 @@ fn single_container_service_keeps_its_stable_address_when_scaled() {
     let stable = scale(1);
     assert!(stable.is_some());
     assert_eq!([scale(0), scale(3), scale(1)], [stable; 3]);
+
+    // Requesting the address as a static address releases it for the next task.
+    let mut web = (**cluster.store.service(web.id).unwrap()).clone();
+    task_spec_of(&mut web).networks[0].address = stable.unwrap().address.to_string();
+    cluster.put(web.clone());
+    allocate(&mut allocator, &mut cluster);
+    assert!(cluster.store.service(web.id).unwrap().vips.iter().all(|vip| !vip.stable));
 }
