@@ -246,7 +246,13 @@ pub(crate) fn read(project: &Project, log: &mut Log) -> ConvertedStack {
     }
     let (payloads, files) =
         secrets_configs::retain_used(secrets.into_iter().chain(configs), &services, log);
-    let volumes = volumes.into_iter().map(|(volume, _)| volume).collect();
+    let tasks = services.iter().filter_map(|service| service.spec.as_ref()?.task.as_ref());
+    let mounts = tasks.flat_map(|task| &task.container).flat_map(|container| &container.mounts);
+    let mounted: BTreeSet<&str> = mounts.map(|mount| mount.source.as_str()).collect();
+    // As in Compose, an external volume must exist only if a service uses it.
+    let volumes = volumes.into_iter().map(|(volume, _)| volume);
+    let volumes =
+        volumes.filter(|one| !one.external || mounted.contains(one.name.as_str())).collect();
     let paths = project_bind_mounts::read(project, &services, log);
     let builds = build::read(project, &services, log);
     let name = project.name.clone();

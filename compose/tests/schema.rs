@@ -300,7 +300,9 @@ impl Schema {
 
 /// Attributes that are accepted but ignored. Docker Compose also ignores them when deploying on
 /// Linux.
-const IGNORED: [&str; 17] = [
+const IGNORED: [&str; 20] = [
+    "models.*",
+    "networks.*.ipam.options",
     "services.*.attach",
     "services.*.build.isolation",
     "services.*.build.provenance",
@@ -310,6 +312,7 @@ const IGNORED: [&str; 17] = [
     "services.*.build.secrets.uid",
     "services.*.cpu_count",
     "services.*.cpu_percent",
+    "services.*.credential_spec",
     "services.*.deploy.resources.reservations.devices.options",
     "services.*.develop",
     "services.*.expose",

@@ -29,15 +29,6 @@ const DIFFERENCES: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "unknown options are rejected",
-        &[
-            "volumes c:\\windows:d:\\s p a c e:RW",
-            "volumes c:\\:d:\\:xyzzy",
-            "volumes data:/data:foo",
-            "volumes /x:/y:U",
-        ],
-    ),
-    (
         "interpolation runs first, so colons inside braces never reach the parser",
         &[
             "volumes /tmp:/tmp/${BUG_HERE:-DEFAULT}/path",

@@ -252,7 +252,7 @@ fn uses_health_check_from_image() {
         json!({"Test": ["CMD", "/hello", "nonsense"], "Interval": 50_000_000, "Retries": 2});
     let _digest = put_hello(&registry, &config);
     let image = format!("{}/hello:1", registry.address());
-    let file = agent.file("app.yml", &service(&image));
+    let file = agent.file("app.yml", &(service(&image) + "    x-shoal-on-unhealthy: restart\n"));
     let output = agent.ctl(&["stack", "deploy", "-f", &file, "app", "--timeout", "15s"]);
     assert_eq!(output.code, 1);
     assert!(output.stderr.contains("health check failed: exit code 2"), "{output:#?}");
