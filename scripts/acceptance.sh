@@ -12,6 +12,14 @@ if ! [[ $(docker-compose version --short 2>/dev/null) =~ ^v?([2-9]|[1-9][0-9])\.
     say "installing Docker Compose"
     micromamba create -q -y -p "$PWD/target/compose" --override-channels -c conda-forge 'docker-compose>=2'
 fi
+# The backup scenario needs "rclone serve s3" (version 1.65), which Debian 12 lacks.
+PATH=$PWD/target/rclone/bin:$PATH
+if [[ $(rclone serve s3 --help 2>/dev/null) != *--auth-key* ]]; then
+    command -v micromamba >/dev/null ||
+        fail "rclone 1.65 or later is required: put it on PATH, or install micromamba"
+    say "installing rclone"
+    micromamba create -q -y -p "$PWD/target/rclone" --override-channels -c conda-forge 'rclone>=1.65'
+fi
 examples/images/pack.sh target/test-images etcd router
 
 [ $# -gt 0 ] || set -- ""

@@ -380,6 +380,7 @@ async fn open_node(
     images.set_isolated_addresses(move |address| is_isolated(address) || own.contains(&address));
     let peer_addresses = PeerAddresses::open(config.data_dir.join("agent/hosts"));
     peer_addresses.resolve_own(&advertised.borrow());
+    crate::engine::backup::remove_leftovers(&config.data_dir);
     let written = WritableDirStore::open(
         config.data_dir.join("agent/written.list"),
         config.run_dir.join(shoal_files::writable_dirs::FILE),

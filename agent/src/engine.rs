@@ -1,8 +1,9 @@
 //! The container engine: runs this node's service tasks, standalone containers and builds.
 //!
 //! May depend on `host`, `config` and `cluster`. Each submodule may use only those before it in
-//! this order: `node`, `container`, `task`, `standalone`, `build`, `volume_steps`, `ops`.
+//! this order: `node`, `container`, `task`, `standalone`, `build`, `backup`, `volume_steps`, `ops`.
 
+pub(crate) mod backup;
 pub(crate) mod build;
 mod client_disconnect;
 pub(crate) mod container;

@@ -155,6 +155,7 @@ const INCLUDE: &[Attribute] = &[
 pub(crate) const EXTENSIONS: &[(&str, &str)] = &[
     ("x-shoal-affinity", "deploy.placement"),
     ("x-shoal-anti-affinity", "deploy.placement"),
+    ("x-shoal-backup", "a volume at the top level"),
     ("x-shoal-env", "an entry of a service's secrets or configs"),
     ("x-shoal-fencing", "the service itself"),
     ("x-shoal-max-concurrent", "deploy"),

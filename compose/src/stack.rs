@@ -1,5 +1,6 @@
 //! Converts a project to a stack spec, reporting each unsupported feature with its source location.
 
+mod backup;
 mod build;
 mod driver_opts;
 mod ip_range;
@@ -244,15 +245,17 @@ pub(crate) fn read(project: &Project, log: &mut Log) -> ConvertedStack {
             log.error(place, format!("{path}: {error}"));
         }
     }
+    let mut volumes: Vec<_> = volumes.into_iter().map(|(volume, _)| volume).collect();
+    for volume in &mut volumes {
+        volume.backup = backup::read(&names, &services, (&volume.key, &volume.name), log);
+    }
     let (payloads, files) =
-        secrets_configs::retain_used(secrets.into_iter().chain(configs), &services, log);
+        secrets_configs::retain_used(secrets.into_iter().chain(configs), &services, &volumes, log);
     let tasks = services.iter().filter_map(|service| service.spec.as_ref()?.task.as_ref());
     let mounts = tasks.flat_map(|task| &task.container).flat_map(|container| &container.mounts);
     let mounted: BTreeSet<&str> = mounts.map(|mount| mount.source.as_str()).collect();
     // As in Compose, an external volume must exist only if a service uses it.
-    let volumes = volumes.into_iter().map(|(volume, _)| volume);
-    let volumes =
-        volumes.filter(|one| !one.external || mounted.contains(one.name.as_str())).collect();
+    volumes.retain(|one| !one.external || mounted.contains(one.name.as_str()));
     let paths = project_bind_mounts::read(project, &services, log);
     let builds = build::read(project, &services, log);
     let name = project.name.clone();

@@ -15,6 +15,7 @@ mod services;
 mod stacks;
 mod view;
 mod volume_operations;
+mod volume_snapshots;
 mod volumes;
 mod watch;
 
@@ -30,6 +31,7 @@ use tonic::{Request, Status};
 
 pub use info::NodeInfo;
 
+use crate::ca::Credentials;
 use crate::join::NodeCa;
 use crate::logs::LogBroker;
 use crate::raft::Raft;
@@ -58,6 +60,7 @@ struct Shared {
     /// The advertised address of the local node.
     address: Receiver<String>,
     join: NodeCa,
+    credentials: Credentials,
 }
 
 impl Api {
@@ -68,8 +71,12 @@ impl Api {
         info: NodeInfo,
         address: Receiver<String>,
         join: NodeCa,
+        credentials: Credentials,
     ) -> Self {
-        Self { shared: Arc::new(Shared { raft, broker, node, info, address, join }), author: None }
+        Self {
+            shared: Arc::new(Shared { raft, broker, node, info, address, join, credentials }),
+            author: None,
+        }
     }
 
     /// Returns a handle that attributes changes to `author`.

@@ -77,7 +77,7 @@ impl Manager {
     ///
     /// See [`RaftError`].
     pub async fn start(config: ManagerConfig) -> Result<Self, RaftError> {
-        let peers = Peers::new(config.credentials);
+        let peers = Peers::new(config.credentials.clone());
         let raft_id = config.raft_id.get();
         let sender = Sender { raft_id, address: config.address.clone() };
         let mut raft_config = RaftConfig {
@@ -106,6 +106,7 @@ impl Manager {
             config.info,
             config.address,
             node_ca.clone(),
+            config.credentials,
         );
         let (sender, bootstrapped) = watch::channel(config.bootstrap.is_none());
         let bootstrap = config.bootstrap.map(|bootstrap| (bootstrap, sender));

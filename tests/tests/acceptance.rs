@@ -1,9 +1,12 @@
 //! Long scenarios with real third-party software. `make acceptance` runs them, so each is marked
 //! `#[ignore = "make acceptance"]`.
 
+mod backup_faults;
 mod gateways;
+mod move_faults;
 mod move_faults;
 mod peer_crash;
 mod platforms;
+mod postgres_recovery;
 mod registry_throttling;
 mod service_discovery;

@@ -24,6 +24,7 @@ mod init_config;
 mod lease;
 mod log;
 mod runtime;
+mod sandbox;
 mod sealed_binary;
 mod shim;
 mod shim_protocol;
@@ -49,6 +50,7 @@ pub use log::reader::{LogEntry, LogQuery, LogReader};
 pub use rootfs::diff::{MOUNT_POINTS, diff, mount_points};
 pub use rootfs::volume_populate::{PopulateMode, VolumeFiles};
 pub use runtime::{Runtime, RuntimeConfig};
+pub use sandbox::{SandboxAccess, SandboxCommand, SandboxProcess};
 pub use sys::{load_classifier, refuse_descriptors};
 
 /// Validates a seccomp profile.
@@ -87,9 +89,10 @@ pub fn set_inherited_fds_cloexec() -> Result<(), RuntimeError> {
     sys::close_from_on_exec(3).map_err(|source| RuntimeError::System { what, source })
 }
 
-/// Runs the shim or the archive helper and exits, if this process was started as one. Must be the
+/// Runs the shim or a helper and exits, if this process was started as one. Must be the
 /// first call in `main`.
 pub fn run_if_shim() {
     shim::run_if_shim();
     archive::run_if_helper();
+    sandbox::run_if_helper();
 }

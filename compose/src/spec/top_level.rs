@@ -36,7 +36,32 @@ pub(super) const VOLUME: &[Attribute] = &[
     attr("external", Kind::Bool),
     attr("labels", LABELS),
     attr("name", Kind::Text),
+    print_if_set("x-shoal-backup", Kind::Record(BACKUP)),
     attr("x-shoal-movable", Kind::Bool),
+];
+
+const BACKUP: &[Attribute] = &[
+    attr("credentials_secret", Kind::Text),
+    print_if_set("dump", Kind::Named("command", &Kind::Record(BACKUP_DUMP))),
+    attr("keep", Kind::Record(BACKUP_KEEP)),
+    required("password_secret", Kind::Text),
+    required("repository", Kind::Text),
+    attr("schedule", Kind::Text),
+    print_if_set("stop", Kind::Bool),
+    attr("time_zone", Kind::Text),
+    attr("timeout", Kind::Duration),
+];
+
+const BACKUP_DUMP: &[Attribute] =
+    &[required("command", Kind::Command), attr("service", Kind::Text), attr("user", Kind::Text)];
+
+const BACKUP_KEEP: &[Attribute] = &[
+    attr("daily", Kind::Count),
+    attr("hourly", Kind::Count),
+    attr("last", Kind::Count),
+    attr("monthly", Kind::Count),
+    attr("weekly", Kind::Count),
+    attr("yearly", Kind::Count),
 ];
 
 pub(super) const SECRET: &[Attribute] = &[

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
-use shoal_proto::v1::{PayloadKind, PayloadSpec, StackPayload, StackService};
+use shoal_proto::v1::{PayloadKind, PayloadSpec, StackPayload, StackService, StackVolume};
 
 use crate::Project;
 use crate::diagnostic::{Diagnostic, Log};
@@ -76,6 +76,7 @@ pub(super) fn names(declared: &[DeclaredPayload]) -> BTreeMap<String, String> {
 pub(super) fn retain_used(
     declared: impl Iterator<Item = DeclaredPayload>,
     services: &[StackService],
+    volumes: &[StackVolume],
     log: &mut Log,
 ) -> (Vec<StackPayload>, Vec<PayloadFile>) {
     let used: BTreeSet<(PayloadKind, &str)> = services
@@ -84,10 +85,17 @@ pub(super) fn retain_used(
         .flat_map(|task| task.container.iter().flat_map(|container| &container.payloads))
         .map(|reference| (reference.kind(), reference.payload_id.as_str()))
         .collect();
+    let for_backups: BTreeSet<(PayloadKind, &String)> = volumes
+        .iter()
+        .filter_map(|volume| volume.backup.as_ref()?.repository.as_ref())
+        .flat_map(|repository| [&repository.password_secret, &repository.credentials_secret])
+        .map(|name| (PayloadKind::Secret, name))
+        .collect();
     let (mut payloads, mut files) = (Vec::new(), Vec::new());
     for DeclaredPayload { payload, file, unset } in declared {
         let kind = payload.spec.as_ref().map(PayloadSpec::kind).unwrap_or_default();
-        let is_used = used.contains(&(kind, payload.key.as_str()));
+        let is_used = used.contains(&(kind, payload.key.as_str()))
+            || payload.spec.as_ref().is_some_and(|spec| for_backups.contains(&(kind, &spec.name)));
         match unset {
             Some((location, message)) if is_used => log.error(location, message),
             Some((location, message)) => log.warn(location, message),

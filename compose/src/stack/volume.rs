@@ -32,7 +32,10 @@ pub(super) fn read<'a>(
             name: section.text("name").unwrap_or_default(),
             external,
             options: (!external).then_some(VolumeOptions { options, labels, labels_only: false }),
+            backup: None,
         };
+        // Converted after the services, on which it depends.
+        section.ignore(&["x-shoal-backup"]);
         let movable = section.flag("x-shoal-movable").unwrap_or(false);
         section.finish(log);
         (volume, movable || matches!(kind, Kind::Shared | Kind::Memory))

@@ -29,6 +29,12 @@ pub(crate) enum Command {
     /// List the volumes on this node
     #[command(visible_alias = "list")]
     Ls(Ls),
+    /// Back up a volume with restic and print the snapshot ID
+    Backup(backup::Backup),
+    /// List the backups of a volume
+    Snapshots(backup::Snapshots),
+    /// Restore a backup into a new copy of a volume and switch its services to it
+    Restore(backup::Restore),
     /// Display detailed information on one or more volumes
     Inspect(inspect::TypedInspect),
     /// Remove unused volumes and their data from this node
@@ -143,6 +149,9 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
             Ok(ExitCode::SUCCESS)
         }
         Command::Ls(args) => ls(client, &args).await,
+        Command::Backup(args) => backup::back_up(client, args).await,
+        Command::Snapshots(args) => backup::snapshots(client, args).await,
+        Command::Restore(args) => backup::restore(client, args).await,
         Command::Inspect(args) => args.run(client, inspect::Kind::Volume).await,
         Command::Rm { volumes, force } => rm(client, volumes, force).await,
         Command::Prune(args) => prune(client, &args).await,
@@ -170,6 +179,7 @@ async fn ls(client: &mut Client, args: &Ls) -> anyhow::Result<ExitCode> {
     volumes.sort_by_cached_key(|volume| natural_key(&volume.name));
     let rows: Vec<Row> = volumes.iter().map(row).collect();
     args.ids.print(TABLE, &rows, &volumes)?;
+    volumes.iter().for_each(|volume| backup::warn(&volume.name, volume.backup.as_ref()));
     Ok(ExitCode::SUCCESS)
 }
 
@@ -260,6 +270,7 @@ fn prune_request(args: &Prune) -> PruneVolumesRequest {
 }
 
 #[cfg(test)]
+mod backup;
 mod tests {
     use clap::Parser;
 

@@ -1,4 +1,8 @@
-//! Prompts for confirmation before bulk removals.
+//! Prompts for confirmation before removals and other operations that put data at risk.
+
+use std::io::IsTerminal;
+
+use anyhow::{bail, ensure};
 
 use crate::ui::output;
 
@@ -8,7 +12,37 @@ use crate::ui::output;
 ///
 /// Returns an error if stdin cannot be read.
 pub(crate) fn confirm(what: &str) -> anyhow::Result<bool> {
-    output::note(format!("This removes {what}. Continue? [y/N]"));
+    prompt(&format!("This removes {what}. Continue?"))
+}
+
+/// Prints a heading and an indented list to stderr. Prints nothing if the list is empty.
+pub(crate) fn list(heading: &str, items: impl IntoIterator<Item = String>) {
+    for (index, item) in items.into_iter().enumerate() {
+        if index == 0 {
+            output::note(format!("{heading}:"));
+        }
+        output::note(format!("  {item}"));
+    }
+}
+
+/// Requires consent to `action`, such as "remove node n1", whose consequences have been printed.
+///
+/// # Errors
+///
+/// Returns an error unless `force` is set or the user agrees on a terminal.
+pub(crate) fn accept(action: &str, force: bool) -> anyhow::Result<()> {
+    if force {
+        return Ok(());
+    }
+    if !std::io::stdin().is_terminal() {
+        bail!("cannot {action} without confirmation; use --force or run the command on a terminal");
+    }
+    ensure!(prompt(&format!("{}?", output::capitalized(action)))?, "canceled");
+    Ok(())
+}
+
+fn prompt(text: &str) -> anyhow::Result<bool> {
+    output::note(format!("{text} [y/N]"));
     let mut answer = String::new();
     std::io::stdin().read_line(&mut answer)?;
     Ok(matches!(answer.trim(), "y" | "Y" | "yes"))

@@ -15,6 +15,7 @@ use crate::orchestrator::{self, LeaderState};
 use crate::scheduler::Scheduler;
 use crate::secrets_configs;
 use crate::store::{Change, Changes, Conflict, Event, Key, Object, Store};
+use crate::volume_operation::backup::BackupScheduler;
 use crate::{volume, volume_operation};
 use dependents::DependentIndex;
 
@@ -45,6 +46,7 @@ pub struct Control {
     dependents: DependentIndex,
     leader_state: LeaderState,
     scheduler: Scheduler,
+    backups: BackupScheduler,
     /// Whether a payload version may have become unused.
     has_old_payloads: bool,
 }
@@ -76,6 +78,7 @@ impl Control {
             dependents: DependentIndex::default(),
             leader_state: LeaderState::default(),
             scheduler: Scheduler::default(),
+            backups: BackupScheduler::default(),
             has_old_payloads: true,
         };
         control.resync(store);
@@ -121,6 +124,7 @@ impl Control {
         self.stacks.extend(store.stacks().map(|stack| stack.id));
         self.volumes.extend(volume::reconcile::all(store));
         self.scheduler = Scheduler::new(store);
+        self.backups = BackupScheduler::default();
         self.has_old_payloads = true;
     }
 
@@ -135,6 +139,7 @@ impl Control {
                 continue;
             }
             self.allocator.observe(event);
+            self.backups.observe(event);
             volume::reconcile::enqueue(store, event, &mut self.volumes);
             match event {
                 Event::Put { new: Object::Service(service), .. } => self.dependents.put(service),
@@ -269,6 +274,9 @@ impl Control {
             secrets_configs::collect(&view.store, &mut changes);
             view.stage(changes);
         }
+        let mut changes = Changes::default();
+        let backup_at = self.backups.run(&view.store, context, &mut changes);
+        view.stage(changes);
         let mut move_at = None;
         if view.decided.is_empty() && self.services.is_empty() {
             let mut changes = Changes::default();
@@ -278,7 +286,7 @@ impl Control {
         }
         let changes = merge(store, view.decided);
         let mut wake_at = earliest(retry_at, self.waiting.values().min().copied());
-        wake_at = earliest(wake_at, move_at);
+        wake_at = earliest(wake_at, earliest(move_at, backup_at));
         wake_at = earliest(wake_at, self.expiring_volumes.values().min().copied());
         if !self.services.is_empty() || !self.stacks.is_empty() || !self.volumes.is_empty() {
             wake_at = Some(context.now);

@@ -291,7 +291,10 @@ pub fn remove(
     changes: &mut Changes,
 ) -> Result<String, PayloadError> {
     let name = find(store, kind, name)?.spec.name.clone();
-    let services = users(store, kind, &name);
+    let mut services = users(store, kind, &name);
+    if kind == PayloadKind::Secret {
+        services.extend(crate::volume_operation::backup::secret_users(store, &name));
+    }
     if !services.is_empty() {
         return Err(PayloadError::InUse { kind, name, services });
     }

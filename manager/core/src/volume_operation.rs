@@ -5,6 +5,7 @@
 //! changes the phase. A single change set makes the new copies current. Any failure before that
 //! commit abandons the operation, and any failure after it is retried.
 
+pub mod backup;
 mod error;
 mod group;
 mod machine;

@@ -8,29 +8,30 @@ use shoal_core::image::registry;
 use shoal_core::orchestrator::counts;
 use shoal_core::placement::PlacementRules;
 use shoal_core::store::Task;
+use shoal_core::volume_operation::backup::{start_backup, start_restore};
 use shoal_core::{lookup, network, volume, volume_operation};
 use shoal_proto::v1;
 use shoal_proto::v1::control_server::Control;
 use shoal_proto::v1::{
-    BackupPart, BackupRequest, CreateNetworkRequest, CreateNetworkResponse, CreatePayloadRequest,
-    CreatePayloadResponse, CreateServiceRequest, CreateServiceResponse, DeployStackRequest,
-    DeployStackResponse, GetClusterRequest, GetClusterResponse, GetInfoRequest, GetInfoResponse,
-    GetJoinTokenRequest, GetJoinTokenResponse, GetNetworkRequest, GetNetworkResponse,
-    GetNodeRequest, GetNodeResponse, GetPayloadRequest, GetPayloadResponse, GetServiceRequest,
-    GetServiceResponse, GetUnlockKeyRequest, GetUnlockKeyResponse, HistoryEntry,
-    ListNetworksRequest, ListNetworksResponse, ListNodesRequest, ListNodesResponse,
-    ListPayloadsRequest, ListPayloadsResponse, ListServicesRequest, ListServicesResponse,
-    ListStacksRequest, ListStacksResponse, ListTasksRequest, ListTasksResponse, LogEntry,
-    LogsRequest, MoveVolumeRequest, PruneNetworksRequest, PruneNetworksResponse,
-    PruneRegistryRequest, PruneRegistryResponse, RemoveNetworkRequest, RemoveNetworkResponse,
-    RemoveNodeRequest, RemoveNodeResponse, RemovePayloadRequest, RemovePayloadResponse,
-    RemoveServiceRequest, RemoveServiceResponse, RemoveStackRequest, RemoveStackResponse,
-    RollbackServiceRequest, RollbackServiceResponse, RolloutStatus, RotateCaRequest,
-    RotateCaResponse, ScaleServiceRequest, ScaleServiceResponse, StartVolumeImportRequest,
-    UpdateClusterRequest, UpdateClusterResponse, UpdateNodeRequest, UpdateNodeResponse,
-    UpdatePayloadRequest, UpdatePayloadResponse, UpdateServiceRequest, UpdateServiceResponse,
-    VolumeOperationRequest, VolumeOperationStatus, WatchEvent, WatchHistoryRequest, WatchRequest,
-    WatchRolloutRequest,
+    BackUpVolumeRequest, BackupPart, BackupRequest, BackupSource, CreateNetworkRequest,
+    CreateNetworkResponse, CreatePayloadRequest, CreatePayloadResponse, CreateServiceRequest,
+    CreateServiceResponse, DeployStackRequest, DeployStackResponse, GetClusterRequest,
+    GetClusterResponse, GetInfoRequest, GetInfoResponse, GetJoinTokenRequest, GetJoinTokenResponse,
+    GetNetworkRequest, GetNetworkResponse, GetNodeRequest, GetNodeResponse, GetPayloadRequest,
+    GetPayloadResponse, GetServiceRequest, GetServiceResponse, GetUnlockKeyRequest,
+    GetUnlockKeyResponse, HistoryEntry, ListNetworksRequest, ListNetworksResponse,
+    ListNodesRequest, ListNodesResponse, ListPayloadsRequest, ListPayloadsResponse,
+    ListServicesRequest, ListServicesResponse, ListStacksRequest, ListStacksResponse,
+    ListTasksRequest, ListTasksResponse, LogEntry, LogsRequest, MoveVolumeRequest,
+    PruneNetworksRequest, PruneNetworksResponse, PruneRegistryRequest, PruneRegistryResponse,
+    RemoveNetworkRequest, RemoveNetworkResponse, RemoveNodeRequest, RemoveNodeResponse,
+    RemovePayloadRequest, RemovePayloadResponse, RemoveServiceRequest, RemoveServiceResponse,
+    RemoveStackRequest, RemoveStackResponse, RestoreVolumeRequest, RollbackServiceRequest,
+    RollbackServiceResponse, RolloutStatus, RotateCaRequest, RotateCaResponse, ScaleServiceRequest,
+    ScaleServiceResponse, StartVolumeImportRequest, UpdateClusterRequest, UpdateClusterResponse,
+    UpdateNodeRequest, UpdateNodeResponse, UpdatePayloadRequest, UpdatePayloadResponse,
+    UpdateServiceRequest, UpdateServiceResponse, VolumeOperationRequest, VolumeOperationStatus,
+    VolumeSnapshots, WatchEvent, WatchHistoryRequest, WatchRequest, WatchRolloutRequest,
 };
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
@@ -110,6 +111,35 @@ impl Control for Api {
     ) -> Result<Response<v1::ListClusterVolumesResponse>, Status> {
         let store = self.store_for(&request).await?;
         Ok(Response::new(volumes::list(&store)))
+    }
+
+    async fn back_up_volume(
+        &self,
+        request: Request<BackUpVolumeRequest>,
+    ) -> Result<Response<VolumeOperationStatus>, Status> {
+        let request = request.into_inner();
+        self.change_operation(|store, context, changes| {
+            start_backup(store, &request, context, changes)
+        })
+        .await
+    }
+
+    async fn list_volume_snapshots(
+        &self,
+        request: Request<BackupSource>,
+    ) -> Result<Response<VolumeSnapshots>, Status> {
+        self.volume_snapshots(request.get_ref()).await.map(Response::new)
+    }
+
+    async fn restore_volume(
+        &self,
+        request: Request<RestoreVolumeRequest>,
+    ) -> Result<Response<VolumeOperationStatus>, Status> {
+        let request = request.into_inner();
+        self.change_operation(|store, context, changes| {
+            start_restore(store, &request, context, changes)
+        })
+        .await
     }
 
     async fn adopt_volume(

@@ -34,6 +34,7 @@ pub(super) fn deploy_status(error: DeployError) -> Status {
     let message = error.to_string();
     match error {
         DeployError::Spec(_)
+        | DeployError::Backup { .. }
         | DeployError::SameName { .. }
         | DeployError::NotReplicated { .. }
         | DeployError::Immutable { .. }

@@ -339,6 +339,288 @@ pub mod blobs_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// Where backups are stored. Each volume has its own restic repository below the location.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupRepository {
+    /// An absolute directory on the node, or s3:\[<https://\]HOST/BUCKET\[/PREFIX\].>
+    #[prost(string, tag = "1")]
+    pub location: ::prost::alloc::string::String,
+    /// Name of the secret that holds the restic password.
+    #[prost(string, tag = "2")]
+    pub password_secret: ::prost::alloc::string::String,
+    /// Name of a secret with lines such as AWS_ACCESS_KEY_ID=VALUE. Optional.
+    #[prost(string, tag = "3")]
+    pub credentials_secret: ::prost::alloc::string::String,
+}
+impl ::prost::Name for BackupRepository {
+    const NAME: &'static str = "BackupRepository";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.BackupRepository".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.BackupRepository".into()
+    }
+}
+/// How and when a volume is backed up.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BackupPolicy {
+    #[prost(message, optional, tag = "1")]
+    pub repository: ::core::option::Option<BackupRepository>,
+    /// Cron expression. If empty, backups are only started by hand.
+    #[prost(string, tag = "2")]
+    pub schedule: ::prost::alloc::string::String,
+    /// IANA time zone name. Defaults to UTC.
+    #[prost(string, tag = "3")]
+    pub time_zone: ::prost::alloc::string::String,
+    /// Number of snapshots to keep by rule: last, hourly, daily, weekly, monthly or yearly. If empty,
+    /// all snapshots are kept.
+    #[prost(btree_map = "string, uint32", tag = "4")]
+    pub keep: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, u32>,
+    /// Stop the volume's users while its files are read.
+    #[prost(bool, tag = "5")]
+    pub stop: bool,
+    /// Back up a command's output instead of the files.
+    #[prost(message, optional, tag = "6")]
+    pub dump: ::core::option::Option<BackupDump>,
+    /// Time after which a step of the backup fails. Defaults to 12 hours.
+    #[prost(message, optional, tag = "7")]
+    pub timeout: ::core::option::Option<::prost_types::Duration>,
+}
+impl ::prost::Name for BackupPolicy {
+    const NAME: &'static str = "BackupPolicy";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.BackupPolicy".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.BackupPolicy".into()
+    }
+}
+/// A command that writes a consistent dump to its standard output.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupDump {
+    /// Full name of the service in whose container the command runs. It must mount the volume.
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub command: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// USER\[:GROUP\] to run as. Defaults to the container's user.
+    #[prost(string, tag = "3")]
+    pub user: ::prost::alloc::string::String,
+}
+impl ::prost::Name for BackupDump {
+    const NAME: &'static str = "BackupDump";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.BackupDump".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.BackupDump".into()
+    }
+}
+/// The results of a volume's backups.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupStatus {
+    /// Start of the last successful backup.
+    #[prost(message, optional, tag = "1")]
+    pub succeeded_at: ::core::option::Option<::prost_types::Timestamp>,
+    #[prost(string, tag = "2")]
+    pub snapshot_id: ::prost::alloc::string::String,
+    /// End of the last attempt.
+    #[prost(message, optional, tag = "3")]
+    pub attempted_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Why the last attempt failed. Empty if it succeeded.
+    #[prost(string, tag = "4")]
+    pub error: ::prost::alloc::string::String,
+    /// A problem that did not prevent the snapshot, such as a failure to delete old snapshots.
+    #[prost(string, tag = "5")]
+    pub warning: ::prost::alloc::string::String,
+    /// The next scheduled backup is the first that is due after this time.
+    #[prost(message, optional, tag = "6")]
+    pub scheduled_at: ::core::option::Option<::prost_types::Timestamp>,
+}
+impl ::prost::Name for BackupStatus {
+    const NAME: &'static str = "BackupStatus";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.BackupStatus".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.BackupStatus".into()
+    }
+}
+/// The parameters of a backup or restore operation.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BackupJob {
+    /// The policy, with the location of the volume's own repository.
+    #[prost(message, optional, tag = "1")]
+    pub policy: ::core::option::Option<BackupPolicy>,
+    /// ID prefix of the snapshot to restore. Empty for the latest.
+    #[prost(string, tag = "2")]
+    pub snapshot: ::prost::alloc::string::String,
+    /// Whether the restore may produce a dump file, because it creates a volume for that purpose.
+    #[prost(bool, tag = "3")]
+    pub accept_dump: bool,
+}
+impl ::prost::Name for BackupJob {
+    const NAME: &'static str = "BackupJob";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.BackupJob".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.BackupJob".into()
+    }
+}
+/// The contents of a repository's secrets. Only sent to the node that runs restic.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupSecrets {
+    #[prost(bytes = "vec", tag = "1")]
+    pub password: ::prost::alloc::vec::Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    pub credentials: ::prost::alloc::vec::Vec<u8>,
+}
+impl ::prost::Name for BackupSecrets {
+    const NAME: &'static str = "BackupSecrets";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.BackupSecrets".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.BackupSecrets".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackUpVolumeRequest {
+    /// The volume, as NAME or NAME@NODE.
+    #[prost(string, tag = "1")]
+    pub volume: ::prost::alloc::string::String,
+    /// Overrides the repository of the volume's policy. No snapshot is then deleted.
+    #[prost(message, optional, tag = "2")]
+    pub repository: ::core::option::Option<BackupRepository>,
+    /// Stop the volume's users and back up its files, whatever the policy says.
+    #[prost(bool, tag = "3")]
+    pub stop: bool,
+}
+impl ::prost::Name for BackUpVolumeRequest {
+    const NAME: &'static str = "BackUpVolumeRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.BackUpVolumeRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.BackUpVolumeRequest".into()
+    }
+}
+/// Selects the backups of a volume, which need not exist in this cluster.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupSource {
+    /// The volume, as NAME or NAME@NODE.
+    #[prost(string, tag = "1")]
+    pub volume: ::prost::alloc::string::String,
+    /// Overrides the repository of the volume's policy.
+    #[prost(message, optional, tag = "2")]
+    pub repository: ::core::option::Option<BackupRepository>,
+    /// The node that reads the repository. Defaults to the volume's node if it is up, and otherwise to
+    /// `default_node`.
+    #[prost(string, tag = "3")]
+    pub node: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub default_node: ::prost::alloc::string::String,
+}
+impl ::prost::Name for BackupSource {
+    const NAME: &'static str = "BackupSource";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.BackupSource".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.BackupSource".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreVolumeRequest {
+    /// The backups to read. Their node receives the data.
+    #[prost(message, optional, tag = "1")]
+    pub source: ::core::option::Option<BackupSource>,
+    /// Snapshot ID or unique prefix. Empty for the latest.
+    #[prost(string, tag = "2")]
+    pub snapshot: ::prost::alloc::string::String,
+    /// Name of the volume to restore into. Defaults to the source volume.
+    #[prost(string, tag = "3")]
+    pub name: ::prost::alloc::string::String,
+    /// Replace the data of an existing volume, which is kept as a stale copy.
+    #[prost(bool, tag = "4")]
+    pub replace: bool,
+}
+impl ::prost::Name for RestoreVolumeRequest {
+    const NAME: &'static str = "RestoreVolumeRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RestoreVolumeRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RestoreVolumeRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadSnapshotsRequest {
+    /// Location of a restic repository.
+    #[prost(string, tag = "1")]
+    pub location: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub secrets: ::core::option::Option<BackupSecrets>,
+}
+impl ::prost::Name for ReadSnapshotsRequest {
+    const NAME: &'static str = "ReadSnapshotsRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ReadSnapshotsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ReadSnapshotsRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeSnapshot {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub created_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Whether the snapshot holds a dump instead of the volume's files.
+    #[prost(bool, tag = "3")]
+    pub dump: bool,
+    /// Name of the node that created it.
+    #[prost(string, tag = "4")]
+    pub node: ::prost::alloc::string::String,
+}
+impl ::prost::Name for VolumeSnapshot {
+    const NAME: &'static str = "VolumeSnapshot";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.VolumeSnapshot".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.VolumeSnapshot".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VolumeSnapshots {
+    /// Oldest first.
+    #[prost(message, repeated, tag = "1")]
+    pub snapshots: ::prost::alloc::vec::Vec<VolumeSnapshot>,
+}
+impl ::prost::Name for VolumeSnapshots {
+    const NAME: &'static str = "VolumeSnapshots";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.VolumeSnapshots".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.VolumeSnapshots".into()
+    }
+}
 /// A part of a byte stream with a volume's data.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeChunk {
@@ -371,7 +653,7 @@ impl ::prost::Name for VolumeChunk {
     }
 }
 /// The state of an operation. Volumes that move together have equal copies of it.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeOperation {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
@@ -399,6 +681,9 @@ pub struct VolumeOperation {
     /// Cluster epoch in which the operation started.
     #[prost(uint64, tag = "10")]
     pub epoch: u64,
+    /// Set for a backup or restore. The outcome of both is a snapshot ID and one warning per line.
+    #[prost(message, optional, tag = "130")]
+    pub backup: ::core::option::Option<BackupJob>,
 }
 impl ::prost::Name for VolumeOperation {
     const NAME: &'static str = "VolumeOperation";
@@ -427,6 +712,9 @@ pub struct VolumeStep {
     /// Images of the volumes' users, which the target of a move pulls before they stop.
     #[prost(string, repeated, tag = "4")]
     pub images: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Set for the target of a backup or restore.
+    #[prost(message, optional, tag = "130")]
+    pub backup_secrets: ::core::option::Option<BackupSecrets>,
 }
 impl ::prost::Name for VolumeStep {
     const NAME: &'static str = "VolumeStep";
@@ -578,7 +866,7 @@ impl ::prost::Name for VolumeOperationRequest {
         "/shoal.v1.VolumeOperationRequest".into()
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeOperationStatus {
     #[prost(message, optional, tag = "1")]
     pub operation: ::core::option::Option<VolumeOperation>,
@@ -2904,6 +3192,8 @@ pub struct ClusterVolume {
     /// The running or most recent operation.
     #[prost(message, optional, tag = "120")]
     pub operation: ::core::option::Option<VolumeOperation>,
+    #[prost(message, optional, tag = "130")]
+    pub backup: ::core::option::Option<BackupStatus>,
 }
 impl ::prost::Name for ClusterVolume {
     const NAME: &'static str = "ClusterVolume";
@@ -3214,6 +3504,8 @@ pub struct StackVolume {
     pub external: bool,
     #[prost(message, optional, tag = "4")]
     pub options: ::core::option::Option<VolumeOptions>,
+    #[prost(message, optional, tag = "130")]
+    pub backup: ::core::option::Option<BackupPolicy>,
 }
 impl ::prost::Name for StackVolume {
     const NAME: &'static str = "StackVolume";
@@ -11090,6 +11382,80 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "CancelVolumeOperation"));
             self.inner.unary(req, path, codec).await
         }
+        /// Starts a backup of a volume.
+        pub async fn back_up_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::BackUpVolumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::VolumeOperationStatus>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/BackUpVolume",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "BackUpVolume"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn list_volume_snapshots(
+            &mut self,
+            request: impl tonic::IntoRequest<super::BackupSource>,
+        ) -> std::result::Result<
+            tonic::Response<super::VolumeSnapshots>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/ListVolumeSnapshots",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "ListVolumeSnapshots"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Starts restoring a snapshot into a new copy of a volume.
+        pub async fn restore_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RestoreVolumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::VolumeOperationStatus>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/RestoreVolume",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "RestoreVolume"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -11466,6 +11832,26 @@ pub mod control_server {
         async fn cancel_volume_operation(
             &self,
             request: tonic::Request<super::VolumeOperationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::VolumeOperationStatus>,
+            tonic::Status,
+        >;
+        /// Starts a backup of a volume.
+        async fn back_up_volume(
+            &self,
+            request: tonic::Request<super::BackUpVolumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::VolumeOperationStatus>,
+            tonic::Status,
+        >;
+        async fn list_volume_snapshots(
+            &self,
+            request: tonic::Request<super::BackupSource>,
+        ) -> std::result::Result<tonic::Response<super::VolumeSnapshots>, tonic::Status>;
+        /// Starts restoring a snapshot into a new copy of a volume.
+        async fn restore_volume(
+            &self,
+            request: tonic::Request<super::RestoreVolumeRequest>,
         ) -> std::result::Result<
             tonic::Response<super::VolumeOperationStatus>,
             tonic::Status,
@@ -13658,6 +14044,139 @@ pub mod control_server {
                     };
                     Box::pin(fut)
                 }
+                "/shoal.v1.Control/BackUpVolume" => {
+                    #[allow(non_camel_case_types)]
+                    struct BackUpVolumeSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::BackUpVolumeRequest>
+                    for BackUpVolumeSvc<T> {
+                        type Response = super::VolumeOperationStatus;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::BackUpVolumeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::back_up_volume(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = BackUpVolumeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Control/ListVolumeSnapshots" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListVolumeSnapshotsSvc<T: Control>(pub Arc<T>);
+                    impl<T: Control> tonic::server::UnaryService<super::BackupSource>
+                    for ListVolumeSnapshotsSvc<T> {
+                        type Response = super::VolumeSnapshots;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::BackupSource>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::list_volume_snapshots(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListVolumeSnapshotsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Control/RestoreVolume" => {
+                    #[allow(non_camel_case_types)]
+                    struct RestoreVolumeSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::RestoreVolumeRequest>
+                    for RestoreVolumeSvc<T> {
+                        type Response = super::VolumeOperationStatus;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RestoreVolumeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::restore_volume(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RestoreVolumeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 _ => {
                     Box::pin(async move {
                         let mut response = http::Response::new(
@@ -14029,6 +14548,9 @@ pub struct Volume {
     /// Services that need this copy, even if they have no task at present.
     #[prost(string, repeated, tag = "102")]
     pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Results of the backups, if this is the current copy of a cluster volume.
+    #[prost(message, optional, tag = "130")]
+    pub backup: ::core::option::Option<BackupStatus>,
 }
 impl ::prost::Name for Volume {
     const NAME: &'static str = "Volume";
@@ -14542,6 +15064,31 @@ pub mod volumes_client {
                 .insert(GrpcMethod::new("shoal.v1.Volumes", "GetVolumeProgress"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lists the snapshots in a restic repository, for Control.ListVolumeSnapshots.
+        pub async fn read_snapshots(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReadSnapshotsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::VolumeSnapshots>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Volumes/ReadSnapshots",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Volumes", "ReadSnapshots"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -14623,6 +15170,11 @@ pub mod volumes_server {
             &self,
             request: tonic::Request<super::VolumeOperationRequest>,
         ) -> std::result::Result<tonic::Response<super::VolumeProgress>, tonic::Status>;
+        /// Lists the snapshots in a restic repository, for Control.ListVolumeSnapshots.
+        async fn read_snapshots(
+            &self,
+            request: tonic::Request<super::ReadSnapshotsRequest>,
+        ) -> std::result::Result<tonic::Response<super::VolumeSnapshots>, tonic::Status>;
     }
     #[derive(Debug)]
     pub struct VolumesServer<T> {
@@ -15087,6 +15639,51 @@ pub mod volumes_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetVolumeProgressSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Volumes/ReadSnapshots" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReadSnapshotsSvc<T: Volumes>(pub Arc<T>);
+                    impl<
+                        T: Volumes,
+                    > tonic::server::UnaryService<super::ReadSnapshotsRequest>
+                    for ReadSnapshotsSvc<T> {
+                        type Response = super::VolumeSnapshots;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReadSnapshotsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Volumes>::read_snapshots(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReadSnapshotsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -44,6 +44,13 @@ impl Volumes for VolumesApi {
         reply(self.ops.list_mount_changes(request.into_inner()).await)
     }
 
+    async fn read_snapshots(
+        &self,
+        request: Request<v1::ReadSnapshotsRequest>,
+    ) -> Reply<v1::VolumeSnapshots> {
+        reply(self.ops.read_snapshots(request.into_inner()).await)
+    }
+
     async fn inspect_volume(&self, request: Request<v1::VolumeRequest>) -> Reply<v1::Volume> {
         reply(self.ops.inspect_volume(request.into_inner()).await)
     }

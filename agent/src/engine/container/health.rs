@@ -237,7 +237,7 @@ async fn exec_check(node: &Node, id: &str, check: &Check) -> Result<(i32, String
 }
 
 /// Formats a failed command's exit code and output.
-pub(super) fn failure(code: i32, output: &str) -> String {
+pub(crate) fn failure(code: i32, output: &str) -> String {
     match output.trim() {
         "" => format!("exit code {code}"),
         output => format!("exit code {code}: {output}"),

@@ -11,6 +11,7 @@ use shoal_proto::v1;
 use shoal_proto::v1::{ContainerSpec, MountType, Task};
 
 use super::{OpError, directory_size};
+use crate::engine::backup;
 use crate::engine::node::{Node, Volume, VolumeError};
 use crate::engine::standalone::StandaloneContainers;
 use crate::engine::{Caller, task};
@@ -86,6 +87,17 @@ impl VolumeOps {
             .await
     }
 
+    pub(crate) async fn read_snapshots(
+        &self,
+        request: v1::ReadSnapshotsRequest,
+    ) -> Result<v1::VolumeSnapshots, OpError> {
+        let secrets = request.secrets.unwrap_or_default();
+        match backup::list(self.standalone.node(), &request.location, &secrets).await {
+            Ok(snapshots) => Ok(v1::VolumeSnapshots { snapshots }),
+            Err(error) => Err(OpError::Conflict(error.to_string())),
+        }
+    }
+
     pub(crate) async fn inspect_volume(
         &self,
         request: v1::VolumeRequest,
@@ -124,7 +136,14 @@ fn to_proto(node: &Node, mut volume: Volume, users: &[VolumeUser]) -> v1::Volume
     if let Some(options) = volume.options.get_mut("o") {
         *options = without_secrets(options);
     }
+    let records = node.volumes.records();
+    let backup = records
+        .borrow()
+        .values()
+        .find(|one| one.copy_id == volume.copy_id)
+        .and_then(|one| one.backup.clone());
     v1::Volume {
+        backup,
         driver: "local".to_owned(),
         mountpoint: node.volumes.mountpoint(&volume.name).display().to_string(),
         labels: volume.labels,

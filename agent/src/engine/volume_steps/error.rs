@@ -4,6 +4,7 @@ use std::io;
 
 use tokio::task::JoinError;
 
+use crate::engine::backup::BackupError;
 use crate::engine::node::VolumeError;
 
 /// Why a step or a transfer failed.
@@ -11,6 +12,8 @@ use crate::engine::node::VolumeError;
 pub(crate) enum StepError {
     #[error(transparent)]
     Volume(#[from] VolumeError),
+    #[error(transparent)]
+    Backup(#[from] BackupError),
     #[error("this node has no such volume operation for the caller")]
     NotAssigned,
     #[error("volume {volume} is in use by container {container}; stop that container first")]

@@ -6,7 +6,7 @@ use shoal_proto::v1::{ReportVolumeStepRequest, VolumeOperationKind, VolumePhase}
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-use super::{Job, StepError, archive, target};
+use super::{Job, StepError, archive, backup, target};
 use crate::engine::node::Node;
 
 /// Interval between checks of whether the users of a volume have stopped.
@@ -37,7 +37,11 @@ async fn work(job: &Job) -> Result<String, StepError> {
     match job.operation.kind() {
         VolumeOperationKind::Move => target::copy(job).await.map(|()| String::new()),
         VolumeOperationKind::Import => archive::extract(job).await.map(|()| String::new()),
-        _ => Err(StepError::NotAssigned),
+        VolumeOperationKind::Backup | VolumeOperationKind::OfflineBackup => {
+            backup::back_up(job).await
+        }
+        VolumeOperationKind::Restore => backup::restore(job).await,
+        VolumeOperationKind::Unspecified => Err(StepError::NotAssigned),
     }
 }
 

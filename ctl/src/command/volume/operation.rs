@@ -33,7 +33,11 @@ pub(crate) async fn follow(
 ) -> anyhow::Result<VolumeOperationStatus> {
     let operation = started.operation.clone().unwrap_or_default();
     let bar = if output::on_terminal() { ProgressBar::no_length() } else { ProgressBar::hidden() };
-    set_total(&bar, total_bytes);
+    match operation.backup {
+        // restic's progress is not reported.
+        Some(_) => bar.set_style(ProgressStyle::default_spinner()),
+        None => set_total(&bar, total_bytes),
+    }
     let ended = tokio::select! {
         ended = wait(client.clone(), started.clone(), &bar) => Some(ended),
         Ok(never) = count_bytes(client, &started, &bar), if !bar.is_hidden() => match never {},
@@ -102,6 +106,7 @@ fn describe(status: &VolumeOperationStatus, operation: &VolumeOperation) -> Stri
         (_, Kind::Move | Kind::Unspecified) => {
             format!("Copying {volumes} from {} to {target}", status.source_node_name)
         }
+        (VolumePhase::Online, Kind::OfflineBackup) => "Checking the repository".to_owned(),
         (_, Kind::Import) => format!("Importing {volumes} on {target}"),
         (_, Kind::Restore) => format!("Restoring {volumes} on {target}"),
         (_, Kind::Backup | Kind::OfflineBackup) => format!("Backing up {volumes} on {target}"),

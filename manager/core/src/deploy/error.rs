@@ -7,6 +7,7 @@ use crate::allocator::PortInUse;
 use crate::lookup::LookupError;
 use crate::network::NetworkError;
 use crate::secrets_configs::PayloadError;
+use crate::volume_operation::backup::PolicyError;
 
 /// Error returned when a stack or service cannot be created or changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -52,6 +53,14 @@ pub enum DeployError {
         path: String,
         /// The node that has the data.
         node: String,
+    },
+    /// A volume's backup policy is invalid.
+    #[error("volume {name}: {error}")]
+    Backup {
+        /// The volume's name.
+        name: String,
+        /// What is wrong with the policy.
+        error: PolicyError,
     },
     /// A port is already published by another service.
     #[error("service {service}: {clash}; publish another port or remove that service")]

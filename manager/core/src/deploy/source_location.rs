@@ -36,6 +36,7 @@ impl DeployError {
             Self::ExternalVolume { name } | Self::ReplicasUndecided { volume: name, .. } => {
                 volume(name)
             }
+            Self::Backup { name, .. } => Some(format!("{}/x-shoal-backup", volume(name)?)),
             Self::HiddenFiles { name, .. } => Some(format!("{}/driver_opts", volume(name)?)),
             Self::Port { service: name, .. } => Some(format!("{}/ports", service(name)?)),
             Self::ContainerName { service: name, .. } => {

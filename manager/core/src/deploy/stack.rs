@@ -16,6 +16,7 @@ use crate::allocator::{self, PortInUse};
 use crate::clock_random::Context;
 use crate::network::recreate;
 use crate::store::{Changes, Meta, Network, Service, Stack, Store, Task, container_name};
+use crate::volume_operation::backup;
 use crate::{network, orchestrator, revision, secrets_configs};
 
 /// The result of a stack deployment. Services are listed by full name.
@@ -53,6 +54,8 @@ pub fn deploy_stack(
     changes: &mut Changes,
 ) -> Result<DeploySummary, DeployError> {
     validate::stack(&spec, context.now)?;
+    backup::check_stack(store, &spec, context.now)
+        .map_err(|(name, error)| DeployError::Backup { name, error })?;
     let spec = label::with_stack(spec);
     let old = store.stack_by_name(&spec.name);
     if old.is_some_and(|old| old.removing) {

@@ -44,6 +44,8 @@ pub struct Volume {
     pub replicas: VolumeReplicas,
     /// Superseded copies that are still on their nodes.
     pub stale_copies: Vec<StaleCopy>,
+    /// Results of the volume's backups.
+    pub backup: v1::BackupStatus,
     /// The running or most recent operation. See [`crate::volume_operation`].
     pub operation: Option<v1::VolumeOperation>,
 }
@@ -65,6 +67,7 @@ impl Volume {
             users: Vec::new(),
             replicas: VolumeReplicas::Unspecified,
             stale_copies: Vec::new(),
+            backup: v1::BackupStatus::default(),
             operation: None,
         };
         volume.copy_id = volume.copy_id_after(0, context);
@@ -204,6 +207,7 @@ impl From<&Volume> for v1::ClusterVolume {
             users: volume.users.clone(),
             replicas: volume.replicas.into(),
             stale_copies: volume.stale_copies.clone(),
+            backup: Some(volume.backup.clone()),
             operation: volume.operation.clone(),
         }
     }
@@ -227,6 +231,7 @@ impl TryFrom<v1::ClusterVolume> for Volume {
             node_name: volume.node_name,
             users: volume.users,
             stale_copies: volume.stale_copies,
+            backup: volume.backup.unwrap_or_default(),
             operation: volume.operation,
         })
     }

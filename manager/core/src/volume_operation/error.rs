@@ -10,6 +10,8 @@ use crate::lookup::LookupError;
 pub enum OperationError {
     #[error(transparent)]
     Lookup(#[from] LookupError),
+    #[error(transparent)]
+    Backup(#[from] super::backup::PolicyError),
     #[error("no such volume operation; a newer operation may have replaced it")]
     Unknown,
     #[error(

@@ -19,7 +19,7 @@ pub(super) fn next_phase(kind: Kind, phase: VolumePhase) -> VolumePhase {
         Kind::Move => &[Online, Stopping, Offline, Committed],
         Kind::Import | Kind::Restore => &[Online, Stopping, Committed],
         Kind::Backup => &[Online],
-        Kind::OfflineBackup => &[Stopping, Offline],
+        Kind::OfflineBackup => &[Online, Stopping, Offline],
         Kind::Unspecified => &[],
     };
     phases.iter().copied().find(|next| *next > phase).unwrap_or(Succeeded)
@@ -122,6 +122,7 @@ fn record(
     context: &Context<'_>,
     changes: &mut Changes,
 ) {
+    super::backup::record_result(&mut volume.backup, &operation, context);
     volume.operation = Some(operation);
     changes.update(context, volume);
 }

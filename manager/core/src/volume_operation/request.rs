@@ -24,18 +24,7 @@ pub fn start_move(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<String, OperationError> {
-    let volume = lookup::volume(store, &request.name).map_err(|error| {
-        match (&error, store.nodes().find(|node| has_copy(node, &request.name))) {
-            (LookupError::Missing { .. }, Some(node)) => OperationError::Unmanaged {
-                name: request.name.clone(),
-                node: node.shell_safe_name(),
-            },
-            _ => error.into(),
-        }
-    })?;
-    if volume.is_path() {
-        return Err(OperationError::HostPath(volume.name.clone()));
-    }
+    let volume = managed_volume(store, &request.name)?;
     if volume.per_node {
         return Err(OperationError::PerNode(volume.name.clone()));
     }
@@ -64,6 +53,39 @@ pub fn start_move(
         }
     }
     Err(first_error.unwrap_or_else(|| OperationError::NoTarget(volume.name.clone())))
+}
+
+/// Finds the record of a named volume.
+pub(super) fn managed_volume<'a>(
+    store: &'a Store,
+    name: &str,
+) -> Result<&'a Arc<Volume>, OperationError> {
+    match (lookup::volume(store, name), store.nodes().find(|node| has_copy(node, name))) {
+        (Ok(volume), _) if volume.is_path() => Err(OperationError::HostPath(volume.name.clone())),
+        (Err(LookupError::Missing { .. }), Some(node)) => {
+            Err(OperationError::Unmanaged { name: name.to_owned(), node: node.shell_safe_name() })
+        }
+        (found, _) => Ok(found?),
+    }
+}
+
+/// Returns the existing or new record of a volume that is to receive data. Unless `replace` is set,
+/// the volume must have none.
+pub(super) fn volume_to_fill(
+    store: &Store,
+    name: &str,
+    replace: bool,
+    context: &mut Context<'_>,
+) -> Result<Volume, OperationError> {
+    let volume = match lookup::volume(store, name) {
+        Ok(volume) => (**volume).clone(),
+        Err(LookupError::Missing { .. }) if is_valid_name(name) => Volume::new(name, context),
+        Err(LookupError::Missing { .. }) => return Err(OperationError::Name(name.to_owned())),
+        Err(error) => return Err(error.into()),
+    };
+    let has_data = volume.state == VolumeState::Ready
+        || store.nodes().any(|node| has_copy(node, &volume.name));
+    if has_data && !replace { Err(OperationError::Exists(volume.name)) } else { Ok(volume) }
 }
 
 /// Returns the other nodes that accept tasks, the least busy first.
@@ -109,18 +131,8 @@ pub fn start_import(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<String, OperationError> {
-    let volume = match lookup::volume(store, &request.name) {
-        Ok(volume) => (**volume).clone(),
-        Err(LookupError::Missing { .. }) if is_valid_name(&request.name) => {
-            Volume::new(&request.name, context)
-        }
-        Err(LookupError::Missing { .. }) => return Err(OperationError::Name(request.name.clone())),
-        Err(error) => return Err(error.into()),
-    };
+    let volume = volume_to_fill(store, &request.name, request.replace, context)?;
     let holder = store.nodes().find(|node| has_copy(node, &volume.name));
-    if !request.replace && (volume.state == VolumeState::Ready || holder.is_some()) {
-        return Err(OperationError::Exists(volume.name));
-    }
     let current = volume.node.and_then(|node| store.node(node)).or(holder);
     let target = match (request.node.as_str(), current) {
         ("", Some(node)) => node,

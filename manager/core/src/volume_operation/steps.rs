@@ -20,6 +20,7 @@ pub fn for_node(store: &Store, node: NodeId) -> VolumeSteps {
         let pulled = specs.filter(|spec| spec.pull() != PullPolicy::Never);
         VolumeStep {
             operation: Some(operation.clone()),
+            backup_secrets: super::backup::step_secrets(store, operation, &node.to_string()),
             volumes: volumes.iter().map(|one| (one.name.clone(), one.copy_id.clone())).collect(),
             source_address: source.map(|node| node.status.address.clone()).unwrap_or_default(),
             images: pulled.flat_map(|spec| &spec.container).map(|one| one.image.clone()).collect(),

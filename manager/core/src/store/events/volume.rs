@@ -14,7 +14,7 @@ pub(super) fn describe(store: &Store, events: &[Event]) -> Vec<EntryBuilder> {
         match event {
             Event::Put { old: Some(Object::Volume(old)), new: Object::Volume(new) } => {
                 entries.extend(replaced_copy(old, new));
-                entries.extend(ended_operation(old, new));
+                entries.extend(ended_backup(old, new).or_else(|| ended_operation(old, new)));
             }
             Event::Put { old, new: Object::Task(new) } => {
                 let was_placed = matches!(old, Some(Object::Task(old)) if old.node.is_some());
@@ -45,6 +45,21 @@ fn replaced_copy(old: &Volume, new: &Volume) -> Option<EntryBuilder> {
     };
     let entry = EntryBuilder::new("volume", action, new.id, &new.name);
     Some(entry.change("node", &old.node_name, &new.node_name))
+}
+
+/// Also covers a scheduled backup that could not start, which has no operation.
+fn ended_backup(old: &Volume, new: &Volume) -> Option<EntryBuilder> {
+    let status =
+        Some(&new.backup).filter(|status| status.attempted_at != old.backup.attempted_at)?;
+    let entry = |action| {
+        EntryBuilder::new("volume", action, new.id, &new.name).with("node", &new.node_name)
+    };
+    Some(match status.error.as_str() {
+        "" => {
+            entry("backup").with("snapshot", &status.snapshot_id).with("warning", &status.warning)
+        }
+        error => entry("backup_failed").with("error", error),
+    })
 }
 
 fn ended_operation(old: &Volume, new: &Volume) -> Option<EntryBuilder> {

@@ -1,0 +1,53 @@
+//! Errors of backups and restores. No message contains the value of a secret.
+
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// Why a backup, a restore or a listing of snapshots failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BackupError {
+    #[error(
+        "restic is not installed; install it on that node, for example with \"apt install restic\""
+    )]
+    NotInstalled,
+    #[error("cannot run restic: {0}")]
+    Process(#[source] io::Error),
+    #[error("restic {command} failed: {message}")]
+    Restic { command: String, message: String },
+    #[error("cannot open the repository: {open}; creating it failed too: {init}")]
+    OpenAndInit { open: String, init: String },
+    #[error("cannot reach the repository {location}; check its address and credentials: {message}")]
+    Unreachable { location: String, message: String },
+    #[error("the backup directory {} does not exist; create or mount it", path.display())]
+    NoDirectory { path: PathBuf },
+    #[error("there are no backups in {location}; if another node has them, select it with --node")]
+    NoRepository { location: String },
+    #[error("cannot write {}: {source}", path.display())]
+    Write { path: PathBuf, source: io::Error },
+    #[error("the password secret must exist and contain text")]
+    Password,
+    #[error(
+        "line {0} of the credentials secret is invalid; expected a variable such as AWS_ACCESS_KEY_ID=VALUE"
+    )]
+    Credentials(usize),
+    #[error("cannot run the dump command: no running task of service {0} mounts the volume")]
+    NoTask(String),
+    #[error("the dump command failed, so no snapshot was created: {0}")]
+    Dump(String),
+    #[error("cannot parse restic's list of snapshots: {0}")]
+    Listing(#[from] serde_json::Error),
+    #[error("the repository has no snapshots")]
+    Empty,
+    #[error("{count} snapshots match {prefix:?}; list them with \"ctl volume snapshots\"")]
+    NoUniqueMatch { prefix: String, count: usize },
+    #[error(
+        "snapshot {0:.8} is a dump, which cannot replace a volume's files; restore it with --as \
+         NEW_VOLUME and then load it, as \"ctl volume restore --help\" shows"
+    )]
+    IsDump(String),
+    #[error("no space left on the node's disk for the restored files; free space or use --node")]
+    DiskFull,
+    #[error("timed out after {0:?}; if the backup needs longer, raise x-shoal-backup.timeout")]
+    Timeout(Duration),
+}

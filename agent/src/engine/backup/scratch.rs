@@ -1,0 +1,52 @@
+//! Temporary directories for dumps and for restic's cache. They are on the data disk because they
+//! can be large.
+
+use std::fs::DirBuilder;
+use std::io::ErrorKind;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::BackupError;
+
+/// The parent of all scratch directories, in the data directory.
+const DIR: &str = "backup";
+
+/// A private directory that is deleted on drop.
+pub(super) struct Scratch(PathBuf);
+
+impl Scratch {
+    pub(super) fn new(data_dir: &Path) -> Self {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        Self(data_dir.join(DIR).join(NEXT.fetch_add(1, Ordering::Relaxed).to_string()))
+    }
+
+    /// Returns a subdirectory, creating it if necessary.
+    pub(super) fn subdir(&self, name: &str) -> Result<PathBuf, BackupError> {
+        let path = self.0.join(name);
+        match DirBuilder::new().recursive(true).mode(0o700).create(&path) {
+            Ok(()) => Ok(path),
+            Err(source) => Err(BackupError::Write { path, source }),
+        }
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        let path = std::mem::take(&mut self.0);
+        tokio::task::spawn_blocking(move || remove(&path));
+    }
+}
+
+/// Deletes the scratch directories of an earlier agent. Must be called before any backup starts.
+pub(crate) fn remove_leftovers(data_dir: &Path) {
+    remove(&data_dir.join(DIR));
+}
+
+fn remove(path: &Path) {
+    if let Err(error) = shoal_files::remove_tree(path)
+        && error.kind() != ErrorKind::NotFound
+    {
+        tracing::warn!(path = %path.display(), %error, "cannot delete temporary backup files");
+    }
+}

@@ -1,0 +1,206 @@
+//! Starts backups and restores, and records their results.
+//!
+//! A volume's policy is part of the stack that declares it. An operation has a copy of the policy,
+//! which names its secrets. Their contents are added only to messages for the node that runs restic.
+
+mod policy;
+mod schedule;
+
+use std::sync::Arc;
+
+use shoal_proto::spec::volume::is_valid_name;
+use shoal_proto::v1::{
+    BackUpVolumeRequest, BackupJob, BackupPolicy, BackupRepository, BackupSecrets, BackupSource,
+    BackupStatus, NodeState, PayloadKind, ReadSnapshotsRequest, RestoreVolumeRequest,
+    VolumeOperation, VolumeOperationKind as Kind, VolumePhase,
+};
+
+pub use policy::PolicyError;
+pub(crate) use policy::{check_stack, secret_users};
+pub(crate) use schedule::BackupScheduler;
+
+use super::request::volume_to_fill;
+use super::{OperationError, new, start};
+use crate::clock_random::Context;
+use crate::lookup::{self, LookupError};
+use crate::store::{Changes, Node, Store, Volume};
+
+/// Starts a backup that a user requested. Returns the operation ID.
+///
+/// # Errors
+///
+/// Fails if the volume has no valid repository, is busy, or is unreachable.
+pub fn start_backup(
+    store: &Store,
+    request: &BackUpVolumeRequest,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> Result<String, OperationError> {
+    let volume = super::request::managed_volume(store, &request.volume)?;
+    let mut policy = policy::effective(store, &volume.source, request.repository.as_ref())?;
+    if request.stop {
+        (policy.stop, policy.dump) = (true, None);
+    }
+    begin(store, (**volume).clone(), policy, context, changes)
+}
+
+fn begin(
+    store: &Store,
+    volume: Volume,
+    mut policy: BackupPolicy,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> Result<String, OperationError> {
+    let node = volume.node.ok_or_else(|| OperationError::NoData(volume.name.clone()))?;
+    policy.repository = Some(own_repository(store, &policy, &repository_name(&volume))?);
+    let mut operation =
+        new(if policy.stop { Kind::OfflineBackup } else { Kind::Backup }, node, context);
+    operation.backup = Some(BackupJob { policy: Some(policy), ..BackupJob::default() });
+    start(store, volume, &operation, context, changes)?;
+    Ok(operation.id)
+}
+
+/// Starts restoring a snapshot into a new copy of a volume. Returns the operation ID.
+///
+/// # Errors
+///
+/// Fails if there is no valid repository, the request does not allow existing data to be replaced,
+/// or the volume's users cannot run on the node.
+pub fn start_restore(
+    store: &Store,
+    request: &RestoreVolumeRequest,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> Result<String, OperationError> {
+    let source = request.source.clone().unwrap_or_default();
+    let (original, repository) = locate(store, &source)?;
+    let name = if request.name.is_empty() { &source.volume } else { &request.name };
+    let volume = volume_to_fill(store, name, request.replace, context)?;
+    let node = reading_node(store, &source, [Some(&volume), original].into_iter().flatten())?;
+    let mut operation = new(Kind::Restore, node.id, context);
+    operation.backup = Some(BackupJob {
+        policy: Some(BackupPolicy { repository: Some(repository), ..BackupPolicy::default() }),
+        snapshot: request.snapshot.clone(),
+        accept_dump: *name != source.volume && volume.users.is_empty(),
+    });
+    start(store, volume, &operation, context, changes)?;
+    Ok(operation.id)
+}
+
+/// Returns the node that can list the snapshots of a volume, and the request to send to it.
+///
+/// # Errors
+///
+/// Fails if there is no valid repository or the node does not exist.
+pub fn snapshot_query<'a>(
+    store: &'a Store,
+    source: &BackupSource,
+) -> Result<(&'a Arc<Node>, ReadSnapshotsRequest), OperationError> {
+    let (volume, repository) = locate(store, source)?;
+    let secrets = Some(secrets(store, &repository));
+    let request = ReadSnapshotsRequest { location: repository.location, secrets };
+    Ok((reading_node(store, source, volume.into_iter())?, request))
+}
+
+/// Returns the record of the source volume, if this cluster has one, and the volume's repository.
+fn locate<'a>(
+    store: &'a Store,
+    source: &BackupSource,
+) -> Result<(Option<&'a Volume>, BackupRepository), OperationError> {
+    let text = &source.volume;
+    let volume = match lookup::volume(store, text) {
+        Ok(volume) if volume.is_path() => return Err(OperationError::HostPath(text.clone())),
+        Ok(volume) => Some(&**volume),
+        Err(LookupError::Missing { .. }) if text.split('@').all(is_valid_name) => None,
+        Err(error) => return Err(error.into()),
+    };
+    let declared = volume.map_or(text, |volume| &volume.source);
+    let policy = policy::effective(store, declared, source.repository.as_ref())?;
+    let name = volume.map_or_else(|| text.clone(), repository_name);
+    Ok((volume, own_repository(store, &policy, &name)?))
+}
+
+/// Returns the requested node, or else the first node of `volumes` that is up, or else the default.
+fn reading_node<'a, 'v>(
+    store: &'a Store,
+    source: &BackupSource,
+    volumes: impl Iterator<Item = &'v Volume>,
+) -> Result<&'a Arc<Node>, LookupError> {
+    let mut holders = volumes.filter_map(|volume| store.node(volume.node?));
+    match (source.node.as_str(), holders.find(|node| node.status.state() == NodeState::Ready)) {
+        ("", Some(node)) => Ok(node),
+        ("", None) => lookup::node(store, &source.default_node),
+        (name, _) => lookup::node(store, name),
+    }
+}
+
+fn repository_name(volume: &Volume) -> String {
+    match volume.per_node {
+        true => format!("{}@{}", volume.name, volume.node_name.replace('/', "_")),
+        false => volume.name.clone(),
+    }
+}
+
+/// Validates the policy's repository and returns that of one volume below it.
+fn own_repository(
+    store: &Store,
+    policy: &BackupPolicy,
+    name: &str,
+) -> Result<BackupRepository, PolicyError> {
+    let repository = policy.repository.clone().unwrap_or_default();
+    policy::check_repository(&repository, |secret| {
+        store.newest_payload(PayloadKind::Secret, secret).is_some()
+    })?;
+    let location = format!("{}/{name}", repository.location.trim_end_matches('/'));
+    Ok(BackupRepository { location, ..repository })
+}
+
+fn secrets(store: &Store, repository: &BackupRepository) -> BackupSecrets {
+    let data = |name: &str| {
+        store
+            .newest_payload(PayloadKind::Secret, name)
+            .map(|secret| secret.data.to_vec())
+            .unwrap_or_default()
+    };
+    BackupSecrets {
+        password: data(&repository.password_secret),
+        credentials: data(&repository.credentials_secret),
+    }
+}
+
+/// Returns the secrets that `node` needs for its part in `operation`.
+pub(super) fn step_secrets(
+    store: &Store,
+    operation: &VolumeOperation,
+    node: &str,
+) -> Option<BackupSecrets> {
+    let repository = operation.backup.as_ref()?.policy.as_ref()?.repository.as_ref()?;
+    (operation.target_node_id == node).then(|| secrets(store, repository))
+}
+
+/// Updates a volume's backup status if `operation` is a backup that has just ended.
+pub(super) fn record_result(
+    status: &mut BackupStatus,
+    operation: &VolumeOperation,
+    context: &Context<'_>,
+) {
+    if !matches!(operation.kind(), Kind::Backup | Kind::OfflineBackup) || operation.is_running() {
+        return;
+    }
+    record_attempt(status, operation.error.clone(), context);
+    if operation.phase() == VolumePhase::Succeeded {
+        let mut lines = operation.outcome.lines();
+        status.succeeded_at = operation.started_at;
+        lines.next().unwrap_or_default().clone_into(&mut status.snapshot_id);
+        status.warning = lines.collect::<Vec<_>>().join("; ");
+    }
+}
+
+fn record_attempt(status: &mut BackupStatus, error: String, context: &Context<'_>) {
+    status.attempted_at = Some(context.stamp());
+    status.error = error;
+    status.warning.clear();
+}
+
+#[cfg(test)]
+mod tests;
