@@ -13,7 +13,12 @@ services:
   far: {<<: *base, cap_add: [NET_ADMIN], deploy: *w1}
   fixed: {<<: *base, ports: ["8081:80"], networks: {lan: {ipv4_address: 192.0.2.53}}}
   leased: {<<: *base, networks: [lan]}
-  both: {<<: *base, ports: ["8080:80"], networks: {default: {}, lan: {gw_priority: 1}}, deploy: *m1}
+  both:
+    <<: *base
+    cap_add: [NET_ADMIN]
+    ports: ["8080:80"]
+    networks: {default: {}, lan: {gw_priority: 1}}
+    deploy: *m1
 networks:
   lan:
     driver: macvlan
@@ -69,6 +74,12 @@ fn gateways_and_macvlan_work_across_nodes() {
     for agent in cluster.agents() {
         expect_server("both", &format!("{}:8080", agent.host.address()));
     }
+    // The routes for those replies must not bypass a gateway container.
+    eventually("both", &format!("ip route replace default via {}", resolve("both", "vpn.")));
+    eventually(
+        "both",
+        "printf 'GET /hostname HTTP/1.0\\r\\n\\r\\n' | timeout 3 nc 203.0.113.5 80 | grep OK",
+    );
     for (service, address) in [("fixed", "192.0.2.53"), ("leased", &leased)] {
         expect_server(service, address);
         let name = format!("app_{service}");

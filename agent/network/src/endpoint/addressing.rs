@@ -1,6 +1,6 @@
 //! Addresses and routes inside a container's network namespace.
 
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use nix::libc::EADDRINUSE;
 use nix::sched::{CloneFlags, setns};
-use rtnetlink::packet_route::rule::RuleAction;
+use rtnetlink::packet_route::route::RouteHeader;
+use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute};
 use rtnetlink::{Handle, LinkUnspec, RouteMessageBuilder};
 
 use crate::endpoint::lan;
@@ -142,24 +143,47 @@ async fn add_reply_routes(handle: &Handle, interfaces: &[Interface]) -> Result<(
     let what = || NetworkError::netlink(format!("add reply routes for {}", primary.inner));
     let device = index(&primary.inner)?;
     let table = FIRST_TABLE + device;
-    let rule =
-        || handle.rule().add().table_id(table).priority(RULE_PRIORITY).action(RuleAction::ToTable);
-    let ignore_existing = |added: Result<(), _>| match added {
-        Err(error) if exists_already(&error) => Ok(()),
-        added => added.map_err(what()),
-    };
     for other in interfaces.iter().filter(|other| other.inner != primary.inner) {
         let subnet = if other.is_default { Ipv4Net::default() } else { other.network.subnet };
         let route = via_gateway(device, primary)
             .destination_prefix(subnet.network(), subnet.prefix_len())
             .table_id(table);
         add_route(handle, route.build()).await.map_err(what())?;
-        ignore_existing(rule().v4().source_prefix(primary.address, 32).execute().await)?;
+        add_rules(handle, primary.address.into(), table, other.is_default).await.map_err(what())?;
         let (Some(ipv6), Some(subnet)) = (primary.ipv6, other.ipv6) else { continue };
         let route =
             via_router(device, (!other.is_ipv6_default).then(|| subnet.trunc())).table_id(table);
         add_route(handle, route.build()).await.map_err(what())?;
-        ignore_existing(rule().v6().source_prefix(ipv6.addr(), 128).execute().await)?;
+        add_rules(handle, ipv6.addr().into(), table, other.is_ipv6_default).await.map_err(what())?;
+    }
+    Ok(())
+}
+
+/// Adds the rules that route packets from `source` by `table`. If that table has a default route, it
+/// overrides only routes to a LAN, so that it cannot bypass a gateway container or a tunnel.
+async fn add_rules(
+    handle: &Handle,
+    source: IpAddr,
+    table: u32,
+    has_default: bool,
+) -> Result<(), rtnetlink::Error> {
+    let mut rules = vec![(RULE_PRIORITY, table, None)];
+    if has_default {
+        let main = u32::from(RouteHeader::RT_TABLE_MAIN);
+        rules.push((RULE_PRIORITY - 2, table, Some(RuleAttribute::SuppressPrefixLen(0))));
+        rules.push((RULE_PRIORITY - 1, main, Some(RuleAttribute::SuppressIfGroup(lan::GROUP))));
+    }
+    for (priority, table, exception) in rules {
+        let mut rule =
+            handle.rule().add().table_id(table).priority(priority).action(RuleAction::ToTable);
+        rule.message_mut().attributes.extend(exception);
+        let added = match source {
+            IpAddr::V4(source) => rule.v4().source_prefix(source, 32).execute().await,
+            IpAddr::V6(source) => rule.v6().source_prefix(source, 128).execute().await,
+        };
+        if !added.as_ref().is_err_and(exists_already) {
+            added?;
+        }
     }
     Ok(())
 }

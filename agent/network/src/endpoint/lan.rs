@@ -20,6 +20,9 @@ use crate::kernel::{link, namespace, sysctl};
 use crate::model::DOCKER_RESOLVER;
 use crate::model::lan::DNS_GATEWAY;
 
+/// Interface group of all LAN interfaces, which routing rules in the container refer to.
+pub(super) const GROUP: u32 = 1;
+
 /// Creates the interface in the container's namespace.
 pub(crate) async fn add(
     handle: &Handle,
@@ -47,6 +50,7 @@ pub(crate) async fn add(
         Mode::IpvlanL3s => ("ipvlan", ipvlan(IpVlanMode::L3S)),
     };
     message.attributes.push(LinkAttribute::NetNsFd(netns.as_raw_fd()));
+    message.attributes.push(LinkAttribute::Group(GROUP));
     message.attributes.extend(interface.mtu.map(LinkAttribute::Mtu));
     match handle.link().add(message).execute().await {
         Err(error) if link::is_missing(&error) => Err(NetworkError::NoDriver(driver)),

@@ -165,7 +165,7 @@ pub(crate) fn broadcast_and_multicast_stay_in_their_network() {
         assert_nothing_received(&sockets[2], "10.2.0.5");
         assert_nothing_received(&host, "127.0.0.1");
 
-        let anchor = fixture::run("sh", &["-c", "ip -br link show type bridge | cut -d' ' -f1"]);
+        let anchor = fixture::run("bash", &["-c", "ip -br link show type bridge | cut -d' ' -f1"]);
         fixture::run("ip", &["link", "delete", anchor.trim()]);
         expect_reachable(&sender, &["fe80::ff:fe00:3%eth0"]).await;
     });
