@@ -31,10 +31,11 @@ pub(super) fn read(
         );
         return None;
     }
-    if !mounts.iter().any(|(_, mount)| mount.is_node_local()) {
+    let has_options = |mount: &Mount| mount.volume.iter().any(|volume| !volume.options.is_empty());
+    if !mounts.iter().any(|(_, mount)| mount.is_node_local() && !has_options(mount)) {
         log.error(
             node.location,
-            format!("{path}: network, tmpfs and disposable volumes cannot be backed up"),
+            format!("{path}: cannot back up a volume that is disposable or has driver_opts"),
         );
     }
     if !section.has("dump") && !section.has("stop") {

@@ -11,6 +11,8 @@ pub(crate) enum BackupError {
         "restic is not installed; install it on that node, for example with \"apt install restic\""
     )]
     NotInstalled,
+    #[error("the repository must be an absolute directory or start with s3:")]
+    Location,
     #[error("cannot run restic: {0}")]
     Process(#[source] io::Error),
     #[error("restic {command} failed: {message}")]

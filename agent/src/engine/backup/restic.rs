@@ -80,6 +80,10 @@ impl<'a> Restic<'a> {
         secrets: &BackupSecrets,
         access: SandboxAccess,
     ) -> Result<Self, BackupError> {
+        // Other restic backends run further programs.
+        if !location.starts_with('/') && !location.starts_with("s3:") {
+            return Err(BackupError::Location);
+        }
         let path = std::env::var_os("PATH").unwrap_or_default();
         let mut programs = std::env::split_paths(&path).map(|dir| dir.join("restic"));
         let program = programs.find(|program| program.is_absolute() && program.is_file());

@@ -98,8 +98,9 @@ pub(crate) struct Snapshots {
 #[command(
     after_help = "Examples:\n  ctl volume restore shop_data\n  ctl volume restore shop_data 4f2a91c0 --node \
                   node-2\n\nTo restore a dump, stop the database's clients and load the dump into an empty \
-                  database:\n  ctl volume restore shop_data --as shop_dump\n  ctl volume reset shop_data\n  \
-                  ctl service wait shop_db\n  ctl volume export shop_dump | tar -xO | ctl exec -i shop_db psql \
+                  database:\n  ctl volume restore shop_data --as shop_dump\n  ctl service scale shop_db=0\n  \
+                  ctl volume reset shop_data\n  ctl service scale shop_db=1\n  \
+                  ctl volume export shop_dump | tar -xO | ctl exec -i shop_db psql \
                   -U postgres"
 )]
 pub(crate) struct Restore {

@@ -59,7 +59,7 @@ pub enum DeployError {
     Backup {
         /// The volume's name.
         name: String,
-        /// What is wrong with the policy.
+        /// The problem with the policy.
         error: PolicyError,
     },
     /// A port is already published by another service.
