@@ -15,6 +15,7 @@
 //!
 //! Unrecognized input is always reported as an error with its location, never ignored.
 
+mod data_policy;
 mod defaults;
 mod diagnostic;
 pub mod dotenv;

@@ -19,6 +19,7 @@ pub use project_bind_mounts::ProjectPath;
 pub(crate) use project_bind_mounts::writable_paths;
 pub use secrets_configs::PayloadFile;
 
+use crate::data_policy::DataPolicy;
 use crate::diagnostic::{Diagnostic, Log};
 use crate::project::SeccompFileError;
 use crate::syntax_tree::{Node, SourceLocation, Value};
@@ -99,7 +100,7 @@ pub(crate) struct ProjectIndex<'a> {
 pub(crate) struct Volume {
     /// Name of the volume on the node.
     pub(crate) name: String,
-    pub(crate) movable: bool,
+    pub(crate) policy: DataPolicy,
     /// Creation options, or `None` for an external volume.
     pub(crate) options: Option<VolumeOptions>,
 }
@@ -204,9 +205,9 @@ pub(crate) fn read(project: &Project, log: &mut Log) -> ConvertedStack {
         networks: network::owned_networks(&networks),
         volumes: volumes
             .iter()
-            .map(|(volume, movable)| {
+            .map(|(volume, policy)| {
                 let (name, options) = (volume.name.clone(), volume.options.clone());
-                (volume.key.clone(), Volume { name, movable: *movable, options })
+                (volume.key.clone(), Volume { name, policy: *policy, options })
             })
             .collect(),
         awaited: project.services().flat_map(|(_, service)| awaited_by(service)).collect(),

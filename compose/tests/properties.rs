@@ -115,7 +115,7 @@ const FILES: &[&str] = &[
     include_str!("golden/healthcheck.yml"),
     include_str!("golden/interpolation.yml"),
     include_str!("golden/modes.yml"),
-    include_str!("golden/movable_volumes.yml"),
+    include_str!("golden/data_policies.yml"),
     include_str!("golden/network_options.yml"),
     include_str!("golden/networks.yml"),
     include_str!("golden/networks_ipv6.yml"),

@@ -12,3 +12,4 @@ pub(crate) mod man_pages;
 pub(crate) mod platform;
 pub(crate) mod suggest;
 pub(crate) mod unsupported;
+pub(crate) mod volume_replicas;

@@ -459,7 +459,7 @@ configs: {page: {template_driver: golang, content: '{{.Service.Name}}.{{.Task.Sl
     let own = ["--like", "app_web", "--network", "none", "--tmpfs", "/etc/page", "ls", "/etc/page"];
     assert_eq!(run(&agent, &own), "", "explicit options should override the service's");
     assert_eq!(agent.must(&["volume", "ls", "-q"]), "app_data\n");
-    agent.must(&["stack", "rm", "-v", "app"]);
+    agent.must(&["stack", "rm", "-v", "--force", "app"]);
     assert_eq!(agent.must(&["volume", "ls", "-q"]), "");
 }
 

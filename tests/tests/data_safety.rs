@@ -1,4 +1,8 @@
 //! A task never starts on empty, stale or another slot's data unless the operator asked for it.
 
 pub(crate) mod backups;
+mod bind_mounts;
 pub(crate) mod moves;
+mod node_loss;
+mod project;
+mod replicas;

@@ -36,7 +36,7 @@ const DOCUMENTED_KEYS: [&str; 26] = [
     "x-shoal-affinity",
     "x-shoal-anti-affinity",
     "x-shoal-max-concurrent",
-    "x-shoal-movable",
+    "x-shoal-disposable",
     "x-shoal-priority",
     "x-shoal-progress-deadline",
     "x-shoal-schedule",

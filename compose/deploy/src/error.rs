@@ -35,19 +35,6 @@ pub enum DeployError {
         /// The limit in MiB.
         max: usize,
     },
-    /// The deploy would move a service away from the node that holds its data.
-    #[error(
-        "{service} has written to {path} on node {node}, and deploying from here would leave that data behind: \
-         deploy it there, or remove the service first"
-    )]
-    DataOnOtherNode {
-        /// The service's full name.
-        service: String,
-        /// The source of the writable bind mount.
-        path: String,
-        /// The name of the node that holds the data.
-        node: String,
-    },
     /// The managers rejected a specific part of the compose file.
     #[error("the cluster rejected the compose file\n{shown}")]
     Rejected {

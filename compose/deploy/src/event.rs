@@ -1,8 +1,7 @@
 //! Warnings and notices that do not stop a deploy.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-
-use crate::TreeError;
 
 /// Receives each [`Event`] as it occurs.
 pub type EventSink<'a> = &'a (dyn Fn(Event) + Sync);
@@ -10,27 +9,16 @@ pub type EventSink<'a> = &'a (dyn Fn(Event) + Sync);
 /// A warning or notice for the user. `Display` formats it as one line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// A file that is mounted read-write is copied for each task, so writes do not persist.
-    WritableCopy {
-        /// The file's path.
-        path: String,
+    /// Lists all mounts to which one notice applies.
+    Mounts {
+        /// The statement about the mounts.
+        notice: MountNotice,
+        /// The full names of the services, by a description of the volume or path that they mount.
+        sources: BTreeMap<String, BTreeSet<String>>,
     },
-    /// A service is constrained to the node that has its mounted files.
-    PinnedToNode {
-        /// The service's full name.
-        service: String,
+    /// A node did not report whether the mounts of its tasks have changed.
+    MountsUnchecked {
         /// The node's name.
-        node: String,
-        /// The paths that cannot be copied to other nodes, each with the reason.
-        paths: Vec<(String, TreeError)>,
-    },
-    /// A service moves away from an unavailable node that holds its data.
-    DataLeftBehind {
-        /// The service's full name.
-        service: String,
-        /// The source of the writable bind mount.
-        path: String,
-        /// The name of the node that holds the data.
         node: String,
     },
     /// No registry resolved an image's tag, so a service keeps its current digest.
@@ -80,26 +68,61 @@ pub enum Event {
     },
 }
 
+/// A statement about a group of mounts.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum MountNotice {
+    /// Project paths keep their services on the deploying node.
+    PinnedToNode {
+        /// The node's name.
+        node: String,
+    },
+    /// Volumes and host paths keep their services on the node where they first run.
+    PinnedToData,
+    /// Project paths are copied.
+    Copied,
+    /// Each node has its own directory at a project path.
+    PerNode,
+    /// Writable project files are copied, so writes do not persist.
+    WritableCopy,
+    /// Sources were replaced on the host, so their services are updated.
+    Replaced,
+}
+
+impl MountNotice {
+    fn write(&self, f: &mut fmt::Formatter<'_>, list: &str) -> fmt::Result {
+        match self {
+            Self::PinnedToNode { node } => write!(f, "Pinned to node {node}: {list}"),
+            Self::PinnedToData => write!(f, "Pinned to the node that has the data: {list}"),
+            Self::Copied => write!(
+                f,
+                "Copied to the nodes: {list}; changes need another deploy, unless the mount has \
+                 x-shoal-live"
+            ),
+            Self::PerNode => write!(f, "Separate on each node, and not copied: {list}"),
+            Self::WritableCopy => write!(
+                f,
+                "warning: each task gets a temporary copy of {list}; set x-shoal-live on a mount \
+                 whose writes must persist"
+            ),
+            Self::Replaced => write!(f, "Replaced on the host, so tasks restart: {list}"),
+        }
+    }
+}
+
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::WritableCopy { path } => write!(
+            Self::Mounts { notice, sources } => {
+                let entries = sources.iter().map(|(source, services)| {
+                    format!("{source} ({})", Vec::from_iter(services.iter().cloned()).join(", "))
+                });
+                notice.write(f, &entries.collect::<Vec<_>>().join(", "))
+            }
+            Self::MountsUnchecked { node } => write!(
                 f,
-                "each task gets its own copy of {}, and changes are lost when the task stops; \
-                 use :ro, a directory or a volume",
-                path.as_str()
+                "warning: cannot check node {node} for replaced or modified mounts; deploy again \
+                 when it responds"
             ),
-            Self::PinnedToNode { service: name, node, paths } => {
-                let reasons: Vec<_> =
-                    paths.iter().map(|(path, why)| format!("{path} {why}")).collect();
-                write!(f, "{name} is pinned to node {node}: {}", reasons.join("; "))
-            }
-            Self::DataLeftBehind { service, path: source, node: name } => {
-                write!(
-                    f,
-                    "warning: the data that {service} wrote to {source} remains on node {name}"
-                )
-            }
             Self::DigestKept { service, image: name } => write!(
                 f,
                 "warning: cannot resolve {name} in a registry; {service} keeps its current image"

@@ -23,7 +23,7 @@ mod submit;
 mod tests;
 
 pub use error::DeployError;
-pub use event::{Event, EventSink};
+pub use event::{Event, EventSink, MountNotice};
 pub use project::{load, read_files};
 pub use project_mounts::tree_digest;
 pub use project_source::{CredentialLookup, MAX_TREE_SIZE, ProjectSource, SourceError, TreeError};

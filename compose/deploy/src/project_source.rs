@@ -1,6 +1,7 @@
 //! The interface between a deploy and the storage that holds the project.
 
 use std::io;
+use std::time::SystemTime;
 
 use shoal_compose::{LoadOptions, ServiceBuild, SourceFile, Stack};
 use shoal_proto::v1::{FileTree, RegistryAuth};
@@ -51,6 +52,10 @@ pub trait ProjectSource: Sync {
     /// Fails if `path` is inaccessible. The error kind is `NotFound` if it does not exist.
     fn is_dir(&self, path: &str) -> io::Result<bool>;
 
+    /// Returns whether the file at `path` may have been written to after `time`. Replacing the file,
+    /// which a container cannot do to a mounted file, does not count.
+    fn is_modified_since(&self, path: &str, time: SystemTime) -> bool;
+
     /// Reads a file, or a directory recursively, that a service of `stack` mounts.
     ///
     /// # Errors
@@ -86,9 +91,15 @@ pub enum TreeError {
     /// The path does not exist, so the node creates it.
     #[error("will be created as an empty directory")]
     Missing,
-    /// The path is a directory that is mounted read-write.
-    #[error("is mounted writable (add :ro to copy it to all nodes)")]
+    /// The path is mounted read-write.
+    #[error("is writable")]
     Writable,
+    /// The file has changed since a task first mounted it read-write.
+    #[error("may have been modified by a task")]
+    Modified,
+    /// The mount has `x-shoal-live`.
+    #[error("has x-shoal-live")]
+    Live,
     /// A service has a writable mount that overlaps the path.
     #[error("is writable by {name}")]
     WrittenByService {

@@ -6,7 +6,7 @@ use shoal_compose::Stack;
 use shoal_proto::spec::image_name;
 use shoal_proto::v1::{
     DeployStackRequest, DeployStackResponse, ListServicesRequest, RegistryAuth, Service,
-    ServiceSpec, StackSpec,
+    ServiceSpec, StackSpec, VolumeReplicas,
 };
 use shoal_rpc::client::Client;
 use tonic::{Code, Status};
@@ -21,6 +21,10 @@ pub struct DeployOptions {
     pub resolve: ResolvePolicy,
     /// Whether to remove all services of the stack that the project does not define.
     pub prune: bool,
+    /// Whether to use this host's project paths even if services have written to them elsewhere.
+    pub relocate_paths: bool,
+    /// The choice for volumes that several replicas write to and for which none has been made.
+    pub volume_replicas: VolumeReplicas,
     /// Whether to store the user's registry credentials in the cluster, so that nodes can pull
     /// private images.
     pub send_credentials: bool,
@@ -39,8 +43,9 @@ pub async fn deploy(
     events: EventSink<'_>,
 ) -> Result<DeployStackResponse, DeployError> {
     let credentials = |image: &str| source.credentials(image);
-    project_mounts::resolve(client, source, stack, events).await?;
-    pin_images(client, &mut stack.spec, &options, &credentials, events).await?;
+    let current = current_services(client, &stack.spec.name).await?;
+    let notices = project_mounts::resolve(client, source, stack, &current, events).await?;
+    pin_images(client, &mut stack.spec, &current, &options, &credentials, events).await;
     let registry_auths = match options.send_credentials {
         true => credentials_by_service(&stack.spec, &credentials, events),
         false => BTreeMap::new(),
@@ -49,10 +54,13 @@ pub async fn deploy(
         spec: Some(stack.spec.clone()),
         prune: options.prune,
         registry_auths,
-        ..Default::default()
+        relocate_paths: options.relocate_paths,
+        volume_replicas: options.volume_replicas.into(),
     };
     let deployed = client.control.deploy_stack(request).await;
-    Ok(deployed.map_err(|status| deploy_error(stack, status))?.into_inner())
+    let deployed = deployed.map_err(|status| deploy_error(stack, status))?.into_inner();
+    notices.into_iter().for_each(events);
+    Ok(deployed)
 }
 
 /// Returns the services whose rollout the caller should wait for: all except orphaned, inactive and
@@ -69,27 +77,34 @@ pub fn awaited_services<'a>(
     })
 }
 
-async fn pin_images(
+/// Returns the specs of the stack's deployed services, by full name.
+async fn current_services(
     client: &mut Client,
-    stack: &mut StackSpec,
-    options: &DeployOptions,
-    credentials: CredentialLookup<'_>,
-    events: EventSink<'_>,
-) -> Result<(), Status> {
-    let request = ListServicesRequest { stack: stack.name.clone() };
+    stack: &str,
+) -> Result<BTreeMap<String, ServiceSpec>, Status> {
+    let request = ListServicesRequest { stack: stack.to_owned() };
     let services = match client.control.list_services(request).await {
         // The stack does not exist yet.
         Err(status) if status.code() == Code::NotFound => Vec::new(),
         listed => listed?.into_inner().services,
     };
-    let current = |spec: ServiceSpec| Some((spec.name.clone(), DeployedImage::of(&spec)?));
     let specs = services.into_iter().filter_map(|one| one.service?.spec);
-    let mut current: BTreeMap<String, DeployedImage> = specs.filter_map(current).collect();
+    Ok(specs.map(|spec| (spec.name.clone(), spec)).collect())
+}
+
+async fn pin_images(
+    client: &mut Client,
+    stack: &mut StackSpec,
+    current: &BTreeMap<String, ServiceSpec>,
+    options: &DeployOptions,
+    credentials: CredentialLookup<'_>,
+    events: EventSink<'_>,
+) {
+    let image = |name: &str| DeployedImage::of(current.get(name)?);
     let specs = stack.services.iter_mut().filter_map(|service| service.spec.as_mut());
-    let pinned = specs.map(|spec| PinTarget { current: current.remove(&spec.name), spec });
+    let pinned = specs.map(|spec| PinTarget { current: image(&spec.name), spec });
     pin(client, pinned.collect(), options.resolve, options.send_credentials, credentials, events)
         .await;
-    Ok(())
 }
 
 /// Looks up the credentials to store with a service that runs `image`. Emits a warning if there are

@@ -11,7 +11,7 @@ use crate::build::{BuildContext, Job};
 
 pub(crate) struct MemoryProject {
     compose: SourceFile,
-    files: BTreeMap<&'static str, &'static str>,
+    pub(crate) files: BTreeMap<&'static str, &'static str>,
     variables: BTreeMap<String, String>,
 }
 
@@ -57,11 +57,16 @@ impl ProjectSource for MemoryProject {
     }
 
     fn is_dir(&self, path: &str) -> io::Result<bool> {
-        self.read_text(path).map(|_| false)
+        let is_dir = self.files.keys().any(|file| file.starts_with(&format!("{path}/")));
+        if is_dir { Ok(true) } else { self.read_text(path).map(|_| false) }
+    }
+
+    fn is_modified_since(&self, path: &str, _: std::time::SystemTime) -> bool {
+        self.files.get(path) == Some(&"modified")
     }
 
     fn read_tree(&self, _: &Stack, _: &str) -> Result<FileTree, TreeError> {
-        Err(TreeError::Missing)
+        Ok(FileTree::default())
     }
 
     fn writing_service(&self, _: &Stack, _: &str) -> Option<String> {

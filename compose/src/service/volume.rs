@@ -3,6 +3,7 @@
 use shoal_proto::v1::{Mount, MountType};
 
 use super::deploy::bytes;
+use crate::data_policy::DataPolicy;
 use crate::diagnostic::Log;
 use crate::mapping_reader::Section;
 use crate::number;
@@ -111,12 +112,22 @@ fn read_mount(names: &ProjectIndex<'_>, mut section: Section<'_>, log: &mut Log)
         Some(MountType::Volume) => {
             if let Some(volume) = names.volumes.get(&source) {
                 mount.source.clone_from(&volume.name);
-                mount.disposable = volume.movable;
+                volume.policy.apply(&mut mount);
                 mount.external = volume.options.is_none();
                 mount.volume.clone_from(&volume.options);
             }
         }
         Some(MountType::Tmpfs) | None => {}
+    }
+    if kind == Some(MountType::Bind) {
+        DataPolicy::read(&mut section, log).apply(&mut mount);
+        // `project_bind_mounts` reads this key. Other host paths are never copied.
+        section.ignore(&["x-shoal-live"]);
+    } else {
+        for key in DataPolicy::KEYS {
+            section.reject(key, "is only valid for a bind mount or a top-level volume", log);
+        }
+        section.reject("x-shoal-live", "is only valid for a bind mount", log);
     }
     if let Some(mut bind) = section.subsection("bind") {
         mount.propagation = bind.text("propagation").unwrap_or_default();

@@ -290,6 +290,10 @@ const VOLUME: &[Attribute] = &[
             attr("subpath", Kind::Text),
         ]),
     ),
+    attr("x-shoal-disposable", Kind::Bool),
+    attr("x-shoal-live", Kind::Bool),
+    attr("x-shoal-replicas", Kind::Choice(&["shared", "separate"])),
+    attr("x-shoal-shared", Kind::Bool),
 ];
 
 const BIND: &[Attribute] = &[

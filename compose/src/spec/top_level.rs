@@ -37,7 +37,9 @@ pub(super) const VOLUME: &[Attribute] = &[
     attr("labels", LABELS),
     attr("name", Kind::Text),
     print_if_set("x-shoal-backup", Kind::Record(BACKUP)),
-    attr("x-shoal-movable", Kind::Bool),
+    attr("x-shoal-disposable", Kind::Bool),
+    attr("x-shoal-replicas", Kind::Choice(&["shared", "separate"])),
+    attr("x-shoal-shared", Kind::Bool),
 ];
 
 const BACKUP: &[Attribute] = &[

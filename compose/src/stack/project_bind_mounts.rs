@@ -20,6 +20,8 @@ pub struct ProjectPath {
     pub target: String,
     /// Absolute source path.
     pub path: String,
+    /// Whether tasks must mount the path itself, never a copy (`x-shoal-live`).
+    pub live: bool,
     /// Location of the mount source in the compose file.
     location: Diagnostic,
 }
@@ -79,6 +81,7 @@ pub(super) fn read(project: &Project, services: &[StackService], log: &Log) -> V
                 service: index,
                 target: mount.text_of("target")?.to_owned(),
                 path: source.as_text()?.to_owned(),
+                live: mount.is_true("x-shoal-live"),
                 location: log.diagnostic(source.location, message),
             })
         }));

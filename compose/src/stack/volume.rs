@@ -2,19 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use shoal_proto::spec::volume::{self, Kind, VolumeOptionError};
+use shoal_proto::spec::volume::{self, VolumeOptionError};
 use shoal_proto::v1::{StackVolume, VolumeOptions};
 
+use crate::data_policy::DataPolicy;
 use crate::diagnostic::Log;
 use crate::mapping_reader::Section;
 use crate::syntax_tree::{Key, Node};
 
-/// Returns each volume and whether its tasks may move to another node, which is true for
-/// `x-shoal-movable`, shared storage and tmpfs.
+/// Returns each volume with the policy for its mounts.
 pub(super) fn read<'a>(
     volumes: impl Iterator<Item = (&'a Key, &'a Node)>,
     log: &mut Log,
-) -> Vec<(StackVolume, bool)> {
+) -> Vec<(StackVolume, DataPolicy)> {
     let read = volumes.map(|(key, node)| {
         let mut section = Section::new(&format!("volumes.{}", key.name), node);
         section.parsed("driver", log, |driver| match driver {
@@ -26,7 +26,7 @@ pub(super) fn read<'a>(
         });
         let external = section.flag("external").unwrap_or(false);
         let labels = section.labels("labels");
-        let (options, kind) = options(&mut section, log);
+        let options = options(&mut section, log);
         let volume = StackVolume {
             key: key.name.clone(),
             name: section.text("name").unwrap_or_default(),
@@ -36,18 +36,15 @@ pub(super) fn read<'a>(
         };
         // Converted after the services, on which it depends.
         section.ignore(&["x-shoal-backup"]);
-        let movable = section.flag("x-shoal-movable").unwrap_or(false);
+        let policy = DataPolicy::read(&mut section, log);
         section.finish(log);
-        (volume, movable || matches!(kind, Kind::Shared | Kind::Memory))
+        (volume, policy)
     });
     read.collect()
 }
 
-/// Converts `driver_opts:` and returns the options with the kind of storage they select.
-fn options<M: FromIterator<(String, String)>>(
-    section: &mut Section<'_>,
-    log: &mut Log,
-) -> (M, Kind) {
+/// Converts `driver_opts:`.
+fn options<M: FromIterator<(String, String)>>(section: &mut Section<'_>, log: &mut Log) -> M {
     let path = section.key_path("driver_opts");
     let place = section.location_of("driver_opts").unwrap_or(section.location());
     let mut options = BTreeMap::new();
@@ -60,12 +57,8 @@ fn options<M: FromIterator<(String, String)>>(
             options.insert(key.name.clone(), value);
         }
     }
-    let kind = match volume::source(&options) {
-        Ok(source) => source.kind,
-        Err(error) => {
-            log.error(place, format!("{path}: {error}"));
-            Kind::Dir
-        }
-    };
-    (options.into_iter().collect(), kind)
+    if let Err(error) = volume::source(&options) {
+        log.error(place, format!("{path}: {error}"));
+    }
+    options.into_iter().collect()
 }

@@ -14,10 +14,10 @@ services:
       - type: volume
         source: data
         target: /data
-        x-shoal-movable: true
+        x-shoal-disposable: true
 volumes:
   data:
-    x-shoal-movable: yes
+    x-shoal-disposable: yes
     x-shoal-env: A
 x-shoal-strategy: pack
 x-shoal-proxy-protocol: true

@@ -1,5 +1,7 @@
 //! Implements the `ctl node` subcommands.
 
+mod drain;
+mod impact;
 mod pretty;
 mod reclaim;
 
@@ -13,7 +15,7 @@ use shoal_docker::object;
 use shoal_proto::ByteSize;
 use shoal_proto::v1::{
     GetInfoRequest, GetNodeRequest, ListNodesRequest, ListTasksRequest, ManagerState, Node,
-    NodeAvailability, NodeRole, RemoveNodeRequest, Resources, UpdateNodeRequest,
+    NodeAvailability, NodeRole, Resources, UpdateNodeRequest,
 };
 use tonic::Status;
 
@@ -38,6 +40,8 @@ pub(crate) enum Command {
     Update(Update),
     /// Give a rejoined or restored host the volumes, name and labels of its former node
     Reclaim(reclaim::Reclaim),
+    /// Move all tasks off a node, after listing the data and services that cannot move
+    Drain(drain::Drain),
     /// Promote one or more nodes to manager
     Promote {
         /// Node names or IDs
@@ -56,7 +60,7 @@ pub(crate) enum Command {
         /// Node names or IDs
         #[arg(required = true)]
         nodes: Vec<String>,
-        /// Remove nodes even if they are not down
+        /// Remove nodes even if they are not down, and do not prompt if data becomes unreachable
         #[arg(short, long)]
         force: bool,
     },
@@ -129,6 +133,9 @@ pub(crate) struct Update {
     /// Remove a node label
     #[arg(long, value_name = "NAME")]
     label_rm: Vec<String>,
+    /// Drain without a prompt even if services cannot move
+    #[arg(short, long, requires = "availability")]
+    force: bool,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -159,7 +166,10 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
             let requests = nodes.into_iter().map(request).collect();
             tasks::list(client, requests, &listing).await
         }
+        Command::Drain(args) => drain::run(client, args).await,
         Command::Update(update) => {
+            let accept_impact = matches!(update.availability, Some(Availability::Drain))
+                && impact::confirm_drain(client, &update.node, update.force).await?;
             let availability = update.availability.map(|availability| match availability {
                 Availability::Active => NodeAvailability::Active.into(),
                 Availability::Pause => NodeAvailability::Pause.into(),
@@ -168,9 +178,9 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
             let request = UpdateNodeRequest {
                 node: update.node.clone(),
                 availability,
+                accept_impact,
                 add_labels: labels(&update.label_add)?,
                 remove_labels: update.label_rm,
-                accept_impact: false,
                 role: update.role.map(|role| match role {
                     Role::Worker => NodeRole::Worker.into(),
                     Role::Manager => NodeRole::Manager.into(),
@@ -186,8 +196,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
         Command::Rm { nodes, force } => {
             let mut outcome = Batch::new();
             for node in nodes {
-                let request = RemoveNodeRequest { node: node.clone(), force, accept_impact: false };
-                outcome.add(client.control.remove_node(request).await, |_| node)?;
+                outcome.add(impact::remove(client, &node, force).await, |()| node.clone())?;
             }
             Ok(outcome.code)
         }

@@ -82,6 +82,9 @@ pub(crate) enum Command {
         /// Also delete the volumes that the stacks created, including their data, on all nodes
         #[arg(short, long, conflicts_with = "detach")]
         volumes: bool,
+        /// Do not prompt before deleting volumes
+        #[arg(short, long)]
+        force: bool,
     },
 }
 
@@ -126,7 +129,9 @@ pub(super) async fn run(
         Command::Logs { stack, args } => {
             logs::show(client, LogsRequest { stack, ..LogsRequest::default() }, &args).await
         }
-        Command::Rm { stacks, detach, volumes } => rm(client, stacks, detach, volumes).await,
+        Command::Rm { stacks, detach, volumes, force } => {
+            rm(client, stacks, detach, volumes, force).await
+        }
     }
 }
 
@@ -186,6 +191,7 @@ async fn rm(
     stacks: Vec<String>,
     detach: bool,
     volumes: bool,
+    force: bool,
 ) -> anyhow::Result<ExitCode> {
     let mut outcome = Batch::new();
     for stack in stacks {
@@ -193,6 +199,11 @@ async fn rm(
             true => Some(StackVolumes::load(client, &stack).await?),
             false => None,
         };
+        if let Some(volumes) = &volumes
+            && outcome.value(volumes.confirm(client, force).await).is_none()
+        {
+            continue;
+        }
         let request = RemoveStackRequest { stack: stack.clone() };
         let removed = match client.control.remove_stack(request).await {
             Err(status) if status.code() == Code::NotFound => {

@@ -81,12 +81,24 @@ impl Prune {
 
 async fn prune(client: &mut Client, args: &Prune) -> anyhow::Result<ExitCode> {
     let images = if args.all { "all unused images" } else { "untagged images" };
-    let volumes = if args.volumes { ", unused anonymous volumes" } else { "" };
+    let volumes = if args.volumes {
+        ", anonymous volumes that are unused or belong to those containers"
+    } else {
+        ""
+    };
     let cache =
         if args.all { "all build cache, including cache mounts" } else { "unused build cache" };
     let scope = if args.all_nodes { ", on each node" } else { "" };
     let what =
         format!("all stopped containers, unused networks{volumes}, {images}, and {cache}{scope}");
+    if args.volumes && !args.force {
+        let volumes = volume::Prune::anonymous(&args.filters);
+        all_nodes::for_each_node(client, args.all_nodes, async |client| {
+            volume::preview_prune(client, &volumes).await?;
+            Ok(ExitCode::SUCCESS)
+        })
+        .await?;
+    }
     if !args.force && !confirm(&what)? {
         return Ok(ExitCode::SUCCESS);
     }

@@ -1,5 +1,14 @@
 //! Implements the `ctl volume` subcommands.
 
+mod archive;
+mod backup;
+mod cluster_ls;
+mod operation;
+pub(super) mod records;
+mod recover;
+pub(super) mod relocate;
+mod remove;
+
 use std::hash::{BuildHasher, RandomState};
 use std::process::ExitCode;
 
@@ -7,17 +16,15 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use shoal_docker::filter::{Filter, FilterError, has_label, parse_bool, passes_filters, pattern};
 use shoal_docker::object;
-use shoal_proto::v1::{
-    CreateVolumeRequest, ListVolumesRequest, PruneVolumesRequest, Volume, VolumeRequest,
-};
-use tonic::Code;
+use shoal_proto::ByteSize;
+use shoal_proto::v1::{CreateVolumeRequest, ListVolumesRequest, PruneVolumesRequest, Volume};
+use tonic::Status;
 
 use super::container::options::pairs;
 use super::prune::{PruneFilter, print_reclaimed, report};
 use super::{ListArgs, inspect};
 use crate::client::Client;
-use crate::ui::batch_errors::Batch;
-use crate::ui::confirm::confirm;
+use crate::ui::confirm::{self, confirm};
 use crate::ui::listing::{Row, Table, label, labels};
 use crate::ui::natural_sort::natural_key;
 use crate::ui::output;
@@ -26,7 +33,7 @@ use crate::ui::output;
 pub(crate) enum Command {
     /// Create a volume on this node; an existing volume is left unchanged
     Create(Create),
-    /// List the volumes on this node
+    /// List the volumes on this node or in the cluster
     #[command(visible_alias = "list")]
     Ls(Ls),
     /// Back up a volume with restic and print the snapshot ID
@@ -35,15 +42,21 @@ pub(crate) enum Command {
     Snapshots(backup::Snapshots),
     /// Restore a backup into a new copy of a volume and switch its services to it
     Restore(backup::Restore),
+    /// Make the copy on a node the current copy of a volume or host path
+    Adopt(recover::Adopt),
+    /// Let services start with an empty volume or host path in place of their data
+    Reset(recover::Reset),
     /// Display detailed information on one or more volumes
     Inspect(inspect::TypedInspect),
     /// Remove unused volumes and their data from this node
+    ///
+    /// For a host path, or a volume whose node was removed, removes only the cluster's record.
     #[command(visible_alias = "remove")]
     Rm {
         /// Volume names
         #[arg(required = true, value_parser = NonEmptyStringValueParser::new())]
         volumes: Vec<String>,
-        /// Do not fail if a volume does not exist
+        /// Do not prompt if a service needs a volume, and do not fail if a volume does not exist
         #[arg(short, long)]
         force: bool,
     },
@@ -94,6 +107,9 @@ pub(crate) struct Ls {
     /// Filter output: name=PATTERN, label=…[=…], driver=…, dangling=true|false
     #[arg(short, long, value_name = "FILTER", value_parser = filter)]
     filter: Vec<Filter>,
+    /// List the volumes and writable host paths of all nodes, with size, users and last backup
+    #[arg(long)]
+    all_nodes: bool,
 }
 
 /// Options for `ctl volume prune`.
@@ -105,7 +121,8 @@ pub(crate) struct Prune {
     /// Do not prompt for confirmation
     #[arg(short, long)]
     pub(super) force: bool,
-    /// Provide filter values: name=PATTERN, label=…[=…], label!=…[=…], all=true (same as --all)
+    /// Provide filter values: name=PATTERN, label=…[=…], label!=…[=…], all=true (same as --all),
+    /// stale=true (only the copies left by a move, restore, adopt or reset)
     #[arg(long, value_name = "FILTER", value_parser = prune_filter)]
     pub(super) filter: Vec<Filter>,
 }
@@ -116,7 +133,7 @@ impl Prune {
         let filter = |key| move |value| Filter { key, value };
         let labels = filters.labels().into_iter().map(filter("label"));
         let others = filters.without_labels().into_iter().map(filter("label!"));
-        Self { all: false, force: true, filter: labels.chain(others).collect() }
+        Self { all: false, force: false, filter: labels.chain(others).collect() }
     }
 }
 
@@ -126,7 +143,8 @@ fn filter(text: &str) -> Result<Filter, FilterError> {
 }
 
 fn prune_filter(text: &str) -> Result<Filter, FilterError> {
-    Filter::with_pattern(text, &["name", "label", "label!", "all"])
+    let filter = Filter::with_pattern(text, &["name", "label", "label!", "all", "stale"])?;
+    if filter.key == "stale" { filter.boolean() } else { Ok(filter) }
 }
 
 fn matches(filters: &[Filter], volume: &Volume) -> bool {
@@ -134,7 +152,10 @@ fn matches(filters: &[Filter], volume: &Volume) -> bool {
         "name" => pattern(value).is_ok_and(|pattern| pattern.is_match(volume.name.as_bytes())),
         "label" => has_label(&volume.labels, value),
         "driver" => volume.driver == *value,
-        _ => parse_bool(value) == Some(volume.used_by.is_empty()),
+        _ => {
+            parse_bool(value)
+                == Some(volume.used_by.is_empty() && remove::dependents(volume).is_empty())
+        }
     })
 }
 
@@ -148,12 +169,15 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
             output::line(created.name)?;
             Ok(ExitCode::SUCCESS)
         }
+        Command::Adopt(args) => recover::adopt(client, args).await,
+        Command::Reset(args) => recover::reset(client, args).await,
+        Command::Ls(args) if args.all_nodes => cluster_ls::run(client, &args).await,
         Command::Ls(args) => ls(client, &args).await,
         Command::Backup(args) => backup::back_up(client, args).await,
         Command::Snapshots(args) => backup::snapshots(client, args).await,
         Command::Restore(args) => backup::restore(client, args).await,
         Command::Inspect(args) => args.run(client, inspect::Kind::Volume).await,
-        Command::Rm { volumes, force } => rm(client, volumes, force).await,
+        Command::Rm { volumes, force } => remove::run(client, volumes, force).await,
         Command::Prune(args) => prune(client, &args).await,
         Command::Move(args) => relocate::run(client, args).await,
         Command::Export(args) => archive::export(client, args).await,
@@ -211,34 +235,41 @@ fn row(volume: &Volume) -> Row {
     Row::new(&volume.name, fields)
 }
 
-async fn rm(client: &mut Client, volumes: Vec<String>, force: bool) -> anyhow::Result<ExitCode> {
-    let mut outcome = Batch::new();
-    for name in volumes {
-        let removed = client.volumes.remove_volume(VolumeRequest { name: name.clone() }).await;
-        let is_missing = removed.as_ref().is_err_and(|status| status.code() == Code::NotFound);
-        match force && is_missing {
-            true => output::line(name)?,
-            false => outcome.add(removed, |_| name)?,
-        }
-    }
-    Ok(outcome.code)
+/// Prints and returns the volumes that `args` would delete.
+pub(super) async fn preview_prune(
+    client: &mut Client,
+    args: &Prune,
+) -> Result<Vec<Volume>, Status> {
+    let request = PruneVolumesRequest { dry_run: true, ..prune_request(args) };
+    let selected = client.volumes.prune_volumes(request).await?.into_inner().selected;
+    let is_shown = |volume: &&Volume| !args.force || !remove::dependents(volume).is_empty();
+    let describe = |volume: &Volume| {
+        let stale = if volume.stale { ", stale copy" } else { "" };
+        let users = records::used_by(remove::dependents(volume));
+        format!("{} ({}){stale}{users}", volume.name, ByteSize(volume.size))
+    };
+    confirm::list("Volumes to delete", selected.iter().filter(is_shown).map(describe));
+    Ok(selected)
 }
 
-/// Describes the volumes that `args` would delete, for the confirmation prompt.
-fn prune_scope(args: &Prune) -> &'static str {
-    match prune_request(args).all {
-        true => "all unused volumes on this node, including their data",
-        false => "all unused anonymous volumes on this node",
-    }
-}
-
-pub(super) async fn prune(client: &mut Client, args: &Prune) -> anyhow::Result<ExitCode> {
-    if !args.force && !confirm(prune_scope(args))? {
+async fn prune(client: &mut Client, args: &Prune) -> anyhow::Result<ExitCode> {
+    let selected = preview_prune(client, args).await?;
+    if selected.is_empty() {
+        print_reclaimed(0)?;
         return Ok(ExitCode::SUCCESS);
     }
-    let mut freed = 0;
-    let code = remove_unused(client, args, &mut freed).await?;
-    print_reclaimed(freed)?;
+    if selected.iter().any(|volume| !remove::dependents(volume).is_empty()) {
+        confirm::accept("delete volumes that services need", args.force)?;
+    } else if !args.force && !confirm("these volumes and their data")? {
+        return Ok(ExitCode::SUCCESS);
+    }
+    // Spare the volumes that have become unused since they were listed.
+    let names = selected.iter().map(|volume| volume.name.clone()).collect();
+    let request = PruneVolumesRequest { names, ..prune_request(args) };
+    let pruned = client.volumes.prune_volumes(request).await?.into_inner();
+    records::wait_for_deletion(client, &selected).await;
+    let code = report("Volumes", &pruned.removed, &pruned.errors)?;
+    print_reclaimed(pruned.freed_bytes)?;
     Ok(code)
 }
 
@@ -255,13 +286,16 @@ pub(super) async fn remove_unused(
 
 fn prune_request(args: &Prune) -> PruneVolumesRequest {
     let is_all = |filter: &Filter| filter.key == "all" && parse_bool(&filter.value) == Some(true);
-    let all = args.all || args.filter.iter().any(is_all);
+    let stale = args.filter.iter().find(|filter| filter.key == "stale");
+    let stale = stale.and_then(|filter| parse_bool(&filter.value));
+    let all = args.all || stale == Some(true) || args.filter.iter().any(is_all);
     let values = |key| {
         let filters = args.filter.iter().filter(|filter| filter.key == key);
         filters.map(|filter| filter.value.clone()).collect()
     };
     PruneVolumesRequest {
         all,
+        stale,
         labels: values("label"),
         without_labels: values("label!"),
         name_patterns: values("name"),
@@ -270,7 +304,6 @@ fn prune_request(args: &Prune) -> PruneVolumesRequest {
 }
 
 #[cfg(test)]
-mod backup;
 mod tests {
     use clap::Parser;
 
@@ -280,13 +313,6 @@ mod tests {
     struct Line {
         #[command(flatten)]
         prune: Prune,
-    }
-
-    #[test]
-    fn prune_prompt_covers_named_volumes_whenever_they_are_deleted() {
-        let scope = |line: &str| prune_scope(&Line::parse_from(line.split(' ')).prune);
-        assert_eq!(scope("prune --filter all=true"), scope("prune --all"));
-        assert_ne!(scope("prune"), scope("prune --all"));
     }
 
     fn volume(name: &str, anonymous: bool, used_by: &[&str]) -> Volume {
@@ -337,7 +363,3 @@ mod tests {
         );
     }
 }
-
-mod archive;
-mod operation;
-pub(super) mod relocate;

@@ -2,8 +2,6 @@
 
 use std::process::ExitCode;
 
-use tonic::Status;
-
 use crate::ui::output;
 
 /// Reports each result as it arrives and tracks the overall exit code.
@@ -24,7 +22,7 @@ impl Batch {
     /// Returns an error if writing to stdout fails.
     pub(crate) fn add<T>(
         &mut self,
-        result: Result<T, Status>,
+        result: Result<T, impl Into<anyhow::Error>>,
         describe: impl FnOnce(T) -> String,
     ) -> anyhow::Result<()> {
         match self.value(result) {
@@ -35,11 +33,11 @@ impl Batch {
 
     /// Returns the value on success. Otherwise prints the error, records the failure and returns
     /// `None`.
-    pub(crate) fn value<T>(&mut self, result: Result<T, Status>) -> Option<T> {
+    pub(crate) fn value<T>(&mut self, result: Result<T, impl Into<anyhow::Error>>) -> Option<T> {
         match result {
             Ok(value) => Some(value),
-            Err(status) => {
-                output::print_error(&status.into());
+            Err(error) => {
+                output::print_error(&error.into());
                 self.code = ExitCode::FAILURE;
                 None
             }
@@ -49,15 +47,17 @@ impl Batch {
 
 #[cfg(test)]
 mod tests {
+    use tonic::Status;
+
     use super::*;
 
     #[test]
     fn any_failure_sets_exit_code() {
         let mut outcome = Batch::new();
-        assert_eq!(outcome.value(Ok(1)), Some(1));
+        assert_eq!(outcome.value(anyhow::Ok(1)), Some(1));
         assert_eq!(outcome.code, ExitCode::SUCCESS);
         assert_eq!(outcome.value::<i32>(Err(Status::not_found("no such service: x"))), None);
-        assert_eq!(outcome.value(Ok(2)), Some(2));
+        assert_eq!(outcome.value(anyhow::Ok(2)), Some(2));
         assert_eq!(outcome.code, ExitCode::FAILURE);
     }
 }

@@ -565,7 +565,7 @@ fn replacement_prefers_node_with_its_image_volumes() {
     manager.must(&["kill", task]);
     wait_for_logs(&["own 1 volume 1", "own 2 volume 2"]);
 
-    manager.must(&["node", "update", "--availability", "drain", node]);
+    manager.must(&["node", "update", "--force", "--availability", "drain", node]);
     let tasks = || manager.must(&["service", "ps", "db"]);
     until("the task starts with a new writable layer", tasks, |all| {
         all.contains(&format!("empty anonymous volumes; the previous data is on {node}"))
@@ -603,7 +603,7 @@ fn global_service_keeps_data_across_drain() {
     let agent = start();
     create_service(&agent, "each", "100ms", &["--mode", "global"]);
     let node = agent.must(&["node", "ls", "-q"]);
-    agent.must(&["node", "update", "--availability", "drain", node.trim()]);
+    agent.must(&["node", "update", "--force", "--availability", "drain", node.trim()]);
     until("the task has stopped", || agent.must(&["ps", "-q"]), String::is_empty);
     agent.must(&["node", "update", "--availability", "active", node.trim()]);
     assert_eq!(files_at_start(&agent, "each", 2), "start kept own");

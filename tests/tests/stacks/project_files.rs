@@ -156,7 +156,10 @@ services:
     image: busybox
     command: /start
     stop_grace_period: 0s
-    volumes: ['./start:/start:ro', './conf:/etc/app:ro', './own.conf:/etc/own.conf']
+    volumes:
+      - ./start:/start:ro
+      - ./conf:/etc/app:ro
+      - {type: bind, source: ./own.conf, target: /etc/own.conf, x-shoal-disposable: true}
     deploy: {mode: global, update_config: {parallelism: 0, monitor: 0s}}
   db:
     image: busybox
@@ -173,7 +176,7 @@ services:
     fs::write(dir.join("start"), script).unwrap();
     fs::set_permissions(dir.join("start"), Permissions::from_mode(0o755)).unwrap();
     let stderr = must_deploy(agent, &dir, "app");
-    assert!(stderr.contains("app_db is pinned to node m1"), "{stderr}");
+    assert!(stderr.contains("data is writable (app_db)"), "{stderr}");
     let file = || fs::read_to_string(dir.join("data/file")).unwrap_or_default();
     until("db writes to the project directory", file, |text| text == "here\n");
     let logs = || agent.must(&["service", "logs", "--no-task", "app_web"]);
@@ -228,7 +231,7 @@ secrets: {key: {file: key}}
     fs::write(dir.join("app/key"), "checked in").unwrap();
     fs::write(dir.join("key"), "secret").unwrap();
     let stderr = must_deploy(agent, &dir, "app");
-    assert!(stderr.contains("app_reader is pinned to node m1"), "{stderr}");
+    assert!(stderr.contains("www is writable by app_writer (app_reader)"), "{stderr}");
     agent.must(&["exec", "app_writer", "touch", "/out/new"]);
     agent.must(&["exec", "app_reader", "ls", "/www/new"]);
     agent.must(&["exec", "app_nested", "touch", "/app/data/new"]);
@@ -545,7 +548,7 @@ volumes: {kept: {}}
     assert!(like.stderr.contains("creating the container on node w2"), "{}", like.stderr);
     let here = agent.ctl(&["run", "--rm", "--volumes-from", "app_site.1", "busybox", "true"]);
     assert!(here.stderr.contains("app_site.1 is on node w2"), "{here:#?}");
-    agent.must(&["stack", "rm", "-v", "app"]);
+    agent.must(&["stack", "rm", "-v", "--force", "app"]);
     for agent in cluster.agents() {
         let left = agent.must(&["volume", "ls", "-q"]);
         assert!(!left.contains("app_kept"), "{left}");

@@ -282,7 +282,8 @@ pub(super) fn prepare_sources<'a>(
         let source = source.filter(|_| mount.create_host_path).ok_or_else(|| missing(mount))?;
         if looks_like_file(&mount.source) || looks_like_file(&mount.target) {
             return Err(format!(
-                "{}; not creating a directory because the path looks like a file",
+                "{}; not creating a directory because the path looks like a file: create it with \
+                 \"touch\" or \"mkdir -p\"",
                 missing(mount)
             ));
         }

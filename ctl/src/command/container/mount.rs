@@ -182,7 +182,6 @@ pub(in crate::command) fn from_fields(fields: &[String]) -> Result<Mount, String
         if mount.source.is_empty() && source.kind != Kind::Dir {
             return Err("a volume with options needs a name: source=".to_owned());
         }
-        mount.disposable = matches!(source.kind, Kind::Shared | Kind::Memory);
     }
     if !mount.target.starts_with('/') {
         return Err("a mount needs target=, an absolute path in the container".to_owned());
@@ -279,8 +278,8 @@ mod tests {
         let shared =
             "src=a,dst=/b,volume-opt=type=nfs,volume-opt=device=:/a,\"volume-opt=o=addr=h,ro\"";
         let shared = mount(shared).unwrap();
-        assert_eq!(shared.volume.unwrap().options["o"], "addr=h,ro");
-        assert!(shared.disposable, "an NFS volume is available on every node");
+        assert_eq!(shared.volume.as_ref().unwrap().options["o"], "addr=h,ro");
+        assert!(!shared.is_node_local(), "an NFS volume is available on every node");
         for wrong in ["dst=/b,volume-opt=type=tmpfs", "src=a,dst=/b,volume-opt=type=nfs"] {
             assert!(mount(wrong).is_err(), "{wrong}");
         }

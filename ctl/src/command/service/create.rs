@@ -93,7 +93,9 @@ pub(super) async fn run(client: &mut Client, args: Create) -> anyhow::Result<Exi
     args.options.pin(client, &mut spec, None).await;
     let registry_auth = args.options.login(&spec);
     let request = CreateServiceRequest { spec: Some(spec), registry_auth };
-    let Some(service) = client.control.create_service(request).await?.into_inner().service else {
+    let response = client.control.create_service(request).await?.into_inner();
+    output::warnings(&response.warnings);
+    let Some(service) = response.service else {
         bail!("service {name} was removed while it was being created");
     };
     output::line(&service.id)?;

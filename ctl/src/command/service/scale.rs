@@ -8,6 +8,7 @@ use clap::Args;
 use shoal_proto::v1::ScaleServiceRequest;
 
 use super::wait::Wait;
+use crate::cli::volume_replicas::VolumeReplicasFlag;
 use crate::client::Client;
 use crate::ui::output;
 
@@ -20,6 +21,8 @@ pub(crate) struct Scale {
     #[arg(required = true, value_name = "SERVICE=REPLICAS", value_parser = replicas)]
     services: Vec<(String, u64)>,
     #[command(flatten)]
+    volume_replicas: VolumeReplicasFlag,
+    #[command(flatten)]
     wait: Wait,
 }
 
@@ -31,10 +34,11 @@ fn replicas(text: &str) -> Result<(String, u64), String> {
 
 pub(super) async fn run(client: &mut Client, args: Scale) -> anyhow::Result<ExitCode> {
     let mut scaled = Vec::new();
+    let volume_replicas = args.volume_replicas.choice().into();
     for (service, replicas) in args.services {
-        let request =
-            ScaleServiceRequest { service: service.clone(), replicas, ..Default::default() };
+        let request = ScaleServiceRequest { service: service.clone(), replicas, volume_replicas };
         let response = client.control.scale_service(request).await?.into_inner();
+        output::warnings(&response.warnings);
         let Some(changed) = response.service else {
             bail!("service {service} was removed while it was being scaled");
         };

@@ -110,7 +110,9 @@ pub(super) async fn run(client: &mut Client, args: Update) -> anyhow::Result<Exi
     let registry_auth = args.options.login(&spec);
     let request =
         UpdateServiceRequest { service: service.id, version, spec: Some(spec), registry_auth };
-    let Some(changed) = client.control.update_service(request).await?.into_inner().service else {
+    let response = client.control.update_service(request).await?.into_inner();
+    output::warnings(&response.warnings);
+    let Some(changed) = response.service else {
         bail!("service {} was removed during the update", args.service);
     };
     output::line(&args.service)?;

@@ -16,6 +16,7 @@ use super::build::before_deploy;
 use super::files::{Files, LoadedStack};
 use super::project_source::report;
 use super::variables::is_on;
+use crate::cli::volume_replicas::VolumeReplicasFlag;
 use crate::client::Client;
 use crate::ui::confirm::confirm;
 use crate::ui::output;
@@ -25,7 +26,7 @@ use crate::ui::rollout_progress::{WaitOptions, awaited, wait_for_rollout};
 ///
 /// Creates new services, applies rolling updates to changed services, and removes services that
 /// were deleted from the file. Redeploying an unchanged file updates only services whose image tags
-/// now point to a different digest.
+/// now point to a different digest, or whose bind mount sources were replaced on the host.
 ///
 /// Services in the stack that came from a different file are kept unless you pass --prune or
 /// confirm their removal. Services with inactive profiles are always kept.
@@ -69,6 +70,14 @@ pub(crate) struct Deploy {
     /// Do not build images; use local or registry images
     #[arg(long, overrides_with = "build")]
     no_build: bool,
+
+    /// Use this node's project paths even if services have written to them on another node; no data
+    /// is copied
+    #[arg(long)]
+    relocate_paths: bool,
+
+    #[command(flatten)]
+    volume_replicas: VolumeReplicasFlag,
 
     /// Exit immediately instead of waiting for the services to converge
     #[arg(short, long)]
@@ -169,13 +178,13 @@ pub(super) async fn run(
     let options = DeployOptions {
         resolve: args.resolve_image.into(),
         prune: orphan_policy == OrphanPolicy::Remove,
+        relocate_paths: args.relocate_paths,
+        volume_replicas: args.volume_replicas.choice(),
         send_credentials: args.with_registry_auth,
     };
     let deployed =
         deploy(client, &source, &mut stack, options, &output::note).await.map_err(report)?;
-    for warning in &deployed.warnings {
-        output::note(format!("warning: {warning}"));
-    }
+    output::warnings(&deployed.warnings);
     for (verb, services) in [
         ("Creating", &deployed.created),
         ("Updating", &deployed.updated),

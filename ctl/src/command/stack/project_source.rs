@@ -6,6 +6,7 @@ mod file_tree;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
+use std::time::{Duration, SystemTime};
 
 use shoal_compose::{LoadOptions, ServiceBuild, SourceFile, Stack};
 use shoal_deploy::{DeployError, ProjectSource, SourceError, TreeError};
@@ -17,6 +18,9 @@ use crate::command::build::context::Source;
 use crate::command::build::run::Job;
 use crate::host::credentials;
 use crate::host::untrusted_path::{ResolveMode, is_in_volume, read_all};
+
+/// How long after its creation a file may still be receiving its initial content.
+const INITIAL_WRITE_PERIOD: Duration = Duration::from_millis(100);
 
 impl ProjectSource for ProjectInput {
     type Context = Source;
@@ -43,6 +47,17 @@ impl ProjectSource for ProjectInput {
 
     fn is_dir(&self, path: &str) -> io::Result<bool> {
         Ok(fs::metadata(path)?.is_dir())
+    }
+
+    fn is_modified_since(&self, path: &str, time: SystemTime) -> bool {
+        let times = fs::metadata(path).and_then(|file| Ok((file.created(), file.modified()?)));
+        match times {
+            Ok((Ok(created), modified)) if created > time => {
+                modified.duration_since(created).is_ok_and(|later| later > INITIAL_WRITE_PERIOD)
+            }
+            Ok((_, modified)) => modified > time,
+            Err(_) => true,
+        }
     }
 
     fn read_tree(&self, stack: &Stack, path: &str) -> Result<FileTree, TreeError> {

@@ -5,16 +5,17 @@ use std::time::Duration;
 
 use shoal_docker::filter::wildcard;
 use shoal_proto::v1::{
-    GetInfoRequest, ListNodesRequest, ListStacksRequest, ListVolumesRequest, NodeState, StackSpec,
-    Volume, VolumeRequest,
+    ClusterVolume, ClusterVolumeRequest, GetInfoRequest, ListNodesRequest, ListStacksRequest,
+    ListVolumesRequest, NodeState, StackSpec, Volume, VolumeRequest,
 };
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
 use crate::client::Client;
+use crate::command::volume::records;
 use crate::stream_resume::RETRY_INTERVAL;
 use crate::ui::batch_errors::Batch;
-use crate::ui::output;
+use crate::ui::{confirm, output};
 
 /// How long to retry while the node still considers a volume in use by the removed tasks.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -26,11 +27,22 @@ const STACK_LABEL: &str = "com.docker.stack.namespace";
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct StackVolumes {
     stack: String,
+    /// Full names of the stack's services.
+    services: Vec<String>,
     /// Volume name patterns, with template placeholders replaced by `*`.
     names: Vec<String>,
     /// Patterns to keep: external volumes, even if this stack once created them, and volumes of
     /// other stacks.
     external: Vec<String>,
+}
+
+/// A stack's volumes on one node.
+struct NodeVolumes {
+    name: String,
+    is_local: bool,
+    /// `None` if the node is unreachable. `volumes` then has only the names that it last reported.
+    client: Option<Client>,
+    volumes: Vec<Volume>,
 }
 
 impl StackVolumes {
@@ -54,11 +66,18 @@ impl StackVolumes {
         let shared =
             others.iter().flat_map(|other| &other.volumes).map(|volume| volume.name.clone());
         let external = names(true).into_iter().chain(shared).collect();
-        Self { stack: spec.name.clone(), names: names(false), external }
+        let services = spec.services.iter().map(|one| format!("{}_{}", spec.name, one.name));
+        Self {
+            stack: spec.name.clone(),
+            services: services.collect(),
+            names: names(false),
+            external,
+        }
     }
 
     fn matches_name(&self, name: &str) -> bool {
-        let fits = |pattern: &String| wildcard(pattern, name);
+        let fits =
+            |pattern: &String| wildcard(pattern, name) || wildcard(pattern, source_name(name));
         self.names.iter().any(fits) && !self.external.iter().any(fits)
     }
 
@@ -67,61 +86,117 @@ impl StackVolumes {
         self.matches_name(&volume.name) && volume.labels.get(STACK_LABEL) == Some(&self.stack)
     }
 
-    /// Lists the stack's volumes on the client's node.
-    async fn list_on_node(&self, client: &mut Client) -> Result<Vec<String>, Status> {
-        let all = client.volumes.list_volumes(ListVolumesRequest { sizes: false }).await?;
-        let own = all.into_inner().volumes.into_iter().filter(|volume| self.owns(volume));
-        Ok(own.map(|volume| volume.name).collect())
+    /// Returns the stack's volumes on each node, and the records of those whose node was removed.
+    async fn find(
+        &self,
+        client: &mut Client,
+    ) -> anyhow::Result<(Vec<NodeVolumes>, Vec<ClusterVolume>)> {
+        let own = client.control.get_info(GetInfoRequest {}).await?.into_inner().node_id;
+        let nodes =
+            client.control.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
+        let mut lost = records::list(client).await?;
+        lost.retain(|record| {
+            self.matches_name(&record.name)
+                && record.users.iter().any(|user| self.services.contains(&user.service))
+                && !records::is_path(record)
+                && nodes.iter().all(|node| node.id != record.node_id)
+        });
+        let mut found = Vec::new();
+        for node in nodes {
+            let reported = node.description.unwrap_or_default().volumes.into_keys();
+            let reported = reported.filter(|name| self.matches_name(name));
+            let mut volumes: Vec<_> =
+                reported.map(|name| Volume { name, ..Volume::default() }).collect();
+            let is_ready = node.status.is_some_and(|status| status.state() == NodeState::Ready);
+            let is_local = node.id == own;
+            let mut client = match is_local {
+                true => Some(client.clone()),
+                false if volumes.is_empty() => continue,
+                false if is_ready => Some(client.for_node(&node.id).await?),
+                false => None,
+            };
+            if let Some(reachable) = &mut client {
+                match reachable.volumes.list_volumes(ListVolumesRequest { sizes: false }).await {
+                    Ok(listed) => {
+                        volumes = listed.into_inner().volumes;
+                        volumes.retain(|volume| self.owns(volume));
+                    }
+                    Err(_) => client = None,
+                }
+            }
+            let name = node.spec.unwrap_or_default().name;
+            found.push(NodeVolumes { name, is_local, client, volumes });
+        }
+        Ok((found, lost))
+    }
+
+    /// Lists the volumes and, if there are any, requires consent to delete them.
+    pub(super) async fn confirm(&self, client: &mut Client, force: bool) -> anyhow::Result<()> {
+        let (nodes, lost) = self.find(client).await?;
+        let mut lines: Vec<String> = lost.iter().map(records::describe).collect();
+        for node in &nodes {
+            lines.extend(node.volumes.iter().map(|volume| {
+                let kind = if volume.stale { "stale copy of" } else { "volume" };
+                let users = records::used_by(&volume.services);
+                format!("{kind} {} on {}{users}", volume.name, node.name)
+            }));
+        }
+        if lines.is_empty() {
+            return Ok(());
+        }
+        confirm::list("Data to delete", lines);
+        confirm::accept(&format!("delete the volumes of stack {}", self.stack), force)
     }
 
     /// Removes the volumes from all nodes once they are unused. Volumes on unreachable nodes are
     /// reported and cause a failure exit code.
     pub(super) async fn remove(&self, client: &mut Client) -> anyhow::Result<ExitCode> {
-        if self.names.is_empty() {
-            return Ok(ExitCode::SUCCESS);
-        }
-        let mut outcome = Batch::new();
-        for name in self.list_on_node(client).await? {
-            let removed = remove(client, &name).await;
-            outcome.add(removed, |()| format!("Removing volume {name}"))?;
-        }
-        let own = client.control.get_info(GetInfoRequest {}).await?.into_inner().node_id;
-        let nodes =
-            client.control.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
-        for node in nodes.into_iter().filter(|node| node.id != own) {
-            let mut names =
-                Vec::from_iter(node.description.unwrap_or_default().volumes.into_keys());
-            names.retain(|name| self.matches_name(name));
-            let node_name = node.spec.unwrap_or_default().name;
-            if names.is_empty() {
-                continue;
-            }
-            if node.status.is_none_or(|status| status.state() != NodeState::Ready) {
+        let (nodes, lost) = self.find(client).await?;
+        let (mut outcome, mut deleted) = (Batch::new(), Vec::new());
+        for NodeVolumes { name: node, is_local, client, volumes } in nodes {
+            let Some(mut client) = client else {
+                let names: Vec<String> = volumes.into_iter().map(|volume| volume.name).collect();
                 let names = match names.iter().all(|name| self.names.contains(name)) {
                     true => names.join(" "),
                     false => format!("$(ctl volume ls -q -f label={STACK_LABEL}={})", self.stack),
                 };
                 output::note(format!(
-                    "error: cannot remove volumes from unreachable node {node_name}; run this there \
+                    "error: cannot remove volumes from unreachable node {node}; run this there \
                      later: ctl volume rm {names}"
                 ));
                 outcome.code = ExitCode::FAILURE;
                 continue;
-            }
-            let of_node = |status: Status| {
-                Status::new(status.code(), format!("node {node_name}: {}", status.message()))
             };
-            let mut remote = client.for_node(&node.id).await?;
-            for name in outcome
-                .value(self.list_on_node(&mut remote).await.map_err(of_node))
-                .unwrap_or_default()
-            {
-                let removed = remove(&mut remote, &name).await.map_err(of_node);
-                outcome.add(removed, |()| format!("Removing volume {name} from {node_name}"))?;
+            let from = if is_local { String::new() } else { format!(" from {node}") };
+            for volume in volumes {
+                let removed = remove(&mut client, &volume.name).await.map_err(|status| {
+                    Status::new(status.code(), format!("node {node}: {}", status.message()))
+                });
+                if outcome.value(removed).is_some() {
+                    output::line(format!("Removing volume {}{from}", volume.name))?;
+                    deleted.push(volume);
+                }
             }
         }
+        for record in lost {
+            let request = ClusterVolumeRequest { volume: record.id };
+            match client.control.remove_cluster_volume(request).await {
+                // The leader has already dropped the record of a volume that was never created.
+                Err(status) if status.code() == Code::NotFound => {}
+                removed => outcome.add(removed, |_| format!("Removing volume {}", record.name))?,
+            }
+        }
+        records::wait_for_deletion(client, &deleted).await;
         Ok(outcome.code)
     }
+}
+
+/// Returns the name in the compose file of a volume `NAME[.slotN][.stale-N]`.
+fn source_name(name: &str) -> &str {
+    [".stale-", ".slot"].into_iter().fold(name, |name, marker| match name.rsplit_once(marker) {
+        Some((source, number)) if number.parse::<u64>().is_ok() => source,
+        _ => name,
+    })
 }
 
 async fn remove(client: &mut Client, name: &str) -> Result<(), Status> {
@@ -177,6 +252,8 @@ mod tests {
             ("shop_db", Some("other"), false),
             ("shop_kept-data", Some("shop"), false),
             ("shop_both-data", Some("shop"), false),
+            ("shop_db.slot2.stale-1", Some("shop"), true),
+            ("shop_db.slots", Some("shop"), false),
             ("shop_db2", Some("shop"), false),
             ("shop_7-data", Some("shop"), true),
             ("shop_old-data", None, false),

@@ -7,9 +7,8 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use indicatif::{ProgressBar, ProgressStyle};
 use shoal_proto::v1::{
-    ClusterVolume, GetServiceRequest, ListClusterVolumesRequest, ListVolumesRequest,
-    VolumeOperation, VolumeOperationKind as Kind, VolumeOperationRequest, VolumeOperationStatus,
-    VolumePhase,
+    ClusterVolume, GetServiceRequest, ListVolumesRequest, VolumeOperation,
+    VolumeOperationKind as Kind, VolumeOperationRequest, VolumeOperationStatus, VolumePhase,
 };
 use tokio::signal::ctrl_c;
 use tokio::time::sleep;
@@ -180,9 +179,8 @@ pub(super) async fn records(
     client: &mut Client,
     text: &str,
 ) -> Result<Vec<ClusterVolume>, tonic::Status> {
-    let listed = client.control.list_cluster_volumes(ListClusterVolumesRequest {}).await?;
-    let mut volumes = listed.into_inner().volumes;
-    volumes.retain(|one| one.name == text || format!("{}@{}", one.name, one.node_name) == text);
+    let mut volumes = super::records::list(client).await?;
+    volumes.retain(|record| super::records::is_named(record, text));
     Ok(volumes)
 }
 

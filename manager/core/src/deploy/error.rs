@@ -18,9 +18,8 @@ pub enum DeployError {
     /// Several replicas would write to a volume, and no choice says whether they share it.
     #[error(
         "service {service}: {replicas} replicas would write to volume {volume}, which exists on \
-         one node only; add one of these lines to the volume in the compose file:\n  \
-         x-shoal-replicas: shared    # all replicas run on one node and share the volume\n  \
-         x-shoal-replicas: separate  # each replica has its own volume\n\
+         one node only; add \"x-shoal-replicas: shared\" (one node, one volume) or \
+         \"x-shoal-replicas: separate\" (a volume per replica) to the volume in the compose file, \
          or pass --volume-replicas shared|separate to deploy or scale, or add \
          volume-replicas=shared|separate to --mount"
     )]

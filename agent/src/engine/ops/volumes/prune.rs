@@ -53,7 +53,7 @@ fn selector(request: PruneVolumesRequest) -> Result<impl Fn(&Volume) -> bool, Op
     Ok(move |volume: &Volume| {
         volume.used_by.is_empty()
             && (request.all || volume.anonymous)
-            && request.stale.is_none_or(|stale| !stale)
+            && request.stale.is_none_or(|stale| stale == volume.stale)
             && (request.names.is_empty() || request.names.contains(&volume.name))
             && (names.is_empty() || names.is_match(volume.name.as_bytes()))
             && label_filters::matches(&volume.labels, &request.labels, &request.without_labels)

@@ -11,6 +11,7 @@ use shoal_proto::v1::{
 use tonic::{Code, Status};
 
 use crate::client::Client;
+use crate::command::volume::records;
 use crate::ui::output;
 
 /// The chosen node and the task slots that the container imitates on it.
@@ -47,7 +48,22 @@ impl TargetNode {
                 // compromised node can claim to have any volume.
                 let constraints = task.placement.clone().unwrap_or_default().constraints;
                 let fit = client.control.list_nodes(ListNodesRequest { constraints }).await?;
-                choose_node(&task, &tasks, &fit.into_inner().nodes)
+                let fit = fit.into_inner().nodes;
+                // Another node may have a stale or unrelated volume of the same name.
+                let current = records::list(client).await?.into_iter().find(|record| {
+                    let is_first = !record.per_node && record.slot <= 1;
+                    let is_used = records::services(record).contains(&spec.name);
+                    is_first && is_used && !record.node_id.is_empty()
+                });
+                match current {
+                    Some(record) => {
+                        let is_eligible = fit.iter().any(|node| node.id == record.node_id);
+                        let data = records::describe(&record);
+                        anyhow::ensure!(is_eligible, "no eligible node has {data}");
+                        Some(record.node_id)
+                    }
+                    None => choose_node(&task, &tasks, &fit),
+                }
             }
             false => None,
         };
@@ -99,8 +115,9 @@ async fn tasks_of(client: &mut Client, service: &str) -> Result<Vec<Task>, Statu
 fn local_mount_sources(task: &TaskSpec) -> impl Iterator<Item = &str> {
     let mounts = task.container.iter().flat_map(|container| &container.mounts);
     let own = mounts.filter(|mount| {
-        let is_own = matches!(mount.r#type(), MountType::Volume | MountType::Bind);
-        is_own && !mount.source.is_empty() && !mount.disposable
+        // Host system paths pin no task, but their content still depends on the node.
+        let is_host_path = mount.r#type() == MountType::Bind && !mount.shared_storage;
+        is_host_path || mount.is_node_local()
     });
     own.map(|mount| mount.source.as_str())
 }

@@ -8,6 +8,7 @@ use shoal_proto::v1::{
     Affinity, ConcurrencyPolicy, ContainerSpec, EndpointMode, MountType, PayloadKind, Placement,
     PlacementStrategy, PortSpec, PublishMode, Resources, RestartCondition, Service, ServiceCounts,
     ServiceSpec, TaskSpec, UpdateConfig, UpdateFailureAction, UpdateOrder, UpdateState,
+    VolumeReplicas,
 };
 use shoal_proto::{ByteSize, ProtoDuration};
 
@@ -291,7 +292,15 @@ fn mounts(page: &mut DetailView, container: &ContainerSpec) {
             page.field("Type", kind);
             page.field("Read Only", mount.read_only);
             if mount.disposable {
-                page.field("Movable", true);
+                page.field("Disposable", true);
+            }
+            if mount.shared_storage {
+                page.field("Shared Storage", true);
+            }
+            match mount.replicas() {
+                VolumeReplicas::Unspecified => {}
+                VolumeReplicas::Shared => page.field("Replicas", "shared"),
+                VolumeReplicas::Separate => page.field("Replicas", "separate"),
             }
         });
     }

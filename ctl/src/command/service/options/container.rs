@@ -8,10 +8,12 @@ use clap::Args;
 use shoal_proto::api::time::proto_duration;
 use shoal_proto::spec::ulimit;
 use shoal_proto::units::duration;
-use shoal_proto::v1::{ContainerSpec, Mount, PayloadReference, Ulimit};
+use shoal_proto::v1::{ContainerSpec, Mount, MountType, PayloadReference, Ulimit};
 
 use super::shellwords::ShellWords;
 use super::{secrets_configs, upsert};
+use crate::cli::bool_flag::parse_bool;
+use crate::cli::volume_replicas::ReplicasChoice;
 use crate::command::container::health::Health;
 use crate::command::container::host_config::HostConfigArgs;
 use crate::command::container::mount;
@@ -29,8 +31,11 @@ pub(super) struct Container {
     /// Set a container label (NAME=VALUE)
     #[arg(long, alias = "container-label-add", value_name = "LABEL")]
     container_label: Vec<String>,
-    /// Attach a filesystem mount (type=volume|bind|tmpfs|image,source=…,target=…,readonly,…). With
-    /// volume-movable, a task may move to another node without the volume's data
+    /// Attach a filesystem mount (type=volume|bind|tmpfs|image,source=…,target=…,readonly,…)
+    ///
+    /// A named volume or writable bind mount keeps tasks on the node that has the data, unless it is
+    /// marked shared-storage (the same on all nodes) or disposable (may start empty).
+    /// volume-replicas=shared|separate chooses one volume for all replicas or one for each.
     #[arg(long, alias = "mount-add", value_parser = parse_mount)]
     mount: Vec<Mount>,
     /// Expose a secret: NAME (mounted in /run/secrets),
@@ -93,14 +98,20 @@ pub(super) struct Container {
 }
 
 /// Parses a service's `--mount`. Unlike for standalone containers, bind sources must be absolute,
-/// and volumes may be templated or movable.
+/// volume names may be templated, and options can describe how the data affects placement.
 fn parse_mount(text: &str) -> Result<Mount, String> {
-    let mut movable = false;
+    let (mut disposable, mut shared_storage, mut replicas) = (false, false, None);
     let mut rest = Vec::new();
     for part in mount::fields(text) {
-        match part.as_str() {
-            "volume-movable" | "volume-movable=true" => movable = true,
-            "volume-movable=false" => movable = false,
+        let (key, value) = part.split_once('=').unwrap_or((&part, "true"));
+        let flag = || parse_bool(value).map_err(|error| format!("{key}: {error}"));
+        match key {
+            "disposable" => disposable = flag()?,
+            "shared-storage" => shared_storage = flag()?,
+            "volume-replicas" => {
+                let choice = <ReplicasChoice as clap::ValueEnum>::from_str(value, false);
+                replicas = Some(choice.map_err(|_| format!("{key} must be shared or separate"))?);
+            }
             _ => rest.push(part),
         }
     }
@@ -113,8 +124,16 @@ fn parse_mount(text: &str) -> Result<Mount, String> {
     {
         return Err("source= must be an absolute path on the nodes".to_owned());
     }
-    let mount = mount::from_fields(&rest)?;
-    Ok(Mount { disposable: movable || mount.disposable, ..mount })
+    let mut mount = Mount { disposable, shared_storage, ..mount::from_fields(&rest)? };
+    mount.set_replicas(replicas.map(Into::into).unwrap_or_default());
+    let holds_data =
+        matches!(mount.r#type(), MountType::Volume | MountType::Bind) && !mount.source.is_empty();
+    let options = "disposable, shared-storage and volume-replicas";
+    match [disposable, shared_storage, replicas.is_some()].into_iter().filter(|set| *set).count() {
+        2.. => Err(format!("specify only one of {options}")),
+        1 if !holds_data => Err(format!("{options} need a named volume or a bind mount")),
+        _ => Ok(mount),
+    }
 }
 
 /// Parses an /etc/hosts entry into the API's `NAME=ADDRESS` form.
@@ -219,10 +238,15 @@ mod tests {
     }
 
     #[test]
-    fn mount_accepts_movable_and_rejects_relative_bind() {
-        let data = parse_mount("type=volume,source=data,target=/data,volume-movable").unwrap();
-        assert!(data.disposable && data.source == "data");
-        assert!(!parse_mount("source=data,target=/data").unwrap().disposable);
+    fn mount_accepts_one_data_option_and_rejects_relative_bind() {
+        let data = |options: &str| parse_mount(&format!("source=data,target=/data,{options}"));
+        assert!(data("disposable").unwrap().disposable);
+        assert!(!data("disposable=false").unwrap().disposable);
+        assert!(data("shared-storage").unwrap().shared_storage);
+        let separate = data("volume-replicas=separate").unwrap();
+        assert_eq!(separate.replicas(), ReplicasChoice::Separate.into());
+        assert!(data("volume-replicas").is_err() && data("disposable,shared-storage").is_err());
+        assert!(parse_mount("type=tmpfs,target=/data,disposable").is_err());
         assert!(parse_mount("type=bind,source=./data,target=/data").is_err());
     }
 

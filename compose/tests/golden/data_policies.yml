@@ -8,8 +8,9 @@ services:
         source: cache
         target: /other
       - /anonymous
+      - {type: bind, source: /mnt/nfs, target: /media, x-shoal-shared: true}
 volumes:
   cache:
-    x-shoal-movable: true
+    x-shoal-disposable: true
   data:
-    x-shoal-movable: false
+    x-shoal-replicas: separate

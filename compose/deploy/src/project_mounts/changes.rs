@@ -1,0 +1,137 @@
+//! Queries the nodes for changes to the mounts of a stack's current tasks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use shoal_compose::{Errors, Stack};
+use shoal_proto::v1::{
+    ContainerSpec, ListMountChangesRequest, ListNodesRequest, ListTasksRequest, MountChange,
+    MountType, NodeState, ServiceSpec, StackSpec,
+};
+use shoal_rpc::client::Client;
+use tokio::task::JoinSet;
+use tonic::Status;
+
+use super::{Cluster, container_of, mount_of, runs_to_completion, service_of};
+use crate::{DeployError, Event, EventSink, MountNotice};
+
+/// How long a deploy waits for a node, which may be blocked on a network file system.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The changes that the nodes have reported.
+#[derive(Default)]
+pub(super) struct MountChanges {
+    replaced_sources: Vec<MountChange>,
+    /// Modified copies, each with the name of its node.
+    modified_copies: Vec<(String, MountChange)>,
+}
+
+fn can_change(container: &ContainerSpec) -> bool {
+    container.mounts.iter().any(|mount| mount.r#type() == MountType::Bind)
+        || container.payloads.iter().any(|used| used.writable)
+}
+
+/// Queries the ready nodes that have tasks of the `deployed` services of `stack`.
+pub(super) async fn list(
+    client: &mut Client,
+    stack: &str,
+    deployed: &BTreeMap<String, ServiceSpec>,
+    local_node: &str,
+    events: EventSink<'_>,
+) -> Result<MountChanges, Status> {
+    let mut changes = MountChanges::default();
+    if !deployed.values().filter_map(container_of).any(can_change) {
+        return Ok(changes);
+    }
+    let request = ListTasksRequest { stack: stack.to_owned(), ..ListTasksRequest::default() };
+    let mut by_node: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for task in client.control.list_tasks(request).await?.into_inner().tasks {
+        if deployed.get(&task.service_name).and_then(container_of).is_some_and(can_change) {
+            by_node.entry(task.node_id).or_default().insert(task.service_name);
+        }
+    }
+    let mut queries = JoinSet::new();
+    for node in client.control.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes {
+        let is_ready = node.status.is_some_and(|status| status.state() == NodeState::Ready);
+        let Some(services) = by_node.remove(&node.id).filter(|_| is_ready) else { continue };
+        let request = ListMountChangesRequest { services: services.iter().cloned().collect() };
+        let (client, is_local) = (client.clone(), node.id == local_node);
+        let (id, name) = (node.id, node.spec.unwrap_or_default().name);
+        let query = tokio::time::timeout(QUERY_TIMEOUT, async move {
+            let mut client = if is_local { client } else { client.for_node(&id).await.ok()? };
+            Some(client.volumes.list_mount_changes(request).await.ok()?.into_inner())
+        });
+        queries.spawn(async move { (name, services, query.await.ok().flatten()) });
+    }
+    for (node, services, response) in queries.join_all().await {
+        let Some(response) = response else {
+            events(Event::MountsUnchecked { node });
+            continue;
+        };
+        // A node must not affect services that it does not run.
+        let is_own = |change: &MountChange| services.contains(&change.service);
+        changes.replaced_sources.extend(response.replaced_sources.into_iter().filter(is_own));
+        let modified = response.modified_copies.into_iter().filter(is_own);
+        changes.modified_copies.extend(modified.map(|change| (node.clone(), change)));
+    }
+    Ok(changes)
+}
+
+impl MountChanges {
+    /// Fails if a task has written to its copy of a file, unless the compose file now states how to
+    /// treat the file. Both a new copy and the real file would lack those writes.
+    pub(super) fn check_copies(
+        &self,
+        stack: &Stack,
+        cluster: &Cluster<'_>,
+    ) -> Result<(), DeployError> {
+        let mut errors = Errors::default();
+        for path in stack.paths.iter().filter(|path| !path.live) {
+            let mounted = service_of(&stack.spec, path).zip(mount_of(&stack.spec, path));
+            let Some((service, mount)) = mounted else { continue };
+            let is_decided = mount.read_only || mount.disposable || mount.shared_storage;
+            if is_decided || !cluster.has_writable_copy(&service.name, &path.target) {
+                continue;
+            }
+            let copies: Vec<String> = self
+                .modified_copies
+                .iter()
+                .filter(|(_, copy)| copy.service == service.name && copy.target == path.target)
+                .map(|(node, copy)| format!("{} on {node}", copy.path))
+                .collect();
+            if !copies.is_empty() {
+                errors.push(path.diagnostic(format!(
+                    "a task has modified its copy of {}; save what you need from {}, then set \
+                     \"x-shoal-live: true\" on the mount to use the real file, or \
+                     \"x-shoal-disposable: true\" to discard such changes",
+                    path.path,
+                    copies.join(", ")
+                )));
+            }
+        }
+        match errors.as_slice().is_empty() {
+            true => Ok(()),
+            false => Err(DeployError::InvalidProject { errors }),
+        }
+    }
+
+    /// Forces an update of each service whose tasks still mount a replaced source. Jobs are left to
+    /// finish, because an update would run them again.
+    pub(super) fn force_updates(
+        &self,
+        spec: &mut StackSpec,
+        deployed: &BTreeMap<String, ServiceSpec>,
+    ) -> Option<Event> {
+        let mut sources: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+        for change in &self.replaced_sources {
+            let old = deployed.get(&change.service).filter(|old| !runs_to_completion(spec, old));
+            let mut services = spec.services.iter_mut().filter_map(|one| one.spec.as_mut());
+            let new = services.find(|service| service.name == change.service);
+            let Some((old, new)) = old.zip(new) else { continue };
+            let forced = old.task.as_ref().map_or(0, |task| task.force_update);
+            new.task.get_or_insert_default().force_update = forced.saturating_add(1);
+            sources.entry(change.path.clone()).or_default().insert(change.service.clone());
+        }
+        (!sources.is_empty()).then_some(Event::Mounts { notice: MountNotice::Replaced, sources })
+    }
+}

@@ -1,0 +1,129 @@
+//! Chooses between mounting and copying each project path.
+//!
+//! A copy lets a service run on any node, but it neither keeps nor sees writes. A path is therefore
+//! copied only if no task is expected to write to it.
+
+use std::path::Path;
+
+use shoal_compose::{ProjectPath, Stack};
+use shoal_proto::api::time::system_time;
+use shoal_proto::v1::service_mode::Mode;
+use shoal_proto::v1::{ClusterVolume, FileTree, Mount, ServiceSpec, VolumeReplicas};
+
+use super::{Cluster, is_global, mode_of, mount_of, service_of};
+use crate::{ProjectSource, TreeError};
+
+/// How a project path reaches a service's tasks.
+pub(super) enum Delivery {
+    /// Each task gets a snapshot.
+    Copy(FileTree),
+    /// Tasks run on the deploying node. Has no reason if that is the only node.
+    Direct(Option<TreeError>),
+    /// Tasks mount the same path on whichever node they run.
+    EachNode,
+}
+
+/// One service's mount of a project path.
+struct ProjectMount<'a> {
+    path: &'a ProjectPath,
+    service: &'a ServiceSpec,
+    mount: &'a Mount,
+    /// `None` if the path does not exist.
+    is_dir: Option<bool>,
+}
+
+/// Returns the delivery of each of the stack's project paths.
+pub(super) fn plan(
+    source: &impl ProjectSource,
+    stack: &Stack,
+    cluster: &Cluster<'_>,
+) -> Vec<(ProjectPath, Delivery)> {
+    let mounts = stack.paths.iter().filter_map(|path| {
+        let (service, mount) = (service_of(&stack.spec, path)?, mount_of(&stack.spec, path)?);
+        let mount = ProjectMount { path, service, mount, is_dir: source.is_dir(&path.path).ok() };
+        Some((mount.reason_not_to_copy(source, cluster), mount))
+    });
+    let mounts: Vec<_> = mounts.collect();
+    let writers = mounts.iter().filter(|(reason, one)| reason.is_some() && !one.mount.read_only);
+    // A copy would miss writes made through a mount of this path, an ancestor or a descendant.
+    let writer_of = |path: &str| {
+        let inner = writers.clone().find(|(_, one)| Path::new(&one.path.path).starts_with(path));
+        let inner = inner.map(|(_, one)| one.service.name.clone());
+        let name = inner.or_else(|| source.writing_service(stack, path))?;
+        Some(TreeError::WrittenByService { name })
+    };
+    let deliveries = mounts.iter().map(|(reason, one)| {
+        let delivery = if one.is_on_each_node() {
+            Delivery::EachNode
+        } else if cluster.is_single_node && cluster.home.is_some() {
+            Delivery::Direct(None)
+        } else {
+            let reason = reason.clone().or_else(|| writer_of(&one.path.path));
+            match reason.map_or_else(|| source.read_tree(stack, &one.path.path), Err) {
+                Ok(tree) => Delivery::Copy(tree),
+                Err(reason) => Delivery::Direct(Some(reason)),
+            }
+        };
+        (one.path.clone(), delivery)
+    });
+    deliveries.collect()
+}
+
+impl ProjectMount<'_> {
+    fn is_on_each_node(&self) -> bool {
+        let is_data_dir = !self.mount.read_only && self.is_dir != Some(false) && !self.path.live;
+        let is_separate = self.mount.replicas() == VolumeReplicas::Separate;
+        self.mount.shared_storage
+            || is_separate
+            || is_data_dir && (self.mount.disposable || is_global(self.service))
+    }
+
+    /// Returns why this mount needs the real path, regardless of other mounts.
+    fn reason_not_to_copy(
+        &self,
+        source: &impl ProjectSource,
+        cluster: &Cluster<'_>,
+    ) -> Option<TreeError> {
+        match self.is_dir {
+            None => Some(TreeError::Missing),
+            _ if self.path.live => Some(TreeError::Live),
+            _ if self.mount.read_only => None,
+            Some(false) if self.mount.disposable => None,
+            // A file that several replicas mount is usually a configuration file without `:ro`.
+            Some(false) if self.has_independent_replicas() => {
+                self.may_be_modified(source, cluster).then_some(TreeError::Modified)
+            }
+            Some(_) => Some(TreeError::Writable),
+        }
+    }
+
+    fn has_independent_replicas(&self) -> bool {
+        let has_several = match mode_of(self.service) {
+            Some(Mode::Replicated(mode)) => mode.replicas > 1,
+            Some(Mode::ReplicatedJob(mode)) => mode.total_completions > 1,
+            Some(Mode::Global(_) | Mode::GlobalJob(_)) => true,
+            None => false,
+        };
+        has_several && self.mount.replicas() != VolumeReplicas::Shared
+    }
+
+    /// Returns whether the file has changed since a task first mounted it writable. A task's write
+    /// looks the same as an edit on the host, so both count.
+    fn may_be_modified(&self, source: &impl ProjectSource, cluster: &Cluster<'_>) -> bool {
+        let (service, target) = (&self.service.name, &self.path.target);
+        if cluster.has_writable_copy(service, target) {
+            return false;
+        }
+        let is_modified = |record: &ClusterVolume| {
+            let is_here = cluster.home.as_ref().is_some_and(|home| home.id == record.node_id);
+            if is_here && record.name == self.path.path {
+                let mounted_at = record.meta.and_then(|meta| meta.created_at).unwrap_or_default();
+                return source.is_modified_since(&self.path.path, system_time(&mounted_at));
+            }
+            // The service uses a file in another checkout, which cannot be examined.
+            let mut users = record.users.iter().filter(|user| !user.former);
+            users.any(|user| user.service == *service && user.target == *target)
+        };
+        cluster.records.iter().any(is_modified)
+    }
+}

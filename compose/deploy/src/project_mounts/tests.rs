@@ -1,0 +1,107 @@
+//! Tests of the choice between mounting and copying project paths.
+
+use shoal_proto::v1::VolumeUser;
+
+use super::*;
+use crate::tests::MemoryProject;
+
+static NO_SERVICES: BTreeMap<String, ServiceSpec> = BTreeMap::new();
+
+fn cluster() -> Cluster<'static> {
+    let home = Some(LocalNode { id: "id1".to_owned(), name: "n1".to_owned() });
+    Cluster { home, is_single_node: false, deployed: &NO_SERVICES, records: Vec::new() }
+}
+
+/// Delivers a stack with one service per `(deploy settings, mounts)`.
+fn run(
+    cluster: &Cluster<'_>,
+    services: &[(&str, &str)],
+) -> Result<(Vec<ServiceSpec>, Vec<Event>), DeployError> {
+    let mut text = "volumes: {data: {}}\nservices:\n".to_owned();
+    for (number, (deploy, mounts)) in services.iter().enumerate() {
+        text += &format!("  s{number}: {{image: i, deploy: {{{deploy}}}, volumes: [{mounts}]}}\n");
+    }
+    let mut source = MemoryProject::new(&text);
+    source.files.extend([("/shop/dir/file", ""), ("/shop/file", ""), ("/shop/db", "modified")]);
+    let mut stack = crate::load(&source, None).unwrap();
+    let notices = deliver(&source, &mut stack, cluster)?;
+    Ok((stack.spec.services.into_iter().filter_map(|one| one.spec).collect(), notices))
+}
+
+fn outcomes(cluster: &Cluster<'_>, services: &[(&str, &str)]) -> Vec<&'static str> {
+    let outcome = |container: &ContainerSpec| match container.mounts.first() {
+        None => "copied",
+        Some(mount) if mount.node_id.is_empty() => "any node",
+        Some(_) => "pinned",
+    };
+    run(cluster, services).unwrap().0.iter().filter_map(container_of).map(outcome).collect()
+}
+
+#[test]
+fn path_is_copied_only_if_no_writes_are_expected() {
+    for (deploy, source, options, expected) in [
+        ("", "file", "", "pinned"),
+        ("", "file", "read_only: true", "copied"),
+        ("", "file", "x-shoal-disposable: true", "copied"),
+        ("", "dir", "read_only: true", "copied"),
+        ("", "dir", "read_only: true, x-shoal-live: true", "pinned"),
+        ("", "dir", "x-shoal-shared: true", "any node"),
+        ("", "dir", "x-shoal-disposable: true", "any node"),
+        ("replicas: 2", "dir", "", "pinned"),
+        ("replicas: 2", "file", "", "copied"),
+        ("replicas: 2", "file", "x-shoal-live: true", "pinned"),
+        ("replicas: 2", "file", "x-shoal-replicas: shared", "pinned"),
+        ("mode: global", "file", "", "copied"),
+        ("mode: global", "dir", "", "any node"),
+    ] {
+        let mount = format!("{{type: bind, source: ./{source}, target: /t, {options}}}");
+        assert_eq!(outcomes(&cluster(), &[(deploy, &mount)]), [expected], "{deploy} {mount}");
+    }
+}
+
+#[test]
+fn readers_of_a_written_file_are_pinned_with_the_writer() {
+    let services = [("", "./dir/file:/f"), ("replicas: 2", "./dir/file:/f"), ("", "./dir:/d:ro")];
+    assert_eq!(outcomes(&cluster(), &services), ["pinned"; 3]);
+}
+
+#[test]
+fn modified_file_never_becomes_a_copy() {
+    let record = |name: &str, node: &str| ClusterVolume {
+        name: name.to_owned(),
+        node_id: node.to_owned(),
+        ..ClusterVolume::default()
+    };
+    let services = [("replicas: 2", "./file:/f"), ("replicas: 2", "./db:/f")];
+    let mut cluster = cluster();
+    cluster.records = vec![record("/shop/file", "id1"), record("/shop/db", "id1")];
+    assert_eq!(outcomes(&cluster, &services), ["copied", "pinned"]);
+
+    let (service, target) = ("shop_s0".to_owned(), "/f".to_owned());
+    let users = vec![VolumeUser { service, target, ..VolumeUser::default() }];
+    cluster.records = vec![ClusterVolume { users, ..record("/other/file", "id2") }];
+    assert_eq!(outcomes(&cluster, &services), ["pinned", "copied"]);
+}
+
+#[test]
+fn writable_file_cannot_be_deployed_from_another_host() {
+    let remote = Cluster { home: None, ..cluster() };
+    assert!(run(&remote, &[("", "./file:/f")]).is_err());
+    assert_eq!(outcomes(&remote, &[("", "./file:/f:ro")]), ["copied"]);
+}
+
+#[test]
+fn summary_has_one_line_per_kind() {
+    let web = ("replicas: 2", "./file:/f, ./db:/db:ro");
+    let db = ("", "./dir:/d, data:/v, /srv/db:/s, /etc/localtime:/etc/localtime");
+    let (_, notices) = run(&cluster(), &[web, web, db]).unwrap();
+    let lines: Vec<String> = notices.iter().map(Event::to_string).collect();
+    assert_eq!(lines.len(), 4, "{lines:#?}");
+    assert_eq!(lines[0], "Pinned to node n1: /shop/dir is writable (shop_s2)");
+    assert!(lines[1].ends_with(": /srv/db (shop_s2), shop_data (shop_s2)"), "{lines:#?}");
+    assert!(lines[2].contains("/shop/db (shop_s0, shop_s1)"), "{lines:#?}");
+    assert!(
+        lines[3].starts_with("warning: ") && lines[3].contains("/shop/file (shop_s0, shop_s1)")
+    );
+    assert!(run(&Cluster { is_single_node: true, ..cluster() }, &[web, db]).unwrap().1.is_empty());
+}

@@ -1,0 +1,62 @@
+//! Shows how draining or removing a node affects data and services, and requires consent.
+
+use shoal_proto::StatusExt;
+use shoal_proto::v1::{ErrorReason, GetNodeImpactRequest, NodeImpact, RemoveNodeRequest};
+use tonic::Status;
+
+use crate::client::Client;
+use crate::command::volume::records;
+use crate::ui::confirm::{accept, list};
+use crate::ui::output;
+
+async fn load(client: &mut Client, node: &str) -> Result<NodeImpact, Status> {
+    let request = GetNodeImpactRequest { node: node.to_owned() };
+    Ok(client.control.get_node_impact(request).await?.into_inner())
+}
+
+fn print(impact: &NodeImpact, data_heading: &str) {
+    list(data_heading, impact.volumes.iter().map(records::describe));
+    list("Services that cannot move and will be down", impact.pinned_services.clone());
+    let tasks = impact.anonymous_volume_tasks.clone();
+    list("Tasks that leave their anonymous volumes behind", tasks);
+}
+
+/// Prints the consequences of a drain. Returns whether the user has accepted any, and fails if the
+/// user does not.
+pub(super) async fn confirm_drain(
+    client: &mut Client,
+    node: &str,
+    force: bool,
+) -> anyhow::Result<bool> {
+    let impact = load(client, node).await?;
+    print(&impact, &format!("Data that stays on node {node}"));
+    if impact.pinned_services.is_empty() && impact.anonymous_volume_tasks.is_empty() {
+        return Ok(force);
+    }
+    if !force && impact.volumes.iter().any(|record| !records::is_path(record) && !record.per_node) {
+        output::note(format!("To move the volumes, run \"ctl node drain {node} --move-volumes\"."));
+    }
+    accept(&format!("drain node {node}"), force)?;
+    Ok(true)
+}
+
+/// Removes a node after printing the consequences. Requires consent if data becomes unreachable.
+pub(super) async fn remove(client: &mut Client, node: &str, force: bool) -> anyhow::Result<()> {
+    let impact = load(client, node).await?;
+    print(&impact, &format!("Data that becomes unreachable without node {node}"));
+    if !impact.pinned_services.is_empty() {
+        output::note(
+            "Tasks wait for their data until you run \"ctl node reclaim\", or \"ctl volume \
+             restore\", \"adopt\" or \"reset\".",
+        );
+    }
+    let request = |accept_impact| RemoveNodeRequest { node: node.to_owned(), force, accept_impact };
+    match client.control.remove_node(request(false)).await {
+        Err(status) if status.reason() == ErrorReason::DataAtRisk => {
+            accept(&format!("remove node {node}"), force)?;
+            client.control.remove_node(request(true)).await?
+        }
+        removed => removed?,
+    };
+    Ok(())
+}

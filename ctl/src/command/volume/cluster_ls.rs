@@ -1,0 +1,176 @@
+//! Implements `ctl volume ls --all-nodes`, which joins the cluster's records with each node's
+//! volumes. Data on a node that is down or removed is listed from the records.
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use shoal_docker::object;
+use shoal_proto::ByteSize;
+use shoal_proto::v1::{
+    ClusterVolume, ListNodesRequest, ListVolumesRequest, NodeState, Volume, VolumeState,
+};
+use tokio::task::JoinSet;
+
+use super::{Ls, backup, matches, records};
+use crate::client::Client;
+use crate::ui::listing::{Row, Table, label, labels};
+use crate::ui::natural_sort::natural_key;
+use crate::ui::output;
+
+/// How long a node may take to measure its volumes.
+const NODE_TIMEOUT: Duration = Duration::from_secs(60);
+
+const TABLE: Table<'_> = Table {
+    headers: &[
+        ("Name", "VOLUME NAME"),
+        ("Node", "NODE"),
+        ("Status", "STATUS"),
+        ("Size", "SIZE"),
+        ("Users", "USED BY"),
+        ("LastBackup", "LAST BACKUP"),
+        ("Driver", "DRIVER"),
+        ("Mountpoint", "MOUNTPOINT"),
+        ("Labels", "LABELS"),
+    ],
+    shown: &["Name", "Node", "Status", "Size", "Users", "LastBackup"],
+};
+
+/// The volumes of one node.
+struct NodeVolumes {
+    name: String,
+    /// If false, `volumes` is the node's last report, which has no sizes or labels.
+    is_reachable: bool,
+    volumes: Vec<Volume>,
+}
+
+/// One copy of a volume or host path.
+struct Entry<'a> {
+    volume: Volume,
+    node: String,
+    status: &'static str,
+    /// The record, if this is its current copy.
+    record: Option<&'a ClusterVolume>,
+}
+
+pub(super) async fn run(client: &mut Client, args: &Ls) -> anyhow::Result<ExitCode> {
+    let records = records::list(client).await?;
+    let mut entries = join(&records, list_nodes(client).await?);
+    entries.retain(|entry| matches(&args.filter, &entry.volume));
+    entries.sort_by_cached_key(|entry| (natural_key(&entry.volume.name), natural_key(&entry.node)));
+    let rows: Vec<Row> = entries.iter().map(row).collect();
+    let listed = || entries.iter().filter_map(|entry| entry.record);
+    args.ids.print(TABLE, &rows, listed())?;
+    listed().for_each(|record| backup::warn(&record.name, record.backup.as_ref()));
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Queries all nodes concurrently. Returns their volumes by node ID.
+async fn list_nodes(client: &mut Client) -> anyhow::Result<BTreeMap<String, NodeVolumes>> {
+    let mut queries = JoinSet::new();
+    for node in client.control.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes {
+        let client = client.clone();
+        queries.spawn(async move {
+            let listed = match node.status.unwrap_or_default().state() {
+                NodeState::Ready => list_node(&client, &node.id).await,
+                _ => None,
+            };
+            let (name, is_reachable) = (node.spec.unwrap_or_default().name, listed.is_some());
+            if !is_reachable {
+                output::note(format!("warning: cannot reach node {name}; showing its last report"));
+            }
+            let reported = node.description.unwrap_or_default().volumes.into_iter();
+            let reported = reported.filter(|(name, copy)| !copy.removed && !name.starts_with('/'));
+            let reported = reported.map(|(name, copy)| Volume {
+                copy_id: copy.copy_id,
+                stale: copy.stale,
+                ..named(name)
+            });
+            let volumes = listed.unwrap_or_else(|| reported.collect());
+            (node.id, NodeVolumes { name, is_reachable, volumes })
+        });
+    }
+    Ok(queries.join_all().await.into_iter().collect())
+}
+
+async fn list_node(client: &Client, node: &str) -> Option<Vec<Volume>> {
+    let mut client = client.for_node(node).await.ok()?;
+    let listed = client.volumes.list_volumes(ListVolumesRequest { sizes: true });
+    Some(tokio::time::timeout(NODE_TIMEOUT, listed).await.ok()?.ok()?.into_inner().volumes)
+}
+
+fn named(name: String) -> Volume {
+    Volume { name, driver: "local".to_owned(), ..Volume::default() }
+}
+
+/// Returns an entry for each record, and for each volume that is no record's current copy.
+fn join(records: &[ClusterVolume], mut nodes: BTreeMap<String, NodeVolumes>) -> Vec<Entry<'_>> {
+    let mut entries = Vec::new();
+    for record in records {
+        let node = nodes.get_mut(&record.node_id);
+        let is_reachable = node.as_ref().map(|node| node.is_reachable);
+        let is_current = |one: &Volume| one.name == record.name && one.copy_id == record.copy_id;
+        let found = node.and_then(|node| {
+            let index = node.volumes.iter().position(is_current)?;
+            Some(node.volumes.swap_remove(index))
+        });
+        let status = match (record.state(), is_reachable) {
+            (VolumeState::Removed, _) => "deleted",
+            (VolumeState::New | VolumeState::Reset | VolumeState::Adopting, _) => "pending",
+            (VolumeState::Ready, None) => "node removed",
+            (VolumeState::Ready, Some(false)) => "unreachable",
+            (VolumeState::Ready, _) if found.is_some() || records::is_path(record) => "current",
+            (VolumeState::Ready, _) => "missing",
+        };
+        let volume = found.unwrap_or_else(|| named(record.name.clone()));
+        let volume = Volume { services: records::services(record), ..volume };
+        let node = record.node_name.clone();
+        entries.push(Entry { volume, node, status, record: Some(record) });
+        // A node that is down has not marked its copy yet.
+        for copy in &record.stale_copies {
+            let volumes = nodes.get_mut(&copy.node_id).into_iter().flat_map(|one| &mut one.volumes);
+            volumes.for_each(|one| one.stale |= one.name == record.name);
+        }
+    }
+    for node in nodes.into_values() {
+        entries.extend(node.volumes.into_iter().map(|volume| {
+            let status = match (volume.stale, volume.anonymous) {
+                (true, _) => "stale",
+                (false, true) => "anonymous",
+                (false, false) => "untracked",
+            };
+            let volume = Volume { services: Vec::new(), ..volume };
+            Entry { volume, node: node.name.clone(), status, record: None }
+        }));
+    }
+    entries
+}
+
+/// Returns the services that use a volume, followed by the containers that are not their tasks.
+fn users(volume: &Volume) -> String {
+    let is_task = |name: &str| {
+        name.rsplit_once('.')
+            .is_some_and(|(service, _)| volume.services.iter().any(|one| one == service))
+    };
+    let containers = volume.used_by.iter().filter(|name| !is_task(name));
+    volume.services.iter().chain(containers).cloned().collect::<Vec<_>>().join(", ")
+}
+
+fn row(entry: &Entry<'_>) -> Row {
+    let volume = &entry.volume;
+    let is_measured = !volume.mountpoint.is_empty() && volume.options.is_empty();
+    let last_backup = entry.record.and_then(|record| record.backup.as_ref());
+    let fields = object! {
+        "Name": &volume.name,
+        "Node": &entry.node,
+        "Status": entry.status,
+        "Size": if is_measured { ByteSize(volume.size).to_string() } else { "N/A".to_owned() },
+        "Users": users(volume),
+        "LastBackup": last_backup.map(backup::summary).unwrap_or_default(),
+        "Driver": &volume.driver,
+        "Mountpoint": &volume.mountpoint,
+        "Labels": labels(&volume.labels),
+        "Label": label(&volume.labels),
+    };
+    Row::new(&volume.name, fields)
+}

@@ -1,0 +1,85 @@
+//! Implements `ctl volume rm`.
+
+use std::process::ExitCode;
+
+use anyhow::bail;
+use shoal_proto::v1::{ClusterVolumeRequest, ListNodesRequest, Volume, VolumeRequest};
+use tonic::{Code, Status};
+
+use super::records;
+use crate::client::Client;
+use crate::ui::batch_errors::Batch;
+use crate::ui::confirm::accept;
+use crate::ui::output;
+
+pub(super) async fn run(
+    client: &mut Client,
+    volumes: Vec<String>,
+    force: bool,
+) -> anyhow::Result<ExitCode> {
+    let mut outcome = Batch::new();
+    for name in volumes {
+        outcome.add(remove(client, &name, force).await, |()| name.clone())?;
+    }
+    Ok(outcome.code)
+}
+
+/// Returns the services that could not start without this copy of a volume.
+pub(super) fn dependents(volume: &Volume) -> &[String] {
+    if volume.stale { &[] } else { &volume.services }
+}
+
+async fn remove(client: &mut Client, name: &str, force: bool) -> anyhow::Result<()> {
+    let request = || VolumeRequest { name: name.to_owned() };
+    let volume = match client.volumes.inspect_volume(request()).await {
+        Ok(found) => found.into_inner(),
+        Err(status) if matches!(status.code(), Code::NotFound | Code::InvalidArgument) => {
+            return remove_record(client, name, force, status).await;
+        }
+        // A volume with unreadable metadata can still be removed.
+        Err(_) if force => Volume::default(),
+        Err(status) => return Err(status.into()),
+    };
+    // The node refuses to remove a volume that a container uses, so there is nothing to confirm.
+    if volume.used_by.is_empty() && !dependents(&volume).is_empty() {
+        output::note(format!(
+            "Volume {name} holds the data of {}. Without it, tasks wait until you restore it or run \
+             \"ctl volume reset {name}\".",
+            volume.services.join(", ")
+        ));
+        accept(&format!("delete volume {name}"), force)?;
+    }
+    client.volumes.remove_volume(request()).await?;
+    records::wait_for_deletion(client, &[volume]).await;
+    Ok(())
+}
+
+/// Removes the record of a host path, or of a volume that no node has. `not_found` is this node's
+/// error for the name.
+async fn remove_record(
+    client: &mut Client,
+    name: &str,
+    force: bool,
+    not_found: Status,
+) -> anyhow::Result<()> {
+    // A worker cannot read the records.
+    let all = records::list(client).await.unwrap_or_default();
+    let Some(record) = all.iter().find(|record| records::is_named(record, name)) else {
+        let is_ignored = force && not_found.code() == Code::NotFound;
+        return if is_ignored { Ok(()) } else { Err(not_found.into()) };
+    };
+    let nodes = client.control.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
+    let node = nodes.into_iter().find(|node| node.id == record.node_id);
+    let copies = node.and_then(|node| node.description).unwrap_or_default().volumes;
+    if !records::is_path(record) && copies.get(&record.name).is_some_and(|copy| !copy.removed) {
+        bail!("volume {} is on node {}; remove it there", record.name, record.node_name);
+    }
+    output::note(format!(
+        "This removes the cluster's record of {}. No files are deleted, but a service that mounts \
+         it later may start empty.",
+        records::describe(record)
+    ));
+    accept(&format!("remove the record of {name}"), force)?;
+    client.control.remove_cluster_volume(ClusterVolumeRequest { volume: name.to_owned() }).await?;
+    Ok(())
+}
