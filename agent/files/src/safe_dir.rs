@@ -175,7 +175,7 @@ impl SafeDir {
     ///
     /// Returns any error from openat(2).
     pub fn create_tmpfile(&self) -> io::Result<File> {
-        let flags = OFlags::WRONLY | OFlags::TMPFILE | OFlags::CLOEXEC;
+        let flags = OFlags::RDWR | OFlags::TMPFILE | OFlags::CLOEXEC;
         Ok(openat(&self.0, c".", flags, Mode::RUSR | Mode::WUSR)?.into())
     }
 
