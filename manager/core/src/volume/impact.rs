@@ -10,7 +10,7 @@ use crate::store::{Node, Store, Task, Volume};
 
 /// Error returned when an operation on a node needs the operator's consent.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{action} node {node} affects its data:\n  {}", .consequences.join("\n  "))]
+#[error("{action} node {node} affects its data: {}", .consequences.join("; "))]
 pub struct DataAtRisk {
     action: &'static str,
     node: String,

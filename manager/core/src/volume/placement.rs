@@ -14,7 +14,7 @@ use super::{copy_id, describe, mounts, node_names};
 use crate::placement::PlacementRules;
 use crate::store::{Node, Service, Slot, Store, Task, Volume};
 
-/// What one mount requires of a task's node.
+/// The restriction that one mount places on a task's node.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Requirement {
     /// Volume name or host path.
@@ -173,7 +173,9 @@ fn require_record(
         return Err(Unavailable::NodeRemoved { name, node });
     };
     requirement.only = Some(BTreeSet::from([host.id]));
-    match (volume.state, host.copy(&name)) {
+    // In the suggested commands, the plain name may select a replicated service's volume.
+    let name = if volume.per_node { format!("{name}@{node}") } else { name };
+    match (volume.state, host.copy(&volume.name)) {
         (VolumeState::Removed, _) => Err(Unavailable::Deleted { name, node }),
         // Host paths change without the agent's knowledge, so it checks them at each start.
         _ if volume.is_path() || host.status.state() != NodeState::Ready => Ok(()),

@@ -249,6 +249,9 @@ fn deploy_from_another_checkout_is_refused() {
     leader.submit(&first).unwrap();
     assert_eq!(leader.hosts_of(["t_db.1"]), [2]);
     assert!(matches!(leader.submit(&second), Err(DeployError::DataOnOtherNode { .. })));
+    leader.request(|store, context, changes| volume::adopt(store, "/one/uploads", host(store, 1), context, changes)).unwrap();
+    leader.scale_db(2, VolumeReplicas::Unspecified).unwrap();
+    assert_eq!(leader.hosts_of(["t_db.1", "t_db.2"]), [1, 1]);
 }
 
 #[test]
