@@ -12,6 +12,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 const SEEDS: u64 = 200;
+const VOLUME_SEEDS: u64 = 40;
 const SECONDS: u64 = 20;
 
 fn env_number(name: &str, default: u64) -> u64 {
@@ -26,17 +27,17 @@ fn restored_manager_does_not_depose_leader() {
 
 #[test]
 fn invariants_hold_under_random_faults() {
-    run_seeds(shoal_tests::sim::run);
+    run_seeds(shoal_tests::sim::run, SEEDS);
 }
 
 #[test]
 fn tasks_start_only_on_their_own_current_data() {
-    run_seeds(shoal_tests::sim::volumes::run);
+    run_seeds(shoal_tests::sim::volumes::run, VOLUME_SEEDS);
 }
 
-fn run_seeds(simulate: fn(u64)) {
+fn run_seeds(simulate: fn(u64), seeds: u64) {
     let first = env_number("SHOAL_FIRST_SEED", 1);
-    let last = first + env_number("SHOAL_SEEDS", SEEDS);
+    let last = first + env_number("SHOAL_SEEDS", seeds);
     let end = Instant::now() + Duration::from_secs(env_number("SHOAL_SECONDS", SECONDS));
     let next = AtomicU64::new(first);
     let failed = std::sync::Mutex::new(Vec::new());

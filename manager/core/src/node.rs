@@ -13,6 +13,7 @@ use crate::clock_random::Context;
 use crate::raft_membership;
 use crate::settings::Settings;
 use crate::store::{Changes, Node, Object, Store, Task};
+use crate::volume::unrecorded;
 
 pub use status::{
     Registration, flapping_until, marked_down, marked_ready, record_changes, registered,
@@ -165,6 +166,19 @@ pub fn update(
 /// Returns an error if the node is a running manager or quorum would be lost. Without `force`, also
 /// fails if it is a manager or is not down.
 pub fn remove(
+    store: &Store,
+    node: &Node,
+    force: bool,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) -> Result<(), NodeError> {
+    remove_entry(store, node, force, context, changes)?;
+    unrecorded::records(store, node).into_iter().for_each(|record| changes.put(context, record));
+    Ok(())
+}
+
+/// Removes a node like [`remove`], but changes no volume record.
+pub(crate) fn remove_entry(
     store: &Store,
     node: &Node,
     force: bool,

@@ -16,6 +16,7 @@ pub(crate) mod placement;
 mod reclaim;
 pub(crate) mod reconcile;
 mod unavailable;
+pub(crate) mod unrecorded;
 
 use std::sync::Arc;
 

@@ -153,7 +153,8 @@ impl Check<'_> {
     ) -> Result<(), DeployError> {
         let Some(node) = self.store.host(&mount.node_id) else { return Ok(()) };
         // An unchanged mount keeps following its record, which may have been adopted elsewhere.
-        let mut before = self.store.service(service.id).into_iter().flat_map(|old| mounts::of_service(old));
+        let mut before =
+            self.store.service(service.id).into_iter().flat_map(|old| mounts::of_service(old));
         if before.any(|old| (&old.node_id, &old.source) == (&mount.node_id, &mount.source)) {
             return Ok(());
         }

@@ -53,8 +53,14 @@ pub struct Volume {
 impl Volume {
     /// Creates the record of a new volume that has no node yet.
     pub fn new(name: &str, context: &mut Context<'_>) -> Self {
-        let mut volume = Self {
-            id: VolumeId::from_random(context.bits()),
+        let volume = Self::with_id(VolumeId::from_random(context.bits()), name);
+        Self { copy_id: volume.copy_id_after(0, context), ..volume }
+    }
+
+    /// Creates a record whose identity the caller must set.
+    pub(crate) fn with_id(id: VolumeId, name: &str) -> Self {
+        Self {
+            id,
             meta: Meta::default(),
             name: name.to_owned(),
             source: name.to_owned(),
@@ -69,9 +75,7 @@ impl Volume {
             stale_copies: Vec::new(),
             backup: v1::BackupStatus::default(),
             operation: None,
-        };
-        volume.copy_id = volume.copy_id_after(0, context);
-        volume
+        }
     }
 
     /// Returns whether this is a host path rather than a named volume.

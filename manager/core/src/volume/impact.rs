@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use shoal_proto::v1::{NodeAvailability, NodeImpact, TaskState, VolumeState};
 
-use super::{describe, mounts};
+use super::{describe, mounts, unrecorded};
 use crate::store::{Node, Store, Task, Volume};
 
 /// Error returned when an operation on a node needs the operator's consent.
@@ -17,8 +17,9 @@ pub struct DataAtRisk {
     consequences: Vec<String>,
 }
 
-fn volumes<'a>(store: &'a Store, node: &Node) -> Vec<&'a Arc<Volume>> {
-    let mut volumes: Vec<_> = store.node_volumes(node.id).collect();
+fn volumes(store: &Store, node: &Node) -> Vec<Arc<Volume>> {
+    let mut volumes: Vec<_> = store.node_volumes(node.id).cloned().collect();
+    volumes.extend(unrecorded::records(store, node).into_iter().map(Arc::new));
     volumes.retain(|volume| {
         volume.node == Some(node.id)
             && !volume.is_unwritten()
@@ -71,7 +72,7 @@ fn anonymous_volume_tasks(store: &Store, node: &Node) -> BTreeSet<String> {
 #[must_use]
 pub fn node_impact(store: &Store, node: &Node) -> NodeImpact {
     NodeImpact {
-        volumes: volumes(store, node).into_iter().map(|volume| (&**volume).into()).collect(),
+        volumes: volumes(store, node).into_iter().map(|volume| (&*volume).into()).collect(),
         pinned_services: pinned_services(store, node).into_keys().collect(),
         anonymous_volume_tasks: anonymous_volume_tasks(store, node).into_iter().collect(),
     }

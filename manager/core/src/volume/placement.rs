@@ -140,13 +140,22 @@ fn is_bound(store: &Store, volume: &Volume) -> bool {
     !volume.is_unwritten() || store.volume_tasks(volume.id).any(is_creating)
 }
 
+/// Returns whether no record other than `volume` accounts for the data of its name on `node`.
+pub(super) fn is_unclaimed(store: &Store, volume: &Volume, node: NodeId) -> bool {
+    store.node_volumes(node).all(|other| other.id == volume.id || other.name != volume.name)
+}
+
 /// Returns a node with a copy that was created after the record was written to a cluster backup.
 pub(crate) fn newer_copy<'a>(store: &'a Store, volume: &'a Volume) -> Option<&'a Arc<Node>> {
     if volume.per_node {
         return None;
     }
     let newer = store.copies(&volume.name).filter(|(node, copy)| {
-        copy_id::supersedes(&copy.copy_id, &volume.copy_id)
+        // An unwritten record may have been dropped and created again under another ID.
+        let is_related = copy_id::volume(&copy.copy_id) == Some(volume.id)
+            || (volume.is_unwritten() && is_unclaimed(store, volume, node.id));
+        is_related
+            && copy_id::generation(&copy.copy_id) > copy_id::generation(&volume.copy_id)
             && !volume.lists_as_stale(node.id, &copy.copy_id)
     });
     newer.max_by_key(|(_, copy)| copy_id::generation(&copy.copy_id)).map(|(node, _)| node)

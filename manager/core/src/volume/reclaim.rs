@@ -85,7 +85,7 @@ pub fn reclaim(
         if old.status.state() != NodeState::Down && !old.description.volumes_outdated {
             return Err(ReclaimError::Running(spec.name));
         }
-        node::remove(store, old, true, context, changes)?;
+        node::remove_entry(store, old, true, context, changes)?;
     }
     let mut new = node.clone();
     if store.node_by_name(&spec.name).is_none_or(|holder| holder.id == id) {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use shoal_proto::VolumeId;
 use shoal_proto::v1::{NodeState, TaskState, VolumeState, VolumeUser};
 
-use super::placement::newer_copy;
+use super::placement::{is_unclaimed, newer_copy};
 use super::{copy_id, describe, mounts};
 use crate::clock_random::Context;
 use crate::store::{Changes, Event, Object, Slot, Store, Task, Volume};
@@ -69,7 +69,8 @@ pub(crate) fn run(store: &Store, id: VolumeId, context: &mut Context<'_>, change
     // A replicated service's volume of the same name has been moved to this node.
     let on_node = volume.node.and_then(|node| store.volume_on(&volume.name, node));
     let is_displaced = on_node.is_some_and(|other| other.id != id);
-    if is_displaced || (is_unused && volume.is_unwritten() && volume.stale_copies.is_empty()) {
+    let has_no_copies = volume.stale_copies.is_empty() && store.unreported_node().is_none();
+    if is_displaced || (is_unused && volume.is_unwritten() && has_no_copies) {
         changes.delete(&Object::Volume(Arc::clone(old)));
     } else if volume != **old {
         changes.update(context, volume);
@@ -136,7 +137,14 @@ fn observe_stale_copies(store: &Store, volume: &mut Volume) {
         return;
     }
     for (node, copy) in store.copies(&name) {
-        if volume.node != Some(node.id) && copy_id::supersedes(&volume.copy_id, &copy.copy_id) {
+        // A reset also rejects the copies that nodes had not reported since a restore.
+        let is_rejected = volume.state == VolumeState::Reset
+            && !volume.is_path()
+            && (1..copy_id::generation(&volume.copy_id))
+                .contains(&copy_id::generation(&copy.copy_id))
+            && is_unclaimed(store, volume, node.id);
+        let is_stale = is_rejected || copy_id::supersedes(&volume.copy_id, &copy.copy_id);
+        if volume.node != Some(node.id) && is_stale {
             volume.add_stale(node, &copy.copy_id);
         }
     }

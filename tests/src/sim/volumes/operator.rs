@@ -199,8 +199,15 @@ impl Simulation {
         self.control = Control::new(&self.store);
         self.ledger.observe_restore(&self.store);
         self.needs_repair = true;
-        self.change(|store, _, changes| {
+        let present: Vec<NodeId> = self.hosts.iter().map(|host| host.id).collect();
+        self.change(|store, context, changes| {
             volume::mark_restored(store, changes);
+            for node in store.nodes().filter(|node| !present.contains(&node.id)) {
+                changes.observe(
+                    node.id,
+                    Observation::Status(node::marked_down(node, context.now).status),
+                );
+            }
             Some(())
         });
         for (host, id) in self.hosts.iter_mut().zip(ids) {
@@ -251,6 +258,12 @@ impl Simulation {
         (0..20).for_each(|_| self.step());
         for host in 0..HOSTS {
             self.reclaim(host);
+            // A host that has lost all its volumes cannot be reclaimed.
+            for former in std::mem::take(&mut self.hosts[host].former) {
+                self.change(|store, context, changes| {
+                    node::remove(store, store.node(former)?, true, context, changes).ok()
+                });
+            }
             self.set_availability(host, NodeAvailability::Active);
         }
     }

@@ -249,7 +249,11 @@ fn deploy_from_another_checkout_is_refused() {
     leader.submit(&first).unwrap();
     assert_eq!(leader.hosts_of(["t_db.1"]), [2]);
     assert!(matches!(leader.submit(&second), Err(DeployError::DataOnOtherNode { .. })));
-    leader.request(|store, context, changes| volume::adopt(store, "/one/uploads", host(store, 1), context, changes)).unwrap();
+    leader
+        .request(|store, context, changes| {
+            volume::adopt(store, "/one/uploads", host(store, 1), context, changes)
+        })
+        .unwrap();
     leader.scale_db(2, VolumeReplicas::Unspecified).unwrap();
     assert_eq!(leader.hosts_of(["t_db.1", "t_db.2"]), [1, 1]);
 }
@@ -298,4 +302,20 @@ fn anonymous_volumes_survive_scale_to_zero_and_are_reported_when_left_behind() {
     leader.cluster.store.record_history(&store::Origin::default(), &[placed]);
     let event = leader.cluster.store.history(0).pop().unwrap();
     assert_eq!((&*event.action, &*event.name), ("left_behind", "unnamed"));
+}
+
+#[test]
+fn data_newer_than_a_backup_is_remembered_when_its_node_is_removed() {
+    for source in ["data", "/srv/db"] {
+        let mut leader = Leader::new(2);
+        let copy_id = format!("{}.1.0", shoal_proto::VolumeId::from_bits(7));
+        leader.report_copy(2, source, |copy| copy.copy_id = copy_id);
+        leader
+            .request(|store, context, changes| {
+                crate::node::remove(store, host(store, 2), true, context, changes)
+            })
+            .unwrap();
+        leader.submit(&project(&[("db", 1, source)])).unwrap();
+        leader.assert_db_waits("is on node-2, which has left the cluster");
+    }
 }
