@@ -4,7 +4,6 @@
 mod backup_faults;
 mod gateways;
 mod move_faults;
-mod move_faults;
 mod peer_crash;
 mod platforms;
 mod postgres_recovery;
