@@ -8,7 +8,9 @@ use crate::compatibility::names;
 #[test]
 #[ignore = "make acceptance"]
 fn dns_records_match_docker() {
-    on_each_platform(names::PROJECT, &[], &[1], |project| {
+    // Every packed image contains BusyBox.
+    let compose = names::PROJECT.replace("image: busybox", "image: nginx");
+    on_each_platform(&compose, &["nginx"], &[1], |project| {
         names::check_records(|service, script| project.exec(service, script));
     });
 }

@@ -124,8 +124,8 @@ fn rejects_ports_without_endpoints_per_protocol() {
         (Protocol::Udp, 53, None),
     ];
     let six = FirewallModel { family: Family::V6, refused: refused.into(), ..view(Vec::new()) };
-    assert_text(
-        &six,
+    assert_eq!(
+        restore_script::full_rewrite(&chains(), &Listing::default(), &rules(&six)),
         "*filter\n:SHOAL-INPUT - [0:0]\n-I INPUT -j SHOAL-INPUT\n\
          -A SHOAL-INPUT -p tcp -m tcp --dport 8080 --tcp-flags FIN,SYN,RST,ACK SYN -j REJECT \
          --reject-with tcp-reset\n\
@@ -185,7 +185,7 @@ fn redirects_or_rejects_dns_queries() {
     let redirects = text.lines().filter(|line| line.contains("--dport 53 -j DNAT"));
     let redirects: Vec<&str> =
         redirects.filter_map(|line| line.split("--to-destination ").nth(1)).collect();
-    assert_eq!(redirects, ["10.1.0.1:40001"; 2]);
+    assert_eq!(redirects, ["10.1.0.1:40001"; 4]);
 }
 
 #[test]

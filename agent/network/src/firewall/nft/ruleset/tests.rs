@@ -233,8 +233,8 @@ fn updates_endpoints_incrementally() {
     assert_eq!(
         first.change_from(&none).unwrap(),
         "add chain ip shoal port_web_0\n\
-         add rule ip shoal port_web_0 meta l4proto tcp dnat ip to numgen inc mod 1 map { 0 : 10.1.0.11 . 80 }\n\
          add chain ip shoal vip_web_0\n\
+         add rule ip shoal port_web_0 meta l4proto tcp dnat ip to numgen inc mod 1 map { 0 : 10.1.0.11 . 80 }\n\
          add rule ip shoal vip_web_0 dnat ip to numgen inc mod 1 map { 0 : 10.1.0.11 }\n\
          add element ip shoal dnat_ports { tcp . 8080 }\n\
          add element ip shoal vips { 10.1.0.2 : goto vip_web_0 }\n\
@@ -243,8 +243,8 @@ fn updates_endpoints_incrementally() {
     assert_eq!(
         two.change_from(&first).unwrap(),
         "flush chain ip shoal port_web_0\n\
-         add rule ip shoal port_web_0 meta l4proto tcp dnat ip to numgen inc mod 2 map { 0 : 10.1.0.11 . 80, 1 : 10.1.0.12 . 80 }\n\
          flush chain ip shoal vip_web_0\n\
+         add rule ip shoal port_web_0 meta l4proto tcp dnat ip to numgen inc mod 2 map { 0 : 10.1.0.11 . 80, 1 : 10.1.0.12 . 80 }\n\
          add rule ip shoal vip_web_0 dnat ip to numgen inc mod 2 map { 0 : 10.1.0.11, 1 : 10.1.0.12 }\n"
     );
     assert_eq!(
