@@ -69,7 +69,10 @@ pub(crate) fn run(store: &Store, id: VolumeId, context: &mut Context<'_>, change
     // A replicated service's volume of the same name has been moved to this node.
     let on_node = volume.node.and_then(|node| store.volume_on(&volume.name, node));
     let is_displaced = on_node.is_some_and(|other| other.id != id);
-    let has_no_copies = volume.stale_copies.is_empty() && store.unreported_node().is_none();
+    // Data on the volume's own node is not listed as stale, because the next task replaces it.
+    let own_copy = volume.node.and_then(|node| store.node(node)?.copy(&volume.name));
+    let has_no_copies =
+        own_copy.is_none() && volume.stale_copies.is_empty() && store.unreported_node().is_none();
     if is_displaced || (is_unused && volume.is_unwritten() && has_no_copies) {
         changes.delete(&Object::Volume(Arc::clone(old)));
     } else if volume != **old {
