@@ -115,7 +115,7 @@ fn scheduled_backup_removes_stale_locks_and_old_snapshots() {
     let first = ctl(&agent, 0, "volume backup app_data").stdout;
 
     let mut restic = Command::new("restic");
-    restic.args(["--no-cache", "-qr", &format!("{repository}/app_data"), "backup", "--stdin"]);
+    restic.args(["--no-cache", "--repo", &format!("{repository}/app_data"), "backup", "--stdin"]);
     let mut restic = restic.env("RESTIC_PASSWORD", PASSWORD).stdin(Stdio::piped()).spawn().unwrap();
     // A lock has a longer name while it is being written.
     let locks = || {
