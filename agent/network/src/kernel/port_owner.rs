@@ -162,7 +162,9 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let own = listener.local_addr().unwrap();
         // The cache may still list another test's socket on this port.
-        LISTENER_CACHE.lock().unwrap().clear();
+        for (_, ports) in LISTENER_CACHE.lock().unwrap().values_mut() {
+            ports.remove(&own.port());
+        }
         let owner = owner(Protocol::Tcp, own.port()).unwrap();
         let pid = format!(" (pid {}", std::process::id());
         assert!(owner.contains(&pid) && owner.ends_with(&format!(" at {own}")), "{owner}");
