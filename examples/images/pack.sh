@@ -38,8 +38,8 @@ recipe() {
             files=(usr/bin/prometheus-node-exporter) ;;
         postgres)
             packages=(postgresql tzdata) owner=998 directories=(var/lib/postgresql)
-            files=(usr/bin/{postgres,initdb,psql,pg_{isready,basebackup}} usr/lib/postgresql/*/lib usr/bin/locale
-                usr/lib/postgresql/*/bin/{postgres,initdb,psql,pg_{isready,basebackup}}
+            files=(usr/bin/{postgres,initdb,psql,pg_{isready,basebackup,dump,dumpall}} usr/lib/postgresql/*/lib usr/bin/locale
+                usr/lib/postgresql/*/bin/{postgres,initdb,psql,pg_{isready,basebackup,dump,dumpall}}
                 usr/share/postgresql usr/share/zoneinfo) ;;
         prometheus)
             packages=(prometheus) owner=65534 directories=(prometheus)
