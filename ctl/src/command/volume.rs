@@ -267,7 +267,6 @@ async fn prune(client: &mut Client, args: &Prune) -> anyhow::Result<ExitCode> {
     let names = selected.iter().map(|volume| volume.name.clone()).collect();
     let request = PruneVolumesRequest { names, ..prune_request(args) };
     let pruned = client.volumes.prune_volumes(request).await?.into_inner();
-    records::wait_for_deletion(client, &selected).await;
     let code = report("Volumes", &pruned.removed, &pruned.errors)?;
     print_reclaimed(pruned.freed_bytes)?;
     Ok(code)

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use shoal_tests::{Agent, TestCluster, serial_guard, skip};
+use shoal_tests::{Agent, TestCluster, serial_guard, skip, until};
 
 use super::project::*;
 
@@ -52,9 +52,10 @@ fn routine_commands_keep_services_on_their_data() {
     expect_listed(m1, "/srv/db w1 current t_host");
 
     ctl(m1, "service scale t_db=0 t_host=0");
-    refused(w1, "volume rm t_data", &["t_db"]);
-    // Whether prune skips the volume or refuses depends on whether the last task is still listed.
-    let _ = w1.ctl(&["volume", "prune", "--all"]);
+    let containers = || ctl(w1, "volume ls --format {{.Links}}").stdout;
+    until("no container uses the volume", containers, |count| count == "0\n");
+    refused(w1, "volume rm t_data", &["t_db", "--force"]);
+    refused(w1, "volume prune --all", &["t_data", "t_db", "--force"]);
     ctl(m1, "service scale t_db=1 t_host=1");
     expect_live_data(m1);
 
@@ -120,7 +121,7 @@ fn services_wait_for_a_lost_node_and_for_missing_data() {
     ctl(m1, "service scale -d t_db=1 t_host=1");
     expect_pending(m1, "t_db", &["t_data", "missing"]);
     let tasks = || ctl(m1, "service ps --no-trunc t_host").stdout;
-    shoal_tests::until("the missing path is reported", tasks, |tasks| {
+    until("the missing path is reported", tasks, |tasks| {
         tasks.contains("volume reset")
     });
     assert!(m1.running("t").is_empty() && !w1.host_path("/srv/db").exists());

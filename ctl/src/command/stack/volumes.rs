@@ -152,7 +152,7 @@ impl StackVolumes {
     /// reported and cause a failure exit code.
     pub(super) async fn remove(&self, client: &mut Client) -> anyhow::Result<ExitCode> {
         let (nodes, lost) = self.find(client).await?;
-        let (mut outcome, mut deleted) = (Batch::new(), Vec::new());
+        let mut outcome = Batch::new();
         for NodeVolumes { name: node, is_local, client, volumes } in nodes {
             let Some(mut client) = client else {
                 let names: Vec<String> = volumes.into_iter().map(|volume| volume.name).collect();
@@ -172,10 +172,7 @@ impl StackVolumes {
                 let removed = remove(&mut client, &volume.name).await.map_err(|status| {
                     Status::new(status.code(), format!("node {node}: {}", status.message()))
                 });
-                if outcome.value(removed).is_some() {
-                    output::line(format!("Removing volume {}{from}", volume.name))?;
-                    deleted.push(volume);
-                }
+                outcome.add(removed, |()| format!("Removing volume {}{from}", volume.name))?;
             }
         }
         for record in lost {
@@ -186,7 +183,6 @@ impl StackVolumes {
                 removed => outcome.add(removed, |_| format!("Removing volume {}", record.name))?,
             }
         }
-        records::wait_for_deletion(client, &deleted).await;
         Ok(outcome.code)
     }
 }

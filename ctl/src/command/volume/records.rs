@@ -1,35 +1,15 @@
 //! Reads and describes the cluster's records of volumes and writable host paths.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
-use shoal_proto::v1::{ClusterVolume, ListClusterVolumesRequest, Volume, VolumeState};
+use shoal_proto::v1::{ClusterVolume, ListClusterVolumesRequest};
 use tonic::Status;
 
 use crate::client::Client;
 
-const DELETION_TIMEOUT: Duration = Duration::from_secs(10);
-const DELETION_POLL_INTERVAL: Duration = Duration::from_millis(50);
-
 pub(crate) async fn list(client: &mut Client) -> Result<Vec<ClusterVolume>, Status> {
     let response = client.control.list_cluster_volumes(ListClusterVolumesRequest {}).await?;
     Ok(response.into_inner().volumes)
-}
-
-/// Waits until the managers know that `volumes` were deleted. A service deployed before then would
-/// wait for the deleted data. Gives up if the records are unavailable, as on a worker.
-pub(crate) async fn wait_for_deletion(client: &mut Client, volumes: &[Volume]) {
-    let copies = volumes.iter().filter(|one| !one.copy_id.is_empty());
-    let copies: BTreeSet<_> = copies.map(|one| (one.name.clone(), one.copy_id.clone())).collect();
-    let is_outdated = |record: ClusterVolume| {
-        record.state() == VolumeState::Ready && copies.contains(&(record.name, record.copy_id))
-    };
-    let wait = async {
-        while !copies.is_empty() && list(client).await.into_iter().flatten().any(is_outdated) {
-            tokio::time::sleep(DELETION_POLL_INTERVAL).await;
-        }
-    };
-    let _ = tokio::time::timeout(DELETION_TIMEOUT, wait).await;
 }
 
 pub(crate) fn is_path(record: &ClusterVolume) -> bool {

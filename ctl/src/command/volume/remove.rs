@@ -50,7 +50,6 @@ async fn remove(client: &mut Client, name: &str, force: bool) -> anyhow::Result<
         accept(&format!("delete volume {name}"), force)?;
     }
     client.volumes.remove_volume(request()).await?;
-    records::wait_for_deletion(client, &[volume]).await;
     Ok(())
 }
 
