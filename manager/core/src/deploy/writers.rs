@@ -37,7 +37,7 @@ pub fn check_writers(
         Change::Put { object: Object::Service(one), .. } if !one.removing => Some(Arc::clone(one)),
         _ => None,
     });
-    let mut check = Check { store, options, records: BTreeMap::new(), warnings: Vec::new() };
+    let mut check = Check { store, options, records: BTreeMap::new(), warnings: Vec::new(), shared: Vec::new() };
     for service in services {
         for mount in mounts::of_service(&service).filter(|mount| mount.is_node_local()) {
             let Some(name) = mounts::source(&service, mount, FIRST_SLOT) else { continue };
@@ -51,6 +51,13 @@ pub fn check_writers(
         }
     }
     check.records.into_values().for_each(|record| changes.put(context, record));
+    if !check.shared.is_empty() {
+        check.warnings.push(format!(
+            "{} on one node, which corrupts most databases; set x-shoal-replicas to shared or \
+             separate",
+            check.shared.join(", ")
+        ));
+    }
     check.warnings.dedup();
     Ok(check.warnings)
 }
@@ -61,6 +68,8 @@ struct Check<'a> {
     /// Changed records by unique name.
     records: BTreeMap<String, Volume>,
     warnings: Vec<String>,
+    /// Descriptions of the data that replicas share by default, for one combined warning.
+    shared: Vec<String>,
 }
 
 /// Returns how many tasks of a service may use the same source at once.
@@ -100,12 +109,8 @@ impl Check<'_> {
             _ => return Err(DeployError::ReplicasDecided { volume: name.to_owned() }),
         };
         if replicas > 1 && choice == Shared && mount.replicas() != Shared && flag != Shared {
-            self.warnings.push(format!(
-                "{replicas} replicas of {} share {} on one node, which corrupts most databases; \
-                 set x-shoal-replicas to shared or separate",
-                service.spec.name,
-                describe(name)
-            ));
+            let (service, data) = (&service.spec.name, describe(name));
+            self.shared.push(format!("{replicas} replicas of {service} share {data}"));
         }
         let old = self.store.volume_by_name(name);
         let recorded = old.map_or(Unspecified, |old| old.replicas);
