@@ -121,9 +121,7 @@ fn services_wait_for_a_lost_node_and_for_missing_data() {
     ctl(m1, "service scale -d t_db=1 t_host=1");
     expect_pending(m1, "t_db", &["t_data", "missing"]);
     let tasks = || ctl(m1, "service ps --no-trunc t_host").stdout;
-    until("the missing path is reported", tasks, |tasks| {
-        tasks.contains("volume reset")
-    });
+    until("the missing path is reported", tasks, |tasks| tasks.contains("volume reset"));
     assert!(m1.running("t").is_empty() && !w1.host_path("/srv/db").exists());
 
     ctl(m1, "volume reset t_data");

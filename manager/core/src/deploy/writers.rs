@@ -37,7 +37,13 @@ pub fn check_writers(
         Change::Put { object: Object::Service(one), .. } if !one.removing => Some(Arc::clone(one)),
         _ => None,
     });
-    let mut check = Check { store, options, records: BTreeMap::new(), warnings: Vec::new(), shared: Vec::new() };
+    let mut check = Check {
+        store,
+        options,
+        records: BTreeMap::new(),
+        warnings: Vec::new(),
+        shared: Vec::new(),
+    };
     for service in services {
         for mount in mounts::of_service(&service).filter(|mount| mount.is_node_local()) {
             let Some(name) = mounts::source(&service, mount, FIRST_SLOT) else { continue };
