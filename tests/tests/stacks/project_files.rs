@@ -176,7 +176,7 @@ services:
     fs::write(dir.join("start"), script).unwrap();
     fs::set_permissions(dir.join("start"), Permissions::from_mode(0o755)).unwrap();
     let stderr = must_deploy(agent, &dir, "app");
-    assert!(stderr.contains("data is writable (app_db)"), "{stderr}");
+    assert!(stderr.contains("data will be created as an empty directory (app_db)"), "{stderr}");
     let file = || fs::read_to_string(dir.join("data/file")).unwrap_or_default();
     until("db writes to the project directory", file, |text| text == "here\n");
     let logs = || agent.must(&["service", "logs", "--no-task", "app_web"]);
