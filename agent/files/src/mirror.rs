@@ -8,6 +8,7 @@
 //! Neither side trusts the other. The sender opens only the files that it finds by walking the
 //! tree, and the receiver never follows a symlink.
 
+mod devices;
 mod extract;
 mod receiver;
 mod sender;
@@ -20,6 +21,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
+pub use devices::neutralize_devices;
 pub use extract::extract;
 pub use receiver::receive;
 pub use sender::send;

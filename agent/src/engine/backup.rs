@@ -81,7 +81,7 @@ impl<'a> Backup<'a> {
     ) -> Result<(String, Option<String>), BackupError> {
         let (source, path) = match &self.policy.dump {
             None => (dir.to_owned(), FILES_DIR),
-            // A pipe would not do: restic takes the end of a failed dump for a complete file.
+            // Use a file, because restic would save a truncated dump from a pipe as a snapshot.
             Some(dump) => {
                 let spool = self.restic.scratch.subdir("dump")?;
                 dump::write(self.node, volume, dump, &spool.join("dump")).await?;

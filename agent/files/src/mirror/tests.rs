@@ -189,6 +189,21 @@ fn extracts_only_complete_and_confined_archives() {
     assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
 }
 
+#[test]
+fn only_harmless_devices_keep_their_numbers() {
+    let (dir, kind) = (memory_dir(), FileType::CharacterDevice);
+    fs::create_dir(dir.path().join("dev")).unwrap();
+    for (name, minor, expected_major) in [("dev/null", 3, 1), ("dev/mem", 1, 0)] {
+        let (path, number) = (dir.path().join(name), rustix::fs::makedev(1, minor));
+        // Only root can create devices.
+        if rustix::fs::mknodat(CWD, &path, kind, Mode::RUSR, number).is_err() {
+            return;
+        }
+        neutralize_devices(&open(&dir)).unwrap();
+        assert_eq!(rustix::fs::major(fs::metadata(path).unwrap().rdev()), expected_major);
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 

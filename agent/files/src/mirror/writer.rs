@@ -94,7 +94,6 @@ impl<'a> TreeWriter<'a> {
         set_owner_and_times(parent, name, attributes)
     }
 
-    /// Creates a FIFO, a socket or an [inert](device::inert) device.
     pub(super) fn special(
         &mut self,
         path: &Path,
@@ -102,15 +101,7 @@ impl<'a> TreeWriter<'a> {
         number: Dev,
     ) -> io::Result<()> {
         let (parent, name) = self.locate(path)?;
-        let kind = FileType::from_raw_mode(attributes.mode);
-        let number = match kind {
-            FileType::CharacterDevice | FileType::BlockDevice => device::inert(kind, number),
-            FileType::Fifo | FileType::Socket => 0,
-            _ => return Err(invalid("invalid file type")),
-        };
-        replace(parent, name, || Ok(fs::mknodat(parent, name, kind, Mode::empty(), number)?))?;
-        set_owner_and_times(parent, name, attributes)?;
-        Ok(fs::chmodat(parent, name, permissions(attributes), AtFlags::empty())?)
+        create_special(parent, name, attributes, number)
     }
 
     pub(super) fn hard_link(&mut self, path: &Path, first: &Path) -> io::Result<()> {
@@ -129,6 +120,24 @@ impl<'a> TreeWriter<'a> {
         let (parent, name) = self.locate(path)?;
         remove(parent, name)
     }
+}
+
+/// Creates a FIFO, a socket or an [inert](device::inert) device.
+pub(super) fn create_special(
+    parent: &SafeDir,
+    name: &OsStr,
+    attributes: &Attributes,
+    number: Dev,
+) -> io::Result<()> {
+    let kind = FileType::from_raw_mode(attributes.mode);
+    let number = match kind {
+        FileType::CharacterDevice | FileType::BlockDevice => device::inert(kind, number),
+        FileType::Fifo | FileType::Socket => 0,
+        _ => return Err(invalid("invalid file type")),
+    };
+    replace(parent, name, || Ok(fs::mknodat(parent, name, kind, Mode::empty(), number)?))?;
+    set_owner_and_times(parent, name, attributes)?;
+    Ok(fs::chmodat(parent, name, permissions(attributes), AtFlags::empty())?)
 }
 
 fn checked_split(path: &Path) -> io::Result<(&Path, &OsStr)> {

@@ -1,9 +1,9 @@
 //! The steps of backups and restores.
 
-use std::fs::File;
-use std::io;
+use std::io::{self, Write};
 
 use rustix::fs::syncfs;
+use shoal_files::{SafeDir, atomic, mirror};
 use shoal_proto::v1::{BackupJob, BackupSecrets, VolumeOperationKind, VolumePhase};
 
 use super::{Job, StepError};
@@ -34,8 +34,21 @@ pub(super) async fn back_up(job: &Job) -> Result<String, StepError> {
 /// Fills the staging directory from a snapshot and syncs it.
 pub(super) async fn restore(job: &Job) -> Result<String, StepError> {
     let (parameters, secrets) = parameters(job)?;
+    // After an agent restart, the leader may still commit the report of the previous run. Starting
+    // over would then make an incomplete copy current.
+    let marker = job.node().volumes.restored_marker(&job.operation.id);
+    match tokio::fs::read_to_string(&marker).await {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        snapshot => return Ok(snapshot?),
+    }
     let dir = job.empty_staging_dir(job.volume()).await?;
     let snapshot = backup::restore(job.node(), parameters, secrets, &dir).await?;
-    job.blocking(move |_| Ok(syncfs(File::open(dir)?).map_err(io::Error::from)?)).await?;
-    Ok(snapshot)
+    job.blocking(move |_| {
+        let root = SafeDir::from_path(&dir)?;
+        mirror::neutralize_devices(&root)?;
+        syncfs(&root).map_err(io::Error::from)?;
+        atomic::replace(&marker, |file| file.write_all(snapshot.as_bytes()))?;
+        Ok(snapshot)
+    })
+    .await
 }

@@ -31,6 +31,11 @@ impl Volumes {
         self.staging_dir(operation, name).join(DATA_DIR)
     }
 
+    /// Returns the file that holds the snapshot's ID once a restore has staged all of its data.
+    pub(crate) fn restored_marker(&self, operation: &str) -> PathBuf {
+        self.operation_dir(operation).join(".restored")
+    }
+
     /// Creates an empty staged copy with the labels of the local volume that it will replace, if
     /// any. Returns the path of its data.
     pub(crate) fn create_staging(
