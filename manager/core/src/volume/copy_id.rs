@@ -1,8 +1,8 @@
 //! The identity of one copy of a volume: `VOLUME_ID.GENERATION.RANDOM`.
 //!
 //! Generations increase, so managers that were restored from an old backup can recognize a copy
-//! that is newer than their record. Only nodes that have held a copy learn the volume ID, so no
-//! other node can pretend to have a newer copy.
+//! that is newer than their record. Any node that was once sent the record knows the volume ID and
+//! can report a false generation, so a newer copy blocks the volume until an operator decides.
 
 use shoal_proto::VolumeId;
 

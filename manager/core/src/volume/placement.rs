@@ -183,7 +183,7 @@ fn require_record(
     };
     requirement.only = Some(BTreeSet::from([host.id]));
     // In the suggested commands, the plain name may select a replicated service's volume.
-    let name = if volume.per_node { format!("{name}@{node}") } else { name };
+    let name = if volume.per_node { format!("{name}@{}", host.shell_safe_name()) } else { name };
     match (volume.state, host.copy(&volume.name)) {
         (VolumeState::Removed, _) => Err(Unavailable::Deleted { name, node }),
         // Host paths change without the agent's knowledge, so it checks them at each start.
