@@ -31,7 +31,7 @@ volumes:
   data:
     x-shoal-backup:
       schedule: "${BACKUP_SCHEDULE:-30 3 * * *}"
-      keep: {daily: 7, weekly: 4}
+      keep: {last: 3, daily: 7, weekly: 4}
       repository: ${BACKUP_REPOSITORY:-s3:https://s3.example.com/backups}
       password_secret: backup-password
       credentials_secret: backup-s3
