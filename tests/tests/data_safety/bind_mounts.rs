@@ -112,4 +112,6 @@ fn deploy_from_another_checkout_needs_an_override() {
     refused(m3, DEPLOY, &["m1", "--relocate-paths"]);
     ctl(m3, &relocate);
     expect(m3, "t_web", "/d/f", "photo");
+    // Cleanup on drop has no quorum, and would wait for each manager to time out.
+    ctl(m3, "stack rm t");
 }
