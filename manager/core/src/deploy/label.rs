@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 
 use shoal_proto::v1::{Mount, PayloadKind, StackSpec};
 
-const LABELS: [&str; 2] = ["com.docker.stack.namespace", "com.docker.compose.project"];
+pub(super) const STACK_LABEL: &str = "com.docker.stack.namespace";
+const LABELS: [&str; 2] = [STACK_LABEL, "com.docker.compose.project"];
 
 /// Labels every object that the stack creates with the stack name. External objects are left
 /// unchanged.

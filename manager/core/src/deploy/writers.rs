@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use shoal_proto::NodeId;
 use shoal_proto::v1::{Mount, MountType, UpdateOrder, VolumeReplicas};
 
 use super::DeployError;
+use super::label::STACK_LABEL;
 use crate::clock_random::Context;
 use crate::store::{Change, Changes, Object, Service, ServiceMode, Store, Volume};
 use crate::volume::describe;
@@ -88,6 +90,39 @@ fn concurrency(service: &Service) -> u64 {
     }
 }
 
+/// Returns the written paths that a project mount of `path` on `node` continues or replaces. Another
+/// checkout of the project may be in another directory, so the target is compared too.
+fn earlier_paths<'a>(
+    store: &'a Store,
+    service: &Service,
+    mount: &Mount,
+    (path, node): (&str, NodeId),
+) -> Vec<&'a Arc<Volume>> {
+    let mut found: Vec<&Arc<Volume>> = Vec::new();
+    let old_name = store.service(service.id).map(|old| &old.spec.name);
+    for name in old_name.into_iter().chain([&service.spec.name]) {
+        found.extend(store.service_volumes(name).filter(|old| {
+            mounts::overlap(&old.name, path)
+                || old.user(name).is_some_and(|user| user.target == mount.target)
+        }));
+    }
+    // The service may have had another name before the stack was removed.
+    if let Some(stack) = service.spec.labels.get(STACK_LABEL)
+        && store.volume_on(path, node).is_none()
+    {
+        let prefix = format!("{stack}_");
+        let same_path = store.volumes_named(path);
+        found.extend(
+            same_path.filter(|old| old.users.iter().any(|user| user.service.starts_with(&prefix))),
+        );
+    }
+    found.retain(|old| old.is_path() && !old.is_unwritten());
+    // Paths that are in use come first, because an error names only one.
+    found.sort_by_key(|old| (old.services().next().is_none(), old.id));
+    found.dedup_by_key(|old| old.id);
+    found
+}
+
 impl Check<'_> {
     /// Determines and records how the service's replicas use a writable mount.
     fn choose(
@@ -154,8 +189,8 @@ impl Check<'_> {
         }
     }
 
-    /// Checks that a project path is on the node where the service has used it before. Another
-    /// checkout of the project may be in another directory, so the target is compared too.
+    /// Checks that a project path is on the node where the service has used it before, and warns if
+    /// it replaces another path on that node.
     fn project_path(
         &mut self,
         service: &Service,
@@ -169,13 +204,23 @@ impl Check<'_> {
         if before.any(|old| (&old.node_id, &old.source) == (&mount.node_id, &mount.source)) {
             return Ok(());
         }
+        let earlier = earlier_paths(self.store, service, mount, (path, node.id));
+        let (local, remote): (Vec<_>, Vec<_>) =
+            earlier.into_iter().partition(|old| old.node == Some(node.id));
+        let is_new = self.store.volume_on(path, node.id).is_none();
+        let replaced = local.first().filter(|old| {
+            (is_new || old.services().next().is_some())
+                && mounts::of_service(service).all(|one| one.source != old.source)
+                && !mounts::overlap(&old.name, path)
+        });
         let service = &service.spec.name;
-        for old in self.store.service_volumes(service).filter(|old| old.is_path()) {
-            let is_same = mounts::overlap(&old.name, path)
-                || old.user(service).is_some_and(|user| user.target == mount.target);
-            if !is_same || old.is_unwritten() || old.node == Some(node.id) {
-                continue;
-            }
+        if let Some(old) = replaced.filter(|_| !mount.read_only) {
+            self.warnings.push(format!(
+                "service {service} now writes to {path} instead of {}; no data is copied",
+                old.name
+            ));
+        }
+        for old in remote {
             let (path, node) = (old.name.clone(), old.node_name.clone());
             match (mount.read_only, self.options.relocate_paths) {
                 (false, false) => {

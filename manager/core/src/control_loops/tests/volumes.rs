@@ -259,6 +259,22 @@ fn deploy_from_another_checkout_is_refused() {
 }
 
 #[test]
+fn renamed_service_stays_with_its_project_path() {
+    let checkout = |name: &str, number: u128, path: &str| {
+        let mut spec = project(&[(name, 1, path)]);
+        mount_of(&mut spec, name).node_id = NodeId::from_bits(number).to_string();
+        spec
+    };
+    let mut leader = Leader::new(2);
+    leader.submit(&checkout("db", 2, "/one/data")).unwrap();
+    let elsewhere = checkout("sql", 1, "/one/data");
+    assert!(matches!(leader.submit(&elsewhere), Err(DeployError::DataOnOtherNode { .. })));
+    let warnings = leader.submit(&checkout("db", 2, "/two/data")).unwrap();
+    assert!(warnings[0].contains("/two/data instead of /one/data"), "{warnings:?}");
+    assert!(matches!(leader.submit(&elsewhere), Err(DeployError::DataOnOtherNode { .. })));
+}
+
+#[test]
 fn global_service_has_a_volume_on_each_node() {
     let mut leader = Leader::new(3);
     let mut spec = project(&[("logs", 1, "data"), ("db", 1, "data"), ("agent", 1, "/srv/x")]);
