@@ -249,6 +249,9 @@ pub(super) async fn preview_prune(
         format!("{} ({}){stale}{users}", volume.name, ByteSize(volume.size))
     };
     confirm::list("Volumes to delete", selected.iter().filter(is_shown).map(describe));
+    for volume in &selected {
+        remove::warn_if_last_copy(client, volume).await;
+    }
     Ok(selected)
 }
 

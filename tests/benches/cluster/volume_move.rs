@@ -62,7 +62,7 @@ pub(crate) fn measure(runs: usize) {
         restarts.push(restart);
         shares.push((downtime - restart) / (moved - downtime));
         memory.push(sent.max(received));
-        wait("the stale copy is removed", || source.ctl(&["volume", "rm", "data"]).code == 0);
+        wait("the stale copy is removed", || source.ctl(&["volume", "rm", "-f", "data"]).code == 0);
     }
     let mut report = Report::with_peer(
         runs,

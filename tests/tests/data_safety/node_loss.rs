@@ -78,6 +78,9 @@ fn routine_commands_keep_services_on_their_data() {
     ctl(m1, "volume adopt t_data --node m1");
     expect(m1, "t_db", "/d/f", "old");
     expect_listed(m1, "t_data w1 stale");
+    let preview = || w1.ctl(&["volume", "prune", "--filter", "stale=true"]).stderr;
+    until("the worker warns about its stale copy", preview, |text| text.contains("the only one"));
+    refused(w1, "volume rm t_data", &["may be the only one", "--force"]);
 
     ctl(m1, "stack rm -v --force t");
     assert_eq!(ctl(w1, "volume ls -q").stdout, "");

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::bail;
-use shoal_proto::v1::{ClusterVolumeRequest, ListNodesRequest, Volume, VolumeRequest};
+use shoal_proto::v1::{ClusterVolumeRequest, ListNodesRequest, NodeState, Volume, VolumeRequest};
 use tonic::{Code, Status};
 
 use super::records;
@@ -29,6 +29,38 @@ pub(super) fn dependents(volume: &Volume) -> &[String] {
     if volume.stale { &[] } else { &volume.services }
 }
 
+/// Warns and returns `true` if `volume` is a stale copy whose current copy may be lost.
+pub(super) async fn warn_if_last_copy(client: &mut Client, volume: &Volume) -> bool {
+    if !volume.stale {
+        return false;
+    }
+    let name = &volume.name;
+    let problem = match is_current_copy_unavailable(client, name).await {
+        Ok(false) => return false,
+        Ok(true) => "is unavailable",
+        Err(_) => "cannot be checked from this node",
+    };
+    output::note(format!(
+        "warning: the current copy of {name} {problem}, so this stale copy may be the only one; \
+         run \"ctl volume ls --all-nodes\" on a manager"
+    ));
+    true
+}
+
+/// Returns whether the volume has a record whose copy is on no ready node. Fails on a worker.
+async fn is_current_copy_unavailable(client: &mut Client, name: &str) -> Result<bool, Status> {
+    let all = records::list(client).await?;
+    let nodes = client.control.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
+    Ok(all.iter().filter(|record| record.name == name).any(|record| {
+        let node = nodes.iter().find(|node| {
+            node.id == record.node_id
+                && node.status.as_ref().is_some_and(|status| status.state() == NodeState::Ready)
+        });
+        let copy = node.and_then(|node| node.description.as_ref()?.volumes.get(name));
+        copy.is_none_or(|copy| copy.removed || copy.copy_id != record.copy_id)
+    }))
+}
+
 async fn remove(client: &mut Client, name: &str, force: bool) -> anyhow::Result<()> {
     let request = || VolumeRequest { name: name.to_owned() };
     let volume = match client.volumes.inspect_volume(request()).await {
@@ -48,6 +80,8 @@ async fn remove(client: &mut Client, name: &str, force: bool) -> anyhow::Result<
             volume.services.join(", ")
         ));
         accept(&format!("delete volume {name}"), force)?;
+    } else if warn_if_last_copy(client, &volume).await {
+        accept(&format!("delete the stale copy of {name}"), force)?;
     }
     client.volumes.remove_volume(request()).await?;
     Ok(())
