@@ -16,6 +16,11 @@ pub enum Event {
         /// The full names of the services, by a description of the volume or path that they mount.
         sources: BTreeMap<String, BTreeSet<String>>,
     },
+    /// A project directory was deleted while no service mounted it.
+    PathDeleted {
+        /// The absolute path.
+        path: String,
+    },
     /// A node did not report whether the mounts of its tasks have changed.
     MountsUnchecked {
         /// The node's name.
@@ -117,6 +122,9 @@ impl fmt::Display for Event {
                     format!("{source} ({})", Vec::from_iter(services.iter().cloned()).join(", "))
                 });
                 notice.write(f, &entries.collect::<Vec<_>>().join(", "))
+            }
+            Self::PathDeleted { path } => {
+                write!(f, "warning: {path} no longer exists and will be created empty")
             }
             Self::MountsUnchecked { node } => write!(
                 f,

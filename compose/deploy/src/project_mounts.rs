@@ -18,7 +18,7 @@ use shoal_compose::{Diagnostic, Errors, ProjectPath, Stack};
 use shoal_proto::spec::host_path::looks_like_file;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
-    ClusterVolume, ContainerSpec, Dependency, DependencyCondition, FileTree, GetInfoRequest,
+    ClusterVolume, ClusterVolumeRequest, ContainerSpec, Dependency, DependencyCondition, FileTree, GetInfoRequest,
     ListClusterVolumesRequest, Mount, MountType, PayloadKind, PayloadReference, PayloadSpec,
     ServiceSpec, StackPayload, StackSpec,
 };
@@ -128,7 +128,30 @@ pub(crate) async fn resolve(
     changes.check_copies(stack, &cluster)?;
     let mut notices = deliver(source, stack, &cluster)?;
     notices.extend(changes.force_updates(&mut stack.spec, deployed));
+    for record in deleted_paths(source, stack, &cluster) {
+        let request = ClusterVolumeRequest { volume: record.id.clone() };
+        // If the record remains, the tasks report the missing path and its remedy.
+        if client.control.remove_cluster_volume(request).await.is_ok() {
+            events(Event::PathDeleted { path: record.name.clone() });
+        }
+    }
     Ok(notices)
+}
+
+/// Returns the records of the project paths that were deleted while no service mounted them. As in
+/// Compose, removing a stack, deleting its data and deploying it again asks for an empty start.
+fn deleted_paths<'a>(
+    source: &impl ProjectSource,
+    stack: &Stack,
+    cluster: &'a Cluster<'_>,
+) -> Vec<&'a ClusterVolume> {
+    let deleted = cluster.records.iter().filter(|record| {
+        cluster.home.as_ref().is_some_and(|home| home.id == record.node_id)
+            && record.users.iter().all(|user| user.former)
+            && stack.paths.iter().any(|path| path.path == record.name)
+            && source.is_dir(&record.name).is_err_and(|error| error.kind() == ErrorKind::NotFound)
+    });
+    deleted.collect()
 }
 
 /// Rewrites the project mounts as planned, and returns the summary.

@@ -82,6 +82,10 @@ fn deploy_replaces_only_tasks_whose_source_was_replaced() {
     expect(m1, "t_dir", "/c/app.toml", "2");
     expect(m1, "t_file", "/f", "2");
     assert_eq!(ctl(m1, DEPLOY).stdout, "");
+
+    ctl(m1, "stack rm t");
+    fs::remove_dir_all(m1.host_path("/srv/t/data")).unwrap();
+    assert_mentions(&ctl(m1, DEPLOY), &["/srv/t/data no longer exists"]);
 }
 
 #[test]

@@ -154,8 +154,9 @@ impl Volumes {
             _ if (is_same && own.stale) || copy_id::supersedes(&own.copy_id, &record.copy_id) => {
                 CopyError::Different(name)
             }
+            // A deploy gives a missing project path a new record, even if its disk is only unmounted.
             Some(mount_point)
-                if is_same && path.starts_with(&mount_point) && !is_mount_point(&mount_point) =>
+                if (is_same || state == VolumeState::New) && path.starts_with(&mount_point) && !is_mount_point(&mount_point) =>
             {
                 CopyError::Unmounted { name, mount_point }
             }

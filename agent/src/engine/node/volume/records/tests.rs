@@ -82,5 +82,6 @@ fn refuses_missing_and_unmounted_paths() {
         .set_identity(&Identity { mount_point: Some(path.clone()), ..volumes.identity(name) })
         .unwrap();
     assert!(matches!(refusal(&volumes, &record(name, 1, Ready)), CopyError::Unmounted { .. }));
+    assert!(matches!(refusal(&volumes, &record(name, 2, New)), CopyError::Unmounted { .. }));
     volumes.provide(&record(name, 2, Adopting)).unwrap();
 }
