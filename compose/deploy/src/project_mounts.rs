@@ -18,9 +18,9 @@ use shoal_compose::{Diagnostic, Errors, ProjectPath, Stack};
 use shoal_proto::spec::host_path::looks_like_file;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
-    ClusterVolume, ClusterVolumeRequest, ContainerSpec, Dependency, DependencyCondition, FileTree, GetInfoRequest,
-    ListClusterVolumesRequest, Mount, MountType, PayloadKind, PayloadReference, PayloadSpec,
-    ServiceSpec, StackPayload, StackSpec,
+    ClusterVolume, ClusterVolumeRequest, ContainerSpec, Dependency, DependencyCondition, FileTree,
+    GetInfoRequest, ListClusterVolumesRequest, Mount, MountType, PayloadKind, PayloadReference,
+    PayloadSpec, ServiceSpec, StackPayload, StackSpec,
 };
 use shoal_rpc::client::Client;
 

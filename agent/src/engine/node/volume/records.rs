@@ -156,7 +156,9 @@ impl Volumes {
             }
             // A deploy gives a missing project path a new record, even if its disk is only unmounted.
             Some(mount_point)
-                if (is_same || state == VolumeState::New) && path.starts_with(&mount_point) && !is_mount_point(&mount_point) =>
+                if (is_same || state == VolumeState::New)
+                    && path.starts_with(&mount_point)
+                    && !is_mount_point(&mount_point) =>
             {
                 CopyError::Unmounted { name, mount_point }
             }
