@@ -3,6 +3,7 @@
 mod address_owners;
 mod attach;
 pub(crate) mod conntrack_limit;
+mod dns_clients;
 pub(crate) mod drift_monitor;
 mod observed_state;
 mod persisted_state;
@@ -39,6 +40,7 @@ use crate::model::firewall::{Device, Family, FirewallModel, HostState};
 use crate::model::lan::{self, DnsLeases};
 use crate::model::name::InstanceNames;
 use crate::overlay::{OVERHEAD, Overlay};
+use crate::proxy::dns::client_routes::RoutesByClient;
 use crate::proxy::{self, Proxy};
 
 use address_owners::AddressOwners;
@@ -97,6 +99,7 @@ struct Shared {
     netlink: Handle,
     antispoof: Antispoof,
     dns_leases: std::sync::Mutex<Persisted<DnsLeases>>,
+    client_routes: Mutex<Persisted<RoutesByClient>>,
     switch: Switch,
     switch_state: Mutex<Persisted<SwitchState>>,
     /// The applied state. The lock serializes changes to rules, addresses and DNS zones.
@@ -167,7 +170,11 @@ impl Engine {
             resolv_conf: config.resolv_conf.clone(),
             veth_prefix: names.veths().trim_end_matches('*').to_owned(),
         });
-        let proxy = proxy.await?;
+        let mut proxy = proxy.await?;
+        let client_routes: Persisted<RoutesByClient> =
+            Persisted::open(config.state_dir.join("client-routes"));
+        // Nothing is sent to the proxy before the first apply.
+        let _ = proxy.set_client_routes(client_routes.get().clone());
         let (peers, known) = watch::channel(BTreeMap::new());
         let coexist = || Mutex::new(Coexist::new(&names));
         let shared = Shared {
@@ -178,6 +185,7 @@ impl Engine {
             netlink,
             antispoof,
             dns_leases: Persisted::open(config.state_dir.join("dns-leases")).into(),
+            client_routes: Mutex::new(client_routes),
             switch,
             switch_state: Mutex::new(Persisted::open(config.state_dir.join("switch"))),
             applied: Mutex::new(Applied {

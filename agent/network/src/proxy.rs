@@ -41,6 +41,7 @@ use crate::kernel::port_owner::owner;
 use crate::model::DNS_PORT;
 use crate::model::desired::{Desired, HostPort, PortMode, Protocol, PublishedPort};
 use config::{Config, Listeners, Role, encoded};
+use dns::client_routes::RoutesByClient;
 pub use process::run_if_proxy;
 use published_ports::Backends;
 use sockets::{ListenAddr, Sockets};
@@ -85,6 +86,7 @@ pub(crate) struct Proxy {
     /// Whether any port forwards to a container on another node.
     has_remote_backends: bool,
     names: Arc<[u8]>,
+    client_routes: RoutesByClient,
     /// Whether a desired state has been applied. Until then, the previous agent's configuration is
     /// left untouched.
     is_configured: bool,
@@ -139,6 +141,7 @@ impl Proxy {
             dns_fallback_ports: BTreeMap::new(),
             has_remote_backends: false,
             names: Arc::default(),
+            client_routes: RoutesByClient::new(),
             is_configured: false,
             config,
             done,
@@ -269,6 +272,12 @@ impl Proxy {
         self.names = encoded(&dns::DnsConfig::from_desired(desired, &self.setup.resolv_conf));
     }
 
+    /// Replaces the locations of the DNS clients' routing tables.
+    pub(crate) fn set_client_routes(&mut self, routes: RoutesByClient) -> Acknowledgement {
+        self.client_routes = routes;
+        self.publish_config()
+    }
+
     /// Returns the gateways that do not use the default DNS port, each with its fallback port, if
     /// any.
     pub(crate) fn dns_fallback_ports(&self) -> &BTreeMap<IpAddr, Option<u16>> {
@@ -375,6 +384,7 @@ impl Proxy {
                     .collect(),
                 has_remote_backends: self.has_remote_backends,
                 devices: self.setup.veth_prefix.clone(),
+                client_routes: self.client_routes.clone(),
             });
             self.config.send_if_modified(|config| {
                 let is_new = config.names != self.names || config.listeners != listeners;

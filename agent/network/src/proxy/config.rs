@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::dns::client_routes::RoutesByClient;
 use super::published_ports::Backends;
 use super::sockets::{Socket, SocketId};
 
@@ -31,6 +32,8 @@ pub(super) struct Listeners {
     pub(super) has_remote_backends: bool,
     /// Name prefix of the local containers' veth interfaces.
     pub(super) devices: String,
+    /// Sent with the listeners, because the DNS records are much larger.
+    pub(super) client_routes: RoutesByClient,
 }
 
 /// The purpose of a listening socket.
@@ -60,9 +63,10 @@ mod tests {
             sockets: BTreeMap::from([(7, Role::Dns), (u64::MAX, Role::Port(backends))]),
             has_remote_backends: true,
             devices: "sh00".to_owned(),
+            client_routes: RoutesByClient::new(),
         };
         assert_eq!(serde_json::from_slice::<Listeners>(&encoded(&listeners)).unwrap(), listeners);
-        let text = r#"{"sockets":{},"has_remote_backends":false,"devices":"","more":1}"#;
+        let text = r#"{"sockets":{},"has_remote_backends":false,"devices":"","client_routes":{},"more":1}"#;
         assert!(serde_json::from_str::<Listeners>(text).is_err());
     }
 }

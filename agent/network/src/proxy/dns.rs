@@ -6,6 +6,7 @@
 
 mod answer;
 mod cache;
+pub(crate) mod client_routes;
 mod forward;
 mod rate_limit;
 mod recv_batch;
@@ -34,6 +35,7 @@ use tokio::task::JoinHandle;
 use crate::model::desired::Desired;
 use crate::proxy::fd_quota::{self, FdQuota};
 use answer::Answer;
+use client_routes::RoutesByClient;
 use forward::Forwarder;
 use rate_limit::RateLimiter;
 use recv_batch::RecvBatch;
@@ -82,6 +84,7 @@ pub(crate) struct Dns {
 struct ServerState {
     names: watch::Receiver<Arc<DnsConfig>>,
     forwarder: Arc<Forwarder>,
+    routes: Arc<Mutex<RoutesByClient>>,
     fd_quota: Arc<FdQuota<IpAddr>>,
     limiter: Arc<Mutex<RateLimiter>>,
     /// Receive buffers. All sockets share them because they are served on one thread.
@@ -90,8 +93,8 @@ struct ServerState {
 
 impl ServerState {
     fn new(names: watch::Receiver<Arc<DnsConfig>>, fd_quota: FdQuota<IpAddr>) -> Self {
-        let (forwarder, limiter, queries) = Default::default();
-        Self { names, forwarder, fd_quota: Arc::new(fd_quota), limiter, queries }
+        let (forwarder, routes, limiter, queries) = Default::default();
+        Self { names, forwarder, routes, fd_quota: Arc::new(fd_quota), limiter, queries }
     }
 
     /// Receives and handles one batch of queries. Returns whether more may be pending.
@@ -134,6 +137,11 @@ impl Dns {
     pub(crate) fn update(&self, mut names: DnsConfig) {
         names.zones.inherit_removed_names(&self.names.borrow().zones);
         self.names.send_replace(Arc::new(names));
+    }
+
+    /// Replaces the locations of the clients' routing tables.
+    pub(crate) fn set_client_routes(&self, routes: RoutesByClient) {
+        *locked(&self.source.routes) = routes;
     }
 
     /// Spawns a task that serves queries on a listening socket until it is aborted.
@@ -275,7 +283,12 @@ async fn forward(
         [] => source.forwarder.host_servers(&names.resolv_conf),
         own => own.iter().map(|address| (*address, 53).into()).collect(),
     };
-    match source.forwarder.resolve(query, datagram, servers).await {
+    let restrict = |servers: &mut Vec<SocketAddr>| {
+        if let Some(routes) = locked(&source.routes).get(&client.ip().to_canonical()) {
+            routes.restrict(servers);
+        }
+    };
+    match source.forwarder.resolve(query, datagram, servers, restrict).await {
         Some(response) => Some(response),
         None => answer::server_failure(query),
     }

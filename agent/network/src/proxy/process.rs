@@ -19,7 +19,7 @@ use super::protocol::{self, DRAIN, HAND_OVER, OK, SET_DNS, SET_LISTENERS, SOCKET
 use super::published_ports::PublishedPorts;
 use super::sockets::{SocketId, id};
 use super::{NAME, privileges};
-use crate::proxy::dns::Dns;
+use crate::proxy::dns::{Dns, client_routes};
 
 /// Interval between checks for whether anything is left to serve, while no agent is connected.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -55,6 +55,8 @@ fn prepare(confine: fn(&str) -> io::Result<()>) -> io::Result<StdUnixListener> {
     // Detach from the agent's terminal and its signals. The process is not a session leader yet.
     let _ = rustix::process::setsid();
     rustix::thread::set_name(c"shoal-proxy")?;
+    // If the host forbids the mount, its own /proc is used.
+    let _ = client_routes::open_procfs();
     privileges::drop_privileges(confine)?;
     Ok(agents)
 }
@@ -148,7 +150,8 @@ impl Server {
 
     /// Starts serving the configured sockets and closes all others.
     async fn listen(&mut self, listeners: Listeners) -> io::Result<()> {
-        let Listeners { sockets, has_remote_backends, devices } = listeners;
+        let Listeners { sockets, has_remote_backends, devices, client_routes } = listeners;
+        self.dns.set_client_routes(client_routes);
         (self.has_remote_backends, self.devices) = (has_remote_backends, devices);
         self.close_others(&sockets).await;
         let backends = |(id, role): (&SocketId, &Role)| match role {

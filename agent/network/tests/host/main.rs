@@ -56,6 +56,7 @@ const TESTS: &[(&str, fn())] = named![
     host_protection::removing_network_disconnects_containers,
     switching::next_hop_is_honored_or_packet_is_dropped,
     switching::router_connects_two_networks,
+    switching::dns_query_does_not_bypass_gateway,
     switching::broadcast_and_multicast_stay_in_their_network,
     switching::floating_address_follows_latest_claim,
     switching::default_container_cannot_abuse_the_switch,

@@ -71,19 +71,23 @@ impl Forwarder {
     }
 
     /// Returns a cached response, or queries the resolvers in order. Returns `None` if none
-    /// responds.
+    /// responds. On a cache miss, `restrict` first removes the resolvers that must not be queried.
     pub(super) async fn resolve(
         &self,
         query: &[u8],
         datagram: bool,
         servers: Vec<SocketAddr>,
+        restrict: impl FnOnce(&mut Vec<SocketAddr>),
     ) -> Option<Vec<u8>> {
         let (id, rest) = query.split_at_checked(2)?;
-        let question = QueryKey { servers, datagram, rest: rest.to_vec() };
+        let mut question = QueryKey { servers, datagram, rest: rest.to_vec() };
         let known = locked(&self.cache).get(&question, Instant::now());
         let mut response = match known {
             Some(response) => response,
-            None => self.query_deduplicated(question).await?,
+            None => {
+                restrict(&mut question.servers);
+                self.query_deduplicated(question).await?
+            }
         };
         response.get_mut(..2)?.copy_from_slice(id);
         Some(response)
