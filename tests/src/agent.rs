@@ -444,11 +444,14 @@ impl Drop for Agent {
         for container in self.ctl(&["ps", "-aq", "--no-trunc"]).stdout.lines() {
             let _ = self.ctl(&["rm", "-f", container]);
         }
-        for stack in self.ctl(&["--stale", "stack", "ls", "-q"]).stdout.lines() {
-            let _ = self.ctl(&["stack", "rm", stack]);
-        }
-        for service in self.ctl(&["--stale", "service", "ls", "-q"]).stdout.lines() {
-            let _ = self.ctl(&["service", "rm", "--detach", service]);
+        // A cluster that is being torn down has no quorum, so each call would run into its timeout.
+        if !self.host.is_on_switch() {
+            for stack in self.ctl(&["--stale", "stack", "ls", "-q"]).stdout.lines() {
+                let _ = self.ctl(&["stack", "rm", stack]);
+            }
+            for service in self.ctl(&["--stale", "service", "ls", "-q"]).stdout.lines() {
+                let _ = self.ctl(&["service", "rm", "--detach", service]);
+            }
         }
         self.kill("-TERM");
         self.kill_containers();

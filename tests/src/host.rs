@@ -67,6 +67,10 @@ impl Host {
         format!("/run/netns/{}", self.name).into()
     }
 
+    pub(crate) fn is_on_switch(&self) -> bool {
+        self.outside.is_none()
+    }
+
     /// Sends gratuitous ARP for the host's address, as a booting host does.
     pub fn announce(&self) {
         let args = ["arping", "-U", "-c", "2", "-w", "2", "-I", "up0", &self.address];
