@@ -63,7 +63,8 @@ pub fn reconcile_stack(store: &Store, stack: &Stack, context: &Context<'_>, chan
     network_recreation::reconcile(store, stack, context, changes);
 }
 
-/// Returns the running, desired and completed task counts of a service.
+/// Returns the running, desired and completed task counts of a service. An unhealthy task does not
+/// count as running, except in a job.
 #[must_use]
 pub fn counts(store: &Store, service: &Service) -> ServiceCounts {
     if service.is_job() {
@@ -79,9 +80,7 @@ pub fn counts(store: &Store, service: &Service) -> ServiceCounts {
         return ServiceCounts { running, desired, completed, completions, updated: running };
     }
     let running = store.service_tasks(service.id).filter(|task| {
-        task.state() == TaskState::Running
-            && task.desired <= TaskState::Running
-            && !store.is_lost(task)
+        task.is_healthy() && task.desired <= TaskState::Running && !store.is_lost(task)
     });
     let mut counts = ServiceCounts::default();
     for task in running {

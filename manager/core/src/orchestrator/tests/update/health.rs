@@ -33,6 +33,15 @@ fn unhealthy_task_outside_an_update_changes_nothing() {
 }
 
 #[test]
+fn unhealthy_task_is_not_counted_as_running() {
+    let mut script = Script::new(2, config());
+    report(&mut script, unhealthy);
+    let store = &script.cluster.store;
+    let counts = crate::orchestrator::counts(store, store.services().next().unwrap());
+    assert_eq!((counts.running, counts.desired), (1, 2));
+}
+
+#[test]
 fn update_waits_for_unhealthy_task_to_recover() {
     let mut script = Script::new(2, config());
     script.deploy("new");
