@@ -24,7 +24,7 @@ impl Api {
     ) -> Result<CreateServiceResponse, Status> {
         let CreateServiceRequest { spec: requested, registry_auth } = request;
         let spec = spec(requested)?;
-        let ((id, warnings), store) = self
+        let ((id, mut warnings), store) = self
             .change(|store, context, changes| {
                 let created = deploy::create_service(store, spec.clone(), context, changes);
                 let id = created.map_err(deploy_status)?;
@@ -41,6 +41,7 @@ impl Api {
             })
             .await?;
         let service = store.service(id).map(|service| (&**service).into());
+        warnings.extend(deploy::lan_port_warning(&store, &spec));
         Ok(CreateServiceResponse { service, warnings })
     }
 
@@ -51,7 +52,7 @@ impl Api {
         let UpdateServiceRequest { service: name, version, spec: requested, registry_auth } =
             request;
         let requested = spec(requested)?;
-        let ((id, warnings), store) = self
+        let ((id, mut warnings), store) = self
             .change(|store, context, changes| {
                 let service = lookup::service(store, &name).map_err(not_found)?;
                 let spec = requested.clone();
@@ -70,6 +71,7 @@ impl Api {
             })
             .await?;
         let service = store.service(id).map(|service| (&**service).into());
+        warnings.extend(deploy::lan_port_warning(&store, &requested));
         Ok(UpdateServiceResponse { service, warnings })
     }
 

@@ -97,4 +97,9 @@ fn gateways_and_macvlan_work_across_nodes() {
     manager.must(&["network", "create", "-d", "macvlan", "-o", "parent=nic9", "other"]);
     let failed = manager.ctl(&["run", "--rm", "--network", "other", "busybox", "true"]);
     assert!(failed.stderr.contains("needs the interface nic9"), "{failed:?}");
+    for command in ["create", "service create -d --name idle --replicas 0"] {
+        let line = format!("{command} --network other -p 8082:80 busybox true");
+        let created = manager.expect_exit(0, &line.split(' ').collect::<Vec<_>>());
+        assert!(created.stderr.contains("ports are not published"), "{created:?}");
+    }
 }

@@ -138,6 +138,7 @@ impl ContainerOps {
         // A refused mount is reported when the container starts.
         let mut warnings = self.check_mounts(&container).unwrap_or_default();
         warnings.extend(port_warning(&config));
+        warnings.extend(self.standalone.lan_port_warning(&container).await);
         warnings.extend(mismatch);
         Ok(v1::CreateContainerResponse { id: container.id.clone(), warnings, name: config.name })
     }

@@ -240,6 +240,23 @@ impl StandaloneContainers {
         Ok(())
     }
 
+    /// Returns a warning if the container publishes ports but has only macvlan and ipvlan networks.
+    pub(crate) async fn lan_port_warning(&self, container: &StandaloneContainer) -> Option<String> {
+        let record = container.record();
+        let config = record.config.unwrap_or_default();
+        let has_bridge = networks(&config).iter().any(is_local);
+        if config.ports.is_empty() || record.networks.is_empty() || has_bridge {
+            return None;
+        }
+        for NetworkAttachment { network_id, .. } in &record.networks {
+            let network = self.wait_for_network(network_id, network_id).await;
+            if !network.is_ok_and(|network| network.lan.is_some()) {
+                return None;
+            }
+        }
+        Some("ports are not published; connect to the container's LAN address".to_owned())
+    }
+
     /// Waits until this node has received a network's configuration, and returns it.
     async fn wait_for_network(
         &self,

@@ -2,6 +2,7 @@
 
 use shoal_proto::v1::{NetworkAttachmentSpec, ServiceSpec, StackSpec};
 
+use crate::lookup;
 use crate::store::Store;
 
 /// Merges attachments to the same network, combining their aliases. Two keys in a compose file may
@@ -40,12 +41,26 @@ pub(super) fn drop_lan_ports(
         let spec = if declared.external { &*store.network_by_name(&spec.name)?.spec } else { spec };
         Some(spec.lan.is_some())
     };
+    let warning = warn_if_only_lans(service, is_lan)?;
+    service.ports.clear();
+    Some(warning)
+}
+
+/// Returns a warning if a service publishes ports but has only macvlan and ipvlan networks.
+#[must_use]
+pub fn lan_port_warning(store: &Store, service: &ServiceSpec) -> Option<String> {
+    warn_if_only_lans(service, |name| Some(lookup::network(store, name).ok()?.spec.lan.is_some()))
+}
+
+fn warn_if_only_lans(
+    service: &ServiceSpec,
+    is_lan: impl Fn(&str) -> Option<bool>,
+) -> Option<String> {
     let attached = &service.task.as_ref()?.networks;
     let has_only_lans = attached.iter().all(|one| is_lan(&one.network_id) == Some(true));
     if service.ports.is_empty() || attached.is_empty() || !has_only_lans {
         return None;
     }
-    service.ports.clear();
     let name = &service.name;
     Some(format!("service {name}: ports are not published; connect to the container's LAN address"))
 }
