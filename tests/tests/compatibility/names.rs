@@ -157,6 +157,10 @@ fn services_prefer_healthy_tasks_and_cached_addresses_keep_working() {
 
     reaches("web", "old\n");
     let cached = exec(agent, "queue.1", &lookup("web")).stdout;
+    for replicas in ["app_web=3", "app_web=1"] {
+        agent.must(&["service", "scale", replicas]);
+        reaches(cached.trim(), "old\n");
+    }
     let update =
         "service update --update-monitor 0s --update-order start-first --hostname new app_web";
     agent.must(&update.split(' ').collect::<Vec<_>>());

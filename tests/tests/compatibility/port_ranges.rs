@@ -18,6 +18,12 @@ services:
       - 25000-25009:10000-10009
 "#;
 
+/// Perl scripts: a UDP server on port 15000, and a client that prints the reply of an address.
+const UDP_SERVER: &str = "$s = IO::Socket::INET->new(Proto => 'udp', LocalPort => 15000); \
+                          $s->send('pong') while $s->recv($data, 9)";
+const UDP_CLIENT: &str = "$s = IO::Socket::INET->new(Proto => 'udp', PeerAddr => $ARGV[0]); \
+                          alarm 2; $s->send('ping'); $s->recv($data, 9); print $data";
+
 #[test]
 fn range_is_forwarded_listed_and_reserved_as_a_whole() {
     let _permit = serial_guard();
@@ -52,6 +58,18 @@ fn range_is_forwarded_listed_and_reserved_as_a_whole() {
         assert!(!rules.contains("15000"), "the rules list individual ports");
     }
     until("the host's server keeps its port", of_host, is("host"));
+
+    let inspect = ["container", "inspect", "--format", "{{.State.Pid}}", "app_media.1"];
+    let mut outputs = cluster.agents().into_iter().map(|node| node.ctl(&inspect));
+    let pid = outputs.find(|output| output.code == 0).unwrap().stdout;
+    let server = ["-t", pid.trim(), "-n", "perl", "-MIO::Socket::INET", "-e", UDP_SERVER];
+    let _udp_server = agent.host.start("nsenter", &server);
+    for node in cluster.agents() {
+        let address = format!("{}:15000", node.host.address());
+        let reply = || client.run("perl", &["-MIO::Socket::INET", "-e", UDP_CLIENT, &address]);
+        until(&format!("{address}/udp responds"), reply, |reply| reply == "pong");
+    }
+
     let listed = agent.must(&["service", "ls"]);
     assert!(listed.contains("*:10000-20000->10000-20000/udp"), "{listed}");
     for (ports, conflict) in [("15000:1/udp", "15000/udp"), ("9990-10010:1-21", "10000/tcp")] {

@@ -55,6 +55,8 @@ fn unhealthy_container_is_reported_and_failed_command_is_not_repeated() {
         assert!(swarm.stderr.contains(expected), "{swarm:#?}");
     }
     assert_eq!(inspect(), "Swarm restart\n");
+    agent.must(&["service", "update", "-d", "--on-unhealthy", "report", "t_app"]);
+    assert_eq!(inspect(), "Swarm report\n");
     agent.must(&["stack", "rm", "t"]);
 
     // Each deploy runs the command once.
