@@ -66,6 +66,9 @@ const OPTIONS: &[Unsupported] = &[
         &["-a", "--attach"],
         "use \"ctl start -a\" to attach after creating the container",
     ),
+    Unsupported("manifest", &["--insecure"], "configure insecure registries in agent.toml"),
+    Unsupported("manifest create", &["-a", "--amend"], "list all images; an existing list is replaced"),
+    Unsupported("manifest push", &["-p", "--purge"], "remove the local list with \"ctl image rm\""),
     Unsupported("network create", &["--scope"], "networks are created once and span all nodes"),
     Unsupported("pull", &["-a", "--all-tags"], "pull each tag by name"),
     Unsupported("rm", &["-l"], "links are removed with the container that defines them"),
@@ -108,6 +111,8 @@ const COMMANDS: &[Unsupported] = &[
         "use \"ctl cluster\"; every agent creates or joins a cluster when it starts",
     ),
     Unsupported("", &["trust"], "configure signature requirements in the agent's configuration"),
+    Unsupported("manifest", &["annotate"], "each image's platform is read from its configuration"),
+    Unsupported("manifest", &["inspect", "rm"], "use \"ctl image inspect\" and \"ctl image rm\""),
     Unsupported("volume", &["update"], "volumes cannot be changed after creation"),
 ];
 
