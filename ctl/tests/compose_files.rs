@@ -113,7 +113,7 @@ fn compose_variables_select_files() {
         ["one", "two", "yes"]
     );
     let output = project.config("", &[], &[("COMPOSE_DISABLE_ENV_FILE", "true")]);
-    assert!(output.warnings.contains("the variable TAG is not set"), "{}", output.warnings);
+    assert!(output.warnings.contains("the variables TAG, MORE are not set"), "{}", output.warnings);
     let output = project.config("", &["--env-file", "two.env"], &[files]);
     assert!(output.out.contains("MORE: two") && output.out.contains("TAG: \"\""), "{}", output.out);
 }

@@ -4,7 +4,7 @@
 //! Reproduce a reported seed with `SHOAL_FIRST_SEED=SEED SHOAL_SEEDS=1`. Scenarios that random
 //! seeds rarely hit have their own tests.
 
-#![allow(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -213,10 +213,10 @@ mod tests {
             let none = |_: &str| Err(ErrorKind::NotFound.into());
             let stack = load_stack(vec![SourceFile::new("compose.yml", text)], &options, &none);
             let warnings = stack.unwrap_or_else(|errors| panic!("{errors}")).warnings;
-            let keys = warnings.iter().filter_map(|one| {
-                let (path, rule) = one.message.split_once(": ")?;
-                assert_eq!(rule, format!("has no effect with network_mode {mode}"));
-                path.strip_prefix("services.web.").map(str::to_owned)
+            let keys = warnings.iter().flat_map(|one| {
+                assert!(one.message.contains(&format!("has no effect with network_mode {mode}")));
+                let words = one.message.split([' ', ':', ',', ')']);
+                words.filter_map(|word| word.strip_prefix("services.web.")).map(str::to_owned)
             });
             keys.collect::<Vec<String>>()
         };

@@ -98,7 +98,7 @@ impl Rsync {
         }
         let manager = &cluster.managers[0];
         let key = manager.dir().join("key").display().to_string();
-        manager.host.run("ssh-keygen", &["-q", "-t", "ed25519", "-N", "", "-f", &key]);
+        let _ = manager.host.run("ssh-keygen", &["-q", "-t", "ed25519", "-N", "", "-f", &key]);
         fs::create_dir_all("/run/sshd").unwrap();
         let config =
             format!("HostKey {key}\nAuthorizedKeysFile {key}.pub\nStrictModes no\nPidFile none\n");

@@ -68,6 +68,7 @@ impl PeerAddresses {
     pub(crate) fn resolve_own(&self, text: &str) {
         if text.parse::<SocketAddr>().is_err() {
             self.own.get_or_init(|| text.to_owned());
+            self.names().entry(text.to_owned()).or_default();
             let found = text.to_socket_addrs().map(usable);
             self.update(BTreeMap::from([(text.to_owned(), found)]));
         }

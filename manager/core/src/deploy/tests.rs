@@ -674,7 +674,7 @@ fn changed_subnet_recreates_the_network() {
                 let stack = store.stack_by_name("app").unwrap();
                 crate::orchestrator::reconcile_stack(store, stack, context, changes);
             });
-            cluster.commit(|store, context, changes| allocate(store, context, changes));
+            cluster.commit(allocate);
         }
         Ok::<_, DeployError>(net(cluster))
     };

@@ -386,7 +386,8 @@ mod tests {
         };
         let text = page(&service, &ServiceCounts::default(), &BTreeMap::new());
         for lines in [
-            "ID: s1\nName: web\nService Mode: replicated\nTasks:\n Running: 0/0\n Replicas: 2\n",
+            "ID: s1\nName: web\nService Mode: replicated\nSemantics: Swarm\nOn Unhealthy: restart\n",
+            "Tasks:\n Running: 0/0\n Replicas: 2\n",
             "Update Status:\n State: paused\n Message: it failed\n",
             "Secrets:\n Target /run/secrets/key:\n  Source: key\n  Mode: 0400\n",
             "Resources:\n Limits:\n  CPU: 0.5\n",
