@@ -67,7 +67,11 @@ const OPTIONS: &[Unsupported] = &[
         "use \"ctl start -a\" to attach after creating the container",
     ),
     Unsupported("manifest", &["--insecure"], "configure insecure registries in agent.toml"),
-    Unsupported("manifest create", &["-a", "--amend"], "list all images; an existing list is replaced"),
+    Unsupported(
+        "manifest create",
+        &["-a", "--amend"],
+        "list all images; an existing list is replaced",
+    ),
     Unsupported("manifest push", &["-p", "--purge"], "remove the local list with \"ctl image rm\""),
     Unsupported("network create", &["--scope"], "networks are created once and span all nodes"),
     Unsupported("pull", &["-a", "--all-tags"], "pull each tag by name"),

@@ -23,7 +23,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // Encoding must be deterministic, because managers compare stored bytes.
     config.btree_map(["."]);
     // These types have handwritten `Debug` implementations that redact secrets.
-    config.skip_debug(["shoal.v1.RegistryAuth", "shoal.v1.BuildSecret"]);
+    config.skip_debug(["shoal.v1.RegistryAuth", "shoal.v1.BuildSecret", "shoal.v1.BackupSecrets"]);
     tonic_prost_build::configure()
         .bytes(".shoal.v1.ArchivePart")
         .bytes(".shoal.v1.ImageArchive")

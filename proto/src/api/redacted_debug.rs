@@ -1,8 +1,8 @@
-//! `Debug` implementations that redact registry credentials and build secrets.
+//! `Debug` implementations that redact credentials and secrets.
 
 use std::fmt;
 
-use crate::v1::{BuildSecret, RegistryAuth};
+use crate::v1::{BackupSecrets, BuildSecret, RegistryAuth};
 
 impl fmt::Debug for RegistryAuth {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -13,6 +13,12 @@ impl fmt::Debug for RegistryAuth {
 impl fmt::Debug for BuildSecret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "BuildSecret({:?}, …)", self.id)
+    }
+}
+
+impl fmt::Debug for BackupSecrets {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("BackupSecrets(…)")
     }
 }
 

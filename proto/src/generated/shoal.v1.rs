@@ -475,6 +475,7 @@ impl ::prost::Name for BackupJob {
 }
 /// The contents of a repository's secrets. Only sent to the node that runs restic.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct BackupSecrets {
     #[prost(bytes = "vec", tag = "1")]
     pub password: ::prost::alloc::vec::Vec<u8>,
@@ -682,7 +683,7 @@ pub struct VolumeOperation {
     #[prost(uint64, tag = "10")]
     pub epoch: u64,
     /// Set for a backup or restore. The outcome of both is a snapshot ID and one warning per line.
-    #[prost(message, optional, tag = "130")]
+    #[prost(message, optional, tag = "11")]
     pub backup: ::core::option::Option<BackupJob>,
 }
 impl ::prost::Name for VolumeOperation {
@@ -713,7 +714,7 @@ pub struct VolumeStep {
     #[prost(string, repeated, tag = "4")]
     pub images: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Set for the target of a backup or restore.
-    #[prost(message, optional, tag = "130")]
+    #[prost(message, optional, tag = "5")]
     pub backup_secrets: ::core::option::Option<BackupSecrets>,
 }
 impl ::prost::Name for VolumeStep {
@@ -1444,7 +1445,7 @@ pub struct NodeDescription {
         VolumeCopy,
     >,
     /// Whether `volumes` comes from a cluster backup, and the node has not connected since the restore.
-    #[prost(bool, tag = "100")]
+    #[prost(bool, tag = "12")]
     pub volumes_outdated: bool,
     /// Labels that the agent was started with.
     #[prost(btree_map = "string, string", tag = "11")]
@@ -1477,7 +1478,7 @@ pub struct NodeSpec {
     #[prost(enumeration = "NodeAvailability", tag = "4")]
     pub availability: i32,
     /// IDs that the host had before it rejoined; see Control.ReclaimNode.
-    #[prost(string, repeated, tag = "100")]
+    #[prost(string, repeated, tag = "5")]
     pub former_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for NodeSpec {
@@ -1867,13 +1868,13 @@ pub struct Mount {
     #[prost(bool, tag = "16")]
     pub inherited: bool,
     /// Whether the source has the same content on every node, so that it pins no task.
-    #[prost(bool, tag = "100")]
+    #[prost(bool, tag = "17")]
     pub shared_storage: bool,
     /// How several replicas use the source. Defaults to the choice recorded for the volume.
-    #[prost(enumeration = "VolumeReplicas", tag = "101")]
+    #[prost(enumeration = "VolumeReplicas", tag = "18")]
     pub replicas: i32,
     /// ID of the node that has the source, for a path in a compose project. Bind mounts only.
-    #[prost(string, tag = "102")]
+    #[prost(string, tag = "19")]
     pub node_id: ::prost::alloc::string::String,
 }
 impl ::prost::Name for Mount {
@@ -2288,7 +2289,7 @@ pub struct RestartPolicy {
     #[prost(message, optional, tag = "4")]
     pub window: ::core::option::Option<::prost_types::Duration>,
     /// Do not restart a newly deployed command that fails during startup.
-    #[prost(bool, tag = "150")]
+    #[prost(bool, tag = "5")]
     pub require_successful_start: bool,
 }
 impl ::prost::Name for RestartPolicy {
@@ -2440,16 +2441,16 @@ pub struct TaskSpec {
     /// Scheduling priority. A task that fits on no node may preempt tasks of lower priority.
     #[prost(int32, tag = "9")]
     pub priority: i32,
-    #[prost(enumeration = "Semantics", tag = "150")]
+    #[prost(enumeration = "Semantics", tag = "24")]
     pub semantics: i32,
-    #[prost(enumeration = "UnhealthyAction", tag = "151")]
+    #[prost(enumeration = "UnhealthyAction", tag = "25")]
     pub on_unhealthy: i32,
     #[prost(enumeration = "PullPolicy", tag = "20")]
     pub pull: i32,
     /// Minimum time between pulls with PULL_POLICY_ALWAYS.
     #[prost(message, optional, tag = "21")]
     pub pull_after: ::core::option::Option<::prost_types::Duration>,
-    #[prost(enumeration = "ImageOrigin", tag = "140")]
+    #[prost(enumeration = "ImageOrigin", tag = "23")]
     pub image_origin: i32,
     /// Services whose tasks this task is co-located with and whose anonymous volumes it inherits,
     /// except at paths that it mounts itself. Named volumes are listed in the task's own mounts.
@@ -2656,10 +2657,10 @@ pub struct PortSpec {
     pub proxy_protocol: bool,
     /// Number of consecutive host ports after `published_port` that are published too. Each forwards
     /// to the container port at the same offset from `target_port`.
-    #[prost(uint32, tag = "160")]
+    #[prost(uint32, tag = "10")]
     pub extra_ports: u32,
     /// Forward all of the host ports to `target_port` instead.
-    #[prost(bool, tag = "161")]
+    #[prost(bool, tag = "11")]
     pub single_target: bool,
 }
 impl ::prost::Name for PortSpec {
@@ -2838,7 +2839,7 @@ pub struct Vip {
     pub address6: ::prost::alloc::string::String,
     /// Whether this is the stable address of a single-container service. The service's task uses it as
     /// its own address. It is load balanced only while other tasks serve in place of that task.
-    #[prost(bool, tag = "160")]
+    #[prost(bool, tag = "4")]
     pub stable: bool,
 }
 impl ::prost::Name for Vip {
@@ -2962,7 +2963,7 @@ pub struct TaskStatus {
     #[prost(enumeration = "TaskActivity", tag = "11")]
     pub activity: i32,
     /// Whether the command failed on its own, soon after it started or before it was ever healthy.
-    #[prost(bool, tag = "150")]
+    #[prost(bool, tag = "15")]
     pub failed_during_startup: bool,
     /// Identifies a chain of tasks that reused the same storage, by the created_version of the first.
     /// Set together with container_id.
@@ -2973,7 +2974,7 @@ pub struct TaskStatus {
     #[prost(string, repeated, tag = "13")]
     pub anonymous_volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Human-readable warning about untrusted symlinks in the task's mount sources.
-    #[prost(string, tag = "130")]
+    #[prost(string, tag = "14")]
     pub mount_warning: ::prost::alloc::string::String,
 }
 impl ::prost::Name for TaskStatus {
@@ -3000,7 +3001,7 @@ pub struct NetworkAttachment {
     #[prost(string, tag = "4")]
     pub address6: ::prost::alloc::string::String,
     /// Whether this is the service's stable address, which consecutive tasks share; see Vip.
-    #[prost(bool, tag = "160")]
+    #[prost(bool, tag = "5")]
     pub stable: bool,
 }
 impl ::prost::Name for NetworkAttachment {
@@ -3051,7 +3052,7 @@ pub struct Task {
     #[prost(uint32, tag = "14")]
     pub failures: u32,
     /// Whether no earlier task in the slot has got past startup with this spec.
-    #[prost(bool, tag = "150")]
+    #[prost(bool, tag = "32")]
     pub first_start: bool,
     /// Reason why the manager has not started a ready task, such as a dependency that is not healthy
     /// yet.
@@ -3094,7 +3095,7 @@ pub struct Task {
     #[prost(message, repeated, tag = "30")]
     pub colocated_tasks: ::prost::alloc::vec::Vec<ColocatedTask>,
     /// The copies of volumes and host paths that the task must mount. Assigned by the scheduler.
-    #[prost(message, repeated, tag = "100")]
+    #[prost(message, repeated, tag = "31")]
     pub volume_claims: ::prost::alloc::vec::Vec<VolumeClaim>,
 }
 impl ::prost::Name for Task {
@@ -3190,9 +3191,9 @@ pub struct ClusterVolume {
     #[prost(message, repeated, tag = "13")]
     pub stale_copies: ::prost::alloc::vec::Vec<StaleCopy>,
     /// The running or most recent operation.
-    #[prost(message, optional, tag = "120")]
+    #[prost(message, optional, tag = "14")]
     pub operation: ::core::option::Option<VolumeOperation>,
-    #[prost(message, optional, tag = "130")]
+    #[prost(message, optional, tag = "15")]
     pub backup: ::core::option::Option<BackupStatus>,
 }
 impl ::prost::Name for ClusterVolume {
@@ -3343,7 +3344,7 @@ pub struct NetworkSpec {
     #[prost(message, repeated, tag = "12")]
     pub pairs: ::prost::alloc::vec::Vec<AddressPair>,
     /// Attach containers directly to a LAN instead of the overlay.
-    #[prost(message, optional, tag = "170")]
+    #[prost(message, optional, tag = "13")]
     pub lan: ::core::option::Option<LanSpec>,
 }
 impl ::prost::Name for NetworkSpec {
@@ -3504,7 +3505,7 @@ pub struct StackVolume {
     pub external: bool,
     #[prost(message, optional, tag = "4")]
     pub options: ::core::option::Option<VolumeOptions>,
-    #[prost(message, optional, tag = "130")]
+    #[prost(message, optional, tag = "5")]
     pub backup: ::core::option::Option<BackupPolicy>,
 }
 impl ::prost::Name for StackVolume {
@@ -3726,10 +3727,10 @@ pub struct ServiceFrontend {
     #[prost(bool, tag = "8")]
     pub sticky: bool,
     /// Whether the service's names resolve to its container's address rather than to a virtual IP.
-    #[prost(bool, tag = "160")]
+    #[prost(bool, tag = "9")]
     pub single_container: bool,
     /// Whether published ports fall back to unready tasks while no task is ready.
-    #[prost(bool, tag = "161")]
+    #[prost(bool, tag = "10")]
     pub publishes_unready: bool,
 }
 impl ::prost::Name for ServiceFrontend {
@@ -4410,7 +4411,7 @@ pub enum TaskState {
     New = 0,
     /// Addresses are allocated and the task is waiting to be scheduled.
     Pending = 64,
-    Assigned = 192,
+    Assigned = 65,
     Accepted = 256,
     Preparing = 320,
     Ready = 384,
@@ -8688,7 +8689,7 @@ pub struct UpdateNodeRequest {
     #[prost(enumeration = "NodeRole", optional, tag = "5")]
     pub role: ::core::option::Option<i32>,
     /// Drain the node even if services cannot leave it because of their data.
-    #[prost(bool, tag = "100")]
+    #[prost(bool, tag = "6")]
     pub accept_impact: bool,
 }
 impl ::prost::Name for UpdateNodeRequest {
@@ -8724,7 +8725,7 @@ pub struct RemoveNodeRequest {
     #[prost(bool, tag = "2")]
     pub force: bool,
     /// Remove the node even if data becomes unreachable.
-    #[prost(bool, tag = "100")]
+    #[prost(bool, tag = "3")]
     pub accept_impact: bool,
 }
 impl ::prost::Name for RemoveNodeRequest {
@@ -8946,10 +8947,10 @@ pub struct DeployStackRequest {
         RegistryAuth,
     >,
     /// Use the project paths in the spec even if services have written to them on another node.
-    #[prost(bool, tag = "100")]
+    #[prost(bool, tag = "4")]
     pub relocate_paths: bool,
     /// Choice for volumes that several replicas write to and for which none has been made.
-    #[prost(enumeration = "VolumeReplicas", tag = "101")]
+    #[prost(enumeration = "VolumeReplicas", tag = "5")]
     pub volume_replicas: i32,
 }
 impl ::prost::Name for DeployStackRequest {
@@ -9200,7 +9201,7 @@ impl ::prost::Name for CreateServiceRequest {
 pub struct CreateServiceResponse {
     #[prost(message, optional, tag = "1")]
     pub service: ::core::option::Option<Service>,
-    #[prost(string, repeated, tag = "100")]
+    #[prost(string, repeated, tag = "2")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for CreateServiceResponse {
@@ -9241,7 +9242,7 @@ impl ::prost::Name for UpdateServiceRequest {
 pub struct UpdateServiceResponse {
     #[prost(message, optional, tag = "1")]
     pub service: ::core::option::Option<Service>,
-    #[prost(string, repeated, tag = "100")]
+    #[prost(string, repeated, tag = "2")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for UpdateServiceResponse {
@@ -9498,7 +9499,7 @@ pub struct ScaleServiceRequest {
     #[prost(uint64, tag = "2")]
     pub replicas: u64,
     /// Choice for the service's writable volumes for which none has been made.
-    #[prost(enumeration = "VolumeReplicas", tag = "100")]
+    #[prost(enumeration = "VolumeReplicas", tag = "3")]
     pub volume_replicas: i32,
 }
 impl ::prost::Name for ScaleServiceRequest {
@@ -9515,7 +9516,7 @@ impl ::prost::Name for ScaleServiceRequest {
 pub struct ScaleServiceResponse {
     #[prost(message, optional, tag = "1")]
     pub service: ::core::option::Option<Service>,
-    #[prost(string, repeated, tag = "100")]
+    #[prost(string, repeated, tag = "2")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for ScaleServiceResponse {
@@ -9965,7 +9966,7 @@ pub struct ServiceProgress {
     #[prost(string, tag = "5")]
     pub activity: ::prost::alloc::string::String,
     /// Distinct warnings that nodes reported for the current tasks.
-    #[prost(string, repeated, tag = "130")]
+    #[prost(string, repeated, tag = "6")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for ServiceProgress {
@@ -14540,16 +14541,16 @@ pub struct Volume {
     #[prost(uint64, tag = "9")]
     pub size: u64,
     /// Identity of this copy; see ClusterVolume. Empty if no task has used the volume.
-    #[prost(string, tag = "100")]
+    #[prost(string, tag = "10")]
     pub copy_id: ::prost::alloc::string::String,
     /// Whether another copy has superseded this copy.
-    #[prost(bool, tag = "101")]
+    #[prost(bool, tag = "11")]
     pub stale: bool,
     /// Services that need this copy, even if they have no task at present.
-    #[prost(string, repeated, tag = "102")]
+    #[prost(string, repeated, tag = "12")]
     pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Results of the backups, if this is the current copy of a cluster volume.
-    #[prost(message, optional, tag = "130")]
+    #[prost(message, optional, tag = "13")]
     pub backup: ::core::option::Option<BackupStatus>,
 }
 impl ::prost::Name for Volume {
@@ -14739,7 +14740,7 @@ impl ::prost::Name for PruneVolumesRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PruneVolumesResponse {
     /// The volumes that a dry run would remove.
-    #[prost(message, repeated, tag = "110")]
+    #[prost(message, repeated, tag = "4")]
     pub selected: ::prost::alloc::vec::Vec<Volume>,
     /// Names of the removed volumes.
     #[prost(string, repeated, tag = "1")]
@@ -19748,7 +19749,7 @@ pub enum ErrorReason {
     /// The managers have not elected a leader.
     NoLeader = 9,
     /// The operation would make data unreachable or stop a service that cannot move.
-    DataAtRisk = 100,
+    DataAtRisk = 10,
 }
 impl ErrorReason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -20466,7 +20467,7 @@ impl ::prost::Name for Peer {
 pub struct AssignmentChange {
     #[prost(
         oneof = "assignment_change::Change",
-        tags = "1, 2, 3, 100, 101, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 120"
+        tags = "1, 2, 3, 15, 16, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 17"
     )]
     pub change: ::core::option::Option<assignment_change::Change>,
 }
@@ -20481,9 +20482,9 @@ pub mod assignment_change {
         #[prost(message, tag = "3")]
         Frontend(super::ServiceFrontend),
         /// A volume of which the node has the current copy or a stale copy.
-        #[prost(message, tag = "100")]
+        #[prost(message, tag = "15")]
         Volume(super::ClusterVolume),
-        #[prost(string, tag = "101")]
+        #[prost(string, tag = "16")]
         RemoveVolume(::prost::alloc::string::String),
         #[prost(string, tag = "4")]
         RemoveTask(::prost::alloc::string::String),
@@ -20511,7 +20512,7 @@ pub mod assignment_change {
         #[prost(string, tag = "14")]
         RemoveEndpoint(::prost::alloc::string::String),
         /// Replaces the previous list.
-        #[prost(message, tag = "120")]
+        #[prost(message, tag = "17")]
         VolumeSteps(super::VolumeSteps),
     }
 }
