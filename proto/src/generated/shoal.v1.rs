@@ -4411,7 +4411,7 @@ pub enum TaskState {
     New = 0,
     /// Addresses are allocated and the task is waiting to be scheduled.
     Pending = 64,
-    Assigned = 65,
+    Assigned = 192,
     Accepted = 256,
     Preparing = 320,
     Ready = 384,
