@@ -587,7 +587,7 @@ fn fenced_task_replaced_before_start_never_starts() {
     // Stall the pull until the node's lease has expired.
     registry.pause(true);
     let starts = manager.file("starts", "");
-    let mount = format!("--mount=type=bind,src={starts},dst=/starts");
+    let mount = format!("--mount=type=bind,src={starts},dst=/starts,shared-storage");
     let create = ["service", "create", "-d", "--name", "db", "--fenced", "--no-resolve-image"];
     let command = ["sh", "-c", "hostname >>/starts; sleep 1000"];
     manager.must(&[&create[..], &["--stop-grace-period=2s", &mount, &image], &command].concat());
