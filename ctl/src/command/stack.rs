@@ -8,7 +8,6 @@ mod project_source;
 mod push;
 mod variables;
 mod volumes;
-mod working_dir;
 mod writable_dirs;
 
 use std::process::ExitCode;

@@ -11,7 +11,7 @@ use clap::Args;
 use shoal_compose::{Diagnostic, LoadOptions, SourceFile, Stack, is_remote_file};
 
 use super::variables::{self, Variables};
-use super::working_dir::WorkingDir;
+use crate::host::working_dir::WorkingDir;
 use super::writable_dirs::project;
 use crate::host::untrusted_path::{UntrustedDirs, read_text};
 use crate::ui::output;

@@ -9,7 +9,7 @@ use std::path::Path;
 use shoal_compose::Stack;
 use shoal_files::shared_dirs::{is_system_dir, is_within};
 
-use super::working_dir::WorkingDir;
+use crate::host::working_dir::WorkingDir;
 use crate::host::untrusted_path::{ResolveMode, UntrustedDirs, is_symlink_escape};
 use crate::ui::output;
 

@@ -1,14 +1,17 @@
 //! Implements `ctl volume adopt` and `ctl volume reset`, which let tasks start on other data than
 //! they last used. Neither deletes anything.
 
+use std::path::Path;
 use std::process::ExitCode;
 
+use anyhow::Context;
 use clap::Args;
 use shoal_proto::v1::{AdoptVolumeRequest, ClusterVolume, ClusterVolumeRequest};
 
 use super::records;
 use crate::client::Client;
 use crate::command::node::resolve_self;
+use crate::host::working_dir::WorkingDir;
 use crate::ui::output;
 
 /// Options for `ctl volume adopt`.
@@ -37,14 +40,25 @@ pub(crate) struct Reset {
 
 pub(super) async fn adopt(client: &mut Client, args: Adopt) -> anyhow::Result<ExitCode> {
     let node = resolve_self(client, args.node).await?;
-    let request = AdoptVolumeRequest { volume: args.volume, node };
+    let request = AdoptVolumeRequest { volume: record_name(&args.volume)?, node };
     let record = client.control.adopt_volume(request).await?.into_inner();
     report(&record, &format!("the copy on {}", record.node_name))
 }
 
 pub(super) async fn reset(client: &mut Client, args: Reset) -> anyhow::Result<ExitCode> {
-    let request = ClusterVolumeRequest { volume: args.volume };
+    let request = ClusterVolumeRequest { volume: record_name(&args.volume)? };
     report(&client.control.reset_volume(request).await?.into_inner(), "a new, empty copy")
+}
+
+/// Resolves a relative host path as a deploy does. Other arguments are returned unchanged.
+fn record_name(text: &str) -> anyhow::Result<String> {
+    let path = Path::new(text);
+    let is_path = text.starts_with('.') || text.contains('/');
+    if !is_path || path.is_absolute() {
+        return Ok(text.to_owned());
+    }
+    let working_dir = WorkingDir::find().context("cannot determine the working directory")?;
+    Ok(working_dir.absolute(path).display().to_string())
 }
 
 fn report(record: &ClusterVolume, data: &str) -> anyhow::Result<ExitCode> {
@@ -57,4 +71,20 @@ fn report(record: &ClusterVolume, data: &str) -> anyhow::Result<ExitCode> {
     }
     output::line(&record.name)?;
     Ok(ExitCode::SUCCESS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn resolves_only_relative_paths() {
+        for text in ["data", "data.slot2@n1", "/srv/data"] {
+            assert_eq!(record_name(text).unwrap(), text);
+        }
+        let dir = WorkingDir::find().unwrap().dir;
+        for (text, name) in [("./data", "data"), ("a/../data/", "data"), ("./data@n1", "data@n1")] {
+            assert_eq!(record_name(text).unwrap(), dir.join(name).display().to_string());
+        }
+    }
 }

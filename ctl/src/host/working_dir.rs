@@ -4,13 +4,13 @@
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
-pub(super) struct WorkingDir {
-    pub(super) dir: PathBuf,
+pub(crate) struct WorkingDir {
+    pub(crate) dir: PathBuf,
     is_symlinked: bool,
 }
 
 impl WorkingDir {
-    pub(super) fn find() -> io::Result<Self> {
+    pub(crate) fn find() -> io::Result<Self> {
         let real = std::env::current_dir()?;
         let named = std::env::var_os("PWD").map(PathBuf::from).filter(|named| named.is_absolute());
         let is_current =
@@ -20,7 +20,7 @@ impl WorkingDir {
     }
 
     /// Resolves `path` lexically against the working directory, without following symlinks.
-    pub(super) fn absolute(&self, path: &Path) -> PathBuf {
+    pub(crate) fn absolute(&self, path: &Path) -> PathBuf {
         let mut absolute = PathBuf::new();
         for part in self.dir.join(path).components() {
             match part {
@@ -33,7 +33,7 @@ impl WorkingDir {
 
     /// Resolves `..` in `files` against the logical working directory. The kernel would resolve it
     /// against the symlink's target.
-    pub(super) fn resolve_logical(&self, files: &[PathBuf]) -> Vec<PathBuf> {
+    pub(crate) fn resolve_logical(&self, files: &[PathBuf]) -> Vec<PathBuf> {
         let goes_up = |file: &Path| file.components().any(|part| part == Component::ParentDir);
         let resolve = |file: &PathBuf| match self.is_symlinked && goes_up(file) {
             true => self.absolute(file),
