@@ -1,6 +1,7 @@
 //! The steps of backups and restores.
 
 use std::io::{self, Write};
+use std::path::Path;
 
 use rustix::fs::syncfs;
 use shoal_files::{SafeDir, atomic, mirror};
@@ -34,21 +35,61 @@ pub(super) async fn back_up(job: &Job) -> Result<String, StepError> {
 /// Fills the staging directory from a snapshot and syncs it.
 pub(super) async fn restore(job: &Job) -> Result<String, StepError> {
     let (parameters, secrets) = parameters(job)?;
-    // After an agent restart, the leader may still commit the report of the previous run. Starting
-    // over would then make an incomplete copy current.
     let marker = job.node().volumes.restored_marker(&job.operation.id);
-    match tokio::fs::read_to_string(&marker).await {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        snapshot => return Ok(snapshot?),
-    }
-    let dir = job.empty_staging_dir(job.volume()).await?;
-    let snapshot = backup::restore(job.node(), parameters, secrets, &dir).await?;
-    job.blocking(move |_| {
-        let root = SafeDir::from_path(&dir)?;
-        mirror::neutralize_devices(&root)?;
-        syncfs(&root).map_err(io::Error::from)?;
-        atomic::replace(&marker, |file| file.write_all(snapshot.as_bytes()))?;
-        Ok(snapshot)
+    unless_restored(&marker, async {
+        let dir = job.empty_staging_dir(job.volume()).await?;
+        let snapshot = backup::restore(job.node(), parameters, secrets, &dir).await?;
+        let marker = marker.clone();
+        job.blocking(move |_| finish_restore(&dir, &marker, snapshot)).await
     })
     .await
+}
+
+/// Runs `stage` unless an earlier run has finished, and returns the snapshot's ID.
+///
+/// After an agent restart, the leader may still commit the report of the previous run. Starting
+/// over would then make an incomplete copy current.
+async fn unless_restored(
+    marker: &Path,
+    stage: impl Future<Output = Result<String, StepError>>,
+) -> Result<String, StepError> {
+    match tokio::fs::read_to_string(marker).await {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => stage.await,
+        snapshot => Ok(snapshot?),
+    }
+}
+
+/// Makes the restored data in `dir` safe and durable, and then writes the marker.
+fn finish_restore(dir: &Path, marker: &Path, snapshot: String) -> Result<String, StepError> {
+    let root = SafeDir::from_path(dir)?;
+    mirror::neutralize_devices(&root)?;
+    syncfs(&root).map_err(io::Error::from)?;
+    atomic::replace(marker, |file| file.write_all(snapshot.as_bytes()))?;
+    Ok(snapshot)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_an_unfinished_restore_starts_over() {
+        // Syncing tmpfs does not wait for the writes of other tests.
+        let dir = tempfile::tempdir_in("/dev/shm").unwrap();
+        let (marker, file) = (dir.path().join("marker"), dir.path().join("file"));
+        let interrupted = || async {
+            fs::write(&file, "partial").unwrap();
+            Err::<String, _>(StepError::DiskFull)
+        };
+        let complete = async {
+            fs::write(&file, "complete").unwrap();
+            finish_restore(dir.path(), &marker, "snapshot".to_owned())
+        };
+        unless_restored(&marker, interrupted()).await.unwrap_err();
+        assert_eq!(unless_restored(&marker, complete).await.unwrap(), "snapshot");
+        assert_eq!(unless_restored(&marker, interrupted()).await.unwrap(), "snapshot");
+        assert_eq!(fs::read_to_string(&file).unwrap(), "complete");
+    }
 }
