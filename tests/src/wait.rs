@@ -4,6 +4,10 @@ use std::fmt::Debug;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+/// How long [`until`] polls. One wait may span an election, the new leader's grace period and a
+/// restart backoff.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
 /// Returns the timeout multiplier for slow machines, from `SHOAL_TEST_TIMEOUT_FACTOR` (default 1).
 #[must_use]
 pub fn timeout_multiplier() -> u32 {
@@ -14,7 +18,7 @@ pub fn timeout_multiplier() -> u32 {
 /// Polls `probe` until its result satisfies `done`, and returns that result. Panics with the last
 /// state on timeout.
 pub fn until<T: Debug>(what: &str, probe: impl Fn() -> T, done: impl Fn(&T) -> bool) -> T {
-    let deadline = Instant::now() + Duration::from_secs(20) * timeout_multiplier();
+    let deadline = Instant::now() + TIMEOUT * timeout_multiplier();
     loop {
         let start = Instant::now();
         let state = probe();

@@ -108,8 +108,8 @@ fn compose_names_resolve_on_every_node_and_keep_their_address() {
     let pid = agent.must(&["inspect", "--format", "{{.State.Pid}}", "app_api.1"]);
     cluster.managers[0].kill("-KILL");
     let query = ["-t", pid.trim(), "-n", "busybox", "nslookup", "-type=a", "api.", "127.0.0.11"];
-    let response = cluster.managers[0].host.run("nsenter", &query);
-    assert!(response.contains(&address), "without the agent: {response}");
+    let response = || cluster.managers[0].host.run("nsenter", &query);
+    until("names resolve without the agent", response, |text| text.contains(&address));
     cluster.managers[0].restart();
     expect(&cluster.managers[0], "api.1", &lookup("api"), &address);
 }

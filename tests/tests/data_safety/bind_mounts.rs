@@ -84,6 +84,7 @@ fn deploy_replaces_only_tasks_whose_source_was_replaced() {
     assert_eq!(ctl(m1, DEPLOY).stdout, "");
 
     ctl(m1, "stack rm t");
+    expect_listed(m1, "/srv/t/data m1 current");
     fs::remove_dir_all(m1.host_path("/srv/t/data")).unwrap();
     assert_mentions(&ctl(m1, DEPLOY), &["/srv/t/data no longer exists"]);
 }
@@ -101,6 +102,7 @@ fn deploy_from_another_checkout_needs_an_override() {
     }
     ctl(m3, DEPLOY);
     write(m3, "t_web", "/d/f", "photo");
+    expect_listed(m1, "/srv/t/uploads m3 current t_web");
     let reason = ["/srv/t/uploads", "m3", "--relocate-paths"];
     refused(m1, DEPLOY, &reason);
     m3.kill("-9");
@@ -116,6 +118,4 @@ fn deploy_from_another_checkout_needs_an_override() {
     refused(m3, DEPLOY, &["m1", "--relocate-paths"]);
     ctl(m3, &relocate);
     expect(m3, "t_web", "/d/f", "photo");
-    // Cleanup on drop has no quorum, and would wait for each manager to time out.
-    ctl(m3, "stack rm t");
 }

@@ -98,6 +98,8 @@ fn volumes_follow_move_drain_export_and_import() {
     assert_refused(m1, "volume move app_data --to w2", "in use by container shell");
     must(w1, "rm -f shell");
     wait_for_cleanup(w2);
+    // The failed move may have restarted the writer, which ignores SIGTERM until it sets its trap.
+    wait_for_writes(w1);
 
     assert!(must(m1, "volume move app_data --to w2").contains("Moved app_data, app_wal to w2"));
     assert_moved(w1, w2);

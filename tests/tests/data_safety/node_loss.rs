@@ -17,6 +17,8 @@ fn cluster_with_data_on_worker() -> TestCluster {
     ctl(m1, "node update --availability active m1");
     write(m1, "t_db", "/d/f", "live");
     write(m1, "t_host", "/d/f", "live");
+    expect_listed(m1, "t_data w1 current t_db");
+    expect_listed(m1, "/srv/db w1 current t_host");
     m1.must(&["run", "--rm", "-v", "t_data:/d", "busybox", "sh", "-c", "printf old >/d/f"]);
     cluster
 }
@@ -48,9 +50,6 @@ fn routine_commands_keep_services_on_their_data() {
     }
     let cluster = cluster_with_data_on_worker();
     let (m1, w1) = (&cluster.managers[0], &cluster.workers[0]);
-    expect_listed(m1, "t_data w1 current t_db");
-    expect_listed(m1, "/srv/db w1 current t_host");
-
     ctl(m1, "service scale t_db=0 t_host=0");
     let containers = || ctl(w1, "volume ls --format {{.Links}}").stdout;
     until("no container uses the volume", containers, |count| count == "0\n");
@@ -116,6 +115,7 @@ fn services_wait_for_a_lost_node_and_for_missing_data() {
 
     // The node comes back without its data disk.
     ctl(m1, "service scale t_db=0 t_host=0");
+    until("the tasks have stopped", || m1.running("t"), Vec::is_empty);
     w1.kill("-TERM");
     fs::rename(w1.dir().join("data/volumes"), w1.dir().join("unmounted")).unwrap();
     fs::rename(w1.host_path("/srv/db"), w1.host_path("/srv/unmounted")).unwrap();
@@ -147,6 +147,8 @@ fn restored_manager_regains_its_data_without_a_deploy() {
     ctl(m1, DEPLOY);
     write(m1, "t_db", "/d/f", "live");
     write(m1, "t_host", "/d/f", "live");
+    expect_listed(m1, "t_data m1 current t_db");
+    expect_listed(m1, "/srv/t/uploads m1 current t_host");
     ctl(m1, "cluster backup /srv/backup");
 
     reset_membership(m1);

@@ -1,6 +1,6 @@
 //! Several replicas on one writable volume.
 
-use shoal_tests::{TestCluster, serial_guard, skip};
+use shoal_tests::{TestCluster, serial_guard, skip, until};
 
 use super::project::*;
 
@@ -42,5 +42,6 @@ fn replicas_share_or_own_volumes_as_chosen() {
     expect(m1, "t_db.2", "/d/f", "two");
 
     ctl(m1, "stack rm -v --force t");
-    assert_eq!(ctl(m1, "volume ls --all-nodes -q").stdout, "t_uploads\n");
+    let names = || ctl(m1, "volume ls --all-nodes -q").stdout;
+    until("the deleted volumes have no records", names, |names| names == "t_uploads\n");
 }

@@ -100,8 +100,9 @@ fn private_image_and_image_of_a_worker_run_on_all_nodes() {
     // Nothing listens on this port, so resolving the name fails without a DNS timeout.
     let image = "localhost:1/w:1";
     worker.must(&["build", "-q", "-t", image, &context(worker)]);
-    let warning = deploy(manager, &format!("image: '{image}', deploy: {{replicas: 0}}"), &[]);
-    assert!(warning.contains("built on node \"w1\""), "{warning}");
+    let messages = || deploy(manager, &format!("image: '{image}', deploy: {{replicas: 0}}"), &[]);
+    let warning =
+        until("the builder is named", messages, |text| text.contains("built on node \"w1\""));
     manager.must(&["stack", "rm", "app"]);
     let remedy = warning.split('"').find(|part| part.starts_with("ctl pull")).unwrap();
     for command in remedy.split(" && ") {

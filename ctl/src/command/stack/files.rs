@@ -11,9 +11,9 @@ use clap::Args;
 use shoal_compose::{Diagnostic, LoadOptions, SourceFile, Stack, is_remote_file};
 
 use super::variables::{self, Variables};
-use crate::host::working_dir::WorkingDir;
 use super::writable_dirs::project;
 use crate::host::untrusted_path::{UntrustedDirs, read_text};
+use crate::host::working_dir::WorkingDir;
 use crate::ui::output;
 
 /// Default file names, tried in order in the working directory and its ancestors (Compose

@@ -9,8 +9,8 @@ use std::path::Path;
 use shoal_compose::Stack;
 use shoal_files::shared_dirs::{is_system_dir, is_within};
 
-use crate::host::working_dir::WorkingDir;
 use crate::host::untrusted_path::{ResolveMode, UntrustedDirs, is_symlink_escape};
+use crate::host::working_dir::WorkingDir;
 use crate::ui::output;
 
 /// The directories that a project's services can write to.
