@@ -352,6 +352,7 @@ async fn open_host(config: &Config) -> anyhow::Result<(Runtime, Engine)> {
         load_classifier: shoal_runtime::load_classifier,
     })
     .await?;
+    crate::engine::container::dns_clients::restore(&runtime, &network).await;
     Ok((runtime, network))
 }
 

@@ -40,11 +40,11 @@ use crate::model::firewall::{Device, Family, FirewallModel, HostState};
 use crate::model::lan::{self, DnsLeases};
 use crate::model::name::InstanceNames;
 use crate::overlay::{OVERHEAD, Overlay};
-use crate::proxy::dns::client_routes::RoutesByClient;
 use crate::proxy::{self, Proxy};
 
 use address_owners::AddressOwners;
 pub use attach::{AttachRequest, InterfaceSettings};
+use dns_clients::DnsClients;
 use persisted_state::Persisted;
 use port_conflicts::ForwardedPorts;
 pub use port_conflicts::PortConflict;
@@ -99,7 +99,7 @@ struct Shared {
     netlink: Handle,
     antispoof: Antispoof,
     dns_leases: std::sync::Mutex<Persisted<DnsLeases>>,
-    client_routes: Mutex<Persisted<RoutesByClient>>,
+    dns_clients: Mutex<DnsClients>,
     switch: Switch,
     switch_state: Mutex<Persisted<SwitchState>>,
     /// The applied state. The lock serializes changes to rules, addresses and DNS zones.
@@ -170,11 +170,7 @@ impl Engine {
             resolv_conf: config.resolv_conf.clone(),
             veth_prefix: names.veths().trim_end_matches('*').to_owned(),
         });
-        let mut proxy = proxy.await?;
-        let client_routes: Persisted<RoutesByClient> =
-            Persisted::open(config.state_dir.join("client-routes"));
-        // Nothing is sent to the proxy before the first apply.
-        let _ = proxy.set_client_routes(client_routes.get().clone());
+        let proxy = proxy.await?;
         let (peers, known) = watch::channel(BTreeMap::new());
         let coexist = || Mutex::new(Coexist::new(&names));
         let shared = Shared {
@@ -185,7 +181,7 @@ impl Engine {
             netlink,
             antispoof,
             dns_leases: Persisted::open(config.state_dir.join("dns-leases")).into(),
-            client_routes: Mutex::new(client_routes),
+            dns_clients: Mutex::new(DnsClients::open(config.state_dir.join("dns-clients"))),
             switch,
             switch_state: Mutex::new(Persisted::open(config.state_dir.join("switch"))),
             applied: Mutex::new(Applied {
@@ -215,6 +211,9 @@ impl Engine {
             config,
         };
         let engine = Self { shared: Arc::new(shared) };
+        for container in engine.dns_clients().await {
+            engine.update_dns_client(&container).await?;
+        }
         tokio::spawn(drift_monitor::run(engine.clone()));
         tokio::spawn(engine.shared.flows.clone().run());
         tokio::spawn(reachability::run(engine.clone(), known.clone()));

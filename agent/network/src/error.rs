@@ -22,6 +22,9 @@ pub enum NetworkError {
         /// Name and PID of the process that uses the port, if known.
         owner: Option<String>,
     },
+    /// The proxy did not confirm a configuration change.
+    #[error("timed out waiting for the proxy to apply the latest configuration")]
+    ProxyTimeout,
     /// A port cannot be opened for a reason other than a conflict.
     #[error("cannot open port {port}/{protocol}{}: {source}", address_suffix(*.address))]
     Port {

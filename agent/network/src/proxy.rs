@@ -10,6 +10,7 @@ mod config;
 mod control_conn;
 pub(crate) mod dns;
 pub(crate) mod fd_quota;
+mod namespace_sockets;
 mod pid_file;
 mod privileges;
 mod process;
@@ -40,11 +41,11 @@ use crate::error::NetworkError;
 use crate::kernel::port_owner::owner;
 use crate::model::DNS_PORT;
 use crate::model::desired::{Desired, HostPort, PortMode, Protocol, PublishedPort};
-use config::{Config, Listeners, Role, encoded};
-use dns::client_routes::RoutesByClient;
+use config::{Config, DnsClient, Listeners, Role, encoded};
+pub(crate) use namespace_sockets::NamespaceSockets;
 pub use process::run_if_proxy;
 use published_ports::Backends;
-use sockets::{ListenAddr, Sockets};
+use sockets::{ListenAddr, Socket, Sockets};
 use supervisor::Supervisor;
 pub(crate) use udp_socket::to_socket_addr;
 use unbound_ranges::UnboundRanges;
@@ -83,10 +84,11 @@ pub(crate) struct Proxy {
     /// Fallback DNS port of each gateway whose default port is in use. `None` if no port could be
     /// opened.
     dns_fallback_ports: BTreeMap<IpAddr, Option<u16>>,
+    /// Addresses and upstream sockets of the containers that have their own, by container ID.
+    dns_clients: BTreeMap<String, (Vec<IpAddr>, NamespaceSockets)>,
     /// Whether any port forwards to a container on another node.
     has_remote_backends: bool,
     names: Arc<[u8]>,
-    client_routes: RoutesByClient,
     /// Whether a desired state has been applied. Until then, the previous agent's configuration is
     /// left untouched.
     is_configured: bool,
@@ -103,11 +105,19 @@ pub(crate) struct Acknowledgement {
 
 impl Acknowledgement {
     /// Waits for the confirmation. Logs an error on timeout.
-    pub(crate) async fn received(mut self) {
-        let received = self.done.wait_for(|done| *done >= self.number);
-        if tokio::time::timeout(ACK_TIMEOUT, received).await.is_err() {
-            tracing::error!("timed out waiting for the proxy to apply the latest configuration");
+    pub(crate) async fn received(self) {
+        if let Err(error) = self.required().await {
+            tracing::error!("{error}");
         }
+    }
+
+    /// Waits for the confirmation. Returns an error on timeout.
+    pub(crate) async fn required(mut self) -> Result<(), NetworkError> {
+        let received = self.done.wait_for(|done| *done >= self.number);
+        tokio::time::timeout(ACK_TIMEOUT, received)
+            .await
+            .map(drop)
+            .map_err(|_| NetworkError::ProxyTimeout)
     }
 }
 
@@ -139,9 +149,9 @@ impl Proxy {
             unbound: UnboundRanges::default(),
             gateways: BTreeSet::new(),
             dns_fallback_ports: BTreeMap::new(),
+            dns_clients: BTreeMap::new(),
             has_remote_backends: false,
             names: Arc::default(),
-            client_routes: RoutesByClient::new(),
             is_configured: false,
             config,
             done,
@@ -272,21 +282,29 @@ impl Proxy {
         self.names = encoded(&dns::DnsConfig::from_desired(desired, &self.setup.resolv_conf));
     }
 
-    /// Replaces the locations of the DNS clients' routing tables.
-    pub(crate) fn set_client_routes(&mut self, routes: RoutesByClient) -> Acknowledgement {
-        self.client_routes = routes;
-        self.publish_config()
-    }
-
     /// Returns the gateways that do not use the default DNS port, each with its fallback port, if
     /// any.
     pub(crate) fn dns_fallback_ports(&self) -> &BTreeMap<IpAddr, Option<u16>> {
         &self.dns_fallback_ports
     }
 
+    /// Sets or removes a container's addresses and the sockets for its upstream DNS queries.
+    pub(crate) fn set_dns_client(
+        &mut self,
+        container: &str,
+        client: Option<(Vec<IpAddr>, NamespaceSockets)>,
+    ) -> Acknowledgement {
+        match client {
+            Some(client) => self.dns_clients.insert(container.to_owned(), client),
+            None => self.dns_clients.remove(container),
+        };
+        self.publish_config()
+    }
+
     /// Stops all proxy processes and closes their client connections.
     pub(crate) async fn shutdown(&mut self) {
         self.claims.clear();
+        self.dns_clients.clear();
         let (_, acknowledgement) = self.apply(&Desired::default()).await;
         acknowledgement.received().await;
         pid_file::kill_all(&self.setup.dir).await;
@@ -378,24 +396,29 @@ impl Proxy {
                 false => Role::Port(self.ports.get(listen_addr).cloned().unwrap_or_default()),
             };
             let sockets = self.sockets.all();
+            let dns_clients = self.dns_clients.values().map(|(addresses, sockets)| DnsClient {
+                addresses: addresses.clone(),
+                sockets: sockets.0.iter().map(Socket::id).collect(),
+            });
             let listeners = encoded(&Listeners {
                 sockets: sockets
                     .map(|(listen_addr, socket)| (socket.id(), role(listen_addr)))
                     .collect(),
                 has_remote_backends: self.has_remote_backends,
                 devices: self.setup.veth_prefix.clone(),
-                client_routes: self.client_routes.clone(),
+                dns_clients: dns_clients.collect(),
             });
             self.config.send_if_modified(|config| {
                 let is_new = config.names != self.names || config.listeners != listeners;
                 if is_new {
                     let sockets = self.sockets.all().map(|(_, socket)| socket.clone());
+                    let upstream = self.dns_clients.values().flat_map(|(_, own)| own.0.clone());
                     let (generation, names) = (config.generation + 1, Arc::clone(&self.names));
                     *config = Arc::new(Config {
                         generation,
                         names,
                         listeners,
-                        sockets: sockets.collect(),
+                        sockets: sockets.chain(upstream).collect(),
                     });
                 }
                 is_new

@@ -5,6 +5,7 @@
 mod cdi;
 mod commit;
 mod devices;
+pub(crate) mod dns_clients;
 pub(crate) mod etc_files;
 pub(crate) mod health;
 pub(crate) mod hook;

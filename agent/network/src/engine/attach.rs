@@ -110,7 +110,7 @@ impl Engine {
         let all = [plan.removed.as_slice(), plan.kept.as_slice(), plan.new.as_slice()].concat();
         // Record the interfaces before creating them, so that a restarted agent can find them.
         fs::write(&path, interface_state::serialize(&all)).map_err(NetworkError::io(&path))?;
-        let attached = self.attach_all(namespace, &plan).await;
+        let attached = self.attach_all(container, namespace, &plan).await;
         // A concurrent network removal would have missed the new interfaces.
         let attached = attached.and(self.require_networks(requests, Duration::ZERO).await);
         match &attached {
@@ -134,7 +134,7 @@ impl Engine {
                     .map_err(NetworkError::io(&path))?;
             }
         }
-        attached
+        attached.and(self.update_dns_client(container).await)
     }
 
     /// Waits until every requested network has firewall rules. Without them the container would not
@@ -264,9 +264,12 @@ impl Engine {
 
     async fn attach_all(
         &self,
+        container: &str,
         namespace: OwnedFd,
         plan: &InterfacePlan,
     ) -> Result<(), NetworkError> {
+        // The DNS server must know a new address before the container can use it.
+        self.update_dns_client(container).await?;
         for interface in &plan.interfaces {
             if interface.is_new {
                 self.create_interface(&namespace, interface).await?;
@@ -302,6 +305,12 @@ impl Engine {
     ///
     /// Returns an error if the interface state file cannot be read.
     pub async fn detach(&self, container: &str) -> Result<(), NetworkError> {
+        self.remove_interfaces(container).await?;
+        self.remove_dns_client(container).await;
+        Ok(())
+    }
+
+    async fn remove_interfaces(&self, container: &str) -> Result<(), NetworkError> {
         let path = self.state_file(container);
         let record = match fs::read_to_string(&path) {
             Ok(record) => record,
@@ -380,7 +389,7 @@ impl Engine {
             file.write_all(interface_state::serialize(&kept).as_bytes())
                 .map_err(NetworkError::io(&path))?;
         }
-        Ok(())
+        self.update_dns_client(container).await
     }
 
     /// Waits for a pending deletion of the container's interfaces, whose names will be reused.

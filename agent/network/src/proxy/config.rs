@@ -2,11 +2,11 @@
 //! be stable. A proxy of another version is only asked to hand over its sockets and drain.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::dns::client_routes::RoutesByClient;
 use super::published_ports::Backends;
 use super::sockets::{Socket, SocketId};
 
@@ -32,8 +32,16 @@ pub(super) struct Listeners {
     pub(super) has_remote_backends: bool,
     /// Name prefix of the local containers' veth interfaces.
     pub(super) devices: String,
-    /// Sent with the listeners, because the DNS records are much larger.
-    pub(super) client_routes: RoutesByClient,
+    /// The containers whose upstream DNS queries are sent from their own network namespace.
+    pub(super) dns_clients: Vec<DnsClient>,
+}
+
+/// A container's addresses and the sockets in its namespace. Without sockets, its queries fail.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct DnsClient {
+    pub(super) addresses: Vec<IpAddr>,
+    pub(super) sockets: Vec<SocketId>,
 }
 
 /// The purpose of a listening socket.
@@ -63,10 +71,11 @@ mod tests {
             sockets: BTreeMap::from([(7, Role::Dns), (u64::MAX, Role::Port(backends))]),
             has_remote_backends: true,
             devices: "sh00".to_owned(),
-            client_routes: RoutesByClient::new(),
+            dns_clients: Vec::new(),
         };
         assert_eq!(serde_json::from_slice::<Listeners>(&encoded(&listeners)).unwrap(), listeners);
-        let text = r#"{"sockets":{},"has_remote_backends":false,"devices":"","client_routes":{},"more":1}"#;
+        let text =
+            r#"{"sockets":{},"has_remote_backends":false,"devices":"","dns_clients":[],"more":1}"#;
         assert!(serde_json::from_str::<Listeners>(text).is_err());
     }
 }

@@ -6,12 +6,12 @@
 
 mod answer;
 mod cache;
-pub(crate) mod client_routes;
 mod forward;
 mod rate_limit;
 mod recv_batch;
 mod resolvers;
 mod send_batch;
+mod socket_pool;
 #[cfg(test)]
 mod testing;
 mod worker_thread;
@@ -35,11 +35,11 @@ use tokio::task::JoinHandle;
 use crate::model::desired::Desired;
 use crate::proxy::fd_quota::{self, FdQuota};
 use answer::Answer;
-use client_routes::RoutesByClient;
-use forward::Forwarder;
+use forward::{ClientNamespace, Forwarder};
 use rate_limit::RateLimiter;
 use recv_batch::RecvBatch;
 use send_batch::{DeferredReplies, SendBatch};
+pub(crate) use socket_pool::{PoolsByClient, SocketPool};
 use worker_thread::WorkerThread;
 use zone::Zones;
 
@@ -84,7 +84,7 @@ pub(crate) struct Dns {
 struct ServerState {
     names: watch::Receiver<Arc<DnsConfig>>,
     forwarder: Arc<Forwarder>,
-    routes: Arc<Mutex<RoutesByClient>>,
+    pools: Arc<Mutex<PoolsByClient>>,
     fd_quota: Arc<FdQuota<IpAddr>>,
     limiter: Arc<Mutex<RateLimiter>>,
     /// Receive buffers. All sockets share them because they are served on one thread.
@@ -93,8 +93,8 @@ struct ServerState {
 
 impl ServerState {
     fn new(names: watch::Receiver<Arc<DnsConfig>>, fd_quota: FdQuota<IpAddr>) -> Self {
-        let (forwarder, routes, limiter, queries) = Default::default();
-        Self { names, forwarder, routes, fd_quota: Arc::new(fd_quota), limiter, queries }
+        let (forwarder, pools, limiter, queries) = Default::default();
+        Self { names, forwarder, pools, fd_quota: Arc::new(fd_quota), limiter, queries }
     }
 
     /// Receives and handles one batch of queries. Returns whether more may be pending.
@@ -139,9 +139,9 @@ impl Dns {
         self.names.send_replace(Arc::new(names));
     }
 
-    /// Replaces the locations of the clients' routing tables.
-    pub(crate) fn set_client_routes(&self, routes: RoutesByClient) {
-        *locked(&self.source.routes) = routes;
+    /// Replaces the clients whose upstream queries are sent from their own network namespace.
+    pub(crate) fn set_pools(&self, pools: PoolsByClient) {
+        *locked(&self.source.pools) = pools;
     }
 
     /// Spawns a task that serves queries on a listening socket until it is aborted.
@@ -283,12 +283,11 @@ async fn forward(
         [] => source.forwarder.host_servers(&names.resolv_conf),
         own => own.iter().map(|address| (*address, 53).into()).collect(),
     };
-    let restrict = |servers: &mut Vec<SocketAddr>| {
-        if let Some(routes) = locked(&source.routes).get(&client.ip().to_canonical()) {
-            routes.restrict(servers);
-        }
-    };
-    match source.forwarder.resolve(query, datagram, servers, restrict).await {
+    let client = client.ip().to_canonical();
+    let pool = locked(&source.pools).get(&client).cloned();
+    let namespace =
+        pool.map(|pool| ClientNamespace { client, pool, uses_host_servers: own.is_empty() });
+    match source.forwarder.resolve(query, datagram, servers, namespace.as_ref()).await {
         Some(response) => Some(response),
         None => answer::server_failure(query),
     }

@@ -14,12 +14,12 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use super::config::{Listeners, Role};
+use super::config::{DnsClient, Listeners, Role};
 use super::protocol::{self, DRAIN, HAND_OVER, OK, SET_DNS, SET_LISTENERS, SOCKET};
 use super::published_ports::PublishedPorts;
 use super::sockets::{SocketId, id};
 use super::{NAME, privileges};
-use crate::proxy::dns::{Dns, client_routes};
+use crate::proxy::dns::{Dns, PoolsByClient, SocketPool};
 
 /// Interval between checks for whether anything is left to serve, while no agent is connected.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -55,8 +55,6 @@ fn prepare(confine: fn(&str) -> io::Result<()>) -> io::Result<StdUnixListener> {
     // Detach from the agent's terminal and its signals. The process is not a session leader yet.
     let _ = rustix::process::setsid();
     rustix::thread::set_name(c"shoal-proxy")?;
-    // If the host forbids the mount, its own /proc is used.
-    let _ = client_routes::open_procfs();
     privileges::drop_privileges(confine)?;
     Ok(agents)
 }
@@ -96,6 +94,7 @@ struct Server {
     /// Received sockets that have not been assigned a role yet.
     unassigned: BTreeMap<SocketId, OwnedFd>,
     listening: BTreeMap<SocketId, ActiveListener>,
+    pools: BTreeMap<Vec<SocketId>, Arc<SocketPool>>,
     has_remote_backends: bool,
     devices: String,
 }
@@ -114,6 +113,7 @@ impl Server {
             ports: PublishedPorts::new(),
             unassigned: BTreeMap::new(),
             listening: BTreeMap::new(),
+            pools: BTreeMap::new(),
             has_remote_backends: false,
             devices: String::new(),
         })
@@ -150,8 +150,8 @@ impl Server {
 
     /// Starts serving the configured sockets and closes all others.
     async fn listen(&mut self, listeners: Listeners) -> io::Result<()> {
-        let Listeners { sockets, has_remote_backends, devices, client_routes } = listeners;
-        self.dns.set_client_routes(client_routes);
+        let Listeners { sockets, has_remote_backends, devices, dns_clients } = listeners;
+        self.set_dns_clients(dns_clients)?;
         (self.has_remote_backends, self.devices) = (has_remote_backends, devices);
         self.close_others(&sockets).await;
         let backends = |(id, role): (&SocketId, &Role)| match role {
@@ -173,6 +173,25 @@ impl Server {
             self.listening.insert(id, ActiveListener { socket, is_port, task });
         }
         self.unassigned.clear();
+        Ok(())
+    }
+
+    /// Assigns upstream sockets to their clients, and closes those that are no longer listed.
+    fn set_dns_clients(&mut self, clients: Vec<DnsClient>) -> io::Result<()> {
+        let (mut pools, mut by_client) = (BTreeMap::new(), PoolsByClient::new());
+        for DnsClient { addresses, sockets } in clients {
+            let pool = match self.pools.get(&sockets) {
+                Some(pool) => Arc::clone(pool),
+                None => {
+                    let received = sockets.iter().filter_map(|id| self.unassigned.remove(id));
+                    Arc::new(SocketPool::new(received.collect())?)
+                }
+            };
+            by_client.extend(addresses.into_iter().map(|address| (address, Arc::clone(&pool))));
+            pools.insert(sockets, pool);
+        }
+        self.pools = pools;
+        self.dns.set_pools(by_client);
         Ok(())
     }
 
@@ -212,8 +231,14 @@ impl Server {
     }
 
     /// Waits until all queries and connections have finished.
-    async fn drain(self) {
-        while !self.dns.is_idle() || !self.ports.is_idle() {
+    async fn drain(mut self) {
+        while !self.dns.is_idle() {
+            sleep(POLL_INTERVAL).await;
+        }
+        // Long-lived connections must not keep the containers' namespaces alive.
+        self.pools.clear();
+        self.dns.set_pools(PoolsByClient::new());
+        while !self.ports.is_idle() {
             sleep(POLL_INTERVAL).await;
         }
     }

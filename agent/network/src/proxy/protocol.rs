@@ -18,7 +18,7 @@ use tokio::net::UnixStream;
 
 /// Success response to every frame except [`SOCKET`].
 pub(super) const OK: u8 = 0;
-/// Frame that carries a listening socket.
+/// Frame that carries a listening or upstream socket.
 pub(super) const SOCKET: u8 = b'S';
 /// Request for all listening sockets. They are sent before the response.
 pub(super) const HAND_OVER: u8 = b'H';

@@ -45,7 +45,7 @@ impl fmt::Display for ListenAddr {
     }
 }
 
-/// A listening socket. Clones share the descriptor.
+/// A socket for the proxy. Clones share the descriptor.
 #[derive(Debug, Clone)]
 pub(super) struct Socket {
     id: SocketId,
@@ -53,7 +53,7 @@ pub(super) struct Socket {
 }
 
 impl Socket {
-    fn new(file: OwnedFd) -> io::Result<Self> {
+    pub(super) fn new(file: OwnedFd) -> io::Result<Self> {
         Ok(Self { id: id(&file)?, file: Arc::new(file) })
     }
 

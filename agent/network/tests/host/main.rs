@@ -18,6 +18,7 @@ mod published_ports;
 mod spoofed_frames;
 mod switching;
 mod untracked_packets;
+mod upstream_dns;
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -54,9 +55,9 @@ const TESTS: &[(&str, fn())] = named![
     host_protection::restores_deleted_routes_and_rules,
     host_protection::overlay_port_squatter_receives_nothing,
     host_protection::removing_network_disconnects_containers,
+    upstream_dns::queries_follow_the_routes_of_the_client,
     switching::next_hop_is_honored_or_packet_is_dropped,
     switching::router_connects_two_networks,
-    switching::dns_query_does_not_bypass_gateway,
     switching::broadcast_and_multicast_stay_in_their_network,
     switching::floating_address_follows_latest_claim,
     switching::default_container_cannot_abuse_the_switch,

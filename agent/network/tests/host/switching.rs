@@ -25,7 +25,7 @@ fn network(number: u8) -> Network {
 }
 
 /// Returns two networks, and a service with the VIP 10.1.0.8 and the endpoint 10.1.0.3.
-fn desired() -> Desired {
+pub(crate) fn desired() -> Desired {
     let at = |host| [(network(1).id, Ipv4Addr::new(10, 1, 0, host))].into();
     let endpoints = vec![Endpoint { local: true, addresses: at(3), ..Endpoint::default() }];
     let service = Service { id: "vpn".to_owned(), vips: at(8), endpoints, ..Service::default() };
@@ -47,7 +47,12 @@ fn with_engine(kind: FirewallKind, test: impl AsyncFnOnce(&Engine)) {
 }
 
 /// Attaches a container that has the host number `host` and a custom MAC address on each network.
-async fn container(engine: &Engine, host: u8, networks: &[u8], is_router: bool) -> PathBuf {
+pub(crate) async fn container(
+    engine: &Engine,
+    host: u8,
+    networks: &[u8],
+    is_router: bool,
+) -> PathBuf {
     let sysctls = vec![("net.ipv6.conf.IFNAME.accept_dad".to_owned(), "0".to_owned())];
     let mac = Some([2, 0, 0, 0, 0, host]);
     let settings = InterfaceSettings { is_router, mac, sysctls, ..InterfaceSettings::default() };
@@ -252,37 +257,5 @@ pub(crate) fn default_container_cannot_abuse_the_switch() {
         }
         assert_nothing_received(&server, "10.1.0.3");
         assert_nothing_received(&other_network, "10.2.0.4");
-    });
-}
-
-pub(crate) fn dns_query_does_not_bypass_gateway() {
-    const QUERY: &[u8] = b"\0\x01\x01\0\0\x01\0\0\0\0\0\0\x01a\0\0\x01\0\x01";
-    const SERVFAIL: u8 = 2;
-    let dir = tempfile::tempdir().unwrap();
-    std::fs::write(dir.path().join("resolv.conf"), "nameserver 192.0.2.2\n").unwrap();
-    let outside = fixture::neighbour("up0", "192.0.2");
-    let upstream = in_namespace(&outside, || UdpSocket::bind("0.0.0.0:53")).unwrap();
-    fixture::block_on(async {
-        let engine = fixture::engine(FirewallKind::Nftables, dir.path()).await;
-        engine.apply(&desired()).await.unwrap();
-        let app = container(&engine, 4, &[1], false).await;
-        let thread = app.iter().nth_back(2).unwrap().to_str().unwrap().parse().unwrap();
-        let (address, settings) = (Ipv4Addr::new(10, 1, 0, 4), InterfaceSettings::default());
-        let request = AttachRequest { network: network(1), address, mtu: None, settings };
-        engine.register_dns_client(thread, &[request]).await;
-        let client = socket(&app);
-
-        route_via(&app, 3);
-        for server in ["10.1.0.1:53", "127.0.0.11:53"] {
-            client.send_to(QUERY, server).unwrap();
-            assert_eq!(fixture::receive(&client).unwrap().0[3] & 0xf, SERVFAIL);
-        }
-        UdpSocket::bind("0.0.0.0:0").unwrap().send_to(b"last", "192.0.2.2:53").unwrap();
-        assert_eq!(fixture::receive(&upstream).unwrap().0, b"last");
-
-        route_via(&app, 1);
-        client.send_to(QUERY, "10.1.0.1:53").unwrap();
-        assert!(fixture::receive(&upstream).unwrap().0.ends_with(&QUERY[2..]));
-        engine.remove_all().await.unwrap();
     });
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use shoal_proto::v1::Hook;
 use shoal_runtime::{ExecRequest, ExecResult};
 
+use super::dns_clients;
 use super::health::failure;
 use super::start::blocking;
 use crate::engine::node::Node;
@@ -40,7 +41,12 @@ pub(crate) async fn run(
             ..ExecRequest::default()
         };
         let (runtime, own) = (node.runtime.clone(), id.to_owned());
-        let result = blocking(move || runtime.exec(&own, &request));
+        let result = async {
+            if hook.privileged {
+                dns_clients::register_running(node, id).await?;
+            }
+            blocking(move || runtime.exec(&own, &request)).await
+        };
         // Enforce the timeout here too, because the container can stall the process that normally
         // does.
         let timeout = limit.map_or(Duration::MAX, |limit| limit.saturating_add(RESULT_TIMEOUT));

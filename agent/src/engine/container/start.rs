@@ -9,9 +9,9 @@ use shoal_proto::v1::ContainerSpec;
 use shoal_runtime::security::capability;
 use shoal_runtime::{ContainerState, Namespace, RuntimeError};
 
-use super::image_mounts;
 use super::mounts::{prepare_volumes, rootfs};
 use super::runtime_request::{self, CreateParams};
+use super::{dns_clients, image_mounts};
 use crate::engine::node::{Node, disk};
 
 /// An error from starting a container. The caller must clean up.
@@ -70,50 +70,33 @@ pub(crate) async fn start<T>(
         }
         error @ StartError::Exec { .. } => error,
     })?;
-    let (init, has_own_network) =
-        (created.pid, params.sandbox.namespaces.network == Namespace::Private);
-    if has_own_network {
-        let attached = attach(node, params.id, spec, init, &created.netns.path(), interfaces).await;
+    if params.sandbox.namespaces.network == Namespace::Private {
+        let attached = attach(node, params.id, spec, &created.netns.path(), interfaces).await;
         attached.map_err(|error| StartError::Setup(error.to_string()))?;
     }
+    let registered = dns_clients::register(node, params, &created.netns.path()).await;
+    registered.map_err(|error| StartError::Setup(error.to_string()))?;
     drop(created);
     let prepared = prepared.await.map_err(Into::into)?;
     let (runtime, id) = (node.runtime.clone(), params.id.to_owned());
     let pid = blocking(move || runtime.start(&id)).await?;
-    // In another container's PID namespace, the command runs as a new process.
-    if has_own_network && pid != init {
-        node.network.register_dns_client(pid, &with_router_flag(node, spec, interfaces)).await;
-    }
     Ok(Started { pid, args: args.unwrap_or_default(), prepared })
 }
 
-/// Reconciles the interfaces of the container whose main process is `pid`.
+/// Reconciles a container's interfaces. A container with `NET_ADMIN` outside a user namespace may
+/// act as a router, such as a VPN gateway, since it could remove the anti-spoofing filter anyway.
 pub(crate) async fn attach(
     node: &Node,
     id: &str,
     spec: &ContainerSpec,
-    pid: u32,
     netns: &Path,
     interfaces: &[AttachRequest],
 ) -> Result<(), NetworkError> {
-    let interfaces = with_router_flag(node, spec, interfaces);
-    node.network.attach(id, netns, &interfaces).await?;
-    node.network.register_dns_client(pid, &interfaces).await;
-    Ok(())
-}
-
-/// Sets `is_router`. A container with `NET_ADMIN` outside a user namespace may act as a router, such
-/// as a VPN gateway, since it could remove the anti-spoofing filter anyway.
-fn with_router_flag(
-    node: &Node,
-    spec: &ContainerSpec,
-    interfaces: &[AttachRequest],
-) -> Vec<AttachRequest> {
     let is_router = node.userns.range(spec) == Ok(None)
         && runtime_request::capabilities(spec).is_ok_and(|set| capability::has(set, "NET_ADMIN"));
     let mut interfaces = interfaces.to_vec();
     interfaces.iter_mut().for_each(|one| one.settings.is_router = is_router);
-    interfaces
+    node.network.attach(id, netns, &interfaces).await
 }
 
 /// Queries a container's state from its shim, which may hang.

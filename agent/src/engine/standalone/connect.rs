@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use shoal_proto::v1::{ContainerNetwork, ContainerRecord, NetworkAttachment};
-use shoal_runtime::ContainerState;
 
 use super::network_attachment::{Attachment, check, cluster_networks, is_local, networks};
 use super::{StandaloneContainer, StandaloneContainers, StandaloneError};
@@ -193,15 +192,9 @@ impl StandaloneContainers {
         let (runtime, id) = (self.node().runtime.clone(), container.id.clone());
         let netns = container::blocking(move || runtime.network_namespace(&id)).await;
         let netns = netns.map_err(|error| failed(&error))?;
-        let pid = match container::state(self.node(), &container.id).await {
-            Ok(ContainerState::Created { pid } | ContainerState::Running { pid, .. }) => pid,
-            Ok(_) => return Err(failed(&"the container is not running")),
-            Err(error) => return Err(failed(&error)),
-        };
         let spec = container.record().config.unwrap_or_default().spec.unwrap_or_default();
         let attached =
-            container::attach(self.node(), &container.id, &spec, pid, &netns.path(), &requests)
-                .await;
+            container::attach(self.node(), &container.id, &spec, &netns.path(), &requests).await;
         attached.map_err(|error| failed(&error))?;
         let of = |attachments: &[Attachment]| {
             let networks =

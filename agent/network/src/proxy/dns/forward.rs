@@ -16,6 +16,7 @@ use tokio::time::timeout;
 use super::cache::Cache;
 use super::locked;
 use super::resolvers::Resolvers;
+use super::socket_pool::SocketPool;
 
 /// Timeout for one query to one resolver.
 const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(2);
@@ -45,11 +46,22 @@ struct HostResolvers {
     servers: Vec<SocketAddr>,
 }
 
+/// The network namespace from which a client's upstream queries are sent.
+pub(super) struct ClientNamespace {
+    pub(super) client: IpAddr,
+    pub(super) pool: Arc<SocketPool>,
+    /// Whether the resolvers are the host's, so that a loopback address refers to the host.
+    pub(super) uses_host_servers: bool,
+}
+
 type SharedResponse = Arc<OnceCell<Option<Vec<u8>>>>;
 
 /// Cache key: the resolvers, the transport and the query without its ID.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct QueryKey {
+    /// Set for a client with its own routes. It can forge responses and change its routes at any
+    /// time, so its responses are neither shared nor cached.
+    client: Option<IpAddr>,
     servers: Vec<SocketAddr>,
     datagram: bool,
     rest: Vec<u8>,
@@ -71,31 +83,34 @@ impl Forwarder {
     }
 
     /// Returns a cached response, or queries the resolvers in order. Returns `None` if none
-    /// responds. On a cache miss, `restrict` first removes the resolvers that must not be queried.
+    /// responds.
     pub(super) async fn resolve(
         &self,
         query: &[u8],
         datagram: bool,
         servers: Vec<SocketAddr>,
-        restrict: impl FnOnce(&mut Vec<SocketAddr>),
+        namespace: Option<&ClientNamespace>,
     ) -> Option<Vec<u8>> {
         let (id, rest) = query.split_at_checked(2)?;
-        let mut question = QueryKey { servers, datagram, rest: rest.to_vec() };
+        let client = namespace.map(|namespace| namespace.client);
+        let question = QueryKey { client, servers, datagram, rest: rest.to_vec() };
         let known = locked(&self.cache).get(&question, Instant::now());
         let mut response = match known {
             Some(response) => response,
-            None => {
-                restrict(&mut question.servers);
-                self.query_deduplicated(question).await?
-            }
+            None => self.query_deduplicated(question, namespace).await?,
         };
         response.get_mut(..2)?.copy_from_slice(id);
         Some(response)
     }
 
-    async fn query_deduplicated(&self, question: QueryKey) -> Option<Vec<u8>> {
+    async fn query_deduplicated(
+        &self,
+        question: QueryKey,
+        namespace: Option<&ClientNamespace>,
+    ) -> Option<Vec<u8>> {
         let answer = Arc::clone(locked(&self.in_flight).entry(question.clone()).or_default());
-        let response = answer.get_or_init(|| self.query_servers(&question)).await.clone();
+        let response =
+            answer.get_or_init(|| self.query_servers(&question, namespace)).await.clone();
         let mut in_flight = locked(&self.in_flight);
         // The first waiter to wake removes the entry. Later waiters must not remove that of a newer
         // query.
@@ -104,6 +119,7 @@ impl Forwarder {
             drop(in_flight);
             if let Some(response) =
                 response.as_ref().filter(|_| question.rest.len() <= MAX_CACHED_QUERY_LEN)
+                && question.client.is_none()
             {
                 locked(&self.cache).put(question, response, Instant::now());
             }
@@ -111,12 +127,23 @@ impl Forwarder {
         response
     }
 
-    async fn query_servers(&self, question: &QueryKey) -> Option<Vec<u8>> {
+    async fn query_servers(
+        &self,
+        question: &QueryKey,
+        namespace: Option<&ClientNamespace>,
+    ) -> Option<Vec<u8>> {
         // As in libc, try the next resolver after a failure or refusal.
         let mut refusal = None;
         for server in &question.servers {
+            let is_loopback = server.ip().is_loopback();
+            let namespace = namespace.filter(|own| !(own.uses_host_servers && is_loopback));
             // Do not reuse the client's ID: a known ID would help it poison the shared cache.
-            let upstream = self.resolvers.query(*server, &question.rest, question.datagram);
+            let upstream = async {
+                match namespace {
+                    Some(own) => own.pool.query(*server, &question.rest, question.datagram).await,
+                    None => self.resolvers.query(*server, &question.rest, question.datagram).await,
+                }
+            };
             match timeout(UPSTREAM_TIMEOUT, upstream).await {
                 Ok(Some(response)) if is_refusal(&response) => {
                     refusal.get_or_insert(response);
@@ -159,6 +186,7 @@ mod tests {
         let resolver = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let forwarder = Forwarder::default();
         let question = |name| QueryKey {
+            client: None,
             servers: vec![resolver.local_addr().unwrap()],
             datagram: true,
             rest: message(0, MessageType::Query, name)[2..].to_vec(),
@@ -176,8 +204,8 @@ mod tests {
             }
             count
         };
-        let same = || forwarder.query_deduplicated(question("www.example."));
-        let other = forwarder.query_deduplicated(question("other.example."));
+        let same = || forwarder.query_deduplicated(question("www.example."), None);
+        let other = forwarder.query_deduplicated(question("other.example."), None);
         let (one, two, other, upstream) = tokio::join!(same(), same(), other, answers);
         assert!(one.is_some() && one == two && other.is_some() && other != one);
         assert_eq!(upstream, 2);
@@ -204,8 +232,8 @@ mod tests {
         let rest = message(0, MessageType::Query, "www.example.")[2..].to_vec();
         for (servers, code) in [(&resolvers[..], 0), (&resolvers[..2], SERVFAIL)] {
             let servers = servers.to_vec();
-            let question = QueryKey { servers, datagram: true, rest: rest.clone() };
-            let response = Forwarder::default().query_servers(&question).await;
+            let question = QueryKey { client: None, servers, datagram: true, rest: rest.clone() };
+            let response = Forwarder::default().query_servers(&question, None).await;
             assert_eq!(response.unwrap()[3], code);
         }
     }

@@ -66,7 +66,7 @@ impl Resolvers {
         datagram: bool,
     ) -> Option<Vec<u8>> {
         if !datagram {
-            return query_tcp(server, question).await;
+            return query_tcp(TcpStream::connect(server).await.ok()?, question).await;
         }
         let answer = self.port(server).ok()?.send_query(question)?;
         answer.await.ok()
@@ -187,9 +187,9 @@ impl State {
     }
 }
 
-async fn query_tcp(server: SocketAddr, question: &[u8]) -> Option<Vec<u8>> {
+/// Sends `question` over a new connection and returns the response.
+pub(super) async fn query_tcp(mut stream: TcpStream, question: &[u8]) -> Option<Vec<u8>> {
     let query = [&random_id().to_be_bytes(), question].concat();
-    let mut stream = TcpStream::connect(server).await.ok()?;
     let length = u16::try_from(query.len()).ok()?;
     stream.write_all(&length.to_be_bytes()).await.ok()?;
     stream.write_all(&query).await.ok()?;
@@ -200,14 +200,14 @@ async fn query_tcp(server: SocketAddr, question: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Returns a query ID that a spoofing attacker cannot predict (RFC 5452, section 4.3).
-fn random_id() -> u16 {
+pub(super) fn random_id() -> u16 {
     let [a, b, ..] = RandomState::new().build_hasher().finish().to_ne_bytes();
     u16::from_ne_bytes([a, b])
 }
 
 /// Returns whether the response has the query's ID and question (RFC 5452, section 9.1). Ignores
 /// case, which some resolvers change.
-fn matches_query(query: &[u8], response: &[u8]) -> bool {
+pub(super) fn matches_query(query: &[u8], response: &[u8]) -> bool {
     let read = |packet| {
         let mut decoder = BinDecoder::new(packet);
         let metadata = Header::read(&mut decoder).ok()?.metadata;

@@ -18,6 +18,7 @@ use tokio::task::JoinSet;
 use tokio_stream::{Stream, StreamExt};
 
 use super::{ContainerOps, Target};
+use crate::engine::container::dns_clients;
 use crate::engine::ops::{OpError, OpStream};
 use crate::engine::standalone::StandaloneContainers;
 
@@ -223,6 +224,9 @@ pub(super) async fn exec(
     }
     if api.node().runtime.is_paused(target.id()) {
         return Err(OpError::Paused);
+    }
+    if header.privileged {
+        dns_clients::register_running(api.node(), target.id()).await?;
     }
     let words = header.command.join(" ");
     let initial = header.size.unwrap_or_default();

@@ -1,0 +1,85 @@
+//! Tests from which network namespace upstream DNS queries are sent.
+
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream, UdpSocket};
+use std::path::Path;
+use std::thread;
+
+use shoal_network::FirewallKind;
+
+use crate::fixture::{self, in_namespace, run_in};
+use crate::switching::{container, desired};
+
+/// A query with its TCP length prefix.
+const QUERY: [u8; 21] = *b"\0\x13\0\x01\x01\0\0\x01\0\0\0\0\0\0\x01a\0\0\x01\0\x01";
+const SERVFAIL: u8 = 2;
+/// Response codes that identify the two resolvers.
+const DIRECT: u8 = 8;
+const TUNNELED: u8 = 9;
+
+/// Starts a resolver that answers every query with `code`.
+fn resolver(namespace: &Path, code: u8) {
+    let socket = in_namespace(namespace, || UdpSocket::bind("0.0.0.0:53")).unwrap();
+    let listener = in_namespace(namespace, || TcpListener::bind("0.0.0.0:53")).unwrap();
+    let mut message = QUERY;
+    thread::spawn(move || {
+        while let Ok((_, client)) = socket.recv_from(&mut message[2..]) {
+            (message[4], message[5]) = (0x81, code);
+            socket.send_to(&message[2..], client).unwrap();
+        }
+    });
+    thread::spawn(move || {
+        while let Ok((mut stream, _)) = listener.accept() {
+            stream.read_exact(&mut message).unwrap();
+            (message[4], message[5]) = (0x81, code);
+            stream.write_all(&message).unwrap();
+        }
+    });
+}
+
+/// Returns the response codes over UDP and TCP.
+fn resolve(namespace: &Path) -> [u8; 2] {
+    let socket = in_namespace(namespace, || UdpSocket::bind("0.0.0.0:0")).unwrap();
+    socket.send_to(&QUERY[2..], "127.0.0.11:53").unwrap();
+    let mut stream = in_namespace(namespace, || TcpStream::connect("10.1.0.1:53")).unwrap();
+    stream.write_all(&QUERY).unwrap();
+    let mut response = [0; 6];
+    stream.read_exact(&mut response).unwrap();
+    [fixture::receive(&socket).unwrap().0[3] & 0xf, response[5] & 0xf]
+}
+
+pub(crate) fn queries_follow_the_routes_of_the_client() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("resolv.conf"), "nameserver 192.0.2.2\n").unwrap();
+    resolver(&fixture::neighbour("up0", "192.0.2"), DIRECT);
+    let ip = |namespace: &Path, args: &str| {
+        run_in(namespace, "ip", &Vec::from_iter(args.split(' ')));
+    };
+    fixture::block_on(async {
+        let engine = fixture::engine(FirewallKind::Nftables, dir.path()).await;
+        engine.apply(&desired()).await.unwrap();
+        let app = container(&engine, 4, &[1], true).await;
+        let ordinary = container(&engine, 5, &[1], false).await;
+        engine.register_dns_client("4", &app).await.unwrap();
+        assert_eq!(resolve(&app), [DIRECT; 2]);
+
+        ip(&app, "rule add to 192.0.2.2 prohibit");
+        assert_eq!(resolve(&ordinary), [DIRECT; 2]);
+        assert_eq!(resolve(&app), [SERVFAIL; 2]);
+
+        // Like the far end of a tunnel, this resolver is reachable only from the namespace.
+        ip(&app, "link set lo up");
+        ip(&app, "rule del to 192.0.2.2 prohibit");
+        ip(&app, "route add local 192.0.2.2 dev lo");
+        resolver(&app, TUNNELED);
+        // Send more queries than the pool has sockets.
+        for _ in 0..20 {
+            assert_eq!(resolve(&app), [TUNNELED; 2]);
+        }
+        assert_eq!(resolve(&ordinary), [DIRECT; 2]);
+
+        engine.detach("4").await.unwrap();
+        assert_eq!(resolve(&container(&engine, 4, &[1], false).await), [DIRECT; 2]);
+        engine.remove_all().await.unwrap();
+    });
+}
