@@ -777,6 +777,8 @@ fn rejected_task_changes_node_only_if_volumes_are_unused() {
     );
     fs::remove_dir(&source).unwrap();
     crash(manager, "db");
+    // Services that share a path are placed together, so this one needs its own.
+    let mount = format!("--mount=type=bind,source={}-new,target=/source", source.display());
     create_service(manager, "new", "100ms", &["-d", &mount]);
     let nodes = |name| {
         let list =
