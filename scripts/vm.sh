@@ -6,7 +6,7 @@
 #   scripts/vm.sh runtime WORD…    the runtime's tests
 #   scripts/vm.sh example          an agent that deploys the example, and is killed and started again
 #   scripts/vm.sh isolation WORD…  the escape tests and other kernel-dependent container tests
-#   scripts/vm.sh network WORD…    the network engine's tests, including ipvlan
+#   scripts/vm.sh network WORD…    the network engine's tests that need no iptables, including ipvlan
 #   scripts/vm.sh volumes WORD…    NFS and SMB volumes
 #   scripts/vm.sh docker WORD…     the comparison with Docker
 #   scripts/vm.sh package          the package test, on Debian with systemd
