@@ -108,6 +108,10 @@ fn services_wait_for_a_lost_node_and_for_missing_data() {
 
     reset_membership(w1);
     cluster.switch.plug(2, true);
+    // An ARP lookup that began during the outage can still fail, and a join is not retried.
+    let ping = ["ping", "-c1", "-W1", m1.host.address()];
+    let ping = || w1.host.command("busybox").args(ping).output().unwrap();
+    until("the worker reaches the manager", ping, |output| output.status.success());
     w1.restart_worker();
     expect_node(m1, "w1", "Ready");
     ctl(m1, "node reclaim w1");
