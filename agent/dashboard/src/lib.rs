@@ -1,0 +1,1 @@
+//! Web dashboard: assets, login and the gateway from the browser to the gRPC API.
