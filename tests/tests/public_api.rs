@@ -1,0 +1,1 @@
+//! The public API: remote access, roles, watches and deploys from source.
