@@ -11,6 +11,7 @@ mod networks;
 mod nodes;
 mod rollout;
 mod secrets_configs;
+mod server;
 mod services;
 mod stacks;
 mod view;
@@ -30,6 +31,7 @@ use tokio::sync::watch::Receiver;
 use tonic::{Request, Status};
 
 pub use info::NodeInfo;
+pub(crate) use server::AttributedApi;
 
 use crate::ca::Credentials;
 use crate::join::NodeCa;

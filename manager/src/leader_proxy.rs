@@ -17,7 +17,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tower::{Service, ServiceExt};
 
-use crate::caller_identity::AttributedApi;
+use crate::api::AttributedApi;
 use crate::linearizable_read::{LEADER_TIMEOUT, NOT_LEADER, no_leader};
 use crate::peers::Peers;
 use crate::raft::{Leadership, Raft};

@@ -7,7 +7,6 @@ pub mod backup;
 mod bootstrap;
 pub mod ca;
 mod ca_rotation;
-mod caller_identity;
 mod dispatcher;
 mod join;
 pub mod keys;

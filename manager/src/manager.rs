@@ -14,13 +14,14 @@ use shoal_proto::v1::raft_server::RaftServer;
 use shoal_rpc::auth::{PeerAuth, calling_node};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tonic::body::Body;
 use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
+use tower::util::MapRequest;
 
-use crate::api::{Api, NodeInfo};
+use crate::api::{Api, AttributedApi, NodeInfo};
 use crate::bootstrap::Bootstrap;
 use crate::ca::{ClusterCa, Credentials, NodeCertificate};
-use crate::caller_identity::AttributedApi;
 use crate::dispatcher::{ConcurrencyLimit, Dispatcher};
 use crate::join::{self, NodeCa};
 use crate::keys::UnlockKey;
@@ -144,8 +145,11 @@ impl Manager {
         let routes = Routes::new(dispatcher)
             .add_service(node_ca.max_decoding_message_size(join::MAX_REQUEST))
             .add_service(RaftServer::new(raft))
-            .add_service(control);
-        PeerAuth::new(routes, &self.peers.cluster_id(), self.raft.clone())
+            .into_axum_router()
+            .fallback_service(MapRequest::new(control, |request: http::Request<_>| {
+                request.map(Body::new)
+            }));
+        PeerAuth::new(Routes::from(routes), &self.peers.cluster_id(), self.raft.clone())
     }
 
     /// Returns the local, possibly stale, store.

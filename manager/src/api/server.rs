@@ -1,0 +1,60 @@
+//! Dispatches a user's request to the gRPC service that its path names, on behalf of the request's
+//! principal.
+
+use std::convert::Infallible;
+use std::future::Future;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use http::{Request, Response};
+use shoal_proto::v1;
+use shoal_rpc::auth::Principal;
+use tonic::Status;
+use tonic::body::Body;
+use tower::{Service, ServiceExt};
+
+use super::Api;
+use crate::leader_proxy::MAX_REQUEST;
+
+type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
+
+/// Generates `dispatch` from the servers whose traits [`Api`] implements.
+macro_rules! services {
+    ($($module:ident::$server:ident,)*) => {
+        fn dispatch(api: Api, request: Request<Body>) -> ResponseFuture {
+            match request.uri().path().split('/').nth(1) {
+                $(Some(v1::$module::SERVICE_NAME) => {
+                    let server = v1::$module::$server::new(api);
+                    Box::pin(server.max_decoding_message_size(MAX_REQUEST).oneshot(request))
+                })*
+                _ => Box::pin(async {
+                    Ok(Status::unimplemented("managers do not serve this method").into_http())
+                }),
+            }
+        }
+    };
+}
+
+services! {
+    control_server::ControlServer,
+}
+
+/// The manager's user-facing services. Each change is attributed to the request's author.
+#[derive(Clone)]
+pub(crate) struct AttributedApi(pub(crate) Api);
+
+impl Service<Request<Body>> for AttributedApi {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = ResponseFuture;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let user = request.extensions().get::<Principal>().and_then(Principal::user);
+        let api = self.0.with_author(user.cloned());
+        dispatch(api, request)
+    }
+}
