@@ -339,6 +339,786 @@ pub mod blobs_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// A node whose share is missing from a response that covers several nodes.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeError {
+    /// ID of the node.
+    #[prost(string, tag = "1")]
+    pub node_id: ::prost::alloc::string::String,
+    /// Name of the node.
+    #[prost(string, tag = "2")]
+    pub node_name: ::prost::alloc::string::String,
+    /// gRPC status code.
+    #[prost(int32, tag = "3")]
+    pub code: i32,
+    /// Human-readable cause.
+    #[prost(string, tag = "4")]
+    pub message: ::prost::alloc::string::String,
+}
+impl ::prost::Name for NodeError {
+    const NAME: &'static str = "NodeError";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.NodeError".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.NodeError".into()
+    }
+}
+/// Resource usage of a group of containers or of hosts, averaged over an interval.
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+pub struct ResourceUsage {
+    /// CPU time per second. 1 is one fully used core.
+    #[prost(double, tag = "1")]
+    pub cpu_cores: f64,
+    /// Working set of the containers. For a host, total minus available memory.
+    #[prost(double, tag = "2")]
+    pub memory_bytes: f64,
+    /// Inbound network traffic.
+    #[prost(double, tag = "3")]
+    pub received_bytes_per_second: f64,
+    /// Outbound network traffic.
+    #[prost(double, tag = "4")]
+    pub sent_bytes_per_second: f64,
+    /// Reads from block devices.
+    #[prost(double, tag = "5")]
+    pub read_bytes_per_second: f64,
+    /// Writes to block devices.
+    #[prost(double, tag = "6")]
+    pub written_bytes_per_second: f64,
+    /// Size of the containers' named volumes, which may be several minutes old. For a host, the space
+    /// used on the filesystem of the agent's data directory.
+    #[prost(double, tag = "7")]
+    pub disk_bytes: f64,
+}
+impl ::prost::Name for ResourceUsage {
+    const NAME: &'static str = "ResourceUsage";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ResourceUsage".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ResourceUsage".into()
+    }
+}
+/// Selects the usage to report.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetUsageRequest {
+    /// Node name or ID. Defaults to all nodes, or to those that run the selected stack or service.
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    /// Report only the services of this stack.
+    #[prost(string, tag = "2")]
+    pub stack: ::prost::alloc::string::String,
+    /// Report only the service with this full name.
+    #[prost(string, tag = "3")]
+    pub service: ::prost::alloc::string::String,
+}
+impl ::prost::Name for GetUsageRequest {
+    const NAME: &'static str = "GetUsageRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetUsageRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetUsageRequest".into()
+    }
+}
+/// Current resource usage.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetUsageResponse {
+    /// Services with running tasks, sorted by name.
+    #[prost(message, repeated, tag = "1")]
+    pub services: ::prost::alloc::vec::Vec<ServiceUsage>,
+    /// The nodes that responded, sorted by name.
+    #[prost(message, repeated, tag = "2")]
+    pub nodes: ::prost::alloc::vec::Vec<NodeUsage>,
+    /// Sum over `services`.
+    #[prost(message, optional, tag = "3")]
+    pub total: ::core::option::Option<ResourceUsage>,
+    /// The nodes that did not respond.
+    #[prost(message, repeated, tag = "4")]
+    pub node_errors: ::prost::alloc::vec::Vec<NodeError>,
+}
+impl ::prost::Name for GetUsageResponse {
+    const NAME: &'static str = "GetUsageResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetUsageResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetUsageResponse".into()
+    }
+}
+/// Total usage of a service's running tasks.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ServiceUsage {
+    /// Full service name.
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    /// Stack name, if the service belongs to a stack.
+    #[prost(string, tag = "2")]
+    pub stack: ::prost::alloc::string::String,
+    /// Number of tasks measured.
+    #[prost(uint32, tag = "3")]
+    pub tasks: u32,
+    /// Sum over the tasks.
+    #[prost(message, optional, tag = "4")]
+    pub usage: ::core::option::Option<ResourceUsage>,
+    /// Sum of the tasks' memory limits, or 0 if any task has no limit.
+    #[prost(uint64, tag = "5")]
+    pub memory_limit_bytes: u64,
+}
+impl ::prost::Name for ServiceUsage {
+    const NAME: &'static str = "ServiceUsage";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ServiceUsage".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ServiceUsage".into()
+    }
+}
+/// Usage and capacity of a host, including processes outside containers.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodeUsage {
+    /// ID of the node.
+    #[prost(string, tag = "1")]
+    pub node_id: ::prost::alloc::string::String,
+    /// Name of the node.
+    #[prost(string, tag = "2")]
+    pub node_name: ::prost::alloc::string::String,
+    /// Number of running containers.
+    #[prost(uint32, tag = "3")]
+    pub containers: u32,
+    /// Usage of the whole host.
+    #[prost(message, optional, tag = "4")]
+    pub usage: ::core::option::Option<ResourceUsage>,
+    /// Number of online CPUs.
+    #[prost(uint32, tag = "5")]
+    pub cpus: u32,
+    /// Total memory.
+    #[prost(uint64, tag = "6")]
+    pub memory_total_bytes: u64,
+    /// Size of the filesystem of the agent's data directory.
+    #[prost(uint64, tag = "7")]
+    pub disk_total_bytes: u64,
+}
+impl ::prost::Name for NodeUsage {
+    const NAME: &'static str = "NodeUsage";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.NodeUsage".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.NodeUsage".into()
+    }
+}
+/// Selects a time series. Without a stack or service, the series is the usage of whole hosts.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetUsageHistoryRequest {
+    /// Node name or ID. Defaults to all nodes.
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    /// Add up the services of this stack.
+    #[prost(string, tag = "2")]
+    pub stack: ::prost::alloc::string::String,
+    /// Report the service with this full name.
+    #[prost(string, tag = "3")]
+    pub service: ::prost::alloc::string::String,
+    /// Length of the period that ends now. Defaults to one hour; the maximum is 24 hours.
+    #[prost(message, optional, tag = "4")]
+    pub range: ::core::option::Option<::prost_types::Duration>,
+}
+impl ::prost::Name for GetUsageHistoryRequest {
+    const NAME: &'static str = "GetUsageHistoryRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetUsageHistoryRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetUsageHistoryRequest".into()
+    }
+}
+/// A time series of resource usage, summed over the nodes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetUsageHistoryResponse {
+    /// Length of each point's interval: 15 seconds for a range of up to an hour, otherwise 5 minutes.
+    #[prost(message, optional, tag = "1")]
+    pub step: ::core::option::Option<::prost_types::Duration>,
+    /// Points, oldest first. Intervals in which nothing was measured have no point.
+    #[prost(message, repeated, tag = "2")]
+    pub points: ::prost::alloc::vec::Vec<UsagePoint>,
+    /// The nodes that did not respond.
+    #[prost(message, repeated, tag = "3")]
+    pub node_errors: ::prost::alloc::vec::Vec<NodeError>,
+}
+impl ::prost::Name for GetUsageHistoryResponse {
+    const NAME: &'static str = "GetUsageHistoryResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetUsageHistoryResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetUsageHistoryResponse".into()
+    }
+}
+/// Average usage during one interval.
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+pub struct UsagePoint {
+    /// Start of the interval.
+    #[prost(message, optional, tag = "1")]
+    pub time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Average usage.
+    #[prost(message, optional, tag = "2")]
+    pub usage: ::core::option::Option<ResourceUsage>,
+}
+impl ::prost::Name for UsagePoint {
+    const NAME: &'static str = "UsagePoint";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.UsagePoint".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.UsagePoint".into()
+    }
+}
+/// Selects the route traffic to report.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetRouteTrafficRequest {
+    /// Node name or ID. Defaults to all nodes.
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+}
+impl ::prost::Name for GetRouteTrafficRequest {
+    const NAME: &'static str = "GetRouteTrafficRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetRouteTrafficRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetRouteTrafficRequest".into()
+    }
+}
+/// Traffic of the ingress routes, summed over the nodes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetRouteTrafficResponse {
+    /// Routes, sorted by host and path.
+    #[prost(message, repeated, tag = "1")]
+    pub routes: ::prost::alloc::vec::Vec<RouteTraffic>,
+    /// The nodes that did not respond.
+    #[prost(message, repeated, tag = "2")]
+    pub node_errors: ::prost::alloc::vec::Vec<NodeError>,
+}
+impl ::prost::Name for GetRouteTrafficResponse {
+    const NAME: &'static str = "GetRouteTrafficResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetRouteTrafficResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetRouteTrafficResponse".into()
+    }
+}
+/// Traffic of one ingress route during roughly the last minute.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RouteTraffic {
+    /// Host name of the route.
+    #[prost(string, tag = "1")]
+    pub host: ::prost::alloc::string::String,
+    /// Path prefix of the route.
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    /// Full name of the service behind the route.
+    #[prost(string, tag = "3")]
+    pub service: ::prost::alloc::string::String,
+    /// Rate of all responses.
+    #[prost(double, tag = "4")]
+    pub requests_per_second: f64,
+    /// Rate of responses with a 4xx status.
+    #[prost(double, tag = "5")]
+    pub client_errors_per_second: f64,
+    /// Rate of responses with a 5xx status.
+    #[prost(double, tag = "6")]
+    pub server_errors_per_second: f64,
+    /// Median latency, estimated from `latency_buckets`. 0 if there were no requests.
+    #[prost(double, tag = "7")]
+    pub latency_p50_seconds: f64,
+    /// Estimated 95th percentile of latency.
+    #[prost(double, tag = "8")]
+    pub latency_p95_seconds: f64,
+    /// Estimated 99th percentile of latency.
+    #[prost(double, tag = "9")]
+    pub latency_p99_seconds: f64,
+    /// Number of responses by latency, not cumulative. The upper bounds are 5, 10, 25, 50, 100, 250
+    /// and 500 ms, 1, 2.5, 5 and 10 s, and infinity.
+    #[prost(fixed64, repeated, tag = "10")]
+    pub latency_buckets: ::prost::alloc::vec::Vec<u64>,
+}
+impl ::prost::Name for RouteTraffic {
+    const NAME: &'static str = "RouteTraffic";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RouteTraffic".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RouteTraffic".into()
+    }
+}
+/// Generated client implementations.
+pub mod stats_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Resource usage of services, stacks and nodes, and traffic of ingress routes.
+    #[derive(Debug, Clone)]
+    pub struct StatsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl StatsClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> StatsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> StatsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            StatsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns current resource usage. Takes up to a second, because rates need two samples.
+        pub async fn get_usage(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetUsageRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetUsageResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Stats/GetUsage");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Stats", "GetUsage"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns resource usage over a period of up to 24 hours.
+        pub async fn get_usage_history(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetUsageHistoryRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetUsageHistoryResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Stats/GetUsageHistory",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Stats", "GetUsageHistory"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the request rate, error rate and latency of each ingress route over the last minute.
+        pub async fn get_route_traffic(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetRouteTrafficRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetRouteTrafficResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Stats/GetRouteTraffic",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Stats", "GetRouteTraffic"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod stats_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with StatsServer.
+    #[async_trait]
+    pub trait Stats: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns current resource usage. Takes up to a second, because rates need two samples.
+        async fn get_usage(
+            &self,
+            request: tonic::Request<super::GetUsageRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetUsageResponse>,
+            tonic::Status,
+        >;
+        /// Returns resource usage over a period of up to 24 hours.
+        async fn get_usage_history(
+            &self,
+            request: tonic::Request<super::GetUsageHistoryRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetUsageHistoryResponse>,
+            tonic::Status,
+        >;
+        /// Returns the request rate, error rate and latency of each ingress route over the last minute.
+        async fn get_route_traffic(
+            &self,
+            request: tonic::Request<super::GetRouteTrafficRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetRouteTrafficResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Resource usage of services, stacks and nodes, and traffic of ingress routes.
+    #[derive(Debug)]
+    pub struct StatsServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> StatsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for StatsServer<T>
+    where
+        T: Stats,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/shoal.v1.Stats/GetUsage" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetUsageSvc<T: Stats>(pub Arc<T>);
+                    impl<T: Stats> tonic::server::UnaryService<super::GetUsageRequest>
+                    for GetUsageSvc<T> {
+                        type Response = super::GetUsageResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetUsageRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Stats>::get_usage(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetUsageSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Stats/GetUsageHistory" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetUsageHistorySvc<T: Stats>(pub Arc<T>);
+                    impl<
+                        T: Stats,
+                    > tonic::server::UnaryService<super::GetUsageHistoryRequest>
+                    for GetUsageHistorySvc<T> {
+                        type Response = super::GetUsageHistoryResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetUsageHistoryRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Stats>::get_usage_history(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetUsageHistorySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Stats/GetRouteTraffic" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetRouteTrafficSvc<T: Stats>(pub Arc<T>);
+                    impl<
+                        T: Stats,
+                    > tonic::server::UnaryService<super::GetRouteTrafficRequest>
+                    for GetRouteTrafficSvc<T> {
+                        type Response = super::GetRouteTrafficResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetRouteTrafficRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Stats>::get_route_traffic(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetRouteTrafficSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for StatsServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "shoal.v1.Stats";
+    impl<T> tonic::server::NamedService for StatsServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 /// Where backups are stored. Each volume has its own restic repository below the location.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupRepository {
@@ -5064,6 +5844,9 @@ pub struct ListImagesRequest {
     /// Only list images that have all of these labels ("NAME" or "NAME=VALUE").
     #[prost(string, repeated, tag = "1")]
     pub labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Node name or ID, or "*" for all nodes. Defaults to the node that receives the call.
+    #[prost(string, tag = "140")]
+    pub node: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ListImagesRequest {
     const NAME: &'static str = "ListImagesRequest";
@@ -5079,6 +5862,9 @@ impl ::prost::Name for ListImagesRequest {
 pub struct ListImagesResponse {
     #[prost(message, repeated, tag = "1")]
     pub images: ::prost::alloc::vec::Vec<ImageSummary>,
+    /// The nodes that did not respond, if the request covers several nodes.
+    #[prost(message, repeated, tag = "140")]
+    pub node_errors: ::prost::alloc::vec::Vec<NodeError>,
 }
 impl ::prost::Name for ListImagesResponse {
     const NAME: &'static str = "ListImagesResponse";
@@ -5107,6 +5893,12 @@ pub struct ImageSummary {
     pub size: u64,
     #[prost(message, optional, tag = "6")]
     pub platform: ::core::option::Option<Platform>,
+    /// ID of the node. Set only by ListImages.
+    #[prost(string, tag = "140")]
+    pub node_id: ::prost::alloc::string::String,
+    /// Name of the node. Set only by ListImages.
+    #[prost(string, tag = "141")]
+    pub node_name: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ImageSummary {
     const NAME: &'static str = "ImageSummary";
@@ -14552,6 +15344,12 @@ pub struct Volume {
     /// Results of the backups, if this is the current copy of a cluster volume.
     #[prost(message, optional, tag = "13")]
     pub backup: ::core::option::Option<BackupStatus>,
+    /// ID of the node. Set only by ListVolumes.
+    #[prost(string, tag = "140")]
+    pub node_id: ::prost::alloc::string::String,
+    /// Name of the node. Set only by ListVolumes.
+    #[prost(string, tag = "141")]
+    pub node_name: ::prost::alloc::string::String,
 }
 impl ::prost::Name for Volume {
     const NAME: &'static str = "Volume";
@@ -14588,11 +15386,14 @@ impl ::prost::Name for CreateVolumeRequest {
         "/shoal.v1.CreateVolumeRequest".into()
     }
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListVolumesRequest {
     /// Also compute each volume's disk usage.
     #[prost(bool, tag = "1")]
     pub sizes: bool,
+    /// Node name or ID, or "*" for all nodes. Defaults to the node that receives the call.
+    #[prost(string, tag = "140")]
+    pub node: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ListVolumesRequest {
     const NAME: &'static str = "ListVolumesRequest";
@@ -14608,6 +15409,9 @@ impl ::prost::Name for ListVolumesRequest {
 pub struct ListVolumesResponse {
     #[prost(message, repeated, tag = "1")]
     pub volumes: ::prost::alloc::vec::Vec<Volume>,
+    /// The nodes that did not respond, if the request covers several nodes.
+    #[prost(message, repeated, tag = "140")]
+    pub node_errors: ::prost::alloc::vec::Vec<NodeError>,
 }
 impl ::prost::Name for ListVolumesResponse {
     const NAME: &'static str = "ListVolumesResponse";
@@ -16109,7 +16913,7 @@ impl ::prost::Name for WaitContainerResponse {
         "/shoal.v1.WaitContainerResponse".into()
     }
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListContainersRequest {
     /// Include containers that are not running.
     #[prost(bool, tag = "1")]
@@ -16117,6 +16921,9 @@ pub struct ListContainersRequest {
     /// Also compute each container's disk usage.
     #[prost(bool, tag = "2")]
     pub sizes: bool,
+    /// Node name or ID, or "*" for all nodes. Defaults to the node that receives the call.
+    #[prost(string, tag = "140")]
+    pub node: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ListContainersRequest {
     const NAME: &'static str = "ListContainersRequest";
@@ -16132,6 +16939,9 @@ impl ::prost::Name for ListContainersRequest {
 pub struct ListContainersResponse {
     #[prost(message, repeated, tag = "1")]
     pub containers: ::prost::alloc::vec::Vec<ContainerSummary>,
+    /// The nodes that did not respond, if the request covers several nodes.
+    #[prost(message, repeated, tag = "140")]
+    pub node_errors: ::prost::alloc::vec::Vec<NodeError>,
 }
 impl ::prost::Name for ListContainersResponse {
     const NAME: &'static str = "ListContainersResponse";
@@ -16182,6 +16992,12 @@ pub struct ContainerSummary {
     pub size_rw: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "14")]
     pub size_root_fs: ::core::option::Option<u64>,
+    /// ID of the node. Set only by ListContainers.
+    #[prost(string, tag = "140")]
+    pub node_id: ::prost::alloc::string::String,
+    /// Name of the node. Set only by ListContainers.
+    #[prost(string, tag = "141")]
+    pub node_name: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ContainerSummary {
     const NAME: &'static str = "ContainerSummary";
@@ -16698,6 +17514,10 @@ pub struct ContainerStatsRequest {
     /// Keep sending statistics once per second.
     #[prost(bool, tag = "2")]
     pub stream: bool,
+    /// Node name or ID, or "*" for all nodes. Defaults to the node that receives the call, or to the
+    /// nodes that run `containers`.
+    #[prost(string, tag = "140")]
+    pub node: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ContainerStatsRequest {
     const NAME: &'static str = "ContainerStatsRequest";
@@ -16713,6 +17533,9 @@ impl ::prost::Name for ContainerStatsRequest {
 pub struct ContainerStatsResponse {
     #[prost(message, repeated, tag = "1")]
     pub containers: ::prost::alloc::vec::Vec<ContainerStatsEntry>,
+    /// The nodes that did not respond, if the request covers several nodes.
+    #[prost(message, repeated, tag = "140")]
+    pub node_errors: ::prost::alloc::vec::Vec<NodeError>,
 }
 impl ::prost::Name for ContainerStatsResponse {
     const NAME: &'static str = "ContainerStatsResponse";
@@ -16747,6 +17570,12 @@ pub struct ContainerStatsEntry {
     pub written_bytes: u64,
     #[prost(uint64, tag = "10")]
     pub pids: u64,
+    /// ID of the node. Set only by ContainerStats.
+    #[prost(string, tag = "140")]
+    pub node_id: ::prost::alloc::string::String,
+    /// Name of the node. Set only by ContainerStats.
+    #[prost(string, tag = "141")]
+    pub node_name: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ContainerStatsEntry {
     const NAME: &'static str = "ContainerStatsEntry";
