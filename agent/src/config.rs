@@ -67,7 +67,7 @@ pub(crate) struct Arguments {
 
     /// Join token from "ctl cluster join-token". Omit it to be prompted, because other local users
     /// can see the arguments of "sudo"
-    #[arg(long, value_name = "TOKEN", env = "SHOAL_TOKEN", hide_env_values = true)]
+    #[arg(long, value_name = "TOKEN", env = "SHOAL_JOIN_TOKEN", hide_env_values = true)]
     token: Option<String>,
 
     /// Create a cluster from a backup written by "ctl cluster backup" (first start only)

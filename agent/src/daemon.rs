@@ -20,7 +20,9 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::api::{BuildsApi, ContainersApi, ImagesApi, LockApi, Router, UnlockAttempt, VolumesApi};
+use crate::api::{
+    BuildsApi, ContainersApi, ImagesApi, LockApi, Router, UnlockAttempt, UserApi, VolumesApi,
+};
 use crate::cluster::address;
 use crate::cluster::managers::Managers;
 use crate::cluster::membership::{self, LoadOutcome, Membership, MembershipReconciler, NodeDir};
@@ -105,6 +107,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
         managers.clone(),
         credentials.clone(),
     );
+    let api = UserApi::new(router, managers.clone());
 
     let mut tasks = Tasks::new(node.clone());
     if node.statuses.has_lost_assignments() {
@@ -123,8 +126,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     standalone.resume().await;
     // Start serving only now. Anything created earlier would have been mistaken for a leftover of
     // the previous run.
-    let local_api =
-        server::serve_local(socket, router, managers.clone(), node.name.clone(), stop.clone());
+    let local_api = server::serve_local(socket, api.clone(), node.name.clone(), stop.clone());
     let nodes = server::serve_nodes(
         listener,
         role.clone(),

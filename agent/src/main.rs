@@ -29,7 +29,7 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     if let Some(error) = hide_secret_args::hide_secrets() {
         let error = anyhow::Error::from(error).context(
-            "cannot hide the token or key from other users on this host; pass it as SHOAL_TOKEN \
+            "cannot hide the token or key from other users on this host; pass it as SHOAL_JOIN_TOKEN \
              or SHOAL_UNLOCK_KEY instead",
         );
         print_error(&error);

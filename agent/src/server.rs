@@ -1,7 +1,6 @@
 //! The agent's servers: a Unix socket for local clients and a mutual TLS port for nodes.
 
 mod connection_limits;
-mod detached_call;
 mod handshake;
 mod idle_timeout;
 pub(crate) mod registry;
@@ -26,7 +25,8 @@ use shoal_proto::v1::images_server::ImagesServer;
 use shoal_proto::v1::lock_server::LockServer;
 use shoal_proto::v1::volume_transfer_server::VolumeTransferServer;
 use shoal_proto::v1::volumes_server::VolumesServer;
-use shoal_rpc::auth::{PeerAuth, authorize};
+use shoal_rpc::auth::PeerAuth;
+use shoal_rpc::client::Transport;
 use shoal_rpc::method::{Method, Route};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::watch;
@@ -40,10 +40,10 @@ use tonic::transport::Server;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 use tower::{Service, ServiceExt};
 
-pub(crate) use detached_call::DetachedCalls;
-
 use self::connection_limits::UnauthenticatedConns;
-use crate::api::{BuildsApi, ContainersApi, ImagesApi, LockApi, Router, VolumesApi, local_user};
+use crate::api::{
+    BuildsApi, ContainersApi, DetachedCalls, ImagesApi, LockApi, UserApi, VolumesApi, local_user,
+};
 use crate::cluster::managers::Managers;
 use crate::cluster::role::{Role, RoleHandle};
 use crate::distribution::image_p2p::BlobServer;
@@ -131,27 +131,20 @@ impl Apis {
 /// Serves local clients until `stop` is canceled, then waits for in-flight calls.
 pub(crate) async fn serve_local(
     listener: UnixListener,
-    router: Router,
-    managers: Managers,
+    api: UserApi,
     node_name: String,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
-    let calls = TaskTracker::new();
-    let mut router = DetachedCalls::new(router, calls.clone());
-    let service = tower::service_fn(move |mut request: Request<Body>| {
-        let principal = local_user(&request, &node_name);
-        match authorize(&mut request, principal, &managers) {
-            Ok(_) => router.call(request),
-            Err(status) => Box::pin(std::future::ready(Ok(status.into_http()))),
-        }
+    let shared = api.clone();
+    let service = Transport::from_fn(move |request| {
+        shared.clone().serve(local_user(&request, &node_name), request)
     });
     Server::builder()
         .max_frame_size(MAX_FRAME_SIZE)
         .serve_with_incoming_shutdown(service, UnixListenerStream::new(listener), stop.cancelled())
         .await
         .context("the local API server failed")?;
-    calls.close();
-    calls.wait().await;
+    api.drain().await;
     Ok(())
 }
 

@@ -5,12 +5,14 @@
 mod container_router;
 mod control;
 
+use std::borrow::Cow;
 use std::convert::Infallible;
 use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
-use http::{Request, Response, Uri};
+use http::{HeaderMap, Request, Response};
 use shoal_manager::ca::Credentials;
+use shoal_rpc::client::TARGET_NODE_KEY;
 use shoal_rpc::method::{Method, Route};
 use tokio::sync::watch;
 use tonic::Status;
@@ -23,9 +25,6 @@ use self::control::Control;
 use crate::cluster::managers::Managers;
 use crate::cluster::role::RoleHandle;
 use crate::engine::standalone::StandaloneContainers;
-
-/// Suffix of an authority that addresses a node by its ID, as in `http://ID.node`.
-const NODE_SUFFIX: &str = ".node";
 
 /// Sends a user's request, which must already be authorized, where the method table says.
 #[derive(Clone)]
@@ -52,8 +51,8 @@ impl Router {
 
     async fn route(self, request: Request<Body>) -> Result<Response<Body>, Status> {
         let method = Method::lookup(request.uri().path())?;
-        let node = target_node(request.uri(), method).filter(|node| !self.nodes.is_local(node));
-        if let Some(node) = node.map(str::to_owned) {
+        let node = target_node(request.headers(), method).filter(|node| !self.nodes.is_local(node));
+        if let Some(node) = node.map(Cow::into_owned) {
             return self.nodes.forward_to_node(&node, request).await;
         }
         match method.route {
@@ -64,10 +63,11 @@ impl Router {
     }
 }
 
-/// Returns the ID of the node that `uri` addresses, if `method` can be sent to another node.
-fn target_node<'a>(uri: &'a Uri, method: &Method) -> Option<&'a str> {
+/// Returns the name or ID of the node that a request selects, if `method` is served per node.
+fn target_node<'a>(headers: &'a HeaderMap, method: &Method) -> Option<Cow<'a, str>> {
     let is_per_node = matches!(method.route, Route::Node | Route::Container(_));
-    uri.host()?.strip_suffix(NODE_SUFFIX).filter(|_| is_per_node)
+    let node = headers.get(TARGET_NODE_KEY).filter(|node| is_per_node && !node.is_empty())?;
+    Some(String::from_utf8_lossy(node.as_bytes()))
 }
 
 impl Service<Request<Body>> for Router {
@@ -82,24 +82,5 @@ impl Service<Request<Body>> for Router {
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let router = self.clone();
         Box::pin(async move { Ok(router.route(request).await.unwrap_or_else(Status::into_http)) })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn parses_target_node_from_uri() {
-        for (uri, node) in [
-            ("http://agent/shoal.v1.Images/ListImages", None),
-            ("http://abc.node/shoal.v1.Images/ListImages", Some("abc")),
-            ("http://abc.node/shoal.v1.Builds/ListBuildCache", Some("abc")),
-            ("http://abc.node/shoal.v1.Control/ListNodes", None),
-            ("/shoal.v1.Images/ListImages", None),
-        ] {
-            let uri: Uri = uri.parse().unwrap();
-            assert_eq!(target_node(&uri, Method::lookup(uri.path()).unwrap()), node, "{uri}");
-        }
     }
 }

@@ -9,7 +9,7 @@ use std::process::Command;
 
 /// Secret flags and their equivalent environment variables.
 const SECRET_FLAGS: [(&str, &str); 2] =
-    [("--token", "SHOAL_TOKEN"), ("--unlock-key", "SHOAL_UNLOCK_KEY")];
+    [("--token", "SHOAL_JOIN_TOKEN"), ("--unlock-key", "SHOAL_UNLOCK_KEY")];
 
 /// Re-executes the agent without secret arguments. Returns `None` if there are none, or the error
 /// if exec fails.
@@ -71,8 +71,8 @@ mod tests {
             (rest.join(" "), variables.collect::<Vec<_>>().join(" "))
         };
         for (text, rest, variables) in [
-            ("--join a --token T --name n", "--join a --name n", "SHOAL_TOKEN=T"),
-            ("--token=T --unlock-key=K", "", "SHOAL_TOKEN=T SHOAL_UNLOCK_KEY=K"),
+            ("--join a --token T --name n", "--join a --name n", "SHOAL_JOIN_TOKEN=T"),
+            ("--token=T --unlock-key=K", "", "SHOAL_JOIN_TOKEN=T SHOAL_UNLOCK_KEY=K"),
             ("--token", "--token", ""),
             ("--tokens T --name --x", "--tokens T --name --x", ""),
             ("-- --token T", "-- --token T", ""),

@@ -28,11 +28,7 @@ pub(crate) async fn for_each_node(
         }
         // Use stderr so that stdout stays machine-readable.
         output::note(format!("{name}:"));
-        let result = match client.for_node(&node.id).await {
-            Ok(mut remote) => work(&mut remote).await,
-            Err(error) => Err(error.into()),
-        };
-        match result {
+        match work(&mut client.for_node(&node.id)).await {
             Ok(result) if result == ExitCode::SUCCESS => {}
             Ok(_) => code = ExitCode::FAILURE,
             Err(error) => {

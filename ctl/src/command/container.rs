@@ -31,8 +31,8 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use shoal_proto::v1::containers_client::ContainersClient;
 use shoal_proto::v1::{InspectContainerRequest, InspectContainerResponse};
+use shoal_rpc::client::Transport;
 use tonic::Status;
-use tonic::transport::Channel;
 
 use super::inspect::Inspect;
 use crate::cli::lazy_args::LazyArgs;
@@ -114,7 +114,7 @@ pub(crate) struct ContainerNames {
 
 /// Fetches the details of a container.
 async fn inspect_container(
-    client: &mut ContainersClient<Channel>,
+    client: &mut ContainersClient<Transport>,
     container: &str,
 ) -> Result<InspectContainerResponse, Status> {
     let request = InspectContainerRequest { container: container.to_owned(), sizes: false };

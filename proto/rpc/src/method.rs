@@ -26,7 +26,7 @@ pub enum Permission {
 pub enum Route {
     /// On the node that receives the request.
     Local,
-    /// On the node that the request's authority names (`ID.node`), by default the receiving node.
+    /// On the node that the `shoal-target-node` metadata names, by default the receiving node.
     Node,
     /// Like [`Self::Node`], but by default on the node that runs the target container.
     Container(TargetField),

@@ -7590,7 +7590,7 @@ pub mod images_server {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BuildRequest {
-    #[prost(oneof = "build_request::Request", tags = "1, 2, 3")]
+    #[prost(oneof = "build_request::Request", tags = "1, 2, 3, 120")]
     pub request: ::core::option::Option<build_request::Request>,
 }
 /// Nested message and enum types in `BuildRequest`.
@@ -7605,6 +7605,9 @@ pub mod build_request {
         /// Next batch of the file list of an incrementally synced context.
         #[prost(message, tag = "3")]
         List(super::ContextList),
+        /// Response from one of the client's SSH agents. Allowed after the last context.
+        #[prost(message, tag = "120")]
+        Ssh(super::SshAgentData),
     }
 }
 impl ::prost::Name for BuildRequest {
@@ -7752,18 +7755,12 @@ impl ::prost::Name for BuildSecret {
         "/shoal.v1.BuildSecret".into()
     }
 }
-/// An SSH agent socket, identified by its path as seen by the client.
+/// An SSH agent that the client forwards over the Build stream.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BuildSsh {
+    /// Name that `RUN --mount=type=ssh,id=ID` refers to.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub socket: ::prost::alloc::string::String,
-    /// Device and inode numbers from stat(2). The socket is rejected if they do not match.
-    #[prost(uint64, tag = "3")]
-    pub device: u64,
-    #[prost(uint64, tag = "4")]
-    pub inode: u64,
 }
 impl ::prost::Name for BuildSsh {
     const NAME: &'static str = "BuildSsh";
@@ -7773,6 +7770,29 @@ impl ::prost::Name for BuildSsh {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.BuildSsh".into()
+    }
+}
+/// One message of the SSH agent protocol. The client responds once to each request.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SshAgentData {
+    /// The `BuildSsh.id` of the agent. Only set in requests.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// Identifies the build step's connection. The client opens one connection to its agent for each.
+    #[prost(uint64, tag = "2")]
+    pub connection: u64,
+    /// The message without its length prefix. Empty closes the connection, and gets no response.
+    #[prost(bytes = "vec", tag = "3")]
+    pub data: ::prost::alloc::vec::Vec<u8>,
+}
+impl ::prost::Name for SshAgentData {
+    const NAME: &'static str = "SshAgentData";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.SshAgentData".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.SshAgentData".into()
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7938,7 +7958,7 @@ impl ::prost::Name for BuildOutput {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BuildProgress {
-    #[prost(oneof = "build_progress::Progress", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "build_progress::Progress", tags = "1, 2, 3, 4, 5, 6, 120")]
     pub progress: ::core::option::Option<build_progress::Progress>,
 }
 /// Nested message and enum types in `BuildProgress`.
@@ -7958,6 +7978,9 @@ pub mod build_progress {
         Done(super::BuildDone),
         #[prost(message, tag = "6")]
         CachedFiles(super::CachedFiles),
+        /// Request from a build step to one of the client's SSH agents.
+        #[prost(message, tag = "120")]
+        Ssh(super::SshAgentData),
     }
 }
 impl ::prost::Name for BuildProgress {
@@ -22640,6 +22663,10 @@ pub struct ClusterState {
     /// still be valid.
     #[prost(message, optional, tag = "11")]
     pub former_validity: ::core::option::Option<::prost_types::Duration>,
+    /// API server certificates from former root CAs, oldest first. They keep API tokens that pin those
+    /// roots usable after a rotation.
+    #[prost(message, repeated, tag = "120")]
+    pub former_api_certificates: ::prost::alloc::vec::Vec<ServerCertificate>,
 }
 impl ::prost::Name for ClusterState {
     const NAME: &'static str = "ClusterState";
@@ -22649,6 +22676,26 @@ impl ::prost::Name for ClusterState {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.ClusterState".into()
+    }
+}
+/// A TLS server certificate and its key.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ServerCertificate {
+    /// The certificate, followed by the root CA that signed it.
+    #[prost(string, tag = "1")]
+    pub chain_pem: ::prost::alloc::string::String,
+    /// The private key.
+    #[prost(string, tag = "2")]
+    pub key_pem: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ServerCertificate {
+    const NAME: &'static str = "ServerCertificate";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ServerCertificate".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ServerCertificate".into()
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]

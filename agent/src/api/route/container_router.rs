@@ -282,7 +282,7 @@ impl ContainerRouter {
         id.parse::<NodeId>() == Ok(self.standalone.node().id)
     }
 
-    /// Forwards a request to the node with the given ID.
+    /// Forwards a request to the node with the given name or ID.
     pub(crate) async fn forward_to_node(
         &self,
         id: &str,
@@ -295,7 +295,7 @@ impl ContainerRouter {
             ))
             .with_reason(ErrorReason::NotManager));
         };
-        let node = id.parse::<NodeId>().ok().and_then(|id| manager.store().node(id).cloned());
+        let node = lookup::node(&manager.store(), id).ok().cloned();
         let node = node.ok_or_else(|| {
             Status::not_found(format!("no such node: {id}")).with_object(
                 ErrorReason::NotFound,
@@ -303,6 +303,9 @@ impl ContainerRouter {
                 id,
             )
         })?;
+        if node.id == self.standalone.node().id {
+            return Ok(self.serve_local(request).await);
+        }
         let (name, address) = (&node.spec.name, &node.status.address);
         let unreachable = |error: tonic::transport::Error| {
             let cause = root_cause(&error);

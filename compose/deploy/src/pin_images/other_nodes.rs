@@ -45,7 +45,7 @@ pub(super) async fn find_builder(client: &Client, image: &str) -> Option<(String
 }
 
 async fn built_on(client: Client, node: Node, image: String) -> Option<(String, String)> {
-    let mut images = client.for_node(&node.id).await.ok()?.images;
+    let mut images = client.for_node(&node.id).images;
     // A node that lacks the image would query the registry to resolve it.
     images.inspect_image(InspectImageRequest { image: image.clone() }).await.ok()?;
     let request = ResolveImageRequest { reference: image, ..Default::default() };

@@ -58,7 +58,7 @@ pub(super) async fn list(
         let (client, is_local) = (client.clone(), node.id == local_node);
         let (id, name) = (node.id, node.spec.unwrap_or_default().name);
         let query = tokio::time::timeout(QUERY_TIMEOUT, async move {
-            let mut client = if is_local { client } else { client.for_node(&id).await.ok()? };
+            let mut client = if is_local { client } else { client.for_node(&id) };
             Some(client.volumes.list_mount_changes(request).await.ok()?.into_inner())
         });
         queries.spawn(async move { (name, services, query.await.ok().flatten()) });

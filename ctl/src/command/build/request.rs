@@ -8,9 +8,9 @@ use shoal_proto::v1::build_progress::Progress;
 use shoal_proto::v1::build_request::Request;
 use shoal_proto::v1::builds_client::BuildsClient;
 use shoal_proto::v1::{BuildDone, BuildOutput, BuildRequest, BuildSpec};
+use shoal_rpc::client::Transport;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::context::{Contexts, Source};
@@ -27,7 +27,7 @@ const CHANNEL_CAPACITY: usize = 8;
 ///
 /// Returns the agent's error as a [`Status`], or a local I/O error.
 pub(super) async fn run_build(
-    mut builds: BuildsClient<Channel>,
+    mut builds: BuildsClient<Transport>,
     number: usize,
     job: Job,
     destination: Destination,
@@ -50,7 +50,7 @@ pub(super) async fn run_build(
 }
 
 struct Attempt<'a> {
-    builds: &'a mut BuildsClient<Channel>,
+    builds: &'a mut BuildsClient<Transport>,
     spec: &'a BuildSpec,
     contexts: &'a Contexts,
     /// Whether directories are uploaded instead of read in place by the agent.

@@ -11,8 +11,8 @@ use shoal_proto::v1::{
     ContainerRequest, ContainerRestartPolicy, KillContainerRequest, PruneContainersRequest,
     RemoveContainerRequest, RenameContainerRequest, StopContainerRequest, UpdateContainerRequest,
 };
+use shoal_rpc::client::Transport;
 use tokio::task::JoinHandle;
-use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::attach_stdio::Session;
@@ -162,7 +162,7 @@ const MAX_CONCURRENCY: usize = 50;
 async fn for_each_concurrent<T: Send + 'static, F>(
     client: &Client,
     names: &[String],
-    send: impl Fn(ContainersClient<Channel>, &str) -> F,
+    send: impl Fn(ContainersClient<Transport>, &str) -> F,
     mut report: impl FnMut(&str, Result<T, Status>) -> anyhow::Result<()>,
 ) -> anyhow::Result<()>
 where
@@ -180,7 +180,7 @@ where
 
 pub(super) async fn stop(client: &mut Client, args: Stop) -> anyhow::Result<ExitCode> {
     let mut outcome = Batch::new();
-    let send = |mut containers: ContainersClient<Channel>, name: &str| {
+    let send = |mut containers: ContainersClient<Transport>, name: &str| {
         let request = stop_request(&args, name);
         async move { containers.stop_container(request).await }
     };
@@ -239,7 +239,7 @@ pub(super) async fn wait(client: &mut Client, names: ContainerNames) -> anyhow::
 pub(super) async fn remove(client: &mut Client, args: Remove) -> anyhow::Result<ExitCode> {
     let mut outcome = Batch::new();
     let Remove { force, volumes, containers } = args;
-    let send = |mut client: ContainersClient<Channel>, name: &str| {
+    let send = |mut client: ContainersClient<Transport>, name: &str| {
         let request = RemoveContainerRequest { container: name.to_owned(), force, volumes };
         async move { client.remove_container(request).await }
     };

@@ -5,8 +5,8 @@ use shoal_proto::v1::containers_client::ContainersClient;
 use shoal_proto::v1::{
     ContainerMountInfo, ContainerSpec, InspectContainerRequest, Mount, MountType,
 };
+use shoal_rpc::client::Transport;
 use tonic::metadata::MetadataValue;
-use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 use super::inspect_container;
@@ -31,7 +31,7 @@ impl ContainerRefs {
     /// Returns an error if a container does not exist or a mode is invalid.
     pub(super) async fn apply(
         &self,
-        client: &mut ContainersClient<Channel>,
+        client: &mut ContainersClient<Transport>,
         spec: &mut ContainerSpec,
     ) -> Result<(), Status> {
         for text in &self.volumes_from {
@@ -59,7 +59,7 @@ impl ContainerRefs {
 ///
 /// Returns an error if there is no such container on this node.
 pub(super) async fn inherit_mounts(
-    client: &mut ContainersClient<Channel>,
+    client: &mut ContainersClient<Transport>,
     spec: &mut ContainerSpec,
     name: &str,
     read_only: bool,

@@ -9,8 +9,8 @@ use shoal_proto::v1::containers_client::ContainersClient;
 use shoal_proto::v1::{
     ContainerLogsRequest, ContainerStatus, InspectContainerResponse, LogEntry, LogStream,
 };
+use shoal_rpc::client::Transport;
 use tonic::Code;
-use tonic::transport::Channel;
 
 use super::inspect_container;
 use crate::client::Client;
@@ -151,7 +151,7 @@ impl LinePrinter {
 
 /// Returns whether the container has stopped. Returns `false` if the agent is unreachable.
 pub(super) async fn has_exited(
-    client: &mut ContainersClient<Channel>,
+    client: &mut ContainersClient<Transport>,
     container: &str,
 ) -> anyhow::Result<bool> {
     let found = match inspect_container(client, container).await {

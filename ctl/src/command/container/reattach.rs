@@ -10,8 +10,8 @@ use shoal_proto::v1::containers_client::ContainersClient;
 use shoal_proto::v1::{
     AttachResponse, ContainerLogsRequest, LogEntry, LogStream, WaitContainerRequest,
 };
+use shoal_rpc::client::Transport;
 use tokio::sync::mpsc;
-use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
 use super::attach_stdio::Input;
@@ -118,7 +118,7 @@ impl<'a> OutputTracker<'a> {
     /// its log until it exits, which avoids losing output.
     pub(super) async fn reattach(
         &mut self,
-        client: &mut ContainersClient<Channel>,
+        client: &mut ContainersClient<Transport>,
         stdin: bool,
         tty: bool,
     ) -> anyhow::Result<Reattached> {
@@ -156,7 +156,7 @@ impl<'a> OutputTracker<'a> {
     /// stopped first.
     async fn replay_log(
         &mut self,
-        client: &mut ContainersClient<Channel>,
+        client: &mut ContainersClient<Transport>,
         until: Option<Timestamp>,
     ) -> anyhow::Result<bool> {
         let request = ContainerLogsRequest {
@@ -215,7 +215,7 @@ fn print(entry: &LogEntry, rest: &[u8]) -> io::Result<()> {
 /// Waits for a container's exit code across agent restarts. Set `resumed` if the agent has already
 /// restarted.
 pub(super) async fn exit_code(
-    client: &mut ContainersClient<Channel>,
+    client: &mut ContainersClient<Transport>,
     container: &str,
     resumed: bool,
 ) -> Result<i32, Status> {

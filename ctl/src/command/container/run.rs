@@ -9,10 +9,10 @@ use shoal_proto::v1::containers_client::ContainersClient;
 use shoal_proto::v1::{
     AttachHeader, AttachRequest, AttachResponse, ContainerRequest, ContainerStatus,
 };
+use shoal_rpc::client::Transport;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 use super::attach_stdio::{self, Input, Session, SessionEnd};
@@ -207,7 +207,7 @@ pub(super) async fn attach_to(
 
 /// Opens a container's standard streams, optionally starting it.
 pub(super) async fn open(
-    client: &mut ContainersClient<Channel>,
+    client: &mut ContainersClient<Transport>,
     container: &str,
     stdin: bool,
     start: bool,

@@ -112,7 +112,7 @@ impl StackVolumes {
             let mut client = match is_local {
                 true => Some(client.clone()),
                 false if volumes.is_empty() => continue,
-                false if is_ready => Some(client.for_node(&node.id).await?),
+                false if is_ready => Some(client.for_node(&node.id)),
                 false => None,
             };
             if let Some(reachable) = &mut client {

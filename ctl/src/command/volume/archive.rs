@@ -83,7 +83,7 @@ async fn locate(
     let any_copy = ExportVolumeRequest { name: name.clone(), copy_id: String::new() };
     if let Some(node) = args.node.clone() {
         let node = client.control.get_node(GetNodeRequest { node }).await?.into_inner().node;
-        return Ok((client.for_node(&node.unwrap_or_default().id).await?, any_copy));
+        return Ok((client.for_node(&node.unwrap_or_default().id), any_copy));
     }
     let mut found = match records(client, name).await {
         Ok(found) => found,
@@ -100,7 +100,7 @@ async fn locate(
         [one] => {
             let request =
                 ExportVolumeRequest { name: one.name.clone(), copy_id: one.copy_id.clone() };
-            Ok((client.for_node(&one.node_id).await?, request))
+            Ok((client.for_node(&one.node_id), request))
         }
         _ => bail!("several nodes have a volume named {name}; choose one with --node"),
     }
@@ -122,7 +122,7 @@ pub(super) async fn import(client: &mut Client, args: Import) -> anyhow::Result<
     };
     let started = client.control.start_volume_import(request).await?.into_inner();
     let operation = started.operation.clone().unwrap_or_default();
-    let mut target = client.for_node(&operation.target_node_id).await?;
+    let mut target = client.for_node(&operation.target_node_id);
     let (sender, chunks) = mpsc::channel(MAX_QUEUED_CHUNKS);
     sender.send(VolumeChunk { operation_id: operation.id, ..VolumeChunk::default() }).await?;
     // Unlike a blocking task, a thread that waits for input does not delay the exit.

@@ -94,7 +94,7 @@ async fn list_nodes(client: &mut Client) -> anyhow::Result<BTreeMap<String, Node
 }
 
 async fn list_node(client: &Client, node: &str) -> Option<Vec<Volume>> {
-    let mut client = client.for_node(node).await.ok()?;
+    let mut client = client.for_node(node);
     let listed = client.volumes.list_volumes(ListVolumesRequest { sizes: true });
     Some(tokio::time::timeout(NODE_TIMEOUT, listed).await.ok()?.ok()?.into_inner().volumes)
 }

@@ -131,7 +131,7 @@ async fn count_bytes(
     bar: &ProgressBar,
 ) -> anyhow::Result<Infallible> {
     let operation = status.operation.clone().unwrap_or_default();
-    let mut target = client.for_node(&operation.target_node_id).await?;
+    let mut target = client.for_node(&operation.target_node_id);
     let measure = async {
         if operation.kind() == Kind::Move {
             set_total(bar, size(client, &operation.source_node_id, &status.volumes).await.ok());
@@ -150,7 +150,7 @@ async fn count_bytes(
 }
 
 async fn size(client: &Client, node: &str, names: &[String]) -> anyhow::Result<u64> {
-    let mut node = client.for_node(node).await?;
+    let mut node = client.for_node(node);
     let listed = node.volumes.list_volumes(ListVolumesRequest { sizes: true }).await?.into_inner();
     let volumes = listed.volumes.iter().filter(|volume| names.contains(&volume.name));
     Ok(volumes.fold(0, |total, volume| volume.size.saturating_add(total)))

@@ -80,7 +80,7 @@ impl TargetNode {
                  {} uses",
                 spec.name
             ));
-            *client = client.for_node(id).await?;
+            *client = client.for_node(id);
         }
         Ok(Self { node, slots })
     }
