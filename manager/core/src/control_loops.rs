@@ -175,7 +175,7 @@ impl Control {
                     }
                 }
                 Object::Payload(_) | Object::Revision(_) => self.has_old_payloads = true,
-                Object::Cluster(_) | Object::Container(_) | Object::Volume(_) => {}
+                _ => {}
             }
         }
     }

@@ -7,6 +7,7 @@
 //! All invariants are enforced here: object versions, monotonic task states and cross-object rules
 //! ([`invariants`]). Callers validate beforehand only to give better error messages.
 
+mod alert;
 mod change;
 mod convert;
 mod events;
@@ -28,6 +29,7 @@ use shoal_proto::v1::{
 };
 use shoal_proto::{ContainerId, NetworkId, NodeId, PayloadId, ServiceId, StackId, TaskId};
 
+pub use alert::{Alert, Notifier};
 pub use change::{Change, Changes, Conflict, Event, Observation, Stamped};
 pub use convert::ConvertError;
 pub use events::{Origin, removed_image};

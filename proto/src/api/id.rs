@@ -101,6 +101,10 @@ ids! {
     NetworkId
     /// ID of a stack.
     StackId
+    /// ID of one occurrence of an alert.
+    AlertId
+    /// ID of a destination for alerts.
+    NotifierId
     /// ID of one version of a payload, such as a secret or config.
     PayloadId
     /// ID of a standalone container.

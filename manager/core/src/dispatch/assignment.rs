@@ -200,7 +200,7 @@ fn removal(key: Key) -> Option<Change> {
         Key::Task(id) => Change::RemoveEndpoint(id.to_string()),
         Key::Container(id) => Change::RemoveContainer(id.to_string()),
         Key::Payload(id) => Change::RemovePayload(id.to_string()),
-        Key::Cluster(_) | Key::Stack(_) | Key::Revision(_) | Key::Volume(_) => return None,
+        _ => return None,
     })
 }
 

@@ -203,7 +203,7 @@ impl<'a> Update<'a> {
                 Key::Task(id) => self.task(id, &mut touched),
                 Key::Container(_) => self.container(key),
                 Key::Payload(id) => self.payload(id),
-                Key::Cluster(_) | Key::Stack(_) | Key::Revision(_) | Key::Volume(_) => {}
+                _ => {}
             }
         }
         for topic in &self.changed {

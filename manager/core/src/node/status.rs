@@ -5,7 +5,9 @@ use std::time::{Duration, SystemTime};
 
 use shoal_proto::Timestamp;
 use shoal_proto::api::time::{system_time, timestamp};
-use shoal_proto::v1::{Inventory, NodeDescription, NodeState, PortConflict, UnschedulableReason};
+use shoal_proto::v1::{
+    Inventory, NodeDescription, NodeState, NodeWarnings, PortConflict, UnschedulableReason,
+};
 
 use crate::clock_random::Context;
 use crate::dispatch::status_validation::{
@@ -98,6 +100,10 @@ pub fn with_inventory(node: &Node, inventory: &Inventory) -> Result<Option<Node>
     };
     new.status.port_conflicts =
         inventory.port_conflicts.iter().take(MAX_PORT_CONFLICTS).map(port).collect();
+    new.status.warnings = inventory.warnings.as_ref().map(|warnings| NodeWarnings {
+        disk: truncate(&warnings.disk, MAX_TEXT_LEN),
+        log_shipping: truncate(&warnings.log_shipping, MAX_TEXT_LEN),
+    });
     check_description(&new.description)?;
     Ok((new != *node).then_some(new))
 }
@@ -188,6 +194,7 @@ mod tests {
             volumes: [("data".to_owned(), Default::default())].into(),
             unschedulable_reason: Some(shoal_proto::v1::NodeCondition::DiskFull.with_message("0")),
             port_conflicts: vec![taken; 1000],
+            warnings: None,
         };
         let new = with_inventory(&node(1), &inventory).unwrap().unwrap();
         assert_eq!(

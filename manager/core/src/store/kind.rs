@@ -9,9 +9,11 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use shoal_proto::v1::{self, object::Object as Wire};
 use shoal_proto::{
-    ContainerId, IdError, NetworkId, NodeId, PayloadId, ServiceId, StackId, TaskId, VolumeId,
+    AlertId, ContainerId, IdError, NetworkId, NodeId, NotifierId, PayloadId, ServiceId, StackId,
+    TaskId, VolumeId,
 };
 
+use super::alert::{Alert, Notifier};
 use super::change::Stamped;
 use super::convert::ConvertError;
 use super::object::{
@@ -195,6 +197,10 @@ kinds! {
     Revision(one: RevisionId = one.id) revisions "revision ";
     /// The record of a named volume or a writable host path.
     Volume(one: VolumeId = one.id) volumes "volume ";
+    /// An active alert.
+    Alert(one: AlertId = one.id) alerts "alert ";
+    /// A destination for alerts.
+    Notifier(one: NotifierId = one.id) notifiers "notifier ";
     /// A task.
     Task(one: TaskId = one.id) tasks "task ";
     /// A standalone container.

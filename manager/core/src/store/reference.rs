@@ -11,6 +11,7 @@ pub(super) fn for_object(object: &Object) -> Vec<Key> {
         Object::Cluster(_) | Object::Node(_) | Object::Stack(_) | Object::Volume(_) => Vec::new(),
         Object::Network(network) => network.stack.map(Key::Stack).into_iter().collect(),
         Object::Payload(payload) => payload.stack.map(Key::Stack).into_iter().collect(),
+        Object::Alert(_) | Object::Notifier(_) => Vec::new(),
         Object::Service(service) => {
             let vips = service.vips.iter().map(|vip| Key::Network(vip.network));
             service

@@ -73,6 +73,8 @@ pub(super) fn for_object(object: &Object) -> Vec<Claim> {
         Object::Node(node) if node.spec.name.is_empty() => Vec::new(),
         Object::Node(node) => vec![name(ObjectKind::Node, &node.spec.name)],
         Object::Stack(stack) => vec![name(ObjectKind::Stack, &stack.spec.name)],
+        Object::Notifier(notifier) => vec![name(ObjectKind::Notifier, &notifier.name)],
+        Object::Alert(_) => Vec::new(),
         Object::Network(network) => {
             let ranges = network.subnet.into_iter().chain(network.subnet6.map(IpNet::V6));
             let gateway = network.gateway.map(|gateway| address(network.id, gateway));
