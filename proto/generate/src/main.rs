@@ -34,9 +34,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".shoal.v1.VolumeChunk")
         .out_dir(&out)
         .compile_fds_with_config(descriptors.clone(), config)?;
-    // The descriptors embedded in the binary do not need source comments.
-    for file in &mut descriptors.file {
-        file.source_code_info = None;
+    // Reflection serves the comments. The other source locations would only enlarge the binaries.
+    for info in descriptors.file.iter_mut().filter_map(|file| file.source_code_info.as_mut()) {
+        info.location.retain(|location| location.leading_comments.is_some());
     }
     std::fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
     std::fs::write(sum::file_of(&proto), sum::sum(&proto)?)?;

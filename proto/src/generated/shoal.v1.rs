@@ -1813,14 +1813,16 @@ impl ::prost::Name for Hook {
 pub struct ContainerSpec {
     #[prost(string, tag = "1")]
     pub image: ::prost::alloc::string::String,
-    /// Replaces the image's entrypoint when set_command is true.
+    /// Replaces the image's entrypoint, unless empty.
     #[prost(string, repeated, tag = "2")]
     pub command: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Replace the image's entrypoint even if `command` is empty.
     #[prost(bool, tag = "3")]
     pub set_command: bool,
-    /// Replaces the image's command when set_args is true.
+    /// Replaces the image's command, unless empty.
     #[prost(string, repeated, tag = "4")]
     pub args: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Replace the image's command even if `args` is empty.
     #[prost(bool, tag = "5")]
     pub set_args: bool,
     /// Environment variables as NAME=value. A bare NAME unsets a variable from the image.
@@ -7291,6 +7293,7 @@ pub mod images_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    /// Manages the images of one node.
     #[derive(Debug, Clone)]
     pub struct ImagesClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -7421,6 +7424,7 @@ pub mod images_client {
                 .insert(GrpcMethod::new("shoal.v1.Images", "ResolveImage"));
             self.inner.unary(req, path, codec).await
         }
+        /// Pulls an image and streams the progress.
         pub async fn pull_image(
             &mut self,
             request: impl tonic::IntoRequest<super::PullImageRequest>,
@@ -7545,6 +7549,7 @@ pub mod images_client {
                 .insert(GrpcMethod::new("shoal.v1.Images", "ImportImage"));
             self.inner.client_streaming(req, path, codec).await
         }
+        /// Lists the node's images.
         pub async fn list_images(
             &mut self,
             request: impl tonic::IntoRequest<super::ListImagesRequest>,
@@ -7569,6 +7574,7 @@ pub mod images_client {
                 .insert(GrpcMethod::new("shoal.v1.Images", "ListImages"));
             self.inner.unary(req, path, codec).await
         }
+        /// Removes a tag, and the image with its last tag.
         pub async fn remove_image(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveImageRequest>,
@@ -7593,6 +7599,7 @@ pub mod images_client {
                 .insert(GrpcMethod::new("shoal.v1.Images", "RemoveImage"));
             self.inner.unary(req, path, codec).await
         }
+        /// Adds a tag to an image.
         pub async fn tag_image(
             &mut self,
             request: impl tonic::IntoRequest<super::TagImageRequest>,
@@ -7614,6 +7621,7 @@ pub mod images_client {
             req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Images", "TagImage"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns an image's configuration and layers.
         pub async fn inspect_image(
             &mut self,
             request: impl tonic::IntoRequest<super::InspectImageRequest>,
@@ -7688,6 +7696,7 @@ pub mod images_client {
                 .insert(GrpcMethod::new("shoal.v1.Images", "SaveImages"));
             self.inner.server_streaming(req, path, codec).await
         }
+        /// Imports the images in a tar archive, as written by SaveImages or `docker save`.
         pub async fn load_images(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::ArchivePart>,
@@ -7774,6 +7783,7 @@ pub mod images_server {
             >
             + std::marker::Send
             + 'static;
+        /// Pulls an image and streams the progress.
         async fn pull_image(
             &self,
             request: tonic::Request<super::PullImageRequest>,
@@ -7813,6 +7823,7 @@ pub mod images_server {
             tonic::Response<super::ImportImageResponse>,
             tonic::Status,
         >;
+        /// Lists the node's images.
         async fn list_images(
             &self,
             request: tonic::Request<super::ListImagesRequest>,
@@ -7820,6 +7831,7 @@ pub mod images_server {
             tonic::Response<super::ListImagesResponse>,
             tonic::Status,
         >;
+        /// Removes a tag, and the image with its last tag.
         async fn remove_image(
             &self,
             request: tonic::Request<super::RemoveImageRequest>,
@@ -7827,6 +7839,7 @@ pub mod images_server {
             tonic::Response<super::RemoveImageResponse>,
             tonic::Status,
         >;
+        /// Adds a tag to an image.
         async fn tag_image(
             &self,
             request: tonic::Request<super::TagImageRequest>,
@@ -7834,6 +7847,7 @@ pub mod images_server {
             tonic::Response<super::TagImageResponse>,
             tonic::Status,
         >;
+        /// Returns an image's configuration and layers.
         async fn inspect_image(
             &self,
             request: tonic::Request<super::InspectImageRequest>,
@@ -7860,6 +7874,7 @@ pub mod images_server {
             &self,
             request: tonic::Request<super::SaveImagesRequest>,
         ) -> std::result::Result<tonic::Response<Self::SaveImagesStream>, tonic::Status>;
+        /// Imports the images in a tar archive, as written by SaveImages or `docker save`.
         async fn load_images(
             &self,
             request: tonic::Request<tonic::Streaming<super::ArchivePart>>,
@@ -7876,6 +7891,7 @@ pub mod images_server {
             tonic::Status,
         >;
     }
+    /// Manages the images of one node.
     #[derive(Debug)]
     pub struct ImagesServer<T> {
         inner: Arc<T>,
@@ -9326,6 +9342,7 @@ pub mod builds_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    /// Builds images on one node.
     #[derive(Debug, Clone)]
     pub struct BuildsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -9453,6 +9470,7 @@ pub mod builds_client {
                 .insert(GrpcMethod::new("shoal.v1.Builds", "ListBuildCache"));
             self.inner.unary(req, path, codec).await
         }
+        /// Removes entries from the node's build cache.
         pub async fn prune_build_cache(
             &mut self,
             request: impl tonic::IntoRequest<super::PruneBuildCacheRequest>,
@@ -9511,6 +9529,7 @@ pub mod builds_server {
             tonic::Response<super::ListBuildCacheResponse>,
             tonic::Status,
         >;
+        /// Removes entries from the node's build cache.
         async fn prune_build_cache(
             &self,
             request: tonic::Request<super::PruneBuildCacheRequest>,
@@ -9519,6 +9538,7 @@ pub mod builds_server {
             tonic::Status,
         >;
     }
+    /// Builds images on one node.
     #[derive(Debug)]
     pub struct BuildsServer<T> {
         inner: Arc<T>,
@@ -10507,6 +10527,21 @@ pub struct ListNodesRequest {
     /// Only list nodes that satisfy all of these placement constraints.
     #[prost(string, repeated, tag = "1")]
     pub constraints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Maximum number of nodes to return. By default, as many as fit in 3 MiB.
+    #[prost(uint32, tag = "2")]
+    pub page_size: u32,
+    /// The `next_page_token` of the previous response. Empty for the first page.
+    #[prost(string, tag = "3")]
+    pub page_token: ::prost::alloc::string::String,
+    /// Only list nodes whose name starts with this prefix.
+    #[prost(string, tag = "4")]
+    pub name_prefix: ::prost::alloc::string::String,
+    /// Only list nodes that have all of these labels (NAME or NAME=VALUE).
+    #[prost(string, repeated, tag = "5")]
+    pub labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Only list nodes in one of these states.
+    #[prost(enumeration = "NodeState", repeated, tag = "6")]
+    pub states: ::prost::alloc::vec::Vec<i32>,
 }
 impl ::prost::Name for ListNodesRequest {
     const NAME: &'static str = "ListNodesRequest";
@@ -10522,6 +10557,9 @@ impl ::prost::Name for ListNodesRequest {
 pub struct ListNodesResponse {
     #[prost(message, repeated, tag = "1")]
     pub nodes: ::prost::alloc::vec::Vec<Node>,
+    /// Token for the next page. Empty on the last page.
+    #[prost(string, tag = "2")]
+    pub next_page_token: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ListNodesResponse {
     const NAME: &'static str = "ListNodesResponse";
@@ -10725,8 +10763,18 @@ impl ::prost::Name for ReclaimNodeResponse {
         "/shoal.v1.ReclaimNodeResponse".into()
     }
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListClusterVolumesRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListClusterVolumesRequest {
+    /// Maximum number of volumes to return. By default, as many as fit in 3 MiB.
+    #[prost(uint32, tag = "1")]
+    pub page_size: u32,
+    /// The `next_page_token` of the previous response. Empty for the first page.
+    #[prost(string, tag = "2")]
+    pub page_token: ::prost::alloc::string::String,
+    /// Only list volumes whose name starts with this prefix.
+    #[prost(string, tag = "3")]
+    pub name_prefix: ::prost::alloc::string::String,
+}
 impl ::prost::Name for ListClusterVolumesRequest {
     const NAME: &'static str = "ListClusterVolumesRequest";
     const PACKAGE: &'static str = "shoal.v1";
@@ -10741,6 +10789,9 @@ impl ::prost::Name for ListClusterVolumesRequest {
 pub struct ListClusterVolumesResponse {
     #[prost(message, repeated, tag = "1")]
     pub volumes: ::prost::alloc::vec::Vec<ClusterVolume>,
+    /// Token for the next page. Empty on the last page.
+    #[prost(string, tag = "2")]
+    pub next_page_token: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ListClusterVolumesResponse {
     const NAME: &'static str = "ListClusterVolumesResponse";
@@ -10906,8 +10957,18 @@ impl ::prost::Name for RenamedService {
         "/shoal.v1.RenamedService".into()
     }
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListStacksRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListStacksRequest {
+    /// Maximum number of stacks to return. By default, as many as fit in 3 MiB.
+    #[prost(uint32, tag = "1")]
+    pub page_size: u32,
+    /// The `next_page_token` of the previous response. Empty for the first page.
+    #[prost(string, tag = "2")]
+    pub page_token: ::prost::alloc::string::String,
+    /// Only list stacks whose name starts with this prefix.
+    #[prost(string, tag = "3")]
+    pub name_prefix: ::prost::alloc::string::String,
+}
 impl ::prost::Name for ListStacksRequest {
     const NAME: &'static str = "ListStacksRequest";
     const PACKAGE: &'static str = "shoal.v1";
@@ -10941,6 +11002,9 @@ impl ::prost::Name for StackSummary {
 pub struct ListStacksResponse {
     #[prost(message, repeated, tag = "1")]
     pub stacks: ::prost::alloc::vec::Vec<StackSummary>,
+    /// Token for the next page. Empty on the last page.
+    #[prost(string, tag = "2")]
+    pub next_page_token: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ListStacksResponse {
     const NAME: &'static str = "ListStacksResponse";
@@ -10994,6 +11058,18 @@ pub struct ListServicesRequest {
     /// Stack name or ID. Empty to list all services.
     #[prost(string, tag = "1")]
     pub stack: ::prost::alloc::string::String,
+    /// Maximum number of services to return. By default, as many as fit in 3 MiB.
+    #[prost(uint32, tag = "2")]
+    pub page_size: u32,
+    /// The `next_page_token` of the previous response. Empty for the first page.
+    #[prost(string, tag = "3")]
+    pub page_token: ::prost::alloc::string::String,
+    /// Only list services whose name starts with this prefix.
+    #[prost(string, tag = "4")]
+    pub name_prefix: ::prost::alloc::string::String,
+    /// Only list services that have all of these labels (NAME or NAME=VALUE).
+    #[prost(string, repeated, tag = "5")]
+    pub labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for ListServicesRequest {
     const NAME: &'static str = "ListServicesRequest";
@@ -11026,6 +11102,9 @@ impl ::prost::Name for ServiceSummary {
 pub struct ListServicesResponse {
     #[prost(message, repeated, tag = "1")]
     pub services: ::prost::alloc::vec::Vec<ServiceSummary>,
+    /// Token for the next page. Empty on the last page.
+    #[prost(string, tag = "2")]
+    pub next_page_token: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ListServicesResponse {
     const NAME: &'static str = "ListServicesResponse";
@@ -11250,9 +11329,6 @@ impl ::prost::Name for UpdatePayloadRequest {
 pub struct UpdatePayloadResponse {
     #[prost(message, optional, tag = "1")]
     pub payload: ::core::option::Option<Payload>,
-    /// Services that are being updated to the new version.
-    #[prost(string, repeated, tag = "2")]
-    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for UpdatePayloadResponse {
     const NAME: &'static str = "UpdatePayloadResponse";
@@ -11264,10 +11340,22 @@ impl ::prost::Name for UpdatePayloadResponse {
         "/shoal.v1.UpdatePayloadResponse".into()
     }
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListPayloadsRequest {
     #[prost(enumeration = "PayloadKind", tag = "1")]
     pub kind: i32,
+    /// Maximum number of payloads to return. By default, as many as fit in 3 MiB.
+    #[prost(uint32, tag = "2")]
+    pub page_size: u32,
+    /// The `next_page_token` of the previous response. Empty for the first page.
+    #[prost(string, tag = "3")]
+    pub page_token: ::prost::alloc::string::String,
+    /// Only list payloads whose name starts with this prefix.
+    #[prost(string, tag = "4")]
+    pub name_prefix: ::prost::alloc::string::String,
+    /// Only list payloads that have all of these labels (NAME or NAME=VALUE).
+    #[prost(string, repeated, tag = "5")]
+    pub labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for ListPayloadsRequest {
     const NAME: &'static str = "ListPayloadsRequest";
@@ -11279,11 +11367,13 @@ impl ::prost::Name for ListPayloadsRequest {
         "/shoal.v1.ListPayloadsRequest".into()
     }
 }
+/// The latest version of a secret, config or other payload, with its usage.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PayloadSummary {
-    /// The payload, without its data.
+    /// The payload. Its data is only included for registry tags and by Configs.GetConfig.
     #[prost(message, optional, tag = "1")]
     pub payload: ::core::option::Option<Payload>,
+    /// Size of the data in bytes.
     #[prost(uint64, tag = "2")]
     pub size: u64,
     /// Full names of the services that use any version.
@@ -11307,6 +11397,9 @@ impl ::prost::Name for PayloadSummary {
 pub struct ListPayloadsResponse {
     #[prost(message, repeated, tag = "1")]
     pub payloads: ::prost::alloc::vec::Vec<PayloadSummary>,
+    /// Token for the next page. Empty on the last page.
+    #[prost(string, tag = "2")]
+    pub next_page_token: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ListPayloadsResponse {
     const NAME: &'static str = "ListPayloadsResponse";
@@ -11316,41 +11409,6 @@ impl ::prost::Name for ListPayloadsResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.ListPayloadsResponse".into()
-    }
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct GetPayloadRequest {
-    #[prost(enumeration = "PayloadKind", tag = "1")]
-    pub kind: i32,
-    #[prost(string, tag = "2")]
-    pub payload: ::prost::alloc::string::String,
-}
-impl ::prost::Name for GetPayloadRequest {
-    const NAME: &'static str = "GetPayloadRequest";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.GetPayloadRequest".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.GetPayloadRequest".into()
-    }
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct GetPayloadResponse {
-    /// The payload. Data is included for configs.
-    #[prost(message, optional, tag = "1")]
-    pub payload: ::core::option::Option<Payload>,
-    #[prost(message, optional, tag = "2")]
-    pub summary: ::core::option::Option<PayloadSummary>,
-}
-impl ::prost::Name for GetPayloadResponse {
-    const NAME: &'static str = "GetPayloadResponse";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.GetPayloadResponse".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.GetPayloadResponse".into()
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -11389,8 +11447,9 @@ impl ::prost::Name for RemovePayloadResponse {
 pub struct ScaleServiceRequest {
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
-    #[prost(uint64, tag = "2")]
-    pub replicas: u64,
+    /// New number of replicas. Required.
+    #[prost(uint64, optional, tag = "2")]
+    pub replicas: ::core::option::Option<u64>,
     /// Choice for the service's writable volumes for which none has been made.
     #[prost(enumeration = "VolumeReplicas", tag = "3")]
     pub volume_replicas: i32,
@@ -11461,6 +11520,27 @@ pub struct ListTasksRequest {
     pub service: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub node: ::prost::alloc::string::String,
+    /// Maximum number of tasks to return. By default, as many as fit in 3 MiB.
+    #[prost(uint32, tag = "4")]
+    pub page_size: u32,
+    /// The `next_page_token` of the previous response. Empty for the first page.
+    #[prost(string, tag = "5")]
+    pub page_token: ::prost::alloc::string::String,
+    /// Only list tasks whose service name starts with this prefix.
+    #[prost(string, tag = "6")]
+    pub name_prefix: ::prost::alloc::string::String,
+    /// Only list tasks that have all of these container or service labels (NAME or NAME=VALUE).
+    #[prost(string, repeated, tag = "7")]
+    pub labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Only list tasks in one of these observed states.
+    #[prost(enumeration = "TaskState", repeated, tag = "8")]
+    pub states: ::prost::alloc::vec::Vec<i32>,
+    /// Only list tasks with one of these desired states.
+    #[prost(enumeration = "TaskState", repeated, tag = "9")]
+    pub desired_states: ::prost::alloc::vec::Vec<i32>,
+    /// Leave out `Task.spec`, which is most of a task's size.
+    #[prost(bool, tag = "10")]
+    pub omit_specs: bool,
 }
 impl ::prost::Name for ListTasksRequest {
     const NAME: &'static str = "ListTasksRequest";
@@ -11476,6 +11556,9 @@ impl ::prost::Name for ListTasksRequest {
 pub struct ListTasksResponse {
     #[prost(message, repeated, tag = "1")]
     pub tasks: ::prost::alloc::vec::Vec<Task>,
+    /// Token for the next page. Empty on the last page.
+    #[prost(string, tag = "2")]
+    pub next_page_token: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ListTasksResponse {
     const NAME: &'static str = "ListTasksResponse";
@@ -11487,8 +11570,21 @@ impl ::prost::Name for ListTasksResponse {
         "/shoal.v1.ListTasksResponse".into()
     }
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListNetworksRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListNetworksRequest {
+    /// Maximum number of networks to return. By default, as many as fit in 3 MiB.
+    #[prost(uint32, tag = "1")]
+    pub page_size: u32,
+    /// The `next_page_token` of the previous response. Empty for the first page.
+    #[prost(string, tag = "2")]
+    pub page_token: ::prost::alloc::string::String,
+    /// Only list networks whose name starts with this prefix.
+    #[prost(string, tag = "3")]
+    pub name_prefix: ::prost::alloc::string::String,
+    /// Only list networks that have all of these labels (NAME or NAME=VALUE).
+    #[prost(string, repeated, tag = "4")]
+    pub labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 impl ::prost::Name for ListNetworksRequest {
     const NAME: &'static str = "ListNetworksRequest";
     const PACKAGE: &'static str = "shoal.v1";
@@ -11503,6 +11599,9 @@ impl ::prost::Name for ListNetworksRequest {
 pub struct ListNetworksResponse {
     #[prost(message, repeated, tag = "1")]
     pub networks: ::prost::alloc::vec::Vec<Network>,
+    /// Token for the next page. Empty on the last page.
+    #[prost(string, tag = "2")]
+    pub next_page_token: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ListNetworksResponse {
     const NAME: &'static str = "ListNetworksResponse";
@@ -11699,16 +11798,29 @@ impl ::prost::Name for PruneNetworksResponse {
         "/shoal.v1.PruneNetworksResponse".into()
     }
 }
+/// Selects the objects to watch. Without `stack`, `service` and `node`, the whole cluster is watched.
+/// With several of them, an object must match all.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchRequest {
-    /// Name or ID of the stack to watch. If all filters are empty, the whole cluster is watched.
+    /// Name or ID of a stack to watch, with its services, tasks, networks, secrets and configs.
     #[prost(string, tag = "1")]
     pub stack: ::prost::alloc::string::String,
+    /// Name or ID of a service to watch, with its tasks.
     #[prost(string, tag = "2")]
     pub service: ::prost::alloc::string::String,
-    /// Name or ID of the node whose tasks to watch.
+    /// Name or ID of a node to watch, with its tasks.
     #[prost(string, tag = "3")]
     pub node: ::prost::alloc::string::String,
+    /// Kinds of objects to send. Empty for all kinds.
+    #[prost(enumeration = "WatchKind", repeated, tag = "4")]
+    pub kinds: ::prost::alloc::vec::Vec<i32>,
+    /// The last `resume_token` that a watch with the same filters has delivered, on any manager. Only
+    /// later changes are sent. If they are no longer known, the first response has `reset` set.
+    #[prost(string, tag = "5")]
+    pub resume_token: ::prost::alloc::string::String,
+    /// Leave out `Task.spec`, which is most of a task's size.
+    #[prost(bool, tag = "6")]
+    pub omit_task_specs: bool,
 }
 impl ::prost::Name for WatchRequest {
     const NAME: &'static str = "WatchRequest";
@@ -11720,30 +11832,73 @@ impl ::prost::Name for WatchRequest {
         "/shoal.v1.WatchRequest".into()
     }
 }
+/// A batch of changes. A response without events is a heartbeat, which is sent every 5 seconds.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WatchResponse {
+    /// Discard all objects before applying `events`: a complete snapshot starts here.
+    #[prost(bool, tag = "1")]
+    pub reset: bool,
+    /// The latest state of each changed object. Intermediate states may be skipped.
+    #[prost(message, repeated, tag = "2")]
+    pub events: ::prost::alloc::vec::Vec<WatchEvent>,
+    /// Whether the client now has every change up to `index`. False if more batches follow.
+    #[prost(bool, tag = "3")]
+    pub synced: bool,
+    /// Raft index that the client has reached. Set with `synced`.
+    #[prost(uint64, tag = "4")]
+    pub index: u64,
+    /// Opaque position from which another watch can resume. Set with `synced`.
+    #[prost(string, tag = "5")]
+    pub resume_token: ::prost::alloc::string::String,
+}
+impl ::prost::Name for WatchResponse {
+    const NAME: &'static str = "WatchResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.WatchResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.WatchResponse".into()
+    }
+}
+/// An object that was created, changed or removed. Objects have the same form as in listings, and
+/// are identified by their kind and ID.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WatchEvent {
-    #[prost(oneof = "watch_event::Event", tags = "1, 2, 3, 4, 5, 6, 7")]
-    pub event: ::core::option::Option<watch_event::Event>,
+    /// Kind of the object.
+    #[prost(enumeration = "WatchKind", tag = "1")]
+    pub kind: i32,
+    /// ID of the object. A new version of a secret or config has a new ID, and the old ID is removed.
+    #[prost(string, tag = "2")]
+    pub id: ::prost::alloc::string::String,
+    /// Whether the object no longer exists. The client may never have seen it.
+    #[prost(bool, tag = "3")]
+    pub removed: bool,
+    /// The object, unless it was removed.
+    #[prost(oneof = "watch_event::Object", tags = "4, 5, 6, 7, 8, 9, 10, 11")]
+    pub object: ::core::option::Option<watch_event::Object>,
 }
 /// Nested message and enum types in `WatchEvent`.
 pub mod watch_event {
+    /// The object, unless it was removed.
     #[derive(Clone, PartialEq, ::prost::Oneof)]
-    pub enum Event {
-        #[prost(message, tag = "1")]
-        Node(super::Node),
-        #[prost(message, tag = "2")]
-        Service(super::Service),
-        #[prost(message, tag = "3")]
-        Task(super::Task),
+    pub enum Object {
         #[prost(message, tag = "4")]
-        Network(super::Network),
+        Node(super::Node),
         #[prost(message, tag = "5")]
-        Stack(super::Stack),
+        Stack(super::StackSummary),
         #[prost(message, tag = "6")]
-        Removed(super::RemovedObject),
-        /// Marks the end of the initial snapshot.
-        #[prost(bool, tag = "7")]
-        Synced(bool),
+        Network(super::Network),
+        #[prost(message, tag = "7")]
+        Secret(super::PayloadSummary),
+        #[prost(message, tag = "8")]
+        Config(super::PayloadSummary),
+        #[prost(message, tag = "9")]
+        Service(super::ServiceSummary),
+        #[prost(message, tag = "10")]
+        Volume(super::ClusterVolume),
+        #[prost(message, tag = "11")]
+        Task(super::Task),
     }
 }
 impl ::prost::Name for WatchEvent {
@@ -11754,24 +11909,6 @@ impl ::prost::Name for WatchEvent {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.WatchEvent".into()
-    }
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RemovedObject {
-    /// Object type: "node", "service", "task", "network" or "stack".
-    #[prost(string, tag = "1")]
-    pub kind: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub id: ::prost::alloc::string::String,
-}
-impl ::prost::Name for RemovedObject {
-    const NAME: &'static str = "RemovedObject";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.RemovedObject".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.RemovedObject".into()
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -11880,7 +12017,8 @@ pub struct WatchHistoryRequest {
     /// End time. If unset, the stream continues indefinitely.
     #[prost(message, optional, tag = "2")]
     pub until: ::core::option::Option<::prost_types::Timestamp>,
-    /// Only send entries after this entry number. Used to resume an interrupted stream.
+    /// Only send entries after this entry number. Used to resume an interrupted stream. Control fails
+    /// with OUT_OF_RANGE if some of those entries have expired.
     #[prost(uint64, tag = "3")]
     pub after: u64,
 }
@@ -11898,9 +12036,9 @@ impl ::prost::Name for WatchHistoryRequest {
 pub struct LogOptions {
     #[prost(bool, tag = "1")]
     pub follow: bool,
-    /// Number of lines from the end of each task's log. Negative for all lines.
-    #[prost(int64, tag = "2")]
-    pub tail: i64,
+    /// Number of lines from the end of each task's log. All lines if unset.
+    #[prost(uint64, optional, tag = "2")]
+    pub tail: ::core::option::Option<u64>,
     #[prost(message, optional, tag = "3")]
     pub since: ::core::option::Option<::prost_types::Timestamp>,
     #[prost(message, optional, tag = "4")]
@@ -11997,6 +12135,54 @@ impl ::prost::Name for StreamCursor {
         "/shoal.v1.StreamCursor".into()
     }
 }
+/// The kinds of objects that Control.Watch delivers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum WatchKind {
+    Unspecified = 0,
+    Node = 1,
+    Stack = 2,
+    Network = 3,
+    Secret = 4,
+    Config = 5,
+    Service = 6,
+    Volume = 7,
+    Task = 8,
+}
+impl WatchKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "WATCH_KIND_UNSPECIFIED",
+            Self::Node => "WATCH_KIND_NODE",
+            Self::Stack => "WATCH_KIND_STACK",
+            Self::Network => "WATCH_KIND_NETWORK",
+            Self::Secret => "WATCH_KIND_SECRET",
+            Self::Config => "WATCH_KIND_CONFIG",
+            Self::Service => "WATCH_KIND_SERVICE",
+            Self::Volume => "WATCH_KIND_VOLUME",
+            Self::Task => "WATCH_KIND_TASK",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "WATCH_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "WATCH_KIND_NODE" => Some(Self::Node),
+            "WATCH_KIND_STACK" => Some(Self::Stack),
+            "WATCH_KIND_NETWORK" => Some(Self::Network),
+            "WATCH_KIND_SECRET" => Some(Self::Secret),
+            "WATCH_KIND_CONFIG" => Some(Self::Config),
+            "WATCH_KIND_SERVICE" => Some(Self::Service),
+            "WATCH_KIND_VOLUME" => Some(Self::Volume),
+            "WATCH_KIND_TASK" => Some(Self::Task),
+            _ => None,
+        }
+    }
+}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum RolloutState {
@@ -12063,6 +12249,7 @@ pub mod control_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    /// Manages the cluster's nodes, stacks, services, networks and volumes. Served by every manager.
     #[derive(Debug, Clone)]
     pub struct ControlClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -12143,6 +12330,7 @@ pub mod control_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
+        /// Returns an overview of the cluster and of the responding node.
         pub async fn get_info(
             &mut self,
             request: impl tonic::IntoRequest<super::GetInfoRequest>,
@@ -12164,6 +12352,7 @@ pub mod control_client {
             req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Control", "GetInfo"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lists nodes by name.
         pub async fn list_nodes(
             &mut self,
             request: impl tonic::IntoRequest<super::ListNodesRequest>,
@@ -12188,6 +12377,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "ListNodes"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns a node.
         pub async fn get_node(
             &mut self,
             request: impl tonic::IntoRequest<super::GetNodeRequest>,
@@ -12209,6 +12399,7 @@ pub mod control_client {
             req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Control", "GetNode"));
             self.inner.unary(req, path, codec).await
         }
+        /// Changes a node's availability, role or labels.
         pub async fn update_node(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateNodeRequest>,
@@ -12447,6 +12638,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "DeployStack"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lists stacks by name.
         pub async fn list_stacks(
             &mut self,
             request: impl tonic::IntoRequest<super::ListStacksRequest>,
@@ -12496,6 +12688,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "RemoveStack"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lists services by name, with their task counts.
         pub async fn list_services(
             &mut self,
             request: impl tonic::IntoRequest<super::ListServicesRequest>,
@@ -12520,6 +12713,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "ListServices"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns a service with its revisions and task counts.
         pub async fn get_service(
             &mut self,
             request: impl tonic::IntoRequest<super::GetServiceRequest>,
@@ -12544,6 +12738,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "GetService"));
             self.inner.unary(req, path, codec).await
         }
+        /// Creates a service outside any stack.
         pub async fn create_service(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateServiceRequest>,
@@ -12619,6 +12814,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "RollbackService"));
             self.inner.unary(req, path, codec).await
         }
+        /// Sets the number of replicas of a service.
         pub async fn scale_service(
             &mut self,
             request: impl tonic::IntoRequest<super::ScaleServiceRequest>,
@@ -12643,6 +12839,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "ScaleService"));
             self.inner.unary(req, path, codec).await
         }
+        /// Starts removing a service. Watch the service to wait for completion.
         pub async fn remove_service(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveServiceRequest>,
@@ -12667,7 +12864,8 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "RemoveService"));
             self.inner.unary(req, path, codec).await
         }
-        /// Creates a payload, such as a secret or config. The API never returns a secret's data.
+        /// Stores registry credentials, or a user, manifest or tag of the cluster registry. The payload
+        /// calls accept no other kind: see the Secrets and Configs services.
         pub async fn create_payload(
             &mut self,
             request: impl tonic::IntoRequest<super::CreatePayloadRequest>,
@@ -12692,8 +12890,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "CreatePayload"));
             self.inner.unary(req, path, codec).await
         }
-        /// Updates a payload. New data creates a new version, and services that use the payload are
-        /// updated to it.
+        /// Updates a payload. New data creates a new version.
         pub async fn update_payload(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdatePayloadRequest>,
@@ -12743,31 +12940,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "ListPayloads"));
             self.inner.unary(req, path, codec).await
         }
-        pub async fn get_payload(
-            &mut self,
-            request: impl tonic::IntoRequest<super::GetPayloadRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetPayloadResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/shoal.v1.Control/GetPayload",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "GetPayload"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Removes a payload. Fails if a service uses it.
+        /// Removes all versions of a payload.
         pub async fn remove_payload(
             &mut self,
             request: impl tonic::IntoRequest<super::RemovePayloadRequest>,
@@ -12818,6 +12991,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "PruneRegistry"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lists tasks by service name and slot, newest first within a slot.
         pub async fn list_tasks(
             &mut self,
             request: impl tonic::IntoRequest<super::ListTasksRequest>,
@@ -12842,6 +13016,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "ListTasks"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lists cluster networks by name.
         pub async fn list_networks(
             &mut self,
             request: impl tonic::IntoRequest<super::ListNetworksRequest>,
@@ -12866,6 +13041,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "ListNetworks"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns a network and its allocated addresses.
         pub async fn get_network(
             &mut self,
             request: impl tonic::IntoRequest<super::GetNetworkRequest>,
@@ -12890,6 +13066,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "GetNetwork"));
             self.inner.unary(req, path, codec).await
         }
+        /// Creates a cluster network.
         pub async fn create_network(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateNetworkRequest>,
@@ -12964,12 +13141,13 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "PruneNetworks"));
             self.inner.unary(req, path, codec).await
         }
-        /// Streams the existing objects, then a `synced` event, then subsequent changes.
+        /// Streams the existing objects, then their changes. Fails with UNAVAILABLE if the manager loses
+        /// contact with the quorum; resume on another manager.
         pub async fn watch(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchRequest>,
         ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::WatchEvent>>,
+            tonic::Response<tonic::codec::Streaming<super::WatchResponse>>,
             tonic::Status,
         > {
             self.inner
@@ -13037,6 +13215,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "WatchHistory"));
             self.inner.server_streaming(req, path, codec).await
         }
+        /// Streams the merged logs of a stack, service or task.
         pub async fn logs(
             &mut self,
             request: impl tonic::IntoRequest<super::LogsRequest>,
@@ -13058,6 +13237,7 @@ pub mod control_client {
             req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Control", "Logs"));
             self.inner.server_streaming(req, path, codec).await
         }
+        /// Returns the cluster's settings and root certificate.
         pub async fn get_cluster(
             &mut self,
             request: impl tonic::IntoRequest<super::GetClusterRequest>,
@@ -13082,6 +13262,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "GetCluster"));
             self.inner.unary(req, path, codec).await
         }
+        /// Changes the cluster's settings.
         pub async fn update_cluster(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateClusterRequest>,
@@ -13227,6 +13408,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "StartVolumeImport"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns the status of a move, import, backup or restore.
         pub async fn get_volume_operation(
             &mut self,
             request: impl tonic::IntoRequest<super::VolumeOperationRequest>,
@@ -13301,6 +13483,7 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "BackUpVolume"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lists the backups of a volume.
         pub async fn list_volume_snapshots(
             &mut self,
             request: impl tonic::IntoRequest<super::BackupSource>,
@@ -13365,10 +13548,12 @@ pub mod control_server {
     /// Generated trait containing gRPC methods that should be implemented for use with ControlServer.
     #[async_trait]
     pub trait Control: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns an overview of the cluster and of the responding node.
         async fn get_info(
             &self,
             request: tonic::Request<super::GetInfoRequest>,
         ) -> std::result::Result<tonic::Response<super::GetInfoResponse>, tonic::Status>;
+        /// Lists nodes by name.
         async fn list_nodes(
             &self,
             request: tonic::Request<super::ListNodesRequest>,
@@ -13376,10 +13561,12 @@ pub mod control_server {
             tonic::Response<super::ListNodesResponse>,
             tonic::Status,
         >;
+        /// Returns a node.
         async fn get_node(
             &self,
             request: tonic::Request<super::GetNodeRequest>,
         ) -> std::result::Result<tonic::Response<super::GetNodeResponse>, tonic::Status>;
+        /// Changes a node's availability, role or labels.
         async fn update_node(
             &self,
             request: tonic::Request<super::UpdateNodeRequest>,
@@ -13448,6 +13635,7 @@ pub mod control_server {
             tonic::Response<super::DeployStackResponse>,
             tonic::Status,
         >;
+        /// Lists stacks by name.
         async fn list_stacks(
             &self,
             request: tonic::Request<super::ListStacksRequest>,
@@ -13463,6 +13651,7 @@ pub mod control_server {
             tonic::Response<super::RemoveStackResponse>,
             tonic::Status,
         >;
+        /// Lists services by name, with their task counts.
         async fn list_services(
             &self,
             request: tonic::Request<super::ListServicesRequest>,
@@ -13470,6 +13659,7 @@ pub mod control_server {
             tonic::Response<super::ListServicesResponse>,
             tonic::Status,
         >;
+        /// Returns a service with its revisions and task counts.
         async fn get_service(
             &self,
             request: tonic::Request<super::GetServiceRequest>,
@@ -13477,6 +13667,7 @@ pub mod control_server {
             tonic::Response<super::GetServiceResponse>,
             tonic::Status,
         >;
+        /// Creates a service outside any stack.
         async fn create_service(
             &self,
             request: tonic::Request<super::CreateServiceRequest>,
@@ -13501,6 +13692,7 @@ pub mod control_server {
             tonic::Response<super::RollbackServiceResponse>,
             tonic::Status,
         >;
+        /// Sets the number of replicas of a service.
         async fn scale_service(
             &self,
             request: tonic::Request<super::ScaleServiceRequest>,
@@ -13508,6 +13700,7 @@ pub mod control_server {
             tonic::Response<super::ScaleServiceResponse>,
             tonic::Status,
         >;
+        /// Starts removing a service. Watch the service to wait for completion.
         async fn remove_service(
             &self,
             request: tonic::Request<super::RemoveServiceRequest>,
@@ -13515,7 +13708,8 @@ pub mod control_server {
             tonic::Response<super::RemoveServiceResponse>,
             tonic::Status,
         >;
-        /// Creates a payload, such as a secret or config. The API never returns a secret's data.
+        /// Stores registry credentials, or a user, manifest or tag of the cluster registry. The payload
+        /// calls accept no other kind: see the Secrets and Configs services.
         async fn create_payload(
             &self,
             request: tonic::Request<super::CreatePayloadRequest>,
@@ -13523,8 +13717,7 @@ pub mod control_server {
             tonic::Response<super::CreatePayloadResponse>,
             tonic::Status,
         >;
-        /// Updates a payload. New data creates a new version, and services that use the payload are
-        /// updated to it.
+        /// Updates a payload. New data creates a new version.
         async fn update_payload(
             &self,
             request: tonic::Request<super::UpdatePayloadRequest>,
@@ -13540,14 +13733,7 @@ pub mod control_server {
             tonic::Response<super::ListPayloadsResponse>,
             tonic::Status,
         >;
-        async fn get_payload(
-            &self,
-            request: tonic::Request<super::GetPayloadRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetPayloadResponse>,
-            tonic::Status,
-        >;
-        /// Removes a payload. Fails if a service uses it.
+        /// Removes all versions of a payload.
         async fn remove_payload(
             &self,
             request: tonic::Request<super::RemovePayloadRequest>,
@@ -13564,6 +13750,7 @@ pub mod control_server {
             tonic::Response<super::PruneRegistryResponse>,
             tonic::Status,
         >;
+        /// Lists tasks by service name and slot, newest first within a slot.
         async fn list_tasks(
             &self,
             request: tonic::Request<super::ListTasksRequest>,
@@ -13571,6 +13758,7 @@ pub mod control_server {
             tonic::Response<super::ListTasksResponse>,
             tonic::Status,
         >;
+        /// Lists cluster networks by name.
         async fn list_networks(
             &self,
             request: tonic::Request<super::ListNetworksRequest>,
@@ -13578,6 +13766,7 @@ pub mod control_server {
             tonic::Response<super::ListNetworksResponse>,
             tonic::Status,
         >;
+        /// Returns a network and its allocated addresses.
         async fn get_network(
             &self,
             request: tonic::Request<super::GetNetworkRequest>,
@@ -13585,6 +13774,7 @@ pub mod control_server {
             tonic::Response<super::GetNetworkResponse>,
             tonic::Status,
         >;
+        /// Creates a cluster network.
         async fn create_network(
             &self,
             request: tonic::Request<super::CreateNetworkRequest>,
@@ -13610,11 +13800,12 @@ pub mod control_server {
         >;
         /// Server streaming response type for the Watch method.
         type WatchStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::WatchEvent, tonic::Status>,
+                Item = std::result::Result<super::WatchResponse, tonic::Status>,
             >
             + std::marker::Send
             + 'static;
-        /// Streams the existing objects, then a `synced` event, then subsequent changes.
+        /// Streams the existing objects, then their changes. Fails with UNAVAILABLE if the manager loses
+        /// contact with the quorum; resume on another manager.
         async fn watch(
             &self,
             request: tonic::Request<super::WatchRequest>,
@@ -13654,10 +13845,12 @@ pub mod control_server {
             >
             + std::marker::Send
             + 'static;
+        /// Streams the merged logs of a stack, service or task.
         async fn logs(
             &self,
             request: tonic::Request<super::LogsRequest>,
         ) -> std::result::Result<tonic::Response<Self::LogsStream>, tonic::Status>;
+        /// Returns the cluster's settings and root certificate.
         async fn get_cluster(
             &self,
             request: tonic::Request<super::GetClusterRequest>,
@@ -13665,6 +13858,7 @@ pub mod control_server {
             tonic::Response<super::GetClusterResponse>,
             tonic::Status,
         >;
+        /// Changes the cluster's settings.
         async fn update_cluster(
             &self,
             request: tonic::Request<super::UpdateClusterRequest>,
@@ -13715,6 +13909,7 @@ pub mod control_server {
             tonic::Response<super::VolumeOperationStatus>,
             tonic::Status,
         >;
+        /// Returns the status of a move, import, backup or restore.
         async fn get_volume_operation(
             &self,
             request: tonic::Request<super::VolumeOperationRequest>,
@@ -13738,6 +13933,7 @@ pub mod control_server {
             tonic::Response<super::VolumeOperationStatus>,
             tonic::Status,
         >;
+        /// Lists the backups of a volume.
         async fn list_volume_snapshots(
             &self,
             request: tonic::Request<super::BackupSource>,
@@ -13751,6 +13947,7 @@ pub mod control_server {
             tonic::Status,
         >;
     }
+    /// Manages the cluster's nodes, stacks, services, networks and volumes. Served by every manager.
     #[derive(Debug)]
     pub struct ControlServer<T> {
         inner: Arc<T>,
@@ -14946,51 +15143,6 @@ pub mod control_server {
                     };
                     Box::pin(fut)
                 }
-                "/shoal.v1.Control/GetPayload" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetPayloadSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::GetPayloadRequest>
-                    for GetPayloadSvc<T> {
-                        type Response = super::GetPayloadResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetPayloadRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::get_payload(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetPayloadSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
                 "/shoal.v1.Control/RemovePayload" => {
                     #[allow(non_camel_case_types)]
                     struct RemovePayloadSvc<T: Control>(pub Arc<T>);
@@ -15356,7 +15508,7 @@ pub mod control_server {
                         T: Control,
                     > tonic::server::ServerStreamingService<super::WatchRequest>
                     for WatchSvc<T> {
-                        type Response = super::WatchEvent;
+                        type Response = super::WatchResponse;
                         type ResponseStream = T::WatchStream;
                         type Future = BoxFuture<
                             tonic::Response<Self::ResponseStream>,
@@ -16203,6 +16355,7 @@ pub mod lock_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
+        /// Decrypts the manager's keys and starts it.
         pub async fn unlock(
             &mut self,
             request: impl tonic::IntoRequest<super::UnlockRequest>,
@@ -16236,6 +16389,7 @@ pub mod lock_server {
     /// Generated trait containing gRPC methods that should be implemented for use with LockServer.
     #[async_trait]
     pub trait Lock: std::marker::Send + std::marker::Sync + 'static {
+        /// Decrypts the manager's keys and starts it.
         async fn unlock(
             &self,
             request: tonic::Request<super::UnlockRequest>,
@@ -16398,6 +16552,820 @@ pub mod lock_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "shoal.v1.Lock";
     impl<T> tonic::server::NamedService for LockServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CreateConfigRequest {
+    /// Name, unique among configs.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Contents, from 1 byte to 1,000 KiB.
+    #[prost(bytes = "vec", tag = "2")]
+    pub data: ::prost::alloc::vec::Vec<u8>,
+    /// User-defined metadata.
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Whether the data is a Go-style template that is expanded for each task.
+    #[prost(bool, tag = "4")]
+    pub is_template: bool,
+}
+impl ::prost::Name for CreateConfigRequest {
+    const NAME: &'static str = "CreateConfigRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CreateConfigRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CreateConfigRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateConfigResponse {
+    /// ID of the first version.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for CreateConfigResponse {
+    const NAME: &'static str = "CreateConfigResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CreateConfigResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CreateConfigResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UpdateConfigRequest {
+    /// Name of the config, or the ID of any version.
+    #[prost(string, tag = "1")]
+    pub config: ::prost::alloc::string::String,
+    /// New contents. Unchanged if unset.
+    #[prost(bytes = "vec", optional, tag = "2")]
+    pub data: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
+    /// Labels to add or replace.
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub add_labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Names of the labels to remove.
+    #[prost(string, repeated, tag = "4")]
+    pub remove_labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for UpdateConfigRequest {
+    const NAME: &'static str = "UpdateConfigRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.UpdateConfigRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.UpdateConfigRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateConfigResponse {
+    /// ID of the latest version.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// Services that are being updated to the new version.
+    #[prost(string, repeated, tag = "2")]
+    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for UpdateConfigResponse {
+    const NAME: &'static str = "UpdateConfigResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.UpdateConfigResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.UpdateConfigResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListConfigsRequest {
+    /// Maximum number of configs to return. By default, as many as fit in 3 MiB.
+    #[prost(uint32, tag = "1")]
+    pub page_size: u32,
+    /// The `next_page_token` of the previous response. Empty for the first page.
+    #[prost(string, tag = "2")]
+    pub page_token: ::prost::alloc::string::String,
+    /// Only list configs whose name starts with this prefix.
+    #[prost(string, tag = "3")]
+    pub name_prefix: ::prost::alloc::string::String,
+    /// Only list configs that have all of these labels (NAME or NAME=VALUE).
+    #[prost(string, repeated, tag = "4")]
+    pub labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for ListConfigsRequest {
+    const NAME: &'static str = "ListConfigsRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListConfigsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListConfigsRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListConfigsResponse {
+    /// One page of configs.
+    #[prost(message, repeated, tag = "1")]
+    pub configs: ::prost::alloc::vec::Vec<PayloadSummary>,
+    /// Token for the next page. Empty on the last page.
+    #[prost(string, tag = "2")]
+    pub next_page_token: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ListConfigsResponse {
+    const NAME: &'static str = "ListConfigsResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListConfigsResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListConfigsResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetConfigRequest {
+    /// Name of the config, or the ID of any version.
+    #[prost(string, tag = "1")]
+    pub config: ::prost::alloc::string::String,
+}
+impl ::prost::Name for GetConfigRequest {
+    const NAME: &'static str = "GetConfigRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetConfigRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetConfigRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetConfigResponse {
+    /// The latest version.
+    #[prost(message, optional, tag = "1")]
+    pub config: ::core::option::Option<PayloadSummary>,
+}
+impl ::prost::Name for GetConfigResponse {
+    const NAME: &'static str = "GetConfigResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetConfigResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetConfigResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveConfigRequest {
+    /// Name of the config, or the ID of any version.
+    #[prost(string, tag = "1")]
+    pub config: ::prost::alloc::string::String,
+}
+impl ::prost::Name for RemoveConfigRequest {
+    const NAME: &'static str = "RemoveConfigRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RemoveConfigRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RemoveConfigRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveConfigResponse {
+    /// Name of the removed config.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
+impl ::prost::Name for RemoveConfigResponse {
+    const NAME: &'static str = "RemoveConfigResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RemoveConfigResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RemoveConfigResponse".into()
+    }
+}
+/// Generated client implementations.
+pub mod configs_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Configuration files for tasks.
+    #[derive(Debug, Clone)]
+    pub struct ConfigsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl ConfigsClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> ConfigsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ConfigsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            ConfigsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Creates a config.
+        pub async fn create_config(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateConfigRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateConfigResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Configs/CreateConfig",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Configs", "CreateConfig"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Updates a config. New data creates a new version, and the services that use the config are
+        /// updated to it.
+        pub async fn update_config(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UpdateConfigRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateConfigResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Configs/UpdateConfig",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Configs", "UpdateConfig"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the latest version of each config by name, without its data.
+        pub async fn list_configs(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListConfigsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListConfigsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Configs/ListConfigs",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Configs", "ListConfigs"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the latest version of a config, with its data.
+        pub async fn get_config(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetConfigRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetConfigResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Configs/GetConfig",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Configs", "GetConfig"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Removes all versions of a config. Fails if a service uses it.
+        pub async fn remove_config(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveConfigRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveConfigResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Configs/RemoveConfig",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Configs", "RemoveConfig"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod configs_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with ConfigsServer.
+    #[async_trait]
+    pub trait Configs: std::marker::Send + std::marker::Sync + 'static {
+        /// Creates a config.
+        async fn create_config(
+            &self,
+            request: tonic::Request<super::CreateConfigRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateConfigResponse>,
+            tonic::Status,
+        >;
+        /// Updates a config. New data creates a new version, and the services that use the config are
+        /// updated to it.
+        async fn update_config(
+            &self,
+            request: tonic::Request<super::UpdateConfigRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateConfigResponse>,
+            tonic::Status,
+        >;
+        /// Lists the latest version of each config by name, without its data.
+        async fn list_configs(
+            &self,
+            request: tonic::Request<super::ListConfigsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListConfigsResponse>,
+            tonic::Status,
+        >;
+        /// Returns the latest version of a config, with its data.
+        async fn get_config(
+            &self,
+            request: tonic::Request<super::GetConfigRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetConfigResponse>,
+            tonic::Status,
+        >;
+        /// Removes all versions of a config. Fails if a service uses it.
+        async fn remove_config(
+            &self,
+            request: tonic::Request<super::RemoveConfigRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveConfigResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Configuration files for tasks.
+    #[derive(Debug)]
+    pub struct ConfigsServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> ConfigsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for ConfigsServer<T>
+    where
+        T: Configs,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/shoal.v1.Configs/CreateConfig" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateConfigSvc<T: Configs>(pub Arc<T>);
+                    impl<
+                        T: Configs,
+                    > tonic::server::UnaryService<super::CreateConfigRequest>
+                    for CreateConfigSvc<T> {
+                        type Response = super::CreateConfigResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateConfigRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Configs>::create_config(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateConfigSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Configs/UpdateConfig" => {
+                    #[allow(non_camel_case_types)]
+                    struct UpdateConfigSvc<T: Configs>(pub Arc<T>);
+                    impl<
+                        T: Configs,
+                    > tonic::server::UnaryService<super::UpdateConfigRequest>
+                    for UpdateConfigSvc<T> {
+                        type Response = super::UpdateConfigResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::UpdateConfigRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Configs>::update_config(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UpdateConfigSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Configs/ListConfigs" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListConfigsSvc<T: Configs>(pub Arc<T>);
+                    impl<
+                        T: Configs,
+                    > tonic::server::UnaryService<super::ListConfigsRequest>
+                    for ListConfigsSvc<T> {
+                        type Response = super::ListConfigsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListConfigsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Configs>::list_configs(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListConfigsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Configs/GetConfig" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetConfigSvc<T: Configs>(pub Arc<T>);
+                    impl<T: Configs> tonic::server::UnaryService<super::GetConfigRequest>
+                    for GetConfigSvc<T> {
+                        type Response = super::GetConfigResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetConfigRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Configs>::get_config(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetConfigSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Configs/RemoveConfig" => {
+                    #[allow(non_camel_case_types)]
+                    struct RemoveConfigSvc<T: Configs>(pub Arc<T>);
+                    impl<
+                        T: Configs,
+                    > tonic::server::UnaryService<super::RemoveConfigRequest>
+                    for RemoveConfigSvc<T> {
+                        type Response = super::RemoveConfigResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RemoveConfigRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Configs>::remove_config(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RemoveConfigSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for ConfigsServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "shoal.v1.Configs";
+    impl<T> tonic::server::NamedService for ConfigsServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
@@ -16677,6 +17645,7 @@ pub mod volumes_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    /// Manages the volumes of one node.
     #[derive(Debug, Clone)]
     pub struct VolumesClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -16779,6 +17748,7 @@ pub mod volumes_client {
                 .insert(GrpcMethod::new("shoal.v1.Volumes", "CreateVolume"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lists the node's volumes.
         pub async fn list_volumes(
             &mut self,
             request: impl tonic::IntoRequest<super::ListVolumesRequest>,
@@ -16828,6 +17798,7 @@ pub mod volumes_client {
                 .insert(GrpcMethod::new("shoal.v1.Volumes", "ListMountChanges"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns a volume.
         pub async fn inspect_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::VolumeRequest>,
@@ -16949,6 +17920,7 @@ pub mod volumes_client {
                 .insert(GrpcMethod::new("shoal.v1.Volumes", "ImportVolume"));
             self.inner.client_streaming(req, path, codec).await
         }
+        /// Returns the progress of a volume operation on this node.
         pub async fn get_volume_progress(
             &mut self,
             request: impl tonic::IntoRequest<super::VolumeOperationRequest>,
@@ -17015,6 +17987,7 @@ pub mod volumes_server {
             &self,
             request: tonic::Request<super::CreateVolumeRequest>,
         ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status>;
+        /// Lists the node's volumes.
         async fn list_volumes(
             &self,
             request: tonic::Request<super::ListVolumesRequest>,
@@ -17030,6 +18003,7 @@ pub mod volumes_server {
             tonic::Response<super::ListMountChangesResponse>,
             tonic::Status,
         >;
+        /// Returns a volume.
         async fn inspect_volume(
             &self,
             request: tonic::Request<super::VolumeRequest>,
@@ -17072,6 +18046,7 @@ pub mod volumes_server {
             tonic::Response<super::ImportVolumeResponse>,
             tonic::Status,
         >;
+        /// Returns the progress of a volume operation on this node.
         async fn get_volume_progress(
             &self,
             request: tonic::Request<super::VolumeOperationRequest>,
@@ -17082,6 +18057,7 @@ pub mod volumes_server {
             request: tonic::Request<super::ReadSnapshotsRequest>,
         ) -> std::result::Result<tonic::Response<super::VolumeSnapshots>, tonic::Status>;
     }
+    /// Manages the volumes of one node.
     #[derive(Debug)]
     pub struct VolumesServer<T> {
         inner: Arc<T>,
@@ -18283,9 +19259,9 @@ pub struct ContainerLogsRequest {
     pub container: ::prost::alloc::string::String,
     #[prost(bool, tag = "2")]
     pub follow: bool,
-    /// Number of lines from the end of the log, or -1 for all.
-    #[prost(int64, tag = "3")]
-    pub tail: i64,
+    /// Number of lines from the end of the log. All lines if unset.
+    #[prost(uint64, optional, tag = "3")]
+    pub tail: ::core::option::Option<u64>,
     #[prost(message, optional, tag = "4")]
     pub since: ::core::option::Option<::prost_types::Timestamp>,
     #[prost(message, optional, tag = "5")]
@@ -19126,6 +20102,7 @@ pub mod containers_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    /// Manages the containers of one node.
     #[derive(Debug, Clone)]
     pub struct ContainersClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -19231,6 +20208,7 @@ pub mod containers_client {
                 .insert(GrpcMethod::new("shoal.v1.Containers", "CreateContainer"));
             self.inner.unary(req, path, codec).await
         }
+        /// Starts a created or stopped container.
         pub async fn start_container(
             &mut self,
             request: impl tonic::IntoRequest<super::ContainerRequest>,
@@ -19255,6 +20233,7 @@ pub mod containers_client {
                 .insert(GrpcMethod::new("shoal.v1.Containers", "StartContainer"));
             self.inner.unary(req, path, codec).await
         }
+        /// Sends the stop signal, and kills the container after the grace period.
         pub async fn stop_container(
             &mut self,
             request: impl tonic::IntoRequest<super::StopContainerRequest>,
@@ -19279,6 +20258,7 @@ pub mod containers_client {
                 .insert(GrpcMethod::new("shoal.v1.Containers", "StopContainer"));
             self.inner.unary(req, path, codec).await
         }
+        /// Stops a container and starts it again.
         pub async fn restart_container(
             &mut self,
             request: impl tonic::IntoRequest<super::StopContainerRequest>,
@@ -19303,6 +20283,7 @@ pub mod containers_client {
                 .insert(GrpcMethod::new("shoal.v1.Containers", "RestartContainer"));
             self.inner.unary(req, path, codec).await
         }
+        /// Sends a signal to a container or to one of its exec processes.
         pub async fn kill_container(
             &mut self,
             request: impl tonic::IntoRequest<super::KillContainerRequest>,
@@ -19327,6 +20308,7 @@ pub mod containers_client {
                 .insert(GrpcMethod::new("shoal.v1.Containers", "KillContainer"));
             self.inner.unary(req, path, codec).await
         }
+        /// Freezes a container's processes.
         pub async fn pause_container(
             &mut self,
             request: impl tonic::IntoRequest<super::ContainerRequest>,
@@ -19351,6 +20333,7 @@ pub mod containers_client {
                 .insert(GrpcMethod::new("shoal.v1.Containers", "PauseContainer"));
             self.inner.unary(req, path, codec).await
         }
+        /// Resumes a paused container.
         pub async fn unpause_container(
             &mut self,
             request: impl tonic::IntoRequest<super::ContainerRequest>,
@@ -19375,6 +20358,7 @@ pub mod containers_client {
                 .insert(GrpcMethod::new("shoal.v1.Containers", "UnpauseContainer"));
             self.inner.unary(req, path, codec).await
         }
+        /// Renames a standalone container.
         pub async fn rename_container(
             &mut self,
             request: impl tonic::IntoRequest<super::RenameContainerRequest>,
@@ -19399,6 +20383,7 @@ pub mod containers_client {
                 .insert(GrpcMethod::new("shoal.v1.Containers", "RenameContainer"));
             self.inner.unary(req, path, codec).await
         }
+        /// Removes a standalone container.
         pub async fn remove_container(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveContainerRequest>,
@@ -19448,6 +20433,7 @@ pub mod containers_client {
                 .insert(GrpcMethod::new("shoal.v1.Containers", "PruneContainers"));
             self.inner.unary(req, path, codec).await
         }
+        /// Changes a container's resource limits or restart policy.
         pub async fn update_container(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateContainerRequest>,
@@ -19497,6 +20483,7 @@ pub mod containers_client {
                 .insert(GrpcMethod::new("shoal.v1.Containers", "ConnectNetwork"));
             self.inner.unary(req, path, codec).await
         }
+        /// Disconnects a container from a network.
         pub async fn disconnect_network(
             &mut self,
             request: impl tonic::IntoRequest<super::DisconnectNetworkRequest>,
@@ -19546,6 +20533,7 @@ pub mod containers_client {
                 .insert(GrpcMethod::new("shoal.v1.Containers", "WaitContainer"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lists the node's containers.
         pub async fn list_containers(
             &mut self,
             request: impl tonic::IntoRequest<super::ListContainersRequest>,
@@ -19570,6 +20558,7 @@ pub mod containers_client {
                 .insert(GrpcMethod::new("shoal.v1.Containers", "ListContainers"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns a container's configuration and state.
         pub async fn inspect_container(
             &mut self,
             request: impl tonic::IntoRequest<super::InspectContainerRequest>,
@@ -19594,6 +20583,7 @@ pub mod containers_client {
                 .insert(GrpcMethod::new("shoal.v1.Containers", "InspectContainer"));
             self.inner.unary(req, path, codec).await
         }
+        /// Streams a container's log.
         pub async fn container_logs(
             &mut self,
             request: impl tonic::IntoRequest<super::ContainerLogsRequest>,
@@ -19669,6 +20659,7 @@ pub mod containers_client {
                 .insert(GrpcMethod::new("shoal.v1.Containers", "ExecContainer"));
             self.inner.streaming(req, path, codec).await
         }
+        /// Lists a container's processes.
         pub async fn top_container(
             &mut self,
             request: impl tonic::IntoRequest<super::ContainerRequest>,
@@ -19693,6 +20684,7 @@ pub mod containers_client {
                 .insert(GrpcMethod::new("shoal.v1.Containers", "TopContainer"));
             self.inner.unary(req, path, codec).await
         }
+        /// Streams the resource usage of containers.
         pub async fn container_stats(
             &mut self,
             request: impl tonic::IntoRequest<super::ContainerStatsRequest>,
@@ -19793,6 +20785,7 @@ pub mod containers_client {
                 .insert(GrpcMethod::new("shoal.v1.Containers", "DiskUsage"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lists the changes to a container's filesystem.
         pub async fn diff_container(
             &mut self,
             request: impl tonic::IntoRequest<super::ContainerRequest>,
@@ -19942,6 +20935,7 @@ pub mod containers_server {
             tonic::Response<super::CreateContainerResponse>,
             tonic::Status,
         >;
+        /// Starts a created or stopped container.
         async fn start_container(
             &self,
             request: tonic::Request<super::ContainerRequest>,
@@ -19949,6 +20943,7 @@ pub mod containers_server {
             tonic::Response<super::ContainerResponse>,
             tonic::Status,
         >;
+        /// Sends the stop signal, and kills the container after the grace period.
         async fn stop_container(
             &self,
             request: tonic::Request<super::StopContainerRequest>,
@@ -19956,6 +20951,7 @@ pub mod containers_server {
             tonic::Response<super::ContainerResponse>,
             tonic::Status,
         >;
+        /// Stops a container and starts it again.
         async fn restart_container(
             &self,
             request: tonic::Request<super::StopContainerRequest>,
@@ -19963,6 +20959,7 @@ pub mod containers_server {
             tonic::Response<super::ContainerResponse>,
             tonic::Status,
         >;
+        /// Sends a signal to a container or to one of its exec processes.
         async fn kill_container(
             &self,
             request: tonic::Request<super::KillContainerRequest>,
@@ -19970,6 +20967,7 @@ pub mod containers_server {
             tonic::Response<super::ContainerResponse>,
             tonic::Status,
         >;
+        /// Freezes a container's processes.
         async fn pause_container(
             &self,
             request: tonic::Request<super::ContainerRequest>,
@@ -19977,6 +20975,7 @@ pub mod containers_server {
             tonic::Response<super::ContainerResponse>,
             tonic::Status,
         >;
+        /// Resumes a paused container.
         async fn unpause_container(
             &self,
             request: tonic::Request<super::ContainerRequest>,
@@ -19984,6 +20983,7 @@ pub mod containers_server {
             tonic::Response<super::ContainerResponse>,
             tonic::Status,
         >;
+        /// Renames a standalone container.
         async fn rename_container(
             &self,
             request: tonic::Request<super::RenameContainerRequest>,
@@ -19991,6 +20991,7 @@ pub mod containers_server {
             tonic::Response<super::ContainerResponse>,
             tonic::Status,
         >;
+        /// Removes a standalone container.
         async fn remove_container(
             &self,
             request: tonic::Request<super::RemoveContainerRequest>,
@@ -20006,6 +21007,7 @@ pub mod containers_server {
             tonic::Response<super::PruneContainersResponse>,
             tonic::Status,
         >;
+        /// Changes a container's resource limits or restart policy.
         async fn update_container(
             &self,
             request: tonic::Request<super::UpdateContainerRequest>,
@@ -20021,6 +21023,7 @@ pub mod containers_server {
             tonic::Response<super::ContainerResponse>,
             tonic::Status,
         >;
+        /// Disconnects a container from a network.
         async fn disconnect_network(
             &self,
             request: tonic::Request<super::DisconnectNetworkRequest>,
@@ -20036,6 +21039,7 @@ pub mod containers_server {
             tonic::Response<super::WaitContainerResponse>,
             tonic::Status,
         >;
+        /// Lists the node's containers.
         async fn list_containers(
             &self,
             request: tonic::Request<super::ListContainersRequest>,
@@ -20043,6 +21047,7 @@ pub mod containers_server {
             tonic::Response<super::ListContainersResponse>,
             tonic::Status,
         >;
+        /// Returns a container's configuration and state.
         async fn inspect_container(
             &self,
             request: tonic::Request<super::InspectContainerRequest>,
@@ -20056,6 +21061,7 @@ pub mod containers_server {
             >
             + std::marker::Send
             + 'static;
+        /// Streams a container's log.
         async fn container_logs(
             &self,
             request: tonic::Request<super::ContainerLogsRequest>,
@@ -20092,6 +21098,7 @@ pub mod containers_server {
             tonic::Response<Self::ExecContainerStream>,
             tonic::Status,
         >;
+        /// Lists a container's processes.
         async fn top_container(
             &self,
             request: tonic::Request<super::ContainerRequest>,
@@ -20105,6 +21112,7 @@ pub mod containers_server {
             >
             + std::marker::Send
             + 'static;
+        /// Streams the resource usage of containers.
         async fn container_stats(
             &self,
             request: tonic::Request<super::ContainerStatsRequest>,
@@ -20140,6 +21148,7 @@ pub mod containers_server {
             tonic::Response<super::DiskUsageResponse>,
             tonic::Status,
         >;
+        /// Lists the changes to a container's filesystem.
         async fn diff_container(
             &self,
             request: tonic::Request<super::ContainerRequest>,
@@ -20195,6 +21204,7 @@ pub mod containers_server {
             tonic::Status,
         >;
     }
+    /// Manages the containers of one node.
     #[derive(Debug)]
     pub struct ContainersServer<T> {
         inner: Arc<T>,
@@ -21632,30 +22642,10 @@ pub mod containers_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-/// Why an RPC failed. Sent in the "shoal-error-bin" metadata of the gRPC status. Clients branch on
-/// this message or on the status code, never on the status message.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ErrorInfo {
-    #[prost(enumeration = "ErrorReason", tag = "1")]
-    pub reason: i32,
-    /// Kind of the object concerned, as in the CLI: "container", "service", "volume" and so on.
-    /// Empty if the error is not about one object.
-    #[prost(string, tag = "2")]
-    pub kind: ::prost::alloc::string::String,
-    /// Name or ID of the object, if known.
-    #[prost(string, tag = "3")]
-    pub name: ::prost::alloc::string::String,
-}
-impl ::prost::Name for ErrorInfo {
-    const NAME: &'static str = "ErrorInfo";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.ErrorInfo".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.ErrorInfo".into()
-    }
-}
+/// Why an RPC failed. The status details contain a google.rpc.ErrorInfo with the domain "shoal",
+/// whose reason is one of these names without the prefix, such as "NOT_FOUND". Its metadata has the
+/// "kind" and "name" of the object concerned, if any. Clients branch on the reason or on the status
+/// code, never on the status message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ErrorReason {
@@ -22049,6 +23039,820 @@ pub mod raft_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "shoal.v1.Raft";
     impl<T> tonic::server::NamedService for RaftServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CreateSecretRequest {
+    /// Name, unique among secrets.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Contents, from 1 byte to 500 KiB.
+    #[prost(bytes = "vec", tag = "2")]
+    pub data: ::prost::alloc::vec::Vec<u8>,
+    /// User-defined metadata.
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Whether the data is a Go-style template that is expanded for each task.
+    #[prost(bool, tag = "4")]
+    pub is_template: bool,
+}
+impl ::prost::Name for CreateSecretRequest {
+    const NAME: &'static str = "CreateSecretRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CreateSecretRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CreateSecretRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateSecretResponse {
+    /// ID of the first version.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for CreateSecretResponse {
+    const NAME: &'static str = "CreateSecretResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CreateSecretResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CreateSecretResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UpdateSecretRequest {
+    /// Name of the secret, or the ID of any version.
+    #[prost(string, tag = "1")]
+    pub secret: ::prost::alloc::string::String,
+    /// New contents. Unchanged if unset.
+    #[prost(bytes = "vec", optional, tag = "2")]
+    pub data: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
+    /// Labels to add or replace.
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub add_labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Names of the labels to remove.
+    #[prost(string, repeated, tag = "4")]
+    pub remove_labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for UpdateSecretRequest {
+    const NAME: &'static str = "UpdateSecretRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.UpdateSecretRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.UpdateSecretRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateSecretResponse {
+    /// ID of the latest version.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// Services that are being updated to the new version.
+    #[prost(string, repeated, tag = "2")]
+    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for UpdateSecretResponse {
+    const NAME: &'static str = "UpdateSecretResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.UpdateSecretResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.UpdateSecretResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListSecretsRequest {
+    /// Maximum number of secrets to return. By default, as many as fit in 3 MiB.
+    #[prost(uint32, tag = "1")]
+    pub page_size: u32,
+    /// The `next_page_token` of the previous response. Empty for the first page.
+    #[prost(string, tag = "2")]
+    pub page_token: ::prost::alloc::string::String,
+    /// Only list secrets whose name starts with this prefix.
+    #[prost(string, tag = "3")]
+    pub name_prefix: ::prost::alloc::string::String,
+    /// Only list secrets that have all of these labels (NAME or NAME=VALUE).
+    #[prost(string, repeated, tag = "4")]
+    pub labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for ListSecretsRequest {
+    const NAME: &'static str = "ListSecretsRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListSecretsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListSecretsRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListSecretsResponse {
+    /// One page of secrets.
+    #[prost(message, repeated, tag = "1")]
+    pub secrets: ::prost::alloc::vec::Vec<PayloadSummary>,
+    /// Token for the next page. Empty on the last page.
+    #[prost(string, tag = "2")]
+    pub next_page_token: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ListSecretsResponse {
+    const NAME: &'static str = "ListSecretsResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListSecretsResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListSecretsResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetSecretRequest {
+    /// Name of the secret, or the ID of any version.
+    #[prost(string, tag = "1")]
+    pub secret: ::prost::alloc::string::String,
+}
+impl ::prost::Name for GetSecretRequest {
+    const NAME: &'static str = "GetSecretRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetSecretRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetSecretRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetSecretResponse {
+    /// The latest version.
+    #[prost(message, optional, tag = "1")]
+    pub secret: ::core::option::Option<PayloadSummary>,
+}
+impl ::prost::Name for GetSecretResponse {
+    const NAME: &'static str = "GetSecretResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetSecretResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetSecretResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveSecretRequest {
+    /// Name of the secret, or the ID of any version.
+    #[prost(string, tag = "1")]
+    pub secret: ::prost::alloc::string::String,
+}
+impl ::prost::Name for RemoveSecretRequest {
+    const NAME: &'static str = "RemoveSecretRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RemoveSecretRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RemoveSecretRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveSecretResponse {
+    /// Name of the removed secret.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
+impl ::prost::Name for RemoveSecretResponse {
+    const NAME: &'static str = "RemoveSecretResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RemoveSecretResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RemoveSecretResponse".into()
+    }
+}
+/// Generated client implementations.
+pub mod secrets_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Passwords, keys and other sensitive files for tasks. The API never returns their data.
+    #[derive(Debug, Clone)]
+    pub struct SecretsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl SecretsClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> SecretsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> SecretsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            SecretsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Creates a secret.
+        pub async fn create_secret(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateSecretRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateSecretResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Secrets/CreateSecret",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Secrets", "CreateSecret"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Updates a secret. New data creates a new version, and the services that use the secret are
+        /// updated to it.
+        pub async fn update_secret(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UpdateSecretRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateSecretResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Secrets/UpdateSecret",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Secrets", "UpdateSecret"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the latest version of each secret by name, without its data.
+        pub async fn list_secrets(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListSecretsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListSecretsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Secrets/ListSecrets",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Secrets", "ListSecrets"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the latest version of a secret, without its data.
+        pub async fn get_secret(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetSecretRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetSecretResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Secrets/GetSecret",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Secrets", "GetSecret"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Removes all versions of a secret. Fails if a service uses it.
+        pub async fn remove_secret(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveSecretRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveSecretResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Secrets/RemoveSecret",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Secrets", "RemoveSecret"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod secrets_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with SecretsServer.
+    #[async_trait]
+    pub trait Secrets: std::marker::Send + std::marker::Sync + 'static {
+        /// Creates a secret.
+        async fn create_secret(
+            &self,
+            request: tonic::Request<super::CreateSecretRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateSecretResponse>,
+            tonic::Status,
+        >;
+        /// Updates a secret. New data creates a new version, and the services that use the secret are
+        /// updated to it.
+        async fn update_secret(
+            &self,
+            request: tonic::Request<super::UpdateSecretRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateSecretResponse>,
+            tonic::Status,
+        >;
+        /// Lists the latest version of each secret by name, without its data.
+        async fn list_secrets(
+            &self,
+            request: tonic::Request<super::ListSecretsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListSecretsResponse>,
+            tonic::Status,
+        >;
+        /// Returns the latest version of a secret, without its data.
+        async fn get_secret(
+            &self,
+            request: tonic::Request<super::GetSecretRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetSecretResponse>,
+            tonic::Status,
+        >;
+        /// Removes all versions of a secret. Fails if a service uses it.
+        async fn remove_secret(
+            &self,
+            request: tonic::Request<super::RemoveSecretRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveSecretResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Passwords, keys and other sensitive files for tasks. The API never returns their data.
+    #[derive(Debug)]
+    pub struct SecretsServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> SecretsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for SecretsServer<T>
+    where
+        T: Secrets,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/shoal.v1.Secrets/CreateSecret" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateSecretSvc<T: Secrets>(pub Arc<T>);
+                    impl<
+                        T: Secrets,
+                    > tonic::server::UnaryService<super::CreateSecretRequest>
+                    for CreateSecretSvc<T> {
+                        type Response = super::CreateSecretResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateSecretRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Secrets>::create_secret(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateSecretSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Secrets/UpdateSecret" => {
+                    #[allow(non_camel_case_types)]
+                    struct UpdateSecretSvc<T: Secrets>(pub Arc<T>);
+                    impl<
+                        T: Secrets,
+                    > tonic::server::UnaryService<super::UpdateSecretRequest>
+                    for UpdateSecretSvc<T> {
+                        type Response = super::UpdateSecretResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::UpdateSecretRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Secrets>::update_secret(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UpdateSecretSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Secrets/ListSecrets" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListSecretsSvc<T: Secrets>(pub Arc<T>);
+                    impl<
+                        T: Secrets,
+                    > tonic::server::UnaryService<super::ListSecretsRequest>
+                    for ListSecretsSvc<T> {
+                        type Response = super::ListSecretsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListSecretsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Secrets>::list_secrets(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListSecretsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Secrets/GetSecret" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetSecretSvc<T: Secrets>(pub Arc<T>);
+                    impl<T: Secrets> tonic::server::UnaryService<super::GetSecretRequest>
+                    for GetSecretSvc<T> {
+                        type Response = super::GetSecretResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetSecretRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Secrets>::get_secret(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetSecretSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Secrets/RemoveSecret" => {
+                    #[allow(non_camel_case_types)]
+                    struct RemoveSecretSvc<T: Secrets>(pub Arc<T>);
+                    impl<
+                        T: Secrets,
+                    > tonic::server::UnaryService<super::RemoveSecretRequest>
+                    for RemoveSecretSvc<T> {
+                        type Response = super::RemoveSecretResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RemoveSecretRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Secrets>::remove_secret(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RemoveSecretSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for SecretsServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "shoal.v1.Secrets";
+    impl<T> tonic::server::NamedService for SecretsServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
