@@ -8,6 +8,7 @@ pub mod image_name;
 pub mod log;
 pub mod pinning;
 pub mod platform;
+pub mod route;
 pub mod signal;
 pub mod template;
 pub mod tmpfs;

@@ -99,6 +99,8 @@ ids! {
     TaskId
     /// ID of a network.
     NetworkId
+    /// ID of the certificate of a routed host.
+    CertificateId
     /// ID of a stack.
     StackId
     /// ID of one occurrence of an alert.

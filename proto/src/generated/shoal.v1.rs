@@ -1199,6 +1199,9 @@ pub struct NodeWarnings {
     /// Why container logs cannot be delivered to a collector.
     #[prost(string, tag = "2")]
     pub log_shipping: ::prost::alloc::string::String,
+    /// Why the node cannot serve the routes of the HTTP(S) ingress. Empty if it can.
+    #[prost(string, tag = "170")]
+    pub ingress_error: ::prost::alloc::string::String,
 }
 impl ::prost::Name for NodeWarnings {
     const NAME: &'static str = "NodeWarnings";
@@ -2505,6 +2508,9 @@ pub struct ServiceSpec {
     /// Session affinity: route all of a client's connections to the same task while that task exists.
     #[prost(bool, tag = "11")]
     pub sticky: bool,
+    /// Routes of the HTTP(S) ingress. Changing them does not replace tasks.
+    #[prost(message, repeated, tag = "170")]
+    pub routes: ::prost::alloc::vec::Vec<HttpRoute>,
 }
 impl ::prost::Name for ServiceSpec {
     const NAME: &'static str = "ServiceSpec";
@@ -2514,6 +2520,83 @@ impl ::prost::Name for ServiceSpec {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.ServiceSpec".into()
+    }
+}
+/// A route of the HTTP(S) ingress, from a host and path prefix to a container port.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HttpRoute {
+    /// Host name in lower case, or a wildcard for one label such as *.example.com.
+    #[prost(string, tag = "1")]
+    pub host: ::prost::alloc::string::String,
+    /// Path prefix of whole segments, such as / or /api.
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    /// Container port. May be 0 for a redirect.
+    #[prost(uint32, tag = "3")]
+    pub port: u32,
+    /// Source of the host's certificate.
+    #[prost(enumeration = "RouteTls", tag = "4")]
+    pub tls: i32,
+    /// Secret with the certificate chain in PEM format, for ROUTE_TLS_SECRET.
+    #[prost(message, optional, tag = "5")]
+    pub certificate: ::core::option::Option<PayloadReference>,
+    /// Secret with the private key, unless `certificate` includes it.
+    #[prost(message, optional, tag = "6")]
+    pub key: ::core::option::Option<PayloadReference>,
+    /// Use HTTP/2 without TLS to the container. gRPC requests always do.
+    #[prost(bool, tag = "7")]
+    pub http2: bool,
+    /// Remove `path` from requests before forwarding them.
+    #[prost(bool, tag = "8")]
+    pub strip_prefix: bool,
+    /// URL to redirect to instead of forwarding. The rest of the path and the query are appended.
+    #[prost(string, tag = "9")]
+    pub redirect: ::prost::alloc::string::String,
+    /// Status of the redirect. Defaults to 308.
+    #[prost(uint32, tag = "10")]
+    pub redirect_status: u32,
+    /// Response headers to set. An empty value removes the header.
+    #[prost(btree_map = "string, string", tag = "11")]
+    pub headers: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Secret in htpasswd format with bcrypt hashes. If set, clients must authenticate.
+    #[prost(message, optional, tag = "12")]
+    pub basic_auth: ::core::option::Option<PayloadReference>,
+    /// Client addresses or CIDR ranges to admit. Empty to admit all.
+    #[prost(string, repeated, tag = "13")]
+    pub allow: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Maximum size of a request body in bytes. Unlimited if unset.
+    #[prost(uint64, optional, tag = "14")]
+    pub max_body: ::core::option::Option<u64>,
+    /// Time limit for the response headers. Defaults to 60 s.
+    #[prost(message, optional, tag = "15")]
+    pub response_timeout: ::core::option::Option<::prost_types::Duration>,
+    /// Longest pause in a request body. Defaults to 60 s.
+    #[prost(message, optional, tag = "16")]
+    pub idle_timeout: ::core::option::Option<::prost_types::Duration>,
+    /// How long requests wait after the last healthy task is gone. Defaults to 30 s.
+    #[prost(message, optional, tag = "17")]
+    pub hold_timeout: ::core::option::Option<::prost_types::Duration>,
+    /// How long a task's stop waits for requests in progress. Defaults to 10 s.
+    #[prost(message, optional, tag = "18")]
+    pub drain_timeout: ::core::option::Option<::prost_types::Duration>,
+    /// Name of a cookie that keeps a client on one task. Empty to balance every request.
+    #[prost(string, tag = "19")]
+    pub sticky_cookie: ::prost::alloc::string::String,
+    /// Whether to log the route's requests.
+    #[prost(bool, tag = "20")]
+    pub access_log: bool,
+}
+impl ::prost::Name for HttpRoute {
+    const NAME: &'static str = "HttpRoute";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.HttpRoute".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.HttpRoute".into()
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3421,6 +3504,15 @@ pub struct ServiceFrontend {
     /// Whether published ports fall back to unready tasks while no task is ready.
     #[prost(bool, tag = "10")]
     pub publishes_unready: bool,
+    /// Routes of the HTTP(S) ingress.
+    #[prost(message, repeated, tag = "170")]
+    pub routes: ::prost::alloc::vec::Vec<HttpRoute>,
+    /// Contents of the routes' basic auth secrets, by payload ID. Nodes keep them in memory only.
+    #[prost(btree_map = "string, string", tag = "171")]
+    pub password_files: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 impl ::prost::Name for ServiceFrontend {
     const NAME: &'static str = "ServiceFrontend";
@@ -4089,6 +4181,43 @@ impl DependencyCondition {
             "DEPENDENCY_CONDITION_STARTED" => Some(Self::Started),
             "DEPENDENCY_CONDITION_HEALTHY" => Some(Self::Healthy),
             "DEPENDENCY_CONDITION_COMPLETED" => Some(Self::Completed),
+            _ => None,
+        }
+    }
+}
+/// Source of the certificate for a route's host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum RouteTls {
+    /// Ordered from an ACME CA with the HTTP-01 challenge.
+    Acme = 0,
+    /// Signed by the cluster's internal CA.
+    Internal = 1,
+    /// Read from a secret.
+    Secret = 2,
+    /// No certificate. The route is served over plain HTTP.
+    None = 3,
+}
+impl RouteTls {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Acme => "ROUTE_TLS_ACME",
+            Self::Internal => "ROUTE_TLS_INTERNAL",
+            Self::Secret => "ROUTE_TLS_SECRET",
+            Self::None => "ROUTE_TLS_NONE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ROUTE_TLS_ACME" => Some(Self::Acme),
+            "ROUTE_TLS_INTERNAL" => Some(Self::Internal),
+            "ROUTE_TLS_SECRET" => Some(Self::Secret),
+            "ROUTE_TLS_NONE" => Some(Self::None),
             _ => None,
         }
     }
@@ -10928,6 +11057,9 @@ pub struct DeployStackResponse {
     /// Services that were renamed in the spec and updated in place.
     #[prost(message, repeated, tag = "8")]
     pub renamed: ::prost::alloc::vec::Vec<RenamedService>,
+    /// Public URLs of the stack's HTTP(S) routes.
+    #[prost(string, repeated, tag = "170")]
+    pub urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for DeployStackResponse {
     const NAME: &'static str = "DeployStackResponse";
@@ -22710,6 +22842,1105 @@ impl ErrorReason {
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListRoutesRequest {
+    /// Name of the stack whose routes to list. Empty for all routes.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ListRoutesRequest {
+    const NAME: &'static str = "ListRoutesRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListRoutesRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListRoutesRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListRoutesResponse {
+    /// Routes, ordered by host and path.
+    #[prost(message, repeated, tag = "1")]
+    pub routes: ::prost::alloc::vec::Vec<RouteStatus>,
+    /// Nodes that cannot serve the routes, by name, with the reason.
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub node_errors: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
+impl ::prost::Name for ListRoutesResponse {
+    const NAME: &'static str = "ListRoutesResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListRoutesResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListRoutesResponse".into()
+    }
+}
+/// A route and its current state.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RouteStatus {
+    /// The route as the service declares it.
+    #[prost(message, optional, tag = "1")]
+    pub route: ::core::option::Option<HttpRoute>,
+    /// Public URL, with the port unless it is the default.
+    #[prost(string, tag = "2")]
+    pub url: ::prost::alloc::string::String,
+    /// Full name of the service.
+    #[prost(string, tag = "3")]
+    pub service: ::prost::alloc::string::String,
+    /// Name of the service's stack, if any.
+    #[prost(string, tag = "4")]
+    pub stack: ::prost::alloc::string::String,
+    /// Number of healthy tasks.
+    #[prost(uint32, tag = "5")]
+    pub ready_tasks: u32,
+    /// The host's certificate. Unset if the route has no TLS or the leader has not processed it yet.
+    #[prost(message, optional, tag = "6")]
+    pub certificate: ::core::option::Option<CertificateStatus>,
+}
+impl ::prost::Name for RouteStatus {
+    const NAME: &'static str = "RouteStatus";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RouteStatus".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RouteStatus".into()
+    }
+}
+/// The public state of a host's certificate.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CertificateStatus {
+    /// Host name or wildcard.
+    #[prost(string, tag = "1")]
+    pub host: ::prost::alloc::string::String,
+    /// Where the certificate is obtained from.
+    #[prost(enumeration = "RouteTls", tag = "2")]
+    pub tls: i32,
+    /// Name of the CA that signed the current certificate.
+    #[prost(string, tag = "3")]
+    pub issuer: ::prost::alloc::string::String,
+    /// Expiry of the current certificate. Unset if there is none yet.
+    #[prost(message, optional, tag = "4")]
+    pub not_after: ::core::option::Option<::prost_types::Timestamp>,
+    /// Time of the next renewal or retry. Unset if none is planned.
+    #[prost(message, optional, tag = "5")]
+    pub next_attempt: ::core::option::Option<::prost_types::Timestamp>,
+    /// Why the last attempt failed, and what to do. Empty if it succeeded.
+    #[prost(string, tag = "6")]
+    pub error: ::prost::alloc::string::String,
+    /// Number of consecutive failed attempts.
+    #[prost(uint32, tag = "7")]
+    pub failures: u32,
+}
+impl ::prost::Name for CertificateStatus {
+    const NAME: &'static str = "CertificateStatus";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CertificateStatus".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CertificateStatus".into()
+    }
+}
+/// Cluster-wide settings of the ingress proxies.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct IngressSettings {
+    /// Port for HTTP on every node. Defaults to 80.
+    #[prost(uint32, tag = "1")]
+    pub http_port: u32,
+    /// Port for HTTPS on every node. Defaults to 443.
+    #[prost(uint32, tag = "2")]
+    pub https_port: u32,
+    /// Addresses or CIDR ranges of the proxies whose X-Forwarded-* headers are accepted.
+    #[prost(string, repeated, tag = "3")]
+    pub trusted_proxies: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether to log the requests of all routes.
+    #[prost(bool, tag = "4")]
+    pub access_log: bool,
+}
+impl ::prost::Name for IngressSettings {
+    const NAME: &'static str = "IngressSettings";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.IngressSettings".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.IngressSettings".into()
+    }
+}
+/// Settings for ordering certificates with ACME (RFC 8555).
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AcmeSettings {
+    /// Directory URL. Defaults to that of Let's Encrypt.
+    #[prost(string, tag = "1")]
+    pub directory: ::prost::alloc::string::String,
+    /// Email address of the account. Optional.
+    #[prost(string, tag = "2")]
+    pub email: ::prost::alloc::string::String,
+    /// Additional root certificates for the connection to the directory, in PEM format.
+    #[prost(string, tag = "3")]
+    pub ca_pem: ::prost::alloc::string::String,
+}
+impl ::prost::Name for AcmeSettings {
+    const NAME: &'static str = "AcmeSettings";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.AcmeSettings".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.AcmeSettings".into()
+    }
+}
+/// Permission for several stacks to route the same host.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SharedHost {
+    /// Host name or wildcard.
+    #[prost(string, tag = "1")]
+    pub host: ::prost::alloc::string::String,
+    /// Stack names. A service outside a stack is listed by its own name.
+    #[prost(string, repeated, tag = "2")]
+    pub stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for SharedHost {
+    const NAME: &'static str = "SharedHost";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.SharedHost".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.SharedHost".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetIngressRequest {}
+impl ::prost::Name for GetIngressRequest {
+    const NAME: &'static str = "GetIngressRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetIngressRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetIngressRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetIngressResponse {
+    /// Proxy settings, with defaults filled in.
+    #[prost(message, optional, tag = "1")]
+    pub settings: ::core::option::Option<IngressSettings>,
+    /// ACME settings, with defaults filled in.
+    #[prost(message, optional, tag = "2")]
+    pub acme: ::core::option::Option<AcmeSettings>,
+    /// Hosts that several stacks may route.
+    #[prost(message, repeated, tag = "3")]
+    pub shared_hosts: ::prost::alloc::vec::Vec<SharedHost>,
+    /// Root certificate of the internal CA in PEM format. Empty until a route has used it.
+    #[prost(string, tag = "4")]
+    pub internal_ca_pem: ::prost::alloc::string::String,
+}
+impl ::prost::Name for GetIngressResponse {
+    const NAME: &'static str = "GetIngressResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetIngressResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetIngressResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateIngressRequest {
+    /// Replaces the proxy settings. Unset to keep them.
+    #[prost(message, optional, tag = "1")]
+    pub settings: ::core::option::Option<IngressSettings>,
+    /// Replaces the ACME settings. Unset to keep them.
+    #[prost(message, optional, tag = "2")]
+    pub acme: ::core::option::Option<AcmeSettings>,
+}
+impl ::prost::Name for UpdateIngressRequest {
+    const NAME: &'static str = "UpdateIngressRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.UpdateIngressRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.UpdateIngressRequest".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateIngressResponse {}
+impl ::prost::Name for UpdateIngressResponse {
+    const NAME: &'static str = "UpdateIngressResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.UpdateIngressResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.UpdateIngressResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShareHostRequest {
+    /// Host name or wildcard.
+    #[prost(string, tag = "1")]
+    pub host: ::prost::alloc::string::String,
+    /// Stacks to admit besides those that route the host now. Empty to stop sharing it.
+    #[prost(string, repeated, tag = "2")]
+    pub stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for ShareHostRequest {
+    const NAME: &'static str = "ShareHostRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ShareHostRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ShareHostRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShareHostResponse {
+    /// All stacks that may now route the host.
+    #[prost(string, repeated, tag = "1")]
+    pub stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for ShareHostResponse {
+    const NAME: &'static str = "ShareHostResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ShareHostResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ShareHostResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RenewHostRequest {
+    /// Host name or wildcard.
+    #[prost(string, tag = "1")]
+    pub host: ::prost::alloc::string::String,
+}
+impl ::prost::Name for RenewHostRequest {
+    const NAME: &'static str = "RenewHostRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RenewHostRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RenewHostRequest".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RenewHostResponse {}
+impl ::prost::Name for RenewHostResponse {
+    const NAME: &'static str = "RenewHostResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RenewHostResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RenewHostResponse".into()
+    }
+}
+/// Generated client implementations.
+pub mod ingress_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Manages the HTTP(S) ingress. Routes are declared in `ServiceSpec.routes`.
+    #[derive(Debug, Clone)]
+    pub struct IngressClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl IngressClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> IngressClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> IngressClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            IngressClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Lists the routes with the state of their certificates.
+        pub async fn list_routes(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListRoutesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListRoutesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Ingress/ListRoutes",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Ingress", "ListRoutes"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the settings and the certificate of the internal CA.
+        pub async fn get_ingress(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetIngressRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetIngressResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Ingress/GetIngress",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Ingress", "GetIngress"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Changes the settings.
+        pub async fn update_ingress(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UpdateIngressRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateIngressResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Ingress/UpdateIngress",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Ingress", "UpdateIngress"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Sets the stacks that may route a host together.
+        pub async fn share_host(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ShareHostRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ShareHostResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Ingress/ShareHost",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Ingress", "ShareHost"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Requests a new certificate for a host without waiting for the renewal time or the backoff.
+        pub async fn renew_host(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RenewHostRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RenewHostResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Ingress/RenewHost",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Ingress", "RenewHost"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod ingress_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with IngressServer.
+    #[async_trait]
+    pub trait Ingress: std::marker::Send + std::marker::Sync + 'static {
+        /// Lists the routes with the state of their certificates.
+        async fn list_routes(
+            &self,
+            request: tonic::Request<super::ListRoutesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListRoutesResponse>,
+            tonic::Status,
+        >;
+        /// Returns the settings and the certificate of the internal CA.
+        async fn get_ingress(
+            &self,
+            request: tonic::Request<super::GetIngressRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetIngressResponse>,
+            tonic::Status,
+        >;
+        /// Changes the settings.
+        async fn update_ingress(
+            &self,
+            request: tonic::Request<super::UpdateIngressRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateIngressResponse>,
+            tonic::Status,
+        >;
+        /// Sets the stacks that may route a host together.
+        async fn share_host(
+            &self,
+            request: tonic::Request<super::ShareHostRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ShareHostResponse>,
+            tonic::Status,
+        >;
+        /// Requests a new certificate for a host without waiting for the renewal time or the backoff.
+        async fn renew_host(
+            &self,
+            request: tonic::Request<super::RenewHostRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RenewHostResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Manages the HTTP(S) ingress. Routes are declared in `ServiceSpec.routes`.
+    #[derive(Debug)]
+    pub struct IngressServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> IngressServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for IngressServer<T>
+    where
+        T: Ingress,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/shoal.v1.Ingress/ListRoutes" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListRoutesSvc<T: Ingress>(pub Arc<T>);
+                    impl<
+                        T: Ingress,
+                    > tonic::server::UnaryService<super::ListRoutesRequest>
+                    for ListRoutesSvc<T> {
+                        type Response = super::ListRoutesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListRoutesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Ingress>::list_routes(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListRoutesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Ingress/GetIngress" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetIngressSvc<T: Ingress>(pub Arc<T>);
+                    impl<
+                        T: Ingress,
+                    > tonic::server::UnaryService<super::GetIngressRequest>
+                    for GetIngressSvc<T> {
+                        type Response = super::GetIngressResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetIngressRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Ingress>::get_ingress(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetIngressSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Ingress/UpdateIngress" => {
+                    #[allow(non_camel_case_types)]
+                    struct UpdateIngressSvc<T: Ingress>(pub Arc<T>);
+                    impl<
+                        T: Ingress,
+                    > tonic::server::UnaryService<super::UpdateIngressRequest>
+                    for UpdateIngressSvc<T> {
+                        type Response = super::UpdateIngressResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::UpdateIngressRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Ingress>::update_ingress(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UpdateIngressSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Ingress/ShareHost" => {
+                    #[allow(non_camel_case_types)]
+                    struct ShareHostSvc<T: Ingress>(pub Arc<T>);
+                    impl<T: Ingress> tonic::server::UnaryService<super::ShareHostRequest>
+                    for ShareHostSvc<T> {
+                        type Response = super::ShareHostResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ShareHostRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Ingress>::share_host(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ShareHostSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Ingress/RenewHost" => {
+                    #[allow(non_camel_case_types)]
+                    struct RenewHostSvc<T: Ingress>(pub Arc<T>);
+                    impl<T: Ingress> tonic::server::UnaryService<super::RenewHostRequest>
+                    for RenewHostSvc<T> {
+                        type Response = super::RenewHostResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RenewHostRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Ingress>::renew_host(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RenewHostSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for IngressServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "shoal.v1.Ingress";
+    impl<T> tonic::server::NamedService for IngressServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Cluster-wide ingress state. Only `settings` is sent to workers.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct IngressState {
+    #[prost(message, optional, tag = "1")]
+    pub settings: ::core::option::Option<IngressSettings>,
+    #[prost(message, optional, tag = "2")]
+    pub acme: ::core::option::Option<AcmeSettings>,
+    #[prost(message, repeated, tag = "3")]
+    pub shared_hosts: ::prost::alloc::vec::Vec<SharedHost>,
+    /// Credentials of the ACME account as JSON. Cleared when the ACME settings change.
+    #[prost(string, tag = "4")]
+    pub acme_account: ::prost::alloc::string::String,
+    /// CA for routes with internal TLS. It is independent of the nodes' root CA.
+    #[prost(message, optional, tag = "5")]
+    pub internal_ca: ::core::option::Option<KeyPairPem>,
+}
+impl ::prost::Name for IngressState {
+    const NAME: &'static str = "IngressState";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.IngressState".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.IngressState".into()
+    }
+}
+/// A certificate chain and its private key, in PEM format.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyPairPem {
+    #[prost(string, tag = "1")]
+    pub chain: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub key: ::prost::alloc::string::String,
+}
+impl ::prost::Name for KeyPairPem {
+    const NAME: &'static str = "KeyPairPem";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.KeyPairPem".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.KeyPairPem".into()
+    }
+}
+/// The certificate of a routed host, and the state of its renewal.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HostCertificate {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub meta: ::core::option::Option<Meta>,
+    #[prost(message, optional, tag = "3")]
+    pub status: ::core::option::Option<CertificateStatus>,
+    /// The current certificate. A failed attempt leaves it in place.
+    #[prost(message, optional, tag = "4")]
+    pub pem: ::core::option::Option<KeyPairPem>,
+    /// Identifies the ACME directory or secret versions of the last attempt.
+    #[prost(string, tag = "5")]
+    pub source: ::prost::alloc::string::String,
+    /// Key authorizations of pending HTTP-01 challenges, by token.
+    #[prost(btree_map = "string, string", tag = "6")]
+    pub challenges: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Number of consecutive attempts that the CA rejected, which count against its rate limits.
+    #[prost(uint32, tag = "7")]
+    pub rejections: u32,
+    /// Whether the host has no route at present. The certificate is kept in case the route returns.
+    #[prost(bool, tag = "8")]
+    pub unused: bool,
+}
+impl ::prost::Name for HostCertificate {
+    const NAME: &'static str = "HostCertificate";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.HostCertificate".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.HostCertificate".into()
+    }
+}
+/// The part of a HostCertificate that is sent to every node.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ProxyCertificate {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub host: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub pem: ::core::option::Option<KeyPairPem>,
+    /// Key authorizations of pending HTTP-01 challenges, by token.
+    #[prost(btree_map = "string, string", tag = "4")]
+    pub challenges: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
+impl ::prost::Name for ProxyCertificate {
+    const NAME: &'static str = "ProxyCertificate";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ProxyCertificate".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ProxyCertificate".into()
+    }
+}
+/// The routes of one service.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ProxyRoutes {
+    #[prost(message, repeated, tag = "1")]
+    pub routes: ::prost::alloc::vec::Vec<HttpRoute>,
+    /// Contents of the routes' basic auth secrets, by payload ID.
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub password_files: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
+impl ::prost::Name for ProxyRoutes {
+    const NAME: &'static str = "ProxyRoutes";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ProxyRoutes".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ProxyRoutes".into()
+    }
+}
+/// The addresses of a service's healthy tasks.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProxyEndpoints {
+    #[prost(string, repeated, tag = "1")]
+    pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for ProxyEndpoints {
+    const NAME: &'static str = "ProxyEndpoints";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ProxyEndpoints".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ProxyEndpoints".into()
+    }
+}
+/// Configuration that an agent sends to its ingress proxy. An empty map value removes the entry.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ProxyUpdate {
+    /// Whether entries that this message omits are removed.
+    #[prost(bool, tag = "1")]
+    pub full: bool,
+    #[prost(message, optional, tag = "2")]
+    pub settings: ::core::option::Option<IngressSettings>,
+    /// Routes by service name.
+    #[prost(btree_map = "string, message", tag = "3")]
+    pub routes: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ProxyRoutes,
+    >,
+    /// Endpoints by service name.
+    #[prost(btree_map = "string, message", tag = "4")]
+    pub endpoints: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ProxyEndpoints,
+    >,
+    /// Certificates by host.
+    #[prost(btree_map = "string, message", tag = "5")]
+    pub certificates: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ProxyCertificate,
+    >,
+}
+impl ::prost::Name for ProxyUpdate {
+    const NAME: &'static str = "ProxyUpdate";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ProxyUpdate".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ProxyUpdate".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaftFrame {
     /// The sender's Raft member ID.
     #[prost(uint64, tag = "1")]
@@ -23926,6 +25157,9 @@ pub struct Inventory {
     /// Other problems of the node; see NodeStatus.
     #[prost(message, optional, tag = "150")]
     pub warnings: ::core::option::Option<NodeWarnings>,
+    /// Why the node cannot serve the routes of the HTTP(S) ingress; see NodeStatus.
+    #[prost(string, tag = "170")]
+    pub ingress_error: ::prost::alloc::string::String,
 }
 impl ::prost::Name for Inventory {
     const NAME: &'static str = "Inventory";
@@ -24204,7 +25438,7 @@ impl ::prost::Name for Peer {
 pub struct AssignmentChange {
     #[prost(
         oneof = "assignment_change::Change",
-        tags = "1, 2, 3, 15, 16, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 17"
+        tags = "1, 2, 3, 15, 16, 4, 5, 6, 7, 8, 9, 10, 170, 171, 172, 11, 12, 13, 14, 17"
     )]
     pub change: ::core::option::Option<assignment_change::Change>,
 }
@@ -24238,6 +25472,13 @@ pub mod assignment_change {
         Peer(super::Peer),
         #[prost(string, tag = "10")]
         RemovePeer(::prost::alloc::string::String),
+        /// Settings of the HTTP(S) ingress. Only sent once they differ from the defaults.
+        #[prost(message, tag = "170")]
+        IngressSettings(super::IngressSettings),
+        #[prost(message, tag = "171")]
+        Certificate(super::ProxyCertificate),
+        #[prost(string, tag = "172")]
+        RemoveCertificate(::prost::alloc::string::String),
         /// A standalone container, on any node, that is attached to a network present on this node.
         #[prost(message, tag = "11")]
         Container(super::Container),
@@ -25421,7 +26662,10 @@ pub mod dispatcher_server {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Object {
-    #[prost(oneof = "object::Object", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 150, 151")]
+    #[prost(
+        oneof = "object::Object",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 170, 9, 10, 150, 151"
+    )]
     pub object: ::core::option::Option<object::Object>,
 }
 /// Nested message and enum types in `Object`.
@@ -25444,6 +26688,8 @@ pub mod object {
         Payload(super::Payload),
         #[prost(message, tag = "8")]
         Container(super::Container),
+        #[prost(message, tag = "170")]
+        Certificate(super::HostCertificate),
         #[prost(message, tag = "9")]
         Revision(super::Revision),
         #[prost(message, tag = "10")]
@@ -25538,6 +26784,8 @@ pub struct ClusterState {
     pub next_root_issues: bool,
     #[prost(message, optional, tag = "7")]
     pub spec: ::core::option::Option<ClusterSpec>,
+    #[prost(message, optional, tag = "170")]
+    pub ingress: ::core::option::Option<IngressState>,
     /// 32-byte key with which managers encrypt their keys while autolock is enabled.
     #[prost(bytes = "vec", tag = "8")]
     pub unlock_key: ::prost::alloc::vec::Vec<u8>,
@@ -25887,6 +27135,7 @@ pub enum ObjectKind {
     Cluster = 6,
     Payload = 7,
     Container = 8,
+    Certificate = 170,
     Revision = 9,
     Volume = 10,
     Alert = 150,
@@ -25908,6 +27157,7 @@ impl ObjectKind {
             Self::Cluster => "OBJECT_KIND_CLUSTER",
             Self::Payload => "OBJECT_KIND_PAYLOAD",
             Self::Container => "OBJECT_KIND_CONTAINER",
+            Self::Certificate => "OBJECT_KIND_CERTIFICATE",
             Self::Revision => "OBJECT_KIND_REVISION",
             Self::Volume => "OBJECT_KIND_VOLUME",
             Self::Alert => "OBJECT_KIND_ALERT",
@@ -25926,6 +27176,7 @@ impl ObjectKind {
             "OBJECT_KIND_CLUSTER" => Some(Self::Cluster),
             "OBJECT_KIND_PAYLOAD" => Some(Self::Payload),
             "OBJECT_KIND_CONTAINER" => Some(Self::Container),
+            "OBJECT_KIND_CERTIFICATE" => Some(Self::Certificate),
             "OBJECT_KIND_REVISION" => Some(Self::Revision),
             "OBJECT_KIND_VOLUME" => Some(Self::Volume),
             "OBJECT_KIND_ALERT" => Some(Self::Alert),

@@ -1,0 +1,222 @@
+//! Validation of the routes and settings of the HTTP(S) ingress.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use ipnet::IpNet;
+use tonic::codegen::http::{HeaderName, HeaderValue, Uri};
+
+use crate::api::time::std_duration;
+use crate::v1::{HttpRoute, IngressSettings, PayloadKind, PayloadReference, RouteTls};
+
+const HTTP_PORT: u16 = 80;
+const HTTPS_PORT: u16 = 443;
+/// Length limits of a host name and its labels (RFC 1035, section 2.3.4).
+const MAX_HOST_LEN: usize = 253;
+const MAX_LABEL_LEN: usize = 63;
+const MAX_PATH_LEN: usize = 1024;
+const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+/// Domains for which no public CA issues certificates.
+const PRIVATE_DOMAINS: [&str; 6] =
+    [".localhost", ".local", ".internal", ".lan", ".home.arpa", ".test"];
+/// Headers that frame a response or manage its connection.
+const RESERVED_HEADERS: [&str; 6] =
+    ["connection", "content-length", "keep-alive", "trailer", "transfer-encoding", "upgrade"];
+
+/// An invalid field of a route.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("invalid {field} {value:?}: expected {expected}")]
+pub struct RouteError {
+    /// Name of the field, as in a compose file.
+    pub field: &'static str,
+    /// The invalid value.
+    pub value: String,
+    /// Description of the valid values.
+    pub expected: &'static str,
+}
+
+fn require(
+    is_valid: bool,
+    field: &'static str,
+    value: impl ToString,
+    expected: &'static str,
+) -> Result<(), RouteError> {
+    if is_valid { Ok(()) } else { Err(RouteError { field, value: value.to_string(), expected }) }
+}
+
+/// Validates a host name or a wildcard for one label.
+///
+/// # Errors
+///
+/// Returns an error for anything else, including IP addresses and upper case letters.
+pub fn check_host(host: &str) -> Result<(), RouteError> {
+    let is_label = |label: &str| {
+        (1..=MAX_LABEL_LEN).contains(&label.len())
+            && label.trim_matches('-') == label
+            && label.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
+    };
+    let name = host.strip_prefix("*.").unwrap_or(host);
+    let is_numeric = name.rsplit('.').take(1).flat_map(str::bytes).all(|b| b.is_ascii_digit());
+    let is_valid = host.len() <= MAX_HOST_LEN && name.split('.').all(is_label) && !is_numeric;
+    require(is_valid, "host", host, "a DNS name such as shop.example.com or *.example.com")
+}
+
+/// Returns whether a host is only meaningful on a private network.
+#[must_use]
+pub fn is_private_host(host: &str) -> bool {
+    !host.contains('.') || PRIVATE_DOMAINS.iter().any(|domain| host.ends_with(domain))
+}
+
+/// Parses an IP address or a CIDR range.
+#[must_use]
+pub fn parse_range(text: &str) -> Option<IpNet> {
+    text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from))
+}
+
+fn check_ranges(field: &'static str, ranges: &[String]) -> Result<(), RouteError> {
+    let expected = "an IP address or a range such as 10.0.0.0/8";
+    ranges.iter().try_for_each(|text| require(parse_range(text).is_some(), field, text, expected))
+}
+
+fn is_path_prefix(path: &str) -> bool {
+    let is_segment = |segment: &str| {
+        !matches!(segment, "" | "." | "..")
+            && segment
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b"-._~@:+".contains(&byte))
+    };
+    let rest = path.strip_prefix('/').filter(|_| path.len() <= MAX_PATH_LEN);
+    rest.is_some_and(|rest| rest.is_empty() || rest.split('/').all(is_segment))
+}
+
+impl HttpRoute {
+    /// Returns the secrets that the route uses.
+    pub fn secrets(&self) -> impl Iterator<Item = &PayloadReference> {
+        [&self.certificate, &self.key, &self.basic_auth].into_iter().flatten()
+    }
+
+    /// Returns the secrets that the route uses, for modification.
+    pub fn secrets_mut(&mut self) -> impl Iterator<Item = &mut PayloadReference> {
+        [&mut self.certificate, &mut self.key, &mut self.basic_auth].into_iter().flatten()
+    }
+
+    /// Returns the container port, or `None` for a redirect.
+    #[must_use]
+    pub fn target_port(&self) -> Option<u16> {
+        u16::try_from(self.port).ok().filter(|port| *port != 0 && self.redirect.is_empty())
+    }
+
+    /// Returns the route's public URL.
+    #[must_use]
+    pub fn url(&self, settings: &IngressSettings) -> String {
+        let [http, https] = settings.ports();
+        let (scheme, port, default) = match self.tls() {
+            RouteTls::None => ("http", http, HTTP_PORT),
+            _ => ("https", https, HTTPS_PORT),
+        };
+        let port = if port == default { String::new() } else { format!(":{port}") };
+        format!("{scheme}://{}{port}{}", self.host, self.path.trim_end_matches('/'))
+    }
+
+    /// Validates the route.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first invalid field.
+    pub fn check(&self) -> Result<(), RouteError> {
+        check_host(&self.host)?;
+        let expected = "a prefix such as /api, without wildcards, escapes or dot segments";
+        require(is_path_prefix(&self.path), "path", &self.path, expected)?;
+        self.check_target()?;
+        self.check_tls()?;
+        check_ranges("allow", &self.allow)?;
+        for (name, value) in &self.headers {
+            let header = name.parse::<HeaderName>();
+            let is_valid = header.is_ok_and(|name| !RESERVED_HEADERS.contains(&name.as_str()));
+            require(is_valid, "headers", name, "the name of an end-to-end header")?;
+            require(value.parse::<HeaderValue>().is_ok(), "headers", value, "one line of text")?;
+        }
+        let cookie = &self.sticky_cookie;
+        let is_token = cookie.is_empty() || cookie.parse::<HeaderName>().is_ok();
+        require(is_token, "sticky_cookie", cookie, "a cookie name")?;
+        for (field, timeout, may_be_zero) in [
+            ("response_timeout", &self.response_timeout, false),
+            ("idle_timeout", &self.idle_timeout, false),
+            ("hold_timeout", &self.hold_timeout, true),
+            ("drain_timeout", &self.drain_timeout, true),
+        ] {
+            let Some(timeout) = timeout.as_ref().map(std_duration) else { continue };
+            let is_valid = timeout <= MAX_TIMEOUT && (may_be_zero || !timeout.is_zero());
+            require(is_valid, field, format!("{timeout:?}"), "a positive duration up to 24h")?;
+        }
+        self.secrets().try_for_each(|used| {
+            require(used.kind == i32::from(PayloadKind::Secret), "secret", &used.name, "a secret")
+        })
+    }
+
+    fn check_target(&self) -> Result<(), RouteError> {
+        let status = self.redirect_status;
+        if self.redirect.is_empty() {
+            require(status == 0, "redirect_status", status, "it only together with redirect")?;
+            let expected = "a container port from 1 to 65535, or a redirect";
+            return require(self.target_port().is_some(), "port", self.port, expected);
+        }
+        let is_url = self.redirect.parse::<Uri>().is_ok_and(|url| {
+            matches!(url.scheme_str(), Some("http" | "https"))
+                && !self.redirect.contains(['?', '#'])
+        });
+        require(is_url, "redirect", &self.redirect, "an http or https URL without a query")?;
+        let is_redirect = matches!(status, 0 | 301..=303 | 307 | 308);
+        require(is_redirect, "redirect_status", status, "301, 302, 303, 307 or 308")
+    }
+
+    fn check_tls(&self) -> Result<(), RouteError> {
+        let tls = self.tls();
+        let is_complete = match tls {
+            RouteTls::Secret => self.certificate.is_some(),
+            _ => self.certificate.is_none() && self.key.is_none(),
+        };
+        let expected = "acme, internal or none without a secret, or a secret with a certificate";
+        require(is_complete, "tls", tls.name(), expected)?;
+        let expected = "internal, none or {secret: NAME} for a wildcard host, which the ACME \
+                        HTTP-01 challenge cannot validate";
+        require(tls != RouteTls::Acme || !self.host.starts_with('*'), "tls", tls.name(), expected)
+    }
+}
+
+impl RouteTls {
+    /// Returns the name that compose files and `ctl` use.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Acme => "acme",
+            Self::Internal => "internal",
+            Self::Secret => "secret",
+            Self::None => "none",
+        }
+    }
+}
+
+impl IngressSettings {
+    /// Returns the HTTP and HTTPS ports, with defaults applied.
+    #[must_use]
+    pub fn ports(&self) -> [u16; 2] {
+        [(self.http_port, HTTP_PORT), (self.https_port, HTTPS_PORT)].map(|(port, default)| {
+            u16::try_from(port).ok().filter(|port| *port != 0).unwrap_or(default)
+        })
+    }
+
+    /// Validates the settings.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first invalid field.
+    pub fn check(&self) -> Result<(), RouteError> {
+        for port in [self.http_port, self.https_port] {
+            require(u16::try_from(port).is_ok(), "port", port, "a number from 1 to 65535")?;
+        }
+        let [http, https] = self.ports();
+        require(http != https, "port", https, "different ports for HTTP and HTTPS")?;
+        check_ranges("trusted proxy", &self.trusted_proxies)
+    }
+}
