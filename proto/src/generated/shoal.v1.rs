@@ -3302,6 +3302,9 @@ pub struct StackPayload {
     pub external: bool,
     #[prost(bytes = "vec", tag = "4")]
     pub data: ::prost::alloc::vec::Vec<u8>,
+    /// Keep the data that the stack's payload of this name has, and ignore `data`. Set in responses.
+    #[prost(bool, tag = "130")]
+    pub keep_data: bool,
 }
 impl ::prost::Name for StackPayload {
     const NAME: &'static str = "StackPayload";
@@ -3327,7 +3330,8 @@ pub struct StackSpec {
     /// The stack's payloads. Their data is omitted in API responses.
     #[prost(message, repeated, tag = "5")]
     pub payloads: ::prost::alloc::vec::Vec<StackPayload>,
-    /// Compose file that the spec was loaded from, as HOST:PATH. Empty if there was no file.
+    /// Identifies the compose files. A deploy removes the services that the previous deploy declared
+    /// only if both have the same, non-empty value.
     #[prost(string, tag = "6")]
     pub source: ::prost::alloc::string::String,
     /// Full names of services whose profiles are not enabled. If already deployed, they are left
@@ -3353,7 +3357,7 @@ pub struct Stack {
     pub meta: ::core::option::Option<Meta>,
     #[prost(message, optional, tag = "3")]
     pub spec: ::core::option::Option<StackSpec>,
-    /// Deployment number, starting at 1.
+    /// Number of the latest revision, starting at 1. A deploy that changes nothing keeps it.
     #[prost(uint64, tag = "4")]
     pub revision: u64,
     #[prost(bool, tag = "5")]
@@ -10385,6 +10389,155 @@ pub mod node_ca_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// Compose files with the files and variables that they refer to.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ComposeProject {
+    /// Paths of the compose files in merge order. Defaults to the first entry of `files`.
+    #[prost(string, repeated, tag = "1")]
+    pub compose_files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Compose files, included files and env files. An upload may also contain the files of secrets,
+    /// configs and mounts, which are not returned later.
+    #[prost(message, repeated, tag = "2")]
+    pub files: ::prost::alloc::vec::Vec<ProjectFile>,
+    /// Variables for interpolation. They take precedence over a file named ".env".
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub variables: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Profiles to enable. Defaults to the variable COMPOSE_PROFILES.
+    #[prost(string, repeated, tag = "4")]
+    pub profiles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for ComposeProject {
+    const NAME: &'static str = "ComposeProject";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ComposeProject".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ComposeProject".into()
+    }
+}
+/// A file of a compose project.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProjectFile {
+    /// Path relative to the project directory, or an absolute path for a file outside it.
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    /// The file's contents.
+    #[prost(bytes = "vec", tag = "2")]
+    pub content: ::prost::alloc::vec::Vec<u8>,
+    /// Whether the file is executable when it is mounted.
+    #[prost(bool, tag = "3")]
+    pub executable: bool,
+}
+impl ::prost::Name for ProjectFile {
+    const NAME: &'static str = "ProjectFile";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ProjectFile".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ProjectFile".into()
+    }
+}
+/// A deployed project, and what became of the inputs that are not stored with it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StackSource {
+    /// The text files and variables that were used. Unset if they exceed the size limit.
+    #[prost(message, optional, tag = "1")]
+    pub project: ::core::option::Option<ComposeProject>,
+    /// Absolute path of the project directory on the machine that deployed it.
+    #[prost(string, tag = "2")]
+    pub directory: ::prost::alloc::string::String,
+    /// The file of each secret and config, keyed by "secret/NAME" or "config/NAME".
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub payload_files: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// The mounted project paths.
+    #[prost(message, repeated, tag = "4")]
+    pub mounts: ::prost::alloc::vec::Vec<SourceMount>,
+    /// The build sections.
+    #[prost(message, repeated, tag = "5")]
+    pub builds: ::prost::alloc::vec::Vec<SourceBuild>,
+}
+impl ::prost::Name for StackSource {
+    const NAME: &'static str = "StackSource";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StackSource".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StackSource".into()
+    }
+}
+/// How a mounted project path reached a service.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SourceMount {
+    /// Full service name.
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    /// Mount target in the container.
+    #[prost(string, tag = "2")]
+    pub target: ::prost::alloc::string::String,
+    /// The path, in the form of ProjectFile.path.
+    #[prost(string, tag = "3")]
+    pub path: ::prost::alloc::string::String,
+    /// Whether the path is a single file.
+    #[prost(bool, tag = "4")]
+    pub is_file: bool,
+    /// Digest of the files, if they were copied or are the input of a job.
+    #[prost(string, tag = "5")]
+    pub digest: ::prost::alloc::string::String,
+    /// The path on the node, if it is mounted directly.
+    #[prost(string, tag = "6")]
+    pub host_path: ::prost::alloc::string::String,
+    /// ID of the node that has `host_path`. Empty if every node has its own.
+    #[prost(string, tag = "7")]
+    pub node_id: ::prost::alloc::string::String,
+    /// The volume that holds the path, if any.
+    #[prost(string, tag = "8")]
+    pub volume: ::prost::alloc::string::String,
+    /// Location of the path in `volume`.
+    #[prost(string, tag = "9")]
+    pub subpath: ::prost::alloc::string::String,
+    /// Whether the mount is read-only.
+    #[prost(bool, tag = "10")]
+    pub read_only: bool,
+}
+impl ::prost::Name for SourceMount {
+    const NAME: &'static str = "SourceMount";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.SourceMount".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.SourceMount".into()
+    }
+}
+/// The result of a build section.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SourceBuild {
+    /// Hash of the section's settings.
+    #[prost(string, tag = "1")]
+    pub fingerprint: ::prost::alloc::string::String,
+    /// Digest of the image. Empty if the deploy did not build it.
+    #[prost(string, tag = "2")]
+    pub digest: ::prost::alloc::string::String,
+}
+impl ::prost::Name for SourceBuild {
+    const NAME: &'static str = "SourceBuild";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.SourceBuild".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.SourceBuild".into()
+    }
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UnlockRequest {
     #[prost(string, tag = "1")]
@@ -11025,6 +11178,12 @@ pub struct DeployStackRequest {
     /// Choice for volumes that several replicas write to and for which none has been made.
     #[prost(enumeration = "VolumeReplicas", tag = "5")]
     pub volume_replicas: i32,
+    /// Fail with ABORTED unless this is the stack's latest revision. 0 requires a new stack.
+    #[prost(uint64, optional, tag = "130")]
+    pub expected_revision: ::core::option::Option<u64>,
+    /// The source to store with the revision.
+    #[prost(message, optional, tag = "131")]
+    pub source: ::core::option::Option<StackSource>,
 }
 impl ::prost::Name for DeployStackRequest {
     const NAME: &'static str = "DeployStackRequest";
@@ -11060,6 +11219,12 @@ pub struct DeployStackResponse {
     /// Public URLs of the stack's HTTP(S) routes.
     #[prost(string, repeated, tag = "170")]
     pub urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The revision that undoes this deployment, or 0 if the stack is new or unchanged.
+    #[prost(uint64, tag = "130")]
+    pub previous_revision: u64,
+    /// The services to pass to WatchRollout.
+    #[prost(message, repeated, tag = "131")]
+    pub awaited: ::prost::alloc::vec::Vec<AwaitedService>,
 }
 impl ::prost::Name for DeployStackResponse {
     const NAME: &'static str = "DeployStackResponse";
@@ -23940,6 +24105,1841 @@ impl ::prost::Name for ProxyUpdate {
         "/shoal.v1.ProxyUpdate".into()
     }
 }
+/// Selects a stack.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetStackRequest {
+    /// Stack name or ID.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+}
+impl ::prost::Name for GetStackRequest {
+    const NAME: &'static str = "GetStackRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetStackRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetStackRequest".into()
+    }
+}
+/// A stack and its services.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetStackResponse {
+    /// The stack.
+    #[prost(message, optional, tag = "1")]
+    pub stack: ::core::option::Option<Stack>,
+    /// The stack's services.
+    #[prost(message, repeated, tag = "2")]
+    pub services: ::prost::alloc::vec::Vec<Service>,
+}
+impl ::prost::Name for GetStackResponse {
+    const NAME: &'static str = "GetStackResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetStackResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetStackResponse".into()
+    }
+}
+/// Selects the revisions to list.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListStackRevisionsRequest {
+    /// Stack name or ID. Empty for all stacks.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Maximum number of revisions. Defaults to 100.
+    #[prost(uint32, tag = "2")]
+    pub limit: u32,
+}
+impl ::prost::Name for ListStackRevisionsRequest {
+    const NAME: &'static str = "ListStackRevisionsRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListStackRevisionsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListStackRevisionsRequest".into()
+    }
+}
+/// A list of revisions.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListStackRevisionsResponse {
+    /// The revisions, newest first.
+    #[prost(message, repeated, tag = "1")]
+    pub revisions: ::prost::alloc::vec::Vec<StackRevisionSummary>,
+}
+impl ::prost::Name for ListStackRevisionsResponse {
+    const NAME: &'static str = "ListStackRevisionsResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListStackRevisionsResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListStackRevisionsResponse".into()
+    }
+}
+/// Describes a revision without revealing any of its values.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StackRevisionSummary {
+    /// Stack name.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Revision number, starting at 1.
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+    /// When the revision was recorded.
+    #[prost(message, optional, tag = "3")]
+    pub created_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// The user who deployed it. Unset for changes that were made between deploys.
+    #[prost(message, optional, tag = "4")]
+    pub author: ::core::option::Option<Author>,
+    /// The cause, such as "deployed" or "rolled back to revision 3".
+    #[prost(string, tag = "5")]
+    pub origin: ::prost::alloc::string::String,
+    /// The changes in one line, such as "updated web; removed cache".
+    #[prost(string, tag = "6")]
+    pub description: ::prost::alloc::string::String,
+    /// Whether this is the stack's latest revision.
+    #[prost(bool, tag = "7")]
+    pub current: bool,
+    /// Whether the compose source is stored.
+    #[prost(bool, tag = "8")]
+    pub has_source: bool,
+}
+impl ::prost::Name for StackRevisionSummary {
+    const NAME: &'static str = "StackRevisionSummary";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StackRevisionSummary".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StackRevisionSummary".into()
+    }
+}
+/// Selects a revision.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetStackRevisionRequest {
+    /// Stack name or ID.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Revision number. Defaults to the latest.
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+    /// Revision to compare with. Defaults to the preceding retained revision, or to an empty stack.
+    #[prost(uint64, tag = "3")]
+    pub compare_to: u64,
+}
+impl ::prost::Name for GetStackRevisionRequest {
+    const NAME: &'static str = "GetStackRevisionRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetStackRevisionRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetStackRevisionRequest".into()
+    }
+}
+/// A revision with its source and changes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetStackRevisionResponse {
+    /// The revision.
+    #[prost(message, optional, tag = "1")]
+    pub revision: ::core::option::Option<StackRevisionSummary>,
+    /// The source, which can be edited and passed to Projects. Unset if it is not stored.
+    #[prost(message, optional, tag = "2")]
+    pub project: ::core::option::Option<ComposeProject>,
+    /// The differences from revision `compared_to`.
+    #[prost(message, repeated, tag = "3")]
+    pub changes: ::prost::alloc::vec::Vec<ObjectDiff>,
+    /// The revision that was compared with, or 0 for an empty stack.
+    #[prost(uint64, tag = "4")]
+    pub compared_to: u64,
+}
+impl ::prost::Name for GetStackRevisionResponse {
+    const NAME: &'static str = "GetStackRevisionResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetStackRevisionResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetStackRevisionResponse".into()
+    }
+}
+/// The changes to one object of a stack.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ObjectDiff {
+    /// "service", "network", "volume", "secret" or "config". A removed volume keeps its data.
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    /// The object's full name.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// What happens to the object.
+    #[prost(enumeration = "DiffAction", tag = "3")]
+    pub action: i32,
+    /// The changed fields. Empty for a removal.
+    #[prost(message, repeated, tag = "4")]
+    pub fields: ::prost::alloc::vec::Vec<FieldDiff>,
+}
+impl ::prost::Name for ObjectDiff {
+    const NAME: &'static str = "ObjectDiff";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ObjectDiff".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ObjectDiff".into()
+    }
+}
+/// A changed field. Secret data and environment values appear as "(hidden)".
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FieldDiff {
+    /// The field, such as "image" or "env.PORT".
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    /// The old value. Unset if the field is added.
+    #[prost(string, optional, tag = "2")]
+    pub before: ::core::option::Option<::prost::alloc::string::String>,
+    /// The new value. Unset if the field is removed.
+    #[prost(string, optional, tag = "3")]
+    pub after: ::core::option::Option<::prost::alloc::string::String>,
+}
+impl ::prost::Name for FieldDiff {
+    const NAME: &'static str = "FieldDiff";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.FieldDiff".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.FieldDiff".into()
+    }
+}
+/// The predicted effect of a deploy or rollback.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StackPlan {
+    /// Stack name.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// The stack's current revision, or 0 if it does not exist. Pass it as `expected_revision`.
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+    /// The changed objects. Empty if nothing would change.
+    #[prost(message, repeated, tag = "3")]
+    pub changes: ::prost::alloc::vec::Vec<ObjectDiff>,
+    /// The services whose tasks are affected.
+    #[prost(message, repeated, tag = "4")]
+    pub tasks: ::prost::alloc::vec::Vec<TaskPlan>,
+    /// Side effects that the user may not expect.
+    #[prost(string, repeated, tag = "5")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Services that are missing from the project but would be kept.
+    #[prost(string, repeated, tag = "6")]
+    pub orphaned_services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for StackPlan {
+    const NAME: &'static str = "StackPlan";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StackPlan".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StackPlan".into()
+    }
+}
+/// The predicted effect on the tasks of one service.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TaskPlan {
+    /// Full service name.
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    /// Number of additional tasks.
+    #[prost(uint32, tag = "2")]
+    pub start: u32,
+    /// Names of the tasks that would be replaced.
+    #[prost(string, repeated, tag = "3")]
+    pub restart: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Names of the tasks that would stop without a replacement.
+    #[prost(string, repeated, tag = "4")]
+    pub stop: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Number of tasks that no node can run.
+    #[prost(uint32, tag = "5")]
+    pub unschedulable: u32,
+    /// Why no node can run them.
+    #[prost(string, tag = "6")]
+    pub unschedulable_reason: ::prost::alloc::string::String,
+}
+impl ::prost::Name for TaskPlan {
+    const NAME: &'static str = "TaskPlan";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.TaskPlan".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.TaskPlan".into()
+    }
+}
+/// A deploy to simulate.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PlanStackRequest {
+    /// The request as it would be sent to Control.DeployStack.
+    #[prost(message, optional, tag = "1")]
+    pub deploy: ::core::option::Option<DeployStackRequest>,
+}
+impl ::prost::Name for PlanStackRequest {
+    const NAME: &'static str = "PlanStackRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.PlanStackRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.PlanStackRequest".into()
+    }
+}
+/// The result of a simulated deploy.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PlanStackResponse {
+    /// The predicted effect.
+    #[prost(message, optional, tag = "1")]
+    pub plan: ::core::option::Option<StackPlan>,
+    /// ID of the node that each of the stack's volumes would be on, by volume name.
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub volume_nodes: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
+impl ::prost::Name for PlanStackResponse {
+    const NAME: &'static str = "PlanStackResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.PlanStackResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.PlanStackResponse".into()
+    }
+}
+/// Selects the revision to restore.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RollbackStackRequest {
+    /// Stack name or ID.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Revision to restore. Defaults to the revision before the latest.
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+    /// Fail with ABORTED unless this is the stack's latest revision.
+    #[prost(uint64, optional, tag = "3")]
+    pub expected_revision: ::core::option::Option<u64>,
+    /// Return a plan and change nothing.
+    #[prost(bool, tag = "4")]
+    pub dry_run: bool,
+}
+impl ::prost::Name for RollbackStackRequest {
+    const NAME: &'static str = "RollbackStackRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RollbackStackRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RollbackStackRequest".into()
+    }
+}
+/// The result of a rollback.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RollbackStackResponse {
+    /// The revision that was restored.
+    #[prost(uint64, tag = "1")]
+    pub restored_revision: u64,
+    /// The changes. Unset for a dry run.
+    #[prost(message, optional, tag = "2")]
+    pub deployed: ::core::option::Option<DeployStackResponse>,
+    /// The predicted effect. Set only for a dry run.
+    #[prost(message, optional, tag = "3")]
+    pub plan: ::core::option::Option<StackPlan>,
+}
+impl ::prost::Name for RollbackStackResponse {
+    const NAME: &'static str = "RollbackStackResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RollbackStackResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RollbackStackResponse".into()
+    }
+}
+/// Selects the stack that is about to be deployed.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetDeployStateRequest {
+    /// Stack name.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+}
+impl ::prost::Name for GetDeployStateRequest {
+    const NAME: &'static str = "GetDeployStateRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetDeployStateRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetDeployStateRequest".into()
+    }
+}
+/// The cluster state that a deploy depends on.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetDeployStateResponse {
+    /// The stack's latest revision, or 0 if it does not exist.
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    /// StackSpec.source of that revision.
+    #[prost(string, tag = "2")]
+    pub source_id: ::prost::alloc::string::String,
+    /// The source of that revision, without `project`.
+    #[prost(message, optional, tag = "3")]
+    pub source: ::core::option::Option<StackSource>,
+    /// The current specs of the stack's services.
+    #[prost(message, repeated, tag = "4")]
+    pub services: ::prost::alloc::vec::Vec<ServiceSpec>,
+    /// Records of the stack's volumes and host paths, and of the host paths on the responding node.
+    #[prost(message, repeated, tag = "5")]
+    pub volumes: ::prost::alloc::vec::Vec<ClusterVolume>,
+    /// The ready nodes that have tasks of the stack.
+    #[prost(message, repeated, tag = "6")]
+    pub nodes: ::prost::alloc::vec::Vec<StackNode>,
+}
+impl ::prost::Name for GetDeployStateResponse {
+    const NAME: &'static str = "GetDeployStateResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetDeployStateResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetDeployStateResponse".into()
+    }
+}
+/// A node that has tasks of a stack.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StackNode {
+    /// Node ID.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// Node name.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// Full names of the tasks' services.
+    #[prost(string, repeated, tag = "3")]
+    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for StackNode {
+    const NAME: &'static str = "StackNode";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StackNode".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StackNode".into()
+    }
+}
+/// What happens to an object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum DiffAction {
+    Unspecified = 0,
+    Create = 1,
+    Update = 2,
+    Remove = 3,
+}
+impl DiffAction {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "DIFF_ACTION_UNSPECIFIED",
+            Self::Create => "DIFF_ACTION_CREATE",
+            Self::Update => "DIFF_ACTION_UPDATE",
+            Self::Remove => "DIFF_ACTION_REMOVE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "DIFF_ACTION_UNSPECIFIED" => Some(Self::Unspecified),
+            "DIFF_ACTION_CREATE" => Some(Self::Create),
+            "DIFF_ACTION_UPDATE" => Some(Self::Update),
+            "DIFF_ACTION_REMOVE" => Some(Self::Remove),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod stacks_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Reads, plans and rolls back stacks. To deploy compose files, use Projects.
+    #[derive(Debug, Clone)]
+    pub struct StacksClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl StacksClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> StacksClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> StacksClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            StacksClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns a stack and its services. The stack's spec can be passed to Control.DeployStack.
+        pub async fn get_stack(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetStackResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Stacks/GetStack");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Stacks", "GetStack"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the retained revisions, newest first.
+        pub async fn list_stack_revisions(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListStackRevisionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListStackRevisionsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Stacks/ListStackRevisions",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Stacks", "ListStackRevisions"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns a revision's compose source and its differences from another revision.
+        pub async fn get_stack_revision(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetStackRevisionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetStackRevisionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Stacks/GetStackRevision",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Stacks", "GetStackRevision"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Reports what Control.DeployStack would do, and changes nothing.
+        pub async fn plan_stack(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PlanStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PlanStackResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Stacks/PlanStack",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Stacks", "PlanStack"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Restores the services, images, networks, secrets and configs of a revision as one change, which
+        /// becomes a new revision. Does not wait for the rollout.
+        pub async fn rollback_stack(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RollbackStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RollbackStackResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Stacks/RollbackStack",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Stacks", "RollbackStack"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns what a client needs to convert a compose project to a spec. The stack need not exist.
+        pub async fn get_deploy_state(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetDeployStateRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetDeployStateResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Stacks/GetDeployState",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Stacks", "GetDeployState"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod stacks_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with StacksServer.
+    #[async_trait]
+    pub trait Stacks: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns a stack and its services. The stack's spec can be passed to Control.DeployStack.
+        async fn get_stack(
+            &self,
+            request: tonic::Request<super::GetStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetStackResponse>,
+            tonic::Status,
+        >;
+        /// Lists the retained revisions, newest first.
+        async fn list_stack_revisions(
+            &self,
+            request: tonic::Request<super::ListStackRevisionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListStackRevisionsResponse>,
+            tonic::Status,
+        >;
+        /// Returns a revision's compose source and its differences from another revision.
+        async fn get_stack_revision(
+            &self,
+            request: tonic::Request<super::GetStackRevisionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetStackRevisionResponse>,
+            tonic::Status,
+        >;
+        /// Reports what Control.DeployStack would do, and changes nothing.
+        async fn plan_stack(
+            &self,
+            request: tonic::Request<super::PlanStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PlanStackResponse>,
+            tonic::Status,
+        >;
+        /// Restores the services, images, networks, secrets and configs of a revision as one change, which
+        /// becomes a new revision. Does not wait for the rollout.
+        async fn rollback_stack(
+            &self,
+            request: tonic::Request<super::RollbackStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RollbackStackResponse>,
+            tonic::Status,
+        >;
+        /// Returns what a client needs to convert a compose project to a spec. The stack need not exist.
+        async fn get_deploy_state(
+            &self,
+            request: tonic::Request<super::GetDeployStateRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetDeployStateResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Reads, plans and rolls back stacks. To deploy compose files, use Projects.
+    #[derive(Debug)]
+    pub struct StacksServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> StacksServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for StacksServer<T>
+    where
+        T: Stacks,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/shoal.v1.Stacks/GetStack" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetStackSvc<T: Stacks>(pub Arc<T>);
+                    impl<T: Stacks> tonic::server::UnaryService<super::GetStackRequest>
+                    for GetStackSvc<T> {
+                        type Response = super::GetStackResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetStackRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Stacks>::get_stack(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetStackSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Stacks/ListStackRevisions" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListStackRevisionsSvc<T: Stacks>(pub Arc<T>);
+                    impl<
+                        T: Stacks,
+                    > tonic::server::UnaryService<super::ListStackRevisionsRequest>
+                    for ListStackRevisionsSvc<T> {
+                        type Response = super::ListStackRevisionsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListStackRevisionsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Stacks>::list_stack_revisions(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListStackRevisionsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Stacks/GetStackRevision" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetStackRevisionSvc<T: Stacks>(pub Arc<T>);
+                    impl<
+                        T: Stacks,
+                    > tonic::server::UnaryService<super::GetStackRevisionRequest>
+                    for GetStackRevisionSvc<T> {
+                        type Response = super::GetStackRevisionResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetStackRevisionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Stacks>::get_stack_revision(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetStackRevisionSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Stacks/PlanStack" => {
+                    #[allow(non_camel_case_types)]
+                    struct PlanStackSvc<T: Stacks>(pub Arc<T>);
+                    impl<T: Stacks> tonic::server::UnaryService<super::PlanStackRequest>
+                    for PlanStackSvc<T> {
+                        type Response = super::PlanStackResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PlanStackRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Stacks>::plan_stack(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PlanStackSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Stacks/RollbackStack" => {
+                    #[allow(non_camel_case_types)]
+                    struct RollbackStackSvc<T: Stacks>(pub Arc<T>);
+                    impl<
+                        T: Stacks,
+                    > tonic::server::UnaryService<super::RollbackStackRequest>
+                    for RollbackStackSvc<T> {
+                        type Response = super::RollbackStackResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RollbackStackRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Stacks>::rollback_stack(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RollbackStackSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Stacks/GetDeployState" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetDeployStateSvc<T: Stacks>(pub Arc<T>);
+                    impl<
+                        T: Stacks,
+                    > tonic::server::UnaryService<super::GetDeployStateRequest>
+                    for GetDeployStateSvc<T> {
+                        type Response = super::GetDeployStateResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetDeployStateRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Stacks>::get_deploy_state(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetDeployStateSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for StacksServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "shoal.v1.Stacks";
+    impl<T> tonic::server::NamedService for StacksServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// A problem at a position in a project's file.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProjectDiagnostic {
+    /// Whether the problem prevents a deploy.
+    #[prost(enumeration = "DiagnosticSeverity", tag = "1")]
+    pub severity: i32,
+    /// The file, in the form of ProjectFile.path.
+    #[prost(string, tag = "2")]
+    pub file: ::prost::alloc::string::String,
+    /// Line number, starting at 1.
+    #[prost(uint32, tag = "3")]
+    pub line: u32,
+    /// Column in characters, starting at 1.
+    #[prost(uint32, tag = "4")]
+    pub column: u32,
+    /// Description of the problem.
+    #[prost(string, tag = "5")]
+    pub message: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ProjectDiagnostic {
+    const NAME: &'static str = "ProjectDiagnostic";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ProjectDiagnostic".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ProjectDiagnostic".into()
+    }
+}
+/// Options for planning and deploying a project.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProjectOptions {
+    /// Also remove services that were deployed to the stack from other compose files.
+    #[prost(bool, tag = "1")]
+    pub prune: bool,
+    /// Resolve all image tags again. By default, a service keeps its digest until its image changes.
+    #[prost(bool, tag = "2")]
+    pub resolve_images: bool,
+    /// Fail with ABORTED unless this is the stack's latest revision. 0 requires a new stack.
+    #[prost(uint64, optional, tag = "3")]
+    pub expected_revision: ::core::option::Option<u64>,
+}
+impl ::prost::Name for ProjectOptions {
+    const NAME: &'static str = "ProjectOptions";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ProjectOptions".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ProjectOptions".into()
+    }
+}
+/// A project to check.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ValidateProjectRequest {
+    /// Stack name. Defaults to the name in the project.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// The project.
+    #[prost(message, optional, tag = "2")]
+    pub project: ::core::option::Option<ComposeProject>,
+}
+impl ::prost::Name for ValidateProjectRequest {
+    const NAME: &'static str = "ValidateProjectRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ValidateProjectRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ValidateProjectRequest".into()
+    }
+}
+/// The result of a check.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ValidateProjectResponse {
+    /// Whether there are no errors.
+    #[prost(bool, tag = "1")]
+    pub valid: bool,
+    /// Errors and warnings.
+    #[prost(message, repeated, tag = "2")]
+    pub diagnostics: ::prost::alloc::vec::Vec<ProjectDiagnostic>,
+    /// Stack name, if the project is valid.
+    #[prost(string, tag = "3")]
+    pub stack: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ValidateProjectResponse {
+    const NAME: &'static str = "ValidateProjectResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ValidateProjectResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ValidateProjectResponse".into()
+    }
+}
+/// A project whose deploy is to be simulated.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PlanProjectRequest {
+    /// Stack name. Defaults to the name in the project.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// The project.
+    #[prost(message, optional, tag = "2")]
+    pub project: ::core::option::Option<ComposeProject>,
+    /// Options for the deploy.
+    #[prost(message, optional, tag = "3")]
+    pub options: ::core::option::Option<ProjectOptions>,
+}
+impl ::prost::Name for PlanProjectRequest {
+    const NAME: &'static str = "PlanProjectRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.PlanProjectRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.PlanProjectRequest".into()
+    }
+}
+/// The result of a simulated deploy.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PlanProjectResponse {
+    /// The predicted effect. Unset if `diagnostics` has errors.
+    #[prost(message, optional, tag = "1")]
+    pub plan: ::core::option::Option<StackPlan>,
+    /// Errors and warnings.
+    #[prost(message, repeated, tag = "2")]
+    pub diagnostics: ::prost::alloc::vec::Vec<ProjectDiagnostic>,
+}
+impl ::prost::Name for PlanProjectResponse {
+    const NAME: &'static str = "PlanProjectResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.PlanProjectResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.PlanProjectResponse".into()
+    }
+}
+/// A project to deploy.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DeployProjectRequest {
+    /// Stack name. Defaults to the name in the project.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// The project.
+    #[prost(message, optional, tag = "2")]
+    pub project: ::core::option::Option<ComposeProject>,
+    /// Options for the deploy.
+    #[prost(message, optional, tag = "3")]
+    pub options: ::core::option::Option<ProjectOptions>,
+}
+impl ::prost::Name for DeployProjectRequest {
+    const NAME: &'static str = "DeployProjectRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.DeployProjectRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.DeployProjectRequest".into()
+    }
+}
+/// The result of a deploy.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DeployProjectResponse {
+    /// The stack and the changes to it.
+    #[prost(message, optional, tag = "1")]
+    pub deployed: ::core::option::Option<DeployStackResponse>,
+    /// Warnings about the project's files.
+    #[prost(message, repeated, tag = "2")]
+    pub diagnostics: ::prost::alloc::vec::Vec<ProjectDiagnostic>,
+}
+impl ::prost::Name for DeployProjectResponse {
+    const NAME: &'static str = "DeployProjectResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.DeployProjectResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.DeployProjectResponse".into()
+    }
+}
+/// Whether a diagnostic prevents a deploy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum DiagnosticSeverity {
+    Unspecified = 0,
+    Error = 1,
+    Warning = 2,
+}
+impl DiagnosticSeverity {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "DIAGNOSTIC_SEVERITY_UNSPECIFIED",
+            Self::Error => "DIAGNOSTIC_SEVERITY_ERROR",
+            Self::Warning => "DIAGNOSTIC_SEVERITY_WARNING",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "DIAGNOSTIC_SEVERITY_UNSPECIFIED" => Some(Self::Unspecified),
+            "DIAGNOSTIC_SEVERITY_ERROR" => Some(Self::Error),
+            "DIAGNOSTIC_SEVERITY_WARNING" => Some(Self::Warning),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod projects_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Validates, plans and deploys compose projects with the caller's permissions.
+    ///
+    /// Files and variables come only from the request. If the stack exists, the request may omit the
+    /// files of its secrets, configs and mounts, which then keep their contents. Images are not built: a
+    /// service whose build section is unchanged keeps its image.
+    #[derive(Debug, Clone)]
+    pub struct ProjectsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl ProjectsClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> ProjectsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ProjectsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            ProjectsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Checks a project's syntax and the files that it refers to.
+        pub async fn validate_project(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ValidateProjectRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ValidateProjectResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Projects/ValidateProject",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Projects", "ValidateProject"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Reports what DeployProject would do, and changes nothing.
+        pub async fn plan_project(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PlanProjectRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PlanProjectResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Projects/PlanProject",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Projects", "PlanProject"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Deploys a project without waiting for the rollout. An invalid project fails with
+        /// INVALID_ARGUMENT; PlanProject returns the same problems as diagnostics.
+        pub async fn deploy_project(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeployProjectRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeployProjectResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Projects/DeployProject",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Projects", "DeployProject"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod projects_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with ProjectsServer.
+    #[async_trait]
+    pub trait Projects: std::marker::Send + std::marker::Sync + 'static {
+        /// Checks a project's syntax and the files that it refers to.
+        async fn validate_project(
+            &self,
+            request: tonic::Request<super::ValidateProjectRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ValidateProjectResponse>,
+            tonic::Status,
+        >;
+        /// Reports what DeployProject would do, and changes nothing.
+        async fn plan_project(
+            &self,
+            request: tonic::Request<super::PlanProjectRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PlanProjectResponse>,
+            tonic::Status,
+        >;
+        /// Deploys a project without waiting for the rollout. An invalid project fails with
+        /// INVALID_ARGUMENT; PlanProject returns the same problems as diagnostics.
+        async fn deploy_project(
+            &self,
+            request: tonic::Request<super::DeployProjectRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeployProjectResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Validates, plans and deploys compose projects with the caller's permissions.
+    ///
+    /// Files and variables come only from the request. If the stack exists, the request may omit the
+    /// files of its secrets, configs and mounts, which then keep their contents. Images are not built: a
+    /// service whose build section is unchanged keeps its image.
+    #[derive(Debug)]
+    pub struct ProjectsServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> ProjectsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for ProjectsServer<T>
+    where
+        T: Projects,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/shoal.v1.Projects/ValidateProject" => {
+                    #[allow(non_camel_case_types)]
+                    struct ValidateProjectSvc<T: Projects>(pub Arc<T>);
+                    impl<
+                        T: Projects,
+                    > tonic::server::UnaryService<super::ValidateProjectRequest>
+                    for ValidateProjectSvc<T> {
+                        type Response = super::ValidateProjectResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ValidateProjectRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Projects>::validate_project(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ValidateProjectSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Projects/PlanProject" => {
+                    #[allow(non_camel_case_types)]
+                    struct PlanProjectSvc<T: Projects>(pub Arc<T>);
+                    impl<
+                        T: Projects,
+                    > tonic::server::UnaryService<super::PlanProjectRequest>
+                    for PlanProjectSvc<T> {
+                        type Response = super::PlanProjectResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PlanProjectRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Projects>::plan_project(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PlanProjectSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Projects/DeployProject" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeployProjectSvc<T: Projects>(pub Arc<T>);
+                    impl<
+                        T: Projects,
+                    > tonic::server::UnaryService<super::DeployProjectRequest>
+                    for DeployProjectSvc<T> {
+                        type Response = super::DeployProjectResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DeployProjectRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Projects>::deploy_project(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeployProjectSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for ProjectsServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "shoal.v1.Projects";
+    impl<T> tonic::server::NamedService for ProjectsServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaftFrame {
     /// The sender's Raft member ID.
@@ -26664,7 +28664,7 @@ pub mod dispatcher_server {
 pub struct Object {
     #[prost(
         oneof = "object::Object",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 170, 9, 10, 150, 151"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 170, 9, 130, 10, 150, 151"
     )]
     pub object: ::core::option::Option<object::Object>,
 }
@@ -26692,6 +28692,8 @@ pub mod object {
         Certificate(super::HostCertificate),
         #[prost(message, tag = "9")]
         Revision(super::Revision),
+        #[prost(message, tag = "130")]
+        StackRevision(super::StackRevision),
         #[prost(message, tag = "10")]
         Volume(super::ClusterVolume),
         #[prost(message, tag = "150")]
@@ -26742,6 +28744,43 @@ impl ::prost::Name for Revision {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.Revision".into()
+    }
+}
+/// A recorded state of a stack. Its secrets, configs and project files are retained with it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StackRevision {
+    #[prost(message, optional, tag = "1")]
+    pub meta: ::core::option::Option<Meta>,
+    #[prost(string, tag = "2")]
+    pub stack_id: ::prost::alloc::string::String,
+    /// Revision number, starting at 1.
+    #[prost(uint64, tag = "3")]
+    pub number: u64,
+    /// All services of the stack. Networks are keyed by name, and payloads by the ID of their version.
+    #[prost(message, optional, tag = "4")]
+    pub snapshot: ::core::option::Option<StackSpec>,
+    /// Full names of the services in the snapshot that the deployed spec did not contain.
+    #[prost(string, repeated, tag = "5")]
+    pub undeclared: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "6")]
+    pub source: ::core::option::Option<StackSource>,
+    #[prost(message, optional, tag = "7")]
+    pub author: ::core::option::Option<Author>,
+    /// Cause of the revision, such as "deployed".
+    #[prost(string, tag = "8")]
+    pub origin: ::prost::alloc::string::String,
+    /// The changes in one line.
+    #[prost(string, tag = "9")]
+    pub description: ::prost::alloc::string::String,
+}
+impl ::prost::Name for StackRevision {
+    const NAME: &'static str = "StackRevision";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StackRevision".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StackRevision".into()
     }
 }
 /// Singleton object with cluster-wide state. It never leaves the managers; the control API exposes
@@ -27137,6 +29176,7 @@ pub enum ObjectKind {
     Container = 8,
     Certificate = 170,
     Revision = 9,
+    StackRevision = 130,
     Volume = 10,
     Alert = 150,
     Notifier = 151,
@@ -27159,6 +29199,7 @@ impl ObjectKind {
             Self::Container => "OBJECT_KIND_CONTAINER",
             Self::Certificate => "OBJECT_KIND_CERTIFICATE",
             Self::Revision => "OBJECT_KIND_REVISION",
+            Self::StackRevision => "OBJECT_KIND_STACK_REVISION",
             Self::Volume => "OBJECT_KIND_VOLUME",
             Self::Alert => "OBJECT_KIND_ALERT",
             Self::Notifier => "OBJECT_KIND_NOTIFIER",
@@ -27178,6 +29219,7 @@ impl ObjectKind {
             "OBJECT_KIND_CONTAINER" => Some(Self::Container),
             "OBJECT_KIND_CERTIFICATE" => Some(Self::Certificate),
             "OBJECT_KIND_REVISION" => Some(Self::Revision),
+            "OBJECT_KIND_STACK_REVISION" => Some(Self::StackRevision),
             "OBJECT_KIND_VOLUME" => Some(Self::Volume),
             "OBJECT_KIND_ALERT" => Some(Self::Alert),
             "OBJECT_KIND_NOTIFIER" => Some(Self::Notifier),
