@@ -114,6 +114,7 @@ fn cluster(nodes: u64) -> Store {
                 not_before: None,
                 failures: 0,
                 first_start: false,
+                untrusted_tag: false,
                 waiting_for: String::new(),
                 generic_resources: Vec::new(),
                 stop_reason: String::new(),

@@ -1,6 +1,7 @@
 //! The control API: serves cluster state, and validates each write and commits it as one change
 //! set.
 
+mod audit;
 mod cluster;
 mod control;
 mod error;
@@ -14,6 +15,7 @@ mod secrets_configs;
 mod server;
 mod services;
 mod stacks;
+mod tokens;
 mod view;
 mod volume_operations;
 mod volume_snapshots;
@@ -23,10 +25,12 @@ mod watch;
 use std::sync::Arc;
 use std::time::Duration;
 
+use shoal_core::access::Policy;
 use shoal_core::clock_random::Context;
 use shoal_core::store::{Changes, Store};
 use shoal_proto::NodeId;
 use shoal_proto::v1::Author;
+use shoal_rpc::auth::User;
 use tokio::sync::watch::Receiver;
 use tonic::{Request, Status};
 
@@ -51,7 +55,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct Api {
     shared: Arc<Shared>,
     /// The requesting user.
-    author: Option<Author>,
+    user: Option<User>,
 }
 
 struct Shared {
@@ -77,13 +81,25 @@ impl Api {
     ) -> Self {
         Self {
             shared: Arc::new(Shared { raft, broker, node, info, address, join, credentials }),
-            author: None,
+            user: None,
         }
     }
 
-    /// Returns a handle that attributes changes to `author`.
-    pub(crate) fn with_author(&self, author: Option<Author>) -> Self {
-        Self { shared: Arc::clone(&self.shared), author }
+    /// Returns a handle that acts on behalf of `user`.
+    pub(crate) fn with_user(&self, user: Option<User>) -> Self {
+        Self { shared: Arc::clone(&self.shared), user }
+    }
+
+    fn author(&self) -> Option<&Author> {
+        self.user.as_ref().map(|user| &user.author)
+    }
+
+    /// Checks that the user may make `changes`. See [`Policy::authorize_changes`].
+    fn authorize_changes(&self, store: &Store, changes: &mut Changes) -> Result<(), Status> {
+        match self.user.as_ref().filter(|user| !user.is_admin()) {
+            Some(user) => Ok(Policy::new(store, &user.access).authorize_changes(changes)?),
+            None => Ok(()),
+        }
     }
 
     /// Returns a linearizable snapshot that includes everything committed before the call.
@@ -113,7 +129,12 @@ impl Api {
         &self,
         decide: impl Fn(&Store, &mut Context<'_>, &mut Changes) -> Result<T, Status>,
     ) -> Result<(T, Store), Status> {
-        let (author, raft) = (self.author.as_ref(), &self.shared.raft);
-        transaction::commit_for(author, raft, self.store().await?, decide).await
+        let (author, raft) = (self.author(), &self.shared.raft);
+        transaction::commit_for(author, raft, self.store().await?, |store, context, changes| {
+            let decided = decide(store, context, changes)?;
+            self.authorize_changes(store, changes)?;
+            Ok(decided)
+        })
+        .await
     }
 }

@@ -17,6 +17,7 @@ mod volume;
 mod writers;
 
 pub use error::DeployError;
+pub use label::STACK_LABEL;
 pub use network_attachments::lan_port_warning;
 pub use service::{
     create_service, remove_service, roll_back_service, scale_service, update_service,

@@ -81,6 +81,7 @@ pub fn initial(
         update: UpdateStatus::default(),
         job: JobStatus::default(),
         registry_auth: None,
+        untrusted_tag: false,
     };
     if service.is_job() && !is_scheduled {
         begin_run(&mut service, context);

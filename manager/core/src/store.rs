@@ -16,6 +16,7 @@ mod invariants;
 mod kind;
 mod object;
 mod reference;
+mod token;
 mod unique_keys;
 mod volume;
 mod volume_index;
@@ -38,6 +39,7 @@ pub use object::{
     Attachment, Cluster, ColocatedTask, Container, Meta, Network, Node, Payload, Predecessor,
     Revision, RevisionId, Service, ServiceMode, Slot, Stack, Task, Vip,
 };
+pub use token::Token;
 pub use unique_keys::Claim;
 pub use volume::Volume;
 

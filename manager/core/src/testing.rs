@@ -248,6 +248,7 @@ pub(crate) fn service(number: u128, name: &str, replicas: u64) -> Service {
         update: UpdateStatus::default(),
         job: JobStatus::default(),
         registry_auth: None,
+        untrusted_tag: false,
     }
 }
 
@@ -323,6 +324,7 @@ pub(crate) fn task(number: u128, service: &Service, slot: u64) -> Task {
         not_before: None,
         failures: 0,
         first_start: false,
+        untrusted_tag: false,
         waiting_for: String::new(),
         generic_resources: Vec::new(),
         stop_reason: String::new(),

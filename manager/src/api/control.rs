@@ -168,7 +168,7 @@ impl Control for Api {
         request: Request<GetJoinTokenRequest>,
     ) -> Result<Response<GetJoinTokenResponse>, Status> {
         let request = request.into_inner();
-        let (role, author) = (request.role(), self.author.as_ref());
+        let (role, author) = (request.role(), self.author());
         let token = self.shared.join.token(role, request.rotate, author).await?;
         let mut addresses = nodes::manager_addresses(&self.shared.raft.store());
         if addresses.is_empty() {

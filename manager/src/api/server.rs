@@ -36,7 +36,9 @@ macro_rules! services {
 }
 
 services! {
+    audit_server::AuditServer,
     control_server::ControlServer,
+    tokens_server::TokensServer,
 }
 
 /// The manager's user-facing services. Each change is attributed to the request's author.
@@ -54,7 +56,7 @@ impl Service<Request<Body>> for AttributedApi {
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let user = request.extensions().get::<Principal>().and_then(Principal::user);
-        let api = self.0.with_author(user.cloned());
+        let api = self.0.with_user(user.cloned());
         dispatch(api, request)
     }
 }

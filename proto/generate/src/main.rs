@@ -8,6 +8,17 @@ use std::path::Path;
 
 use prost::Message as _;
 
+/// A `FileDescriptorSet` whose files stay encoded, because `prost_types` drops the `debug_redact`
+/// option.
+#[derive(prost::Message)]
+struct EncodedFiles {
+    #[prost(bytes = "vec", repeated, tag = "1")]
+    files: Vec<Vec<u8>>,
+}
+
+/// Field number of `FileDescriptorProto.source_code_info`.
+const SOURCE_CODE_INFO: u32 = 9;
+
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let proto = Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name("");
     let out = proto.join("src/generated");
@@ -15,7 +26,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .map(|entry| entry.map(|entry| entry.path()))
         .collect::<Result<Vec<_>, _>>()?;
     files.sort();
-    let mut descriptors = protox::compile(files, [proto.join("proto")])?;
+    let descriptors = protox::compile(&files, [proto.join("proto")])?;
     std::fs::create_dir_all(&out)?;
     // JSON encoding looks up a message's descriptor by type name.
     let mut config = prost_build::Config::new();
@@ -34,11 +45,16 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".shoal.v1.VolumeChunk")
         .out_dir(&out)
         .compile_fds_with_config(descriptors.clone(), config)?;
+    let mut compiler = protox::Compiler::new([proto.join("proto")])?;
+    compiler.include_imports(true).include_source_info(false).open_files(&files)?;
+    let mut embedded = EncodedFiles::decode(&*compiler.encode_file_descriptor_set())?;
     // Reflection serves the comments. The other source locations would only enlarge the binaries.
-    for info in descriptors.file.iter_mut().filter_map(|file| file.source_code_info.as_mut()) {
+    for (encoded, file) in embedded.files.iter_mut().zip(descriptors.file) {
+        let mut info = file.source_code_info.unwrap_or_default();
         info.location.retain(|location| location.leading_comments.is_some());
+        prost::encoding::message::encode(SOURCE_CODE_INFO, &info, encoded);
     }
-    std::fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
+    std::fs::write(out.join("descriptors.bin"), embedded.encode_to_vec())?;
     std::fs::write(sum::file_of(&proto), sum::sum(&proto)?)?;
     Ok(())
 }

@@ -5,12 +5,16 @@
 
 mod peer;
 mod principal;
+mod token;
 
 use http::Request;
+use shoal_proto::StatusExt as _;
+use shoal_proto::v1::ErrorReason;
 use tonic::Status;
 
 pub use self::peer::PeerAuth;
-pub use self::principal::Principal;
+pub use self::principal::{Principal, User};
+pub use self::token::{BearerToken, InvalidToken};
 use crate::identity::NodeIdentity;
 use crate::method::{Method, Permission};
 
@@ -43,9 +47,9 @@ pub fn authorize<B>(
 
     let method = Method::lookup(request.uri().path())?;
     match (&principal, method.permission) {
-        (Principal::Anonymous | Principal::Node(_), Join)
-        | (Principal::User(_), Operator | LocalOperator)
-        | (Principal::ForwardedUser(_), Operator) => {}
+        (Principal::Anonymous | Principal::Node(_), Join) => {}
+        (Principal::User(user), Operator | LocalOperator)
+        | (Principal::ForwardedUser(user), Operator) => check_role(user, method)?,
         (Principal::Node(peer), Node) => members.check_node(peer)?,
         (Principal::Node(peer), Manager | Operator) => members.check_manager(peer)?,
         (Principal::Anonymous, _) => return Err(certificate_required()),
@@ -56,6 +60,19 @@ pub fn authorize<B>(
     }
     request.extensions_mut().insert(principal);
     Ok(method)
+}
+
+fn check_role(user: &User, method: &Method) -> Result<(), Status> {
+    let (role, needed) = (user.access.role(), method.role);
+    if role >= needed {
+        return Ok(());
+    }
+    let message = format!(
+        "permission denied: {} needs the {needed} role, and {} has the {role} role",
+        method.name, user.author.user
+    );
+    let reason = ErrorReason::PermissionRequired;
+    Err(Status::permission_denied(message).with_object(reason, "role", &needed.to_string()))
 }
 
 /// Returns the node that sent an authorized request.

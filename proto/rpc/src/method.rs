@@ -4,6 +4,7 @@
 
 mod table;
 
+use shoal_proto::v1::UserRole;
 use tonic::Status;
 
 /// The principals that may call a method.
@@ -54,6 +55,10 @@ pub struct Method {
     pub name: &'static str,
     /// The principals that may call it.
     pub permission: Permission,
+    /// The lowest role with which a user may call it.
+    pub role: UserRole,
+    /// Whether a user's call is recorded as an event, even if it changes no cluster object.
+    pub is_audited: bool,
     /// Where it is served.
     pub route: Route,
     /// Whether the call runs to completion after the user's client disconnects.

@@ -103,6 +103,8 @@ ids! {
     CertificateId
     /// ID of a stack.
     StackId
+    /// ID of an API token.
+    TokenId
     /// ID of one occurrence of an alert.
     AlertId
     /// ID of a destination for alerts.

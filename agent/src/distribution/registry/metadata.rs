@@ -11,12 +11,13 @@ use serde_json::json;
 use shoal_core::store::{Payload, Store};
 use shoal_image::Digest;
 use shoal_manager::LeaderProxy;
+use shoal_proto::v1::UserRole;
 use shoal_proto::v1::control_client::ControlClient;
 use shoal_proto::v1::{
     Author, CreatePayloadRequest, PayloadKind, PayloadSpec, RemovePayloadRequest,
     UpdatePayloadRequest,
 };
-use shoal_rpc::auth::Principal;
+use shoal_rpc::auth::{Principal, User};
 use tonic::{Code, Request, Status};
 
 use super::error::RegistryError;
@@ -184,7 +185,9 @@ impl RequestContext<'_> {
         };
         let node = self.registry.shared.node.name.clone();
         let mut request = Request::new(message);
-        request.extensions_mut().insert(Principal::User(Author { user, node }));
+        request
+            .extensions_mut()
+            .insert(Principal::User(User::new(Author { user, node }, UserRole::Admin)));
         request
     }
 }

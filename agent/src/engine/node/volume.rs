@@ -220,7 +220,13 @@ impl Volumes {
             // Ignore errors, so that a container can still start on a full disk to free space.
             let _ = self.dir_holders.add(name, holder);
         }
+        self.report(name);
         Ok((source, is_renewed))
+    }
+
+    fn labels(&self, name: &str) -> BTreeMap<String, String> {
+        let text = fs::read(self.dir(name).join(LABELS)).unwrap_or_default();
+        serde_json::from_slice(&text).unwrap_or_default()
     }
 
     /// Releases a holder's volumes and unmounts those that are no longer used.
@@ -318,8 +324,6 @@ impl Volumes {
 
     fn volume(&self, name: String) -> Volume {
         let dir = self.dir.join(&name);
-        let labels = fs::read(dir.join(LABELS)).ok();
-        let labels = labels.and_then(|text| serde_json::from_slice(&text).ok());
         let metadata = fs::metadata(&dir).ok();
         let identity = self.identity(&name);
         let users = self.record_of(&identity.copy_id).into_iter().flat_map(|record| record.users);
@@ -327,7 +331,7 @@ impl Volumes {
             services: users.filter(|user| !user.former).map(|user| user.service).collect(),
             copy_id: identity.copy_id,
             is_stale: identity.stale,
-            labels: labels.unwrap_or_default(),
+            labels: self.labels(name),
             options: self.recorded(&name).unwrap_or_default().options,
             // Not every filesystem records the creation time.
             created: metadata

@@ -135,7 +135,7 @@ async fn image(node: &Node, task: &Task) -> Result<Image, TaskError> {
     let image =
         node.images.pull(&reference, &platform, &credentials, |_| {}).await.map_err(rejected)?;
     // Do not retag an existing image, whose tag may have moved to a newer one.
-    if is_new {
+    if is_new && !task.untrusted_tag {
         node.images.adopt_tag(&reference).await.map_err(rejected)?;
     }
     Ok(image)

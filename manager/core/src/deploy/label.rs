@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 
 use shoal_proto::v1::{Mount, PayloadKind, StackSpec};
 
-pub(super) const STACK_LABEL: &str = "com.docker.stack.namespace";
+/// The label that names the stack of an object.
+pub const STACK_LABEL: &str = "com.docker.stack.namespace";
 const LABELS: [&str; 2] = [STACK_LABEL, "com.docker.compose.project"];
 
 /// Labels every object that the stack creates with the stack name. External objects are left

@@ -37,6 +37,7 @@ pub(super) fn task(
         not_before: None,
         failures: 0,
         first_start: false,
+        untrusted_tag: service.untrusted_tag,
         waiting_for: String::new(),
         generic_resources: Vec::new(),
         stop_reason: String::new(),

@@ -131,6 +131,7 @@ impl From<&Service> for v1::Service {
             last_spec_version: service.last_spec_version,
             update: Some(service.update.clone()),
             job: Some(service.job.clone()),
+            untrusted_tag: service.untrusted_tag,
             registry_auth_id: text_of(&service.registry_auth),
         }
     }
@@ -160,6 +161,7 @@ impl TryFrom<v1::Service> for Service {
             last_spec_version: service.last_spec_version,
             update: service.update.unwrap_or_default(),
             job: service.job.unwrap_or_default(),
+            untrusted_tag: service.untrusted_tag,
             registry_auth: optional(&service.registry_auth_id, |text| Ok(text.parse()?))?,
         })
     }
@@ -251,6 +253,7 @@ impl From<&Task> for v1::Task {
             not_before: task.not_before,
             failures: task.failures,
             first_start: task.first_start,
+            untrusted_tag: task.untrusted_tag,
             waiting_for: task.waiting_for.clone(),
             generic_resources: task.generic_resources.clone(),
             stop_reason: task.stop_reason.clone(),
@@ -328,6 +331,7 @@ impl TryFrom<v1::Task> for Task {
             not_before: task.not_before,
             failures: task.failures,
             first_start: task.first_start,
+            untrusted_tag: task.untrusted_tag,
             waiting_for: task.waiting_for,
             generic_resources: task.generic_resources,
             stop_reason: task.stop_reason,

@@ -10,7 +10,7 @@ use imbl::OrdMap;
 use shoal_proto::v1::{self, object::Object as Wire};
 use shoal_proto::{
     AlertId, ContainerId, IdError, NetworkId, NodeId, NotifierId, PayloadId, ServiceId, StackId,
-    TaskId, VolumeId,
+    TaskId, TokenId, VolumeId,
 };
 
 use super::alert::{Alert, Notifier};
@@ -19,6 +19,7 @@ use super::convert::ConvertError;
 use super::object::{
     Cluster, Container, Meta, Network, Node, Payload, Revision, RevisionId, Service, Stack, Task,
 };
+use super::token::Token;
 use super::volume::Volume;
 
 /// The ID of a singleton object.
@@ -183,6 +184,8 @@ macro_rules! kinds {
 kinds! {
     /// The cluster.
     Cluster(_one: SingletonId = SingletonId) cluster "the cluster";
+    /// An API token.
+    Token(one: TokenId = one.id) tokens "token ";
     /// A node.
     Node(one: NodeId = one.id) nodes "node ";
     /// A stack.

@@ -127,6 +127,9 @@ pub struct Service {
     pub job: JobStatus,
     /// The service's own registry credentials, if any. See [`crate::image::registry_auth`].
     pub registry_auth: Option<PayloadId>,
+    /// Whether a deployer has chosen the digest for a tag that the deployer may not assign. Nodes
+    /// then do not adopt the tags of the service's images.
+    pub untrusted_tag: bool,
 }
 
 /// Returns the custom container name, which applies in addition to `NAME.SLOT`.
@@ -351,6 +354,8 @@ pub struct Task {
     pub failures: u32,
     /// Whether no earlier task in the slot has got past startup with this spec.
     pub first_start: bool,
+    /// See [`Service::untrusted_tag`].
+    pub untrusted_tag: bool,
     /// Reason why a ready task has not been started.
     pub waiting_for: String,
     /// Generic resources assigned by the scheduler.

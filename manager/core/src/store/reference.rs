@@ -8,7 +8,11 @@ use super::kind::{Key, Object};
 /// Returns the keys of all objects that `object` references.
 pub(super) fn for_object(object: &Object) -> Vec<Key> {
     match object {
-        Object::Cluster(_) | Object::Node(_) | Object::Stack(_) | Object::Volume(_) => Vec::new(),
+        Object::Cluster(_)
+        | Object::Token(_)
+        | Object::Node(_)
+        | Object::Stack(_)
+        | Object::Volume(_) => Vec::new(),
         Object::Network(network) => network.stack.map(Key::Stack).into_iter().collect(),
         Object::Payload(payload) => payload.stack.map(Key::Stack).into_iter().collect(),
         Object::Alert(_) | Object::Notifier(_) => Vec::new(),

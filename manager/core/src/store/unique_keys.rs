@@ -72,6 +72,7 @@ pub(super) fn for_object(object: &Object) -> Vec<Claim> {
     match object {
         Object::Node(node) if node.spec.name.is_empty() => Vec::new(),
         Object::Node(node) => vec![name(ObjectKind::Node, &node.spec.name)],
+        Object::Token(token) => vec![name(ObjectKind::Token, &token.name)],
         Object::Stack(stack) => vec![name(ObjectKind::Stack, &stack.spec.name)],
         Object::Notifier(notifier) => vec![name(ObjectKind::Notifier, &notifier.name)],
         Object::Alert(_) => Vec::new(),

@@ -1,4 +1,6 @@
-//! The entries of the method table.
+//! The entries of the method table. A user needs the admin role unless the entry names another.
+
+use shoal_proto::v1::UserRole;
 
 use super::Method;
 use super::Permission::{self, Join, LocalOperator, Operator};
@@ -7,6 +9,7 @@ use super::TargetField::{Header, Repeated, Single};
 
 /// The methods of each service.
 pub(super) const SERVICES: &[(&str, &[Method])] = &[
+    ("shoal.v1.Audit", AUDIT),
     ("shoal.v1.Blobs", BLOBS),
     ("shoal.v1.Builds", BUILDS),
     ("shoal.v1.Containers", CONTAINERS),
@@ -16,11 +19,14 @@ pub(super) const SERVICES: &[(&str, &[Method])] = &[
     ("shoal.v1.Lock", LOCK),
     ("shoal.v1.NodeCa", NODE_CA),
     ("shoal.v1.Raft", RAFT),
+    ("shoal.v1.Tokens", TOKENS),
     ("shoal.v1.VolumeTransfer", VOLUME_TRANSFER),
     ("shoal.v1.Volumes", VOLUMES),
     ("grpc.health.v1.Health", HEALTH),
     ("grpc.reflection.v1.ServerReflection", SERVER_REFLECTION),
 ];
+
+const AUDIT: &[Method] = &[rpc("RecordAuditEvents", Permission::Manager, Leader)];
 
 const BLOBS: &[Method] = &[rpc("ReadBlob", Permission::Node, Local)];
 
@@ -155,6 +161,14 @@ const NODE_CA: &[Method] = &[rpc("GetRoot", Join, Manager), rpc("IssueCertificat
 
 const RAFT: &[Method] = &[rpc("Step", Permission::Manager, Manager)];
 
+const TOKENS: &[Method] = &[
+    rpc("CreateToken", Operator, Leader),
+    rpc("ListTokens", Operator, Manager),
+    rpc("UpdateToken", Operator, Leader),
+    rpc("RevokeToken", Operator, Leader),
+    rpc("WhoAmI", Operator, Manager).viewer(),
+];
+
 const VOLUME_TRANSFER: &[Method] = &[rpc("ReadVolume", Permission::Node, Local).raw_bytes()];
 
 const VOLUMES: &[Method] = &[
@@ -178,10 +192,33 @@ const SERVER_REFLECTION: &[Method] = &[rpc("ServerReflectionInfo", LocalOperator
 /// operation half done.
 const fn rpc(name: &'static str, permission: Permission, route: Route) -> Method {
     let outlives_client = matches!(permission, Operator | LocalOperator);
-    Method { name, permission, route, outlives_client, field_limit: None }
+    Method {
+        name,
+        permission,
+        role: UserRole::Admin,
+        is_audited: false,
+        route,
+        outlives_client,
+        field_limit: None,
+    }
 }
 
 impl Method {
+    /// Opens a method that changes nothing to all roles. Its sensitive fields must be marked
+    /// `debug_redact`.
+    const fn viewer(self) -> Self {
+        Self { role: UserRole::Viewer, ..self }
+    }
+
+    /// Opens a method to deployers. It also needs a rule in `shoal_core::access::request`.
+    const fn deployer(self) -> Self {
+        Self { role: UserRole::Deployer, ..self }
+    }
+
+    const fn audited(self) -> Self {
+        Self { is_audited: true, ..self }
+    }
+
     /// Marks a long call that changes nothing, and is useless without its client.
     const fn cancel_on_disconnect(self) -> Self {
         Self { outlives_client: false, ..self }

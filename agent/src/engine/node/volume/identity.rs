@@ -10,9 +10,11 @@ use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use shoal_core::deploy::STACK_LABEL;
 use shoal_files::atomic;
 use shoal_files::fsync::sync_entry;
 use shoal_image::Digest;
+use shoal_proto::spec::volume::Kind;
 use shoal_proto::v1::VolumeCopy;
 use tokio::sync::watch;
 
@@ -95,7 +97,12 @@ impl Volumes {
     /// Describes a copy. Never accesses the data, which may be on an unresponsive file server.
     fn read_copy(&self, name: &str) -> Option<VolumeCopy> {
         if let Some(Identity { copy_id, stale, .. }) = Identity::read(&self.detached_file(name)) {
-            return Some(VolumeCopy { copy_id, stale, removed: !is_path(name), portable: false });
+            return Some(VolumeCopy {
+                copy_id,
+                stale,
+                removed: !is_path(name),
+                ..VolumeCopy::default()
+            });
         }
         self.volume_copy(name)
     }
@@ -103,7 +110,15 @@ impl Volumes {
     /// Describes the named volume, if it exists.
     pub(super) fn volume_copy(&self, name: &str) -> Option<VolumeCopy> {
         let Identity { copy_id, stale, .. } = self.has_volume(name).then(|| self.identity(name))?;
-        Some(VolumeCopy { copy_id, stale, removed: false, portable: self.is_portable(name) })
+        let kind = self.source(name).map(|source| source.kind);
+        Some(VolumeCopy {
+            copy_id,
+            stale,
+            removed: false,
+            portable: self.is_portable(name),
+            stack: self.labels(name).remove(STACK_LABEL).unwrap_or_default(),
+            external_storage: !matches!(kind, Ok(Kind::Dir | Kind::Memory)),
+        })
     }
 
     /// Returns whether a volume and its data directory exist.
