@@ -20129,6 +20129,67 @@ impl ::prost::Name for CopyToContainerRequest {
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForwardPortHeader {
+    /// Name or ID of a container, task or service.
+    #[prost(string, tag = "1")]
+    pub container: ::prost::alloc::string::String,
+    /// TCP port in the container.
+    #[prost(uint32, tag = "2")]
+    pub port: u32,
+}
+impl ::prost::Name for ForwardPortHeader {
+    const NAME: &'static str = "ForwardPortHeader";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ForwardPortHeader".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ForwardPortHeader".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForwardPortRequest {
+    #[prost(oneof = "forward_port_request::Part", tags = "1, 2")]
+    pub part: ::core::option::Option<forward_port_request::Part>,
+}
+/// Nested message and enum types in `ForwardPortRequest`.
+pub mod forward_port_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Part {
+        #[prost(message, tag = "1")]
+        Header(super::ForwardPortHeader),
+        /// Bytes to send to the container.
+        #[prost(bytes, tag = "2")]
+        Data(::prost::alloc::vec::Vec<u8>),
+    }
+}
+impl ::prost::Name for ForwardPortRequest {
+    const NAME: &'static str = "ForwardPortRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ForwardPortRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ForwardPortRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForwardPortResponse {
+    /// Bytes received from the container.
+    #[prost(bytes = "vec", tag = "1")]
+    pub data: ::prost::alloc::vec::Vec<u8>,
+}
+impl ::prost::Name for ForwardPortResponse {
+    const NAME: &'static str = "ForwardPortResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ForwardPortResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ForwardPortResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CommitContainerRequest {
     #[prost(string, tag = "1")]
     pub container: ::prost::alloc::string::String,
@@ -21229,6 +21290,35 @@ pub mod containers_client {
                 .insert(GrpcMethod::new("shoal.v1.Containers", "CopyToContainer"));
             self.inner.client_streaming(req, path, codec).await
         }
+        /// Relays one TCP connection to a port on the container's loopback interface. The first request
+        /// must be a header. Ending the request stream shuts the connection down for writing. The call ends
+        /// when the container closes the connection.
+        pub async fn forward_port(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<
+                Message = super::ForwardPortRequest,
+            >,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::ForwardPortResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Containers/ForwardPort",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Containers", "ForwardPort"));
+            self.inner.streaming(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -21518,6 +21608,22 @@ pub mod containers_server {
             request: tonic::Request<tonic::Streaming<super::CopyToContainerRequest>>,
         ) -> std::result::Result<
             tonic::Response<super::ContainerResponse>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the ForwardPort method.
+        type ForwardPortStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::ForwardPortResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Relays one TCP connection to a port on the container's loopback interface. The first request
+        /// must be a header. Ending the request stream shuts the connection down for writing. The call ends
+        /// when the container closes the connection.
+        async fn forward_port(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::ForwardPortRequest>>,
+        ) -> std::result::Result<
+            tonic::Response<Self::ForwardPortStream>,
             tonic::Status,
         >;
     }
@@ -22915,6 +23021,54 @@ pub mod containers_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.client_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Containers/ForwardPort" => {
+                    #[allow(non_camel_case_types)]
+                    struct ForwardPortSvc<T: Containers>(pub Arc<T>);
+                    impl<
+                        T: Containers,
+                    > tonic::server::StreamingService<super::ForwardPortRequest>
+                    for ForwardPortSvc<T> {
+                        type Response = super::ForwardPortResponse;
+                        type ResponseStream = T::ForwardPortStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                tonic::Streaming<super::ForwardPortRequest>,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Containers>::forward_port(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ForwardPortSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

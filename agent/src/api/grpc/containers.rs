@@ -163,6 +163,15 @@ impl Containers for ContainersApi {
         reply_stream(self.ops.exec_container(input(request)).await)
     }
 
+    type ForwardPortStream = ResponseStream<v1::ForwardPortResponse>;
+
+    async fn forward_port(
+        &self,
+        request: Request<Streaming<v1::ForwardPortRequest>>,
+    ) -> Reply<Self::ForwardPortStream> {
+        reply_stream(self.ops.forward_port(input(request)).await)
+    }
+
     async fn top_container(
         &self,
         request: Request<v1::ContainerRequest>,

@@ -5,6 +5,7 @@ mod commit;
 mod execs;
 mod files;
 mod inspect;
+mod port_forward;
 mod prune;
 mod stats;
 mod streams;

@@ -57,6 +57,7 @@ const CONTAINERS: &[Method] = &[
     rpc("ContainerLogs", Operator, Container(Single)).raw_bytes(),
     rpc("AttachContainer", Operator, Container(Header)).raw_bytes(),
     rpc("ExecContainer", Operator, Container(Header)).raw_bytes(),
+    rpc("ForwardPort", Operator, Container(Header)).raw_bytes(),
     rpc("TopContainer", Operator, Container(Single)),
     rpc("ContainerStats", Operator, Container(Repeated)),
     rpc("GetNodeNetwork", Operator, Node),

@@ -1,0 +1,84 @@
+//! Relays a TCP connection into a container's network namespace.
+
+use std::fs::File;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::os::fd::AsFd;
+use std::time::Duration;
+
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+use shoal_proto::v1::forward_port_request::Part;
+use shoal_proto::v1::{ForwardPortRequest, ForwardPortResponse};
+use tokio::io::AsyncWriteExt;
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::task::JoinSet;
+use tokio_stream::StreamExt;
+use tokio_util::io::ReaderStream;
+
+use super::ContainerOps;
+use crate::engine::ops::{OpError, OpStream};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_CHUNK_BYTES: usize = 64 << 10;
+
+impl ContainerOps {
+    pub(crate) async fn forward_port(
+        &self,
+        mut input: OpStream<ForwardPortRequest>,
+    ) -> Result<OpStream<ForwardPortResponse>, OpError> {
+        let first = input.next().await.transpose()?.and_then(|request| request.part);
+        let Some(Part::Header(header)) = first else {
+            return Err(OpError::Invalid("the first message must be a header".to_owned()));
+        };
+        let Ok(port @ 1..) = u16::try_from(header.port) else {
+            return Err(OpError::Invalid(format!("invalid port {}", header.port)));
+        };
+        let id = self.target(&header.container)?.id().to_owned();
+        let runtime = self.node().runtime.clone();
+        let netns = tokio::task::spawn_blocking(move || runtime.network_namespace(&id)).await??;
+        let failed = move |error: io::Error| {
+            OpError::Failed(format!(
+                "the connection to localhost:{port} in {} failed: {error}",
+                header.container
+            ))
+        };
+        let netns = File::open(netns.path()).map_err(&failed)?;
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, connect(netns, port)).await;
+        let stream = connected.unwrap_or_else(|elapsed| Err(elapsed.into())).map_err(&failed)?;
+        stream.set_nodelay(true).map_err(&failed)?;
+
+        let (reader, mut writer) = stream.into_split();
+        let mut upload = JoinSet::new();
+        upload.spawn(async move {
+            while let Some(Ok(ForwardPortRequest { part: Some(Part::Data(data)) })) =
+                input.next().await
+            {
+                writer.write_all(&data).await?;
+            }
+            writer.shutdown().await
+        });
+        Ok(Box::pin(ReaderStream::with_capacity(reader, MAX_CHUNK_BYTES).map(move |chunk| {
+            // Dropping the response stream aborts the upload.
+            let _upload = &upload;
+            chunk.map(|data| ForwardPortResponse { data: data.into() }).map_err(&failed)
+        })))
+    }
+}
+
+/// Connects to `port` on the IPv4 or else the IPv6 loopback address of the namespace `netns`.
+async fn connect(netns: File, port: u16) -> io::Result<TcpStream> {
+    // A socket stays in the namespace that it was created in, so a temporary thread is enough.
+    let open = move || -> io::Result<_> {
+        move_into_link_name_space(netns.as_fd(), Some(LinkNameSpaceType::Network))?;
+        Ok((TcpSocket::new_v4()?, TcpSocket::new_v6()))
+    };
+    let (done, opened) = tokio::sync::oneshot::channel();
+    std::thread::Builder::new().name("netns".to_owned()).spawn(move || drop(done.send(open())))?;
+    let (ipv4, ipv6) = opened.await.map_err(io::Error::other)??;
+    match (ipv4.connect((IpAddr::from(Ipv4Addr::LOCALHOST), port).into()).await, ipv6) {
+        (Err(error), Ok(ipv6)) => {
+            ipv6.connect((IpAddr::from(Ipv6Addr::LOCALHOST), port).into()).await.or(Err(error))
+        }
+        (result, _) => result,
+    }
+}
