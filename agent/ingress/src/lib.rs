@@ -1,1 +1,3 @@
 //! HTTP and HTTPS reverse proxy.
+
+pub mod proxy;

@@ -1,0 +1,157 @@
+//! The HTTP data path: TLS termination, routing, access checks and load balancing.
+//!
+//! It knows nothing about the cluster. Its owner supplies listeners and a stream of [`Change`]s. A
+//! change affects only requests that start afterward, and closes no client connection.
+
+mod activity;
+mod balancer;
+mod basic_auth;
+mod body;
+mod client_limits;
+mod config;
+mod endpoint;
+mod forward;
+mod handler;
+mod headers;
+mod listener;
+mod path;
+mod rejection;
+mod route_table;
+mod stats;
+#[cfg(test)]
+mod tests;
+mod tls;
+
+use std::collections::{BTreeMap, HashMap};
+use std::net::IpAddr;
+use std::sync::{Arc, Weak};
+
+use parking_lot::RwLock;
+use tokio::net::TcpListener;
+use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use self::balancer::Balancer;
+use self::client_limits::ClientLimits;
+pub use self::config::{CertificatePem, Change, ConfigError, Redirect, Route, Scheme, Settings};
+use self::endpoint::Endpoint;
+pub use self::endpoint::{Connector, DirectConnector};
+use self::route_table::RouteTable;
+pub use self::stats::{LATENCY_BUCKETS, RouteStats};
+use self::tls::Certificates;
+
+/// A reverse proxy. Clones share their configuration.
+///
+/// Connections to tasks are pooled per thread, so the proxy is fastest with one single-threaded
+/// runtime per core.
+#[derive(Clone)]
+pub struct Proxy(Arc<Shared>);
+
+struct Shared {
+    state: RwLock<State>,
+    certificates: Arc<Certificates>,
+    tls: TlsAcceptor,
+    connector: Arc<dyn Connector>,
+    access_log: Box<dyn Fn(String) + Send + Sync>,
+    limits: Arc<ClientLimits>,
+    connections: TaskTracker,
+    shutdown: CancellationToken,
+}
+
+#[derive(Default)]
+struct State {
+    settings: Settings,
+    routes: RouteTable,
+    services: HashMap<String, Arc<Balancer>>,
+    challenges: BTreeMap<String, String>,
+    /// Removed endpoints. Each request keeps its endpoint alive.
+    removed: Vec<Weak<Endpoint>>,
+}
+
+impl State {
+    fn drain(&mut self, endpoints: &[Arc<Endpoint>]) {
+        self.removed.retain(|endpoint| endpoint.strong_count() > 0);
+        for endpoint in endpoints {
+            endpoint.close_pools();
+            self.removed.push(Arc::downgrade(endpoint));
+        }
+    }
+}
+
+impl Proxy {
+    /// Creates a proxy without routes. `access_log` receives one JSON object per request, and must
+    /// not block.
+    ///
+    /// # Errors
+    /// Fails if TLS cannot be initialized.
+    pub fn new(
+        connector: Arc<dyn Connector>,
+        access_log: Box<dyn Fn(String) + Send + Sync>,
+    ) -> Result<Self, rustls::Error> {
+        let certificates = Arc::new(Certificates::default());
+        Ok(Self(Arc::new(Shared {
+            state: RwLock::default(),
+            tls: tls::acceptor(certificates.clone())?,
+            certificates,
+            connector,
+            access_log,
+            limits: Arc::default(),
+            connections: TaskTracker::new(),
+            shutdown: CancellationToken::new(),
+        })))
+    }
+
+    /// Applies `change`. The cost does not depend on the number of other hosts or services.
+    ///
+    /// # Errors
+    /// Fails, and changes nothing, if a route or certificate is invalid.
+    pub fn apply(&self, change: Change) -> Result<(), ConfigError> {
+        let state = &self.0.state;
+        match change {
+            Change::Settings(settings) => state.write().settings = settings,
+            Change::Routes { host, routes } => state.write().routes.set(host, routes)?,
+            Change::Endpoints { service, addresses } => {
+                let mut state = state.write();
+                let removed = state.services.entry(service).or_default().set(&addresses);
+                state.drain(&removed);
+            }
+            Change::RemoveService(service) => {
+                let mut state = state.write();
+                if let Some(balancer) = state.services.remove(&service) {
+                    state.drain(&balancer.close());
+                }
+            }
+            Change::Certificate { host, pem } => self.0.certificates.set(host, pem.as_ref())?,
+            Change::Challenges(challenges) => state.write().challenges = challenges,
+        }
+        Ok(())
+    }
+
+    /// Accepts connections until the future is dropped or the proxy shuts down. Connections that
+    /// were accepted continue on the current runtime.
+    pub async fn serve(&self, listener: TcpListener, scheme: Scheme) {
+        self.0.shutdown.run_until_cancelled(listener::accept(&self.0, listener, scheme)).await;
+    }
+
+    /// Returns the removed endpoints that still have requests or WebSockets in flight.
+    #[must_use]
+    pub fn draining(&self) -> Vec<IpAddr> {
+        let state = self.0.state.read();
+        state.removed.iter().filter_map(|endpoint| Some(endpoint.upgrade()?.address)).collect()
+    }
+
+    /// Stops accepting connections, asks the clients to disconnect, and waits until they have.
+    pub async fn shutdown(&self) {
+        self.0.shutdown.cancel();
+        self.0.connections.close();
+        self.0.connections.wait().await;
+    }
+
+    /// Returns the counters of every route. They survive changes to the route's options.
+    #[must_use]
+    pub fn stats(&self) -> Vec<RouteStats> {
+        let state = self.0.state.read();
+        state.routes.iter().map(|(host, route)| route.counters.read(host, &route.config)).collect()
+    }
+}

@@ -1,0 +1,101 @@
+//! Chooses a task for each request, and holds requests while a service has no task.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::endpoint::Endpoint;
+use super::rejection::Rejection;
+
+/// How long other endpoints are preferred after a failed attempt to connect.
+const AVOID_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The load balancer of one service.
+#[derive(Default)]
+pub(super) struct Balancer {
+    state: watch::Sender<State>,
+    turn: AtomicUsize,
+}
+
+#[derive(Default)]
+struct State {
+    endpoints: Vec<Arc<Endpoint>>,
+    /// When the service last had an endpoint.
+    emptied: Option<Instant>,
+}
+
+impl Balancer {
+    /// Replaces the endpoints, and returns those that were removed.
+    pub(super) fn set(&self, addresses: &[IpAddr]) -> Vec<Arc<Endpoint>> {
+        let mut previous = HashMap::new();
+        self.state.send_modify(|state| {
+            previous.extend(state.endpoints.drain(..).map(|endpoint| (endpoint.address, endpoint)));
+            if !previous.is_empty() {
+                state.emptied = Some(Instant::now());
+            }
+            state.endpoints.extend(addresses.iter().map(|address| {
+                previous.remove(address).unwrap_or_else(|| Arc::new(Endpoint::new(*address)))
+            }));
+        });
+        previous.into_values().collect()
+    }
+
+    /// Removes and returns all endpoints, and fails the requests that are being held.
+    pub(super) fn close(&self) -> Vec<Arc<Endpoint>> {
+        self.state.send_replace(State::default()).endpoints
+    }
+
+    /// Chooses the endpoint that `cookie` names, or else the less busy of the next two in turn. If
+    /// all endpoints are failing, chooses the endpoint that has had the longest time to recover.
+    pub(super) fn choose(&self, port: u16, cookie: Option<&str>) -> Option<Arc<Endpoint>> {
+        let state = self.state.borrow();
+        let endpoints = &state.endpoints;
+        if endpoints.len() <= 1 {
+            return endpoints.first().cloned();
+        }
+        let last_failure = |endpoint: &&Arc<Endpoint>| Some(endpoint.outage(port)?.last_failure);
+        let works = |endpoint: &&Arc<Endpoint>| {
+            last_failure(endpoint).is_none_or(|time| time.elapsed() > AVOID_INTERVAL)
+        };
+        let in_turn = || {
+            let (before, after) =
+                endpoints.split_at(self.turn.fetch_add(1, Relaxed) % endpoints.len());
+            let candidates = after.iter().chain(before).filter(works).take(2);
+            candidates.min_by_key(|endpoint| Arc::strong_count(&endpoint.pending))
+        };
+        let sticky =
+            cookie.and_then(|cookie| endpoints.iter().find(|endpoint| endpoint.cookie == cookie));
+        sticky
+            .filter(works)
+            .or_else(in_turn)
+            .or_else(|| endpoints.iter().min_by_key(last_failure))
+            .cloned()
+    }
+
+    /// Returns whether some endpoint has not failed since `time`.
+    pub(super) fn has_untried(&self, port: u16, time: Instant) -> bool {
+        let state = self.state.borrow();
+        state
+            .endpoints
+            .iter()
+            .any(|endpoint| endpoint.outage(port).is_none_or(|outage| outage.last_failure < time))
+    }
+
+    /// Waits for an endpoint, until `hold` after the service lost its last endpoint.
+    pub(super) async fn wait(&self, hold: Duration) -> Result<(), Rejection> {
+        let mut changes = self.state.subscribe();
+        let emptied = changes.borrow().emptied.ok_or(Rejection::NoTasks)?;
+        let changed =
+            changes.wait_for(|state| !state.endpoints.is_empty() || state.emptied.is_none());
+        match tokio::time::timeout(hold.saturating_sub(emptied.elapsed()), changed).await {
+            Ok(Ok(_)) => Ok(()),
+            _ => Err(Rejection::NoTasks),
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! The proxy's configuration.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use ipnet::IpNet;
+
+/// The protocol of a listener.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scheme {
+    /// HTTP/1.1, and HTTP/2 with prior knowledge.
+    Http,
+    /// HTTP/1.1 and HTTP/2 over TLS.
+    Https,
+}
+
+/// A change to the configuration. Hosts are in lower case; `*.example.com` matches one label.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Change {
+    /// Replaces the settings.
+    Settings(Settings),
+    /// Replaces all routes of a host.
+    Routes {
+        /// The host.
+        host: String,
+        /// Its routes. An empty list removes the host.
+        routes: Vec<Route>,
+    },
+    /// Replaces the endpoints of a service.
+    Endpoints {
+        /// The name that [`Route::service`] refers to.
+        service: String,
+        /// The addresses of its healthy tasks. When the list becomes empty, requests are held.
+        addresses: Vec<IpAddr>,
+    },
+    /// Removes a service. Its requests fail at once instead of being held.
+    RemoveService(String),
+    /// Replaces the certificate of a host.
+    Certificate {
+        /// The host, or `*` for all hosts without a certificate.
+        host: String,
+        /// The certificate, or `None` to remove it.
+        pem: Option<CertificatePem>,
+    },
+    /// Replaces the HTTP-01 key authorizations, keyed by token (RFC 8555, section 8.3).
+    Challenges(BTreeMap<String, String>),
+}
+
+/// Settings for all routes.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Settings {
+    /// The port to which HTTP requests are redirected. 0 means 443.
+    pub https_port: u16,
+    /// The peers whose `X-Forwarded-*` headers are accepted.
+    pub trusted_proxies: Vec<IpNet>,
+    /// Whether to log the requests of all routes.
+    pub access_log: bool,
+}
+
+/// How to serve a path prefix of a host.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Route {
+    /// The prefix, such as `/` or `/api`. It matches whole segments, and the longest prefix wins.
+    pub path: String,
+    /// The service that receives the requests.
+    pub service: String,
+    /// The container port.
+    pub port: u16,
+    /// Whether HTTP requests are redirected to HTTPS.
+    pub tls: bool,
+    /// Whether tasks receive all requests over HTTP/2. gRPC requests always use HTTP/2.
+    pub http2: bool,
+    /// Whether to remove the prefix from the path.
+    pub strip_prefix: bool,
+    /// A redirect to send instead of forwarding the request.
+    pub redirect: Option<Redirect>,
+    /// Headers to set on responses. An empty value removes the header.
+    pub response_headers: Vec<(String, String)>,
+    /// The permitted users, as an htpasswd file with bcrypt hashes.
+    pub basic_auth: Option<String>,
+    /// The permitted client addresses. An empty list permits all.
+    pub allow: Vec<IpNet>,
+    /// Maximum size of a request body in bytes.
+    pub max_body: Option<u64>,
+    /// Maximum time from the end of the request to the response headers. The default is 60 s.
+    pub response_timeout: Option<Duration>,
+    /// Maximum pause in a request body before the response starts. The default is 60 s.
+    pub idle_timeout: Option<Duration>,
+    /// How long after the start of an outage requests wait for a task. The default is 30 s.
+    pub hold_timeout: Option<Duration>,
+    /// Name of the cookie that keeps a client on one task.
+    pub sticky_cookie: Option<String>,
+    /// Whether to log the requests.
+    pub access_log: bool,
+}
+
+/// The target of a redirect route.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Redirect {
+    /// The URL, to which the path after the prefix and the query are appended.
+    pub url: String,
+    /// The status code. Anything but 3xx means 308.
+    pub status: u16,
+}
+
+/// A certificate and its private key.
+#[derive(Clone, Default, PartialEq)]
+pub struct CertificatePem {
+    /// The certificate chain in PEM format, leaf first.
+    pub chain: String,
+    /// The private key in PEM format.
+    pub key: String,
+}
+
+impl fmt::Debug for CertificatePem {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("CertificatePem").finish_non_exhaustive()
+    }
+}
+
+/// An invalid [`Change`].
+#[derive(Debug, thiserror::Error)]
+pub enum ConfigError {
+    /// A response header is malformed, or would change how the response is framed.
+    #[error("cannot set the response header {0:?}")]
+    Header(String),
+    /// A certificate or key is not in PEM format.
+    #[error("cannot read the certificate or its key: {0}")]
+    Pem(#[from] rustls::pki_types::pem::Error),
+    /// The key is unsupported or does not belong to the certificate.
+    #[error("cannot use the certificate: {0}")]
+    Certificate(#[from] rustls::Error),
+}

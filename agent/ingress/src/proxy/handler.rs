@@ -1,0 +1,279 @@
+//! Handles one request: routing, access checks, redirects and the exchange with a task.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use http::request::Parts;
+use http::uri::{self, Authority, PathAndQuery};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header};
+use hyper::body::{Body, Incoming};
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use serde_json::{Value, json};
+
+use super::Redirect;
+use super::activity::RequestActivity;
+use super::balancer::Balancer;
+use super::body::{Content, RequestBody, ResponseBody};
+use super::endpoint::Lease;
+use super::forward::Destination;
+use super::headers::{self, Origin};
+use super::listener::Connection;
+use super::rejection::Rejection;
+use super::route_table::ActiveRoute;
+
+const CHALLENGE_PREFIX: &str = "/.well-known/acme-challenge/";
+/// Maximum number of characters of a path or user agent in the access log.
+const MAX_LOGGED_CHARS: usize = 512;
+
+type Outcome = Result<Response<Content>, Rejection>;
+
+/// A routed request's snapshot of the configuration.
+struct Exchange<'a> {
+    connection: &'a Connection,
+    authority: Authority,
+    origin: Origin,
+    route: Arc<ActiveRoute>,
+    balancer: Option<Arc<Balancer>>,
+    https_port: u16,
+    is_logged: bool,
+}
+
+pub(super) async fn handle(
+    connection: &Connection,
+    request: Request<Incoming>,
+) -> Response<ResponseBody> {
+    let activity = RequestActivity::start(connection.activity.clone());
+    let (version, is_head) = (request.version(), request.method() == Method::HEAD);
+    let slot = connection.slot.for_request();
+    let outcome = match slot {
+        Some(_) => route(connection, request).await,
+        None => Err(Rejection::Overloaded),
+    };
+    let mut response = outcome.unwrap_or_else(Rejection::into_response);
+    *response.version_mut() = version;
+    if let (true, Content::Text(text)) = (is_head, response.body_mut()) {
+        *text = None;
+    }
+    if connection.shared.connections.is_closed() && version != Version::HTTP_2 {
+        response
+            .headers_mut()
+            .entry(header::CONNECTION)
+            .or_insert(HeaderValue::from_static("close"));
+    }
+    response.map(|content| ResponseBody::new(content, activity, slot))
+}
+
+async fn route(connection: &Connection, request: Request<Incoming>) -> Outcome {
+    let started = Instant::now();
+    let (mut head, body) = request.into_parts();
+    let authority = headers::validate(&mut head)?;
+    let exchange = {
+        let state = connection.shared.state.read();
+        let token = head.uri.path().strip_prefix(CHALLENGE_PREFIX);
+        if let Some(answer) = token.and_then(|token| state.challenges.get(token)) {
+            return Ok(Content::text(StatusCode::OK, answer.clone()));
+        }
+        let route = state.routes.find(authority.host(), head.uri.path())?.clone();
+        Exchange {
+            connection,
+            authority,
+            origin: Origin::of(connection, &head.headers, &state.settings.trusted_proxies),
+            balancer: state.services.get(&route.config.service).cloned(),
+            https_port: state.settings.https_port,
+            is_logged: state.settings.access_log || route.config.access_log,
+            route,
+        }
+    };
+    let entry = exchange.is_logged.then(|| exchange.log_entry(&head));
+    let outcome = exchange.respond(head, body).await;
+    Ok(exchange.finish(outcome, started.elapsed(), entry))
+}
+
+impl Exchange<'_> {
+    async fn respond(&self, head: Parts, body: Incoming) -> Outcome {
+        let config = &self.route.config;
+        if !config.allow.is_empty() && !headers::contains(&config.allow, self.origin.address) {
+            return Err(Rejection::AddressDenied);
+        }
+        if config.tls && !self.origin.is_https {
+            let (host, path, query) =
+                (self.authority.host(), head.uri.path(), query(&head.uri, '?'));
+            let location = match self.https_port {
+                0 | 443 => format!("https://{host}{path}{query}"),
+                port => format!("https://{host}:{port}{path}{query}"),
+            };
+            return redirect(StatusCode::PERMANENT_REDIRECT, &location);
+        }
+        if let Some(users) = &self.route.basic_auth {
+            let credentials = head.headers.get(header::AUTHORIZATION);
+            if !Box::pin(users.accepts(credentials, &self.connection.slot)).await {
+                return Err(Rejection::Unauthenticated);
+            }
+        }
+        match &config.redirect {
+            Some(target) => self.redirect_to(target, &head.uri),
+            None => self.forward(head, RequestBody::new(body, config.max_body)?).await,
+        }
+    }
+
+    /// Returns the path after the route's prefix, without leading slashes.
+    fn rest<'a>(&self, uri: &'a Uri) -> &'a str {
+        let rest = uri.path().strip_prefix(self.route.prefix()).unwrap_or_default();
+        rest.trim_start_matches(['/', '\\'])
+    }
+
+    fn redirect_to(&self, target: &Redirect, uri: &Uri) -> Outcome {
+        let status = StatusCode::from_u16(target.status).ok().filter(StatusCode::is_redirection);
+        let location = match (&target.url, self.rest(uri)) {
+            (url, _) if url.contains('#') => url.clone(),
+            (url, _) if url.contains('?') => format!("{url}{}", query(uri, '&')),
+            (url, "") => format!("{url}{}", query(uri, '?')),
+            (url, rest) => format!("{}/{rest}{}", url.trim_end_matches('/'), query(uri, '?')),
+        };
+        redirect(status.unwrap_or(StatusCode::PERMANENT_REDIRECT), &location)
+    }
+
+    async fn forward(&self, mut head: Parts, body: RequestBody) -> Outcome {
+        let route = &self.route.config;
+        let balancer = self.balancer.as_deref().ok_or(Rejection::NoTasks)?;
+        let upgrade = self.rewrite(&mut head, &body)?;
+        let cookie_name = route.sticky_cookie.as_deref();
+        let cookie =
+            cookie_name.and_then(|name| headers::cookie(&head.headers, name)).map(str::to_owned);
+        let connector = &*self.connection.shared.connector;
+        let destination = Destination { connector, balancer, route, cookie: cookie.as_deref() };
+        let (mut response, lease) = destination.send(Request::from_parts(head, body)).await?;
+
+        let headers = response.headers_mut();
+        let protocol = headers.remove(header::UPGRADE);
+        if headers.contains_key(header::TRANSFER_ENCODING) {
+            headers.remove(header::CONTENT_LENGTH);
+        }
+        headers::remove_hop_by_hop(headers, |_| false);
+        if let Some(name) = cookie_name
+            && cookie.as_ref() != Some(&lease.endpoint.cookie)
+        {
+            let secure = if self.origin.is_https { "; Secure" } else { "" };
+            let (value, path) =
+                (&lease.endpoint.cookie, self.route.prefix().trim_start_matches('/'));
+            let cookie = format!("{name}={value}; Path=/{path}; HttpOnly; SameSite=Lax{secure}");
+            headers.append(header::SET_COOKIE, headers::value(&cookie)?);
+        }
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            let (client, protocol) = upgrade.zip(protocol).ok_or(Rejection::BadResponse)?;
+            headers::set_upgrade(response.headers_mut(), protocol);
+            self.spawn_tunnel(client, hyper::upgrade::on(&mut response), lease);
+            return Ok(response.map(|_| Content::Text(None)));
+        }
+        Ok(response.map(|body| Content::Task { body, _lease: lease }))
+    }
+
+    /// Turns the client's request into the request for the task. Returns the client's side of the
+    /// tunnel if the client asks for a protocol upgrade.
+    fn rewrite(
+        &self,
+        head: &mut Parts,
+        body: &RequestBody,
+    ) -> Result<Option<OnUpgrade>, Rejection> {
+        let config = &self.route.config;
+        let protocol = headers::requested_upgrade(head);
+        let is_http2 = protocol.is_none() && (config.http2 || headers::is_grpc(head));
+        headers::rewrite_request(&mut head.headers, self.connection, self.origin)?;
+
+        let mut target = uri::Parts::default();
+        target.path_and_query = head.uri.path_and_query().cloned();
+        if config.strip_prefix && !self.route.prefix().is_empty() {
+            let stripped = format!("/{}{}", self.rest(&head.uri), query(&head.uri, '?'));
+            target.path_and_query =
+                Some(PathAndQuery::try_from(stripped).or(Err(Rejection::Malformed))?);
+            head.headers.insert(headers::FORWARDED_PREFIX, headers::value(self.route.prefix())?);
+        }
+        // The length that the task is told always comes from the body that it will receive.
+        let had_length = head.headers.remove(header::CONTENT_LENGTH).is_some();
+        match body.size_hint().exact() {
+            Some(0) if !had_length && head.method.is_safe() => None,
+            Some(length) => head.headers.insert(header::CONTENT_LENGTH, length.into()),
+            None if is_http2 => None,
+            None => {
+                head.headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"))
+            }
+        };
+        head.version = if is_http2 { Version::HTTP_2 } else { Version::HTTP_11 };
+        if is_http2 {
+            head.headers.remove(header::HOST);
+            target.scheme = Some(uri::Scheme::HTTP);
+            target.authority = Some(self.authority.clone());
+        }
+        head.uri = Uri::from_parts(target).or(Err(Rejection::Malformed))?;
+        Ok(protocol.and_then(|protocol| {
+            headers::set_upgrade(&mut head.headers, protocol);
+            head.extensions.remove()
+        }))
+    }
+
+    fn spawn_tunnel(&self, client: OnUpgrade, task: OnUpgrade, lease: Lease) {
+        let slot = self.connection.slot.clone();
+        self.connection.shared.connections.spawn(async move {
+            let _in_use = (lease, slot);
+            if let Ok((client, task)) = tokio::try_join!(client, task) {
+                // Either side sees an error as a closed connection.
+                let _ = tokio::io::copy_bidirectional(
+                    &mut TokioIo::new(client),
+                    &mut TokioIo::new(task),
+                )
+                .await;
+            }
+        });
+    }
+
+    /// Starts an access log entry. It omits the query, which often contains credentials.
+    fn log_entry(&self, head: &Parts) -> Value {
+        let shorten = |text: &str| text.chars().take(MAX_LOGGED_CHARS).collect::<String>();
+        let user_agent = head.headers.get(header::USER_AGENT).and_then(|value| value.to_str().ok());
+        json!({
+            "client": self.origin.address,
+            "method": shorten(head.method.as_str()),
+            "host": shorten(self.authority.host()),
+            "path": shorten(head.uri.path()),
+            "protocol": format!("{:?}", head.version),
+            "user_agent": user_agent.map(shorten),
+            "service": self.route.config.service,
+        })
+    }
+
+    /// Adds the route's headers to the response, and counts and logs the request.
+    fn finish(
+        &self,
+        outcome: Outcome,
+        latency: Duration,
+        entry: Option<Value>,
+    ) -> Response<Content> {
+        let mut response = outcome.unwrap_or_else(Rejection::into_response);
+        for (name, value) in &self.route.response_headers {
+            if value.is_empty() {
+                response.headers_mut().remove(name);
+            } else {
+                response.headers_mut().insert(name, value.clone());
+            }
+        }
+        self.route.counters.record(response.status(), latency);
+        if let Some(mut entry) = entry {
+            entry["status"] = response.status().as_u16().into();
+            entry["latency_ms"] = (latency.as_micros() as f64 / 1000.0).into();
+            (self.connection.shared.access_log)(entry.to_string());
+        }
+        response
+    }
+}
+
+/// Returns the query of `uri` after `separator`, or nothing if it has no query.
+fn query(uri: &Uri, separator: char) -> String {
+    uri.query().map(|query| format!("{separator}{query}")).unwrap_or_default()
+}
+
+fn redirect(status: StatusCode, location: &str) -> Outcome {
+    let mut response = Content::text(status, format!("{status}\n"));
+    response.headers_mut().insert(header::LOCATION, headers::value(location)?);
+    Ok(response)
+}

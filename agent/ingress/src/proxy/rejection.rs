@@ -1,0 +1,63 @@
+//! The error responses that the proxy itself sends.
+
+use http::{HeaderValue, Response, StatusCode, header};
+
+use super::body::Content;
+
+/// Why a request was not answered by a task. The messages are public, so they name no service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Rejection {
+    #[error("The request is malformed.")]
+    Malformed,
+    #[error("The request path is ambiguous.")]
+    AmbiguousPath,
+    #[error("A user name and password are required.")]
+    Unauthenticated,
+    #[error("Requests from your address are not allowed.")]
+    AddressDenied,
+    #[error("No route matches this host and path.")]
+    NoRoute,
+    #[error("The request body did not arrive in time.")]
+    UploadTimeout,
+    #[error("The request body is too large.")]
+    BodyTooLarge,
+    #[error("Too many requests are in progress. Try again later.")]
+    Overloaded,
+    #[error("The service does not accept connections.")]
+    ConnectFailed,
+    #[error("The service did not send a valid response.")]
+    BadResponse,
+    #[error("The service is not running. Try again later.")]
+    NoTasks,
+    #[error("The service did not respond in time.")]
+    ResponseTimeout,
+}
+
+impl Rejection {
+    pub(super) fn into_response(self) -> Response<Content> {
+        let status = match self {
+            Self::Malformed | Self::AmbiguousPath => StatusCode::BAD_REQUEST,
+            Self::Unauthenticated => StatusCode::UNAUTHORIZED,
+            Self::AddressDenied => StatusCode::FORBIDDEN,
+            Self::NoRoute => StatusCode::NOT_FOUND,
+            Self::UploadTimeout => StatusCode::REQUEST_TIMEOUT,
+            Self::BodyTooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+            Self::ConnectFailed | Self::BadResponse => StatusCode::BAD_GATEWAY,
+            Self::NoTasks | Self::Overloaded => StatusCode::SERVICE_UNAVAILABLE,
+            Self::ResponseTimeout => StatusCode::GATEWAY_TIMEOUT,
+        };
+        let mut response = Content::text(status, format!("{status}\n\n{self}\n"));
+        let mut set =
+            |name, value| response.headers_mut().insert(name, HeaderValue::from_static(value));
+        set(header::CACHE_CONTROL, "no-store");
+        match self {
+            Self::Unauthenticated => {
+                set(header::WWW_AUTHENTICATE, r#"Basic realm="Restricted", charset="UTF-8""#)
+            }
+            // The start of the next request on this connection is uncertain.
+            Self::Malformed => set(header::CONNECTION, "close"),
+            _ => None,
+        };
+        response
+    }
+}
