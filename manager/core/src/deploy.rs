@@ -8,6 +8,7 @@ mod network_attachments;
 mod network_mode;
 mod rename;
 mod restart_dependents;
+mod routes;
 mod semantics;
 mod service;
 mod source_location;
@@ -19,6 +20,7 @@ mod writers;
 pub use error::DeployError;
 pub use label::STACK_LABEL;
 pub use network_attachments::lan_port_warning;
+pub use routes::RouteProblem;
 pub use service::{
     create_service, remove_service, roll_back_service, scale_service, update_service,
 };

@@ -12,6 +12,7 @@ pub mod cron_schedule;
 pub mod deploy;
 pub mod dispatch;
 pub mod image;
+pub mod ingress;
 pub mod lookup;
 mod name;
 pub mod network;

@@ -338,7 +338,8 @@ pub(crate) fn references_mut(
     spec: &mut ServiceSpec,
 ) -> impl Iterator<Item = &mut PayloadReference> {
     let container = spec.task.as_mut().and_then(|task| task.container.as_mut());
-    container.into_iter().flat_map(|container| &mut container.payloads)
+    let of_routes = spec.routes.iter_mut().flat_map(|route| route.secrets_mut());
+    container.into_iter().flat_map(|container| &mut container.payloads).chain(of_routes)
 }
 
 /// Returns whether payloads of this kind are created implicitly and deleted with their last user.

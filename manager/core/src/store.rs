@@ -8,6 +8,7 @@
 //! ([`invariants`]). Callers validate beforehand only to give better error messages.
 
 mod alert;
+mod certificate;
 mod change;
 mod convert;
 mod events;
@@ -16,6 +17,7 @@ mod invariants;
 mod kind;
 mod object;
 mod reference;
+mod routes;
 mod token;
 mod unique_keys;
 mod volume;
@@ -31,6 +33,7 @@ use shoal_proto::v1::{
 use shoal_proto::{ContainerId, NetworkId, NodeId, PayloadId, ServiceId, StackId, TaskId};
 
 pub use alert::{Alert, Notifier};
+pub use certificate::Certificate;
 pub use change::{Change, Changes, Conflict, Event, Observation, Stamped};
 pub use convert::ConvertError;
 pub use events::{Origin, removed_image};

@@ -1201,7 +1201,7 @@ pub struct NodeWarnings {
     pub log_shipping: ::prost::alloc::string::String,
     /// Why the node cannot serve the routes of the HTTP(S) ingress. Empty if it can.
     #[prost(string, tag = "170")]
-    pub ingress_error: ::prost::alloc::string::String,
+    pub ingress: ::prost::alloc::string::String,
 }
 impl ::prost::Name for NodeWarnings {
     const NAME: &'static str = "NodeWarnings";
@@ -27336,9 +27336,6 @@ pub struct Inventory {
     /// Other problems of the node; see NodeStatus.
     #[prost(message, optional, tag = "150")]
     pub warnings: ::core::option::Option<NodeWarnings>,
-    /// Why the node cannot serve the routes of the HTTP(S) ingress; see NodeStatus.
-    #[prost(string, tag = "170")]
-    pub ingress_error: ::prost::alloc::string::String,
 }
 impl ::prost::Name for Inventory {
     const NAME: &'static str = "Inventory";

@@ -2,7 +2,7 @@
 
 use shoal_proto::v1::PayloadKind;
 
-use super::SpecError;
+use super::{RouteProblem, SpecError};
 use crate::allocator::PortInUse;
 use crate::lookup::LookupError;
 use crate::network::NetworkError;
@@ -30,6 +30,29 @@ pub enum DeployError {
         volume: String,
         /// Number of concurrent tasks.
         replicas: u64,
+    },
+    /// A route of the HTTP ingress cannot be served.
+    #[error("service {service}: cannot route {route}: {problem}")]
+    Route {
+        /// The service.
+        service: String,
+        /// Position of the route in the service's spec.
+        index: usize,
+        /// Host and path of the route.
+        route: String,
+        /// The reason.
+        problem: Box<RouteProblem>,
+    },
+    /// A service publishes a port of the HTTP ingress while routes exist.
+    #[error(
+        "service {service}: port {port}/tcp is used by the HTTP ingress; give the service a route \
+         with x-shoal-ingress, or change the ingress ports with \"ctl ingress update\""
+    )]
+    IngressPort {
+        /// The service.
+        service: String,
+        /// The published port.
+        port: u16,
     },
     /// A flag contradicts the choice that was made for a volume.
     #[error(

@@ -9,7 +9,7 @@ use shoal_proto::{NetworkId, ServiceId};
 
 use super::conflicts::check_claims;
 use super::network_mode::{self, mode_of};
-use super::{DeployError, network_attachments, restart_dependents, validate};
+use super::{DeployError, network_attachments, restart_dependents, routes, validate};
 use crate::clock_random::Context;
 use crate::store::{Changes, Network, Service, Store};
 use crate::{allocator, lookup, revision, secrets_configs};
@@ -72,6 +72,7 @@ pub fn create_service(
     let id = ServiceId::from_random(context.bits());
     let name = spec.name.clone();
     revision::initial(id, spec, None, &name, context).put(store, context, changes);
+    routes::check(store, changes)?;
     Ok(id)
 }
 
@@ -106,7 +107,7 @@ pub fn update_service(
         false => restart_dependents::restart_dependents(store, service, context, changes),
     }
     new.put(store, context, changes);
-    Ok(())
+    routes::check(store, changes)
 }
 
 /// Records the changes that roll a service back to revision `number`, or to the previous revision
@@ -147,6 +148,7 @@ pub fn roll_back_service(
         restart_dependents::restart_dependents(store, service, context, changes);
     }
     new.put(store, context, changes);
+    routes::check(store, changes)?;
     Ok(revision.id.number)
 }
 

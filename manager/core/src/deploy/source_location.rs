@@ -38,7 +38,12 @@ impl DeployError {
             }
             Self::Backup { name, .. } => Some(format!("{}/x-shoal-backup", volume(name)?)),
             Self::HiddenFiles { name, .. } => Some(format!("{}/driver_opts", volume(name)?)),
-            Self::Port { service: name, .. } => Some(format!("{}/ports", service(name)?)),
+            Self::Route { service: name, index, .. } => {
+                Some(format!("{}/x-shoal-ingress/{index}", service(name)?))
+            }
+            Self::Port { service: name, .. } | Self::IngressPort { service: name, .. } => {
+                Some(format!("{}/ports", service(name)?))
+            }
             Self::ContainerName { service: name, .. } => {
                 Some(format!("{}/container_name", service(name)?))
             }

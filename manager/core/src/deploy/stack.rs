@@ -96,6 +96,7 @@ pub fn deploy_stack(
             Stack { spec: Arc::new(spec), revision: old.revision + 1, ..(**old).clone() },
         ),
     }
+    super::routes::check(store, changes)?;
     Ok(deployed)
 }
 

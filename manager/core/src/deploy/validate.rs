@@ -92,7 +92,8 @@ pub(super) fn stack(spec: &StackSpec, now: SystemTime) -> Result<(), SpecError> 
 /// Checks that the stack declares all secrets and configs that the service uses.
 fn payload_keys(stack: &StackSpec, service: &ServiceSpec) -> Result<(), SpecError> {
     let container = service.task.as_ref().and_then(|task| task.container.as_ref());
-    for used in container.into_iter().flat_map(|container| &container.payloads) {
+    let of_routes = service.routes.iter().flat_map(|route| route.secrets());
+    for used in container.into_iter().flat_map(|container| &container.payloads).chain(of_routes) {
         let is_declared = stack.payloads.iter().any(|declared| {
             let kind = declared.spec.as_ref().map(|spec| spec.kind);
             declared.key == used.payload_id && kind == Some(used.kind)
@@ -148,6 +149,7 @@ pub(super) fn service(spec: &ServiceSpec, now: SystemTime) -> Result<(), SpecErr
     update::check(&object, spec, &task, now)?;
     payloads(&object, spec)?;
     volumes(&object, &task)?;
+    super::routes::validate(&object, spec)?;
     generic_reservations(&object, &task.generic_reservations)?;
     if let Some(container) = &task.container {
         if !container.name.is_empty() && !is_name(&container.name) {

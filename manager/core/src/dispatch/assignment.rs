@@ -195,6 +195,7 @@ impl LocalAssignments {
 fn removal(key: Key) -> Option<Change> {
     Some(match key {
         Key::Node(id) => Change::RemovePeer(id.to_string()),
+        Key::Certificate(id) => Change::RemoveCertificate(id.to_string()),
         Key::Network(id) => Change::RemoveNetwork(id.to_string()),
         Key::Service(id) => Change::RemoveFrontend(id.to_string()),
         Key::Task(id) => Change::RemoveEndpoint(id.to_string()),

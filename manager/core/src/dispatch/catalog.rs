@@ -19,7 +19,7 @@ use shoal_proto::v1::assignment_change::Change;
 use shoal_proto::v1::{AssignmentChange, NodeState, PayloadKind, Peer, PublishMode, TaskState};
 use shoal_proto::{ContainerId, NetworkId, NodeId, PayloadId, ServiceId, TaskId};
 
-use crate::store::{Event, Key, Node, Object, Service, Store, Task};
+use crate::store::{Event, Key, Node, Object, Service, SingletonId, Store, Task};
 
 pub(crate) use entries::{Entries, Entry};
 
@@ -29,7 +29,8 @@ pub(crate) enum Topic {
     /// Node addresses. Sent to all nodes, because firewall rules need them even on a node without
     /// networks.
     Peers,
-    /// Services with ingress ports. Sent to all nodes, which forward traffic to them.
+    /// Services with routing mesh ports or HTTP routes, and the settings and certificates of the
+    /// HTTP ingress. Sent to all nodes, which forward traffic to those services.
     Published,
     /// Cluster-wide registry credentials. Sent to all nodes.
     RegistryAuths,
@@ -43,7 +44,7 @@ pub struct Catalog {
     topics: OrdMap<Topic, Entries>,
     /// The topics under which each entry is published.
     entry_topics: OrdMap<Key, Arc<BTreeSet<Topic>>>,
-    /// The services with ingress ports on each network.
+    /// The services with routing mesh ports or HTTP routes on each network.
     published: OrdMap<NetworkId, OrdSet<ServiceId>>,
     /// Tasks and containers that hold addresses on a node.
     holders: OrdMap<Key, Holder>,
@@ -121,7 +122,8 @@ impl Catalog {
         let containers = store.containers().map(|container| Key::Container(container.id));
         let payloads = store.payloads().map(|payload| Key::Payload(payload.id));
         let all = nodes.chain(networks).chain(services).chain(tasks).chain(containers);
-        let all = all.chain(payloads);
+        let certificates = store.certificates().map(|one| Key::Certificate(one.id));
+        let all = all.chain(payloads).chain(certificates).chain([Key::Cluster(SingletonId)]);
         Update::new(&mut catalog, store).run(all.collect());
         catalog
     }
@@ -198,6 +200,7 @@ impl<'a> Update<'a> {
         while let Some(key) = touched.pop_first() {
             match key {
                 Key::Node(id) => self.node(id),
+                Key::Cluster(_) | Key::Certificate(_) => self.http_ingress(key),
                 Key::Network(id) => self.network(id, &mut touched),
                 Key::Service(id) => self.service(id, &mut touched),
                 Key::Task(id) => self.task(id, &mut touched),
@@ -289,7 +292,8 @@ impl<'a> Update<'a> {
                 touched.insert(Key::Network(network));
             }
         }
-        let change = service.map(|service| Change::Frontend(discovery::frontend(service)));
+        let change =
+            service.map(|service| Change::Frontend(discovery::frontend(self.store, service)));
         self.publish(key, change, topics.into());
     }
 
@@ -350,6 +354,12 @@ impl<'a> Update<'a> {
         let topics: BTreeSet<Topic> = login.map(|_| Topic::RegistryAuths).into_iter().collect();
         let change = login.map(|login| Change::Payload((&**login).into()));
         self.publish(Key::Payload(id), change, topics.into());
+    }
+
+    /// Publishes the settings or a certificate of the HTTP ingress.
+    fn http_ingress(&mut self, key: Key) {
+        let change = self.store.object(key).as_ref().and_then(discovery::http_ingress);
+        self.publish(key, change, BTreeSet::from([Topic::Published]).into());
     }
 
     /// Updates the address holder for `key` and returns the previous value.
@@ -438,7 +448,9 @@ fn topics(is_published: bool, networks: impl IntoIterator<Item = NetworkId>) -> 
 }
 
 fn is_published(service: &Service) -> bool {
-    service.ports.iter().any(|port| port.mode() == PublishMode::Ingress)
+    // A service that is being removed stays reachable, so that its requests can finish.
+    !service.spec.routes.is_empty()
+        || service.ports.iter().any(|port| port.mode() == PublishMode::Ingress)
 }
 
 fn networks_of(service: &Service) -> BTreeSet<NetworkId> {

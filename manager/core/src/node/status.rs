@@ -102,6 +102,7 @@ pub fn with_inventory(node: &Node, inventory: &Inventory) -> Result<Option<Node>
         inventory.port_conflicts.iter().take(MAX_PORT_CONFLICTS).map(port).collect();
     new.status.warnings = inventory.warnings.as_ref().map(|warnings| NodeWarnings {
         disk: truncate(&warnings.disk, MAX_TEXT_LEN),
+        ingress: truncate(&warnings.ingress, MAX_TEXT_LEN),
         log_shipping: truncate(&warnings.log_shipping, MAX_TEXT_LEN),
     });
     check_description(&new.description)?;

@@ -24,7 +24,7 @@ use super::update_budget::Budget;
 use crate::allocator;
 use crate::clock_random::{Context, earliest};
 use crate::revision;
-use crate::store::{Changes, Revision, Service, Slot, Store, Task, container_name};
+use crate::store::{Changes, Key, Revision, Service, Slot, Store, Task, container_name};
 
 const DEFAULT_MONITOR: Duration = Duration::from_secs(5);
 const PROGRESS_DEADLINE: Duration = Duration::from_secs(600);
@@ -38,6 +38,8 @@ enum RollbackBlocked {
     PortInUse { port: u32, owner: String },
     #[error("container name {name} is now used by service {owner}")]
     NameInUse { name: String, owner: String },
+    #[error("host {host} is now routed to service {owner}")]
+    HostInUse { host: String, owner: String },
 }
 
 /// The update actions allowed for a service in this pass.
@@ -492,6 +494,13 @@ impl Updater<'_> {
                 name: name.to_owned(),
                 owner: owner.spec.name.clone(),
             });
+        }
+        for route in &earlier.spec.routes {
+            let own = Key::Service(service.id);
+            if let Some(owner) = store.route_conflict(own, &route.host, &route.path) {
+                let (host, owner) = (route.host.clone(), owner.spec.name.clone());
+                return Err(RollbackBlocked::HostInUse { host, owner });
+            }
         }
         Ok(earlier)
     }

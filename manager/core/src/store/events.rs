@@ -194,6 +194,7 @@ fn describe_event(store: &Store, event: &Event) -> Option<EntryBuilder> {
             (old, Object::Service(new)) => service(service_of(old.as_ref()), new),
             (old, Object::Node(new)) => node(node_of(old.as_ref()), new),
             (old, Object::Stack(new)) => stack(stack_of(old.as_ref()), new),
+            (Some(Object::Certificate(old)), Object::Certificate(new)) => certificate(old, new),
             (None, Object::Network(new)) => Some(network("create", new)),
             (None, Object::Payload(new)) if secrets_configs::emits_events(new.kind()) => {
                 let action = if new.number == 1 { "create" } else { "update" };
@@ -331,8 +332,13 @@ fn stack(old: Option<&Stack>, new: &Stack) -> Option<EntryBuilder> {
 /// Reports which parts of the cluster state changed, without their values, which may be secret.
 fn cluster(old: &ClusterState, new: &ClusterState) -> Option<EntryBuilder> {
     let root = |state: &ClusterState| state.root.as_ref().map(|root| root.cert_pem.clone());
+    let ingress = |state: &ClusterState| {
+        let ingress = state.ingress.clone().unwrap_or_default();
+        (ingress.settings, ingress.acme, ingress.shared_hosts)
+    };
     let parts = [
         ("settings", old.spec != new.spec),
+        ("ingress", ingress(old) != ingress(new)),
         ("worker token", old.worker_secret != new.worker_secret),
         ("manager token", old.manager_secret != new.manager_secret),
         ("unlock key", old.unlock_key != new.unlock_key),
@@ -341,6 +347,15 @@ fn cluster(old: &ClusterState, new: &ClusterState) -> Option<EntryBuilder> {
     let changed: Vec<&str> =
         parts.iter().filter(|(_, differs)| *differs).map(|(part, _)| *part).collect();
     EntryBuilder::new("cluster", "update", &new.id, "").with("changed", changed.join(", ")).if_any()
+}
+
+fn certificate(old: &super::Certificate, new: &super::Certificate) -> Option<EntryBuilder> {
+    let entry = |action| EntryBuilder::new("certificate", action, new.id, &new.status.host);
+    if old.pem != new.pem {
+        return Some(entry("issue").with("issuer", &new.status.issuer));
+    }
+    let has_failed = new.status.failures > old.status.failures;
+    has_failed.then(|| entry("fail").with("error", &new.status.error))
 }
 
 fn network(action: &str, network: &Network) -> EntryBuilder {

@@ -68,7 +68,13 @@ impl Store {
             referred.extend(more.map(|used| (used, *key)));
         }
         for (claim, key) in claimed {
-            if let Some(holder) = self.claims.holder(&claim, key) {
+            let holder = match &claim {
+                unique_keys::Claim::Route { host, path } => {
+                    self.route_conflict(key, host, path).map(|holder| Key::Service(holder.id))
+                }
+                _ => self.claims.holder(&claim, key),
+            };
+            if let Some(holder) = holder {
                 return Err(Conflict::Taken { claim: claim.into(), holder, by: key });
             }
             self.claims.insert(claim, key);

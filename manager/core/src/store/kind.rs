@@ -9,11 +9,12 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use shoal_proto::v1::{self, object::Object as Wire};
 use shoal_proto::{
-    AlertId, ContainerId, IdError, NetworkId, NodeId, NotifierId, PayloadId, ServiceId, StackId,
-    TaskId, TokenId, VolumeId,
+    AlertId, CertificateId, ContainerId, IdError, NetworkId, NodeId, NotifierId, PayloadId,
+    ServiceId, StackId, TaskId, TokenId, VolumeId,
 };
 
 use super::alert::{Alert, Notifier};
+use super::certificate::Certificate;
 use super::change::Stamped;
 use super::convert::ConvertError;
 use super::object::{
@@ -204,6 +205,8 @@ kinds! {
     Alert(one: AlertId = one.id) alerts "alert ";
     /// A destination for alerts.
     Notifier(one: NotifierId = one.id) notifiers "notifier ";
+    /// The certificate of a routed host.
+    Certificate(one: CertificateId = one.id) certificates "certificate ";
     /// A task.
     Task(one: TaskId = one.id) tasks "task ";
     /// A standalone container.

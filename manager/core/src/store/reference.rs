@@ -8,7 +8,8 @@ use super::kind::{Key, Object};
 /// Returns the keys of all objects that `object` references.
 pub(super) fn for_object(object: &Object) -> Vec<Key> {
     match object {
-        Object::Cluster(_)
+        Object::Certificate(_)
+        | Object::Cluster(_)
         | Object::Token(_)
         | Object::Node(_)
         | Object::Stack(_)
@@ -48,11 +49,13 @@ pub(super) fn for_object(object: &Object) -> Vec<Key> {
 
 /// Returns the networks and payloads that a service spec references.
 fn spec(spec: &ServiceSpec) -> impl Iterator<Item = Key> {
-    let task = spec.task.iter();
-    task.flat_map(|task| {
+    let secrets = spec.routes.iter().flat_map(|route| route.secrets());
+    let secrets = secrets.filter_map(|used| used.payload_id.parse().ok()).map(Key::Payload);
+    let of_task = spec.task.iter().flat_map(|task| {
         let networks = task.networks.iter().filter_map(|one| one.network_id.parse().ok());
         networks.map(Key::Network).chain(payloads(task))
-    })
+    });
+    of_task.chain(secrets)
 }
 
 fn payloads(spec: &TaskSpec) -> impl Iterator<Item = Key> {

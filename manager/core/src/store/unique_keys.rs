@@ -1,5 +1,5 @@
-//! Uniqueness index for exclusive resources: names, payload versions, addresses, subnets and
-//! published ports.
+//! Uniqueness index for exclusive resources: names, payload versions, addresses, subnets,
+//! published ports and HTTP routes.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -11,6 +11,7 @@ use shoal_proto::NetworkId;
 use shoal_proto::v1::{ObjectKind, PayloadKind, PortSpec};
 
 use super::kind::{Key, Object};
+use super::routes::RouteIndex;
 
 /// Port number under which ranges are indexed. No claim has this number.
 const RANGE_BUCKET: u32 = 0;
@@ -47,6 +48,13 @@ pub enum Claim {
     Range(IpNet),
     /// A published port. Conflicts are defined by [`PortSpec::conflicts_with`].
     Port(Box<PortSpec>),
+    /// A route of the HTTP ingress. Conflicts are defined by [`super::Store::route_conflict`].
+    Route {
+        /// Host name or wildcard.
+        host: String,
+        /// Path prefix.
+        path: String,
+    },
 }
 
 impl fmt::Display for Claim {
@@ -59,6 +67,7 @@ impl fmt::Display for Claim {
             Self::Address { network, address } => {
                 write!(f, "address {address} of network {network}")
             }
+            Self::Route { host, path } => write!(f, "the route {host}{path}"),
             Self::Range(range) => write!(f, "the range {range}"),
             Self::Port(port) => write!(f, "port {}/{}", port.published_port, port.protocol()),
         }
@@ -92,9 +101,13 @@ pub(super) fn for_object(object: &Object) -> Vec<Claim> {
             // A service that is being removed releases its container name immediately.
             let container = service.container_name().filter(|_| !service.removing);
             let container = container.map(|own| name(ObjectKind::Container, own));
-            let own = vips.chain(ports).chain(container);
+            let routes = service.routes().iter();
+            let routes =
+                routes.map(|one| Claim::Route { host: one.host.clone(), path: one.path.clone() });
+            let own = vips.chain(ports).chain(container).chain(routes);
             own.chain([name(ObjectKind::Service, &service.spec.name)]).collect()
         }
+        Object::Certificate(one) => vec![name(ObjectKind::Certificate, &one.status.host)],
         Object::Task(task) if !task.holds_resources() => Vec::new(),
         Object::Task(task) => task
             .networks
@@ -121,6 +134,7 @@ pub(super) struct Claims {
     /// Published ports by protocol and number. Several services may share a port on different nodes
     /// or host addresses. See [`port_bucket`].
     ports: OrdMap<(i32, u32), Vec<(PortSpec, Key)>>,
+    pub(super) routes: RouteIndex,
 }
 
 impl Claims {
@@ -179,6 +193,7 @@ impl Claims {
                 let overlaps = |(other, _): &(IpNet, Key)| other.broadcast() >= range.network();
                 before.filter(overlaps).map(|(_, holder)| holder)
             }
+            Claim::Route { host, path } => self.routes.get(host, path),
             Claim::Port(port) => return self.port(port).find(|holder| *holder != key),
         }
         .filter(|holder| *holder != key)
@@ -195,6 +210,7 @@ impl Claims {
             Claim::Address { network, address } => {
                 self.addresses.insert((network, address), key);
             }
+            Claim::Route { host, path } => self.routes.insert(&host, &path, key),
             Claim::Range(range) => drop(self.ranges.insert(range.network(), (range, key))),
             Claim::Port(port) => {
                 let ports = self.ports.entry(port_bucket(&port)).or_default();
@@ -223,6 +239,7 @@ impl Claims {
             Claim::Address { network, address } => {
                 self.addresses.remove(&(*network, *address));
             }
+            Claim::Route { host, path } => self.routes.remove(host, path),
             Claim::Range(range) => drop(self.ranges.remove(&range.network())),
             Claim::Port(port) => {
                 let bucket = port_bucket(port);

@@ -43,7 +43,10 @@ impl Agent {
                 Change::Peer(one) => drop(self.peers.insert(one.node_id.clone(), one)),
                 Change::Container(one) => drop(self.containers.insert(one.id.clone(), one)),
                 Change::Volume(one) => drop(self.volumes.insert(one.id.clone(), one)),
-                Change::VolumeSteps(_) => {}
+                Change::VolumeSteps(_)
+                | Change::IngressSettings(_)
+                | Change::Certificate(_)
+                | Change::RemoveCertificate(_) => {}
                 Change::RemoveVolume(id) => assert!(self.volumes.remove(&id).is_some()),
                 Change::RemoveTask(id) => assert!(self.tasks.remove(&id).is_some()),
                 Change::RemoveNetwork(id) => assert!(self.networks.remove(&id).is_some()),
@@ -104,7 +107,7 @@ impl Agent {
                 .collect(),
             services: services
                 .iter()
-                .map(|service| (service.id.to_string(), frontend(service)))
+                .map(|service| (service.id.to_string(), frontend(store, service)))
                 .collect(),
             payloads: payloads.map(|one| (one.id.to_string(), (&**one).into())).collect(),
             peers: peers

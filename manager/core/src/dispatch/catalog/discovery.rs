@@ -3,13 +3,23 @@
 use std::convert::Infallible;
 
 use shoal_proto::spec::template::{self, TemplateContext};
-use shoal_proto::v1::{Endpoint, EndpointState, Semantics, ServiceFrontend, TaskState};
+use shoal_proto::v1::assignment_change::Change;
+use shoal_proto::v1::{
+    Endpoint, EndpointState, ProxyCertificate, Semantics, ServiceFrontend, TaskState,
+};
 
-use crate::store::{Service, Store, Task};
+use crate::store::{Object, Service, Store, Task};
 
-/// Describes a service's names, addresses and ports.
-pub(crate) fn frontend(service: &Service) -> ServiceFrontend {
+/// Describes a service's names, addresses, ports and routes.
+pub(crate) fn frontend(store: &Store, service: &Service) -> ServiceFrontend {
+    let password_files = service.routes().iter().filter_map(|route| {
+        let id = &route.basic_auth.as_ref()?.payload_id;
+        let secret = store.payload(id.parse().ok()?)?;
+        Some((id.clone(), String::from_utf8_lossy(&secret.data).into_owned()))
+    });
     ServiceFrontend {
+        routes: service.routes().to_vec(),
+        password_files: password_files.collect(),
         service_id: service.id.to_string(),
         name: service.spec.name.clone(),
         short_name: service.short_name.to_string(),
@@ -24,6 +34,22 @@ pub(crate) fn frontend(service: &Service) -> ServiceFrontend {
             .task
             .as_ref()
             .is_some_and(|spec| spec.semantics() == Semantics::Compose),
+    }
+}
+
+/// Returns the part of the cluster object or of a certificate that the ingress proxies need.
+pub(super) fn http_ingress(object: &Object) -> Option<Change> {
+    match object {
+        Object::Cluster(cluster) => {
+            cluster.state.ingress.as_ref()?.settings.clone().map(Change::IngressSettings)
+        }
+        Object::Certificate(one) if !one.unused => Some(Change::Certificate(ProxyCertificate {
+            id: one.id.to_string(),
+            host: one.status.host.clone(),
+            pem: one.pem.clone(),
+            challenges: one.challenges.clone(),
+        })),
+        _ => None,
     }
 }
 

@@ -122,6 +122,12 @@ impl AckedVersions {
         self.version >= version && behind.next().is_none_or(|(oldest, _)| *oldest > version)
     }
 
+    /// Returns whether all connected nodes have applied commit `version`.
+    #[must_use]
+    pub fn all_acked(&self, version: u64) -> bool {
+        self.version >= version && self.behind.first().is_none_or(|(oldest, _)| *oldest > version)
+    }
+
     /// Returns the two nodes that are furthest behind. Waiters only need to recheck when this
     /// changes.
     #[must_use]

@@ -1,0 +1,187 @@
+//! Checks the HTTP routes of changed services against the rest of the cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use shoal_proto::v1::{HttpRoute, PayloadKind, RouteTls, ServiceSpec};
+
+use super::validate::invalid;
+use super::{DeployError, SpecError};
+use crate::ingress;
+use crate::store::{Change, Changes, Claim, Conflict, Key, Object, Service, Store};
+
+/// Maximum number of routes per service.
+const MAX_ROUTES: usize = 1000;
+/// Length of a bcrypt hash in its text form.
+const BCRYPT_LEN: usize = 60;
+
+/// The reason why a valid route cannot be served.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum RouteProblem {
+    /// The named service has the same host and path.
+    #[error("it is already routed to service {0}")]
+    PathTaken(String),
+    /// Another stack routes the host or an overlapping wildcard.
+    #[error(
+        "the host belongs to {owner}; an admin can share it with \"ctl ingress share '{host}' \
+         STACK\""
+    )]
+    HostTaken {
+        /// The host.
+        host: String,
+        /// Name of the stack, or of a service outside a stack.
+        owner: String,
+    },
+    /// A service publishes a port that the ingress needs.
+    #[error(
+        "port {port}/tcp is published by service {owner}; remove that port, or change the ingress \
+         ports with \"ctl ingress update\""
+    )]
+    PortTaken {
+        /// The port.
+        port: u16,
+        /// The service that publishes it.
+        owner: String,
+    },
+    /// A route of the named service asks for another certificate for the host.
+    #[error("service {0} has a different tls setting for this host, which has one certificate")]
+    OtherCertificate(String),
+    /// The proxies cannot reach the service's tasks.
+    #[error(
+        "the service needs a cluster network; network_mode, macvlan and ipvlan cannot be routed"
+    )]
+    NoNetwork,
+    /// The named secret does not exist.
+    #[error("no such secret: {0}")]
+    MissingSecret(String),
+    /// The named secret is not a usable password file.
+    #[error(
+        "secret {0} must have one USER:HASH line per user, with bcrypt hashes; create them with \
+         \"htpasswd -nB USER\""
+    )]
+    PasswordFile(String),
+}
+
+/// Validates the routes of one spec.
+pub(super) fn validate(object: &str, spec: &ServiceSpec) -> Result<(), SpecError> {
+    if spec.routes.len() > MAX_ROUTES {
+        return Err(invalid(object, format!("a service is limited to {MAX_ROUTES} routes")));
+    }
+    let mut seen = BTreeSet::new();
+    for route @ HttpRoute { host, path, .. } in &spec.routes {
+        route.check().map_err(|error| invalid(object, format!("route: {error}")))?;
+        if !seen.insert((host, path)) {
+            return Err(invalid(object, format!("route {host}{path} is defined twice")));
+        }
+    }
+    Ok(())
+}
+
+/// Checks the services that `changes` write against the state after the changes, so that one
+/// deployment can move a route or a port between services.
+pub(super) fn check(store: &Store, changes: &Changes) -> Result<(), DeployError> {
+    let written = changes.as_slice().iter().filter_map(|change| match change {
+        Change::Put { object: Object::Service(service), .. } => Some(&**service),
+        _ => None,
+    });
+    let is_relevant = |service: &&Service| {
+        !service.routes().is_empty() || (store.has_routes() && !service.spec.ports.is_empty())
+    };
+    let written: Vec<&Service> = written.filter(is_relevant).collect();
+    if written.is_empty() {
+        return Ok(());
+    }
+    let mut after = store.clone();
+    if let Err(conflict) = after.apply(store.version() + 1, changes.as_slice().to_vec()) {
+        // The commit reports conflicts that are not about routes.
+        return explain(store, &written, conflict).map_or(Ok(()), Err);
+    }
+    check_ports(&after, &written)?;
+    for service in &written {
+        for (index, route) in service.routes().iter().enumerate() {
+            check_route(&after, service, route).map_err(|why| error(service, index, why))?;
+        }
+    }
+    match written[0].stack {
+        Some(stack) => check_certificates(after.stack_services(stack).map(|one| &**one)),
+        None => check_certificates(written.into_iter()),
+    }
+}
+
+fn error(service: &Service, index: usize, problem: RouteProblem) -> DeployError {
+    let HttpRoute { host, path, .. } = &service.spec.routes[index];
+    let route = format!("{host}{}", path.trim_end_matches('/'));
+    DeployError::Route { service: service.spec.name.clone(), index, route, problem: problem.into() }
+}
+
+fn explain(store: &Store, written: &[&Service], conflict: Conflict) -> Option<DeployError> {
+    let Conflict::Taken { claim, holder: Key::Service(holder), by: Key::Service(by) } = conflict
+    else {
+        return None;
+    };
+    let Claim::Route { host, path } = *claim else { return None };
+    let find = |id| {
+        let stored = store.service(id).map(|service| &**service);
+        written.iter().copied().find(|service| service.id == id).or(stored)
+    };
+    let (service, holder) = (find(by)?, find(holder)?);
+    let is_claimed = |route: &HttpRoute| route.host == host && route.path == path;
+    let index = service.routes().iter().position(is_claimed)?;
+    let problem = match holder.routes().iter().any(is_claimed) {
+        true => RouteProblem::PathTaken(holder.spec.name.clone()),
+        false => RouteProblem::HostTaken { host, owner: store.host_owner(holder).to_owned() },
+    };
+    Some(error(service, index, problem))
+}
+
+fn check_ports(store: &Store, written: &[&Service]) -> Result<(), DeployError> {
+    let Some((port, holder)) = ingress::port_conflict(store, &ingress::settings(store)) else {
+        return Ok(());
+    };
+    let owner = holder.spec.name.clone();
+    if written.iter().any(|service| service.id == holder.id) {
+        return Err(DeployError::IngressPort { service: owner, port });
+    }
+    let routed = written.iter().find(|service| !service.routes().is_empty());
+    routed.map_or(Ok(()), |one| Err(error(one, 0, RouteProblem::PortTaken { port, owner })))
+}
+
+fn check_route(store: &Store, service: &Service, route: &HttpRoute) -> Result<(), RouteProblem> {
+    let attached = service.spec.task.iter().flat_map(|task| &task.networks);
+    let mut networks = attached.filter_map(|one| store.network(one.network_id.parse().ok()?));
+    if route.target_port().is_some() && !networks.any(|network| network.spec.lan.is_none()) {
+        return Err(RouteProblem::NoNetwork);
+    }
+    for used in route.secrets() {
+        let secret = used.payload_id.parse().ok().and_then(|id| store.payload(id));
+        let secret = secret.filter(|secret| secret.kind() == PayloadKind::Secret);
+        let secret = secret.ok_or_else(|| RouteProblem::MissingSecret(used.name.clone()))?;
+        if route.basic_auth.as_ref() == Some(used) && !is_password_file(&secret.data) {
+            return Err(RouteProblem::PasswordFile(used.name.clone()));
+        }
+    }
+    Ok(())
+}
+
+fn is_password_file(data: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(data);
+    let lines = text.lines().map(str::trim);
+    let mut lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#')).peekable();
+    let is_bcrypt = |(_, hash): (&str, &str)| hash.starts_with("$2") && hash.len() == BCRYPT_LEN;
+    lines.peek().is_some() && lines.all(|line| line.split_once(':').is_some_and(is_bcrypt))
+}
+
+/// Checks that the services agree on the certificate of each host.
+fn check_certificates<'a>(services: impl Iterator<Item = &'a Service>) -> Result<(), DeployError> {
+    let mut hosts = BTreeMap::new();
+    for service in services {
+        let routes = service.routes().iter().enumerate();
+        for (index, route) in routes.filter(|(_, route)| route.tls() != RouteTls::None) {
+            let source = (route.tls(), route.certificate.as_ref().map(|used| &used.name));
+            let (first, name) = *hosts.entry(&route.host).or_insert((source, &service.spec.name));
+            if first != source {
+                return Err(error(service, index, RouteProblem::OtherCertificate(name.clone())));
+            }
+        }
+    }
+    Ok(())
+}

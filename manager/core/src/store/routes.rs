@@ -1,0 +1,115 @@
+//! Claims on the routes of the HTTP ingress. A host and path belong to one service. A host belongs
+//! to one stack unless an admin shares it, and a wildcard claims every host that it matches.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use shoal_proto::v1::HttpRoute;
+
+use super::{Key, Service, Store};
+
+const WILDCARD: &str = "*";
+
+/// The holder of each route, by parent domain, first label and path.
+#[derive(Debug, Clone, Default)]
+pub(super) struct RouteIndex(OrdMap<(String, String, String), Key>);
+
+fn index_key(host: &str, path: &str) -> (String, String, String) {
+    let (label, domain) = host.split_once('.').unwrap_or((host, ""));
+    (domain.to_owned(), label.to_owned(), path.to_owned())
+}
+
+impl RouteIndex {
+    pub(super) fn get(&self, host: &str, path: &str) -> Option<Key> {
+        self.0.get(&index_key(host, path)).copied()
+    }
+
+    pub(super) fn insert(&mut self, host: &str, path: &str, holder: Key) {
+        self.0.insert(index_key(host, path), holder);
+    }
+
+    pub(super) fn remove(&mut self, host: &str, path: &str) {
+        self.0.remove(&index_key(host, path));
+    }
+
+    /// Returns the hosts that overlap with `host`, each with a holder.
+    fn overlapping(&self, host: &str) -> BTreeSet<(String, Key)> {
+        let (domain, label, _) = index_key(host, "");
+        // The empty label stands for all labels.
+        let labels: &[&str] = if label == WILDCARD { &[""] } else { &[&label, WILDCARD] };
+        let mut found = BTreeSet::new();
+        for label in labels {
+            let routes = self.0.range((domain.clone(), (*label).to_owned(), String::new())..);
+            let routes = routes
+                .take_while(|(key, _)| key.0 == domain && (label.is_empty() || key.1 == *label));
+            found.extend(routes.map(|(key, holder)| (&key.1, *holder)));
+        }
+        let name = |label: &str| format!("{label}.{domain}").trim_end_matches('.').to_owned();
+        found.into_iter().map(|(label, holder)| (name(label), holder)).collect()
+    }
+}
+
+impl Service {
+    /// Returns the service's routes. A service that is being removed releases them immediately.
+    #[must_use]
+    pub fn routes(&self) -> &[HttpRoute] {
+        if self.removing { &[] } else { &self.spec.routes }
+    }
+}
+
+impl Store {
+    /// Returns whether any service has a route.
+    #[must_use]
+    pub fn has_routes(&self) -> bool {
+        !self.claims.routes.0.is_empty()
+    }
+
+    /// Returns the services that have routes, in ID order.
+    pub fn routed_services(&self) -> impl Iterator<Item = &Arc<Service>> {
+        let holders: BTreeSet<Key> = self.claims.routes.0.values().copied().collect();
+        holders.into_iter().filter_map(|key| self.service_by_key(key))
+    }
+
+    /// Returns the name under which a service owns hosts: its stack's, or else its own.
+    #[must_use]
+    pub fn host_owner<'a>(&'a self, service: &'a Service) -> &'a str {
+        let stack = service.stack.and_then(|id| self.stack(id));
+        stack.map_or(&service.spec.name, |stack| &stack.spec.name)
+    }
+
+    /// Returns the owners of the hosts that overlap with `host`.
+    #[must_use]
+    pub fn host_owners(&self, host: &str) -> BTreeSet<String> {
+        let holders = self.claims.routes.overlapping(host).into_iter();
+        let services = holders.filter_map(|(_, key)| self.service_by_key(key));
+        services.map(|service| self.host_owner(service).to_owned()).collect()
+    }
+
+    /// Returns a service whose routes keep the service `by` from adding this route.
+    #[must_use]
+    pub fn route_conflict(&self, by: Key, host: &str, path: &str) -> Option<&Arc<Service>> {
+        if let Some(holder) = self.claims.routes.get(host, path) {
+            return self.service_by_key(holder).filter(|_| holder != by);
+        }
+        let service = self.service_by_key(by)?;
+        let state = self.cluster().and_then(|cluster| cluster.state.ingress.as_ref());
+        self.claims.routes.overlapping(host).into_iter().find_map(|(other_host, holder)| {
+            let other = self.service_by_key(holder)?;
+            let is_own = holder == by || (other.stack.is_some() && other.stack == service.stack);
+            let owners = [self.host_owner(service), self.host_owner(other)];
+            let is_shared = state.iter().flat_map(|state| &state.shared_hosts).any(|shared| {
+                (shared.host == host || shared.host == other_host)
+                    && owners.iter().all(|owner| shared.stacks.iter().any(|name| name == owner))
+            });
+            (!is_own && !is_shared).then_some(other)
+        })
+    }
+
+    fn service_by_key(&self, key: Key) -> Option<&Arc<Service>> {
+        match key {
+            Key::Service(id) => self.service(id),
+            _ => None,
+        }
+    }
+}
