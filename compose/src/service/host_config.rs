@@ -12,11 +12,6 @@ use crate::syntax_tree::weight_of;
 /// OCI runtimes that are accepted as equivalent to the built-in runtime.
 const RUNTIMES: [&str; 4] = ["runc", "crun", "youki", "io.containerd.runc.v2"];
 
-/// Docker log options for entry metadata and delivery mode. They are ignored with a warning unless
-/// the driver is journald.
-const IGNORED_LOG_OPTIONS: [&str; 7] =
-    ["tag", "labels", "labels-regex", "env", "env-regex", "mode", "max-buffer-size"];
-
 pub(super) fn read(
     names: &ProjectIndex<'_>,
     name: &str,
@@ -130,9 +125,8 @@ fn logging(service: &mut Section<'_>, log: &mut Log) -> Option<LogDriver> {
     let path = section.key_path("options");
     for (key, value) in section.pairs("options") {
         let (name, value) = (&key.name, value.unwrap_or_default());
-        if driver.name != "journald" && IGNORED_LOG_OPTIONS.contains(&name.as_str()) {
-            let rule = "has no effect: log entries contain only a timestamp, stream and message";
-            log.warn(key.location, format!("{path}.{name}: {rule}"));
+        if let Some(reason) = logs::no_effect_reason(&driver.name, name) {
+            log.warn(key.location, format!("{path}.{name}: has no effect: {reason}"));
             continue;
         }
         match logs::validate_option(&driver.name, name, value) {

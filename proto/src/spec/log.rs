@@ -1,23 +1,41 @@
 //! Supported log drivers and their options.
 
+mod address;
+mod options;
+mod tag;
+
 use std::collections::BTreeMap;
+
+use regex::bytes::{Regex, RegexBuilder};
+
+pub use address::{Address, Scheme};
+pub use options::{
+    OptionAccess, loki_labels, no_effect_reason, option_access, syslog_facility, validate_option,
+};
+pub use tag::TagContext;
 
 use crate::ByteSize;
 use crate::units::bytesize::ByteSizeError;
 
 /// Names of the supported log drivers, as in Docker.
-pub const DRIVERS: [&str; 4] = ["json-file", "local", "journald", "none"];
+pub const DRIVERS: [&str; 8] =
+    ["json-file", "local", "journald", "syslog", "gelf", "fluentd", "loki", "none"];
 
-/// Docker's remote log drivers, which are not supported.
-const REMOTE_DRIVERS: [&str; 8] =
-    ["awslogs", "etwlogs", "fluentd", "gcplogs", "gelf", "logentries", "splunk", "syslog"];
+/// The drivers that send logs to a collector.
+pub const REMOTE_DRIVERS: [&str; 4] = ["syslog", "gelf", "fluentd", "loki"];
+
+/// Docker's drivers for hosted services and Windows.
+const UNSUPPORTED_DRIVERS: [&str; 5] = ["awslogs", "etwlogs", "gcplogs", "logentries", "splunk"];
+
+/// Maximum size of a compiled `labels-regex` or `env-regex` in bytes.
+const MAX_PATTERN_SIZE: usize = 256 << 10;
 
 /// An invalid log driver or log option.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LogConfigError {
-    /// The driver is one of Docker's remote log drivers.
+    /// The driver exists in Docker but not in Shoal.
     #[error(
-        "log driver {0} is not supported yet; use journald and forward the host's journal; valid \
+        "log driver {0} is not supported; forward logs through syslog or fluentd; valid \
          values: {known}",
         known = DRIVERS.join(", ")
     )]
@@ -32,8 +50,31 @@ pub enum LogConfigError {
     #[error("{0:?} must be between 1 and 100")]
     MaxFile(String),
     /// The driver has no such option. Callers prefix the message with the option's name.
-    #[error("is unknown; valid options: max-size, max-file, labels, env, and tag for journald")]
+    #[error("is unknown to this log driver")]
     UnknownOption,
+    /// A value has the wrong form.
+    #[error("invalid value {value:?}: expected {expected}")]
+    Invalid {
+        /// The invalid input.
+        value: String,
+        /// The accepted forms.
+        expected: &'static str,
+    },
+    /// A URL is malformed. The message omits the URL, which may contain a password.
+    #[error("expected an HTTP or HTTPS URL, such as http://HOST:3100/loki/api/v1/push")]
+    Url,
+}
+
+impl LogConfigError {
+    fn invalid(value: &str, expected: &'static str) -> Self {
+        Self::Invalid { value: value.to_owned(), expected }
+    }
+}
+
+/// Returns whether the driver sends logs to a collector.
+#[must_use]
+pub fn is_remote(driver: &str) -> bool {
+    REMOTE_DRIVERS.contains(&driver)
 }
 
 /// Validates a log driver name. An empty name selects the default driver.
@@ -45,7 +86,7 @@ pub fn validate_driver(name: &str) -> Result<(), LogConfigError> {
     if name.is_empty() || DRIVERS.contains(&name) {
         return Ok(());
     }
-    if REMOTE_DRIVERS.contains(&name) {
+    if UNSUPPORTED_DRIVERS.contains(&name) {
         return Err(LogConfigError::UnsupportedDriver(name.to_owned()));
     }
     Err(LogConfigError::UnknownDriver(name.to_owned()))
@@ -71,42 +112,32 @@ pub fn max_file(text: &str) -> Result<u32, LogConfigError> {
     files.ok_or_else(|| LogConfigError::MaxFile(text.to_owned()))
 }
 
-/// Validates a log driver option.
-///
-/// # Errors
-///
-/// Returns an error if the driver does not support the option or the value is invalid.
-pub fn validate_option(driver: &str, name: &str, value: &str) -> Result<(), LogConfigError> {
-    match name {
-        "max-size" => max_size(value).map(drop),
-        "max-file" => max_file(value).map(drop),
-        "tag" if driver == "journald" => Ok(()),
-        "labels" | "env" => Ok(()),
-        // Accepted for compatibility; the node decides on compression.
-        "compress" if matches!(value, "true" | "false") => Ok(()),
-        _ => Err(LogConfigError::UnknownOption),
-    }
+fn name_pattern(text: &str) -> Option<Regex> {
+    RegexBuilder::new(text).unicode(false).size_limit(MAX_PATTERN_SIZE).build().ok()
 }
 
 /// Returns the extra attributes for log entries: the container labels and environment variables
-/// listed in the comma-separated `labels` and `env` options.
+/// that `labels` and `env` list, or that `labels-regex` and `env-regex` match.
 #[must_use]
 pub fn attributes(
     options: &BTreeMap<String, String>,
     labels: &BTreeMap<String, String>,
     env: &[String],
 ) -> BTreeMap<String, String> {
-    let named = |option: &str| {
-        let names = options.get(option).map(String::as_str).unwrap_or_default();
-        names.split(',').map(str::trim).filter(|name| !name.is_empty())
+    let selector = |list: &str, pattern: &str| {
+        let names = options.get(list).map(String::as_str).unwrap_or_default();
+        let pattern = options.get(pattern).filter(|text| !text.is_empty());
+        let pattern = pattern.and_then(|text| name_pattern(text));
+        move |(name, _): &(&str, &str)| {
+            names.split_terminator(',').any(|listed| listed.trim() == *name)
+                || pattern.as_ref().is_some_and(|pattern| pattern.is_match(name.as_bytes()))
+        }
     };
-    let label = |name: &str| Some((name.to_owned(), labels.get(name)?.clone()));
-    let variable = |name: &str| {
-        let mut set = env.iter().rev().filter_map(|entry| entry.split_once('='));
-        let (_, value) = set.find(|(own, _)| *own == name)?;
-        Some((name.to_owned(), value.to_owned()))
-    };
-    named("labels").filter_map(label).chain(named("env").filter_map(variable)).collect()
+    let labels = labels.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+    let env = env.iter().filter_map(|entry| entry.split_once('='));
+    let labels = labels.filter(selector("labels", "labels-regex"));
+    let selected = labels.chain(env.filter(selector("env", "env-regex")));
+    selected.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
 #[cfg(test)]
@@ -117,14 +148,19 @@ mod tests {
     fn validates_drivers_and_options() {
         assert!(validate_driver("").is_ok() && validate_driver("local").is_ok());
         assert!(validate_driver("pigeon").unwrap_err().to_string().contains("json-file"));
-        assert!(validate_driver("syslog").unwrap_err().to_string().contains("use journald"));
+        assert!(validate_driver("splunk").unwrap_err().to_string().contains("not supported"));
         for (driver, name, value, is_known) in [
             ("", "max-size", "10m", true),
             ("", "max-size", "much", false),
             ("json-file", "max-file", "3", true),
             ("json-file", "max-file", "0", false),
             ("journald", "tag", "web", true),
-            ("local", "tag", "web", false),
+            ("syslog", "tag", "{{.Name}}/{{ .ID }}", true),
+            ("syslog", "tag", "{{.Nmae}}", false),
+            ("syslog", "syslog-facility", "local0", true),
+            ("syslog", "gelf-address", "udp://logs", false),
+            ("", "syslog-address", "udp://logs", false),
+            ("loki", "loki-url", "logs:3100", false),
             ("local", "compress", "true", true),
             ("", "labels", "team,com.example.stage", true),
         ] {
@@ -149,5 +185,6 @@ mod tests {
         };
         assert_eq!(rendered(&[("labels", "team, other"), ("env", "LEVEL")]), "LEVEL=debug team=a");
         assert_eq!(rendered(&[("max-size", "team")]), "");
+        assert_eq!(rendered(&[("env-regex", "^HO")]), "HOME=/");
     }
 }

@@ -1,0 +1,21 @@
+//! Lowercase names of the alert enums, for messages, tables and metric labels.
+
+use crate::v1::{AlertCondition, AlertSeverity, NotifierKind};
+
+macro_rules! names {
+    ($($kind:ident $prefix:literal)*) => {$(
+        impl $kind {
+            /// Returns the value's name in lowercase, without the prefix of the enum.
+            #[must_use]
+            pub fn name(self) -> String {
+                self.as_str_name().trim_start_matches($prefix).to_ascii_lowercase()
+            }
+        }
+    )*};
+}
+
+names! {
+    AlertCondition "ALERT_CONDITION_"
+    AlertSeverity "ALERT_SEVERITY_"
+    NotifierKind "NOTIFIER_KIND_"
+}
