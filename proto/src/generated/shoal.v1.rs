@@ -2225,6 +2225,9 @@ pub struct UpdateStatus {
     /// Raft index at which the update started. Older tasks are not part of the update.
     #[prost(uint64, tag = "5")]
     pub started_version: u64,
+    /// Whether this is an automatic rollback after a failed update or deploy.
+    #[prost(bool, tag = "150")]
+    pub after_failure: bool,
 }
 impl ::prost::Name for UpdateStatus {
     const NAME: &'static str = "UpdateStatus";
@@ -4813,6 +4816,8 @@ pub enum AlertCondition {
     CertificateFailed = 12,
     /// A node cannot deliver container logs to a collector.
     LogShippingFailed = 13,
+    /// A node cannot run its ingress proxy.
+    IngressFailed = 14,
 }
 impl AlertCondition {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -4835,6 +4840,7 @@ impl AlertCondition {
             Self::BackupFailed => "ALERT_CONDITION_BACKUP_FAILED",
             Self::CertificateFailed => "ALERT_CONDITION_CERTIFICATE_FAILED",
             Self::LogShippingFailed => "ALERT_CONDITION_LOG_SHIPPING_FAILED",
+            Self::IngressFailed => "ALERT_CONDITION_INGRESS_FAILED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -4854,6 +4860,7 @@ impl AlertCondition {
             "ALERT_CONDITION_BACKUP_FAILED" => Some(Self::BackupFailed),
             "ALERT_CONDITION_CERTIFICATE_FAILED" => Some(Self::CertificateFailed),
             "ALERT_CONDITION_LOG_SHIPPING_FAILED" => Some(Self::LogShippingFailed),
+            "ALERT_CONDITION_INGRESS_FAILED" => Some(Self::IngressFailed),
             _ => None,
         }
     }
@@ -12192,7 +12199,7 @@ pub struct WatchEvent {
     #[prost(bool, tag = "3")]
     pub removed: bool,
     /// The object, unless it was removed.
-    #[prost(oneof = "watch_event::Object", tags = "4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(oneof = "watch_event::Object", tags = "4, 5, 6, 7, 8, 9, 10, 11, 150")]
     pub object: ::core::option::Option<watch_event::Object>,
 }
 /// Nested message and enum types in `WatchEvent`.
@@ -12216,6 +12223,8 @@ pub mod watch_event {
         Volume(super::ClusterVolume),
         #[prost(message, tag = "11")]
         Task(super::Task),
+        #[prost(message, tag = "150")]
+        Alert(super::Alert),
     }
 }
 impl ::prost::Name for WatchEvent {
@@ -12465,6 +12474,7 @@ pub enum WatchKind {
     Service = 6,
     Volume = 7,
     Task = 8,
+    Alert = 150,
 }
 impl WatchKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -12482,6 +12492,7 @@ impl WatchKind {
             Self::Service => "WATCH_KIND_SERVICE",
             Self::Volume => "WATCH_KIND_VOLUME",
             Self::Task => "WATCH_KIND_TASK",
+            Self::Alert => "WATCH_KIND_ALERT",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -12496,6 +12507,7 @@ impl WatchKind {
             "WATCH_KIND_SERVICE" => Some(Self::Service),
             "WATCH_KIND_VOLUME" => Some(Self::Volume),
             "WATCH_KIND_TASK" => Some(Self::Task),
+            "WATCH_KIND_ALERT" => Some(Self::Alert),
             _ => None,
         }
     }
